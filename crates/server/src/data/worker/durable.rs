@@ -51,6 +51,8 @@ impl Worker {
             }
             // A reply without data may be part of what the replicas need to come back.
             let end = end.filter(|_| session.awaits_replicas(by_default));
+            // So may a vote. It must not wait for a slow disk, or the primary's lease would expire.
+            let mark = mark.filter(|_| !by_default || session.shows_data || session.waits.is_some());
             if session.closing == Some(Closing::Now) || (mark.is_none() && end.is_none()) {
                 session.still_waits = false;
                 goes.push(client);
@@ -87,7 +89,7 @@ impl Worker {
         let is_late = mark.is_some_and(|mark| !server.aof.await_durable(worker, mark));
         // The disk or a replica may have caught up since the replies were held. No mail would tell us: it was sent
         // before this thread was on the list.
-        if is_late || (may_wait && self.can_release()) {
+        if (is_late || may_wait) && self.can_release() {
             server.mail(worker, Mail::Durable);
         }
     }

@@ -73,11 +73,12 @@ impl Worker {
             return;
         };
         let server = &self.thread.server;
-        stream::acknowledge(server, &mut self.thread.presence.session(&client));
         let mark = server.aof.mark(&server.replog);
         if !server.aof.has(mark) && server.aof.await_durable(self.thread.local.worker, mark) {
-            self.primary = Some(client);
+            self.primary = Some(Arc::clone(&client));
         }
+        // This comes last. Otherwise no acknowledgement would follow an fsync that has ended in between.
+        stream::acknowledge(server, &mut self.thread.presence.session(&client));
     }
 
     /// Applies the next requests that wait, about [`PIECE`] bytes. Returns the number of bytes applied.
