@@ -51,6 +51,11 @@ impl Answers {
         is_new
     }
 
+    /// Whether the leader of this membership has answered with a valid lease. Without one, it reports no complete data.
+    pub(crate) fn leads(&self, membership: &Membership) -> bool {
+        self.by.get(&membership.leader).is_some_and(|answer| answer.data.is_some_and(|data| data.is_complete))
+    }
+
     /// A membership with the current addresses of its voters.
     pub(crate) fn located(&self, membership: &Membership) -> Membership {
         let mut located = membership.clone();

@@ -34,6 +34,9 @@ const ELECTION: Duration = Duration::from_secs(5);
 const MOMENT: Duration = Duration::from_millis(200);
 /// While another server leads, it is asked for at this interval.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// A candidate that has lacked writes for this time follows a leader that answers. Until then, Sentinels can see that the
+/// promotion has failed.
+const HOPELESS: Duration = Duration::from_secs(3);
 /// Maximum number of possible voters that are asked in each round.
 const STRANGERS_MAX: usize = 8;
 /// If no majority elects a forced server for this time, it leads alone.
@@ -43,6 +46,8 @@ const FORCED: Duration = Duration::from_secs(1);
 pub(crate) struct Candidate {
     /// It may replace a living leader.
     takes_over: bool,
+    /// When it first found that it may lack settled writes.
+    incomplete_at: Option<Mono>,
     /// It leads with the data that it has. If no majority elects it before this time, it founds a shard of its own.
     forced: Option<Mono>,
     answers: Answers,
@@ -106,6 +111,7 @@ impl Candidate {
     fn idle(now: Mono) -> Candidate {
         Candidate {
             takes_over: false,
+            incomplete_at: None,
             forced: None,
             answers: Answers::default(),
             election: None,
@@ -257,7 +263,9 @@ impl Candidate {
         let newest = self.answers.standing(|_| true)?;
         // A newer one that doesn't hold was proposed by a leader that failed too early.
         let current = self.answers.holding().unwrap_or(newest);
-        if !self.takes_over && current.leader != id {
+        // Sentinels take a primary that refuses everything for down, and never tell it to follow.
+        let is_hopeless = self.incomplete_at.is_some_and(|at| now.since(at) >= HOPELESS) && self.answers.leads(current);
+        if (!self.takes_over || is_hopeless) && current.leader != id {
             let current = self.answers.located(current);
             core.depose(now, &current);
             self.rest(now, PATIENCE);
@@ -268,6 +276,7 @@ impl Candidate {
         let has_data = core.may_lead() || self.answers.have_all_lost(id, core.end(), 0);
         let base = base.filter(|_| has_data).map(|base| self.answers.located(base));
         if base.is_none() {
+            self.incomplete_at.get_or_insert(now);
             core.close(now, Closed::Incomplete);
         }
         base

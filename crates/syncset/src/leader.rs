@@ -61,6 +61,14 @@ struct Promise {
     stamp: Option<Mono>,
     stored: (u64, u64),
     heard: Mono,
+    /// The shortest time from a request to its answer.
+    round_trip: Option<Duration>,
+}
+
+impl Promise {
+    fn is_overdue(&self, now: Mono) -> bool {
+        now.since(self.heard) >= ABSENCE + self.round_trip.unwrap_or_default()
+    }
 }
 
 /// The acknowledgements of a member.
@@ -70,7 +78,7 @@ struct Progress {
     /// The member is silent as long as it hasn't acknowledged this.
     goal: Offset,
     silent: Duration,
-    /// It is not connected.
+    /// It doesn't answer as a voter either.
     is_away: bool,
 }
 
@@ -130,7 +138,7 @@ impl Leader {
     /// Sends a new membership to the voters.
     fn begin(&mut self, core: &mut Core, now: Mono) {
         for id in self.membership.voters.keys() {
-            self.voters.entry(*id).or_insert(Promise { stamp: None, stored: (0, 0), heard: now });
+            self.voters.entry(*id).or_insert(Promise { stamp: None, stored: (0, 0), heard: now, round_trip: None });
         }
         self.voters.retain(|id, _| is_voter(&self.membership, self.previous.as_ref(), *id));
         self.renew(core, now);
@@ -219,6 +227,8 @@ impl Leader {
         if let Verdict::Accepted { stamp, stored } = &reply.verdict
             && reply.term == self.term
         {
+            let took = now.since(*stamp);
+            promise.round_trip = Some(promise.round_trip.map_or(took, |shortest| shortest.min(took)));
             let stamp = if core.bugs.has(Planted::CountsFromArrival) { now } else { *stamp };
             promise.stamp = promise.stamp.max(Some(stamp));
             promise.stored = promise.stored.max(*stored);
@@ -353,7 +363,7 @@ impl Leader {
         self.reported = now;
         self.answered.retain(|_, (_, heard)| now.since(*heard) < REACHABLE);
         self.removed.retain(|_, (_, last)| now.since(*last) < FORGIVEN_AFTER);
-        self.watch(core, passed);
+        self.watch(core, now, passed);
         let is_early = !self.is_open && core.bugs.has(Planted::ChangesVotersEarly);
         let next = match self.holds && self.answers(now) {
             true => self.next_membership(core, now),
@@ -372,7 +382,7 @@ impl Leader {
     }
 
     /// Notes how long each member has lacked something.
-    fn watch(&mut self, core: &Core, passed: Duration) {
+    fn watch(&mut self, core: &Core, now: Mono, passed: Duration) {
         let counting = self.replicas(core);
         self.members.retain(|id, _| counting.contains(id));
         for id in counting {
@@ -381,7 +391,8 @@ impl Leader {
             if let Some(replica) = replica.filter(|replica| replica.is_online) {
                 progress.acked = replica.acked;
             }
-            progress.is_away = replica.is_none();
+            // A member that has just been promoted has no link either. It needs the time to stand for election.
+            progress.is_away = self.voters.get(&id).map_or(replica.is_none(), |promise| promise.is_overdue(now));
             if progress.acked >= progress.goal {
                 (progress.goal, progress.silent) = (core.end(), Duration::ZERO);
             } else if replica.is_none_or(|replica| replica.is_heard) {
@@ -410,7 +421,9 @@ impl Leader {
             let is_member = self.membership.sync.contains(&replica.id);
             // Nothing settles without a silent member, so it seems to have everything. Its removal is under way.
             let is_silent = self.members.get(&replica.id).is_some_and(Progress::is_silent);
-            if !is_member && !is_silent && replica.acked >= core.report.settled {
+            // The link of a dead host stays open. Without new writes, that replica seems to have everything, too.
+            let is_overdue = self.voters.get(&replica.id).is_some_and(|promise| promise.is_overdue(now));
+            if !is_member && !is_silent && (is_needed || !is_overdue) && replica.acked >= core.report.settled {
                 self.joining.insert(replica.id);
             }
         }

@@ -16,8 +16,8 @@
 //!
 //! A shard has one [`Membership`]: its leader, its sync set, and its voters. Each voter stores the newest one that it
 //! has accepted. A membership holds once a majority of its own voters has stored it. Each one differs from the one
-//! before by at most one voter, so the majorities of both have a voter in common. Voters are the members with data and,
-//! if these are fewer than three, *witnesses*, which have none.
+//! before by at most one voter, so the majorities of both have a voter in common. Voters are the members with data, and
+//! *witnesses*, which have none. These bring the number to five if there are enough, otherwise to three.
 //!
 //! Memberships are ordered by their term, then by their version. A term has at most one leader, because a majority of
 //! the voters has elected it, and a voter votes once a term.
@@ -109,7 +109,7 @@ pub const PROMISE: Duration = Duration::from_millis(100);
 /// Writes wait for a silent member for this time. Then the leader proposes a membership without it. A thread that was
 /// delayed for a moment must not cost a member.
 pub const SILENCE: Duration = Duration::from_millis(250);
-/// The same for a member whose connection has ended.
-pub const ABSENCE: Duration = Duration::from_millis(100);
+/// The same for a member that doesn't renew its promise either. The leader needs up to two beats more to notice it.
+pub const ABSENCE: Duration = Duration::from_millis(60);
 /// Clocks may differ in speed by this part. A leader counts each promise as shorter by it.
 pub const DRIFT: f64 = 0.02;

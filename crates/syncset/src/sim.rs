@@ -135,6 +135,51 @@ mod tests {
     }
 
     #[test]
+    fn five_voters_survive_the_loss_of_the_leader_together_with_any_witness() {
+        for witness in 2..5 {
+            let mut world = small_world("def");
+            assert_eq!(voters(&world), "abdef");
+            world.crash(0, Loss::Nothing);
+            world.crash(witness, Loss::Nothing);
+            world.promote(1);
+            assert!(world.watch(500 * MS, |world| world.leader() == Some(1)), "without host {witness}");
+            assert_eq!(world.violation, None);
+        }
+    }
+
+    #[test]
+    fn five_voters_become_three_if_witnesses_stay_away() {
+        let mut world = small_world("def");
+        world.crash(3, Loss::Nothing);
+        world.crash(4, Loss::Nothing);
+        world.run(11_000 * MS);
+        assert_eq!((voters(&world).as_str(), world.violation), ("abd", None));
+    }
+
+    #[test]
+    fn a_member_that_is_cut_off_leaves_within_150_ms() {
+        let mut world = small_world("f");
+        world.net.isolate(&[1]);
+        assert!(world.watch(150 * MS, |world| !world.lists(0, 1)), "writes still wait for it");
+    }
+
+    #[test]
+    fn a_server_that_was_promoted_in_vain_follows_the_leader_again() {
+        let mut world = World::new(Rng::new(7), Net::new(200, 200, 0), None);
+        world.is_directed = false;
+        "abc".chars().for_each(|name| world.add(name, 0, (name != 'a').then_some(0), true));
+        (0..3).for_each(|host| world.restart(host));
+        world.run(500 * MS);
+        world.net.isolate(&[1]);
+        world.run(500 * MS);
+        world.promote(1);
+        world.run(500 * MS);
+        world.net.heal();
+        assert!(world.watch(5000 * MS, |world| world.lists(0, 1)), "it stays a primary that refuses everything");
+        assert_eq!(world.violation, None);
+    }
+
+    #[test]
     fn a_witness_with_a_new_address_is_found() {
         let mut world = small_world("f");
         world.relocate(2);

@@ -390,12 +390,12 @@ impl<'a> Driver<'a> {
     }
 }
 
-/// Primaries of other shards, which can vote without having our data. Each node prefers those whose ids follow its own,
+/// Nodes of other shards, which can vote without having our data. Each node prefers those whose ids follow its own,
 /// so that not all shards choose the same ones.
 fn witnesses_of(machine: &quorate_cluster::Cluster, uses_second_port: bool) -> Vec<Addr> {
     let (own, id) = (machine.shard_id(), machine.id());
     let mut others = machine.views();
-    others.retain(|node| !node.is_replica && node.shard != own && node.health == Health::Fine);
+    others.retain(|node| node.shard != own && node.health == Health::Fine);
     others.sort_by_key(|node| (node.id < id, node.id));
     let addr = |node: &quorate_cluster::View| {
         let host = node.address.ip.as_ref()?.to_string();

@@ -1,8 +1,10 @@
 //! The next membership that a leader wants. Each differs from the current one by at most one voter.
 //!
-//! Every member with data votes. If these are fewer than three, witnesses vote, too. A voter that is gone is removed
-//! before another one takes its place. Otherwise the majority would grow for a moment, and a single further failure
-//! could end the shard for good.
+//! Every member with data votes. Witnesses bring the number of voters to five if there are enough, otherwise to three.
+//! Five survive the loss of a machine that runs both a server and a witness.
+//!
+//! A voter that is gone is removed before another one takes its place. Otherwise the majority would grow for a moment,
+//! and a single further failure could end the shard for good.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,10 +15,14 @@ use super::{Leader, Progress, REACHABLE};
 use crate::core::Core;
 use crate::{Addr, MEMBERS_MAX, Membership, Replica, Request, SILENCE};
 
-/// Witnesses vote if fewer members than this have data.
-const VOTERS: usize = 3;
 /// A voter without data that is silent for this time is replaced, if there is a replacement.
 const REPLACED_AFTER: Duration = Duration::from_secs(10);
+
+/// The number of voters for a sync set with this many `members`, if `available` servers could vote. Four voters survive
+/// no more failures than three.
+fn wanted_voters(members: usize, available: usize) -> usize {
+    members.max(if available >= 5 { 5 } else { 3 })
+}
 
 impl Leader {
     /// `None` if the current membership is the right one.
@@ -100,9 +106,10 @@ impl Leader {
     pub(super) fn with_other_voters(&self, core: &Core, now: Mono) -> Option<Membership> {
         let mut next = self.successor();
         let (sync, voters) = (&self.membership.sync, &self.membership.voters);
-        let wanted = sync.len().max(VOTERS);
         let spare = self.most_silent_spare(now);
         let reachable = self.reachable_witnesses(core, now);
+        let present = voters.keys().filter(|id| self.is_present(**id, now)).count();
+        let wanted = wanted_voters(sync.len(), present + reachable.len());
         let missing = wanted.saturating_sub(voters.len());
         let moved = |(id, addr): (&ReplId, &Addr)| Some((*id, self.new_address(core, id, addr)?.clone()));
         if !voters.contains_key(&core.id()) {
@@ -147,19 +154,22 @@ impl Leader {
         reachable.filter(|(id, _)| !self.membership.voters.contains_key(id)).collect()
     }
 
+    /// Whether a voter was heard so lately that it keeps its place.
+    fn is_present(&self, voter: ReplId, now: Mono) -> bool {
+        self.silence(voter, now).is_some_and(|silence| silence < REPLACED_AFTER)
+    }
+
     /// Asks witnesses whether they could vote, if one is needed.
     pub(super) fn look_for_witnesses(&self, core: &mut Core, now: Mono) {
-        let is_short = self.membership.voters.len() < self.membership.sync.len().max(VOTERS);
-        let is_silent = self.most_silent_spare(now).is_some_and(|(_, silence)| silence >= REPLACED_AFTER);
-        if !is_short && !is_silent {
-            return;
-        }
-        let shard = self.membership.shard;
+        let Membership { shard, sync, voters, .. } = &self.membership;
         // A witness that has lost its votes has a new id, but still its old address.
-        let is_heard = |id: &ReplId| self.silence(*id, now).is_some_and(|silence| silence < REPLACED_AFTER);
-        for to in core.report.witnesses.clone() {
-            if !self.membership.voters.iter().any(|(id, addr)| *addr == to && is_heard(id)) {
-                core.send(to, Request::Ask { shard });
+        let votes = |at: &Addr| voters.iter().any(|(id, addr)| addr == at && self.is_present(*id, now));
+        let others = core.report.witnesses.iter().filter(|at| !votes(at));
+        let is_short = voters.len() < wanted_voters(sync.len(), voters.len() + others.clone().count());
+        let is_silent = self.most_silent_spare(now).is_some_and(|(_, silence)| silence >= REPLACED_AFTER);
+        if is_short || is_silent {
+            for to in others.cloned().collect::<Vec<_>>() {
+                core.send(to, Request::Ask { shard: *shard });
             }
         }
     }

@@ -54,7 +54,7 @@ fn play(seed: u64, planted: Option<Planted>, is_traced: bool) -> (Result<(), Str
 fn deploy(dice: &mut Rng, planted: Option<Planted>, is_split: bool) -> World {
     let (servers, witnesses) = match is_split {
         true => (5, 0),
-        false => [(2, 1), (2, 1), (2, 2), (3, 0), (3, 1), (4, 0)][dice.below(6) as usize],
+        false => [(2, 1), (2, 1), (2, 2), (3, 0), (3, 1), (4, 0), (2, 3), (3, 3)][dice.below(8) as usize],
     };
     let jitter = [200, MS, 5 * MS, 20 * MS][dice.below(4) as usize];
     let loss = [0, 0, 0, 40][dice.below(4) as usize];
@@ -70,7 +70,7 @@ fn deploy(dice: &mut Rng, planted: Option<Planted>, is_split: bool) -> World {
     for (host, name) in "abcde".chars().take(servers).enumerate() {
         world.add(name, ppm(), (host > 0).then_some(0), true);
     }
-    for name in "f0".chars().take(witnesses) {
+    for name in "f01".chars().take(witnesses) {
         world.add(name, ppm(), None, false);
     }
     world.are_disks_slow = dice.below(4) == 0;
