@@ -2,7 +2,8 @@
 //! one with the greatest replication offset, then the one with the smallest run id.
 //!
 //! A replica that has never synced with the primary has other data or none. It is promoted only if no replica with the
-//! primary's data is reachable, because such replicas would have to discard their data.
+//! primary's data is reachable, because such replicas would have to discard their data. With `sync-replication`, the
+//! same holds for a replica that lacks acknowledged writes, whatever its priority is. It would refuse to lead.
 
 use std::cmp::{Ordering, Reverse};
 use std::time::Duration;
@@ -30,6 +31,8 @@ pub(crate) struct Candidate {
     pub(crate) offset: u64,
     /// Decides between equal offsets, for example of replicas that have restarted.
     pub(crate) log_end: u64,
+    /// The offset up to which it knows that writes were acknowledged; 0 if unknown.
+    pub(crate) settled: u64,
     pub(crate) run_id: Option<ReplId>,
 }
 
@@ -63,10 +66,13 @@ fn disqualified(candidate: &Candidate, limits: &Limits) -> Option<&'static str> 
 /// The reason why a replica can't be chosen among `all`; `None` if it can.
 pub(crate) fn refused(candidate: &Candidate, all: &[Candidate], limits: &Limits) -> Option<&'static str> {
     let has_data = |other: &Candidate| other.has_synced == Some(true) && other.is_connected && !other.is_down;
-    disqualified(candidate, limits).or_else(|| {
-        let is_outdone = candidate.has_synced == Some(false) && all.iter().any(has_data);
-        is_outdone.then_some("it has never synced with the primary, and another replica has")
-    })
+    let has_more = |other: &Candidate| has_data(other) && other.settled.min(other.log_end) > candidate.log_end;
+    disqualified(candidate, limits)
+        .or_else(|| {
+            let is_outdone = candidate.has_synced == Some(false) && all.iter().any(has_data);
+            is_outdone.then_some("it has never synced with the primary, and another replica has")
+        })
+        .or_else(|| all.iter().any(has_more).then_some("it lacks acknowledged writes that another replica has"))
 }
 
 /// The best replica that is not refused.
@@ -108,6 +114,7 @@ mod tests {
             has_synced: Some(true),
             offset,
             log_end: offset,
+            settled: 0,
             run_id: ReplId::parse(format!("{port:040}").as_bytes()),
         }
     }
@@ -143,6 +150,13 @@ mod tests {
         ] {
             assert_eq!(chosen(&[foreign.clone(), gone]), Some(1));
         }
+    }
+
+    #[test]
+    fn a_priority_counts_only_among_replicas_with_all_acknowledged_writes() {
+        let member = Candidate { settled: 7, ..candidate(1, 100, 9) };
+        assert_eq!(chosen(&[member.clone(), candidate(2, 10, 6)]), Some(1));
+        assert_eq!(chosen(&[member, candidate(2, 10, 7)]), Some(2));
     }
 
     #[test]

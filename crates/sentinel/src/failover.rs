@@ -202,6 +202,8 @@ impl Primary {
                 has_synced: info.and_then(has_synced),
                 offset: info.map_or(0, |info| self.lineage.offset(info)),
                 log_end: info.map_or(0, |info| info.log_end),
+                // While the primary writes, the reports of its replicas can't be compared: they are of different moments.
+                settled: info.filter(|_| self.server.node.down.is_some()).map_or(0, |info| info.settled),
                 run_id: server.run_id,
             }
         };
@@ -279,6 +281,12 @@ impl Primary {
 
     /// Handles the first INFO in which the chosen replica reports the role of a primary.
     pub(crate) fn on_promoted(&mut self, core: &mut Core, epoch: u64, promoted: Addr) {
+        if matches!(self.failover, Failover::HandingOver { .. }) {
+            // FAILOVER stores no role. After a restart, the old primary would lead again, and the new one would follow it.
+            for server in self.replicas.get_mut(&promoted).into_iter().chain([&mut self.server]) {
+                server.node.send(core, Tag::Quiet, wire::words(&["CONFIG", "REWRITE"]), &self.watch);
+            }
+        }
         self.config_epoch = epoch;
         self.announce_replica(core, Level::Warning, "+promoted-slave", &promoted);
         if core.failpoints.after_promotion {

@@ -24,6 +24,8 @@ pub struct Info {
     /// The end of its own replication log in bytes. Before the first sync, a replica reports the end of its earlier
     /// history.
     pub log_end: u64,
+    /// With `sync-replication`, clients may have seen all writes before this offset. Otherwise 0.
+    pub settled: u64,
     /// Whether it supports leases (`TENURE`).
     pub has_tenure: bool,
 }
@@ -103,6 +105,7 @@ struct Fields<'a> {
     primary_offset: Option<u64>,
     history: Option<ReplId>,
     replicas: Vec<Addr>,
+    settled: u64,
     has_tenure: bool,
 }
 
@@ -124,6 +127,7 @@ impl<'a> Fields<'a> {
             b"replica_announced" => self.unannounced = value == b"0",
             b"slave_repl_offset" => self.replica_offset = Some(number(value)?),
             b"master_replid" => self.history = ReplId::parse(value),
+            b"sync_repl_committed_offset" => self.settled = number(value)?,
             b"master_repl_offset" => self.primary_offset = Some(number(value)?),
             [b's', b'l', b'a', b'v', b'e', digits @ ..]
                 if !digits.is_empty() && digits.iter().all(u8::is_ascii_digit) =>
@@ -161,6 +165,7 @@ impl<'a> Fields<'a> {
             history: self.history,
             offset: offset.unwrap_or(0),
             log_end: self.primary_offset.unwrap_or(0),
+            settled: self.settled,
             has_tenure: self.has_tenure,
         })
     }
@@ -214,7 +219,11 @@ mod tests {
         };
         let role = Role::Replica(following);
         let history = ReplId::parse(ID.as_bytes());
-        assert_eq!(parse(text), Ok(Info { run_id: None, role, history, offset: 9, log_end: 12, has_tenure: false }));
+        assert_eq!(
+            parse(text),
+            Ok(Info { run_id: None, role, history, offset: 9, log_end: 12, settled: 0, has_tenure: false })
+        );
+        assert!(parse(b"role:master\nsync_repl_committed_offset:7\n").is_ok_and(|info| info.settled == 7));
         assert!(parse(b"role:master\ntenure:unwatched\n").is_ok_and(|info| info.has_tenure));
     }
 

@@ -51,9 +51,10 @@ fn concerns_data(session: &Session, command: &Command, writes: bool) -> bool {
 }
 
 /// Whether a connection to the new primary can replace this one. It can if it needs no other login than replication, and
-/// no state that is lost on the way.
+/// no state that is lost on the way. A Sentinel must never take the new primary for this server.
 fn may_leave(config: &Config, session: &Session) -> bool {
     session.kind == Kind::Normal
+        && !session.observes
         && !session.stays
         && session.replies == ReplyMode::On
         && session.tracking.is_none()
