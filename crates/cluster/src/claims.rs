@@ -3,8 +3,8 @@
 //! **Old claims with a new epoch.** A node has one epoch for all its slots, and raises it for various reasons. Suppose that it has
 //! given a slot away and a third node has missed that. The third node would defend the old owner's greater epoch against the new
 //! owner, and send it an UPDATE. So a slot that its owner's own heartbeat does not claim is *unclaimed*. It stays with its owner,
-//! but any other claim to it wins. No node sends an UPDATE for unclaimed slots, or for an owner that it has not heard since its own
-//! start.
+//! but any other claim to it wins. No node sends an UPDATE for unclaimed slots, or for an owner from which it has had no heartbeat
+//! with the present epoch since its own start.
 
 use crate::cluster::Cluster;
 use crate::event::Event;
@@ -102,7 +102,7 @@ impl Cluster {
             return; // It is a replica now. This is its claim from before.
         }
         let node = self.node_mut(claim.node);
-        node.config_epoch = claim.config_epoch;
+        node.raise_epoch(claim.config_epoch);
         if !was_primary {
             node.role = Role::Primary;
             self.is_map_dirty = true;

@@ -46,6 +46,8 @@ pub struct Cluster {
     pub(crate) membership: Membership,
     pub(crate) joining: Joining,
     pub(crate) nodes: Nodes,
+    /// A node that keeps this one from its seat; see `franchise`.
+    pub(crate) stranger: Option<NodeId>,
     /// Slots that their owner's own heartbeat does not claim; see `claims`.
     pub(crate) unclaimed: Slots,
     pub(crate) migrating: BTreeMap<u16, NodeId>,
@@ -121,6 +123,7 @@ impl Cluster {
             membership: Membership::of(saved.cluster),
             joining: Joining::of(saved.pledge),
             nodes: Nodes::new(saved.nodes.iter().map(|node| Node::of_saved(node, now)).collect()),
+            stranger: None,
             unclaimed: Slots::none(),
             migrating: me.migrating.into_iter().collect(),
             importing: me.importing.into_iter().collect(),
@@ -159,10 +162,11 @@ impl Cluster {
             out: VecDeque::new(),
         };
         machine.adopt_saved_slots(&saved.nodes);
+        machine.nodes.change_all(|node| node.has_seat = saved.seats.contains(&node.id));
         // Some may be slots of our own, which we may still lose to an earlier claim.
         machine.dirty = saved.dirty;
         let patience = machine.config.election_timeout() * 2;
-        machine.fitness = Fitness::starting(machine.myself().is_voter(), now.mono + patience);
+        machine.fitness = Fitness::starting(machine.myself().leads_shard(), now.mono + patience);
         machine.adopt_saved_grants(saved.granted);
         machine.adopt_saved_claims(saved.claimed);
         machine.adopt_announcement();
@@ -258,6 +262,10 @@ impl Cluster {
     }
 
     /// Number of primaries with slots.
+    pub(crate) fn shard_count(&self) -> usize {
+        self.nodes.iter().filter(|node| node.leads_shard()).count()
+    }
+
     pub(crate) fn voters(&self) -> usize {
         self.nodes.count(Count::Voters)
     }
@@ -388,7 +396,20 @@ impl Cluster {
         let (granted, claimed) = (self.to_saved_grants(), self.to_saved_claims());
         let (dirty, data, balance) = (self.dirty.clone(), self.data, self.balance.to_saved());
         let (cluster, pledge) = (self.membership.cluster, self.joining.pledge.clone());
-        NodesConf { nodes, cluster, pledge, current_epoch, last_vote_epoch, granted, claimed, dirty, data, balance }
+        let seats = self.nodes.iter().filter(|node| node.has_seat).map(|node| node.id).collect();
+        NodesConf {
+            nodes,
+            seats,
+            cluster,
+            pledge,
+            current_epoch,
+            last_vote_epoch,
+            granted,
+            claimed,
+            dirty,
+            data,
+            balance,
+        }
     }
 
     /// Derives all consequences of the changes.
@@ -524,6 +545,7 @@ impl Cluster {
             self.look_for_orphans();
             self.tend_identity();
             self.tend_joining();
+            self.tend_seat();
             self.tend_fitness();
             self.tend_exports();
             self.tend_imports();

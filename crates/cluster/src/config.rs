@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::{CALM_TICK, TICK};
-use crate::{BalanceSettings, ClientAddress};
+use crate::{BalanceSettings, ClientAddress, Franchise};
 
 /// The cluster's settings. Names in quotes are directives of redis.conf.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +40,9 @@ pub struct Config {
     pub shards: usize,
     /// `cluster-replicas`: number of replicas of each primary in a new cluster.
     pub replicas: usize,
+    /// `sync-replication`: imported slots wait until their source knows the new owner.
+    pub is_durable: bool,
+    pub franchise: Franchise,
     /// `cluster-balance`; `None` if it is off.
     pub balance: Option<BalanceSettings>,
     pub announce: Announce,
@@ -98,6 +101,8 @@ pub(crate) enum Planted {
     TrustsStrangers,
     /// Half of the expected nodes can found a cluster.
     FoundsWithHalf,
+    /// A replica begins to vote although it is cut off from the majority.
+    TakesSeatInMinority,
 }
 
 impl Default for Config {
@@ -118,6 +123,8 @@ impl Default for Config {
             seeds: 0,
             shards: 3,
             replicas: 1,
+            is_durable: false,
+            franchise: Franchise::Primary,
             balance: None,
             announce: Announce {
                 ip: None,

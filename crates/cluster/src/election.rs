@@ -1,4 +1,4 @@
-//! Automatic failover: a replica of a failed primary asks all primaries for their votes. With the votes of a majority it becomes
+//! Automatic failover: a replica of a failed primary asks all voters for their votes. With the votes of a majority it becomes
 //! the primary, with an epoch that no node had before.
 //!
 //! ```text
@@ -45,6 +45,8 @@ const DELAY_A_RANK: Duration = Duration::from_secs(1);
 const TURN: Duration = Duration::from_millis(20);
 /// How long a candidate waits for votes before it asks again. The time doubles with each attempt.
 const FIRST_PATIENCE: Duration = Duration::from_secs(1);
+/// How often a candidate asks again before that, because of another shard's candidate. The pause doubles, too.
+const RETRIES: u32 = 4;
 /// Shortest time for the comparison of offsets, and interval at which a replica checks whether all have reported.
 const COMPARISON: Duration = Duration::from_millis(40);
 
@@ -80,6 +82,10 @@ pub(crate) enum Election {
         since: Mono,
         /// How long it waits for the votes.
         patience: Duration,
+        /// When it asks again, because another shard's candidate has taken votes away.
+        retry_at: Option<Mono>,
+        /// Number of such repetitions so far.
+        retries: u32,
     },
 }
 
@@ -93,7 +99,8 @@ impl Election {
     pub(crate) fn wakes_at(&self) -> Option<Mono> {
         match self {
             Election::Comparing { at, .. } | Election::Waiting { at, .. } => Some(*at),
-            Election::Idle { .. } | Election::Asking { .. } => None,
+            Election::Asking { retry_at, .. } => *retry_at,
+            Election::Idle { .. } => None,
         }
     }
 }
@@ -108,11 +115,15 @@ impl Cluster {
             Election::Comparing { .. } | Election::Waiting { .. } if !wanted => self.election = Election::default(),
             Election::Idle { not_before } if wanted && now >= not_before => self.schedule_election(),
             Election::Comparing { since, at, until } if now >= at => self.compare(since, until),
-            Election::Waiting { at, .. } if now >= at => self.ask_for_votes(FIRST_PATIENCE),
+            Election::Waiting { at, .. } if now >= at => self.ask_for_votes(FIRST_PATIENCE, 0),
             Election::Waiting { at, rank } => self.wait_longer(at, rank),
+            Election::Asking { retry_at: Some(at), patience, retries, .. } if now >= at => match wanted {
+                true => self.ask_for_votes(patience, retries + 1),
+                false => self.election = Election::default(),
+            },
             Election::Asking { since, patience, .. } if now.since(since) > patience => {
                 if wanted && patience * 2 <= self.config.election_timeout() {
-                    return self.ask_for_votes(patience * 2);
+                    return self.ask_for_votes(patience * 2, 0);
                 }
                 self.announce(Event::ElectionExpired);
                 self.election = Election::Idle { not_before: now + self.config.election_timeout() };
@@ -161,13 +172,13 @@ impl Cluster {
         // The rivals need this node's offset for their comparison.
         self.tell(|node| node.primary() == Some(primary));
         if delay.is_zero() {
-            self.ask_for_votes(FIRST_PATIENCE);
+            self.ask_for_votes(FIRST_PATIENCE, 0);
         }
     }
 
     /// Number of failed primaries whose IDs precede that of ours.
     fn count_failed_before(&self, primary: NodeId) -> u32 {
-        let have_failed = |node: &&Node| node.is_voter() && node.is_failed();
+        let have_failed = |node: &&Node| node.leads_shard() && node.is_failed();
         self.nodes.iter().take_while(|node| node.id < primary).filter(have_failed).count() as u32
     }
 
@@ -195,7 +206,7 @@ impl Cluster {
         }
         let rank = self.rank(primary);
         if rank == 0 {
-            return self.ask_for_votes(FIRST_PATIENCE);
+            return self.ask_for_votes(FIRST_PATIENCE, 0);
         }
         let delay = FIXED_DELAY + DELAY_A_RANK * rank as u32;
         self.election = Election::Waiting { at: now + delay, rank };
@@ -219,12 +230,13 @@ impl Cluster {
         }
     }
 
-    fn ask_for_votes(&mut self, patience: Duration) {
+    fn ask_for_votes(&mut self, patience: Duration, retries: u32) {
         let primary = self.myself().primary().expect("only a replica wants an election");
         let epoch = self.current_epoch.next();
         self.current_epoch = epoch;
         self.announce(Event::ElectionStarted(epoch));
-        self.election = Election::Asking { epoch, votes: BTreeSet::new(), since: self.now.mono, patience };
+        let votes = self.vote_for_itself().then_some(self.me).into_iter().collect();
+        self.election = Election::Asking { epoch, votes, since: self.now.mono, patience, retry_at: None, retries };
         // After a crash, this epoch must not be used again.
         self.persist();
         // A voter refuses a replica of which it does not know yet that it follows this primary, and gossip takes time.
@@ -242,6 +254,29 @@ impl Cluster {
             self.send_packet(id, &packet);
         }
         self.count_votes();
+    }
+
+    /// A candidate with a seat judges itself like any other.
+    fn vote_for_itself(&mut self) -> bool {
+        let header = Header { force_ack: self.is_by_hand(), ..self.header() };
+        let primary = self.may_vote(&header).ok().filter(|_| self.myself().has_seat);
+        primary.inspect(|primary| self.note_vote(self.me, *primary)).is_some()
+    }
+
+    /// Candidates with seats may need each other's votes, which they can't get in the same epoch. So they ask again
+    /// soon, in the order of their primaries.
+    fn note_contender(&mut self, header: &Header) {
+        let me = self.myself();
+        let Some(primary) = me.primary().filter(|primary| me.has_seat && header.primary != Some(*primary)) else {
+            return;
+        };
+        let (now, turns) = (self.now.mono, 1 + self.count_failed_before(primary));
+        if let Election::Asking { epoch, retry_at, retries, .. } = &mut self.election
+            && header.current_epoch >= *epoch
+            && *retries < RETRIES
+        {
+            retry_at.get_or_insert(now + TURN * turns * (2 << *retries));
+        }
     }
 
     pub(crate) fn on_auth_ack(&mut self, header: &Header) {
@@ -308,6 +343,7 @@ impl Cluster {
             // A node that has just become a replica may ask before its heartbeats have told all nodes.
             self.note_role(header.sender, header);
         }
+        self.note_contender(header);
         match self.may_vote(header) {
             Ok(primary) => self.vote(link, header, primary),
             Err(why) => self.announce(Event::VoteDenied { to: header.sender, why }),
@@ -348,19 +384,22 @@ impl Cluster {
         Ok(primary)
     }
 
-    fn vote(&mut self, link: LinkId, header: &Header, primary: NodeId) {
-        let to = header.sender;
+    fn note_vote(&mut self, to: NodeId, primary: NodeId) {
         let now = self.now.mono;
         let epoch = self.current_epoch;
         self.node_mut(primary).voted = Some((now, to));
         self.last_vote_epoch = epoch;
         self.announce(Event::VoteGranted { to, epoch });
+    }
+
+    fn vote(&mut self, link: LinkId, header: &Header, primary: NodeId) {
+        self.note_vote(header.sender, primary);
         self.persist();
         // The primary may have got a slot just before its failure, and its replica may not know that yet. The slot would stay with
         // the failed node.
         let primary = &self.nodes[primary];
         if primary.slots != header.slots {
-            let (config_epoch, slots) = (primary.config_epoch, primary.slots.clone());
+            let (config_epoch, slots) = (primary.config_epoch, primary.slots.without(&self.unclaimed));
             self.answer(link, Body::Update { config_epoch, node: primary.id, slots });
         }
         self.answer(link, Body::AuthAck);

@@ -146,7 +146,9 @@ impl Cluster {
             return Slots::none();
         }
         let given = self.exports.values().filter(|export| export.holds()).map(|export| &export.slots);
-        given.chain(self.claims_in_doubt()).fold(Slots::none(), |held, slots| held.and(slots))
+        // Until the source knows the claim, a fault can give the slots back to its shard, without the writes since.
+        let revocable = if self.config.is_durable { self.unconfirmed() } else { Slots::none() };
+        given.chain(self.claims_in_doubt()).fold(revocable, |held, slots| held.and(slots))
     }
 
     /// Whether a migration exports or imports the slot.
@@ -365,9 +367,8 @@ impl Cluster {
     fn believe(&mut self, id: TransferId, epoch: Epoch) {
         let export = &self.exports[&id];
         let (to, slots) = (export.to, export.slots.clone());
-        if let Some(target) = self.nodes.get(to).filter(|target| target.config_epoch < epoch) {
-            let to = target.id;
-            self.node_mut(to).config_epoch = epoch;
+        if let Some(target) = self.nodes.get_mut(to) {
+            target.raise_epoch(epoch);
         }
         self.current_epoch = self.current_epoch.max(epoch);
         self.take_over(crate::claims::Claim { node: to, config_epoch: epoch, slots: &slots });
@@ -397,7 +398,13 @@ impl Cluster {
         let now = self.now.mono;
         let export = &self.exports[&id];
         if self.owns(export.to, &export.slots) {
-            return self.end_export(id, Ending::Success);
+            self.end_export(id, Ending::Success);
+            if self.config.is_durable {
+                // The target's clients wait for this.
+                self.persist();
+                self.tell(|_| true);
+            }
+            return;
         }
         if !self.owns(self.me, &export.slots) || !self.myself().is_primary() {
             return self.end_export(id, Ending::Failed("This node no longer owns the slots".into()));
@@ -430,7 +437,7 @@ impl Cluster {
     /// primary does not know the grant.
     pub(crate) fn is_replaced(&self, id: NodeId) -> bool {
         let Some(shard) = self.nodes.get(id).map(crate::node::Node::shard) else { return false };
-        let leads = |node: &crate::node::Node| node.is_voter() && !node.is_failed() && node.claims_heard;
+        let leads = |node: &crate::node::Node| node.leads_shard() && !node.is_failed() && node.claims_heard;
         // A node that has just joined the shard may not have announced that to us.
         let is_of_it = |node: &crate::node::Node| node.shard() == shard || node.replaces == Some(id);
         self.nodes.iter().any(|node| node.id != id && node.id != self.me && is_of_it(node) && leads(node))

@@ -1,4 +1,4 @@
-//! Failure detection: a single node can suspect another one (PFAIL), but only a majority of the primaries marks it as failed
+//! Failure detection: a single node can suspect another one (PFAIL), but only a majority of the voters marks it as failed
 //! (FAIL).
 //!
 //! ```text
@@ -176,7 +176,7 @@ impl Cluster {
             Health::Fine => return,
             Health::Suspected => self.announce(Event::NoLongerSuspected(id)),
             // It still has its slots: no replica has replaced it.
-            Health::Failed { since } if node.is_voter() => {
+            Health::Failed { since } if node.leads_shard() => {
                 if now.since(since) <= limit {
                     return;
                 }

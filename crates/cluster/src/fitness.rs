@@ -58,7 +58,7 @@ impl Cluster {
             return;
         }
         self.announce(if hangs { Event::DataPlaneHangs } else { Event::DataPlaneGetsOn });
-        if hangs && self.myself().is_voter() {
+        if hangs && self.myself().leads_shard() {
             self.broadcast(Body::Fail(self.me), |_| true);
         }
         self.fitness.hangs = hangs;
@@ -88,7 +88,7 @@ impl Cluster {
         let has_something = |node: &Node| !node.is_failed() && node.offset > 0;
         self.fitness.yields_until.is_some()
             && !self.status.has_data
-            && self.myself().is_voter()
+            && self.myself().leads_shard()
             && self.replicas(self.me).any(has_something)
     }
 

@@ -224,7 +224,7 @@ impl Cluster {
         node.told = node.told.and_if(header.knows_extensions, NodeFlags::EXTENSIONS);
         // The header has the epoch of the slots. Only a primary's slots are its own.
         if header.primary.is_none() && header.config_epoch > node.config_epoch {
-            node.config_epoch = header.config_epoch;
+            node.raise_epoch(header.config_epoch);
             self.has_news = true;
         }
         if header.paused && self.myself().primary() == Some(sender) {
@@ -466,7 +466,7 @@ impl Cluster {
 
     /// Processes the gossip entries of a heartbeat.
     fn note_gossip(&mut self, sender: NodeId, entries: &[Gossip]) {
-        let is_report = self.nodes[sender].is_primary();
+        let is_report = self.nodes[sender].is_primary() || self.nodes[sender].has_seat;
         for entry in entries {
             if entry.node == self.me {
                 continue;

@@ -53,7 +53,8 @@ impl Membership {
 
 impl Cluster {
     pub(crate) fn identity(&self) -> Identity {
-        Identity { cluster: self.membership.cluster, ..Identity::default() }
+        let (has_seat, is_witness) = (self.myself().has_seat, self.is_witness());
+        Identity { cluster: self.membership.cluster, has_seat, is_witness, ..Identity::default() }
     }
 
     /// The header of a packet for one node.
@@ -155,6 +156,7 @@ impl Cluster {
 
     /// A known node has shown its identity in a heartbeat.
     pub(crate) fn note_identity(&mut self, sender: NodeId, header: &Header) {
+        self.note_seat(sender, header);
         let node = self.node_mut(sender);
         node.identity = header.identity;
         let Some(identity) = header.identity else { return };
@@ -208,7 +210,7 @@ impl Cluster {
     /// them have only a part of the slots.
     fn may_name(&self) -> bool {
         let understands = |id: NodeId| id == self.me || self.nodes[id].identity.is_some();
-        let mut voters = self.nodes.iter().filter(|node| node.is_voter() && node.is_fine());
+        let mut voters = self.nodes.iter().filter(|node| node.leads_shard() && node.is_fine());
         self.state.is_ok
             && self.nodes.own_all()
             && voters.find(|node| understands(node.id)).is_some_and(|node| node.id == self.me)
@@ -266,7 +268,7 @@ mod tests {
     }
 
     fn told(number: u64, to: u64, proof: Proof) -> Option<Identity> {
-        Some(Identity { cluster: cluster(number), to: (to > 0).then(|| id(to).start()), proof })
+        Some(Identity { cluster: cluster(number), to: (to > 0).then(|| id(to).start()), proof, ..Identity::default() })
     }
 
     #[test]

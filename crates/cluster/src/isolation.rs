@@ -183,7 +183,7 @@ impl Cluster {
     /// releases them.
     pub(crate) fn note_followers(&mut self) {
         let now = self.now.mono;
-        let is_limited = !self.config.unreplicated_max.is_zero() && self.myself().is_voter();
+        let is_limited = !self.config.unreplicated_max.is_zero() && self.myself().leads_shard();
         let (node_timeout, period) = (self.config.node_timeout, self.ask_period());
         let followers = if is_limited { self.status.followers } else { Followers::default() };
         let Followers { count, written, acked, heard, is_idle } = followers;

@@ -201,12 +201,14 @@ impl Cluster {
             return self.tell_founders(&nodes);
         }
         let (me, now) = (self.me, self.now.mono);
-        if nodes.first() != Some(&me) || nodes.len() < self.config.shards || !self.is_quorum(&nodes) {
+        if nodes.first() != Some(&me) || self.with_data(&nodes).count() < self.config.shards || !self.is_quorum(&nodes)
+        {
             self.joining.enough_since = None;
             return;
         }
         let waits_for = now.since(*self.joining.enough_since.get_or_insert(now));
-        if nodes.len() < self.expected() && waits_for < PATIENCE {
+        let lacks_replicas = self.with_data(&nodes).count() < self.config.shards * (1 + self.config.replicas);
+        if (nodes.len() < self.expected() || lacks_replicas) && waits_for < PATIENCE {
             return;
         }
         let mut pledge = self.joining.pledge.clone();
@@ -222,6 +224,12 @@ impl Cluster {
             self.joining.pledge = pledge;
             self.tell_founders(&nodes);
         }
+    }
+
+    /// The nodes that are no witnesses.
+    fn with_data(&self, nodes: &BTreeSet<NodeId>) -> impl Iterator<Item = NodeId> {
+        let is_witness = |id: NodeId| if id == self.me { self.is_witness() } else { self.nodes[id].is_witness() };
+        nodes.iter().copied().filter(move |id| !is_witness(*id))
     }
 
     fn postpone_ballot(&mut self) {
@@ -241,7 +249,7 @@ impl Cluster {
     /// Gives each node its place. A primary and its replicas are in different zones, or at different addresses, if that
     /// is possible.
     fn plan(&self, cluster: ClusterId, nodes: &BTreeSet<NodeId>) -> Plan {
-        let nodes: Vec<NodeId> = nodes.iter().copied().take(MEMBERS_MAX).collect();
+        let nodes: Vec<NodeId> = self.with_data(nodes).take(MEMBERS_MAX).collect();
         let places: Vec<String> = nodes.iter().map(|node| self.nodes[*node].place().to_owned()).collect();
         let (leading, following) = placement::roles(&places, self.config.shards);
         let shard = |primary: &usize| {

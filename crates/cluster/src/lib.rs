@@ -23,6 +23,7 @@
 //! - `fitness`: whether this node is fit to be a primary
 //! - `isolation`: whether this primary may be cut off, so that its writes must wait
 //! - `claims`: ownership of slots
+//! - `franchise`: votes of replicas and witnesses
 //! - `election`: automatic failover
 //! - `manual`: CLUSTER FAILOVER
 //! - `migration`: replicas that move to a primary without any
@@ -57,6 +58,7 @@ mod failure;
 mod fitness;
 mod flags;
 mod founding;
+mod franchise;
 mod heartbeat;
 mod id;
 mod identity;
@@ -92,6 +94,7 @@ pub use event::{Event, Level, MemberEvent, Refusal};
 pub use export::ExportNews;
 pub use flags::NodeFlags;
 pub use founding::Pledge;
+pub use franchise::Franchise;
 pub use id::{ClusterId, NodeId, ShardId};
 pub use import::is_temporary_refusal;
 pub use interface::{CloseReason, Followers, Input, LinkId, Output, ReplicaStatus, Seed, Timer};

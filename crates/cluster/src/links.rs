@@ -18,6 +18,8 @@ use crate::packet::{Body, Heartbeat, Packet, Published};
 const SAMPLE: usize = 5;
 /// Interval between such pings.
 pub(crate) const QUESTION_PERIOD: Duration = Duration::from_secs(1);
+/// Up to this number of nodes, those with a seat ping the primaries four times as often.
+const SMALL: usize = 32;
 /// Shortest time limit of a handshake; otherwise it is the node timeout.
 const SHORTEST_HANDSHAKE: Duration = Duration::from_secs(1);
 
@@ -227,6 +229,8 @@ impl Cluster {
         match node.pong_received {
             // Not at once: if many nodes doubt each other, each ping would spread more doubts.
             Some(pong) if node.is_doubted => pong.mono + self.config.freshness(),
+            // The timeout begins with the first ping that gets no answer. A small cluster can afford to send it early.
+            Some(pong) if self.is_watchful() && node.leads_shard() => pong.mono + self.config.freshness(),
             // A node that has just sent us a packet is alive, and needs no ping yet. But we must also see that our own packets
             // arrive.
             Some(Now { mono: pong, .. }) if !self.hands_over_to(node.id) => {
@@ -234,6 +238,10 @@ impl Cluster {
             }
             _ => self.now.mono,
         }
+    }
+
+    fn is_watchful(&self) -> bool {
+        self.myself().has_seat && self.nodes.len() <= SMALL
     }
 
     /// When to check a node next, unless something is heard of it before.

@@ -21,7 +21,7 @@ impl Cluster {
         self.nodes.change_all(|node| {
             node.replicas = working.next().expect("there is a count for each node");
             node.had_replicas |= node.replicas > 0;
-            let is_orphan = node.is_voter() && !node.is_failed() && node.had_replicas && node.replicas == 0;
+            let is_orphan = node.leads_shard() && !node.is_failed() && node.had_replicas && node.replicas == 0;
             node.orphaned_since = if is_orphan { node.orphaned_since.or(Some(now)) } else { None };
         });
     }
@@ -37,7 +37,7 @@ impl Cluster {
         if !may_go || ours < 2 || ours <= self.config.migration_barrier as usize {
             return;
         }
-        let most = self.nodes.iter().filter(|node| node.is_voter()).map(|node| node.replicas).max();
+        let most = self.nodes.iter().filter(|node| node.leads_shard()).map(|node| node.replicas).max();
         let has_most = |primary: &NodeId| self.nodes.get(*primary).is_some_and(|node| node.replicas == ours);
         if most != Some(ours) {
             return;

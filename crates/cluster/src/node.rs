@@ -155,6 +155,10 @@ pub(crate) struct Node {
     pub(crate) contact: Contact,
     /// The identity in the node's last heartbeat; `None` for nodes that have none.
     pub(crate) identity: Option<Identity>,
+    /// The node votes with and without slots; see `franchise`.
+    pub(crate) has_seat: bool,
+    /// Whether the node knows of such votes; `None` if it has sent nothing since this node started.
+    pub(crate) counts_seats: Option<bool>,
     /// The node has proved since this node started that it knows `cluster-secret`.
     pub(crate) is_proven: bool,
     /// The node has been told that this node knows it.
@@ -219,6 +223,8 @@ impl Node {
             greet: false,
             contact: Contact::Gossip,
             identity: None,
+            has_seat: false,
+            counts_seats: None,
             is_proven: false,
             is_confirmed: false,
             pledge: None,
@@ -325,6 +331,13 @@ impl Node {
         }
     }
 
+    /// Takes note of the node's epoch. The slots that are known for an earlier epoch may have other owners by now.
+    pub(crate) fn raise_epoch(&mut self, epoch: Epoch) {
+        if epoch > self.config_epoch {
+            (self.config_epoch, self.claims_heard) = (epoch, false);
+        }
+    }
+
     pub(crate) fn is_primary(&self) -> bool {
         self.role == Role::Primary
     }
@@ -333,8 +346,17 @@ impl Node {
         matches!(self.role, Role::Replica { .. })
     }
 
-    /// Whether it has a vote: primaries with slots do.
     pub(crate) fn is_voter(&self) -> bool {
+        self.has_seat || self.leads_shard()
+    }
+
+    /// Whether another node has announced that it never holds data.
+    pub(crate) fn is_witness(&self) -> bool {
+        self.identity.is_some_and(|identity| identity.is_witness)
+    }
+
+    /// Whether it is a primary with slots.
+    pub(crate) fn leads_shard(&self) -> bool {
         self.is_primary() && !self.slots.is_empty()
     }
 

@@ -4,7 +4,7 @@
 //! <id> <ip>:<port>@<bus port>[,<host name>] <flags> <primary or -> <ping> <pong> <epoch> <link> <slots...>
 //! vars currentEpoch <n> lastVoteEpoch <n> [nodes <id>,<key>=<value>[,...][;...]]
 //!      [granted|claimed <migration>:<node>:<epoch>:<slots>]... [dirty <slots>] [data <origin>]
-//!      [cluster <id>] [founding <pledge>] [balance <limits>]
+//!      [cluster <id>] [founding <pledge>] [balance <limits>] [seats <id>[,...]]
 //! ```
 //!
 //! CLUSTER NODES answers with the same lines, without the last one.
@@ -43,6 +43,8 @@ pub struct NodesConf {
     /// Slots of other shards whose keys here, if there are any, are out of date; see [`crate::SlotStates`].
     pub dirty: Slots,
     pub data: DataOrigin,
+    /// The nodes that vote with and without slots.
+    pub seats: Vec<NodeId>,
     pub(crate) balance: SavedBalance,
 }
 
@@ -195,6 +197,9 @@ impl NodesConf {
         if self.balance != SavedBalance::default() {
             let _ = write!(file, " balance {}", self.balance);
         }
+        if !self.seats.is_empty() {
+            let _ = write!(file, " seats {}", self.seats.iter().map(NodeId::to_string).collect::<Vec<_>>().join(","));
+        }
         file.push('\n');
         file
     }
@@ -204,7 +209,7 @@ impl NodesConf {
 fn vars(words: &[&[u8]]) -> Result<NodesConf, &'static str> {
     let (mut current, mut vote, mut granted, mut claimed) = (None, None, Vec::new(), Vec::new());
     let (mut dirty, mut data, mut balance) = (Slots::none(), DataOrigin::Primary, SavedBalance::default());
-    let (mut cluster, mut pledge) = (None, Pledge::default());
+    let (mut cluster, mut pledge, mut seats) = (None, Pledge::default(), Vec::new());
     for pair in words.chunks(2) {
         let [name, value] = pair else { return Err("a variable has no value") };
         let epoch = || number::<u64>(value).map(Epoch).ok_or("an epoch is not a number");
@@ -218,6 +223,10 @@ fn vars(words: &[&[u8]]) -> Result<NodesConf, &'static str> {
             b"data" if value == b"other-shard" => data = DataOrigin::OtherShard,
             b"founding" => pledge = Pledge::parse(value).ok_or("the plan of a new cluster is invalid")?,
             b"cluster" => cluster = Some(ClusterId::parse(value).ok_or("the cluster's ID is invalid")?),
+            b"seats" => {
+                let ids = value.split(|byte| *byte == b',').map(NodeId::parse);
+                seats = ids.collect::<Option<_>>().ok_or("the ID of a voter is invalid")?;
+            }
             // A later version may write more.
             b"balance" => balance = SavedBalance::parse(value).unwrap_or_default(),
             _ => {} // A later version may remember more.
@@ -225,7 +234,19 @@ fn vars(words: &[&[u8]]) -> Result<NodesConf, &'static str> {
     }
     let (current_epoch, last_vote_epoch) = current.zip(vote).ok_or("currentEpoch or lastVoteEpoch is missing")?;
     let nodes = Vec::new();
-    Ok(NodesConf { nodes, cluster, pledge, current_epoch, last_vote_epoch, granted, claimed, dirty, data, balance })
+    Ok(NodesConf {
+        nodes,
+        seats,
+        cluster,
+        pledge,
+        current_epoch,
+        last_vote_epoch,
+        granted,
+        claimed,
+        dirty,
+        data,
+        balance,
+    })
 }
 
 /// Reads what the variable `nodes` says about the nodes: `id,key=value[,...][;...]`

@@ -125,6 +125,11 @@ impl<T: Into<String>> From<Result<(), T>> for Answer {
 
 impl Cluster {
     pub(crate) fn on_ordered(&mut self, order: Order) -> Answer {
+        if self.is_unfit_for(&order) {
+            return Answer::Refused(
+                "This node is a witness and takes no data. Choose another node, or change its cluster-vote".into(),
+            );
+        }
         match order {
             Order::Meet { address } => {
                 self.greet(address, Contact::Order);
@@ -234,6 +239,7 @@ impl Cluster {
         self.migrating.clear();
         self.importing.clear();
         self.membership = crate::identity::Membership::default();
+        self.myself_mut().has_seat = false;
         self.joining = crate::joining::Joining::dismissed();
         self.balance = crate::balance::Balance::new(crate::balance::SavedBalance::default(), self.now.mono);
         let shard = ShardId::random(&mut self.rng);

@@ -204,7 +204,7 @@ impl Cluster {
     fn successor(&self, old: NodeId) -> Option<NodeId> {
         let follows = self.nodes.get(old)?.primary();
         let leads = |id: &NodeId| *id != self.me && self.nodes.get(*id).is_some_and(Node::is_primary);
-        let has_replaced = |node: &&Node| node.replaces == Some(old) && node.is_voter();
+        let has_replaced = |node: &&Node| node.replaces == Some(old) && node.leads_shard();
         follows.or_else(|| self.nodes.iter().find(has_replaced).map(|node| node.id)).filter(leads)
     }
 

@@ -10,12 +10,14 @@
 //! - `joining.rs`: clusters that form by themselves;
 //! - `upgrade.rs`: a cluster of the first release that is upgraded node by node;
 //! - `balance.rs`: nodes that get their work from a coordinator;
+//! - `franchise.rs`: replicas that vote;
 //! - `checks.rs`: the invariants;
 //! - `large.rs`: measurements of a large cluster;
 //! - `swarm.rs`: draws a cluster and its faults from a seed, ends the faults and demands that the nodes agree.
 
 mod balance;
 mod checks;
+mod franchise;
 mod isolation;
 mod joining;
 mod keys;
@@ -29,10 +31,10 @@ mod world;
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write as _;
     use std::ops::Range;
     use std::sync::atomic::{AtomicU64, Ordering};
 
+    use super::franchise::run_with_seats;
     use super::reshards::{STEPS, TROUBLES, Trouble};
     use super::swarm::{
         run, run_isolation, run_joining, run_merger, run_reshard, run_traced, run_transfers, run_upgrade,
@@ -40,10 +42,6 @@ mod tests {
     };
     use super::world::Fault;
     use crate::config::Planted;
-
-    /// Seeds that show an open fault: a node loses its own slots in a failover while it imports others. The elected primary then
-    /// follows it, and the slots have no owner.
-    const OPEN: [u64; 2] = [621, 1829];
 
     /// The seeds that a test run tries; `SIM_SEEDS=10000 cargo test -p quorate-cluster` tries more.
     fn seeds() -> Range<u64> {
@@ -68,17 +66,24 @@ mod tests {
     #[test]
     fn nothing_breaks_under_faults_and_all_agree_when_they_end() {
         for (seed, outcome) in play(seeds(), |seed| run(seed, None)) {
-            match outcome {
-                Err(_) if OPEN.contains(&seed) && std::env::var_os("SIM_SEED").is_none() => {
-                    // Past the capture of the test's output, so that CI repeats it.
-                    writeln!(std::io::stdout(), "SKIPPED cluster seed {seed}: it ends with slots that nobody serves")
-                        .unwrap();
-                }
-                Err(violation) => {
-                    panic!("seed {seed}: {violation}\nreplay: SIM_SEED={seed} SIM_SEEDS=1, trace: SIM_TRACE={seed}");
-                }
-                Ok(()) => {}
+            if let Err(violation) = outcome {
+                panic!("seed {seed}: {violation}\nreplay: SIM_SEED={seed} SIM_SEEDS=1, trace: SIM_TRACE={seed}");
             }
+        }
+    }
+
+    /// A node hears of a new epoch from a third one, and still knows the slots of the earlier epoch.
+    #[test]
+    fn old_slots_are_not_passed_on_with_a_new_epoch() {
+        assert_eq!([621, 1829].map(|seed| run(seed, None)), [Ok(()), Ok(())]);
+    }
+
+    #[test]
+    fn nothing_breaks_when_replicas_vote() {
+        let seeds = seeds();
+        let seeds = seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(4);
+        for (seed, outcome) in play(seeds, |seed| run_with_seats(seed, false).0) {
+            outcome.unwrap_or_else(|violation| panic!("seed {seed}: {violation}\ntrace: SIM_SEATS={seed}"));
         }
     }
 
@@ -239,9 +244,13 @@ mod tests {
     }
 
     /// Prints the trace of one seed: `SIM_TRACE=7 cargo test -p quorate-cluster prints -- --nocapture`. SIM_TRANSFERS selects a
-    /// seed of the slot migrations, and SIM_RESHARD one of the moves key by key.
+    /// seed of the slot migrations, SIM_SEATS one with replicas that vote, and SIM_RESHARD one of the moves key by key.
     #[test]
     fn a_named_seed_prints_its_trace() {
+        if let Some(seed) = std::env::var("SIM_SEATS").ok().and_then(|seed| seed.parse().ok()) {
+            let (outcome, trace) = run_with_seats(seed, true);
+            println!("{trace}{outcome:?}");
+        }
         if let Some(seed) = std::env::var("SIM_TRACE").ok().and_then(|seed| seed.parse().ok()) {
             let (outcome, trace) = run_traced(seed, None);
             println!("{trace}{outcome:?}");

@@ -58,7 +58,7 @@ impl Cluster {
         }
         let delay = self.rejoin_delay();
         // No node replaces a primary without slots. So one that has just joined can get slots at once.
-        if is_ok && self.myself().is_voter() && self.state.minority_at.is_some_and(|at| now.since(at) < delay) {
+        if is_ok && self.myself().leads_shard() && self.state.minority_at.is_some_and(|at| now.since(at) < delay) {
             self.state.is_stale = true;
             return;
         }
@@ -89,6 +89,6 @@ impl Cluster {
             Health::Failed { since } => self.now.mono.since(since) <= limit && replaceable.contains(&node.id),
             Health::Fine | Health::Suspected => true,
         };
-        self.nodes.iter().filter(|node| node.is_voter()).all(is_served)
+        self.nodes.iter().filter(|node| node.leads_shard()).all(is_served)
     }
 }

@@ -55,6 +55,10 @@ pub struct Info {
     pub known: usize,
     /// `cluster_size`
     pub size: usize,
+    /// `cluster_voters`
+    pub voters: usize,
+    /// `cluster_witness`
+    pub is_witness: bool,
     /// `cluster_current_epoch`
     pub current_epoch: Epoch,
     /// `cluster_my_epoch`
@@ -120,7 +124,9 @@ impl Cluster {
             suspected: slots(|node| node.health == Health::Suspected),
             failed: slots(Node::is_failed),
             known: self.nodes.len(),
-            size: self.voters(),
+            size: self.shard_count(),
+            voters: self.voters(),
+            is_witness: self.is_witness(),
             current_epoch: self.current_epoch,
             my_epoch: self.lead().config_epoch,
             sent: self.counts.sent.clone(),

@@ -27,7 +27,7 @@ pub use command_line::as_text;
 pub use config::{BusyReplyThreshold, Config};
 pub use directives::append_only::{AppendOnly, Fsync};
 pub use directives::clients::{ClientMemory, Clients, OutputBufferLimit, OutputBufferLimits};
-pub use directives::cluster::{BalanceBy, Cluster, EndpointKind, JoinAddress};
+pub use directives::cluster::{BalanceBy, Cluster, EndpointKind, JoinAddress, Vote};
 pub use directives::defrag::Defrag;
 pub use directives::encodings::Encodings;
 pub use directives::events::EventClasses;

@@ -142,7 +142,13 @@ fn serve(options: &Options, mut config: Config, user_lines: &[Kept]) -> anyhow::
 
 fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> anyhow::Result<()> {
     let seed = rand::random();
+    let is_witness = config.cluster.enabled && config.cluster.vote == quorate_config::Vote::Witness;
+    if is_witness {
+        // Huge pages would be most of its memory. A kernel without them refuses.
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
     let threads = match config.network.threads {
+        0 if is_witness => 1,
         // The number of CPUs that the process may use. The kernel is asked for it.
         0 => std::thread::available_parallelism().map_or(1, |count| count.get()),
         threads => threads,

@@ -13,7 +13,6 @@ use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::interface::Output;
 use crate::node::Node;
-use crate::nodes::Count;
 use crate::packet::Body;
 use crate::{Answer, NodeId, Order, SLOTS, Slots};
 
@@ -66,6 +65,11 @@ impl Balance {
 
     pub(crate) fn to_saved(&self) -> SavedBalance {
         self.balancer.to_saved()
+    }
+
+    /// Whether this node has announced its departure, and may stop.
+    pub(crate) fn is_released(&self) -> bool {
+        self.balancer.is_released
     }
 
     pub(crate) fn is_at_work(&self) -> bool {
@@ -170,7 +174,7 @@ impl Cluster {
             weight,
             lightest,
         };
-        Own { id: self.me, is_voter: me.is_voter(), report }
+        Own { id: self.me, is_voter: me.leads_shard(), report }
     }
 
     /// Whether this replica has all data of its primary.
@@ -179,8 +183,11 @@ impl Cluster {
     }
 
     fn scene(&self) -> Scene {
-        // A node with an unknown role could be mistaken for one without work.
-        let has_role = |node: &&Node| !node.is_in_handshake() && (node.is_primary() || node.primary().is_some());
+        // A node with an unknown role could be mistaken for one without work. A failed one gets none, and may have to be forgotten
+        // after its primary.
+        let has_role = |node: &&Node| {
+            !node.is_in_handshake() && (node.is_primary() || node.primary().is_some() || node.is_failed())
+        };
         let known = |node: &Node| Known {
             id: node.id,
             of: node.primary(),
@@ -188,10 +195,10 @@ impl Cluster {
             is_up: node.is_fine(),
             has_failed: node.is_failed(),
         };
-        let are_fine = self.nodes.count(Count::FineVoters) == self.nodes.count(Count::Voters);
+        let are_fine = self.nodes.iter().all(|node| node.is_fine() || !node.leads_shard());
         Scene {
             is_whole: self.is_ok() && self.nodes.own_all() && are_fine,
-            nodes: self.nodes.iter().filter(has_role).map(known).collect(),
+            nodes: self.nodes.iter().filter(has_role).filter(|node| !node.is_witness()).map(known).collect(),
         }
     }
 
@@ -291,7 +298,7 @@ impl Cluster {
         }
     }
 
-    /// CLUSTER BALANCE, or its part in CLUSTER INFO, which leaves the plan out.
+    /// CLUSTER BALANCE, or its part in CLUSTER INFO, which has only the first change of the plan.
     pub fn balance_view(&self, has_plan: bool) -> BalanceView {
         let (now, balancer) = (self.now, &self.balance.balancer);
         let limits = &balancer.limits;
@@ -311,6 +318,12 @@ impl Cluster {
             plan: Vec::new(),
             lacks: Vec::new(),
         };
+        if let (false, "paused" | "waiting", Some(office), Some(settings)) =
+            (has_plan, view.state, office, &self.config.balance)
+        {
+            let next = Table::new(&office.seats, &office.wishes(settings, limits)).next_change();
+            view.plan.extend(next.map(|change| change.to_string()));
+        }
         if let (true, Some(office), Some(settings)) = (has_plan, office, &self.config.balance) {
             let wishes = office.wishes(settings, limits);
             view.plan = plan::outlook(office.seats.clone(), &wishes).iter().map(Change::to_string).collect();

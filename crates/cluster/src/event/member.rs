@@ -9,6 +9,8 @@ pub enum MemberEvent {
     Belongs(ClusterId),
     Founded { cluster: ClusterId, shards: usize },
     HoldsKeys,
+    Seat { is_taken: bool },
+    CountsNoSeats(NodeId),
     Refused { node: NodeId, place: String, why: Refusal },
 }
 
@@ -28,8 +30,8 @@ pub enum Refusal {
 impl MemberEvent {
     pub(super) fn level(&self) -> Level {
         match self {
-            MemberEvent::Belongs(_) | MemberEvent::Founded { .. } => Level::Notice,
-            MemberEvent::HoldsKeys | MemberEvent::Refused { .. } => Level::Warning,
+            MemberEvent::Belongs(_) | MemberEvent::Founded { .. } | MemberEvent::Seat { .. } => Level::Notice,
+            MemberEvent::HoldsKeys | MemberEvent::CountsNoSeats(_) | MemberEvent::Refused { .. } => Level::Warning,
         }
     }
 }
@@ -44,6 +46,13 @@ impl std::fmt::Display for MemberEvent {
             MemberEvent::HoldsKeys => f.write_str(
                 "This node holds keys, so it founds no cluster with the nodes in cluster-join. Delete the keys, or run \
                  quorate cluster create",
+            ),
+            MemberEvent::Seat { is_taken: true } => f.write_str("This node votes from now on, also without slots"),
+            MemberEvent::Seat { is_taken: false } => f.write_str("This node no longer votes without slots"),
+            MemberEvent::CountsNoSeats(node) => write!(
+                f,
+                "cluster-vote has no effect, because node {node} runs Redis, Valkey or an older Quorate. Only primaries \
+                 with slots vote until that node is replaced"
             ),
             MemberEvent::Refused { node, place, why } => {
                 write!(f, "Packets of node {node} at {place} are refused: {why}")

@@ -1,7 +1,7 @@
 //! The sender's cluster, in 30 bytes of the header that Redis and Valkey don't use. They send zeros and ignore ours.
 //!
 //! ```text
-//! 0 version of this format   1 unused   2 cluster (8)   10 receiver (8)   18 seal (12)
+//! 0 version of this format   1 flags   2 cluster (8)   10 receiver (8)   18 seal (12)
 //! ```
 //!
 //! The seal proves that the sender knows the cluster's secret. The driver computes and checks it, over the whole packet
@@ -17,6 +17,8 @@ const SIZE: usize = 30;
 const VERSION: u8 = 1;
 /// Offset in the packet.
 const START: usize = 2216;
+const SEAT: u8 = 1;
+const WITNESS: u8 = 2;
 const SEAL: Range<usize> = START + 18..START + SIZE;
 
 /// The cluster of a packet's sender. Redis, Valkey and the first release of Quorate send none.
@@ -27,6 +29,10 @@ pub struct Identity {
     /// The beginning of the receiver's ID. `None` if the sender doesn't know the receiver, or if the packet is for
     /// several nodes.
     pub to: Option<u64>,
+    /// The sender votes, with and without slots.
+    pub has_seat: bool,
+    /// The sender never holds data.
+    pub is_witness: bool,
     /// The result of the receiver's check. It is not a part of the packet.
     pub proof: Proof,
 }
@@ -50,14 +56,16 @@ impl Identity {
         }
         let number = |at: usize| u64::from_be_bytes(std::array::from_fn(|index| bytes[at + index]));
         let to = Some(number(10)).filter(|to| *to != 0);
-        Ok(Some(Identity { cluster: ClusterId::of(number(2)), to, proof: Proof::None }))
+        let (has_seat, is_witness) = (bytes[1] & SEAT != 0, bytes[1] & WITNESS != 0);
+        Ok(Some(Identity { cluster: ClusterId::of(number(2)), to, has_seat, is_witness, proof: Proof::None }))
     }
 }
 
 pub(super) fn encode(identity: Option<Identity>, writer: &mut Writer<'_>) {
     let mut bytes = [0; SIZE];
-    if let Some(Identity { cluster, to, .. }) = identity {
+    if let Some(Identity { cluster, to, has_seat, is_witness, .. }) = identity {
         bytes[0] = VERSION;
+        bytes[1] = u8::from(has_seat) * SEAT + u8::from(is_witness) * WITNESS;
         bytes[2..10].copy_from_slice(&cluster.map_or(0, ClusterId::number).to_be_bytes());
         bytes[10..18].copy_from_slice(&to.unwrap_or(0).to_be_bytes());
     }

@@ -28,7 +28,13 @@ fn header() -> Header {
         paused: false,
         force_ack: false,
         knows_extensions: true,
-        identity: Some(Identity { cluster: ClusterId::of(0x0a0b), to: Some(0x0c0d), proof: Proof::None }),
+        identity: Some(Identity {
+            cluster: ClusterId::of(0x0a0b),
+            to: Some(0x0c0d),
+            has_seat: true,
+            is_witness: false,
+            proof: Proof::None,
+        }),
     }
 }
 
@@ -117,7 +123,7 @@ fn each_field_has_its_place() {
     assert_eq!((bytes[80], bytes[2127]), (3, 128));
     assert_eq!(bytes[2128..2168], id(5).digits());
     assert_eq!(&bytes[2168..2177], b"10.0.0.1\0");
-    assert_eq!(bytes[2216..2234], [1, 0, 0, 0, 0, 0, 0, 0, 10, 11, 0, 0, 0, 0, 0, 0, 12, 13]);
+    assert_eq!(bytes[2216..2234], [1, 1, 0, 0, 0, 0, 0, 0, 10, 11, 0, 0, 0, 0, 0, 0, 12, 13]);
     assert_eq!(bytes[2234..2246], [0; 12]);
     assert_eq!(bytes[2248..2250], 16379u16.to_be_bytes());
     assert_eq!(bytes[2250..2252], [0, 0x11]);

@@ -26,7 +26,7 @@ pub(crate) fn grow_and_shrink(seed: u64) -> Result<(), String> {
     let has_work = |machine: &Cluster| machine.is_replica() || !machine.myself().slots.is_empty();
     swarm.await_all("the new nodes to have work", |swarm| {
         let is_at_work = |host: &usize| swarm.world.machine(*host).is_some_and(has_work);
-        NEW.iter().all(is_at_work) && swarm.world.machine(0).is_some_and(|machine| machine.voters() == 4)
+        NEW.iter().all(is_at_work) && swarm.world.machine(0).is_some_and(|machine| machine.shard_count() == 4)
     })?;
     swarm.world.order(NEW[0], Order::Steer(Steering::Leave(true)));
     swarm.await_all("a node to be released", |swarm| view(swarm, NEW[0]).departure == "ready")?;

@@ -9,6 +9,8 @@ use crate::{Epoch, NodeId};
 pub(crate) struct Witness {
     /// The candidate that a voter chose in an epoch.
     votes: BTreeMap<(NodeId, Epoch), NodeId>,
+    /// The last epoch in which a candidate has voted for itself. A crash may erase this vote, so it counts only in a win.
+    own_votes: BTreeMap<NodeId, Epoch>,
     /// The winner of each epoch, for each cluster.
     winners: BTreeMap<(usize, Epoch), NodeId>,
 }
@@ -23,11 +25,18 @@ impl Witness {
         }
     }
 
+    pub(crate) fn stood(&mut self, candidate: NodeId, epoch: Epoch) {
+        self.own_votes.insert(candidate, epoch);
+    }
+
     /// In each cluster, an epoch has one winner, with the votes of a majority.
     pub(crate) fn won(&mut self, cluster: usize, epoch: Epoch, winner: NodeId, majority: usize) -> Result<(), String> {
         let before = *self.winners.entry((cluster, epoch)).or_insert(winner);
         if before != winner {
             return Err(format!("{before:?} and {winner:?} won with the votes of epoch {epoch}"));
+        }
+        if self.own_votes.get(&winner) == Some(&epoch) {
+            self.voted(winner, epoch, winner)?;
         }
         let votes = self.votes.iter().filter(|((_, of), candidate)| *of == epoch && **candidate == winner).count();
         match votes >= majority {

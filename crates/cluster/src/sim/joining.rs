@@ -174,7 +174,8 @@ impl Swarm {
         let cluster = machines[0].membership.cluster?;
         let is_whole = |machine: &&Cluster| {
             let knows_all = machines.iter().all(|other| machine.knows(other.id()));
-            let serves_all = machine.is_ok() && machine.nodes.own_all() && machine.voters() == machine.config.shards;
+            let serves_all =
+                machine.is_ok() && machine.nodes.own_all() && machine.shard_count() == machine.config.shards;
             knows_all && serves_all && machine.membership.cluster == Some(cluster)
         };
         machines.iter().all(is_whole).then_some(cluster)

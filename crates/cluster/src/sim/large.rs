@@ -154,7 +154,7 @@ fn watch_cut(swarm: &mut Swarm, cut: BTreeSet<usize>, timeout: Duration) -> Resu
     swarm.world.fault_at(begun, Fault::Partition(cut));
     loop {
         swarm.pass(LOOK)?;
-        let leads = |node: &Node| node.is_voter() && lost.contains(&node.id);
+        let leads = |node: &Node| node.leads_shard() && lost.contains(&node.id);
         let left =
             swarm.world.machine(witness).map_or(0, |machine| machine.nodes.iter().filter(|node| leads(node)).count());
         let spent = swarm.world.now.since(begun);

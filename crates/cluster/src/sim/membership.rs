@@ -21,7 +21,7 @@ impl World {
             machine.myself().is_primary() && machine.myself().slots.is_empty() && machine.imports.is_empty()
         };
         let Some(machine) = self.machine(host).filter(|machine| is_free(machine)) else { return };
-        let leading: Vec<NodeId> = machine.nodes.iter().filter(|node| node.is_voter()).map(|node| node.id).collect();
+        let leading: Vec<NodeId> = machine.nodes.iter().filter(|node| node.leads_shard()).map(|node| node.id).collect();
         if leading.is_empty() {
             return;
         }
@@ -46,7 +46,7 @@ impl World {
         let Some(machine) = self.machine(host) else { return false };
         let id = machine.id();
         let running = || (0..self.processes.len()).filter_map(|host| self.machine(host));
-        let is_fine = |primary: NodeId| running().any(|other| other.id() == primary && other.myself().is_voter());
+        let is_fine = |primary: NodeId| running().any(|other| other.id() == primary && other.myself().leads_shard());
         let is_spare = match machine.myself().primary() {
             Some(primary) => is_fine(primary) && !machine.nodes[primary].is_failed(),
             None => machine.imports.is_empty(),

@@ -179,7 +179,7 @@ pub(super) struct Swarm {
 }
 
 impl Swarm {
-    fn new(seed: u64, planted: Option<Planted>) -> Swarm {
+    pub(super) fn new(seed: u64, planted: Option<Planted>) -> Swarm {
         let mut rng = Rng::new(seed);
         let node_timeout = Duration::from_millis([500, 1000, 2000][rng.below(3) as usize]);
         let config = Config { node_timeout, planted, ..Config::default() };
@@ -271,7 +271,7 @@ impl Swarm {
         Ok(())
     }
 
-    fn play(&mut self) -> Result<(), String> {
+    pub(super) fn play(&mut self) -> Result<(), String> {
         self.form()?;
         self.world.dooms = self.has_faults;
         let end = self.world.now + self.length;

@@ -699,6 +699,12 @@ impl World {
         {
             self.violation.get_or_insert(violation);
         }
+        // A candidate's own vote is in no packet.
+        if let Event::VoteGranted { to, epoch } = event
+            && *to == self.id(host)
+        {
+            self.witness.stood(*to, *epoch);
+        }
         if let Event::ElectionWon(epoch) = event {
             let machine = &self.process(host).machine;
             let (id, majority) = (machine.id(), machine.majority());

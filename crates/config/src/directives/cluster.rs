@@ -72,6 +72,8 @@ pub struct Cluster {
     pub slot_stats: bool,
     /// `cluster-preferred-endpoint-type`: the kind of address that redirections contain.
     pub endpoint: EndpointKind,
+    /// `cluster-vote`
+    pub vote: Vote,
     /// `cluster-balance`: the cluster gives its nodes their work by itself.
     pub balance: bool,
     /// `cluster-balance-by`
@@ -109,6 +111,7 @@ impl Default for Cluster {
             announce_name: None,
             slot_stats: false,
             endpoint: EndpointKind::Ip,
+            vote: Vote::Primary,
             balance: false,
             balance_by: BalanceBy::Slots,
         }
@@ -148,6 +151,21 @@ impl JoinAddress {
         let is_complete = !host.is_empty() && host.bytes().all(is_host) && (bus_port.is_none() || port.is_some());
         is_complete.then(|| JoinAddress { text: word.into(), host: host.to_owned(), port, bus_port })
     }
+}
+
+/// When a node votes in failure detection and elections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Vote {
+    /// While it has slots.
+    Primary,
+    Always,
+    /// Always, and it takes no data.
+    Witness,
+}
+
+impl Choice for Vote {
+    const WORDS: &'static [(&'static str, Vote)] =
+        &[("primary", Vote::Primary), ("always", Vote::Always), ("witness", Vote::Witness)];
 }
 
 /// The measure by which `cluster-balance` shares the slots out.
@@ -418,6 +436,8 @@ pub(super) static TABLE: &[Spec] = &[
         .is(Flags::HIDDEN)
         .later(),
     switch("cluster-slot-stats-enabled", |c| c.cluster.slot_stats, |c, on| c.cluster.slot_stats = on).later(),
+    choice("cluster-vote", Vote::words, |c| c.cluster.vote.as_word(), |c, word| c.cluster.vote = Choice::named(word))
+        .ours(),
     switch("cluster-balance", |c| c.cluster.balance, |c, on| c.cluster.balance = on).ours(),
     choice(
         "cluster-balance-by",

@@ -190,14 +190,16 @@ pub(super) static TABLE: &[Spec] = &[
         |c, n| c.replication.unreplicated_max = from_millis(n),
     )
     .ours(),
-    switch("sync-replication", |c| c.replication.sync, |c, on| c.replication.sync = on).is(Flags::IMMUTABLE).ours(),
+    switch("sync-replication", |c| c.replication.sync, |c, on| c.replication.sync = on)
+        .is(Flags::IMMUTABLE.and(Flags::HIDDEN))
+        .ours(),
     number(
         "min-sync-replicas",
         decimal(0, INT),
         |c| c.replication.min_sync_replicas.into(),
         |c, n| c.replication.min_sync_replicas = n as u32,
     )
-    .is(Flags::IMMUTABLE)
+    .is(Flags::IMMUTABLE.and(Flags::HIDDEN))
     .ours(),
     special("sync-witnesses", get_witnesses, set_witnesses, Lines::Words).is(Flags::MANY).ours(),
     number(

@@ -150,7 +150,7 @@ fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
             "CHANGE-REPL-ID",
             "    Change the replication ID, so that replicas need a full sync when they reconnect.",
             "DROP-CLUSTER-PACKET-FILTER <type>",
-            "    Drop received packets of this type from the cluster bus; -1 drops none.",
+            "    Drop received packets of this type from the cluster bus; -1 drops none, -2 all.",
             "DIGEST",
             "    Return a fingerprint of the whole dataset.",
             "DIGEST-VALUE <key> [<key> ...]",

@@ -77,7 +77,7 @@ pub struct Node {
     guard: Arc<isolation::WriteGuard>,
     /// Output buffers of links.
     pub links: Links,
-    /// Packets of this type are dropped on receipt (DEBUG DROP-CLUSTER-PACKET-FILTER); none if it is negative.
+    /// Packets of this type are dropped on receipt (DEBUG DROP-CLUSTER-PACKET-FILTER); none with -1, all with -2.
     pub dropped_type: AtomicI64,
 }
 

@@ -121,8 +121,10 @@ pub fn judge(server: &Server, routing: &Routing, session: &mut Session, command:
         return Verdict::Refused(CommandError::text(CROSS_SLOT));
     }
     let may_write = asked.writes || spec.flags.has(Flags::MAY_REPLICATE);
+    // The target may have the slot already. Durable writes promise that no read is old.
+    let may_wait = may_write || server.settlement.is_on();
     match decide(routing, command, slot, asked, routing.speaks_otherwise(session)) {
-        Verdict::Here if may_write && routing.map.is_held(slot.index() as u16) => Verdict::Held,
+        Verdict::Here if may_wait && routing.map.is_held(slot.index() as u16) => Verdict::Held,
         verdict => verdict,
     }
 }
@@ -374,11 +376,14 @@ pub fn after_change(server: &Arc<Server>) {
     let published = server.published();
     let Some(routing) = &published.cluster else { return };
     let is_down = !routing.map.is_ok && !routing.reads_when_down;
+    // A primary that is about to follow its successor redirects all. The change of role would end them with an error.
+    let stays =
+        |slot| if published.role == Role::Primary { routing.map.is_ours(slot) } else { routing.map.is_held_here(slot) };
     crate::data::blocked::redirect(server, |slots, is_encrypted| {
         if is_down {
             return Some(CommandError::text("CLUSTERDOWN The cluster is down"));
         }
-        let moved = slots.iter().find(|slot| !routing.map.is_held_here(slot.index() as u16))?;
+        let moved = slots.iter().find(|slot| !stays(slot.index() as u16))?;
         let number = moved.index() as u16;
         Some(match routing.map.owner(number) {
             Some(node) => error(routing, number, Route::Moved(node), is_encrypted != routing.encrypted),

@@ -11,6 +11,8 @@ cluster-shards $SHARDS
 cluster-replicas $REPLICAS
 cluster-secret "$(quoted "$CLUSTER_SECRET")"
 cluster-balance yes
+# A pod without a volume returns as another node, and the vote of the lost one would be missed.
+cluster-vote $([ "$VOLUMES" = no ] && echo primary || echo always)
 cluster-node-timeout 5000
 cluster-announce-hostname $HOST
 availability-zone "${ZONE:-$MACHINE}"

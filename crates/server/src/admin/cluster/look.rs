@@ -118,6 +118,8 @@ pub(crate) fn info_of(node: &Node) -> String {
     line("cluster_size", &info.size);
     line("cluster_current_epoch", &info.current_epoch);
     line("cluster_my_epoch", &info.my_epoch);
+    line("cluster_voters", &info.voters);
+    line("cluster_witness", &u8::from(info.is_witness));
     if let Some(cluster) = info.cluster {
         line("cluster_id", &cluster);
     }
@@ -133,6 +135,8 @@ pub(crate) fn info_of(node: &Node) -> String {
         line("cluster_balance_state", &balance.state);
         line("cluster_balance_coordinator", &balance.coordinator.map(|id| id.to_string()).unwrap_or_default());
         line("cluster_balance_change", &balance.change.unwrap_or_default());
+        line("cluster_balance_next", &balance.plan.concat());
+        line("cluster_balance_forbidden", &balance.forbidden.join(","));
     }
     let closed = node.links.closed.load(std::sync::atomic::Ordering::Relaxed);
     line("total_cluster_links_buffer_limit_exceeded", &closed);

@@ -466,7 +466,8 @@ impl Bus {
             match decoded {
                 Ok((length, packet)) => {
                     let kind = packet::kind(&link.input[at..]).map(i64::from);
-                    let is_dropped = kind == Some(Bus::node(&self.server).dropped_type.load(Ordering::Relaxed));
+                    let dropped = Bus::node(&self.server).dropped_type.load(Ordering::Relaxed);
+                    let is_dropped = dropped == -2 || kind == Some(dropped);
                     at += length;
                     let link = link.id;
                     if let Some(packet) = packet.filter(|_| !is_dropped) {

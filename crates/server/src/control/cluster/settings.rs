@@ -1,7 +1,7 @@
 //! Translates the configuration for the cluster machine.
 
-use quorate_cluster::{Announce, BalanceSettings, ClientAddress, Config as Settings, Measure};
-use quorate_config::{BalanceBy, Config, Text};
+use quorate_cluster::{Announce, BalanceSettings, ClientAddress, Config as Settings, Franchise, Measure};
+use quorate_config::{BalanceBy, Config, Text, Vote};
 
 /// Distance of the bus port from the client port, unless `cluster-port` is set.
 pub(super) const BUS_OFFSET: u16 = 10000;
@@ -27,7 +27,13 @@ pub(super) fn of(config: &Config) -> Settings {
         seeds: cluster.join.len(),
         shards: cluster.shards.into(),
         replicas: cluster.replicas.into(),
-        balance: cluster.balance.then(|| balance(config)),
+        is_durable: config.replication.sync,
+        franchise: match cluster.vote {
+            Vote::Primary => Franchise::Primary,
+            Vote::Always => Franchise::Always,
+            Vote::Witness => Franchise::Witness,
+        },
+        balance: (cluster.balance && cluster.vote != Vote::Witness).then(|| balance(config)),
         announce: Announce {
             ip: text(&cluster.announce_ip).map(Into::into),
             port: if config.tls.cluster { tls } else { plain },
