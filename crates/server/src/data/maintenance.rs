@@ -16,6 +16,7 @@
 //!   clock.
 //! - No two clients agree on the notation of an IPv6 address with a port. So no message contains one.
 //! - redis-py follows MOVING to another host, but always to its old port.
+//! - node-redis follows MOVING without its subscriptions. So its subscribers stay, and get messages from the replica.
 //!
 //! Messages travel as mail to all network threads. An ordinary request pays nothing for them.
 
@@ -23,7 +24,7 @@ mod slots;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use quorate_cluster::Slots;
@@ -127,7 +128,8 @@ impl Notice {
         // An operator who sends FAILOVER and then INFO wants to see this server.
         let administers = |flags: Flags| flags.any(Flags::ADMIN.and(Flags::DANGEROUS));
         let moves = matches!(self.event, Event::Moving(_));
-        if moves && session.last_spec().is_some_and(|spec| administers(spec.flags)) {
+        let would_go_deaf = session.is_subscriber() && session.lib_name.starts_with(b"node-redis");
+        if moves && (would_go_deaf || session.last_spec().is_some_and(|spec| administers(spec.flags))) {
             return;
         }
         let recipient = Recipient {
@@ -228,6 +230,8 @@ pub struct Maintenance {
     pub moved: AtomicU64,
     /// Number of requests that had to wait for the end of a failover, or for slots that moved.
     pub waited: AtomicU64,
+    /// When the last failover ended that this server has allowed.
+    pub failed_over_at: Mutex<Option<Instant>>,
     moves: Mutex<slots::Moves>,
 }
 
@@ -277,6 +281,7 @@ impl Maintenance {
     /// Announces the end of a failover that this server has allowed. If it has succeeded, clients should connect to the
     /// new primary.
     pub fn end_failover(&self, server: &Server) {
+        *self.failed_over_at.lock() = Some(Instant::now());
         self.announce(server, Event::FailedOver);
         let config = server.config.load();
         // In a cluster, redirections lead clients to the new primary.

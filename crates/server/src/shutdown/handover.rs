@@ -56,12 +56,19 @@ impl Handover {
         let may_wait = options.failover && !options.now;
         match self {
             Handover::Due if may_wait && has_successor(server) => *self = begin(server),
+            // An operator or a pod's hook may have handed over a moment ago.
+            Handover::Due if !options.now && server.published().role != Role::Primary => {
+                let until = server.maintenance.failed_over_at.lock().map(|at| at + FAREWELL);
+                *self = until
+                    .filter(|until| Instant::now() < *until)
+                    .map_or(Handover::Over, |until| Handover::Farewell { until });
+            }
             Handover::UnderWay { thread, until }
                 if may_wait && !thread.is_finished() && Instant::now() < *until && !is_alone(server) => {}
             Handover::UnderWay { .. } if server.published().role != Role::Primary => {
                 *self = Handover::Farewell { until: Instant::now() + FAREWELL };
             }
-            Handover::Farewell { until } if may_wait && Instant::now() < *until => {}
+            Handover::Farewell { until } if !options.now && Instant::now() < *until => {}
             // The thread ends by itself. Its lines in the log say what has happened.
             Handover::Due | Handover::UnderWay { .. } | Handover::Farewell { .. } => *self = Handover::Over,
             Handover::Over => {}
