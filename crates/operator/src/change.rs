@@ -108,7 +108,7 @@ fn settle(cluster: &mut ClusterView) -> Result<()> {
 pub(crate) fn shares(cluster: &ClusterView, weights: &[String], use_empty: bool) -> Result<Vec<Share>> {
     let mut shares: Vec<Share> = cluster
         .primaries()
-        .filter(|member| use_empty || !member.reported.slots.is_empty())
+        .filter(|member| (use_empty && !member.is_witness) || !member.reported.slots.is_empty())
         .map(|member| Share { id: member.id(), slots: member.reported.slots.clone(), weight: 1.0 })
         .collect();
     for weight in weights {
@@ -177,7 +177,7 @@ pub(crate) fn create(
 /// It knows other nodes, or has slots or keys.
 fn empty_node(address: SocketAddr, credentials: &Credentials) -> Result<Member> {
     let (mut member, lines) = Member::connect(address, credentials)?;
-    if lines.len() > 1 || !member.reported.slots.is_empty() || member.node.say("DBSIZE")? != "0" {
+    if lines.len() > 1 || !member.reported.slots.is_empty() || member.node.count_keys()? > 0 {
         bail!(
             "node {address} is not empty: it knows other nodes, or has slots or keys; choose an empty node, or send it \
              CLUSTER RESET"
@@ -281,7 +281,7 @@ pub(crate) fn add(
     let id = joining.id();
     let is_known = cluster.member(id).is_some();
     let node = &mut joining.node;
-    if !is_known && (!node.say("CLUSTER INFO")?.contains("cluster_known_nodes:1\r") || node.say("DBSIZE")? != "0") {
+    if !is_known && (!node.say("CLUSTER INFO")?.contains("cluster_known_nodes:1\r") || node.count_keys()? > 0) {
         bail!("node {new} is not empty: it knows other nodes or has keys; choose an empty node");
     }
     let primary = match &follows {

@@ -32,6 +32,8 @@ pub(crate) struct Member {
     pub(crate) suspected: BTreeSet<NodeId>,
     /// Whether it supports atomic slot migration.
     pub(crate) is_atomic: bool,
+    /// It only votes, and refuses slots.
+    pub(crate) is_witness: bool,
 }
 
 pub(crate) struct ClusterView {
@@ -71,7 +73,9 @@ impl Member {
         let is_down = |line: &&SavedNode| line.flags.any(NodeFlags::SUSPECTED.and(NodeFlags::FAILED));
         let suspected = lines.iter().filter(is_down).map(|line| line.id).collect();
         let is_atomic = node.say("CLUSTER GETSLOTMIGRATIONS").is_ok();
-        Ok((Member { reported, address, node, view, known, suspected, is_atomic }, lines))
+        let is_witness =
+            reported.slots.is_empty() && node.say("CLUSTER INFO").is_ok_and(|info| info.contains("cluster_witness:1"));
+        Ok((Member { reported, address, node, view, known, suspected, is_atomic, is_witness }, lines))
     }
 
     /// Connects to a node that another one describes.

@@ -115,6 +115,12 @@ impl Node {
         Ok(text(&self.call(&words)?))
     }
 
+    /// The number of keys in all databases. A durable primary that may not lead refuses DBSIZE, but not INFO.
+    pub(crate) fn count_keys(&mut self) -> Result<u64> {
+        let keys = |line: &str| line.split_once(":keys=")?.1.split(',').next()?.parse::<u64>().ok();
+        Ok(self.say("INFO keyspace")?.lines().filter_map(keys).sum())
+    }
+
     /// Sends several requests at once, and returns their replies in order.
     ///
     /// # Errors

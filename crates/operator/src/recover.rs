@@ -114,7 +114,7 @@ fn best_replica<'s>(nodes: &'s [Survivor], primary: &str) -> Option<&'s Survivor
 
 impl Survivor {
     fn of(member: &mut Member) -> Result<Survivor> {
-        let keys = member.node.say("DBSIZE")?.parse()?;
+        let keys = member.node.count_keys()?;
         let info = member.node.say("INFO replication")?;
         // Unknown values are -1.
         let number = |name| field(&info, name).and_then(|value| value.parse::<u64>().ok());

@@ -95,7 +95,7 @@ pub(crate) fn summary(cluster: &mut ClusterView) -> Result<()> {
     for id in &primaries {
         let replicas = cluster.replicas(*id).count();
         let member = cluster.node(*id)?;
-        let keys: u64 = member.node.say("DBSIZE")?.parse()?;
+        let keys: u64 = member.node.count_keys()?;
         total += keys;
         let short = &id.to_string()[..8];
         println!(
@@ -141,7 +141,7 @@ impl<'p> Report<'p> {
 
 impl NodeReport {
     fn of(member: &mut Member) -> Result<NodeReport> {
-        let keys: u64 = member.node.say("DBSIZE")?.parse()?;
+        let keys: u64 = member.node.count_keys()?;
         let reported = &member.reported;
         Ok(NodeReport {
             id: reported.id.to_string(),

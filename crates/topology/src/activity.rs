@@ -136,6 +136,10 @@ pub struct Totals {
     pub misses: u64,
     /// CPU time in microseconds.
     pub cpu: u64,
+    /// Times that replies have waited for the sync set.
+    pub waits: u64,
+    /// The duration of these waits, in microseconds.
+    pub waited: u64,
 }
 
 impl Totals {
@@ -151,6 +155,8 @@ impl Totals {
             misses: info.number("keyspace_misses"),
             // The cast saturates.
             cpu: ((seconds("used_cpu_sys") + seconds("used_cpu_user")) * 1e6) as u64,
+            waits: info.number("sync_repl_waits"),
+            waited: info.number("sync_repl_wait_usec"),
         }
     }
 
@@ -168,6 +174,8 @@ impl Totals {
             hits: grown(self.hits, earlier.hits),
             misses: grown(self.misses, earlier.misses),
             cpu: grown(self.cpu, earlier.cpu),
+            waits: grown(self.waits, earlier.waits),
+            waited: grown(self.waited, earlier.waited),
         }
     }
 }
@@ -185,6 +193,10 @@ pub struct Work {
     pub misses: u64,
     /// CPU time in microseconds.
     pub cpu: u64,
+    /// Times that replies have waited for the sync set.
+    pub waits: u64,
+    /// The duration of these waits, in microseconds.
+    pub waited: u64,
 }
 
 impl Work {
@@ -197,6 +209,8 @@ impl Work {
             (&mut self.hits, other.hits),
             (&mut self.misses, other.misses),
             (&mut self.cpu, other.cpu),
+            (&mut self.waits, other.waits),
+            (&mut self.waited, other.waited),
         ] {
             *sum = sum.saturating_add(count);
         }
@@ -216,6 +230,11 @@ impl Work {
     pub fn hit_rate(&self) -> Option<f64> {
         let lookups = self.hits.saturating_add(self.misses);
         (lookups > 0).then(|| self.hits as f64 / lookups as f64)
+    }
+
+    /// The average wait of a reply for the sync set, in microseconds. None if no reply has waited.
+    pub fn reply_delay(&self) -> Option<u64> {
+        self.waited.checked_div(self.waits)
     }
 
     fn a_second(&self, count: u64) -> Option<f64> {

@@ -78,6 +78,10 @@ pub struct Balance {
     pub state: String,
     /// The change that is under way, with the addresses of its nodes; empty if there is none.
     pub change: String,
+    /// The next change, in the same form, while none is under way.
+    pub next: String,
+    /// The kinds of changes that an operator has forbidden.
+    pub forbidden: Vec<String>,
 }
 
 /// The cluster as one of its nodes sees it.
@@ -95,6 +99,8 @@ pub struct Cluster {
     pub members: Vec<Member>,
     /// The slots that the node has marked as migrating or importing.
     pub moving: Vec<OpenSlot>,
+    /// The node only votes, and takes no slots.
+    pub is_witness: bool,
     /// None if the cluster doesn't balance itself.
     pub balance: Option<Balance>,
 }
@@ -106,12 +112,20 @@ impl Cluster {
         let balance = state.get("cluster_balance_state").map(|balance| Balance {
             state: balance.to_owned(),
             change: state.get("cluster_balance_change").unwrap_or_default().to_owned(),
+            next: state.get("cluster_balance_next").unwrap_or_default().to_owned(),
+            forbidden: state
+                .get("cluster_balance_forbidden")
+                .unwrap_or_default()
+                .split_terminator(',')
+                .map(str::to_owned)
+                .collect(),
         });
         let mut cluster = Cluster {
             is_ok: state.get("cluster_state") == Some("ok"),
             assigned: state.number("cluster_slots_assigned"),
             ok: state.number("cluster_slots_ok"),
             epoch: state.number("cluster_current_epoch"),
+            is_witness: state.flag("cluster_witness"),
             balance,
             ..Cluster::default()
         };
@@ -128,6 +142,7 @@ impl Cluster {
             for Member { id, address, .. } in &cluster.members {
                 if let Some(address) = address {
                     balance.change = balance.change.replace(id.as_str(), &address.to_string());
+                    balance.next = balance.next.replace(id.as_str(), &address.to_string());
                 }
             }
         }

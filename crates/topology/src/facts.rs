@@ -139,6 +139,8 @@ pub struct Facts {
     /// The servers that must have a write before its client gets the reply. None without `sync-replication`, and for a
     /// replica.
     pub sync_members: Option<u64>,
+    /// The members of the sync set that are silent, so that writes wait for them.
+    pub sync_lagging: u64,
     /// Subscribers to the hellos of Sentinels. Most of them are Sentinels.
     pub listeners: u64,
     /// The primaries that a Sentinel watches. Empty for a server.
@@ -180,6 +182,7 @@ impl Facts {
             recent: None,
             complaints: complaints(&info),
             refusal: Refusal::of(&info).or_else(|| said_misconf(answers).then_some(Refusal::CannotSave)),
+            sync_lagging: info.number("sync_repl_lagging_members"),
             sync_members: info.get("sync_repl_members").map(|_| info.number("sync_repl_members")),
             listeners: listeners(answers),
             watched: if part == Part::Sentinel { watched(answers) } else { Vec::new() },

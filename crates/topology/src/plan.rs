@@ -24,7 +24,19 @@ pub enum Action {
     Remove(Address),
     /// Give each primary of the cluster the same number of slots.
     Rebalance,
+    /// Limit the automatic balance, or end a limit. The text has the arguments of CLUSTER SETBALANCE.
+    Steer(String),
 }
+
+/// The possible orders of [`Action::Steer`], with their titles.
+const STEERINGS: [(&str, &str); 6] = [
+    ("pause", "Pause the balance"),
+    ("resume", "Resume the balance"),
+    ("forbid slots", "Forbid moves of slots"),
+    ("allow slots", "Allow moves of slots"),
+    ("forbid replicas", "Forbid moves of replicas"),
+    ("allow replicas", "Allow moves of replicas"),
+];
 
 /// A command of a plan. An error reply stops the plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,6 +102,7 @@ impl Topology {
             Action::Add(node) => self.plan_addition(node),
             Action::Remove(node) => self.plan_removal(node),
             Action::Rebalance => self.plan_rebalance(),
+            Action::Steer(order) => self.plan_steering(order),
         }
     }
 
@@ -210,11 +223,22 @@ impl Topology {
         own.map(|own| own.slot_count()).or(told).unwrap_or(0)
     }
 
+    fn plan_steering(&self, order: &str) -> Result<Plan, String> {
+        let (_, title) = STEERINGS.iter().find(|(known, _)| *known == order).ok_or("the balance has no such order")?;
+        let takes_part = |facts: &Facts| facts.cluster.as_ref().is_some_and(|view| view.balance.is_some());
+        let (via, _) =
+            self.cluster_nodes().find(|(_, facts)| takes_part(facts)).ok_or("no node has cluster-balance yes")?;
+        let words = ["CLUSTER", "SETBALANCE"].into_iter().chain(order.split(' ')).map(str::to_owned).collect();
+        let command = Command { at: via.clone(), words, unless: None };
+        let step = PlanStep { text: format!("{via} passes the order on to all nodes"), command, effect: None };
+        Ok(Plan::of((*title).to_owned(), vec![step], Vec::new()))
+    }
+
     fn plan_rebalance(&self) -> Result<Plan, String> {
         let primaries: Vec<(&Address, &Cluster)> = self
             .cluster_nodes()
             .filter(|(_, facts)| facts.is_primary())
-            .filter_map(|(address, facts)| Some((address, facts.cluster.as_ref()?)))
+            .filter_map(|(address, facts)| Some((address, facts.cluster.as_ref().filter(|view| !view.is_witness)?)))
             .collect();
         let (via, _) = primaries.first().ok_or("there is no cluster, or none of its primaries answers")?;
         let owned =

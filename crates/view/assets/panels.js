@@ -16,6 +16,22 @@ export function problems(state, all, toggle) {
     rest > 0 && h("div", { class: "problem more" }, h("button", { class: "link-button", type: "button", onclick: toggle }, all ? "Show fewer" : `Show ${rest} more`)));
 }
 
+// The automatic balance, as its coordinator reports it. `request` plans an action.
+export function balance(state, request) {
+  const reports = state.nodes.filter((node) => node.state === "up").map((node) => node.cluster?.balance).filter(Boolean);
+  const report = reports.find((one) => !["coordinated", "no-coordinator"].includes(one.state)) ?? reports[0];
+  by("balance").hidden = !report;
+  if (!report) return;
+  by("balance-state").textContent = report.state;
+  const limit = (kind) => `${report.forbidden.includes(kind) ? "Allow" : "Forbid"} ${kind}`;
+  const orders = state.actions ? [report.state === "paused" ? "Resume" : "Pause", limit("slots"), limit("replicas")] : [];
+  const button = (name) => h("button", { class: "button", type: "button", onclick: () => request({ action: "balance", order: name.toLowerCase() }) }, `${name}…`);
+  show(by("balance-plan"), [report, orders],
+    h("p", {}, report.change ? `Now: ${report.change}.` : report.next ? `Next: ${report.next}.` : "No change is planned."),
+    report.forbidden.map((kind) => h("p", {}, `Moves of ${kind} are forbidden.`)),
+    orders.map(button));
+}
+
 // The numbers of finished jobs that the user has closed. A reload keeps them closed.
 const closed = new Set();
 try {
@@ -177,6 +193,8 @@ export function drawer(node, state, act, close) {
     fact("Offset", number(node.offset));
   }
   fact("Clients", node.load && `${number(node.load.clients)}${node.load.blocked ? `, ${number(node.load.blocked)} blocked` : ""}`);
+  fact("Sync set", node.sync_members && `${node.sync_members} servers${node.sync_lagging ? `, ${node.sync_lagging} lagging` : ""}`);
+  fact("Replies wait", node.recent?.reply_delay ? `${duration(node.recent.reply_delay)} on average` : null);
   fact("Follows", node.of);
   fact("Lag", node.lag_bytes !== null && node.lag_bytes !== undefined ? `${bytes(node.lag_bytes)}, acknowledged ${node.lag_seconds} s ago` : null);
   if (node.cluster) {

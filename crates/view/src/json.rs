@@ -79,6 +79,7 @@ fn said(topology: &Topology, node: &Node, facts: &Facts) -> Value {
         "lag_bytes": lag.map(|lag| lag.0),
         "lag_seconds": lag.map(|lag| lag.1),
         "sync_members": facts.sync_members,
+        "sync_lagging": facts.sync_lagging,
         "complaints": facts.complaints,
         "load": {
             "ops": load.ops,
@@ -107,6 +108,7 @@ fn recent(work: &Work) -> Value {
         "p99": rounded(work.durations.percentile(0.99)),
         "hit_rate": rounded(work.hit_rate()),
         "cores": rounded(work.cores()),
+        "reply_delay": work.reply_delay(),
     })
 }
 
@@ -137,7 +139,12 @@ fn cluster(cluster: &Cluster) -> Value {
             "other": cluster.member(&open.other).and_then(|member| member.address.as_ref()).map(Address::to_string),
             "leaves": open.leaves,
         })).collect::<Vec<_>>(),
-        "balance": cluster.balance.as_ref().map(|balance| json!({ "state": balance.state, "change": balance.change })),
+        "balance": cluster.balance.as_ref().map(|balance| json!({
+            "state": balance.state,
+            "change": balance.change,
+            "next": balance.next,
+            "forbidden": balance.forbidden,
+        })),
     })
 }
 

@@ -105,8 +105,8 @@ pub(crate) fn server_row(topology: &Topology, address: &Address, depth: usize) -
         (Role::Replica { is_linked: true, .. }, None) => "linked".to_owned(),
         (Role::Replica { is_syncing: true, .. }, _) => "syncing".to_owned(),
         (Role::Replica { .. }, _) => "no link".to_owned(),
-        _ => match facts.sync_members {
-            Some(members) => format!("offset {}, sync set of {members}", thousands(facts.offset)),
+        _ => match sync_set(facts) {
+            Some(sync_set) => format!("offset {}, {sync_set}", thousands(facts.offset)),
             None => format!("offset {}", thousands(facts.offset)),
         },
     };
@@ -155,6 +155,19 @@ pub(crate) fn ranges(slots: &[SlotRange]) -> String {
         }
         all => all.iter().map(range).collect::<Vec<_>>().join(" "),
     }
+}
+
+/// Describes the sync set of a primary. Without two answers of the server, the delay is the average since its start.
+pub(crate) fn sync_set(facts: &Facts) -> Option<String> {
+    let mut text = format!("sync set of {}", facts.sync_members?);
+    if facts.sync_lagging > 0 {
+        text += &format!(", {} lagging", facts.sync_lagging);
+    }
+    let ever = facts.totals.waited.checked_div(facts.totals.waits);
+    if let Some(micros) = facts.recent.as_ref().map_or(ever, |work| work.reply_delay()) {
+        text += &format!(", replies wait {:.1} ms", micros as f64 / 1000.0);
+    }
+    Some(text)
 }
 
 /// The automatic balance, as its coordinator reports it; empty if it is off.

@@ -179,6 +179,7 @@ fn action(body: &Value) -> Option<Action> {
         "add" => node().map(Action::Add),
         "remove" => node().map(Action::Remove),
         "rebalance" => Some(Action::Rebalance),
+        "balance" => Some(Action::Steer(body["order"].as_str()?.to_owned())),
         _ => None,
     }
 }

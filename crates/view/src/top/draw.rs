@@ -15,7 +15,7 @@ use super::rows::{self, Row};
 use super::ui_state::{Page, Sort, UiState};
 use crate::history::History;
 use crate::json;
-use crate::report::{conclusion, ranges};
+use crate::report::{conclusion, ranges, sync_set};
 use crate::text::{bytes, clock, plain, span, thousands};
 
 /// The data to show.
@@ -338,8 +338,8 @@ fn said_lines(topology: &Topology, address: &Address, facts: &Facts, lines: &mut
     lines.extend(facts.complaints.iter().map(|text| fact("problem", text).fg(Color::Yellow)));
     lines.push(fact("program", format!("{} {}, up for {}", json::make(facts.make), facts.version, span(facts.uptime))));
     match &facts.role {
-        Role::Primary => lines.push(match facts.sync_members {
-            Some(members) => fact("role", format!("primary with a sync set of {members} servers")),
+        Role::Primary => lines.push(match sync_set(facts) {
+            Some(sync_set) => fact("role", format!("primary with a {sync_set}")),
             None => fact("role", "primary"),
         }),
         Role::Sentinel => lines.push(fact("role", "sentinel")),
