@@ -17,7 +17,7 @@ pub(crate) fn run(words: &[String]) -> Result<ExitCode> {
     play.args(["--package", "quorate-interop", "--bin", "jepsen", "--"]).args(words);
     let needs_server = !words.iter().any(|word| word == "--help" || word == "-h");
     if needs_server && std::env::var_os("QUORATE_BINARY").is_none() {
-        let built = workspace::cargo().args(["build", "--quiet", "--package", "quorate-server"]).status();
+        let built = workspace::cargo().args(["build", "--quiet", "--package", "quorate"]).status();
         ensure!(built.context("can't build the server")?.success(), "the build of the server failed");
         play.env("QUORATE_BINARY", workspace::built(&workspace::metadata()?)?.join("debug/quorate"));
     }

@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use quorate_client::{Client, Reply};
 
+use crate::peers::{Newer, newer_server};
 use crate::server::{PATIENCE, await_that, binary, free_port, is_redis_installed, pause};
 
 /// The implementation that a process runs.
@@ -18,6 +19,16 @@ pub enum Make {
     Ours,
     /// Redis, as Debian packages it.
     Redis,
+    /// Valkey 9.1, which must be installed.
+    Valkey,
+}
+
+fn valkey() -> OsString {
+    newer_server(Newer::Valkey9).expect("the test has looked for Valkey").into_os_string()
+}
+
+fn free_address() -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()))
 }
 
 /// The name by which the Sentinels know the primary.
@@ -28,7 +39,7 @@ pub const NAME: &str = "mymaster";
 pub struct Process {
     child: Option<Child>,
     argv: Vec<OsString>,
-    port: u16,
+    address: SocketAddr,
     directory: tempfile::TempDir,
 }
 
@@ -38,11 +49,17 @@ impl Process {
     /// # Panics
     /// If it does not answer.
     pub fn server(make: Make, lines: &str) -> Process {
+        Process::server_at(free_address(), make, lines)
+    }
+
+    /// Like [`Process::server`], at an address of the loopback interface.
+    pub fn server_at(address: SocketAddr, make: Make, lines: &str) -> Process {
         let program = match make {
             Make::Ours => vec![binary(), "server".into()],
             Make::Redis => vec!["redis-server".into()],
+            Make::Valkey => vec![valkey()],
         };
-        Process::launch(program, &format!("save \"\"\n{lines}"))
+        Process::launch(address, program, &format!("save \"\"\n{lines}"))
     }
 
     /// Starts a Sentinel with `lines` in its configuration.
@@ -53,18 +70,19 @@ impl Process {
         let program = match make {
             Make::Ours => vec![binary(), "sentinel".into()],
             Make::Redis => vec!["redis-sentinel".into()],
+            Make::Valkey => vec!["sh".into(), "-c".into(), r#"exec "$0" "$1" --sentinel"#.into(), valkey()],
         };
-        Process::launch(program, lines)
+        Process::launch(free_address(), program, lines)
     }
 
-    fn launch(program: Vec<OsString>, lines: &str) -> Process {
-        let port = free_port();
+    fn launch(address: SocketAddr, program: Vec<OsString>, lines: &str) -> Process {
+        let (ip, port) = (address.ip(), address.port());
         let directory = tempfile::tempdir().expect("a temporary directory can be created");
         let file = directory.path().join("conf");
-        let text = format!("port {port}\nbind 127.0.0.1\ndir {}\n{lines}\n", directory.path().display());
+        let text = format!("port {port}\nbind {ip}\ndir {}\n{lines}\n", directory.path().display());
         std::fs::write(&file, text).expect("the file can be written");
         let argv = program.into_iter().chain([file.into_os_string()]).collect();
-        let mut process = Process { child: None, argv, port, directory };
+        let mut process = Process { child: None, argv, address, directory };
         process.start();
         process
     }
@@ -78,8 +96,8 @@ impl Process {
         let deadline = Instant::now() + PATIENCE;
         while self.call(&["PING"]) != Some(Reply::Simple(b"PONG".to_vec())) {
             let ended = self.child.as_mut().is_none_or(|child| !matches!(child.try_wait(), Ok(None)));
-            assert!(!ended, "the process on port {} has ended:\n{}", self.port, self.log());
-            assert!(Instant::now() < deadline, "the process on port {} does not answer:\n{}", self.port, self.log());
+            assert!(!ended, "the process on port {} has ended:\n{}", self.port(), self.log());
+            assert!(Instant::now() < deadline, "the process on port {} does not answer:\n{}", self.port(), self.log());
             pause();
         }
     }
@@ -123,11 +141,11 @@ impl Process {
     }
 
     pub fn port(&self) -> u16 {
-        self.port
+        self.address.port()
     }
 
     pub fn address(&self) -> SocketAddr {
-        SocketAddr::from((Ipv4Addr::LOCALHOST, self.port))
+        self.address
     }
 
     pub fn file(&self) -> std::path::PathBuf {
@@ -182,7 +200,7 @@ impl Drop for Process {
             let log = self.log();
             let lines: Vec<&str> = log.lines().collect();
             let end = lines[lines.len().saturating_sub(60)..].join("\n");
-            println!("---- the end of the log of port {}\n{end}", self.port);
+            println!("---- the end of the log of port {}\n{end}", self.port());
         }
     }
 }

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::deployment::Make;
 use crate::faults::Lan;
+use crate::peers::Newer;
 use crate::server::{Server, await_that, free_port};
 use crate::shards::ask;
 
@@ -86,6 +87,7 @@ fn form(make: Make, count: usize) -> Option<Vec<Server>> {
         let node = match make {
             Make::Ours => Server::start(&options),
             Make::Redis => Server::start_redis(&options, None)?,
+            Make::Valkey => Server::start_newer(Newer::Valkey9, &options, None)?,
         };
         assert_eq!(ask(&node, &format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1)), "OK");
         if index < primaries {
@@ -156,6 +158,7 @@ pub fn table(costs: &[Cost]) -> String {
         let name = match make {
             Make::Ours => "Quorate",
             Make::Redis => "Redis",
+            Make::Valkey => "Valkey",
         };
         let bytes = bytes.map_or("-".to_owned(), |bytes| format!("{bytes:.0}"));
         text += &format!("| {name} | {cpu:.0} | {packets:.2} | {bytes} | {} |\n", memory / 1024);

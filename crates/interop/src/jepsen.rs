@@ -4,7 +4,8 @@
 //! Each server has a host of its own, which is a network namespace (`faults/lan.rs`). `deployment.rs` starts the
 //! servers and Sentinels, and `operator.rs` promotes servers where no Sentinel does. `workload.rs` has the clients,
 //! which reach the primary through `link.rs`. `nemesis.rs` causes the faults. `history.rs` stores the results of all
-//! requests, and `serializable.rs` judges them. It knows nothing about the servers. docs/jepsen.md is the manual.
+//! requests. `serializable.rs` and `second_opinion.rs` judge them, and know nothing about the servers.
+//! docs/jepsen.md is the manual.
 
 mod deployment;
 mod disk;
@@ -12,6 +13,7 @@ mod history;
 mod link;
 mod nemesis;
 mod operator;
+mod second_opinion;
 mod serializable;
 mod workload;
 
@@ -34,6 +36,8 @@ pub struct Plan {
     pub topology: Topology,
     /// How long faults are played.
     pub length: Duration,
+    /// Transactions per second, of all clients together.
+    pub rate: u64,
     /// The faults to choose from.
     pub faults: Vec<Fault>,
     /// The program of another server to test, without durable writes; `None` for Quorate.
@@ -53,6 +57,8 @@ pub struct Run {
     /// A line for each fault.
     pub faults: Vec<String>,
     pub report: Report,
+    /// The anomalies that the crate `adya` finds.
+    pub second_opinion: Vec<String>,
     /// The reason if the deployment did not recover.
     pub trouble: Option<String>,
     /// The file with the history.
@@ -63,7 +69,7 @@ pub struct Run {
 
 impl Run {
     pub fn is_good(&self) -> bool {
-        self.report.is_clean() && self.trouble.is_none()
+        self.report.is_clean() && self.second_opinion.is_empty() && self.trouble.is_none()
     }
 
     /// Explains the anomalies, and lists the faults.
@@ -80,6 +86,10 @@ impl fmt::Display for Run {
         let [ok, fail, info] = self.counts;
         let (all, faults) = (ok + fail + info, self.faults.len());
         write!(f, "{all} operations, {ok} ok, {fail} fail, {info} info, {faults} faults: {}", self.report)?;
+        match self.second_opinion.is_empty() {
+            true => f.write_str("; adya: valid")?,
+            false => write!(f, "; adya: {}", self.second_opinion.join(", "))?,
+        }
         f.write_str(if self.trouble.is_some() { "; NOT RECOVERED" } else { "" })
     }
 }
@@ -92,9 +102,12 @@ pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
     if plan.faults.contains(&Fault::PowerOffAll) && !plan.has_disks {
         return Err("power-off-all needs --disks: without them, no server would have any data afterwards".to_owned());
     }
+    if plan.faults.contains(&Fault::Migration) && plan.topology != Topology::Cluster {
+        return Err("migration needs --topology cluster".to_owned());
+    }
     let mut rng = Rng::new(seed);
     let mut deployment = Deployment::start(plan, &mut rng)?;
-    let clients = Clients::start(&deployment, rng.next_u64());
+    let clients = Clients::start(&deployment, plan.rate, rng.next_u64());
     let mut faults = Vec::new();
     let played = nemesis::play(&mut deployment, &plan.faults, plan.length, &mut rng, &mut faults);
     let (history, read) = clients.finish(&deployment);
@@ -110,10 +123,12 @@ pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
         deployment.hosts.keep_directory();
     }
     drop(deployment);
+    let stored = std::fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
     Ok(Run {
         counts: [Outcome::Ok, Outcome::Fail, Outcome::Info].map(count),
         faults,
         report: serializable::check(&history),
+        second_opinion: second_opinion::anomalies(&stored)?,
         trouble: played.and(read).and(written).err(),
         history: file,
         folder,

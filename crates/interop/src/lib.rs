@@ -11,6 +11,7 @@ mod checker;
 pub mod cluster;
 pub mod dashboard;
 pub mod dataset;
+pub mod delay;
 pub mod deployment;
 pub mod differential;
 pub mod faults;
@@ -23,6 +24,7 @@ pub mod pseudo_terminal;
 mod server;
 pub mod shards;
 pub mod soak;
+pub mod steady;
 
 pub use checker::{Model, Record, linearize};
-pub use server::{PATIENCE, Server, await_that, binary, free_port, is_redis_installed, pause};
+pub use server::{PATIENCE, Server, await_that, binary, free_port, is_measurement, is_redis_installed, pause};

@@ -121,14 +121,32 @@ impl BackgroundWriter {
     ///
     /// # Panics
     /// If the program reports an error.
-    pub fn end(mut self) {
+    pub fn end(self) {
+        println!("{}", self.outcome().unwrap_or_else(|output| panic!("{output}")));
+    }
+
+    /// Like [`BackgroundWriter::end`], and returns the output.
+    ///
+    /// # Errors
+    /// The output, if the program reports an error.
+    pub fn outcome(mut self) -> Result<String, String> {
         std::fs::write(self.directory.path().join("stop"), "").expect("the file can be written");
         let (mut out, mut errors) = (String::new(), String::new());
         self.lines.read_to_string(&mut out).expect("the output is text");
         let pipe = self.child.stderr.as_mut().expect("its errors are a pipe");
         pipe.read_to_string(&mut errors).expect("the output is text");
         let status = self.child.wait().expect("it is a child process");
-        assert!(status.success() && out.ends_with("all is well\n"), "{status}\n{}{out}\n{errors}", self.first);
-        println!("{out}");
+        match out.strip_suffix("all is well\n").filter(|_| status.success()) {
+            Some(out) => Ok(out.to_owned()),
+            None => Err(format!("{status}\n{}{out}{errors}", self.first)),
+        }
+    }
+}
+
+impl Drop for BackgroundWriter {
+    fn drop(&mut self) {
+        // The program may have ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
     }
 }

@@ -15,6 +15,12 @@ use crate::peers::{Newer, newer_server};
 /// Time limit for an operation that normally ends at once.
 pub const PATIENCE: Duration = Duration::from_secs(30);
 
+/// Whether `QUORATE_MEASURE` is set. Tests then use their full load, and require limits of time that only an idle machine
+/// can keep.
+pub fn is_measurement() -> bool {
+    std::env::var_os("QUORATE_MEASURE").is_some()
+}
+
 /// Waits 2 ms between two polls. A test that polls without a pause takes the processor from the servers.
 pub fn pause() {
     std::thread::park_timeout(Duration::from_millis(2));

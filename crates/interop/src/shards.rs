@@ -3,6 +3,7 @@
 use quorate_client::Reply;
 
 use crate::deployment::Make;
+use crate::peers::Newer;
 use crate::server::await_that;
 use crate::server::{Server, free_port};
 
@@ -21,6 +22,7 @@ pub fn node(make: Make) -> Option<(Server, u16)> {
     let server = match make {
         Make::Ours => Server::start(&[&options[..], &["--network-threads", "1"]].concat()),
         Make::Redis => Server::start_redis(&options, None)?,
+        Make::Valkey => Server::start_newer(Newer::Valkey9, &options, None)?,
     };
     Some((server, bus))
 }

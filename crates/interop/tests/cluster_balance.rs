@@ -2,22 +2,16 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
-use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{Cluster, call};
-use quorate_interop::{PATIENCE, Server, await_that, binary, free_port};
+use quorate_interop::steady::{Plan, Steady};
+use quorate_interop::{PATIENCE, Server, await_that, binary, free_port, is_measurement};
 
 const OPTIONS: [&str; 6] = ["--cluster-balance", "yes", "--cluster-node-timeout", "3000", "--network-threads", "1"];
-const KEYS: usize = 500;
 /// The new nodes must have work after this time.
 const LIMIT: Duration = Duration::from_secs(10);
-/// A failed test must not leave a client that writes forever.
-const LONGEST: Duration = Duration::from_secs(180);
 
 /// Lets a node meet the first one of the cluster.
 fn join(cluster: &Cluster, node: &Server) {
@@ -46,33 +40,6 @@ fn has_work(node: &Server) -> bool {
     myself.contains("slave") || myself.split(' ').count() > 8
 }
 
-/// Writes to the owner of a key, and follows redirections. Any other error is one too many.
-fn write(clients: &mut HashMap<SocketAddr, Client>, owner: &mut SocketAddr, key: usize, value: usize) {
-    for _ in 0..8 {
-        let client = clients.entry(*owner).or_insert_with(|| Client::connect(*owner, PATIENCE).unwrap());
-        match client.call(&["SET", &format!("key:{key}"), &value.to_string()]) {
-            Ok(Reply::Simple(_)) => return,
-            Ok(Reply::Error(text)) if text.starts_with(b"MOVED ") => {
-                let text = String::from_utf8(text).unwrap();
-                *owner = text.rsplit(' ').next().unwrap().parse().unwrap();
-            }
-            other => panic!("{owner} answers a write with {other:?}"),
-        }
-    }
-    panic!("no end of redirections for key:{key}");
-}
-
-/// Writes all keys again and again. Returns the value that they have in the end.
-fn write_until(stop: &AtomicBool, start: SocketAddr) -> usize {
-    let (mut clients, mut owners) = (HashMap::new(), vec![start; KEYS]);
-    let (begun, mut round) = (Instant::now(), 0);
-    while !stop.load(Ordering::Relaxed) && begun.elapsed() < LONGEST {
-        round += 1;
-        owners.iter_mut().enumerate().for_each(|(key, owner)| write(&mut clients, owner, key, round));
-    }
-    round
-}
-
 /// Adds two nodes, and removes one of them. Returns the time until both had work.
 fn grow_and_shrink(cluster: &mut Cluster) -> Duration {
     let begun = Instant::now();
@@ -99,23 +66,17 @@ fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client(
     let redis = Server::start_redis(&["--cluster-enabled", "yes", "--cluster-port", &bus], None);
     redis.iter().for_each(|redis| join(&cluster, redis));
     await_that("the balance has a coordinator", || has_state(&cluster, "balanced"));
-    let (stop, start) = (AtomicBool::new(false), cluster.node(0).address());
-    let (took, value) = std::thread::scope(|scope| {
-        let writer = scope.spawn(|| write_until(&stop, start));
-        let took = grow_and_shrink(&mut cluster);
-        stop.store(true, Ordering::Relaxed);
-        (took, writer.join().expect("no write fails"))
-    });
-    assert!(took < LIMIT, "the new nodes had to wait for {took:?}");
+    let rate = if is_measurement() { 20_000 } else { 2000 };
+    let client =
+        Steady::start(Plan { seeds: vec![cluster.node(0).address()], rate, patience: PATIENCE, password: None });
+    let took = grow_and_shrink(&mut cluster);
     cluster.nodes[3] = None;
     let known = (4 + usize::from(redis.is_some())).to_string();
     cluster.await_all("the others forget the node that has left", |node| info(node, "cluster_known_nodes") == known);
-    let mut router = cluster.router(0);
-    for key in 0..KEYS {
-        let key = format!("key:{key}");
-        let found = router.call(key.as_bytes(), &[b"GET", key.as_bytes()]);
-        assert_eq!(found, Reply::Bulk(value.to_string().into()), "{key}");
-    }
+    let report = client.finish();
+    println!("both nodes had work after {took:.1?}; {rate} requests a second: {report}");
+    assert!(took < LIMIT && report.errors.is_empty() && report.lost == 0);
+    assert!(!is_measurement() || report.latency(0.999) <= Duration::from_millis(50));
     if let Some(redis) = redis {
         assert!(!has_work(&redis) && !redis.log().contains("eceived unknown"), "{}", redis.log());
     }

@@ -13,11 +13,15 @@ const TAKEN_MAX: Duration = Duration::from_millis(500);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 fn play(name: &str) -> Option<Row> {
+    play_in(name, false)
+}
+
+fn play_in(name: &str, is_durable: bool) -> Option<Row> {
     if !are_possible() {
         return None;
     }
     let case = CASES.iter().find(|case| case.name == name).expect("the fault exists");
-    let plan = Plan { node_timeout: None, length: Duration::from_secs(4) };
+    let plan = Plan { node_timeout: None, length: Duration::from_secs(4), is_durable };
     let row = run(case, &plan).unwrap_or_else(|why| panic!("{name}: {why}"));
     print!("{}", table(std::slice::from_ref(&row)));
     assert_eq!(row.lost.0, 0, "clients that follow redirections must lose no write");
@@ -43,5 +47,19 @@ fn a_replica_that_is_cut_off_changes_nothing() {
     if let Some(row) = play("partition-replica") {
         assert_eq!((row.lost, row.promoted), ((0, 0), None));
         assert!(row.outage < row.apart + PAUSE_MAX, "{row:?}");
+    }
+}
+
+#[test]
+fn a_durable_primary_that_is_cut_off_loses_nothing_although_its_clock_jumps_back() {
+    if let Some(row) = play_in("clock-jump", true) {
+        assert_eq!((row.lost, row.overlap), ((0, 0), Duration::ZERO), "{row:?}");
+    }
+}
+
+#[test]
+fn replicas_that_vote_replace_two_of_three_primaries() {
+    if let Some(row) = play_in("partition-two", true) {
+        assert_eq!((row.lost, row.overlap), ((0, 0), Duration::ZERO), "{row:?}");
     }
 }

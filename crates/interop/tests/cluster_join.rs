@@ -1,5 +1,5 @@
 //! Tests nodes that form a cluster by themselves, and nodes that stay outside: those of another cluster, and those
-//! without the secret. Also tests a cluster that has lost most of its primaries.
+//! without the secret. Also tests a cluster that has lost most of its primaries, and one with a witness.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
@@ -10,7 +10,8 @@ use quorate_client::Reply;
 use quorate_interop::cluster::{Cluster, call, slot};
 use quorate_interop::deployment::Make;
 use quorate_interop::shards::{ask, form, node};
-use quorate_interop::{Server, await_that, binary, free_port};
+use quorate_interop::steady::{Plan, Steady};
+use quorate_interop::{Server, await_that, binary, free_port, is_measurement};
 use quorate_stdx::Rng;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -78,7 +79,7 @@ fn for_all_keys(nodes: Vec<Server>, command: &str) -> (Vec<Server>, Vec<Reply>) 
 
 #[test]
 fn six_nodes_form_one_cluster_whatever_the_order_of_their_starts() {
-    for seed in 0..3 {
+    for seed in 0..if is_measurement() { 20 } else { 2 } {
         let mut rng = Rng::new(seed);
         let seeds = free_ports(6);
         let mut left = seeds.clone();
@@ -89,8 +90,8 @@ fn six_nodes_form_one_cluster_whatever_the_order_of_their_starts() {
         let begun = Instant::now();
         await_cluster(&nodes);
         let (nodes, replies) = for_all_keys(nodes, "SET");
-        // 5 s, and a margin for a busy machine.
-        assert!(begun.elapsed() < Duration::from_secs(10), "seed {seed}: it took {:?}", begun.elapsed());
+        println!("order {seed}: all slots accept writes after {:.1?}", begun.elapsed());
+        assert!(begun.elapsed() < Duration::from_secs(if is_measurement() { 5 } else { 10 }));
         assert!(replies.iter().all(|reply| *reply == Reply::Simple(b"OK".to_vec())), "{replies:?}");
         let count_replicas = || ask(&nodes[0], "CLUSTER NODES").lines().filter(|line| line.contains("slave")).count();
         await_that("each primary has a replica", || count_replicas() == 3);
@@ -235,4 +236,65 @@ fn one_command_recovers_a_cluster_that_has_lost_its_majority() {
     }
     let (_, replies) = for_all_keys(nodes, "SET");
     assert!(replies.iter().all(|reply| *reply == Reply::Simple(b"OK".to_vec())), "{replies:?}");
+}
+
+/// A witness, a primary and a replica, in this order.
+fn shard_with_witness() -> Vec<Server> {
+    let seeds = free_ports(3);
+    let start = |(ports, vote): (&Ports, &str)| {
+        let options = options(*ports, &seeds);
+        let more =
+            ["--cluster-shards", "1", "--cluster-node-timeout", "1000", "--appendonly", "no", "--cluster-vote", vote];
+        Server::start_at(ports.0, &options.iter().map(String::as_str).chain(more).collect::<Vec<_>>())
+    };
+    let mut nodes: Vec<Server> = seeds.iter().zip(["witness", "always", "always"]).map(start).collect();
+    let is_replica = |node: &Server| ask(node, "INFO replication").contains("master_link_status:up");
+    let works = |node| info(node, "cluster_voters").unwrap() == "3" && info(node, "cluster_state").unwrap() == "ok";
+    await_that("all three nodes vote", || nodes.iter().all(works) && nodes.iter().any(is_replica));
+    nodes.sort_by_key(is_replica);
+    nodes
+}
+
+#[test]
+fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
+    // A stopped process is as silent as a dead machine.
+    for (signal, limit) in [(Signal::KILL, 500), (Signal::STOP, 1500)] {
+        for (victim, name) in ["witness", "primary", "replica"].into_iter().enumerate() {
+            let nodes = shard_with_witness();
+            let seeds = nodes.iter().map(Server::address).collect();
+            let client = Steady::start(Plan { seeds, rate: 4000, patience: Duration::from_millis(50), password: None });
+            kill_process(Pid::from_raw(nodes[victim].pid().try_into().unwrap()).unwrap(), signal).unwrap();
+            await_that("the others agree", || ask(&nodes[(victim + 1) % 3], "CLUSTER NODES").contains(",fail "));
+            let report = client.finish();
+            println!("{signal:?} to the {name}: {report}");
+            assert_eq!(report.lost, 0);
+            assert!(!is_measurement() || report.latency(1.0) <= Duration::from_millis(limit));
+        }
+    }
+}
+
+#[test]
+fn a_witness_takes_no_data_and_does_not_vote_beside_redis() {
+    let nodes = shard_with_witness();
+    let (witness, primary) = (&nodes[0], ask(&nodes[1], "CLUSTER MYID"));
+    for order in [format!("REPLICATE {primary}"), "ADDSLOTS 1".to_owned(), format!("SETSLOT 1 IMPORTING {primary}")] {
+        assert!(ask(witness, &format!("CLUSTER {order}")).contains("This node is a witness"), "{order}");
+    }
+    let status = Command::new(binary()).args(["status", &witness.address().to_string()]).output().unwrap();
+    assert!(status.status.success(), "{}", String::from_utf8_lossy(&status.stdout));
+    let rebalance = Command::new(binary())
+        .args(["cluster", "rebalance", "--yes", &witness.address().to_string()])
+        .output()
+        .unwrap();
+    assert!(rebalance.status.success(), "{}", String::from_utf8_lossy(&rebalance.stderr));
+    let memory = std::fs::read_to_string(format!("/proc/{}/status", witness.pid())).unwrap();
+    memory.lines().filter(|line| line.starts_with("Rss")).for_each(|line| println!("witness: {line}"));
+
+    let Some((redis, bus)) = node(Make::Redis) else { return };
+    meet(witness, &redis, bus);
+    await_that("only the primary votes", || nodes.iter().all(|node| info(node, "cluster_voters").unwrap() == "1"));
+    assert!(witness.log().contains("cluster-vote has no effect"));
+    await_that("Redis sees a cluster that works", || {
+        count_known(&redis) == 4 && info(&redis, "cluster_state").unwrap() == "ok"
+    });
 }

@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use quorate_interop::browser::Browser;
+use quorate_interop::cluster::Cluster;
 use quorate_interop::dashboard::{Dashboard, barriers, picture};
 use quorate_interop::deployment::{Deployment, Make, NAME, Process};
 use quorate_interop::shards::{self, ask};
@@ -98,4 +99,49 @@ fn a_failover_under_sentinels_is_explained_in_a_few_sentences() {
         assert!(found.is_empty(), "{found:#?}");
     }
     assert_eq!(browser.console_errors(), Vec::<String>::new());
+}
+
+#[test]
+fn the_balance_is_paused_read_and_limited_on_the_page() {
+    let Some(browser) = Browser::start(1440, 1100) else { return };
+    let cluster = Cluster::form(1, 0, &["--cluster-balance", "yes"]);
+    let dashboard = Dashboard::watch(&[cluster.node(0).address()], &["--actions"]);
+    browser.open(&dashboard.url());
+    let shows = |text: &str| {
+        browser.await_that(&format!("return document.getElementById('balance').innerText.includes('{text}')"))
+    };
+    let order = |order: &str| json!({ "action": "balance", "order": order });
+    shows("Pause…");
+    assert_eq!(dashboard.order("/api/plan", &order("pause 1 FLUSHALL")).0, 409);
+    dashboard.carry_out(&order("pause"));
+    let (new, bus) = shards::node(Make::Ours).unwrap();
+    assert_eq!(ask(&new, "CONFIG SET cluster-balance yes"), "OK");
+    assert_eq!(ask(cluster.node(0), &format!("CLUSTER MEET 127.0.0.1 {} {bus}", new.port())), "OK");
+    shows(&format!("Next: {} gives slots to {}", cluster.node(0).address(), new.address()));
+    shows("Resume…");
+    browser.save_screenshot(&picture("balance.png"));
+    assert_eq!(barriers(&browser).unwrap_or_default(), [""; 0]);
+    dashboard.carry_out(&order("forbid slots"));
+    shows("Moves of slots are forbidden");
+    shows("No change is planned");
+}
+
+#[test]
+fn a_durable_primary_shows_its_sync_set_and_the_delay_of_replies() {
+    let Some(browser) = Browser::start(1440, 1100) else { return };
+    let primary = Process::server(Make::Ours, "sync-replication yes");
+    let _replica =
+        Process::server(Make::Ours, &format!("sync-replication yes\nreplicaof 127.0.0.1 {}", primary.port()));
+    let dashboard = Dashboard::watch(&[primary.address()], &[]);
+    await_nodes(&dashboard, 2);
+    browser.open(&dashboard.url());
+    browser.await_that("return document.querySelectorAll('.graph .node').length === 2");
+    browser.run(
+        "[...document.querySelectorAll('#table tbody tr')].find((row) => row.innerText.includes('primary')).click()",
+    );
+    await_that("the page shows both", || {
+        primary.call(&["SET", "key", "value"]);
+        let text = browser.run("return document.getElementById('drawer').textContent").to_string();
+        text.contains("Sync set2 servers") && text.contains("Replies wait")
+    });
 }

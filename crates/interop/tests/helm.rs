@@ -4,14 +4,16 @@
 
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
-use quorate_interop::await_that;
 use quorate_interop::browser::http;
 use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::Router;
 use quorate_interop::faults::{Lan, are_possible};
 use quorate_interop::pods::{Pods, render};
+use quorate_interop::steady::{Plan, Steady};
+use quorate_interop::{PATIENCE, await_that, is_measurement};
 use serde_json::{Value, json};
 
 /// The manifests of a release. `None` if Helm is not installed.
@@ -180,11 +182,14 @@ fn a_cluster_forms_moves_grows_and_shrinks() {
     let first = names(0..6);
     let first: Vec<&str> = first.iter().map(String::as_str).collect();
     pods.kill(&first);
+    let begun = Instant::now();
     for (host, pod) in first.iter().enumerate() {
         pods.start(pod, (host + 1) % 6);
     }
     await_cluster(&pods, 6, 3);
     assert_all_keys(&pods);
+    println!("with new addresses, the cluster has all keys after {:.1?}", begun.elapsed());
+    assert!(!is_measurement() || begun.elapsed() <= Duration::from_secs(10));
 
     pods.scale("quorate", 8);
     pods.start("quorate-6", 6);
@@ -228,14 +233,25 @@ fn a_shard_without_volumes_restarts_pod_by_pod_and_keeps_its_keys() {
         let primary = (0..6).find(|primary| follows(&replica, *primary))?;
         Some([(host, replica), (primary, format!("quorate-{primary}"))])
     });
+    let seeds = (0..6).map(|host| (Lan::ip(host), 6379).into()).collect();
+    let plan = Plan { seeds, rate: 2000, patience: PATIENCE, password: Some(pods.password()) };
+    let client = pods.within("quorate-0", || Steady::start(plan));
+    let mut order = shard.unwrap().to_vec();
+    if is_measurement() {
+        let others: Vec<_> = names(0..6).into_iter().enumerate().filter(|pod| !order.contains(pod)).collect();
+        order.extend(others);
+    }
     // The second pod ends while the first one may still be without its copy.
-    for (host, pod) in shard.unwrap() {
+    for (host, pod) in order {
         pods.stop(&[&pod]);
         pods.start(&pod, host);
         await_that("the new pod is ready", || pods.is_fine(&pod, "readinessProbe"));
     }
     await_cluster(&pods, 6, 3);
     assert_all_keys(&pods);
+    let report = client.finish();
+    println!("{report}");
+    assert!(report.lost == 0 && report.errors.is_empty());
 }
 
 /// A Secret with a certificate, as cert-manager writes it.

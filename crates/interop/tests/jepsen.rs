@@ -11,15 +11,17 @@ fn play(topology: Topology, faults: Vec<Fault>, server: Option<PathBuf>) -> Opti
     if !are_possible() {
         return None;
     }
-    let plan = Plan { topology, length: Duration::from_secs(1), faults, server, has_disks: false, keeps_folder: false };
+    let has_disks = faults.contains(&Fault::PowerOffAll);
+    let plan =
+        Plan { topology, length: Duration::from_secs(1), rate: 1000, faults, server, has_disks, keeps_folder: false };
     let run = run(&plan, 1).unwrap_or_else(|why| panic!("{why}"));
     println!("{run}\n{}", run.details());
     Some(run)
 }
 
 #[test]
-fn durable_writes_stay_strictly_serializable_in_a_kill_and_a_partition() {
-    if let Some(run) = play(Topology::Sentinel, vec![Fault::Kill, Fault::Partition], None) {
+fn durable_writes_stay_strictly_serializable_in_a_kill_a_partition_and_a_clock_jump() {
+    if let Some(run) = play(Topology::Sentinel, vec![Fault::Kill, Fault::Partition, Fault::Clock], None) {
         assert!(run.is_good(), "{run}");
     }
 }
@@ -29,6 +31,13 @@ fn a_server_without_durable_writes_is_caught() {
     let Some(valkey) = newer_server(Newer::Valkey9) else { return };
     // The primary comes back without data before the operator replaces it.
     if let Some(run) = play(Topology::Replication, vec![Fault::Kill], Some(valkey)) {
-        assert!(!run.report.is_clean(), "{run}");
+        assert!(!run.report.is_clean() && !run.second_opinion.is_empty(), "{run}");
+    }
+}
+
+#[test]
+fn with_appendfsync_always_all_servers_may_lose_power_at_once() {
+    if let Some(run) = play(Topology::Replication, vec![Fault::PowerOffAll], None) {
+        assert!(run.is_good() && run.counts[0] > run.counts[2], "{run}");
     }
 }

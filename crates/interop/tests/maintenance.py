@@ -1,8 +1,9 @@
-"""Tests redis-py during planned operations. Arguments: a file, and the ports of the servers or Sentinels.
+"""Uses redis-py during planned operations. Arguments: a file, and the ports of the servers or Sentinels.
 
-MODE is plain, sentinel or cluster. MAINTENANCE_CONNECTIONS is the number of connections. It uses all kinds of requests
-until the file exists, and fails if the application gets an error or a write is lost."""
+It sends all kinds of requests until the file exists, and fails if the application gets an error or a write is lost.
+maintenance.rs explains the variables of the environment."""
 
+import collections
 import os
 import sys
 import threading
@@ -12,98 +13,104 @@ import redis
 from redis.cluster import ClusterNode, RedisCluster
 from redis.sentinel import Sentinel
 
-PATIENCE = 300
+PATIENCE = 30
 SCRIPT = "return redis.call('INCR', KEYS[1])"
+# Each connection sends 20 requests in this time, in seconds.
+ROUND = 0.05
 
 stop, ports = sys.argv[1], [int(word) for word in sys.argv[2:]]
-mode = os.environ["MODE"]
-connections = int(os.environ.get("MAINTENANCE_CONNECTIONS", 4))
-longest = float(os.environ.get("MAINTENANCE_P999_MS", 5000))
-deadline = time.monotonic() + PATIENCE
-durations, errors, writes = [], [], []
+mode, connections = os.environ["MODE"], int(os.environ["CONNECTIONS"])
+options = {} if os.environ["LISTENS"] == "true" else {"protocol": 2}
+durations, errors, lost = [], collections.Counter(), []
 
 
 def open_client():
     if mode == "cluster":
-        return RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", port) for port in ports])
+        return RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", port) for port in ports], **options)
     if mode == "sentinel":
-        return Sentinel([("127.0.0.1", port) for port in ports], socket_timeout=2).master_for("mymaster")
-    return redis.Redis(port=ports[0])
+        # Unlike the others, this client repeats nothing by default. It gets the retries of a plain one.
+        retry = redis.Redis().get_retry()
+        return Sentinel([("127.0.0.1", port) for port in ports], **options).master_for("mymaster", retry=retry)
+    return redis.Redis("127.0.0.1", ports[0], **options)
 
 
-def run(name, increments, request):
-    """Runs a request of the application. Returns the number of increments that were acknowledged."""
+def run(name, requests, call):
+    """Returns whether a call of the application has succeeded. It stands for this number of requests."""
     began = time.perf_counter()
     try:
-        request()
+        call()
     except Exception as error:
-        errors.append(f"{name}: {error!r}")
-        return 0
-    durations.append(time.perf_counter() - began)
-    return increments
+        errors[f"{name}: {type(error).__name__} {str(error)[:80]}"] += 1
+        return False
+    durations.extend([time.perf_counter() - began] * requests)
+    return True
 
 
-def batch(client, key, is_transaction):
+def batch(key, count, is_transaction):
     with client.pipeline(transaction=is_transaction) as pipeline:
-        pipeline.incr(key)
-        pipeline.incr(key)
+        for _ in range(count):
+            pipeline.incr(key)
         pipeline.execute()
 
 
-def pop(client, key):
-    assert client.blpop([key], timeout=30), "no element"
+def pop(key):
+    assert client.blpop([key], timeout=2), "no element"
 
 
 def work(number):
-    client, key, count = open_client(), f"{{redis-py:{number}}}", 0
+    key, count, due = f"{{redis-py:{number}}}", 0, began + ROUND * number / connections
     while not os.path.exists(stop):
-        assert time.monotonic() < deadline, "timed out: the file does not exist"
+        time.sleep(max(0, due - time.monotonic()))
+        due += ROUND
         count += run("INCR", 1, lambda: client.incr(key))
-        if number == 0 and count == 1:
-            print("writing", flush=True)
-        count += run("pipeline", 2, lambda: batch(client, key, False))
-        count += run("MULTI", 2, lambda: batch(client, key, True))
+        count += 12 * run("pipeline", 12, lambda: batch(key, 12, False))
+        count += 2 * run("MULTI", 4, lambda: batch(key, 2, True))
         count += run("EVAL", 1, lambda: client.eval(SCRIPT, 1, key))
-        run("RPUSH", 0, lambda: client.rpush(f"{key}:queue", "element"))
-        run("BLPOP", 0, lambda: pop(client, f"{key}:queue"))
-    value = int(client.get(key) or 0)
+        if run("RPUSH", 1, lambda: client.rpush(f"{key}:queue", "element")):
+            run("BLPOP", 1, lambda: pop(f"{key}:queue"))
     # The library may repeat a write whose reply was lost.
-    if value < count:
-        errors.append(f"{key}: {count - value} writes were lost")
-    writes.append(count)
+    lost.append(max(0, count - int(client.get(key) or 0)))
 
 
-def subscribe():
-    subscription = open_client().pubsub()
-    subscription.subscribe("news")
-    return subscription
+def wait(name, call):
+    """Repeats a call that blocks, until it returns something."""
+    results = []
+    while not any(results):
+        if not run(name, 0, lambda: results.append(call())):
+            time.sleep(ROUND)
 
 
-def hear(subscription):
-    """Returns the next message, and the subscription, which is a new one if its server has ended."""
-    try:
-        return subscription.get_message(timeout=0.1), subscription
-    except redis.ConnectionError:
-        return None, subscribe()
-
-
-threads = [threading.Thread(target=work, args=(number,)) for number in range(connections)]
-subscription = subscribe()
-for thread in threads:
+def start(target, *arguments):
+    thread = threading.Thread(target=target, args=arguments, daemon=True)
     thread.start()
-while any(thread.is_alive() for thread in threads):
-    _, subscription = hear(subscription)
-assert len(writes) == connections, f"a thread has failed: {errors[:20]}"
-publisher = open_client()
-while True:
-    assert time.monotonic() < deadline, "timed out: the subscription has ended"
-    publisher.publish("news", "hello")
-    message, subscription = hear(subscription)
-    if message and message["type"] == "message":
-        break
+    return thread
+
+
+client = open_client()
+subscription = client.pubsub(ignore_subscribe_messages=True)
+subscription.subscribe("redis-py")
+if mode == "cluster":
+    # The retries of the cluster client don't cover this connection.
+    subscription.connection.retry = redis.Redis().get_retry()
+waiters = [
+    start(wait, "subscription", lambda: subscription.get_message(timeout=1)),
+    start(wait, "waiting BLPOP", lambda: client.blpop(["redis-py"], timeout=1)),
+]
+began = time.monotonic()
+workers = [start(work, number) for number in range(connections)]
+print("writing", flush=True)
+for worker in workers:
+    worker.join()
+ended = time.monotonic()
+assert len(lost) == connections, f"a thread has failed: {errors}"
+client.rpush("redis-py", "element")
+while any(waiter.is_alive() for waiter in waiters) and time.monotonic() < ended + PATIENCE:
+    client.publish("redis-py", "hello")
+    time.sleep(ROUND)
+errors.update("a subscriber or a blocked client gets nothing" for waiter in waiters if waiter.is_alive())
 durations.sort()
-p999 = durations[int(len(durations) * 0.999)] * 1000
-print(f"redis-py, {mode}: {sum(writes)} writes, p99.9 {p999:.1f} ms, {len(errors)} errors")
-assert not errors, "\n".join(errors[:20])
-assert p999 <= longest, f"the p99.9 is above {longest} ms"
+p999, rate = durations[int(len(durations) * 0.999)] * 1000, len(durations) / (ended - began)
+print(f"redis-py: {rate:.0f} requests/s, p99.9 {p999:.1f} ms, {sum(lost)} lost, {errors.total()} errors {dict(errors)}")
+if errors or any(lost) or p999 > float(os.environ["P999_MS"]):
+    sys.exit(1)
 print("all is well")

@@ -2,9 +2,13 @@
 //! by SIGTERM. redis-py, ioredis and node-redis send all kinds of requests meanwhile (`maintenance.py`,
 //! `maintenance.js`). They fail if the application gets an error, or if a write is lost.
 //!
-//! These tests run on request only, because some libraries still report errors while servers restart.
-//! `MAINTENANCE_ROUNDS` is the number of times that the operations are repeated. `MAINTENANCE_CONNECTIONS` is the number
-//! of connections of each library (default 4). `MAINTENANCE_P999_MS` limits the p99.9 of the requests (default 5000).
+//! | variable | effect |
+//! | --- | --- |
+//! | `QUORATE_MEASURE` | 20,000 requests a second over 50 connections, and a p99.9 of at most 50 ms |
+//! | `MAINTENANCE_VALKEY` | the same operations with Valkey |
+//! | `MAINTENANCE_RESP2` | the libraries don't listen to notifications |
+//!
+//! The scripts get the kind of deployment as `MODE`, and `CONNECTIONS`, `LISTENS` and `P999_MS`.
 //!
 //! If a library is not installed, it is left out with a message. `cargo xtask peers` installs them.
 
@@ -13,23 +17,22 @@
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Output};
+use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::slot;
-use quorate_interop::deployment::Make::Ours;
-use quorate_interop::deployment::{Deployment, NAME, Process};
+use quorate_interop::deployment::{Deployment, Make, NAME, Process};
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{PATIENCE, await_that, binary, free_port};
+use quorate_interop::{PATIENCE, await_that, binary, free_port, is_measurement};
 
 const SERVER: &str = "repl-diskless-sync-delay 0\nenable-debug-command yes";
 
-/// How often to repeat the operations; 0 if the tests were not asked for.
-fn rounds() -> usize {
-    let rounds = std::env::var("MAINTENANCE_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(0);
-    if rounds == 0 {
-        println!("SKIPPED maintenance: MAINTENANCE_ROUNDS is not set");
-    }
-    rounds
+fn make() -> Make {
+    if std::env::var_os("MAINTENANCE_VALKEY").is_some() { Make::Valkey } else { Make::Ours }
+}
+
+fn clients_listen() -> bool {
+    std::env::var_os("MAINTENANCE_RESP2").is_none()
 }
 
 /// Starts the installed libraries. Each writes until [`end`].
@@ -44,19 +47,36 @@ fn start(mode: &str, seeds: &[Process]) -> Vec<BackgroundWriter> {
         of_node("ioredis", "ioredis"),
         of_node("node-redis", "@redis/client"),
     ];
-    let start = |mut program: Command| {
-        program.env("MODE", mode);
-        BackgroundWriter::start(program, seeds.iter().map(Process::port))
+    let (connections, limit) = if is_measurement() { ([6, 22, 22], "50") } else { ([3; 3], "30000") };
+    let listens = clients_listen().to_string();
+    let start = |(program, connections): (Option<Command>, usize)| {
+        let mut program = program?;
+        program.envs([
+            ("MODE", mode),
+            ("CONNECTIONS", &connections.to_string()),
+            ("LISTENS", &listens),
+            ("P999_MS", limit),
+        ]);
+        Some(BackgroundWriter::start(program, seeds.iter().map(Process::port)))
     };
-    programs.into_iter().flatten().map(start).collect()
+    programs.into_iter().zip(connections).filter_map(start).collect()
 }
 
 fn end(libraries: Vec<BackgroundWriter>) {
-    libraries.into_iter().for_each(BackgroundWriter::end);
+    let outcomes: Vec<_> = libraries.into_iter().map(BackgroundWriter::outcome).collect();
+    outcomes.iter().for_each(|(Ok(output) | Err(output))| print!("{output}"));
+    assert!(outcomes.iter().all(Result::is_ok));
+}
+
+/// Lets the clients work between two operations: for 3 s in a measurement, as an operator would.
+fn rest() {
+    let end = Instant::now() + Duration::from_millis(if is_measurement() { 3000 } else { 300 });
+    await_that("the next operation is due", || Instant::now() >= end);
 }
 
 /// Restarts a server as an operator does.
 fn restart(server: &mut Process) {
+    rest();
     server.signal("-TERM");
     await_that("the server has ended", || server.ended() == Some(true));
     server.start();
@@ -66,10 +86,19 @@ fn ok() -> Option<Reply> {
     Some(Reply::Simple(b"OK".to_vec()))
 }
 
-fn follow(primary: &Process) -> Process {
-    let replica = Process::server(Ours, &format!("{SERVER}\nreplicaof 127.0.0.1 {}", primary.port()));
-    await_link(&replica);
-    replica
+/// A primary and a replica. As on two machines, they have the same port.
+fn pair() -> [Process; 2] {
+    let port = free_port();
+    let start = |ip: &str, lines: &str| {
+        Process::server_at(
+            SocketAddr::new(ip.parse().unwrap(), port),
+            make(),
+            &format!("{SERVER}\nreplica-announce-ip {ip}\n{lines}"),
+        )
+    };
+    let servers = [start("127.0.0.1", ""), start("127.0.0.2", &format!("replicaof 127.0.0.1 {port}"))];
+    await_link(&servers[1]);
+    servers
 }
 
 fn await_link(replica: &Process) {
@@ -77,49 +106,59 @@ fn await_link(replica: &Process) {
 }
 
 fn hand_over(from: &Process, to: &Process) {
-    let port = to.port().to_string();
+    rest();
     // The replica may need a moment to be online.
-    await_that("the failover begins", || from.call(&["FAILOVER", "TO", "127.0.0.1", &port]) == ok());
+    await_that("the failover begins", || {
+        from.call(&["FAILOVER", "TO", &to.address().ip().to_string(), &to.port().to_string()]) == ok()
+    });
     await_that("the replica leads", || to.info("replication", "role").as_deref() == Some("master"));
     await_link(from);
 }
 
 #[test]
-fn clients_of_one_primary_notice_no_failover() {
-    let rounds = rounds();
-    if rounds == 0 {
-        return;
+fn clients_of_one_primary_notice_no_failover_and_no_restart() {
+    let [mut first, mut second] = pair();
+    let libraries = start("plain", std::slice::from_ref(&first));
+    restart(&mut second);
+    await_link(&second);
+    hand_over(&first, &second);
+    // Other clients know no address but that of this server.
+    if clients_listen() {
+        assert_eq!(first.call(&["CONFIG", "REWRITE"]), ok());
+        restart(&mut first);
+        await_link(&first);
     }
-    let primary = Process::server(Ours, SERVER);
-    let replica = follow(&primary);
-    let servers = [primary, replica];
-    let libraries = start("plain", &servers[..1]);
-    for _ in 0..rounds {
-        hand_over(&servers[0], &servers[1]);
-        hand_over(&servers[1], &servers[0]);
-    }
+    hand_over(&second, &first);
+    rest();
     end(libraries);
 }
 
 #[test]
 fn clients_of_sentinels_notice_no_failover_and_no_restart() {
-    let rounds = rounds();
-    if rounds == 0 {
-        return;
-    }
-    let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
+    let mut deployment = Deployment::start(&[make(); 3], &[make(); 3], "").unwrap();
     let libraries = start("sentinel", &deployment.sentinels);
-    for _ in 0..rounds {
+    let fail_over = |deployment: &Deployment| {
+        rest();
         let old = deployment.servers[deployment.await_stable_roles()].port();
         let order = || deployment.sentinels[0].call(&["SENTINEL", "FAILOVER", NAME, "COORDINATED"]);
         await_that("the Sentinel starts the failover", || order() == ok());
-        deployment.await_successor(old);
-        for index in 0..deployment.servers.len() {
+        let new = &deployment.servers[deployment.await_successor(old)];
+        let follows = |server: &Process| std::fs::read_to_string(server.file()).unwrap().contains("replicaof 127");
+        await_that("all servers have stored their roles", || {
+            deployment.servers.iter().all(|server| follows(server) == (server.port() != new.port()))
+        });
+    };
+    fail_over(&deployment);
+    for index in 0..deployment.servers.len() {
+        // Valkey doesn't hand over by itself.
+        if deployment.await_stable_roles() == index && make() == Make::Valkey {
+            fail_over(&deployment);
             deployment.await_stable_roles();
-            restart(&mut deployment.servers[index]);
         }
-        deployment.await_stable_roles();
+        restart(&mut deployment.servers[index]);
     }
+    deployment.await_stable_roles();
+    rest();
     end(libraries);
 }
 
@@ -129,7 +168,12 @@ fn leads(node: &Process) -> bool {
 
 /// Starts a cluster of `primaries` primaries with one replica each.
 fn cluster(primaries: usize) -> Vec<Process> {
-    let node = |_| Process::server(Ours, &format!("{SERVER}\ncluster-enabled yes\ncluster-port {}", free_port()));
+    let node = |_| {
+        Process::server(
+            make(),
+            &format!("{SERVER}\nshutdown-on-sigterm failover\ncluster-enabled yes\ncluster-port {}", free_port()),
+        )
+    };
     let nodes: Vec<Process> = (0..2 * primaries).map(node).collect();
     let addresses = nodes.iter().map(|node| node.address().to_string());
     let mut create = Command::new(binary());
@@ -155,39 +199,50 @@ fn await_cluster(nodes: &[Process]) {
     await_that("the cluster works", || nodes.iter().all(|node| works(node) && is_whole(node)));
 }
 
-/// Moves the slots from 1000 to 1999 to another primary.
-fn move_slots(nodes: &[Process]) {
-    let key = (0..).map(|number: u32| number.to_string()).find(|key| slot(key.as_bytes()) == 1000).unwrap();
-    let owns = |node: &&Process| matches!(node.call(&["EXISTS", &key]), Some(Reply::Int(_)));
-    let source = nodes.iter().find(owns).expect("a primary owns these slots");
-    let target = nodes.iter().find(|node| leads(node) && node.port() != source.port()).unwrap();
+fn move_slots(source: &Process, target: &Process, (first, last): (u16, u16)) {
+    let key = (0..).map(|number: u32| number.to_string()).find(|key| slot(key.as_bytes()) == first).unwrap();
     let Some(Reply::Bulk(id)) = target.call(&["CLUSTER", "MYID"]) else { panic!("the node has no ID") };
-    let id = String::from_utf8(id).unwrap();
-    let order = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "1000", "1999", "NODE", &id];
-    assert_eq!(source.call(&order), ok());
-    await_that("the slots have moved", || owns(&target));
+    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", id.escape_ascii());
+    assert_eq!(source.call(&order.split(' ').collect::<Vec<_>>()), ok());
+    await_that("the slots have moved", || matches!(target.call(&["EXISTS", &key]), Some(Reply::Int(_))));
 }
 
 #[test]
 fn clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart() {
-    let rounds = rounds();
-    if rounds == 0 {
-        return;
-    }
     let mut nodes = cluster(3);
     let libraries = start("cluster", &nodes);
-    for _ in 0..rounds {
-        move_slots(&nodes);
-        let replica = nodes.iter().find(|node| !leads(node)).unwrap();
-        assert_eq!(replica.call(&["CLUSTER", "FAILOVER"]), ok());
-        await_that("the replica leads", || leads(replica));
-        for index in 0..nodes.len() {
-            await_cluster(&nodes);
-            restart(&mut nodes[index]);
-        }
-        await_cluster(&nodes);
+    // Each primary gives all its slots to the next. The first one never has none.
+    for (source, slots) in [(0, (0, 2999)), (1, (5461, 10921)), (2, (10922, 16383)), (0, (3000, 5460))] {
+        rest();
+        move_slots(&nodes[source], &nodes[(source + 1) % 3], slots);
     }
+    rest();
+    assert_eq!(nodes[3].call(&["CLUSTER", "FAILOVER"]), ok());
+    await_that("the replica leads", || leads(&nodes[3]));
+    for index in 0..nodes.len() {
+        await_cluster(&nodes);
+        restart(&mut nodes[index]);
+    }
+    await_cluster(&nodes);
+    rest();
     end(libraries);
+}
+
+#[test]
+fn the_connection_of_a_sentinel_is_never_relayed() {
+    let [old, new] = pair();
+    hand_over(&old, &new);
+    for (name, role) in [("application", "master"), ("sentinel-01234567-cmd", "slave")] {
+        let mut client = Client::connect(old.address(), PATIENCE).unwrap();
+        client.push(&["CLIENT", "SETNAME", name]);
+        client.push(&["PUBLISH", "news", "hello"]);
+        client.push(&["ROLE"]);
+        client.flush().unwrap();
+        let [_, _, Reply::Array(told)] = [(); 3].map(|()| client.receive().unwrap()) else {
+            panic!("{name} gets no role")
+        };
+        assert_eq!(told[0], Reply::Bulk(role.into()), "{name}");
+    }
 }
 
 /// A connection that listens to maintenance notifications.
@@ -234,8 +289,7 @@ impl Listener {
 
 #[test]
 fn the_parsers_of_client_libraries_understand_every_message() {
-    let primary = Process::server(Ours, SERVER);
-    let replica = follow(&primary);
+    let [primary, replica] = pair();
     let mut listener = Listener::connect(primary.address());
 
     // A shutdown waits for a replica that lags behind, until it is aborted.
@@ -255,7 +309,7 @@ fn the_parsers_of_client_libraries_understand_every_message() {
 
     let nodes = cluster(3);
     let mut listeners: Vec<Listener> = nodes.iter().map(|node| Listener::connect(node.address())).collect();
-    move_slots(&nodes);
+    move_slots(&nodes[0], &nodes[1], (1000, 1999));
     // Only the node that gives the slots away sends messages.
     let source = listeners.iter_mut().find_map(|listener| {
         listener.exchange("PING\r\n", b"+PONG\r\n");

@@ -40,7 +40,7 @@ async function main() {
   // ioredis knows only the messages about a whole server.
   const parsed = pushes.map((push) => parseMaintenanceNotification(push)).filter((notification) => notification);
   assert.deepEqual([...new Set(parsed.map(({ type }) => type))].sort(), all.filter((name) => !name.startsWith('S')));
-  assert.equal(parsed.find(({ type }) => type === 'MOVING').endpoint.host, '127.0.0.1');
+  assert.equal(parsed.find(({ type }) => type === 'MOVING').endpoint.host, '127.0.0.2');
   assert(parsed.filter(({ type }) => type === 'FAILING_OVER').every(({ shardIds }) => shardIds.length === 1));
   console.log('all is well');
 }

@@ -36,7 +36,7 @@ assert len({notification.id for notification in seen}) == len(seen), "a sequence
 for notification in seen:
     name = type(notification).__name__
     if name == "NodeMovingNotification":
-        assert notification.new_node_host == "127.0.0.1" and notification.new_node_port > 0, notification
+        assert notification.new_node_host == "127.0.0.2" and notification.new_node_port > 0, notification
     if name == "OSSNodeMigratingNotification":
         assert notification.slots == "1000-1999", notification
     if name == "OSSNodeMigratedNotification":

@@ -11,11 +11,15 @@ use quorate_interop::faults::sentinel::{CASES, Plan, Row, run, table};
 const TAKEN_MAX: Duration = Duration::from_millis(600);
 
 fn play(name: &str) -> Option<Row> {
+    play_in(name, false)
+}
+
+fn play_in(name: &str, is_durable: bool) -> Option<Row> {
     if !are_possible() {
         return None;
     }
     let case = CASES.iter().find(|case| case.name == name).expect("the fault exists");
-    let plan = Plan { down_after: Duration::from_secs(1), length: Duration::from_secs(3) };
+    let plan = Plan { down_after: Duration::from_secs(1), length: Duration::from_secs(3), is_durable };
     let row = run(case, &plan).unwrap_or_else(|why| panic!("{name}: {why}"));
     print!("{}", table(std::slice::from_ref(&row)));
     assert_eq!(row.lost.0, 0, "clients that ask the Sentinels must lose no write");
@@ -54,5 +58,12 @@ fn a_primary_that_is_back_at_once_with_nothing_takes_nothing() {
 fn one_sentinel_that_is_cut_off_changes_nothing() {
     if let Some(row) = play("partition-sentinel") {
         assert_eq!((row.lost, row.replaced), ((0, 0), None));
+    }
+}
+
+#[test]
+fn a_durable_primary_that_is_cut_off_loses_nothing_although_its_clock_jumps_back() {
+    if let Some(row) = play_in("clock-jump", true) {
+        assert_eq!((row.lost, row.overlap), ((0, 0), Duration::ZERO), "{row:?}");
     }
 }

@@ -73,7 +73,7 @@ static STATES: [State; 27] = [
         "durable writes have lost their only replica",
         || killed(durable(), &[1]),
         "down",
-        &[200, 0],
+        &[503, 0],
         &["RedisTargetGone", "RedisTakesNoWrites"],
     ),
     state("a primary is alone in its sync set", forced, "degraded", &[200], &["RedisAloneInSyncSet"]),
@@ -221,6 +221,8 @@ fn full_disk(stops_writes: &str) -> Vec<Node> {
 fn durable() -> Vec<Node> {
     let nodes = pair("sync-replication yes", "sync-replication yes");
     nodes[0].await_field("replication", "sync_repl_members", "2");
+    // Only this reply shows that the shard has been founded.
+    nodes[0].ask("SET key value");
     nodes
 }
 

@@ -7,9 +7,10 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
 
-use quorate_client::Reply;
+use quorate_client::{Client, Reply};
+use quorate_interop::cluster::call;
 use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{PATIENCE, await_that, binary};
+use quorate_interop::{PATIENCE, await_that, binary, free_port};
 
 /// A silent replica stays in the sync set, so nothing is settled meanwhile. The other one still lets the primary lead.
 /// With a single network thread, the reply to a PING shows that all earlier requests have been run. A PING in the
@@ -245,6 +246,16 @@ fn no_client_learns_of_a_write_before_all_replicas_have_it() {
 }
 
 #[test]
+fn a_reply_whose_write_is_on_disk_goes_on_waiting_for_the_replica() {
+    let lines = format!("{DURABLE}\nappendonly yes\nappendfsync always");
+    let primary = Process::server(Make::Ours, &lines);
+    let _replica = Process::server(Make::Ours, &format!("{lines}\nreplicaof 127.0.0.1 {}", primary.port()));
+    await_that("writes are accepted", || matches!(primary.call(&["SET", "key", "value"]), Some(Reply::Simple(_))));
+    let mut talk = Talk::to(&primary);
+    (1..=50).for_each(|number| talk.ask("INCR counter", &format!(":{number}\r\n")));
+}
+
+#[test]
 fn without_the_directive_a_client_can_ask_for_replies_that_wait() {
     const ASYNCHRONOUS: &str = "network-threads 1\nrepl-diskless-sync-delay 0\nrepl-ping-replica-period 3600";
     let primary = Process::server(Make::Ours, ASYNCHRONOUS);
@@ -264,4 +275,51 @@ fn without_the_directive_a_client_can_ask_for_replies_that_wait() {
     stop(&replica);
     careful.ask("SET key 3", "-UNCOMMITTED ");
     other.ask("GET key", "$1\r\n3\r\n");
+}
+
+/// The source's bus hears nothing, so it doesn't learn that the target has taken the slot.
+#[test]
+fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
+    let node = |_| {
+        Process::server(
+            Make::Ours,
+            &format!("{DURABLE}\ncluster-enabled yes\ncluster-port {}\nenable-debug-command yes", free_port()),
+        )
+    };
+    let nodes: Vec<Process> = (0..6).map(node).collect();
+    let addresses = nodes.iter().map(|node| node.address().to_string());
+    let created = Command::new(binary())
+        .args(["cluster", "create", "--yes", "--replicas", "1"])
+        .args(addresses)
+        .output()
+        .unwrap();
+    assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
+    let (source, target) = (&nodes[0], &nodes[1]);
+    await_that("both shards are whole", || [source, target].iter().all(|node| info(node, "sync_repl_members") == "2"));
+    let replica = nodes.iter().find(|node| info(node, "master_port") == target.port().to_string()).unwrap();
+    let Some(Reply::Bulk(id)) = target.call(&["CLUSTER", "MYID"]) else { panic!("the node has no ID") };
+    let has_slot =
+        || call(&mut Client::connect(target.address(), PATIENCE).unwrap(), "CLUSTER NODES").contains(" 3300 ");
+    let [mut operator, mut reader] = [(); 2].map(|()| Talk::to(source));
+    operator.ask("SET b old\r\nDEBUG DROP-CLUSTER-PACKET-FILTER -2", "+OK\r\n+OK\r\n");
+
+    stop(replica);
+    operator.ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id.escape_ascii()), "+OK\r\n");
+    await_that("the target waits for its replica", || info(target, "sync_repl_wait_reason") != "none");
+    assert!(!has_slot(), "the only copy of the key can be lost");
+    replica.signal("-CONT");
+
+    await_that("the target has the slot", has_slot);
+    let mut writer = Talk::to(target);
+    writer.say("SET b new");
+    await_turns(target);
+    let has_waited = target.info("everything", "planned_waiting_requests").unwrap() != "0";
+    reader.say("GET b");
+    await_turns(source);
+    assert!(reader.is_silent(), "the source answers for a slot that another node has");
+    assert!(writer.is_silent() && has_waited, "the source could still take the slot back");
+    operator.ask("DEBUG DROP-CLUSTER-PACKET-FILTER -1", "+OK\r\n");
+    operator.ask(&format!("DEBUG CLUSTERLINK KILL TO {}", id.escape_ascii()), "+OK\r\n");
+    reader.hear("-MOVED 3300 ");
+    writer.hear("+OK\r\n");
 }

@@ -121,6 +121,7 @@ impl Node {
         let server = match make {
             Ours => Server::start(&options),
             Redis => Server::start_redis(&options, None)?,
+            Make::Valkey => unreachable!("no test here uses it"),
         };
         Some(Node { server, tls, bus })
     }

@@ -44,6 +44,9 @@ struct Common {
     /// Duration of a fault that is undone later, in seconds.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
+    /// Use `sync-replication yes`, and fail if a write is lost or two servers lead at once.
+    #[arg(long)]
+    durable: bool,
 }
 
 /// Plays the chosen cases. Returns the rows, and whether all runs succeeded.
@@ -85,23 +88,28 @@ fn main() -> ExitCode {
     let is_whole = match options {
         Options::Sentinel { faults, down_after, common } => {
             let length = Duration::from_secs(common.seconds);
-            let plan = sentinel::Plan { down_after: Duration::from_millis(down_after), length };
+            let plan =
+                sentinel::Plan { down_after: Duration::from_millis(down_after), length, is_durable: common.durable };
             let describe = |case: &sentinel::Case| (case.name, case.what);
             let run = |case: &sentinel::Case| sentinel::run(case, &plan);
             let (rows, is_whole) = play(&sentinel::CASES, &faults, common.runs, describe, run);
             println!("down-after-milliseconds {down_after}; faults that are undone later last {} s\n", common.seconds);
             print!("{}", sentinel::table(&rows));
-            is_whole
+            is_whole && (!common.durable || rows.iter().all(|row| row.lost == (0, 0) && row.overlap.is_zero()))
         }
         Options::Cluster { faults, node_timeout, common } => {
             let length = Duration::from_secs(common.seconds);
-            let plan = cluster::Plan { node_timeout: node_timeout.map(Duration::from_millis), length };
+            let plan = cluster::Plan {
+                node_timeout: node_timeout.map(Duration::from_millis),
+                length,
+                is_durable: common.durable,
+            };
             let describe = |case: &cluster::Case| (case.name, case.what);
             let run = |case: &cluster::Case| cluster::run(case, &plan);
             let (rows, is_whole) = play(&cluster::CASES, &faults, common.runs, describe, run);
             println!("three primaries with a replica each; faults that are undone later last {} s\n", common.seconds);
             print!("{}", cluster::table(&rows));
-            is_whole
+            is_whole && (!common.durable || rows.iter().all(|row| row.lost == (0, 0) && row.overlap.is_zero()))
         }
     };
     if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE }

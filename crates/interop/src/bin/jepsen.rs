@@ -19,13 +19,17 @@ struct Options {
     /// Duration of the faults in each run, in seconds.
     #[arg(long, default_value_t = 60)]
     seconds: u64,
+    /// Most transactions per second, of all clients together.
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    rate: u64,
     /// Number of runs.
     #[arg(long, default_value_t = 1)]
     runs: u64,
     /// Seed of the first run. Each other run has the next one.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Faults to play: kill, pause, partition, failover, power-off, and power-off-all with --disks (default: all).
+    /// Faults to play: kill, pause, partition, failover, clock, power-off, migration in a cluster, and power-off-all
+    /// with --disks (default: all).
     #[arg(long, value_name = "FAULT,...", value_delimiter = ',', value_parser = Fault::named)]
     faults: Vec<Fault>,
     /// Use `appendfsync always`, and keep fsynced data in a power-off. Otherwise a power-off deletes the server's data.
@@ -40,15 +44,16 @@ struct Options {
 }
 
 fn main() -> ExitCode {
-    let Options { topology, seconds, runs, seed, mut faults, disks, server, keep } = Options::parse();
+    let Options { topology, seconds, rate, runs, seed, mut faults, disks, server, keep } = Options::parse();
     if !are_possible() {
         return ExitCode::FAILURE;
     }
     if faults.is_empty() {
         faults = Fault::ALL.into_iter().filter(|fault| disks || *fault != Fault::PowerOffAll).collect();
+        faults.retain(|fault| topology == Topology::Cluster || *fault != Fault::Migration);
     }
     let length = Duration::from_secs(seconds);
-    let plan = Plan { topology, length, faults, server, has_disks: disks, keeps_folder: keep };
+    let plan = Plan { topology, length, rate, faults, server, has_disks: disks, keeps_folder: keep };
     let mut is_good = true;
     for seed in seed..seed.saturating_add(runs) {
         let head = format!("{}, seed {seed}", topology.name());

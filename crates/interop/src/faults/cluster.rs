@@ -14,7 +14,7 @@ pub use cases::{CASES, Case, Plan, run};
 pub use table::{Row, table};
 
 use super::hosts::Hosts;
-use super::{Lan, text};
+use super::{Lan, mode, text};
 
 const PRIMARIES: usize = 3;
 const NODES: usize = 2 * PRIMARIES;
@@ -33,6 +33,7 @@ const SLOTS: usize = 16384;
 /// Six nodes of ours, each on a host of its own: the primaries, then the replica of each in the same order.
 pub struct Deployment {
     hosts: Hosts,
+    is_durable: bool,
 }
 
 impl Deployment {
@@ -40,26 +41,24 @@ impl Deployment {
     ///
     /// # Errors
     /// The reason if this process can't create namespaces, or the cluster does not work within the time limits.
-    pub fn start(node_timeout: Duration) -> Result<Deployment, String> {
-        let mut deployment = Deployment { hosts: Hosts::create(HOSTS)? };
+    pub fn start(node_timeout: Duration, is_durable: bool, lines: &str) -> Result<Deployment, String> {
+        let mut deployment = Deployment { hosts: Hosts::create(HOSTS)?, is_durable };
+        let (timeout, mode) = (node_timeout.as_millis(), mode(is_durable));
+        let lines =
+            format!("enable-debug-command yes\ncluster-enabled yes\ncluster-node-timeout {timeout}\n{mode}{lines}");
         for host in 0..NODES {
-            let text = format!(
-                "port {PORT}\nbind {}\nprotected-mode no\nsave \"\"\ndir {}\nenable-debug-command yes\n\
-                 cluster-enabled yes\n\
-                 cluster-config-file nodes{host}.conf\ncluster-node-timeout {}\n",
-                Lan::ip(host),
-                deployment.hosts.directory(),
-                node_timeout.as_millis()
-            );
-            deployment.hosts.configure(host, &text)?;
+            deployment.hosts.configure_server(host, PORT, &lines)?;
             deployment.start_node(host)?;
         }
-        let (ip, place) = (Lan::ip(APART), deployment.hosts.directory());
-        let text = format!("port {PORT}\nbind {ip}\nprotected-mode no\nsave \"\"\ndir {place}\n");
-        deployment.hosts.configure(APART, &text)?;
+        deployment.hosts.configure_server(APART, PORT, "")?;
         deployment.start_node(APART)?;
         formation::form(&deployment.hosts)?;
         Ok(deployment)
+    }
+
+    fn await_voters(&self) -> Result<(), String> {
+        let has_all = |host| !self.is_durable || self.hosts.sync_set(host, PORT) == Some((2, 5));
+        self.hosts.await_that("each shard has five voters", || (0..PRIMARIES).all(has_all))
     }
 
     fn start_node(&mut self, host: usize) -> Result<(), String> {

@@ -4,12 +4,13 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_client::{Client, Reply};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::Lan;
+use super::hardware::Hardware;
 use crate::binary;
 
 /// Time limit for each condition that is awaited.
@@ -21,6 +22,7 @@ const SHOWN: usize = 25;
 
 pub(crate) struct Hosts {
     pub(crate) lan: Lan,
+    pub(crate) hardware: Hardware,
     processes: Vec<Option<Child>>,
     directory: tempfile::TempDir,
 }
@@ -30,7 +32,8 @@ impl Hosts {
     pub(crate) fn create(hosts: usize) -> Result<Hosts, String> {
         let lan = Lan::create(hosts)?;
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
-        Ok(Hosts { lan, processes: (0..hosts).map(|_| None).collect(), directory })
+        let hardware = Hardware::create(directory.path(), hosts)?;
+        Ok(Hosts { lan, hardware, processes: (0..hosts).map(|_| None).collect(), directory })
     }
 
     /// The directory with the files of all processes.
@@ -53,6 +56,37 @@ impl Hosts {
         std::fs::write(self.file(host), text).map_err(|error| error.to_string())
     }
 
+    /// Configures a server with a folder of its own, and with `lines`.
+    pub(crate) fn configure_server(&self, host: usize, port: u16, lines: &str) -> Result<(), String> {
+        let (ip, folder) = (Lan::ip(host), self.path().join(format!("data{host}")));
+        std::fs::create_dir(&folder).map_err(|error| error.to_string())?;
+        let folder = folder.display();
+        self.configure(host, &format!("port {port}\nbind {ip}\nprotected-mode no\nsave \"\"\ndir {folder}\n{lines}"))
+    }
+
+    /// Lets the wall clock of a server jump, and checks that the server sees it. `seconds` is its distance from the true
+    /// time afterwards.
+    pub(crate) fn jump(&self, host: usize, port: u16, seconds: i64) -> Result<(), String> {
+        self.hardware.set_clock(host, seconds)?;
+        self.await_that("a server reads its new clock", || {
+            let read = self.info(host, port, "server", "server_time_usec").and_then(|time| time.parse::<i64>().ok());
+            let expected = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64 + seconds;
+            read.is_some_and(|read| (read / 1_000_000 - expected).abs() <= 1)
+        })
+    }
+
+    /// The number of members and of voters in the sync set of a primary.
+    pub(crate) fn sync_set(&self, host: usize, port: u16) -> Option<(usize, usize)> {
+        let Reply::Array(items) = self.ask(host, port, &["SYNCSET", "INFO"])? else { return None };
+        let count = |wanted: &str| {
+            items.chunks(2).find_map(|pair| match pair {
+                [Reply::Bulk(name), Reply::Array(servers)] if name == wanted.as_bytes() => Some(servers.len()),
+                _ => None,
+            })
+        };
+        count("sync-set").zip(count("voters"))
+    }
+
     fn file(&self, host: usize) -> PathBuf {
         self.directory.path().join(format!("host{host}.conf"))
     }
@@ -70,6 +104,7 @@ impl Hosts {
         let mut command = Command::new(&program[0]);
         command.args(&program[1..]).arg(file).args(options);
         command.stdin(Stdio::null()).stderr(Stdio::null()).stdout(log);
+        self.hardware.attach(host, &mut command);
         let child = self.lan.within(host, || command.spawn())?;
         let child = child.map_err(|error| format!("can't start {}: {error}", program[0].display()))?;
         self.processes[host] = Some(child);
@@ -121,7 +156,8 @@ impl Hosts {
             if Instant::now() > deadline {
                 return Err(format!("timed out after 60 s waiting until {what}\n{}", self.logs()));
             }
-            crate::pause();
+            // Each question takes a thread and a connection, and must not disturb the measurement.
+            std::thread::sleep(Duration::from_millis(25));
         }
         Ok(())
     }

@@ -177,7 +177,8 @@ fn end(host: usize, other: usize) -> String {
     format!("c{host}to{other}")
 }
 
-fn run(words: &[&str], input: &str) -> Result<(), String> {
+/// Runs a program with this standard input.
+pub(super) fn run(words: &[&str], input: &str) -> Result<(), String> {
     let what = words.join(" ");
     let failed = |error: std::io::Error| format!("{what}: {error}");
     let mut command = Command::new(words[0]);

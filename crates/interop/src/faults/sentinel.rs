@@ -13,7 +13,7 @@ pub use cases::{CASES, Case, Plan, run};
 pub use table::{Row, table};
 
 use super::hosts::Hosts;
-use super::{Lan, text};
+use super::{Lan, mode, text};
 
 /// The name by which the Sentinels know the primary.
 const NAME: &str = "faults";
@@ -37,22 +37,25 @@ impl Deployment {
     ///
     /// # Errors
     /// The reason if this process can't create namespaces, or the deployment does not work within the time limits.
-    pub fn start(down_after: Duration) -> Result<Deployment, String> {
-        let mut deployment = Deployment { hosts: Hosts::create(HOSTS)?, down_after };
+    pub fn start(plan: &Plan, lines: &str) -> Result<Deployment, String> {
+        let mut deployment = Deployment { hosts: Hosts::create(HOSTS)?, down_after: plan.down_after };
         for index in 0..SERVERS {
             let follows = if index == 0 { String::new() } else { format!("replicaof {} {SERVER_PORT}\n", Lan::ip(0)) };
-            let text = format!(
-                "port {SERVER_PORT}\nbind {}\nprotected-mode no\nsave \"\"\ndir {}\n{follows}",
-                Lan::ip(index),
-                deployment.hosts.directory()
-            );
-            deployment.hosts.configure(index, &text)?;
+            deployment.hosts.configure_server(
+                index,
+                SERVER_PORT,
+                &format!("{follows}{}{lines}", mode(plan.is_durable)),
+            )?;
             deployment.start_server(index)?;
         }
         for index in 0..SENTINELS {
             deployment.start_sentinel(index, &format!("sentinel myid {:040x}\n", index + 1))?;
         }
         deployment.hosts.await_that("the servers and Sentinels know each other", || deployment.is_ready())?;
+        if plan.is_durable {
+            let has_all = || deployment.hosts.sync_set(0, SERVER_PORT) == Some((SERVERS, 5));
+            deployment.hosts.await_that("the shard has five voters", has_all)?;
+        }
         Ok(deployment)
     }
 

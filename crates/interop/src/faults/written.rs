@@ -8,8 +8,24 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 
-/// The numbers that were acknowledged to one client, with their times. They count from 1.
-pub(super) type Written = Vec<(Instant, u64)>;
+/// Time limit for a connection. Attempts at a silent host add at most this to a measured outage.
+pub(super) const CONNECT: Duration = Duration::from_millis(20);
+
+/// The pause between two requests of a client.
+pub(super) const PACE: Duration = Duration::from_millis(5);
+
+/// An acknowledged write.
+pub(super) struct Write {
+    /// Each client counts from 1.
+    number: u64,
+    /// The server that has acknowledged it.
+    host: usize,
+    sent: Instant,
+    acknowledged: Instant,
+}
+
+/// The acknowledged writes of one client.
+pub(super) type Written = Vec<Write>;
 
 /// State that is shared by all clients of one [`Clients`].
 #[derive(Clone, Default)]
@@ -23,9 +39,9 @@ impl Shared {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// Records that `number` was acknowledged just now.
-    pub(super) fn note(&self, written: &mut Written, number: u64) {
-        written.push((Instant::now(), number));
+    /// Records that `host` has acknowledged `number` just now.
+    pub(super) fn note(&self, written: &mut Written, number: u64, host: usize, sent: Instant) {
+        written.push(Write { number, host, sent, acknowledged: Instant::now() });
         self.acknowledged.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -56,15 +72,31 @@ impl Clients {
     }
 
     /// Stops the clients, and returns the acknowledged writes of each.
-    pub(super) fn stop(self) -> Vec<Written> {
+    pub(super) fn stop(mut self) -> Vec<Written> {
         self.shared.stop.store(true, Ordering::Relaxed);
-        self.threads.into_iter().map(|thread| thread.join().unwrap_or_default()).collect()
+        self.threads.drain(..).map(|thread| thread.join().unwrap_or_default()).collect()
     }
+}
+
+impl Drop for Clients {
+    /// The clients of a run that has failed must not disturb the next one.
+    fn drop(&mut self) {
+        self.shared.stop.store(true, Ordering::Relaxed);
+    }
+}
+
+/// For how long two servers were primaries: `old` still accepted new writes after another one had acknowledged its first.
+pub(super) fn overlap<'a>(clients: impl IntoIterator<Item = &'a Written>, old: usize) -> Duration {
+    let (of_old, of_others): (Vec<&Write>, Vec<&Write>) =
+        clients.into_iter().flatten().partition(|write| write.host == old);
+    let last = of_old.iter().map(|write| write.sent).max();
+    let first = of_others.iter().map(|write| write.acknowledged).min();
+    last.zip(first).map_or(Duration::ZERO, |(last, first)| last.saturating_duration_since(first))
 }
 
 /// The longest time between two acknowledged writes of any clients, if the second one was after `since`.
 pub(super) fn outage<'a>(clients: impl IntoIterator<Item = &'a Written>, since: Instant) -> Duration {
-    let mut times: Vec<Instant> = clients.into_iter().flatten().map(|(at, _)| *at).collect();
+    let mut times: Vec<Instant> = clients.into_iter().flatten().map(|write| write.acknowledged).collect();
     times.sort();
     let gaps = times.windows(2).filter(|pair| pair[1] > since).map(|pair| pair[1] - pair[0]);
     gaps.max().unwrap_or_default()
@@ -74,9 +106,24 @@ pub(super) fn outage<'a>(clients: impl IntoIterator<Item = &'a Written>, since: 
 pub(super) fn lost(written: &Written, members: Reply) -> Option<Vec<Instant>> {
     let (Reply::Array(items) | Reply::Set(items)) = members else { return None };
     let held: BTreeSet<u64> = items.into_iter().filter_map(|item| super::text(item)?.parse().ok()).collect();
-    Some(written.iter().filter(|(_, number)| !held.contains(number)).map(|(at, _)| *at).collect())
+    Some(written.iter().filter(|write| !held.contains(&write.number)).map(|write| write.acknowledged).collect())
 }
 
 pub(super) fn count(clients: &[Written]) -> usize {
     clients.iter().map(Vec::len).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_reply_of_the_old_primary_is_no_overlap_but_a_late_write_is() {
+        let start = Instant::now();
+        let at = |millis| start + Duration::from_millis(millis);
+        let write =
+            |host, sent, acknowledged| vec![Write { number: 1, host, sent: at(sent), acknowledged: at(acknowledged) }];
+        assert_eq!(overlap(&[write(0, 5, 90), write(1, 10, 20)], 0), Duration::ZERO);
+        assert_eq!(overlap(&[write(0, 50, 90), write(1, 10, 20)], 0), Duration::from_millis(30));
+    }
 }

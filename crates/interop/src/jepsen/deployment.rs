@@ -135,6 +135,10 @@ impl Deployment {
         first..first + self.topology.sentinels()
     }
 
+    pub(super) fn has_our_sentinels(&self) -> bool {
+        self.other.is_none() && matches!(self.topology, Topology::Sentinel | Topology::TwoNodes)
+    }
+
     /// The host on which only clients run.
     pub(super) fn client_host(&self) -> usize {
         self.sentinels().end
@@ -237,13 +241,19 @@ impl Deployment {
         let mut since = None;
         self.hosts.await_that("one server leads all others and takes writes", || {
             // The questions must not take the processor from the servers.
-            std::thread::sleep(Duration::from_millis(20));
-            if !self.is_whole() {
+            std::thread::sleep(Duration::from_millis(100));
+            if !self.is_whole() || !self.are_all_members() {
                 since = None;
                 return false;
             }
             since.get_or_insert_with(Instant::now).elapsed() >= SETTLED
         })
+    }
+
+    /// Whether all servers are in a sync set. A replica that was silent repeatedly has to wait for that.
+    fn are_all_members(&self) -> bool {
+        let members = |host| self.info(host, "sync_repl_members")?.parse::<usize>().ok();
+        self.other.is_some() || self.primaries().into_iter().filter_map(members).sum::<usize>() == self.servers().len()
     }
 
     fn is_whole(&self) -> bool {

@@ -9,7 +9,7 @@ use std::process::Command;
 use rustix::ioctl::{Setter, ioctl, opcode};
 
 /// In bytes. The file takes only the space that is used.
-const SIZE: u64 = 1 << 30;
+const SIZE: u64 = 256 << 20;
 /// Ends all input and output of a file system at once, and writes nothing more (`EXT4_IOC_SHUTDOWN`).
 const SHUT_DOWN: rustix::ioctl::Opcode = opcode::read::<u32>(b'X', 125);
 /// `EXT4_GOING_FLAGS_NOLOGFLUSH`: neither data nor the journal are written first.
@@ -58,6 +58,10 @@ impl Disk {
         done.map_err(|error| format!("can't switch a disk off: {error}"))?;
         drop(root);
         unmount(&self.path())?;
+        // The mount namespace of another test may still have the dead file system. The same file would lead to it again.
+        let copy = self.folder.path().join("copy");
+        run(Command::new("cp").arg("--sparse=always").arg(self.image()).arg(&copy))?;
+        std::fs::rename(copy, self.image()).map_err(|error| error.to_string())?;
         self.mount()
     }
 }

@@ -82,7 +82,7 @@ pub(super) fn write(history: &[Transaction], path: &Path) -> io::Result<()> {
     file.flush()
 }
 
-fn write_to(history: &[Transaction], file: &mut impl io::Write) -> io::Result<()> {
+pub(super) fn write_to(history: &[Transaction], file: &mut impl io::Write) -> io::Result<()> {
     // Of equal times, calls come first: such transactions count as concurrent.
     let both = |(index, one): (usize, &Transaction)| [(one.called, false, index), (one.returned, true, index)];
     let mut moments: Vec<(u64, bool, usize)> = history.iter().enumerate().flat_map(both).collect();

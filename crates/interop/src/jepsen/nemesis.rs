@@ -9,13 +9,14 @@ use quorate_stdx::Rng;
 use rustix::process::Signal;
 
 use super::deployment::{Deployment, NAME, SENTINEL_PORT, SERVER_PORT, Topology};
+use super::workload::name_of;
+use crate::cluster::slot;
+use crate::faults::text;
 
 /// The longest time that a fault lasts.
 const LONGEST: Duration = Duration::from_secs(5);
-/// The reason why clocks don't jump.
-const NO_CLOCK: &str = "clocks can't jump here: all processes of a machine have one wall clock, and the clock of a \
-                        time namespace can't change while a process uses it. Run Jepsen's own suite on several \
-                        machines instead (docs/jepsen.md)";
+/// A clock jumps by at most 2 to this power, in seconds: three days.
+const JUMP_BITS: u64 = 18;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
@@ -31,11 +32,23 @@ pub enum Fault {
     PowerOffAll,
     /// A planned failover, or another primary although the present one works.
     Failover,
+    /// The wall clock of a host jumps. It stays wrong during the next faults.
+    Clock,
+    /// The slots of the lists move to other shards of a cluster.
+    Migration,
 }
 
 impl Fault {
-    pub const ALL: [Fault; 6] =
-        [Fault::Kill, Fault::Pause, Fault::Partition, Fault::PowerOff, Fault::PowerOffAll, Fault::Failover];
+    pub const ALL: [Fault; 8] = [
+        Fault::Kill,
+        Fault::Pause,
+        Fault::Partition,
+        Fault::PowerOff,
+        Fault::PowerOffAll,
+        Fault::Failover,
+        Fault::Clock,
+        Fault::Migration,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -45,17 +58,16 @@ impl Fault {
             Fault::PowerOff => "power-off",
             Fault::PowerOffAll => "power-off-all",
             Fault::Failover => "failover",
+            Fault::Clock => "clock",
+            Fault::Migration => "migration",
         }
     }
 
     /// Finds a fault by its name.
     ///
     /// # Errors
-    /// The reason if there is none of this name, or if Linux can't cause it.
+    /// The reason if there is none of this name.
     pub fn named(name: &str) -> Result<Fault, String> {
-        if name == "clock" {
-            return Err(NO_CLOCK.to_owned());
-        }
         let found = Fault::ALL.into_iter().find(|fault| fault.name() == name);
         found.ok_or_else(|| format!("choose from {}", Fault::ALL.map(Fault::name).join(", ")))
     }
@@ -101,7 +113,7 @@ pub(super) fn play(
         let mut damage = Damage::default();
         let seconds = begun.elapsed().as_secs_f64();
         let mut what = damage.cause(fault, deployment, &target, rng)?;
-        let may_join = fault == Fault::Pause || fault == Fault::Failover;
+        let may_join = matches!(fault, Fault::Pause | Fault::Failover | Fault::Clock | Fault::Migration);
         if may_join && faults.contains(&Fault::Partition) && rng.below(3) == 0 {
             what += &format!(", and {}", damage.cause(Fault::Partition, deployment, &target, rng)?);
         }
@@ -159,6 +171,17 @@ impl Damage {
                 "power-off of all servers".to_owned()
             }
             Fault::Failover => fail_over(deployment, rng),
+            Fault::Migration => migrate(deployment, rng),
+            Fault::Clock => {
+                // A Sentinel of Redis does nothing for 30 s after a jump, and for as long as its timers are in the future.
+                let host = pick(if deployment.has_our_sentinels() { &everywhere } else { &servers });
+                let seconds = [1, -1][rng.below(2) as usize] << rng.below(JUMP_BITS + 1);
+                match servers.contains(&host) {
+                    true => deployment.hosts.jump(host, SERVER_PORT, seconds)?,
+                    false => deployment.hosts.hardware.set_clock(host, seconds)?,
+                }
+                format!("clock of host {host} at {seconds:+} s")
+            }
         })
     }
 
@@ -223,6 +246,19 @@ fn partition(host: usize, clients: usize, rng: &mut Rng) -> (String, Vec<(usize,
     }
 }
 
+/// Moves the slot of each hash tag to a random primary. All nodes but its owner refuse the order.
+fn migrate(deployment: &Deployment, rng: &mut Rng) -> String {
+    let ask = |host: usize, words: &[&str]| deployment.hosts.ask(host, SERVER_PORT, words).and_then(text);
+    let (primaries, mut moves) = (deployment.primaries(), 0);
+    for key in 0..3 {
+        let slot = slot(name_of(key).as_bytes()).to_string();
+        let target = primaries.get(rng.below(3) as usize).and_then(|host| ask(*host, &["CLUSTER", "MYID"]));
+        let order = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", &slot, &slot, "NODE", &target.unwrap_or_default()];
+        moves += usize::from(primaries.iter().any(|host| ask(*host, &order).is_some()));
+    }
+    format!("migration of {moves} slots")
+}
+
 /// Asks for another primary. A refusal does not matter.
 fn fail_over(deployment: &Deployment, rng: &mut Rng) -> String {
     if let Some(operator) = &deployment.operator {
@@ -254,7 +290,6 @@ mod tests {
         for fault in Fault::ALL {
             assert_eq!(Fault::named(fault.name()), Ok(fault));
         }
-        assert!(Fault::named("clock").unwrap_err().contains("clocks can't jump"));
         assert!(Fault::named("flood").unwrap_err().contains("power-off"));
     }
 

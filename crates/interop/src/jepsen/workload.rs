@@ -24,8 +24,6 @@ const LONGEST: u32 = 50;
 /// Clients on the host on which no server runs. Each host of a server has one client more, which stays with that server
 /// in a partition.
 const ELSEWHERE: usize = 5;
-/// The longest pause of a client between two transactions, in milliseconds.
-const PAUSE: u64 = 12;
 /// Attempts to read a list after the run.
 const ATTEMPTS: usize = 30;
 
@@ -119,8 +117,9 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub(super) fn start(deployment: &Deployment, seed: u64) -> Clients {
+    pub(super) fn start(deployment: &Deployment, rate: u64, seed: u64) -> Clients {
         let hosts = deployment.servers().chain([deployment.client_host(); ELSEWHERE]);
+        let longest_pause = 2_000_000 * hosts.clone().count() as u64 / rate;
         let mut clients =
             Clients { begun: Instant::now(), lists: Arc::new(Lists::new()), is_over: Arc::default(), threads: vec![] };
         for (client, host) in (0..).zip(hosts) {
@@ -138,7 +137,7 @@ impl Clients {
                     // Half of the transactions are single commands.
                     let count = if rng.below(2) == 0 { 1 } else { 2 + rng.below(3) };
                     player.perform(tag, (0..count).map(|_| lists.step(tag, &mut rng)).collect());
-                    std::thread::sleep(Duration::from_millis(1 + rng.below(PAUSE)));
+                    std::thread::sleep(Duration::from_micros(rng.below(longest_pause)));
                 }
                 player.history
             }));

@@ -23,6 +23,8 @@ pub struct Row {
     pub lost: (usize, usize),
     /// Time from the fault to the acknowledgement of the last lost write of the latter; 0 if none was lost.
     pub lost_for: Duration,
+    /// For how long the first primary accepted writes although another server did.
+    pub overlap: Duration,
     /// Acknowledged writes of both groups.
     pub acknowledged: (usize, usize),
     /// Time from the end of the fault until every shard had a primary and a linked replica.
@@ -34,8 +36,8 @@ pub fn table(rows: &[Row]) -> String {
     let mut text = String::from(
         "| fault | node timeout, ms | runs | outage, ms (worst) | worst outage of other slots, ms \
          | worst outage of a separate server, ms | time to promotion, ms | lost writes of roaming clients \
-         | lost writes of pinned clients | last lost write after, ms | recovery, ms |\n\
-         |---|---|---|---|---|---|---|---|---|---|---|\n",
+         | lost writes of pinned clients | last lost write after, ms | two primaries, ms | recovery, ms |\n\
+         |---|---|---|---|---|---|---|---|---|---|---|---|\n",
     );
     let mut names: Vec<&str> = rows.iter().map(|row| row.name).collect();
     names.dedup();
@@ -50,7 +52,7 @@ pub fn table(rows: &[Row]) -> String {
         };
         let written = writeln!(
             text,
-            "| {name} | {} | {} | {outage} ({worst}) | {} | {} | {} | {} | {} | {} | {} |",
+            "| {name} | {} | {} | {outage} ({worst}) | {} | {} | {} | {} | {} | {} | {} | {} |",
             runs[0].node_timeout.as_millis(),
             runs.len(),
             millis(&|row| Some(row.elsewhere)).1,
@@ -59,6 +61,7 @@ pub fn table(rows: &[Row]) -> String {
             lost(|row| (row.lost.0, row.acknowledged.0)),
             lost(|row| (row.lost.1, row.acknowledged.1)),
             millis(&|row| Some(row.lost_for)).1,
+            millis(&|row| Some(row.overlap)).1,
             millis(&|row| Some(row.healed)).0,
         );
         written.expect("strings accept all text");

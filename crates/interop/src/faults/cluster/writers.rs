@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 
-use super::super::written::{self, Clients, Shared, Written};
-use super::{APART, CLIENTS, Deployment, Lan, NODES, PORT, SLOTS, VICTIM, host_of, share};
+use super::super::written::{self, CONNECT, Clients, PACE, Shared, Written};
+use super::{APART, CLIENTS, Deployment, HOSTS, Lan, NODES, PORT, SLOTS, VICTIM, host_of, share};
 use crate::cluster::slot;
 
 /// A client gives up a connection after this time without a reply.
 const PATIENCE: Duration = Duration::from_millis(200);
 /// After a node did not answer, a client ignores redirections to it for this time.
-const REDIRECTION_BAN: Duration = Duration::from_millis(500);
+const REDIRECTION_BAN: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -57,32 +57,36 @@ fn key(kind: Kind, number: usize) -> String {
 struct Target {
     kind: Kind,
     to: usize,
-    /// The last node that did not answer, and when.
-    silent: Option<(usize, Instant)>,
+    /// When each node last failed to answer.
+    silent: [Option<Instant>; HOSTS],
 }
 
 impl Target {
+    fn is_silent(&self, host: usize) -> bool {
+        self.silent[host].is_some_and(|at| at.elapsed() < REDIRECTION_BAN)
+    }
+
     fn may_switch(&self) -> bool {
         matches!(self.kind, Kind::Roaming | Kind::Elsewhere)
     }
 
     /// The node did not answer: the next one is asked.
     fn give_up(&mut self) {
-        self.silent = Some((self.to, Instant::now()));
+        self.silent[self.to] = Some(Instant::now());
         self.switch();
     }
 
     fn switch(&mut self) {
         if self.may_switch() {
-            self.to = (self.to + 1) % NODES;
+            let mut others = (1..=NODES).map(|step| (self.to + step) % NODES);
+            self.to = others.find(|host| !self.is_silent(*host)).unwrap_or(self.to);
         }
     }
 
     /// Follows a redirection to `told`. If that node did not answer lately, the redirection is out of date. Then the
     /// next node is asked, until one knows the new owner.
     fn follow(&mut self, told: usize) {
-        let is_silent = self.silent.is_some_and(|(host, at)| host == told && at.elapsed() < REDIRECTION_BAN);
-        if is_silent || told == self.to {
+        if self.is_silent(told) || told == self.to {
             self.switch();
         } else if self.may_switch() {
             self.to = told;
@@ -92,20 +96,25 @@ impl Target {
 
 fn write(kind: Kind, key: &str, shared: &Shared) -> Written {
     let mut written = Vec::new();
-    let mut target = Target { kind, to: if kind == Kind::Apart { APART } else { VICTIM }, silent: None };
+    let mut target = Target { kind, to: if kind == Kind::Apart { APART } else { VICTIM }, silent: [None; HOSTS] };
     let mut next = 0u64;
     while !shared.is_over() {
-        let Ok(mut client) = Client::connect(SocketAddr::from((Lan::ip(target.to), PORT)), PATIENCE) else {
+        let Ok(mut client) = Client::connect(SocketAddr::from((Lan::ip(target.to), PORT)), CONNECT) else {
             target.give_up();
-            std::thread::sleep(Duration::from_millis(1));
+            std::thread::sleep(PACE);
             continue;
         };
+        client.set_limit(PATIENCE).expect("the limit is not zero");
         while !shared.is_over() {
             next += 1;
+            let sent = Instant::now();
             let reply = client.call(&["SADD", key, &next.to_string()]);
-            std::thread::sleep(Duration::from_millis(1));
+            if matches!(reply, Ok(Reply::Int(_))) {
+                shared.note(&mut written, next, target.to, sent);
+            }
+            std::thread::sleep(PACE);
             match reply {
-                Ok(Reply::Int(_)) => shared.note(&mut written, next),
+                Ok(Reply::Int(_)) => {}
                 Ok(Reply::Error(error)) if error.starts_with(b"MOVED ") => {
                     let text = String::from_utf8_lossy(&error).into_owned();
                     let place = text.split(' ').nth(2).and_then(|place| place.rsplit_once(':'));

@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use super::super::written::{Written, count, outage};
+use super::super::written::{Written, count, outage, overlap};
+use super::super::{JUMP, SLOW_SYNC, SYNCS_ALWAYS};
 use super::writers::{Kind, lost, start};
-use super::{Deployment, HOSTS, Row, SENTINELS, SERVERS};
+use super::{Deployment, HOSTS, Row, SENTINELS, SERVER_PORT, SERVERS};
 
 #[derive(Debug, Clone, Copy)]
 pub struct Plan {
@@ -14,6 +15,8 @@ pub struct Plan {
     pub down_after: Duration,
     /// How long a fault lasts before it is undone.
     pub length: Duration,
+    /// `sync-replication yes`
+    pub is_durable: bool,
 }
 
 /// Changes a deployment, and returns the time at which the change took effect.
@@ -23,6 +26,8 @@ type Action = fn(&mut Deployment) -> Result<Instant, String>;
 pub struct Case {
     pub name: &'static str,
     pub what: &'static str,
+    /// More directives for the servers.
+    lines: &'static str,
     inject: Action,
     /// Undoes the fault after [`Plan::length`]; `None` if the fault is over at once.
     undo: Option<Action>,
@@ -30,10 +35,11 @@ pub struct Case {
     replaces: Option<bool>,
 }
 
-pub const CASES: [Case; 11] = [
+pub const CASES: [Case; 15] = [
     Case {
         name: "kill",
         what: "kill -9 of the primary, which starts again later",
+        lines: "",
         inject: |deployment| {
             deployment.hosts.kill(0);
             Ok(Instant::now())
@@ -44,6 +50,7 @@ pub const CASES: [Case; 11] = [
     Case {
         name: "restart-empty",
         what: "kill -9 of the primary, which starts again within 0.3 s without data",
+        lines: "",
         inject: |deployment| {
             deployment.hosts.kill(0);
             start_again(deployment)
@@ -54,6 +61,7 @@ pub const CASES: [Case; 11] = [
     Case {
         name: "power-off",
         what: "the primary's host disappears, and comes back later",
+        lines: "",
         inject: |deployment| {
             let cut = deployment.hosts.lan.cut(&around(0))?;
             deployment.hosts.kill(0);
@@ -68,6 +76,7 @@ pub const CASES: [Case; 11] = [
     Case {
         name: "freeze",
         what: "SIGSTOP of the primary, SIGCONT later",
+        lines: "",
         inject: |deployment| deployment.hosts.signal(0, Signal::STOP),
         undo: Some(|deployment| deployment.hosts.signal(0, Signal::CONT)),
         replaces: Some(true),
@@ -75,6 +84,7 @@ pub const CASES: [Case; 11] = [
     Case {
         name: "partition",
         what: "the primary and the clients on its host are cut off",
+        lines: "",
         inject: |deployment| deployment.hosts.lan.cut(&around(0)),
         undo: Some(|deployment| deployment.hosts.lan.mend(&around(0))),
         replaces: Some(true),
@@ -82,6 +92,7 @@ pub const CASES: [Case; 11] = [
     Case {
         name: "early",
         what: "like partition, within 3 s after the first start of all Sentinels",
+        lines: "",
         inject: |deployment| {
             deployment.renew_sentinels()?;
             deployment.hosts.lan.cut(&around(0))
@@ -92,6 +103,7 @@ pub const CASES: [Case; 11] = [
     Case {
         name: "partition-sentinel",
         what: "one Sentinel is cut off",
+        lines: "",
         inject: |deployment| deployment.hosts.lan.cut(&around(SERVERS)),
         undo: Some(|deployment| deployment.hosts.lan.mend(&around(SERVERS))),
         replaces: Some(false),
@@ -99,6 +111,7 @@ pub const CASES: [Case; 11] = [
     Case {
         name: "deaf-sentinels",
         what: "packets from the primary to the Sentinels are lost",
+        lines: "",
         inject: |deployment| deployment.hosts.lan.cut(&to_sentinels()),
         undo: Some(|deployment| deployment.hosts.lan.mend(&to_sentinels())),
         replaces: Some(true),
@@ -106,6 +119,7 @@ pub const CASES: [Case; 11] = [
     Case {
         name: "deaf-replicas",
         what: "packets from the primary to its replicas are lost",
+        lines: "",
         inject: |deployment| deployment.hosts.lan.cut(&[(0, 1), (0, 2)]),
         undo: Some(|deployment| deployment.hosts.lan.mend(&[(0, 1), (0, 2)])),
         replaces: Some(false),
@@ -113,6 +127,7 @@ pub const CASES: [Case; 11] = [
     Case {
         name: "lossy-sentinels",
         what: "10 % of the packets from the primary to the Sentinels are lost",
+        lines: "",
         inject: |deployment| deployment.hosts.lan.add_loss(&to_sentinels(), LOST),
         undo: Some(|deployment| deployment.hosts.lan.remove_loss(&to_sentinels())),
         replaces: Some(false),
@@ -120,9 +135,54 @@ pub const CASES: [Case; 11] = [
     Case {
         name: "lossy-replicas",
         what: "10 % of the packets from the primary to its replicas are lost",
+        lines: "",
         inject: |deployment| deployment.hosts.lan.add_loss(&[(0, 1), (0, 2)], LOST),
         undo: Some(|deployment| deployment.hosts.lan.remove_loss(&[(0, 1), (0, 2)])),
         replaces: Some(false),
+    },
+    Case {
+        name: "partition-replica",
+        what: "a replica is cut off",
+        lines: "",
+        inject: |deployment| deployment.hosts.lan.cut(&around(1)),
+        undo: Some(|deployment| deployment.hosts.lan.mend(&around(1))),
+        replaces: Some(false),
+    },
+    Case {
+        name: "slow-disk",
+        what: "each fsync of the primary takes 80 ms longer, with appendfsync always",
+        lines: SYNCS_ALWAYS,
+        inject: |deployment| deployment.hosts.hardware.slow_disk(0, SLOW_SYNC).map(|()| Instant::now()),
+        undo: Some(|deployment| deployment.hosts.hardware.mend_disk(0).map(|()| Instant::now())),
+        replaces: Some(false),
+    },
+    Case {
+        name: "clock-jump",
+        what: "like partition, and the primary's clock jumps back by an hour, and those of its replicas forward",
+        lines: "",
+        inject: |deployment| {
+            let cut = deployment.hosts.lan.cut(&around(0))?;
+            for (host, seconds) in [(0, -JUMP), (1, JUMP), (2, JUMP)] {
+                deployment.hosts.jump(host, SERVER_PORT, seconds)?;
+            }
+            Ok(cut)
+        },
+        undo: Some(|deployment| deployment.hosts.lan.mend(&around(0))),
+        replaces: Some(true),
+    },
+    Case {
+        name: "two-faults",
+        what: "like partition, and kill -9 of a replica at the same time",
+        lines: "",
+        inject: |deployment| {
+            deployment.hosts.kill(1);
+            deployment.hosts.lan.cut(&around(0))
+        },
+        undo: Some(|deployment| {
+            deployment.start_server(1)?;
+            deployment.hosts.lan.mend(&around(0))
+        }),
+        replaces: Some(true),
     },
 ];
 
@@ -149,7 +209,7 @@ fn to_sentinels() -> Vec<(usize, usize)> {
 /// # Errors
 /// The reason if this process can't create namespaces, or the deployment does not reach an expected state.
 pub fn run(case: &Case, plan: &Plan) -> Result<Row, String> {
-    let mut deployment = Deployment::start(plan.down_after)?;
+    let mut deployment = Deployment::start(plan, case.lines)?;
     let roaming = start(&deployment, Kind::Roaming, 4);
     let pinned = start(&deployment, Kind::Pinned, 2);
     deployment.hosts.await_that("clients write", || roaming.acknowledged() > 200 && pinned.acknowledged() > 100)?;
@@ -167,7 +227,7 @@ pub fn run(case: &Case, plan: &Plan) -> Result<Row, String> {
         {
             return Err(format!("the primary was replaced without need\n{}", deployment.hosts.logs()));
         }
-        std::thread::sleep(Duration::from_millis(20));
+        std::thread::sleep(Duration::from_millis(100));
     }
     if let Some(undo) = case.undo {
         undo(&mut deployment)?;
@@ -190,6 +250,7 @@ pub fn run(case: &Case, plan: &Plan) -> Result<Row, String> {
         replaced: (primary != 0).then_some(replaced).filter(|_| case.replaces == Some(true)),
         lost: (lost_roaming.len(), lost_pinned.len()),
         lost_for: span,
+        overlap: overlap(roaming.iter().chain(&pinned), 0),
         acknowledged: (count(&roaming), count(&pinned)),
         healed,
     })

@@ -17,6 +17,8 @@ pub struct Row {
     pub lost: (usize, usize),
     /// Time from the fault to the acknowledgement of the last lost write of a pinned client; 0 if none was lost.
     pub lost_for: Duration,
+    /// For how long the first primary accepted writes although another server did.
+    pub overlap: Duration,
     /// Acknowledged writes of roaming and of pinned clients.
     pub acknowledged: (usize, usize),
     /// Time from the end of the fault until one server led and all others followed.
@@ -27,8 +29,8 @@ pub struct Row {
 pub fn table(rows: &[Row]) -> String {
     let mut text = String::from(
         "| fault | runs | outage, ms (worst) | time to replacement, ms | lost writes of roaming clients \
-         | lost writes of pinned clients | last lost write after, ms | recovery, ms |\n\
-         |---|---|---|---|---|---|---|---|\n",
+         | lost writes of pinned clients | last lost write after, ms | two primaries, ms | recovery, ms |\n\
+         |---|---|---|---|---|---|---|---|---|\n",
     );
     let mut names: Vec<&str> = rows.iter().map(|row| row.name).collect();
     names.dedup();
@@ -43,7 +45,7 @@ pub fn table(rows: &[Row]) -> String {
         };
         let written = writeln!(
             text,
-            "| {name} | {} | {} ({}) | {} | {} | {} | {} | {} |",
+            "| {name} | {} | {} ({}) | {} | {} | {} | {} | {} | {} |",
             runs.len(),
             outage,
             worst,
@@ -51,6 +53,7 @@ pub fn table(rows: &[Row]) -> String {
             lost(|row| (row.lost.0, row.acknowledged.0)),
             lost(|row| (row.lost.1, row.acknowledged.1)),
             millis(&|row| Some(row.lost_for)).1,
+            millis(&|row| Some(row.overlap)).1,
             millis(&|row| Some(row.healed)).0,
         );
         written.expect("strings accept all text");

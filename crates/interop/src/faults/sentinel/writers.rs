@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 
-use super::super::written::{self, Clients, Shared, Written};
+use super::super::written::{self, CONNECT, Clients, PACE, Shared, Written};
 use super::{CLIENTS, Deployment, Lan, NAME, SENTINEL_PORT, SENTINELS, SERVER_PORT, SERVERS, address};
 
 /// A roaming client gives up a connection after this time without a reply.
@@ -45,33 +45,38 @@ fn write(kind: Kind, key: &str, shared: &Shared) -> Written {
     let mut written = Vec::new();
     let mut next = 0u64;
     while !shared.is_over() {
-        let Some(mut client) = connect(kind) else {
-            std::thread::sleep(Duration::from_millis(2));
+        let Some((host, mut client)) = connect(kind) else {
+            std::thread::sleep(PACE);
             continue;
         };
         while !shared.is_over() {
             next += 1;
+            let sent = Instant::now();
             match client.call(&["SADD", key, &next.to_string()]) {
-                Ok(Reply::Int(_)) => shared.note(&mut written, next),
+                Ok(Reply::Int(_)) => shared.note(&mut written, next, host, sent),
                 // The server is no longer a primary, or does not answer.
                 Ok(_) | Err(_) => break,
             }
-            std::thread::sleep(Duration::from_millis(1));
+            std::thread::sleep(PACE);
         }
         if kind == Kind::Pinned {
-            std::thread::sleep(Duration::from_millis(1));
+            std::thread::sleep(PACE);
         }
     }
     written
 }
 
-fn connect(kind: Kind) -> Option<Client> {
+/// Returns the host of the server, too.
+fn connect(kind: Kind) -> Option<(usize, Client)> {
     if kind == Kind::Pinned {
-        return Client::connect(SocketAddr::from((Lan::ip(0), SERVER_PORT)), Duration::from_secs(1)).ok();
+        return Some((0, Client::connect(SocketAddr::from((Lan::ip(0), SERVER_PORT)), Duration::from_secs(1)).ok()?));
     }
     (SERVERS..SERVERS + SENTINELS).find_map(|host| {
         let mut sentinel = Client::connect(SocketAddr::from((Lan::ip(host), SENTINEL_PORT)), PATIENCE).ok()?;
         let named = address(&sentinel.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME]).ok()?)?;
-        Client::connect(SocketAddr::from((named, SERVER_PORT)), PATIENCE).ok()
+        let server = (0..SERVERS).find(|server| Lan::ip(*server) == named)?;
+        let mut client = Client::connect(SocketAddr::from((named, SERVER_PORT)), CONNECT).ok()?;
+        client.set_limit(PATIENCE).ok()?;
+        Some((server, client))
     })
 }

@@ -1,0 +1,68 @@
+// A wrong wall clock and a slow disk for one process. hardware.rs compiles this file, and loads it with LD_PRELOAD.
+//
+// The allocator asks for the time before the constructor runs, and dlsym needs the allocator. So the first calls go to the kernel.
+
+#define _GNU_SOURCE
+#include <dlfcn.h>
+#include <fcntl.h>
+#include <stdint.h>
+#include <stdlib.h>
+#include <sys/mman.h>
+#include <sys/syscall.h>
+#include <sys/time.h>
+#include <time.h>
+#include <unistd.h>
+
+// The content of the file that the test shares with this process.
+struct dials {
+    int64_t clock_offset_s;
+    int64_t sync_delay_us;
+    int64_t delayed_syncs;
+};
+
+static int ask_kernel(clockid_t clock, struct timespec *now) { return syscall(SYS_clock_gettime, clock, now); }
+
+static struct dials neutral;
+static volatile struct dials *dials = &neutral;
+static int (*read_clock)(clockid_t, struct timespec *) = ask_kernel;
+
+__attribute__((constructor)) static void attach(void) {
+    int file = open(getenv("QUORATE_DIALS"), O_RDWR);
+    void *shared = mmap(NULL, sizeof neutral, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+    if (shared == MAP_FAILED) abort();
+    close(file);
+    dials = shared;
+    read_clock = dlsym(RTLD_NEXT, "clock_gettime");
+}
+
+int clock_gettime(clockid_t clock, struct timespec *now) {
+    int result = read_clock(clock, now);
+    if (result == 0 && (clock == CLOCK_REALTIME || clock == CLOCK_REALTIME_COARSE)) now->tv_sec += dials->clock_offset_s;
+    return result;
+}
+
+int gettimeofday(struct timeval *now, void *zone) {
+    int result = syscall(SYS_gettimeofday, now, zone);
+    if (result == 0) now->tv_sec += dials->clock_offset_s;
+    return result;
+}
+
+time_t time(time_t *copy) {
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    if (copy) *copy = now.tv_sec;
+    return now.tv_sec;
+}
+
+static int sync_slowly(long call, int file) {
+    int64_t delay = dials->sync_delay_us;
+    if (delay > 0) {
+        __atomic_fetch_add(&dials->delayed_syncs, 1, __ATOMIC_RELAXED);
+        usleep(delay);
+    }
+    return syscall(call, file);
+}
+
+int fsync(int file) { return sync_slowly(SYS_fsync, file); }
+
+int fdatasync(int file) { return sync_slowly(SYS_fdatasync, file); }

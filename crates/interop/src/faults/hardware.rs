@@ -1,0 +1,71 @@
+//! Gives each host a wall clock that can jump, and a disk that can become slow.
+//!
+//! Namespaces can do neither. So each process loads `hardware.c`, which replaces some functions of the C library. It
+//! reads its settings, the *dials*, from a file that the test changes.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use super::lan::run;
+
+/// The fields of `struct dials`, by their offsets in bytes.
+const CLOCK_OFFSET: u64 = 0;
+const SYNC_DELAY: u64 = 8;
+const DELAYED_SYNCS: u64 = 16;
+const SIZE: usize = 24;
+
+pub(crate) struct Hardware {
+    library: PathBuf,
+}
+
+impl Hardware {
+    /// Compiles the library, and creates the dials of `hosts` hosts in `folder`.
+    pub(super) fn create(folder: &Path, hosts: usize) -> Result<Hardware, String> {
+        let hardware = Hardware { library: folder.join("hardware.so") };
+        let library = hardware.library.to_string_lossy();
+        run(&["cc", "-shared", "-fPIC", "-o", &library, "-x", "c", "-"], include_str!("hardware.c"))?;
+        for host in 0..hosts {
+            std::fs::write(hardware.dials(host), [0; SIZE]).map_err(|error| error.to_string())?;
+        }
+        Ok(hardware)
+    }
+
+    fn dials(&self, host: usize) -> PathBuf {
+        self.library.with_file_name(format!("host{host}.dials"))
+    }
+
+    /// Lets a program use the clock and the disk of a host.
+    pub(super) fn attach(&self, host: usize, command: &mut Command) {
+        command.env("LD_PRELOAD", &self.library).env("QUORATE_DIALS", self.dials(host));
+    }
+
+    fn access(&self, host: usize, work: impl FnOnce(File) -> io::Result<()>) -> Result<(), String> {
+        let path = self.dials(host);
+        let file = File::options().read(true).write(true).open(&path);
+        file.and_then(work).map_err(|error| format!("{}: {error}", path.display()))
+    }
+
+    /// Sets how many seconds the host's wall clock is ahead of the true one.
+    pub(crate) fn set_clock(&self, host: usize, seconds: i64) -> Result<(), String> {
+        self.access(host, |file| file.write_all_at(&seconds.to_ne_bytes(), CLOCK_OFFSET))
+    }
+
+    /// Lets each fsync of the host take longer by `delay`.
+    pub(crate) fn slow_disk(&self, host: usize, delay: Duration) -> Result<(), String> {
+        self.access(host, |file| file.write_all_at(&(delay.as_micros() as i64).to_ne_bytes(), SYNC_DELAY))
+    }
+
+    /// Undoes [`Hardware::slow_disk`]. It is an error if no fsync was delayed, because then nothing was tested.
+    pub(crate) fn mend_disk(&self, host: usize) -> Result<(), String> {
+        let mut delayed = [0; 8];
+        self.access(host, |file| file.read_exact_at(&mut delayed, DELAYED_SYNCS))?;
+        if delayed == [0; 8] {
+            return Err(format!("host {host} has not used its slow disk"));
+        }
+        self.slow_disk(host, Duration::ZERO)
+    }
+}
