@@ -233,6 +233,11 @@ impl Cluster {
         self.data == DataOrigin::OtherShard && !self.has_history()
     }
 
+    /// Whether this node is in the sync set of its shard. A primary that lacks acknowledged writes never lets it sync.
+    pub(crate) fn has_all_writes(&self) -> bool {
+        self.status.is_member && !self.has_foreign_data()
+    }
+
     pub fn is_replica(&self) -> bool {
         self.myself().is_replica()
     }
@@ -595,7 +600,7 @@ impl Cluster {
             self.data = DataOrigin::Primary;
             self.is_conf_dirty = true;
         }
-        if !self.has_history() {
+        if !self.has_history() && !self.has_all_writes() {
             // An offset in another history does not tell how much of this one we have.
             self.status.offset = 0;
         }

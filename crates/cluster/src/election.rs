@@ -142,6 +142,9 @@ impl Cluster {
     /// Whether this node's data are fresh enough to lead with. A node that has started empty, and has reached no primary since,
     /// must not be elected.
     fn are_our_data_fresh(&self) -> bool {
+        if self.has_all_writes() {
+            return true;
+        }
         if !self.status.has_data || self.has_foreign_data() {
             return false;
         }

@@ -9,6 +9,9 @@
 //! **The node restarted without its data**, and one of its replicas still has them. That replica should lead. This node accepts no
 //! writes until the replica leads or has had enough time. DIFFERS: from Redis, where such a primary goes on as if all its keys had
 //! been deleted.
+//!
+//! **The node was elected without all acknowledged writes** (`sync-replication`). The sync set has other voters than the
+//! cluster, so it may have gone on without this node on the other side of a partition. A member of it must take over.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,7 +27,7 @@ use crate::packet::{Body, Heartbeat};
 
 /// A busy machine may explain shorter pauses.
 const SHORTEST: Duration = Duration::from_secs(1);
-/// How often this node repeats that it restarted without data: some links may not have been up before.
+/// How often this node repeats that it lacks data: some links may not have been up before.
 const INSISTENCE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Default)]
@@ -95,13 +98,19 @@ impl Cluster {
     /// Runs at each tick.
     pub(crate) fn tend_fitness(&mut self) {
         let now = self.now.mono;
+        let is_due = self.fitness.said.is_none_or(|said| now.since(said) >= INSISTENCE);
+        let has_successor = || self.replicas(self.me).any(Node::is_fine);
+        if is_due && self.status.lacks_writes && self.myself().leads_shard() && has_successor() {
+            self.fitness.said = Some(now);
+            self.broadcast(Body::Fail(self.me), |_| true);
+        }
         let is_over = self.fitness.yields_until.is_some_and(|until| now >= until);
         if is_over || self.status.has_data || !self.myself().is_primary() {
             if is_over && self.yields() {
                 self.announce(Event::LeadsNothing);
             }
             self.fitness.yields_until = None;
-        } else if self.yields() && self.fitness.said.is_none_or(|said| now.since(said) >= INSISTENCE) {
+        } else if self.yields() && is_due {
             if self.fitness.said.is_none() {
                 self.announce(Event::CameBackEmpty);
             }

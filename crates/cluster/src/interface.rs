@@ -127,6 +127,10 @@ pub struct ReplicaStatus {
     pub has_data: bool,
     /// How long no network thread has made progress. An idle thread counts as progress.
     pub rests_for: Duration,
+    /// With `sync-replication`: this node has all acknowledged writes, as far as it knows.
+    pub is_member: bool,
+    /// With `sync-replication`: this primary refuses requests, because another node has acknowledged writes that it lacks.
+    pub lacks_writes: bool,
     /// For a replica: its data are a state of its primary's history, so `offset` is comparable with that of other replicas.
     pub has_history: bool,
     /// Number of full and partial syncs of replicas with this node.

@@ -10,8 +10,10 @@ use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
+use quorate_interop::cluster::{Cluster, call};
 use quorate_interop::deployment::Make::Ours;
 use quorate_interop::deployment::{Deployment, Process};
+use quorate_interop::shards::ask;
 use quorate_interop::{PATIENCE, await_that};
 
 const SYNC: &str = "sync-replication yes\nrepl-diskless-sync-delay 0";
@@ -214,4 +216,64 @@ fn a_sentinel_that_knows_no_votes_is_left_alone() {
     await_that("a second has passed", || refused.elapsed() >= Duration::from_secs(1));
     assert_eq!(connections.load(Ordering::Relaxed), 1);
     assert_eq!(primary.call(&["SET", "key", "value"]), Some(ok()));
+}
+
+#[test]
+fn a_client_that_has_found_a_primary_gets_no_data_from_it_as_a_replica() {
+    let witness = Process::server(Ours, "");
+    let [primary, replica] = pair(witness.port());
+    await_witness(&primary, &replica);
+    let mut client = Client::connect(primary.address(), PATIENCE).unwrap();
+    client.call(&["ROLE"]).unwrap();
+    assert_eq!(replica.call(&["REPLICAOF", "NO", "ONE"]), Some(ok()));
+    await_witness(&replica, &primary);
+    assert!(text(client.call(&["GET", "key"]).ok()).starts_with("UNCOMMITTED"));
+}
+
+#[test]
+fn an_old_primary_follows_the_leader_only_after_it_has_loaded_its_dataset() {
+    let witness = Process::server(Ours, "");
+    let [mut primary, replica] = pair(witness.port());
+    await_witness(&primary, &replica);
+    for number in 0..50 {
+        assert_eq!(primary.call(&["SET", &number.to_string(), &"x".repeat(2000)]), Some(ok()));
+    }
+    let slowly = "CONFIG SET key-load-delay 10000 loading-process-events-interval-bytes 1024 rdbcompression no";
+    for line in [slowly, "CONFIG REWRITE", "SAVE"] {
+        assert_eq!(primary.call(&line.split(' ').collect::<Vec<_>>()), Some(ok()), "{line}");
+    }
+    primary.kill();
+    assert_eq!(replica.call(&["REPLICAOF", "NO", "ONE"]), Some(ok()));
+    await_that("the replica leads", || replica.call(&["SET", "key", "value"]) == Some(ok()));
+    primary.start();
+    await_witness(&replica, &primary);
+    let log = primary.log();
+    assert!(log.find("DB loaded from disk").unwrap() < log.find("Following").unwrap());
+}
+
+#[test]
+fn a_sentinel_takes_back_a_server_that_returns_as_a_primary_without_its_folder() {
+    let quick = "sentinel down-after-milliseconds mymaster 1000";
+    let mut deployment = Deployment::start_with(&[Ours; 2], SYNC, &[Ours], quick).unwrap();
+    let [primary, replica] = &mut deployment.servers[..] else { unreachable!("there are two") };
+    await_witness(primary, replica);
+    replica.kill();
+    let file = replica.file();
+    std::fs::remove_file(file.with_file_name("sync-set.conf")).unwrap();
+    std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace("replicaof", "# replicaof")).unwrap();
+    replica.start();
+    await_that("it follows", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
+}
+
+#[test]
+fn a_node_of_a_cluster_that_takes_over_without_all_writes_gives_the_slots_back() {
+    let cluster = Cluster::form(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "2000"]);
+    let (primary, replica) = (cluster.node(0), cluster.node(3));
+    await_that("the shard accepts writes", || ask(primary, "SET b old") == "OK");
+    assert_eq!(ask(primary, "ACL SETUSER default -psync -sync"), "OK");
+    assert_eq!(call(&mut primary.connect(), "CLIENT KILL TYPE replica"), "1");
+    await_that("the primary goes on alone", || ask(primary, "SET b new") == "OK");
+    assert_eq!(ask(replica, "CLUSTER FAILOVER TAKEOVER"), "OK");
+    await_that("the primary is elected again", || primary.log().contains("Failover election won"));
+    await_that("it has the write", || ask(primary, "GET b") == "new");
 }

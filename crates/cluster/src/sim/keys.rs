@@ -65,6 +65,7 @@ impl World {
             has_history: is_linked,
             syncs: process.syncs,
             followers,
+            ..ReplicaStatus::default()
         };
         self.hand(host, Input::Replication(status));
     }

@@ -5,6 +5,7 @@
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <pthread.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -25,6 +26,7 @@ static int ask_kernel(clockid_t clock, struct timespec *now) { return syscall(SY
 static struct dials neutral;
 static volatile struct dials *dials = &neutral;
 static int (*read_clock)(clockid_t, struct timespec *) = ask_kernel;
+static int (*wait_until)(pthread_cond_t *, pthread_mutex_t *, const struct timespec *);
 
 __attribute__((constructor)) static void attach(void) {
     int file = open(getenv("QUORATE_DIALS"), O_RDWR);
@@ -33,6 +35,7 @@ __attribute__((constructor)) static void attach(void) {
     close(file);
     dials = shared;
     read_clock = dlsym(RTLD_NEXT, "clock_gettime");
+    wait_until = dlsym(RTLD_NEXT, "pthread_cond_timedwait");
 }
 
 int clock_gettime(clockid_t clock, struct timespec *now) {
@@ -52,6 +55,15 @@ time_t time(time_t *copy) {
     clock_gettime(CLOCK_REALTIME, &now);
     if (copy) *copy = now.tv_sec;
     return now.tv_sec;
+}
+
+// The kernel compares deadlines with the true clock. Without this, the allocator's threads would spin while the clock is behind.
+int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, const struct timespec *deadline) {
+    if (!wait_until) return 0;  // A wait may always end early.
+    struct timespec real = *deadline;
+    int is_wall_time = real.tv_sec > 1000000000;
+    if (is_wall_time) real.tv_sec -= dials->clock_offset_s;
+    return wait_until(condition, mutex, &real);
 }
 
 static int sync_slowly(long call, int file) {

@@ -103,7 +103,8 @@ impl Hosts {
         let log = log.map_err(|error| error.to_string())?;
         let mut command = Command::new(&program[0]);
         command.args(&program[1..]).arg(file).args(options);
-        command.stdin(Stdio::null()).stderr(Stdio::null()).stdout(log);
+        let errors = log.try_clone().map_err(|error| error.to_string())?;
+        command.stdin(Stdio::null()).stderr(errors).stdout(log);
         self.hardware.attach(host, &mut command);
         let child = self.lan.within(host, || command.spawn())?;
         let child = child.map_err(|error| format!("can't start {}: {error}", program[0].display()))?;

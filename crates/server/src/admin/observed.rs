@@ -113,7 +113,7 @@ fn ailment(server: &Server, args: Args<'_>) -> Option<CommandError> {
             "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
         ));
     }
-    if let Some(error) = server.settlement.refusal(server) {
+    if let Some(error) = server.settlement.complaint(server) {
         return Some(error);
     }
     if let Some(error) = resolve(args).ok().and_then(|command| refuse_write(server, &published, command, false)) {

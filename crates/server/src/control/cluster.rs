@@ -404,7 +404,20 @@ impl Inner {
         let counts = &server.control.counts;
         let syncs = counts.full.load(Ordering::Relaxed) + counts.partial.load(Ordering::Relaxed);
         let followers = isolation::followers(server);
-        let status = ReplicaStatus { offset, is_linked, linked_at, has_data, rests_for, has_history, syncs, followers };
+        let is_member = server.sync_set.as_ref().is_some_and(|set| set.is_member());
+        let lacks_writes = server.settlement.lacks_writes(server);
+        let status = ReplicaStatus {
+            is_member,
+            lacks_writes,
+            offset,
+            is_linked,
+            linked_at,
+            has_data,
+            rests_for,
+            has_history,
+            syncs,
+            followers,
+        };
         self.machine.handle(now, Input::Replication(status));
         self.sort();
     }

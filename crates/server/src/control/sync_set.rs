@@ -37,7 +37,7 @@ use crate::data::client::ClientId;
 use crate::data::sessions::Everyone;
 use crate::data::worker::Mail;
 use crate::log;
-use crate::server::{Role, Server};
+use crate::server::{Loading, Role, Server};
 use voters::Voters;
 
 /// File in `dir`: our id, our votes and the newest membership.
@@ -90,6 +90,11 @@ impl SyncSetThread {
 
     pub fn view(&self) -> Option<Arc<View>> {
         self.view.load_full()
+    }
+
+    /// Whether this server has all acknowledged writes, as far as it knows.
+    pub fn is_member(&self) -> bool {
+        self.view().is_some_and(|view| view.is_complete && view.sync.iter().any(|(id, _)| *id == self.member))
     }
 
     /// Our role has changed.
@@ -194,6 +199,8 @@ struct Driver<'a> {
     looked_at: Mono,
     /// Waiting requests were told that they are refused from now on.
     has_refused: bool,
+    /// The leader that the machine has named, until this server follows it.
+    leader: Option<Addr>,
 }
 
 impl<'a> Driver<'a> {
@@ -216,6 +223,7 @@ impl<'a> Driver<'a> {
             witnesses: Vec::new(),
             looked_at: Mono(0),
             has_refused: false,
+            leader: None,
         }
     }
 
@@ -245,6 +253,9 @@ impl<'a> Driver<'a> {
         if let Input::Asked { by, request: Request::Propose { settled, .. } } = &input {
             self.settled.insert(*by, *settled);
         }
+        if matches!(input, Input::Lead { .. } | Input::Follow) {
+            self.leader = None;
+        }
         self.machine.handle(self.server.now(), input);
         while let Some(output) = self.machine.poll_output() {
             // While the file can't be written, messages are lost as on a bad network.
@@ -255,6 +266,16 @@ impl<'a> Driver<'a> {
             self.perform_all();
         }
         self.perform_all();
+        self.follow_leader();
+    }
+
+    /// Like REPLICAOF, this has to wait until the dataset is loaded.
+    fn follow_leader(&mut self) {
+        let server = self.server;
+        let Some(at) = self.leader.take_if(|_| server.published().loading == Loading::No) else { return };
+        let to = replication::Addr::new(at.host, at.port);
+        let order = replication::Order::Follow { to, by: replication::Authority::Standing };
+        Everyone::run(&mut self.member, |everyone| server.control.order(server, everyone, order));
     }
 
     fn perform_all(&mut self) {
@@ -289,11 +310,7 @@ impl<'a> Driver<'a> {
             }
             Output::Lease { until } => server.settlement.extend(server, until),
             // A cluster tells each node itself which primary to follow.
-            Output::Leader { at } if server.node().is_none() => {
-                let to = replication::Addr::new(at.host, at.port);
-                let order = replication::Order::Follow { to, by: replication::Authority::Standing };
-                Everyone::run(&mut self.member, |everyone| server.control.order(server, everyone, order));
-            }
+            Output::Leader { at } if server.node().is_none() => self.leader = Some(at),
             Output::Leader { .. } => {}
             Output::Announce(event) => announce(&event),
         }

@@ -252,8 +252,8 @@ pub struct Session {
     pub waits: Option<bool>,
     /// Unsent replies from before its last choice wait all the same.
     pub still_waits: bool,
-    /// Number of changes of our role when it last got data (`Settlement::may_serve`).
-    pub roles: Option<u64>,
+    /// Number of changes of our role when it connected or last got data (`Settlement::may_serve`).
+    pub roles: u64,
     /// The client closed its side while its replies were held back. The socket may hold requests that were not
     /// run.
     pub ended_while_held: bool,
@@ -359,7 +359,7 @@ impl Session {
             shows_data: false,
             waits: None,
             still_waits: false,
-            roles: None,
+            roles: 0,
             ended_while_held: false,
             closing: None,
             protocol: Protocol::Resp2,

@@ -106,6 +106,7 @@ impl Net {
             Kind::Primary => session.trust(),
             _ => session.greet(&server.published()),
         }
+        session.roles = server.settlement.roles();
         let id = server.next_client_id();
         if let Err(error) = self.listen_to(id, &mut session) {
             crate::log::warning(&format!("Error registering fd event for the new client: {error}"));

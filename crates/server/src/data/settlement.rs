@@ -31,6 +31,8 @@ use crate::server::Server;
 pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
 /// Requests wait for this time while no write can be accepted. Later ones are refused.
 const REFUSED_AFTER: Duration = Duration::from_secs(1);
+/// A refused replica asks again within this time.
+const ASKS_AGAIN: Duration = Duration::from_secs(5);
 /// The value of `settled` while no replica is needed.
 const ALL: u64 = u64::MAX;
 
@@ -55,6 +57,8 @@ pub struct Settlement {
     leads: AtomicBool,
     /// Number of changes of our role.
     roles: AtomicU64,
+    /// When a replica of another shard was last refused.
+    refused_at: Mutex<Option<Mono>>,
     /// Network threads that keep replies.
     waiting: Mutex<Vec<usize>>,
 }
@@ -115,6 +119,9 @@ impl Settlement {
         let replicas = self.replicas.load();
         let is_member = replicas.as_deref().is_some_and(|replicas| replicas.contains(&id));
         let leads = replicas.is_some() && server.mono().0 < self.lease.load(Ordering::Acquire);
+        if !is_ours {
+            *self.refused_at.lock() = Some(server.mono());
+        }
         is_ours && (!needs_all || (!is_member && (leads || replica.shard.is_none())))
     }
 
@@ -138,18 +145,19 @@ impl Settlement {
         self.settled.load(Ordering::Acquire) >= end.0 && server.mono().0 < self.lease.load(Ordering::Acquire)
     }
 
-    /// Whether a connection may get data. `bound` is the value of `roles` when it last got some. A client that asked a
-    /// primary doesn't expect the old data of a replica. So it must connect again if this server has become one.
-    pub fn may_serve(&self, bound: &mut Option<u64>, leads: bool) -> bool {
-        if !self.is_on() {
-            return true;
+    /// Number of changes of our role so far.
+    pub fn roles(&self) -> u64 {
+        self.roles.load(Ordering::Acquire)
+    }
+
+    /// Whether a connection may get data. `bound` is the value of `roles` when it last got some, or connected. A client
+    /// that asked a primary doesn't expect the old data of a replica. So it must connect again if this server has become
+    /// one.
+    pub fn may_serve(&self, bound: &mut u64, leads: bool) -> bool {
+        if leads {
+            *bound = self.roles();
         }
-        let roles = self.roles.load(Ordering::Acquire);
-        let is_same = bound.is_none_or(|bound| bound == roles);
-        if is_same || leads {
-            *bound = Some(roles);
-        }
-        is_same || leads
+        !self.is_on() || *bound == self.roles()
     }
 
     /// The hold for replies made now. `output` is their length, with everything that is sent before them.
@@ -280,6 +288,20 @@ impl Settlement {
     /// Why this primary may not lead; `None` if it may, or if it is a replica.
     pub fn closed(&self) -> Option<Closed> {
         self.closed.lock().map(|(why, _)| why).filter(|why| *why != Closed::Follows)
+    }
+
+    /// The error for a Sentinel's PING. A server that has lost its folder must be replaced if replicas take it for their
+    /// primary. Otherwise it must look healthy, or no Sentinel would tell it which primary to follow.
+    pub fn complaint(&self, server: &Server) -> Option<CommandError> {
+        let is_wanted = || self.refused_at.lock().is_some_and(|at| server.mono().since(at) < ASKS_AGAIN);
+        self.refusal(server).filter(|_| self.closed() != Some(Closed::NeedsReplica) || is_wanted())
+    }
+
+    /// Whether this primary refuses requests because another server has newer data.
+    pub fn lacks_writes(&self, server: &Server) -> bool {
+        self.is_on()
+            && matches!(self.closed(), Some(Closed::Incomplete | Closed::Deposed))
+            && self.refusal(server).is_some()
     }
 
     /// The error for requests about data, if this primary has not been able to accept a write for a while.

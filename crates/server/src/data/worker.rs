@@ -160,6 +160,7 @@ impl Worker {
         self.thread.enter();
         self.thread.local.stats.steps.add(1);
         self.thread.refresh();
+        let roles = self.thread.server.settlement.roles();
         while let Some(mail) = self.thread.net.mail(&self.thread.server) {
             self.deliver(mail);
         }
@@ -181,7 +182,10 @@ impl Worker {
         if let Some(client) = self.thread.net.follows_on.take() {
             self.follow_on(&client, false);
         }
-        self.thread.make_way();
+        // A change of role here would make the outcome of all durable requests of this turn unknown.
+        if !self.thread.server.settlement.is_on() {
+            self.thread.make_way();
+        }
         self.give_up();
         self.sweep();
         let server = &self.thread.server;
@@ -193,7 +197,7 @@ impl Worker {
         let may_hold = server.aof.holds() || self.may_await_replicas();
         self.put_off_early_notes();
         if may_hold {
-            self.hold_replies();
+            self.hold_replies(roles);
         }
         self.write_all();
         if self.grown > 0 {

@@ -29,9 +29,9 @@ impl Worker {
         self.thread.server.settlement.is_on() || self.thread.local.stats.gauges.cautious.get() > 0
     }
 
-    /// Holds the replies of this turn back if they must wait.
+    /// Holds the replies of this turn back if they must wait. `roles` is the number of changes of our role before the turn.
     #[cold]
-    pub(super) fn hold_replies(&mut self) {
+    pub(super) fn hold_replies(&mut self, roles: u64) {
         let server = Arc::clone(&self.thread.server);
         let mark = server.aof.holds().then(|| server.aof.mark(&server.replog)).filter(|mark| !server.aof.has(*mark));
         let (by_default, may_wait) = (server.settlement.is_on(), self.may_await_replicas());
@@ -40,7 +40,9 @@ impl Worker {
             return;
         }
         let now = server.mono();
-        let leads = self.thread.local.published.role == Role::Primary || server.node().is_some();
+        // A replica in a cluster redirects clients. But replies of this turn may be from its time as the primary.
+        let redirects = server.node().is_some() && roles == server.settlement.roles();
+        let leads = self.thread.local.published.role == Role::Primary || redirects;
         let (mut goes, mut asks) = (Vec::new(), false);
         for client in std::mem::take(&mut self.writes) {
             let mut session = self.thread.presence.session(&client);
