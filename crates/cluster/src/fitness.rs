@@ -99,7 +99,7 @@ impl Cluster {
     pub(crate) fn tend_fitness(&mut self) {
         let now = self.now.mono;
         let is_due = self.fitness.said.is_none_or(|said| now.since(said) >= INSISTENCE);
-        let has_successor = || self.replicas(self.me).any(Node::is_fine);
+        let has_successor = || self.replicas(self.me).any(|node| node.is_fine() && node.offset > 0);
         if is_due && self.status.lacks_writes && self.myself().leads_shard() && has_successor() {
             self.fitness.said = Some(now);
             self.broadcast(Body::Fail(self.me), |_| true);

@@ -277,3 +277,21 @@ fn a_node_of_a_cluster_that_takes_over_without_all_writes_gives_the_slots_back()
     await_that("the primary is elected again", || primary.log().contains("Failover election won"));
     await_that("it has the write", || ask(primary, "GET b") == "new");
 }
+
+/// Neither case makes the member silent: the first has no writes, and the second may not go on without it.
+#[test]
+fn a_member_that_restarts_without_data_gets_them_from_an_idle_or_waiting_primary() {
+    for minimum in [0, 1] {
+        let lines = format!("{SYNC}\nmin-sync-replicas {minimum}\nrepl-ping-replica-period 3600");
+        let primary = Process::server(Ours, &lines);
+        let mut replica = Process::server(Ours, &format!("{lines}\nreplicaof 127.0.0.1 {}", primary.port()));
+        await_that("the shard accepts writes", || primary.call(&["SET", "key", "old"]) == Some(ok()));
+        await_that("the replica answers", || text(replica.call(&["GET", "key"])) == "old");
+        replica.kill();
+        let _ = std::fs::remove_file(replica.file().with_file_name("dump.rdb"));
+        replica.start();
+        await_that("it has the data again", || text(replica.call(&["GET", "key"])) == "old");
+        await_that("it is a member", || count(&primary, "sync-set") == 2);
+        await_that("writes go on", || primary.call(&["SET", "key", "new"]) == Some(ok()));
+    }
+}

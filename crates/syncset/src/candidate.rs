@@ -36,7 +36,7 @@ const MOMENT: Duration = Duration::from_millis(200);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// A candidate that has lacked writes for this time follows a leader that answers. Until then, Sentinels can see that the
 /// promotion has failed.
-const HOPELESS: Duration = Duration::from_secs(3);
+const HOPELESS: Duration = Duration::from_secs(10);
 /// Maximum number of possible voters that are asked in each round.
 const STRANGERS_MAX: usize = 8;
 /// If no majority elects a forced server for this time, it leads alone.

@@ -175,7 +175,7 @@ mod tests {
         world.promote(1);
         world.run(500 * MS);
         world.net.heal();
-        assert!(world.watch(5000 * MS, |world| world.lists(0, 1)), "it stays a primary that refuses everything");
+        assert!(world.watch(12_000 * MS, |world| world.lists(0, 1)), "it stays a primary that refuses everything");
         assert_eq!(world.violation, None);
     }
 

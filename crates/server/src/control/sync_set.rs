@@ -27,7 +27,7 @@ use quorate_cluster::Health;
 use quorate_config::{Config, Fsync, replace};
 use quorate_keyspace::Member;
 use quorate_replication as replication;
-use quorate_stdx::{Machine as _, Mono, ReplId, Rng};
+use quorate_stdx::{Machine as _, Mono, Offset, ReplId, Rng};
 use quorate_syncset::{
     Addr, BEAT, Closed, Event, Input, Output, Position, Replica, Reply, Report, Request, RequestId, Saved, SyncSet,
     Verdict, View,
@@ -350,7 +350,13 @@ impl<'a> Driver<'a> {
                 is_heard: has_moved(link.worker),
             })
         };
-        let replicas = links.iter().filter_map(replica).collect();
+        let mut replicas: Vec<Replica> = links.iter().filter_map(replica).collect();
+        for id in server.settlement.take_outdated() {
+            let Some((_, addr)) = self.machine.view().sync.into_iter().find(|member| member.0 == id) else { continue };
+            // After a power failure, its old link may still be open.
+            replicas.retain(|replica| replica.id != id);
+            replicas.push(Replica { id, addr, is_online: false, acked: Offset(0), is_heard: true });
+        }
         self.steps = steps;
         let at = view.backlog.map(|_| Position { history: view.history.id(), end: view.offset });
         let settled = server.settlement.settled().unwrap_or(view.offset);

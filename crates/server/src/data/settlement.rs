@@ -59,6 +59,8 @@ pub struct Settlement {
     roles: AtomicU64,
     /// When a replica of another shard was last refused.
     refused_at: Mutex<Option<Mono>>,
+    /// Members that need a snapshot. They get it when they have left the sync set.
+    outdated: Mutex<BTreeSet<ReplId>>,
     /// Network threads that keep replies.
     waiting: Mutex<Vec<usize>>,
 }
@@ -122,7 +124,15 @@ impl Settlement {
         if !is_ours {
             *self.refused_at.lock() = Some(server.mono());
         }
+        if is_ours && is_member && needs_all {
+            self.outdated.lock().insert(id);
+        }
         is_ours && (!needs_all || (!is_member && (leads || replica.shard.is_none())))
+    }
+
+    /// The members that were refused a snapshot since the last call.
+    pub fn take_outdated(&self) -> BTreeSet<ReplId> {
+        std::mem::take(&mut self.outdated.lock())
     }
 
     /// Whether writes wait because this primary may not lead.
