@@ -65,7 +65,8 @@ impl Handover {
             }
             Handover::UnderWay { thread, until }
                 if may_wait && !thread.is_finished() && Instant::now() < *until && !is_alone(server) => {}
-            Handover::UnderWay { .. } if server.published().role != Role::Primary => {
+            // The replica that takes over may close its link before this server learns of it.
+            Handover::UnderWay { .. } if server.published().role != Role::Primary || is_alone(server) => {
                 *self = Handover::Farewell { until: Instant::now() + FAREWELL };
             }
             Handover::Farewell { until } if !options.now && Instant::now() < *until => {}
