@@ -167,8 +167,9 @@ fn mounted_files_of_a_server_hold_what_was_saved() {
     let path = |name: &str| folder.path().join(name);
     let files = ["redis.conf", "users.acl", "nodes.conf"].map(path);
     let text = format!(
-        "port {port}\nbind 127.0.0.1\nsave \"\"\ndir {}\naclfile users.acl\ncluster-enabled yes\n",
-        folder.path().display()
+        "port {port}\nbind 127.0.0.1\nsave \"\"\ndir {}\naclfile users.acl\ncluster-enabled yes\ncluster-port {}\n",
+        folder.path().display(),
+        free_port()
     );
     fs::write(&files[0], text).unwrap();
     fs::write(&files[1], "").unwrap();

@@ -295,7 +295,8 @@ fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
         .unwrap();
     assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
     let (source, target) = (&nodes[0], &nodes[1]);
-    await_that("both shards are whole", || [source, target].iter().all(|node| info(node, "sync_repl_members") == "2"));
+    let is_whole = |node| info(node, "sync_repl_members") == "2" && info(node, "sync_repl_wait_reason") == "none";
+    await_that("both shards are whole", || is_whole(source) && is_whole(target));
     let replica = nodes.iter().find(|node| info(node, "master_port") == target.port().to_string()).unwrap();
     let Some(Reply::Bulk(id)) = target.call(&["CLUSTER", "MYID"]) else { panic!("the node has no ID") };
     let has_slot =
@@ -311,8 +312,17 @@ fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
 
     await_that("the target has the slot", has_slot);
     let mut writer = Talk::to(target);
-    writer.say("SET b new");
-    await_turns(target);
+    // The target redirects until its claim is on disk.
+    await_that("the write waits", || {
+        writer = Talk::to(target);
+        writer.say("SET b new");
+        await_turns(target);
+        let waits = writer.is_silent();
+        if !waits {
+            writer.hear("-MOVED 3300 ");
+        }
+        waits
+    });
     let has_waited = target.info("everything", "planned_waiting_requests").unwrap() != "0";
     reader.say("GET b");
     await_turns(source);

@@ -268,10 +268,14 @@ impl Deployment {
         };
         let is_known = match &self.directory {
             Directory::Configured(named) => named.load(Ordering::Relaxed) == primary,
-            Directory::Sentinels(hosts) => hosts.clone().all(|host| {
+            Directory::Sentinels(hosts) => {
                 let words = ["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME];
-                self.hosts.ask(host, SENTINEL_PORT, &words).and_then(|reply| address(&reply)) == Some(ip)
-            }),
+                let named = |host| self.hosts.ask(host, SENTINEL_PORT, &words).and_then(|reply| address(&reply));
+                // A Sentinel of Redis that ends its failover after a newer one takes the new epoch for its own choice.
+                // It disagrees until the next failover.
+                let tolerated = usize::from(self.topology == Topology::RedisSentinel);
+                hosts.clone().filter(|host| named(*host) != Some(ip)).count() <= tolerated
+            }
             Directory::Nodes(_) => true,
         };
         let accepts = || self.hosts.ask(primary, SERVER_PORT, &["SET", "test", "works"]);
