@@ -180,6 +180,19 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_that_hears_nothing_keeps_the_member_that_must_replace_it() {
+        for moment in 0..40 {
+            let mut world = small_world("f");
+            world.is_directed = false;
+            world.run(moment * MS);
+            world.net.block(1, 0);
+            world.net.block(2, 0);
+            world.run(500 * MS);
+            assert!(world.lists(1, 1), "deaf after {moment} ms");
+        }
+    }
+
+    #[test]
     fn a_witness_with_a_new_address_is_found() {
         let mut world = small_world("f");
         world.relocate(2);

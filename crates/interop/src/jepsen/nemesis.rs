@@ -186,7 +186,9 @@ impl Damage {
     }
 
     fn switch_off(&mut self, hosts: &[usize], deployment: &mut Deployment) -> Result<(), String> {
-        // The cables are cut first, so that no peer sees how the connections close.
+        // The cables go one by one. Meanwhile a primary could go on without its replica, and have the only copy.
+        hosts.iter().try_for_each(|host| deployment.hosts.signal(*host, Signal::STOP).map(drop))?;
+        // They are cut before the kill, so that no peer sees how the connections close.
         self.cut = hosts.iter().flat_map(|host| around(*host, deployment.client_host())).collect();
         self.cut.sort_unstable();
         self.cut.dedup();

@@ -27,7 +27,7 @@ fn wanted_voters(members: usize, available: usize) -> usize {
 impl Leader {
     /// `None` if the current membership is the right one.
     pub(super) fn next_membership(&self, core: &Core, now: Mono) -> Option<Membership> {
-        let next = self.without_replaced(core).or_else(|| self.without_lagging(core));
+        let next = self.without_replaced(core).or_else(|| self.without_lagging(core, now));
         next.or_else(|| self.with_joined(core, now)).or_else(|| self.with_other_voters(core, now))
     }
 
@@ -69,10 +69,13 @@ impl Leader {
     }
 
     /// Without members that need a snapshot, and without silent ones, if enough others remain.
-    fn without_lagging(&self, core: &Core) -> Option<Membership> {
+    fn without_lagging(&self, core: &Core, now: Mono) -> Option<Membership> {
         let id = core.id();
         let needs_snapshot = |member: &ReplId| core.replica(*member).is_some_and(|replica| !replica.is_online);
-        let is_silent = |member: &ReplId| self.members.get(member).is_some_and(Progress::is_silent);
+        // To a leader that hears nothing, all seem silent. It must not remove those that could replace it.
+        let heard = self.majority_stamp(&self.membership)?;
+        let is_at_fault = |progress: &Progress| progress.is_silent() && now.since(heard) <= progress.silent / 2;
+        let is_silent = |member: &ReplId| self.members.get(member).is_some_and(is_at_fault);
         let current = &self.membership.sync;
         let mut sync: BTreeSet<ReplId> = current.iter().copied().filter(|member| !needs_snapshot(member)).collect();
         for member in current {
