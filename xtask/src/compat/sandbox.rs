@@ -72,6 +72,12 @@ pub(super) const CHANGES: &[Change] = &[
               7.0 does not have.",
     },
     Change {
+        file: "tests/instances.tcl",
+        text: "        puts $cfg \"logfile log.txt\"\n",
+        instead: "        puts $cfg \"logfile log.txt\"\n        puts $cfg \"shutdown-handover-timeout 0\"\n",
+        why: "The tests of Sentinel and Cluster use SIGTERM to play a crash. Our primary would hand over first.",
+    },
+    Change {
         file: "tests/sentinel/tests/00-base.tcl",
         text: "test \"Sentinel commands sanity check\" {\n",
         instead: "if 0 {\n",
