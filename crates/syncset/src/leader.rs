@@ -74,6 +74,8 @@ impl Promise {
 /// The acknowledgements of a member.
 #[derive(Debug, Default)]
 struct Progress {
+    /// When they began to count.
+    since: Mono,
     acked: Offset,
     /// The member is silent as long as it hasn't acknowledged this.
     goal: Offset,
@@ -387,7 +389,7 @@ impl Leader {
         self.members.retain(|id, _| counting.contains(id));
         for id in counting {
             let replica = core.replica(id);
-            let progress = self.members.entry(id).or_default();
+            let progress = self.members.entry(id).or_insert(Progress { since: now, ..Progress::default() });
             if let Some(replica) = replica.filter(|replica| replica.is_online) {
                 progress.acked = replica.acked;
             }

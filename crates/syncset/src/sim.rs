@@ -193,6 +193,13 @@ mod tests {
     }
 
     #[test]
+    fn a_silent_voter_stays_while_a_member_returns_as_a_new_server() {
+        for seed in [191_476, 388_039] {
+            run(seed, None).expect("the shard keeps a majority");
+        }
+    }
+
+    #[test]
     fn a_witness_with_a_new_address_is_found() {
         let mut world = small_world("f");
         world.relocate(2);

@@ -98,7 +98,9 @@ impl Leader {
         let is_voter = next.voters.contains_key(&replica.id);
         if !is_voter && let Some((silent, _)) = self.most_silent_spare(now).filter(|(_, time)| *time >= SILENCE) {
             next.voters.remove(&silent);
-            return Some(next);
+            // The new replica may be one of the other voters, which has just lost its folder and will never answer.
+            let came = self.members.get(&replica.id)?.since;
+            return (self.majority_stamp(&next)? >= came).then_some(next);
         }
         next.sync.insert(replica.id);
         next.voters.insert(replica.id, replica.addr.clone());
