@@ -118,8 +118,13 @@ fn reschedule(change: impl FnOnce(&mut libc::sched_attr)) {
 /// # Errors
 /// There is another thread, the child can't be created, or it can't leave the terminal.
 pub fn daemonize() -> io::Result<()> {
-    if has_other_threads() {
-        return Err(io::Error::other("the process has several threads already"));
+    // The allocator's thread gets its name only when it first runs.
+    let begun = std::time::Instant::now();
+    while has_other_threads() {
+        if begun.elapsed().as_secs() >= 2 {
+            return Err(io::Error::other("the process has several threads already"));
+        }
+        std::thread::yield_now();
     }
     // SAFETY: the process has one thread, so the child inherits no lock that another thread holds.
     match unsafe { libc::fork() } {
