@@ -12,6 +12,7 @@
 //! - `message`: the messages, which nodes without this feature ignore
 //! - `conduct`: carries changes out with the machine's own means: replication orders, failovers and slot migrations
 //! - `choice`: the slots that a primary gives away
+//! - `departure`: each node forgets those that have left
 //!
 //! # One change at a time
 //!
@@ -35,6 +36,7 @@ mod balancer;
 mod change;
 mod choice;
 mod conduct;
+mod departure;
 mod message;
 mod office;
 mod plan;
@@ -121,6 +123,8 @@ pub(crate) struct Known {
     pub(crate) is_up: bool,
     /// A majority can't reach it.
     pub(crate) has_failed: bool,
+    /// Its last packet has announced its departure.
+    pub(crate) leaves: bool,
 }
 
 impl Known {

@@ -103,6 +103,8 @@ pub(crate) enum Planted {
     FoundsWithHalf,
     /// A replica begins to vote although it is cut off from the majority.
     TakesSeatInMinority,
+    /// Only the coordinator forgets a node that has left.
+    RemembersDeparted,
 }
 
 impl Default for Config {

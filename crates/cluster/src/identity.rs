@@ -54,7 +54,13 @@ impl Membership {
 impl Cluster {
     pub(crate) fn identity(&self) -> Identity {
         let (has_seat, is_witness) = (self.myself().has_seat, self.is_witness());
-        Identity { cluster: self.membership.cluster, has_seat, is_witness, ..Identity::default() }
+        Identity {
+            cluster: self.membership.cluster,
+            has_seat,
+            is_witness,
+            leaves: self.leaves(),
+            ..Identity::default()
+        }
     }
 
     /// The header of a packet for one node.

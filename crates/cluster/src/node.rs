@@ -367,6 +367,11 @@ impl Node {
         }
     }
 
+    /// Whether its last heartbeat has announced its departure. Always false for this node.
+    pub(crate) fn leaves(&self) -> bool {
+        self.identity.is_some_and(|identity| identity.leaves)
+    }
+
     pub(crate) fn is_failed(&self) -> bool {
         matches!(self.health, Health::Failed { .. })
     }

@@ -164,7 +164,7 @@ impl Cluster {
         }
     }
 
-    fn forget(&mut self, node: NodeId) -> Result<(), String> {
+    pub(crate) fn forget(&mut self, node: NodeId) -> Result<(), String> {
         if node == self.me {
             return Err("I tried hard but I can't forget myself...".into());
         }

@@ -103,6 +103,9 @@ impl Cluster {
             self.push(Output::MeasureLoad(settings.measure));
         }
         self.look_at_change();
+        if self.is_ok() && !self.balance.balancer.limits.is_paused(now.unix) {
+            self.forget_departed(&settings);
+        }
         let (own, scene) = (self.own_state(&settings), self.scene());
         self.balance.balancer.tick(now, &own, &scene, &settings);
         self.perform_acts();
@@ -135,7 +138,16 @@ impl Cluster {
         }
         self.balance.balancer.steer(self.now, order);
         self.is_conf_dirty = true;
+        if matches!(order, Steering::Leave(_)) {
+            // The process may end before its next heartbeat.
+            self.tell(|_| true);
+        }
         Ok(())
+    }
+
+    /// Whether this node has announced its departure.
+    pub(crate) fn leaves(&self) -> bool {
+        self.config.balance.is_some() && self.balance.balancer.leaves
     }
 
     /// Whether a coordinator decides which primary each replica follows.
@@ -148,7 +160,7 @@ impl Cluster {
     pub(crate) fn is_done_without_slots(&self, owner: NodeId) -> bool {
         let (lead, owner) = (self.lead().id, &self.nodes[owner]);
         let is_successor = owner.replaces == Some(lead) || owner.shard() == self.myself().shard();
-        self.config.balance.is_some() && self.balance.balancer.leaves && !is_successor
+        self.leaves() && !is_successor
     }
 
     // ---- facts for the balancer -------------------------------------------------------------------------
@@ -194,6 +206,7 @@ impl Cluster {
             slots: node.slots.len() as u64,
             is_up: node.is_fine(),
             has_failed: node.is_failed(),
+            leaves: node.leaves(),
         };
         let are_fine = self.nodes.iter().all(|node| node.is_fine() || !node.leads_shard());
         Scene {

@@ -269,7 +269,7 @@ impl Office {
         let seat = |known: &Known| {
             let member = self.members.get(&known.id);
             let is_heard = known.id == own.id || member.is_none_or(|member| now.since(member.heard) <= LEASE);
-            let leaves = report(known.id).map_or_else(|| leaving.contains(&known.id), |report| report.leaves);
+            let has_told = report(known.id).map_or_else(|| leaving.contains(&known.id), |report| report.leaves);
             let has_been = |is_up: bool, time: Duration| {
                 let sight = self.sights.get(&known.id).filter(|sight| sight.is_up == is_up);
                 sight.is_some_and(|sight| now.since(sight.since) >= time)
@@ -292,7 +292,7 @@ impl Office {
                 is_synced: report(known.id).map_or_else(|| has_been(true, LOSS), |report| report.is_synced),
                 is_empty: report(known.id).is_some_and(|report| report.is_empty),
                 is_busy: report(known.id).is_some_and(|report| report.is_busy),
-                leaves,
+                leaves: has_told || known.leaves,
                 is_gone: known.has_failed && has_been(false, LEASE),
                 zone: report(known.id).map(|report| report.zone.clone()).unwrap_or_default(),
             }

@@ -309,6 +309,8 @@ impl World {
             slots: seat.slots,
             is_up: self.is_reachable(seat.id),
             has_failed: self.hosts[&seat.id].silent_since.is_some_and(|since| self.now.since(since) > FAILOVER),
+            // These nodes send no heartbeats, so the coordinator depends on their news.
+            leaves: false,
         };
         let nodes: Vec<Known> = self.seats.iter().map(known).collect();
         let is_whole = nodes.iter().all(|known| known.is_up || !known.is_voter());

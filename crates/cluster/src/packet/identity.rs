@@ -19,6 +19,7 @@ const VERSION: u8 = 1;
 const START: usize = 2216;
 const SEAT: u8 = 1;
 const WITNESS: u8 = 2;
+const LEAVES: u8 = 4;
 const SEAL: Range<usize> = START + 18..START + SIZE;
 
 /// The cluster of a packet's sender. Redis, Valkey and the first release of Quorate send none.
@@ -33,6 +34,8 @@ pub struct Identity {
     pub has_seat: bool,
     /// The sender never holds data.
     pub is_witness: bool,
+    /// The sender has announced its departure (CLUSTER LEAVE).
+    pub leaves: bool,
     /// The result of the receiver's check. It is not a part of the packet.
     pub proof: Proof,
 }
@@ -56,16 +59,16 @@ impl Identity {
         }
         let number = |at: usize| u64::from_be_bytes(std::array::from_fn(|index| bytes[at + index]));
         let to = Some(number(10)).filter(|to| *to != 0);
-        let (has_seat, is_witness) = (bytes[1] & SEAT != 0, bytes[1] & WITNESS != 0);
-        Ok(Some(Identity { cluster: ClusterId::of(number(2)), to, has_seat, is_witness, proof: Proof::None }))
+        let [has_seat, is_witness, leaves] = [SEAT, WITNESS, LEAVES].map(|flag| bytes[1] & flag != 0);
+        Ok(Some(Identity { cluster: ClusterId::of(number(2)), to, has_seat, is_witness, leaves, proof: Proof::None }))
     }
 }
 
 pub(super) fn encode(identity: Option<Identity>, writer: &mut Writer<'_>) {
     let mut bytes = [0; SIZE];
-    if let Some(Identity { cluster, to, has_seat, is_witness, .. }) = identity {
+    if let Some(Identity { cluster, to, has_seat, is_witness, leaves, .. }) = identity {
         bytes[0] = VERSION;
-        bytes[1] = u8::from(has_seat) * SEAT + u8::from(is_witness) * WITNESS;
+        bytes[1] = u8::from(has_seat) * SEAT + u8::from(is_witness) * WITNESS + u8::from(leaves) * LEAVES;
         bytes[2..10].copy_from_slice(&cluster.map_or(0, ClusterId::number).to_be_bytes());
         bytes[10..18].copy_from_slice(&to.unwrap_or(0).to_be_bytes());
     }

@@ -33,6 +33,7 @@ fn header() -> Header {
             to: Some(0x0c0d),
             has_seat: true,
             is_witness: false,
+            leaves: true,
             proof: Proof::None,
         }),
     }
@@ -123,7 +124,7 @@ fn each_field_has_its_place() {
     assert_eq!((bytes[80], bytes[2127]), (3, 128));
     assert_eq!(bytes[2128..2168], id(5).digits());
     assert_eq!(&bytes[2168..2177], b"10.0.0.1\0");
-    assert_eq!(bytes[2216..2234], [1, 1, 0, 0, 0, 0, 0, 0, 10, 11, 0, 0, 0, 0, 0, 0, 12, 13]);
+    assert_eq!(bytes[2216..2234], [1, 5, 0, 0, 0, 0, 0, 0, 10, 11, 0, 0, 0, 0, 0, 0, 12, 13]);
     assert_eq!(bytes[2234..2246], [0; 12]);
     assert_eq!(bytes[2248..2250], 16379u16.to_be_bytes());
     assert_eq!(bytes[2250..2252], [0, 0x11]);

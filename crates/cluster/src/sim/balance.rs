@@ -1,4 +1,4 @@
-//! Plays the balance with complete machines: two nodes join a cluster of three pairs and become the fourth one, then one of them leaves.
+//! Plays the balance with complete machines, in a cluster of three pairs: it grows and shrinks, or all its nodes are replaced.
 //! `balance/sim.rs` plays thousands of other cases with simpler nodes.
 
 use std::time::Duration;
@@ -7,19 +7,25 @@ use quorate_stdx::Rng;
 
 use super::swarm::Swarm;
 use super::world::World;
+use crate::config::Planted;
 use crate::{BalanceSettings, Cluster, Config, Order, Steering};
 
 /// The hosts of the new nodes.
 const NEW: [usize; 2] = [6, 7];
 
-pub(crate) fn grow_and_shrink(seed: u64) -> Result<(), String> {
+fn three_pairs(seed: u64, settings: BalanceSettings, planted: Option<Planted>) -> Result<Swarm, String> {
     let mut rng = Rng::new(seed);
-    let balance = Some(BalanceSettings::default());
-    let config = Config { node_timeout: Duration::from_secs(1), balance, ..Config::default() };
+    let config = Config { node_timeout: Duration::from_secs(1), balance: Some(settings), planted, ..Config::default() };
     let world = World::new(8, config, rng.next_u64());
     let mut swarm =
         Swarm { length: Duration::ZERO, world, primaries: 3, replicas: 1, rng, has_faults: false, is_lopsided: false };
     swarm.form()?;
+    Ok(swarm)
+}
+
+/// Two nodes join and become the fourth pair. Then one of them leaves.
+pub(crate) fn grow_and_shrink(seed: u64) -> Result<(), String> {
+    let mut swarm = three_pairs(seed, BalanceSettings::default(), None)?;
     let view = |swarm: &Swarm, host: usize| swarm.world.machine(host).expect("nothing crashes").balance_view(false);
     swarm.await_all("a coordinator", |swarm| view(swarm, 0).coordinator.is_some())?;
     NEW.into_iter().for_each(|host| swarm.world.join(host));
@@ -35,4 +41,30 @@ pub(crate) fn grow_and_shrink(seed: u64) -> Result<(), String> {
         return Err("a node with slots may stop".into());
     }
     swarm.await_all("all to agree", Swarm::agrees)
+}
+
+/// Each node leaves, and a new one takes its address, like pods without volumes in a rolling restart.
+pub(crate) fn replace_all(seed: u64, planted: Option<Planted>) -> Result<(), String> {
+    let settings = BalanceSettings { replicas: Some(1), ..BalanceSettings::default() };
+    let mut swarm = three_pairs(seed, settings, planted)?;
+    let is =
+        |swarm: &Swarm, host: usize, is_so: &dyn Fn(&Cluster) -> bool| swarm.world.machine(host).is_some_and(is_so);
+    for host in 0..6 {
+        let id = swarm.world.id(host);
+        swarm.world.order(host, Order::Steer(Steering::Leave(true)));
+        let hook = Duration::from_millis(100 + swarm.rng.below(3000));
+        swarm.pass(hook)?;
+        let follows = |other: &usize| is(&swarm, *other, &|machine| machine.myself().primary() == Some(id));
+        if let Some(replica) = (0..6).find(follows) {
+            swarm.world.order(replica, Order::Failover);
+            swarm.await_all("a handover", |swarm| is(swarm, host, &Cluster::is_replica) && swarm.agrees())?;
+        }
+        swarm.world.end(host);
+        swarm.world.members.remove(&host);
+        swarm.world.join(host);
+        let has_copy = |machine: &Cluster| machine.is_replica() && machine.has_history() && machine.status.is_linked;
+        swarm.await_all("the new node to have a copy", |swarm| is(swarm, host, &has_copy) && swarm.agrees())?;
+    }
+    let knows_six = |machine: &Cluster| machine.nodes.len() == 6;
+    swarm.await_all("all to forget the former nodes", |swarm| (0..6).all(|host| is(swarm, host, &knows_six)))
 }
