@@ -191,7 +191,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        if self.child.is_some() {
+        if self.child.is_some() && self.ended().is_none() {
             // A test may have stopped the process: it continues before it is killed.
             self.signal("-CONT");
         }

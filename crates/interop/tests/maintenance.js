@@ -3,6 +3,7 @@
 // is lost. maintenance.rs explains the other variables of the environment.
 const { setTimeout: pause } = require('timers/promises');
 const fs = require('fs');
+const net = require('net');
 
 const [, , stop, ...ports] = process.argv;
 const nodes = ports.map((port) => ({ host: '127.0.0.1', port: Number(port) }));
@@ -78,6 +79,26 @@ async function run(kind, requests, call) {
 
 const keyOf = (number) => `{${name}:${number}}`;
 
+// For each worker, the times at which its key first went over a socket. This is noted below the library, which stays unchanged.
+const connected = Array.from({ length: connections }, () => []);
+const known = new WeakSet();
+const { write } = net.Socket.prototype;
+net.Socket.prototype.write = function (data, ...rest) {
+  const found = !known.has(this) && String(data).match(`\\{${name}:(\\d+)\\}`);
+  if (found) {
+    known.add(this);
+    connected[found[1]].push(Date.now());
+  }
+  return write.call(this, data, ...rest);
+};
+
+// The most new connections of one worker in one operation.
+function mostReconnects() {
+  const starts = fs.readFileSync(process.env.OPERATIONS, 'utf8').trim().split('\n').map(Number);
+  const operations = connected.map((times) => times.slice(1).map((at) => starts.findLastIndex((start) => start <= at)));
+  return Math.max(0, ...operations.flatMap((own) => own.map((one) => own.filter((other) => other === one).length)));
+}
+
 async function work(client, number) {
   const key = keyOf(number);
   let count = 0;
@@ -121,8 +142,10 @@ async function main() {
   const p999 = durations[Math.floor(durations.length * 0.999)];
   const rate = Math.round((1000 * durations.length) / (ended - began));
   const failed = Object.values(errors).reduce((sum, count) => sum + count, 0);
-  console.log(`${name}: ${rate} requests/s, p99.9 ${p999.toFixed(1)} ms, ${lost} lost, ${failed} errors ${JSON.stringify(errors)}`);
-  if (failed || lost || p999 > Number(process.env.P999_MS)) process.exit(1);
+  const reconnects = mostReconnects();
+  const outcome = `${reconnects} reconnects, ${lost} lost, ${failed} errors ${JSON.stringify(errors)}`;
+  console.log(`${name}: ${rate} requests/s, p99.9 ${p999.toFixed(1)} ms, ${outcome}`);
+  if (failed || lost || reconnects > 1 || p999 > Number(process.env.P999_MS)) process.exit(1);
   console.log('all is well');
 }
 

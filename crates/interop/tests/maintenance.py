@@ -3,11 +3,14 @@
 It sends all kinds of requests until the file exists, and fails if the application gets an error or a write is lost.
 maintenance.rs explains the variables of the environment."""
 
+import bisect
 import collections
 import os
+import socket
 import sys
 import threading
 import time
+import weakref
 
 import redis
 from redis.cluster import ClusterNode, RedisCluster
@@ -22,15 +25,33 @@ stop, ports = sys.argv[1], [int(word) for word in sys.argv[2:]]
 mode, connections = os.environ["MODE"], int(os.environ["CONNECTIONS"])
 options = {} if os.environ["LISTENS"] == "true" else {"protocol": 2}
 durations, errors, lost = [], collections.Counter(), []
+# The sockets that have carried a worker's key, and for each worker the times of their first use.
+known, connected = weakref.WeakSet(), collections.defaultdict(list)
+
+
+class CountedSocket(socket.socket):
+    """Notes the connections of the workers below the library, which stays unchanged."""
+
+    def sendall(self, data, *flags):
+        if self not in known and b"{redis-py:" in data:
+            known.add(self)
+            connected[threading.get_ident()].append(time.time() * 1000)
+        return super().sendall(data, *flags)
+
+
+def most_reconnects():
+    """The most new connections of one worker in one operation."""
+    with open(os.environ["OPERATIONS"]) as file:
+        starts = [int(line) for line in file]
+    counts = collections.Counter((worker, bisect.bisect(starts, at)) for worker in connected for at in connected[worker][1:])
+    return max(counts.values(), default=0)
 
 
 def open_client():
     if mode == "cluster":
         return RedisCluster(startup_nodes=[ClusterNode("127.0.0.1", port) for port in ports], **options)
     if mode == "sentinel":
-        # Unlike the others, this client repeats nothing by default. It gets the retries of a plain one.
-        retry = redis.Redis().get_retry()
-        return Sentinel([("127.0.0.1", port) for port in ports], **options).master_for("mymaster", retry=retry)
+        return Sentinel([("127.0.0.1", port) for port in ports], **options).master_for("mymaster")
     return redis.Redis("127.0.0.1", ports[0], **options)
 
 
@@ -46,28 +67,28 @@ def run(name, requests, call):
     return True
 
 
-def batch(key, count, is_transaction):
+def batch(client, key, count, is_transaction):
     with client.pipeline(transaction=is_transaction) as pipeline:
         for _ in range(count):
             pipeline.incr(key)
         pipeline.execute()
 
 
-def pop(key):
+def pop(client, key):
     assert client.blpop([key], timeout=2), "no element"
 
 
-def work(number):
+def work(client, number):
     key, count, due = f"{{redis-py:{number}}}", 0, began + ROUND * number / connections
     while not os.path.exists(stop):
         time.sleep(max(0, due - time.monotonic()))
         due += ROUND
         count += run("INCR", 1, lambda: client.incr(key))
-        count += 12 * run("pipeline", 12, lambda: batch(key, 12, False))
-        count += 2 * run("MULTI", 4, lambda: batch(key, 2, True))
+        count += 12 * run("pipeline", 12, lambda: batch(client, key, 12, False))
+        count += 2 * run("MULTI", 4, lambda: batch(client, key, 2, True))
         count += run("EVAL", 1, lambda: client.eval(SCRIPT, 1, key))
         if run("RPUSH", 1, lambda: client.rpush(f"{key}:queue", "element")):
-            run("BLPOP", 1, lambda: pop(f"{key}:queue"))
+            run("BLPOP", 1, lambda: pop(client, f"{key}:queue"))
     # The library may repeat a write whose reply was lost.
     lost.append(max(0, count - int(client.get(key) or 0)))
 
@@ -86,18 +107,19 @@ def start(target, *arguments):
     return thread
 
 
-client = open_client()
+socket.socket = CountedSocket
+client, *clients = [open_client() for _ in range(1 + connections)]
 subscription = client.pubsub(ignore_subscribe_messages=True)
 subscription.subscribe("redis-py")
-if mode == "cluster":
-    # The retries of the cluster client don't cover this connection.
+if mode != "plain":
+    # Only the plain client connects a subscription again by default.
     subscription.connection.retry = redis.Redis().get_retry()
 waiters = [
     start(wait, "subscription", lambda: subscription.get_message(timeout=1)),
     start(wait, "waiting BLPOP", lambda: client.blpop(["redis-py"], timeout=1)),
 ]
 began = time.monotonic()
-workers = [start(work, number) for number in range(connections)]
+workers = [start(work, own, number) for number, own in enumerate(clients)]
 print("writing", flush=True)
 for worker in workers:
     worker.join()
@@ -110,12 +132,9 @@ while any(waiter.is_alive() for waiter in waiters) and time.monotonic() < ended 
 errors.update("a subscriber or a blocked client gets nothing" for waiter in waiters if waiter.is_alive())
 durations.sort()
 p999, rate = durations[int(len(durations) * 0.999)] * 1000, len(durations) / (ended - began)
-print(f"redis-py: {rate:.0f} requests/s, p99.9 {p999:.1f} ms, {sum(lost)} lost, {errors.total()} errors {dict(errors)}")
-# The Sentinel client repeats a request at the old address without asking the Sentinels. A measurement counts these errors.
-if "QUORATE_MEASURE" not in os.environ:
-    for error in [error for error in errors if error.endswith("The previous master is now a slave")]:
-        print(f"SKIPPED maintenance: redis-py has repeated a request at the old primary: {error}")
-        del errors[error]
-if errors or any(lost) or p999 > float(os.environ["P999_MS"]):
+reconnects = most_reconnects()
+outcome = f"{reconnects} reconnects, {sum(lost)} lost, {errors.total()} errors {dict(errors)}"
+print(f"redis-py: {rate:.0f} requests/s, p99.9 {p999:.1f} ms, {outcome}")
+if errors or any(lost) or reconnects > 1 or p999 > float(os.environ["P999_MS"]):
     sys.exit(1)
 print("all is well")

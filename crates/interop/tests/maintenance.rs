@@ -1,29 +1,32 @@
 //! Tests that clients notice no planned operation: requested failovers, moves of slots, and a restart of every server
 //! by SIGTERM. redis-py, ioredis and node-redis send all kinds of requests meanwhile (`maintenance.py`,
-//! `maintenance.js`). They fail if the application gets an error, or if a write is lost.
+//! `maintenance.js`). They fail if the application gets an error, if a write is lost, or if a worker needs more than one
+//! new connection in an operation. Each test runs with libraries that listen to notifications, and with RESP2.
 //!
 //! | variable | effect |
 //! | --- | --- |
 //! | `QUORATE_MEASURE` | 20,000 requests a second over 50 connections, and a p99.9 of at most 50 ms |
 //! | `MAINTENANCE_VALKEY` | the same operations with Valkey |
-//! | `MAINTENANCE_RESP2` | the libraries don't listen to notifications |
 //!
-//! The scripts get the kind of deployment as `MODE`, and `CONNECTIONS`, `LISTENS` and `P999_MS`.
+//! The scripts get the kind of deployment as `MODE`, and `CONNECTIONS`, `LISTENS` and `P999_MS`. The file
+//! `OPERATIONS` has a line for the start of each operation, in Unix milliseconds.
 //!
 //! If a library is not installed, it is left out with a message. `cargo xtask peers` installs them.
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
+use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::slot;
 use quorate_interop::deployment::{Deployment, Make, NAME, Process};
 use quorate_interop::peers::{self, BackgroundWriter};
 use quorate_interop::{PATIENCE, await_that, binary, free_port, is_measurement};
+use tempfile::NamedTempFile;
 
 const SERVER: &str = "repl-diskless-sync-delay 0\nenable-debug-command yes";
 
@@ -31,55 +34,60 @@ fn make() -> Make {
     if std::env::var_os("MAINTENANCE_VALKEY").is_some() { Make::Valkey } else { Make::Ours }
 }
 
-fn clients_listen() -> bool {
-    std::env::var_os("MAINTENANCE_RESP2").is_none()
+/// The installed libraries, which write until [`Clients::end`].
+struct Clients {
+    libraries: Vec<BackgroundWriter>,
+    operations: NamedTempFile,
 }
 
-/// Starts the installed libraries. Each writes until [`end`].
-fn start(mode: &str, seeds: &[Process]) -> Vec<BackgroundWriter> {
-    let of_node = |library: &str, module: &str| {
-        let mut program = peers::node(module, "maintenance.js")?;
-        program.env("LIBRARY", library);
-        Some(program)
-    };
-    let programs = [
-        peers::python("redis", "maintenance.py"),
-        of_node("ioredis", "ioredis"),
-        of_node("node-redis", "@redis/client"),
-    ];
-    let (connections, limit) = if is_measurement() { ([6, 22, 22], "50") } else { ([3; 3], "30000") };
-    let listens = clients_listen().to_string();
-    let start = |(program, connections): (Option<Command>, usize)| {
-        let mut program = program?;
-        program.envs([
-            ("MODE", mode),
-            ("CONNECTIONS", &connections.to_string()),
-            ("LISTENS", &listens),
-            ("P999_MS", limit),
-        ]);
-        Some(BackgroundWriter::start(program, seeds.iter().map(Process::port)))
-    };
-    programs.into_iter().zip(connections).filter_map(start).collect()
-}
+impl Clients {
+    fn start(mode: &str, listen: bool, seeds: &[Process]) -> Clients {
+        let of_node = |library: &str, module: &str| {
+            let mut program = peers::node(module, "maintenance.js")?;
+            program.env("LIBRARY", library);
+            Some(program)
+        };
+        let programs = [
+            peers::python("redis", "maintenance.py"),
+            of_node("ioredis", "ioredis"),
+            of_node("node-redis", "@redis/client"),
+        ];
+        let (connections, limit) = if is_measurement() { ([6, 22, 22], "50") } else { ([3; 3], "30000") };
+        let operations = NamedTempFile::new().unwrap();
+        let start = |(program, connections): (Option<Command>, usize)| {
+            let mut program = program?;
+            program.env("OPERATIONS", operations.path()).envs([
+                ("MODE", mode),
+                ("CONNECTIONS", &connections.to_string()),
+                ("LISTENS", &listen.to_string()),
+                ("P999_MS", limit),
+            ]);
+            Some(BackgroundWriter::start(program, seeds.iter().map(Process::port)))
+        };
+        Clients { libraries: programs.into_iter().zip(connections).filter_map(start).collect(), operations }
+    }
 
-fn end(libraries: Vec<BackgroundWriter>) {
-    let outcomes: Vec<_> = libraries.into_iter().map(BackgroundWriter::outcome).collect();
-    outcomes.iter().for_each(|(Ok(output) | Err(output))| print!("{output}"));
-    assert!(outcomes.iter().all(Result::is_ok));
-}
+    /// Lets the clients work until the next operation: for 3 s in a measurement, as an operator would.
+    fn rest(&self) {
+        let end = Instant::now() + Duration::from_millis(if is_measurement() { 3000 } else { 300 });
+        await_that("the next operation is due", || Instant::now() >= end);
+        writeln!(self.operations.as_file(), "{}", UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+    }
 
-/// Lets the clients work between two operations: for 3 s in a measurement, as an operator would.
-fn rest() {
-    let end = Instant::now() + Duration::from_millis(if is_measurement() { 3000 } else { 300 });
-    await_that("the next operation is due", || Instant::now() >= end);
-}
+    /// Restarts a server as an operator does.
+    fn restart(&self, server: &mut Process) {
+        self.rest();
+        server.signal("-TERM");
+        await_that("the server has ended", || server.ended() == Some(true));
+        server.start();
+    }
 
-/// Restarts a server as an operator does.
-fn restart(server: &mut Process) {
-    rest();
-    server.signal("-TERM");
-    await_that("the server has ended", || server.ended() == Some(true));
-    server.start();
+    fn end(self) {
+        self.rest();
+        let outcomes: Vec<_> = self.libraries.into_iter().map(BackgroundWriter::outcome).collect();
+        outcomes.iter().for_each(|(Ok(output) | Err(output))| print!("{output}"));
+        assert!(outcomes.iter().all(Result::is_ok));
+    }
 }
 
 fn ok() -> Option<Reply> {
@@ -106,7 +114,6 @@ fn await_link(replica: &Process) {
 }
 
 fn hand_over(from: &Process, to: &Process) {
-    rest();
     // The replica may need a moment to be online.
     await_that("the failover begins", || {
         from.call(&["FAILOVER", "TO", &to.address().ip().to_string(), &to.port().to_string()]) == ok()
@@ -117,28 +124,47 @@ fn hand_over(from: &Process, to: &Process) {
 
 #[test]
 fn clients_of_one_primary_notice_no_failover_and_no_restart() {
+    maintain_pair(true);
+}
+
+#[test]
+fn resp2_clients_of_one_primary_notice_no_failover() {
+    maintain_pair(false);
+}
+
+fn maintain_pair(listen: bool) {
     let [mut first, mut second] = pair();
-    let libraries = start("plain", std::slice::from_ref(&first));
-    restart(&mut second);
+    let clients = Clients::start("plain", listen, std::slice::from_ref(&first));
+    clients.restart(&mut second);
     await_link(&second);
+    clients.rest();
     hand_over(&first, &second);
     // Other clients know no address but that of this server.
-    if clients_listen() {
+    if listen {
         assert_eq!(first.call(&["CONFIG", "REWRITE"]), ok());
-        restart(&mut first);
+        clients.restart(&mut first);
         await_link(&first);
     }
+    clients.rest();
     hand_over(&second, &first);
-    rest();
-    end(libraries);
+    clients.end();
 }
 
 #[test]
 fn clients_of_sentinels_notice_no_failover_and_no_restart() {
+    maintain_sentinels(true);
+}
+
+#[test]
+fn resp2_clients_of_sentinels_notice_no_failover_and_no_restart() {
+    maintain_sentinels(false);
+}
+
+fn maintain_sentinels(listen: bool) {
     let mut deployment = Deployment::start(&[make(); 3], &[make(); 3], "").unwrap();
-    let libraries = start("sentinel", &deployment.sentinels);
+    let clients = Clients::start("sentinel", listen, &deployment.sentinels);
     let fail_over = |deployment: &Deployment| {
-        rest();
+        clients.rest();
         let old = deployment.servers[deployment.await_stable_roles()].port();
         let order = || deployment.sentinels[0].call(&["SENTINEL", "FAILOVER", NAME, "COORDINATED"]);
         await_that("the Sentinel starts the failover", || order() == ok());
@@ -155,11 +181,10 @@ fn clients_of_sentinels_notice_no_failover_and_no_restart() {
             fail_over(&deployment);
             deployment.await_stable_roles();
         }
-        restart(&mut deployment.servers[index]);
+        clients.restart(&mut deployment.servers[index]);
     }
     deployment.await_stable_roles();
-    rest();
-    end(libraries);
+    clients.end();
 }
 
 fn leads(node: &Process) -> bool {
@@ -209,23 +234,31 @@ fn move_slots(source: &Process, target: &Process, (first, last): (u16, u16)) {
 
 #[test]
 fn clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart() {
+    maintain_cluster(true);
+}
+
+#[test]
+fn resp2_clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart() {
+    maintain_cluster(false);
+}
+
+fn maintain_cluster(listen: bool) {
     let mut nodes = cluster(3);
-    let libraries = start("cluster", &nodes);
+    let clients = Clients::start("cluster", listen, &nodes);
     // Each primary gives all its slots to the next. The first one never has none.
     for (source, slots) in [(0, (0, 2999)), (1, (5461, 10921)), (2, (10922, 16383)), (0, (3000, 5460))] {
-        rest();
+        clients.rest();
         move_slots(&nodes[source], &nodes[(source + 1) % 3], slots);
     }
-    rest();
+    clients.rest();
     assert_eq!(nodes[3].call(&["CLUSTER", "FAILOVER"]), ok());
     await_that("the replica leads", || leads(&nodes[3]));
     for index in 0..nodes.len() {
         await_cluster(&nodes);
-        restart(&mut nodes[index]);
+        clients.restart(&mut nodes[index]);
     }
     await_cluster(&nodes);
-    rest();
-    end(libraries);
+    clients.end();
 }
 
 #[test]
@@ -243,6 +276,30 @@ fn the_connection_of_a_sentinel_is_never_relayed() {
         };
         assert_eq!(told[0], Reply::Bulk(role.into()), "{name}");
     }
+}
+
+#[test]
+fn a_relayed_connection_ends_together_with_its_last_reply() {
+    let [mut old, new] = pair();
+    hand_over(&old, &new);
+    let mut stream = TcpStream::connect(old.address()).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let mut reply = [0; 64];
+    for count in 1..1_000_000 {
+        stream.write_all(b"INCR counter\r\n").unwrap();
+        let len = stream.read(&mut reply).unwrap_or_default();
+        assert_eq!(String::from_utf8_lossy(&reply[..len]), format!(":{count}\r\n"), "a request has crossed the end");
+        if count == 1 {
+            old.signal("-TERM");
+        }
+        // A pool of connections looks like this before it hands one out.
+        stream.set_nonblocking(true).unwrap();
+        if stream.read(&mut reply).is_ok_and(|len| len == 0) {
+            return await_that("the server has ended", || old.ended() == Some(true));
+        }
+        stream.set_nonblocking(false).unwrap();
+    }
+    panic!("the server does not close the connection");
 }
 
 /// A connection that listens to maintenance notifications.
@@ -318,6 +375,16 @@ fn the_parsers_of_client_libraries_understand_every_message() {
     let source = source.expect("the clients of the source get messages");
     ["SMIGRATING", "SMIGRATED"].into_iter().for_each(|name| source.await_message(name));
     messages.append(&mut source.messages);
+
+    // redis-rs has no meaning for them, and passes them to the application.
+    let (mut parser, mut rest, mut names) = (redis::Parser::new(), &messages[..], BTreeSet::new());
+    while let Ok(value) = parser.parse_value(&mut rest) {
+        let redis::Value::Push { kind: redis::PushKind::Other(name), data } = value else { panic!("{value:?}") };
+        assert!(matches!(data[0], redis::Value::Int(1..)), "{name} has no sequence number: {data:?}");
+        names.insert(name);
+    }
+    let all = ["FAILED_OVER", "FAILING_OVER", "MIGRATED", "MIGRATING", "MOVING", "SMIGRATED", "SMIGRATING"];
+    assert_eq!(Vec::from_iter(names), all);
 
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("messages");

@@ -3,11 +3,13 @@
 //! Only this crate knows how the protocol's versions differ on the wire
 //! (<https://redis.io/docs/latest/develop/reference/protocol-spec/>). It works on byte buffers and knows no socket.
 
+mod framing;
 mod inline;
 mod reply;
 mod request;
 mod writer;
 
+pub use framing::{Frame, Framer};
 pub use inline::split_words;
 pub use reply::{Reply, ReplyError, parse_reply};
 pub use request::{Limits, Parsed, ProtocolError, RequestParser, Span, encode_request, find_whole};

@@ -117,6 +117,12 @@ impl Socket {
         })
     }
 
+    /// Holds written bytes back, or sends them (`TCP_CORK`). [`Socket::shut`] sends held bytes in the same packet as the end
+    /// of the connection. Does nothing to a Unix socket.
+    pub fn set_corked(&self, is_corked: bool) -> io::Result<()> {
+        self.tcp().map_or(Ok(()), |stream| Ok(rustix::net::sockopt::set_tcp_cork(stream, is_corked)?))
+    }
+
     /// Closes both directions at once, because a duplicate of the descriptor may still exist for a moment.
     pub fn shut(&self) {
         // The other end may have closed it already.

@@ -5,18 +5,22 @@
 //! ```
 //!
 //! The *greeting* first gives the new connection the state of the client's session: its login, protocol, database and
-//! open transaction. Then the relay carries bytes in both directions and looks at none of them. If the new primary
+//! open transaction. Then the relay carries bytes in both directions and changes none of them. If the new primary
 //! refuses the greeting, the client returns to its network thread, which answers it like any client of a replica.
 //!
 //! The network thread keeps the client and its session, as it does for Sentinels (`observers.rs`). Only the relay reads
-//! and writes the connection. A client stays until either side closes it. When this server stops, the relay closes each
-//! connection at a moment when no reply is due.
+//! and writes the connection. A client stays until either side closes it.
+//!
+//! When this server stops, a request must not cross the end of its connection: the client could not know its outcome, and
+//! redis-py would repeat it at this address. So a connection ends in the same packet as a reply, when no other one is due.
+
+mod exchange;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
@@ -26,6 +30,7 @@ use quorate_config::{Config, Primary};
 use quorate_keyspace::Db;
 use quorate_resp::{Protocol, Reply, encode_request, parse_reply};
 
+use self::exchange::Exchange;
 use crate::control::observers::Back;
 use crate::data::client::{Client, Session, Socket};
 use crate::data::worker::Mail;
@@ -40,8 +45,12 @@ const READ: usize = 16 << 10;
 const ROUNDS: usize = 32;
 /// Time for the new primary to accept a client.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Time without a byte after which a client with a reply waits for no other one.
-const REST: Duration = Duration::from_millis(5);
+/// Interval between two looks at all clients while this server stops.
+const LOOK: Duration = Duration::from_millis(5);
+/// While this server stops, a client that is silent for this long is closed without a last reply.
+const IDLE: Duration = Duration::from_millis(250);
+/// A client that always has requests under way can send further ones for this long.
+const LAST_CALL: Duration = Duration::from_secs(1);
 /// Longest wait for the last replies when this server stops.
 const FAREWELL: Duration = Duration::from_secs(2);
 
@@ -55,8 +64,8 @@ pub struct Relay {
     pub total: AtomicU64,
     /// Number of clients that the new primary has not accepted.
     pub refused: AtomicU64,
-    /// This server stops.
-    is_ending: AtomicBool,
+    /// Since when this server has been stopping.
+    ending_since: OnceLock<Instant>,
 }
 
 struct Handle {
@@ -75,6 +84,8 @@ pub struct Passage {
     greeting: Vec<u8>,
     /// For each request of the greeting: whether the new primary must accept it.
     steps: VecDeque<bool>,
+    /// The greeting opens a transaction.
+    has_transaction: bool,
 }
 
 impl Passage {
@@ -88,7 +99,8 @@ impl Passage {
         let unsent = session.out.split_off(session.sent);
         (session.out, session.sent) = (Vec::new(), 0);
         let input = std::mem::take(&mut session.input);
-        Ok(Passage { client: Arc::clone(client), near, input, unsent, greeting, steps })
+        let has_transaction = session.transaction.is_some();
+        Ok(Passage { client: Arc::clone(client), near, input, unsent, greeting, steps, has_transaction })
     }
 
     fn give_back(self, server: &Server) {
@@ -173,13 +185,12 @@ impl Relay {
     /// Closes the relayed connections of a server that stops, each when it waits for no reply. Returns when all are
     /// closed, or after [`FAREWELL`].
     pub fn see_off(&self) {
-        self.is_ending.store(true, Ordering::Release);
-        let deadline = Instant::now() + FAREWELL;
+        let deadline = *self.ending_since.get_or_init(Instant::now) + FAREWELL;
         while self.clients.load(Ordering::Relaxed) > 0 && Instant::now() < deadline {
             if let Some(handle) = &*self.thread.lock() {
                 let _ = handle.waker.wake();
             }
-            std::thread::park_timeout(REST);
+            std::thread::park_timeout(LOOK);
         }
     }
 }
@@ -192,6 +203,26 @@ fn start(server: &Arc<Server>) -> io::Result<Handle> {
     let relay = RelayThread { server, poll, arriving, clients: BTreeMap::new(), next: 0, resolved: None };
     std::thread::Builder::new().name("relay".to_owned()).spawn(move || relay.run())?;
     Ok(Handle { arrivals, waker })
+}
+
+/// How far this server is from its end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    Running,
+    /// A connection closes as soon as its client waits for nothing.
+    Ending,
+    /// Also, no further request is read.
+    Draining,
+}
+
+/// The next step for a client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Next {
+    /// Wait until one of its sockets is ready.
+    Wait,
+    /// Go on after the other clients.
+    Yield,
+    Close,
 }
 
 struct RelayThread {
@@ -223,8 +254,12 @@ impl RelayThread {
         }
     }
 
-    fn is_ending(&self) -> bool {
-        self.server.relay.is_ending.load(Ordering::Acquire)
+    fn phase(&self) -> Phase {
+        match self.server.relay.ending_since.get() {
+            None => Phase::Running,
+            Some(since) if since.elapsed() < LAST_CALL => Phase::Ending,
+            Some(_) => Phase::Draining,
+        }
     }
 
     /// How long to wait for events. Only clients that may time out limit it.
@@ -274,12 +309,13 @@ impl RelayThread {
     }
 
     fn serve(&mut self, number: usize) {
-        let is_ending = self.is_ending();
+        let phase = self.phase();
         let Some(client) = self.clients.get_mut(&number) else { return };
-        match client.advance(is_ending) {
-            Ok(false) => {}
+        match client.advance(phase) {
+            Ok(Next::Wait) => {}
+            Ok(Next::Close) => self.end(number, &ErrorKind::ConnectionAborted.into()),
             // With this, epoll reports the rest again, after the other clients.
-            Ok(true) => {
+            Ok(Next::Yield) => {
                 let (registry, interest) = (self.poll.registry(), Interest::READABLE | Interest::WRITABLE);
                 for (socket, token) in [(&mut client.near, 2 * number), (&mut client.far, 2 * number + 1)] {
                     socket.source().reregister(registry, Token(token), interest).expect("it is registered");
@@ -289,12 +325,11 @@ impl RelayThread {
         }
     }
 
-    /// Gives up clients that the new primary does not accept in time. When this server stops, closes clients that wait
-    /// for no reply.
+    /// Gives up clients that the new primary does not accept in time. When this server stops, closes idle clients.
     fn end_the_late(&mut self) {
-        let is_ending = self.is_ending();
+        let phase = self.phase();
         let is_over = |client: &Relayed| match client.steps.is_empty() {
-            true => is_ending && client.is_at_rest(),
+            true => phase != Phase::Running && client.is_settled() && client.moved_at.elapsed() >= IDLE,
             false => client.since.elapsed() > PATIENCE,
         };
         let over: Vec<usize> =
@@ -343,15 +378,14 @@ struct Relayed {
     is_connected: bool,
     up: Flow,
     down: Flow,
-    /// The last bytes were a request.
-    awaits_reply: bool,
+    exchange: Exchange,
     /// When the last bytes were carried.
     moved_at: Instant,
 }
 
 impl Relayed {
     fn new(passage: Passage, far: Socket) -> Relayed {
-        let Passage { client, near, input, unsent, greeting, steps } = passage;
+        let Passage { client, near, input, unsent, greeting, steps, has_transaction } = passage;
         let now = Instant::now();
         Relayed {
             client,
@@ -364,32 +398,37 @@ impl Relayed {
             is_connected: false,
             up: Flow { bytes: greeting, sent: 0 },
             down: Flow { bytes: unsent, sent: 0 },
-            awaits_reply: false,
+            exchange: Exchange::new(has_transaction),
             moved_at: now,
         }
     }
 
-    /// Carries bytes until neither socket is ready. Returns true if it stopped earlier, for the sake of other clients.
-    fn advance(&mut self, is_ending: bool) -> io::Result<bool> {
+    /// Carries bytes until neither socket is ready, or until other clients must have their turn.
+    fn advance(&mut self, phase: Phase) -> io::Result<Next> {
         if !self.steps.is_empty() && !self.is_accepted()? {
-            return Ok(false);
+            return Ok(Next::Wait);
         }
         self.near.advance()?;
         self.far.advance()?;
-        let down = self.down.carry(&self.far, &self.near)?;
-        if down > 0 {
-            (self.awaits_reply, self.moved_at) = (false, Instant::now());
+        if phase != Phase::Running {
+            self.near.set_corked(true)?;
         }
-        if is_ending {
+        let down = self.down.carry(&self.far, &self.near, |bytes| self.exchange.on_replies(bytes))?;
+        let up = match phase == Phase::Draining && self.exchange.can_move() {
             // The client repeats later requests at the new primary.
-            self.up.send(&self.far)?;
-            return Ok(down == ROUNDS);
+            true => self.up.send(&self.far).map(|_| 0)?,
+            false => self.up.carry(&self.near, &self.far, |bytes| self.exchange.on_requests(bytes))?,
+        };
+        if down + up > 0 {
+            self.moved_at = Instant::now();
         }
-        let up = self.up.carry(&self.near, &self.far)?;
-        if up > 0 {
-            (self.awaits_reply, self.moved_at) = (true, Instant::now());
+        if phase != Phase::Running {
+            if down > 0 && self.is_settled() {
+                return Ok(Next::Close);
+            }
+            self.near.set_corked(false)?;
         }
-        Ok(down == ROUNDS || up == ROUNDS)
+        Ok(if down == ROUNDS || up == ROUNDS { Next::Yield } else { Next::Wait })
     }
 
     /// Continues with the greeting. Returns whether the new primary has accepted all of it.
@@ -412,9 +451,11 @@ impl Relayed {
                 _ => self.steps.pop_front(),
             };
         }
+        self.exchange.on_requests(&self.input);
+        self.exchange.on_replies(&self.answers);
         self.up = Flow { bytes: std::mem::take(&mut self.input), sent: 0 };
         self.down.bytes.append(&mut self.answers);
-        (self.awaits_reply, self.moved_at) = (true, Instant::now());
+        self.moved_at = Instant::now();
         Ok(true)
     }
 
@@ -434,10 +475,9 @@ impl Relayed {
         }
     }
 
-    /// Whether no reply is due, as far as the order of bytes shows.
-    fn is_at_rest(&self) -> bool {
-        let is_empty = self.up.bytes.is_empty() && self.down.bytes.is_empty();
-        is_empty && !self.awaits_reply && self.moved_at.elapsed() >= REST
+    /// Whether the client has got all that it waits for.
+    fn is_settled(&self) -> bool {
+        self.up.bytes.is_empty() && self.down.bytes.is_empty() && self.exchange.is_settled()
     }
 }
 
@@ -465,9 +505,9 @@ impl Flow {
         Ok(true)
     }
 
-    /// Carries bytes until one of the sockets is not ready, but reads at most [`ROUNDS`] times. Returns the number of
-    /// reads.
-    fn carry(&mut self, mut from: &Socket, to: &Socket) -> io::Result<usize> {
+    /// Carries bytes until one of the sockets is not ready, but reads at most [`ROUNDS`] times. Shows all bytes to `see`,
+    /// and returns the number of reads.
+    fn carry(&mut self, mut from: &Socket, to: &Socket, mut see: impl FnMut(&[u8])) -> io::Result<usize> {
         for round in 0..ROUNDS {
             if !self.send(to)? {
                 return Ok(round);
@@ -477,7 +517,7 @@ impl Flow {
             self.bytes.truncate(*result.as_ref().unwrap_or(&0));
             match result {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-                Ok(_) => {}
+                Ok(_) => see(&self.bytes),
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(round),
                 Err(error) => return Err(error),
@@ -510,7 +550,8 @@ mod tests {
         let session = Session::new(pair().0, Peer::Unix(String::new()), Mono(0));
         let owned = Private::new(session).split().0.clone();
         let (greeting, steps) = (b"greeting".to_vec(), [true, false].into());
-        let passage = Passage { client: owned, near, input: b"first".to_vec(), unsent: Vec::new(), greeting, steps };
+        let (input, unsent) = (b"first".to_vec(), Vec::new());
+        let passage = Passage { client: owned, near, input, unsent, greeting, steps, has_transaction: false };
         (Relayed::new(passage, far), client, primary)
     }
 
@@ -524,24 +565,38 @@ mod tests {
     fn requests_reach_the_new_primary_after_it_has_accepted_the_client() {
         let (mut relayed, mut client, mut primary) = relayed();
         client.write_all(b" second").unwrap();
-        assert!(!relayed.advance(false).unwrap());
+        assert_eq!(relayed.advance(Phase::Running).unwrap(), Next::Wait);
         read(&mut primary, "greeting");
         primary.write_all(b"+PONG\r\n-ERR unknown op").unwrap();
-        assert!(!relayed.advance(false).unwrap());
+        assert_eq!(relayed.advance(Phase::Running).unwrap(), Next::Wait);
         primary.write_all(b"tion\r\n").unwrap();
-        assert!(!relayed.advance(false).unwrap());
+        assert_eq!(relayed.advance(Phase::Running).unwrap(), Next::Wait);
         read(&mut primary, "first second");
-        assert!(relayed.awaits_reply);
         primary.write_all(b"+OK\r\n").unwrap();
-        assert!(!relayed.advance(false).unwrap() && !relayed.awaits_reply);
+        assert_eq!(relayed.advance(Phase::Running).unwrap(), Next::Wait);
         read(&mut client, "+OK\r\n");
+    }
+
+    #[test]
+    fn a_server_that_stops_closes_a_client_with_its_last_reply() {
+        let (mut relayed, mut client, mut primary) = relayed();
+        primary.write_all(b"+PONG\r\n+OK\r\n").unwrap();
+        client.write_all(b"\r\nsecond\r\n").unwrap();
+        assert_eq!(relayed.advance(Phase::Ending).unwrap(), Next::Wait);
+        read(&mut primary, "greetingfirst\r\nsecond\r\n");
+        primary.write_all(b":1\r\n").unwrap();
+        client.write_all(b"third\r\n").unwrap();
+        assert_eq!(relayed.advance(Phase::Draining).unwrap(), Next::Wait, "a reply is due");
+        primary.write_all(b":2\r\n").unwrap();
+        assert_eq!(relayed.advance(Phase::Draining).unwrap(), Next::Close);
+        read(&mut client, ":1\r\n:2\r\n");
     }
 
     #[test]
     fn a_client_that_is_refused_keeps_its_requests() {
         let (mut relayed, _client, mut primary) = relayed();
         primary.write_all(b"-NOAUTH Authentication required.\r\n").unwrap();
-        let error = relayed.advance(false).unwrap_err();
+        let error = relayed.advance(Phase::Running).unwrap_err();
         assert!(error.to_string().contains("NOAUTH"), "{error}");
         assert_eq!((&relayed.input[..], relayed.steps.is_empty()), (&b"first"[..], false));
     }
