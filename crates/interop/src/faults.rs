@@ -57,3 +57,35 @@ fn median_and_worst(times: impl Iterator<Item = Duration>) -> (String, String) {
     let shown = |time: Option<&u128>| time.map_or("-".to_owned(), u128::to_string);
     (shown(times.get(times.len() / 2)), shown(times.last()))
 }
+
+/// Formats a Markdown table of each fault's median outage without and with durable writes. It is empty without runs of both kinds.
+pub fn growth_table(asynchronous: &[(&str, Duration)], durable: &[(&str, Duration)]) -> String {
+    let median = |runs: &[(&str, Duration)], name: &str| {
+        let mut times: Vec<u128> = runs.iter().filter(|run| run.0 == name).map(|run| run.1.as_millis()).collect();
+        times.sort_unstable();
+        times.get(times.len() / 2).map(|time| *time as i128)
+    };
+    let mut names: Vec<&str> = durable.iter().map(|run| run.0).collect();
+    names.dedup();
+    let line = |name: &str| {
+        let (before, after) = (median(asynchronous, name)?, median(durable, name)?);
+        Some(format!("| {name} | {before} | {after} | {} |\n", after - before))
+    };
+    let lines: String = names.into_iter().filter_map(line).collect();
+    if lines.is_empty() {
+        return lines;
+    }
+    format!("\n| fault | asynchronous outage, ms | durable outage, ms | growth, ms |\n|---|---|---|---|\n{lines}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outages_are_compared_by_their_medians() {
+        let runs = |times: [u64; 3]| times.map(|time| ("kill", Duration::from_millis(time)));
+        assert!(growth_table(&runs([90, 500, 80]), &runs([70, 60, 900])).ends_with("| kill | 90 | 70 | -20 |\n"));
+        assert_eq!(growth_table(&[], &runs([1, 2, 3])), "");
+    }
+}

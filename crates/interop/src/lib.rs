@@ -17,6 +17,7 @@ pub mod differential;
 pub mod faults;
 pub mod idle;
 pub mod jepsen;
+pub mod jobs;
 pub mod local;
 pub mod peers;
 pub mod pods;

@@ -1,11 +1,13 @@
 //! `cargo xtask faults`: plays real network faults and prints the results.
 
+use std::fmt::Debug;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Parser};
-use quorate_interop::faults::{are_possible, cluster, sentinel};
+use quorate_interop::faults::{are_possible, cluster, growth_table, sentinel};
+use quorate_interop::jobs::in_parallel;
 
 /// Test Sentinel or Cluster under real network faults. Each node gets a temporary network namespace.
 #[derive(Parser)]
@@ -47,37 +49,81 @@ struct Common {
     /// Use `sync-replication yes`, and fail if a write is lost or two servers lead at once.
     #[arg(long)]
     durable: bool,
+    /// Also play each fault this often without durable writes, and compare the outages.
+    #[arg(long, value_name = "RUNS", default_value_t = 0, requires = "durable")]
+    baseline: usize,
+    /// Number of runs at the same time. Too many of them starve each other.
+    #[arg(long, default_value_t = 1)]
+    jobs: usize,
 }
 
-/// Plays the chosen cases. Returns the rows, and whether all runs succeeded.
-fn play<C, R: std::fmt::Debug>(
+/// Plays each case, with or without durable writes. Returns the rows, and whether all runs succeeded.
+fn play<C: Sync, R: Debug + Send>(
+    cases: &[(&'static str, C)],
+    runs: usize,
+    jobs: usize,
+    run: impl Fn(&C) -> Result<R, String> + Sync,
+) -> (Vec<R>, bool) {
+    let all = cases.iter().flat_map(|case| (1..=runs).map(move |number| (case, number))).collect();
+    let rows = in_parallel(jobs, all, |((name, case), number)| {
+        let row = run(case);
+        match &row {
+            Ok(row) => eprintln!("{name}, run {number}: {row:?}"),
+            Err(why) => eprintln!("{name}, run {number}: FAILED {why}"),
+        }
+        row.ok()
+    });
+    let is_whole = rows.iter().all(Option::is_some);
+    (rows.into_iter().flatten().collect(), is_whole)
+}
+
+/// The cases that the command line names, or all. Prints the meaning of each.
+fn choose<C: Copy>(
     cases: &[C],
     chosen: &[String],
-    runs: usize,
     describe: impl Fn(&C) -> (&'static str, &'static str),
-    run: impl Fn(&C) -> Result<R, String>,
-) -> (Vec<R>, bool) {
-    let (mut rows, mut is_whole) = (Vec::new(), true);
-    for case in cases {
+) -> Vec<(&'static str, C)> {
+    let is_chosen = |case: &&C| chosen.is_empty() || chosen.iter().any(|name| name == describe(case).0);
+    let introduce = |case: &C| {
         let (name, what) = describe(case);
-        if !chosen.is_empty() && !chosen.iter().any(|one| one == name) {
-            continue;
-        }
         eprintln!("{name}: {what}");
-        for number in 1..=runs {
-            match run(case) {
-                Ok(row) => {
-                    eprintln!("  run {number}: {row:?}");
-                    rows.push(row);
-                }
-                Err(why) => {
-                    is_whole = false;
-                    eprintln!("  run {number}: FAILED {why}");
-                }
-            }
-        }
-    }
-    (rows, is_whole)
+        (name, *case)
+    };
+    cases.iter().filter(is_chosen).map(introduce).collect()
+}
+
+fn play_sentinel(faults: &[String], down_after: u64, common: &Common) -> bool {
+    let cases = choose(&sentinel::CASES, faults, |case| (case.name, case.what));
+    let play = |runs, is_durable| {
+        let length = Duration::from_secs(common.seconds);
+        let plan = sentinel::Plan { down_after: Duration::from_millis(down_after), length, is_durable };
+        play(&cases, runs, common.jobs, |case| sentinel::run(case, &plan))
+    };
+    let ((rows, is_whole), (baseline, has_baseline)) =
+        (play(common.runs, common.durable), play(common.baseline, false));
+    println!("down-after-milliseconds {down_after}; faults that are undone later last {} s\n", common.seconds);
+    print!("{}", sentinel::table(&rows));
+    let outages = |rows: &[sentinel::Row]| rows.iter().map(|row| (row.name, row.outage)).collect::<Vec<_>>();
+    print!("{}", growth_table(&outages(&baseline), &outages(&rows)));
+    let is_safe = rows.iter().all(|row| row.lost == (0, 0) && row.overlap.is_zero());
+    is_whole && has_baseline && (is_safe || !common.durable)
+}
+
+fn play_cluster(faults: &[String], node_timeout: Option<u64>, common: &Common) -> bool {
+    let cases = choose(&cluster::CASES, faults, |case| (case.name, case.what));
+    let play = |runs, is_durable| {
+        let length = Duration::from_secs(common.seconds);
+        let plan = cluster::Plan { node_timeout: node_timeout.map(Duration::from_millis), length, is_durable };
+        play(&cases, runs, common.jobs, |case| cluster::run(case, &plan))
+    };
+    let ((rows, is_whole), (baseline, has_baseline)) =
+        (play(common.runs, common.durable), play(common.baseline, false));
+    println!("three primaries with a replica each; faults that are undone later last {} s\n", common.seconds);
+    print!("{}", cluster::table(&rows));
+    let outages = |rows: &[cluster::Row]| rows.iter().map(|row| (row.name, row.outage)).collect::<Vec<_>>();
+    print!("{}", growth_table(&outages(&baseline), &outages(&rows)));
+    let is_safe = rows.iter().all(|row| row.lost == (0, 0) && row.overlap.is_zero());
+    is_whole && has_baseline && (is_safe || !common.durable)
 }
 
 fn main() -> ExitCode {
@@ -85,32 +131,9 @@ fn main() -> ExitCode {
     if !are_possible() {
         return ExitCode::SUCCESS;
     }
-    let is_whole = match options {
-        Options::Sentinel { faults, down_after, common } => {
-            let length = Duration::from_secs(common.seconds);
-            let plan =
-                sentinel::Plan { down_after: Duration::from_millis(down_after), length, is_durable: common.durable };
-            let describe = |case: &sentinel::Case| (case.name, case.what);
-            let run = |case: &sentinel::Case| sentinel::run(case, &plan);
-            let (rows, is_whole) = play(&sentinel::CASES, &faults, common.runs, describe, run);
-            println!("down-after-milliseconds {down_after}; faults that are undone later last {} s\n", common.seconds);
-            print!("{}", sentinel::table(&rows));
-            is_whole && (!common.durable || rows.iter().all(|row| row.lost == (0, 0) && row.overlap.is_zero()))
-        }
-        Options::Cluster { faults, node_timeout, common } => {
-            let length = Duration::from_secs(common.seconds);
-            let plan = cluster::Plan {
-                node_timeout: node_timeout.map(Duration::from_millis),
-                length,
-                is_durable: common.durable,
-            };
-            let describe = |case: &cluster::Case| (case.name, case.what);
-            let run = |case: &cluster::Case| cluster::run(case, &plan);
-            let (rows, is_whole) = play(&cluster::CASES, &faults, common.runs, describe, run);
-            println!("three primaries with a replica each; faults that are undone later last {} s\n", common.seconds);
-            print!("{}", cluster::table(&rows));
-            is_whole && (!common.durable || rows.iter().all(|row| row.lost == (0, 0) && row.overlap.is_zero()))
-        }
+    let is_good = match options {
+        Options::Sentinel { faults, down_after, common } => play_sentinel(&faults, down_after, &common),
+        Options::Cluster { faults, node_timeout, common } => play_cluster(&faults, node_timeout, &common),
     };
-    if is_whole { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::Parser;
 use quorate_interop::faults::are_possible;
 use quorate_interop::jepsen::{Fault, Plan, Topology, run};
+use quorate_interop::jobs::in_parallel;
 
 /// Append to lists and read them while servers fail, and check that the history is strictly serializable. Each server
 /// gets a temporary network namespace, which needs root.
@@ -25,6 +26,9 @@ struct Options {
     /// Number of runs.
     #[arg(long, default_value_t = 1)]
     runs: u64,
+    /// Number of runs at the same time.
+    #[arg(long, default_value_t = 1)]
+    jobs: usize,
     /// Seed of the first run. Each other run has the next one.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -44,7 +48,7 @@ struct Options {
 }
 
 fn main() -> ExitCode {
-    let Options { topology, seconds, rate, runs, seed, mut faults, disks, server, keep } = Options::parse();
+    let Options { topology, seconds, rate, runs, jobs, seed, mut faults, disks, server, keep } = Options::parse();
     if !are_possible() {
         return ExitCode::FAILURE;
     }
@@ -54,25 +58,23 @@ fn main() -> ExitCode {
     }
     let length = Duration::from_secs(seconds);
     let plan = Plan { topology, length, rate, faults, server, has_disks: disks, keeps_folder: keep };
-    let mut is_good = true;
-    for seed in seed..seed.saturating_add(runs) {
-        let head = format!("{}, seed {seed}", topology.name());
-        match run(&plan, seed) {
-            Ok(run) => {
-                println!("{head}: {run}");
-                if !run.is_good() {
-                    print!("{}", run.details());
-                }
-                if let Some(folder) = &run.folder {
-                    println!("configuration files and logs: {}", folder.display());
-                }
-                is_good &= run.is_good();
-            }
-            Err(why) => {
-                println!("{head}: FAILED {why}");
-                is_good = false;
-            }
+    let are_good = in_parallel(jobs, (seed..seed.saturating_add(runs)).collect(), |seed| play(&plan, seed));
+    if are_good.contains(&false) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
+}
+
+/// Plays one run and prints its result in one piece. Returns whether it has passed.
+fn play(plan: &Plan, seed: u64) -> bool {
+    let head = format!("{}, seed {seed}", plan.topology.name());
+    match run(plan, seed) {
+        Ok(run) => {
+            let details = if run.is_good() { String::new() } else { run.details() };
+            let folder = run.folder.as_ref().map(|at| format!("configuration files and logs: {}\n", at.display()));
+            print!("{head}: {run}\n{details}{}", folder.unwrap_or_default());
+            run.is_good()
+        }
+        Err(why) => {
+            println!("{head}: FAILED {why}");
+            false
         }
     }
-    if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

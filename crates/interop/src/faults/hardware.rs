@@ -8,6 +8,7 @@ use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use super::lan::run;
@@ -23,11 +24,17 @@ pub(crate) struct Hardware {
 }
 
 impl Hardware {
-    /// Compiles the library, and creates the dials of `hosts` hosts in `folder`.
+    /// Creates the library, and the dials of `hosts` hosts in `folder`.
     pub(super) fn create(folder: &Path, hosts: usize) -> Result<Hardware, String> {
         let hardware = Hardware { library: folder.join("hardware.so") };
-        let library = hardware.library.to_string_lossy();
-        run(&["cc", "-shared", "-fPIC", "-o", &library, "-x", "c", "-"], include_str!("hardware.c"))?;
+        // A compiler would disturb the runs that are under way.
+        static COMPILED: OnceLock<Result<Vec<u8>, String>> = OnceLock::new();
+        let compiled = COMPILED.get_or_init(|| {
+            let library = hardware.library.to_string_lossy();
+            run(&["cc", "-shared", "-fPIC", "-o", &library, "-x", "c", "-"], include_str!("hardware.c"))?;
+            std::fs::read(&hardware.library).map_err(|error| error.to_string())
+        });
+        std::fs::write(&hardware.library, compiled.as_ref()?).map_err(|error| error.to_string())?;
         for host in 0..hosts {
             std::fs::write(hardware.dials(host), [0; SIZE]).map_err(|error| error.to_string())?;
         }
