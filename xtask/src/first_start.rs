@@ -173,6 +173,36 @@ mod tests {
     }
 
     #[test]
+    fn the_first_build_compiles_no_debug_information_of_c_code_and_no_unused_allocator() {
+        let config: toml::Table = fs::read_to_string(root().join(".cargo/config.toml")).unwrap().parse().unwrap();
+        let manual = fs::read_to_string(root().join("docs/install.md")).unwrap();
+        for (name, value) in [("CFLAGS", "-g0"), ("CXXFLAGS", "-g0"), ("MAKEFLAGS", "C_OBJS= CPP_OBJS=")] {
+            assert_eq!(config["env"][name].as_str(), Some(value), "{name}");
+            let is_told =
+                [format!("{name}={value} "), format!("{name}='{value}' ")].iter().any(|it| manual.contains(it));
+            assert!(is_told, "docs/install.md does not pass {name} to an installation without a clone");
+        }
+    }
+
+    #[test]
+    fn the_name_quorate_installs_one_program_and_shows_no_placeholder() {
+        let metadata = crate::workspace::metadata().unwrap();
+        let own = || metadata["packages"].as_array().unwrap().iter().filter(|package| package["source"].is_null());
+        let package = own().find(|package| package["name"] == "quorate").unwrap();
+        let programs = package["targets"].as_array().unwrap().iter().filter(|target| target["kind"][0] == "bin");
+        assert_eq!(programs.map(|target| &target["name"]).collect::<Vec<_>>(), ["quorate"]);
+        for address in own().filter_map(|package| package["repository"].as_str()) {
+            assert!(!address.contains("example") && !address.contains(".invalid"), "{address} is a placeholder");
+        }
+    }
+
+    #[test]
+    fn git_ignores_the_folder_of_a_first_cluster() {
+        let ignored = fs::read_to_string(root().join(".gitignore")).unwrap();
+        assert!(ignored.lines().any(|line| line == "quorate-local/"), "{ignored}");
+    }
+
+    #[test]
     fn the_figures_of_the_first_screen_are_measured_ones() {
         let readme = fs::read_to_string(root().join("README.md")).unwrap();
         let measured = fs::read_to_string(root().join("docs/performance.md")).unwrap();

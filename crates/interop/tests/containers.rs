@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 use std::io::{BufRead as _, BufReader};
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
@@ -106,16 +106,23 @@ fn the_health_check_tests_only_its_own_process() {
 }
 
 #[test]
-fn a_sentinel_that_restarts_keeps_its_identity() {
+fn a_sentinel_that_restarts_keeps_its_identity_and_its_vote() {
     let Some(all) = peers::manifests() else { return };
     let script = all["docker/compose.yml"][0]["services"]["sentinel-1"]["command"][0].as_str().unwrap();
     let (server, port) = (Process::server(Make::Ours, ""), free_port());
     let script = script.replace("26379", &port.to_string()).replace("$$(hostname)", "127.0.0.1");
-    let script = script.replace("primary 6379", &format!("127.0.0.1 {}", server.port()));
+    // A new Sentinel votes only when it knows a quorum.
+    let script = script.replace("primary 6379 2", &format!("127.0.0.1 {} 1", server.port()));
     let place = tempfile::tempdir().unwrap();
-    let identity = || {
+    let ask = |words: &[&str]| {
         let mut client = Client::connect(([127, 0, 0, 1], port).into(), PATIENCE).ok()?;
-        client.call(&["SENTINEL", "MYID"]).ok().filter(|reply| !matches!(reply, Reply::Error(_)))
+        client.call(words).ok().filter(|reply| !matches!(reply, Reply::Error(_)))
+    };
+    let identity = || ask(&["SENTINEL", "MYID"]);
+    let votes_for = |candidate: &str| {
+        let (primary, id) = (server.port().to_string(), candidate.repeat(40));
+        let reply = ask(&["SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", &primary, "5", &id]);
+        matches!(reply, Some(Reply::Array(told)) if told[1..] == [Reply::Bulk(id.into_bytes()), Reply::Int(5)])
     };
     let start = || {
         let container = Running(shell(place.path()).args(["-ec", &script]).stdout(Stdio::null()).spawn().unwrap());
@@ -124,7 +131,49 @@ fn a_sentinel_that_restarts_keeps_its_identity() {
     };
     let container = start();
     let id = identity();
+    await_that("the Sentinel votes", || votes_for("a"));
     drop(container);
     let _container = start();
     assert_eq!(identity(), id);
+    assert!(!votes_for("b"), "it has voted twice in one epoch");
+}
+
+/// No container engine runs here. So the programs that the build step calls only print their arguments.
+#[test]
+fn the_build_step_chooses_the_tools_for_each_processor() {
+    let file = std::fs::read_to_string(deploy("docker/Dockerfile")).unwrap();
+    let (script, _) = file.split_once("<<END\n").unwrap().1.split_once("\nEND\n").unwrap();
+    let place = tempfile::tempdir().unwrap();
+    for name in ["apt-get", "rustup", "cargo", "x86_64-linux-gnu-strip", "aarch64-linux-gnu-strip"] {
+        let program = place.path().join(name);
+        std::fs::write(&program, format!("#!/bin/sh\necho \"{name} $* page=$JEMALLOC_SYS_WITH_LG_PAGE\"\n")).unwrap();
+        std::fs::set_permissions(program, std::fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let build = |processor: &str| {
+        let mut shell = Command::new("/bin/sh");
+        let output =
+            shell.args(["-c", script]).env_clear().env("PATH", place.path()).env("TARGETARCH", processor).output();
+        output.map(|output| (output.status.success(), String::from_utf8(output.stdout).unwrap())).unwrap()
+    };
+    for (processor, cpu, package, page) in [("amd64", "x86_64", "x86-64", ""), ("arm64", "aarch64", "aarch64", "16")] {
+        let (is_built, calls) = build(processor);
+        assert!(is_built, "{calls}");
+        for call in [
+            format!(" g++-{package}-linux-gnu "),
+            format!("rustup target add {cpu}-unknown-linux-gnu "),
+            format!("--profile dist --locked -p quorate --target {cpu}-unknown-linux-gnu page={page}\n"),
+            format!("{cpu}-linux-gnu-strip -o /quorate target/{cpu}-unknown-linux-gnu/dist/quorate "),
+        ] {
+            assert!(calls.contains(&call), "{call}: {calls}");
+        }
+    }
+    assert_eq!(build("riscv64"), (false, String::new()));
+}
+
+#[test]
+fn the_context_of_the_build_has_neither_builds_nor_data() {
+    let ignored = std::fs::read_to_string(deploy("../.dockerignore")).unwrap();
+    for pattern in [".git", "**/target", "**/quorate-local", "**/appendonlydir", "**/*.rdb"] {
+        assert!(ignored.lines().any(|line| line == pattern), "{pattern}");
+    }
 }

@@ -41,6 +41,8 @@ fn pods_are_probed_and_found_by_their_services() {
             probes += 1;
         }
         assert!(container["resources"]["limits"]["memory"].is_string(), "{container}");
+        let password = container["env"].as_array().unwrap().iter().find(|variable| variable["name"] == "QUORATE_AUTH");
+        assert!(password.unwrap()["valueFrom"]["secretKeyRef"]["key"].is_string(), "{container}");
         let labels = &set["spec"]["template"]["metadata"]["labels"];
         assert_eq!(&set["spec"]["selector"]["matchLabels"], labels);
         let mut services = of_kind(&documents, "Service");
