@@ -342,7 +342,9 @@ impl Cluster {
         if !self.myself().is_voter() {
             return;
         }
-        if header.primary.is_some() && header.current_epoch >= self.current_epoch {
+        // An old link may deliver the request after the sender has won with it.
+        let has_won = header.current_epoch <= self.nodes[header.sender].config_epoch;
+        if header.primary.is_some() && header.current_epoch >= self.current_epoch && !has_won {
             // A node that has just become a replica may ask before its heartbeats have told all nodes.
             self.note_role(header.sender, header);
         }

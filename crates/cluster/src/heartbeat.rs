@@ -275,8 +275,12 @@ impl Cluster {
             self.on_pong(sender);
             self.confirm(sender);
         }
-        self.note_role(sender, header);
-        self.note_claims(sender, header);
+        // After a partition, an old link delivers packets from before the sender's promotion. They must not undo it.
+        let is_outdated = header.primary.is_some() && header.current_epoch < self.nodes[sender].config_epoch;
+        if !is_outdated {
+            self.note_role(sender, header);
+            self.note_claims(sender, header);
+        }
         self.note_gossip(sender, entries);
         self.note_forgotten(sender, extensions);
     }
@@ -592,9 +596,9 @@ mod tests {
         machine
     }
 
-    /// Lets the other node send a ping, and returns the extensions of the answer.
-    fn ping(machine: &mut Cluster, flags: NodeFlags, extensions: Vec<Extension>) -> Vec<Extension> {
-        let header = Header {
+    /// The header of the other node, as a primary without slots.
+    fn header(flags: NodeFlags) -> Header {
+        Header {
             sender: id(2),
             current_epoch: Epoch(0),
             config_epoch: Epoch(0),
@@ -611,9 +615,16 @@ mod tests {
             force_ack: false,
             knows_extensions: true,
             identity: None,
-        };
-        let body = Body::Heartbeat { kind: Heartbeat::Ping, entries: Vec::new(), extensions };
+        }
+    }
+
+    fn receive(machine: &mut Cluster, header: Header, body: Body) {
         machine.handle(NOW, Input::Received { link: LINK, packet: Packet { header: Some(Box::new(header)), body } });
+    }
+
+    /// Lets the other node send a ping, and returns the extensions of the answer.
+    fn ping(machine: &mut Cluster, flags: NodeFlags, extensions: Vec<Extension>) -> Vec<Extension> {
+        receive(machine, header(flags), Body::Heartbeat { kind: Heartbeat::Ping, entries: Vec::new(), extensions });
         let answers = std::iter::from_fn(|| machine.poll_output()).filter_map(|output| match output {
             Output::Send { link: LINK, packet } => Some(packet),
             _ => None,
@@ -621,6 +632,25 @@ mod tests {
         let answer = answers.last().expect("a ping is answered");
         let Body::Heartbeat { extensions, .. } = &answer.body else { panic!("{answer:?}") };
         extensions.clone()
+    }
+
+    #[test]
+    fn a_late_packet_from_before_a_promotion_does_not_undo_it() {
+        let ping = || Body::Heartbeat { kind: Heartbeat::Ping, entries: Vec::new(), extensions: Vec::new() };
+        let slots = Slots::of_range(0, 99);
+        let base = || Header { slots: slots.clone(), ..header(NodeFlags::default()) };
+        for (body, epoch, is_late) in
+            [(ping(), 6, true), (Body::AuthRequest, 7, true), (ping(), 7, false), (Body::AuthRequest, 8, false)]
+        {
+            let mut machine = machine();
+            // Only voters look at requests for votes.
+            machine.assign_slots(&Slots::of_range(100, 199), Some(id(1)));
+            receive(&mut machine, Header { current_epoch: Epoch(7), config_epoch: Epoch(7), ..base() }, ping());
+            assert_eq!(machine.nodes[id(2)].slots, slots);
+            let of_replica = Header { current_epoch: Epoch(epoch), primary: Some(id(1)), ..base() };
+            receive(&mut machine, of_replica, body.clone());
+            assert_eq!(machine.nodes[id(2)].leads_shard(), is_late, "{body:?} in epoch {epoch}");
+        }
     }
 
     #[test]
