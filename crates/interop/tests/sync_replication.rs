@@ -333,3 +333,14 @@ fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
     reader.hear("-MOVED 3300 ");
     writer.hear("+OK\r\n");
 }
+
+#[test]
+fn a_leader_that_is_told_to_follow_its_own_replica_leads_again() {
+    let primary = Process::server(Make::Ours, "sync-replication yes");
+    let replica = Process::server(Make::Ours, &format!("sync-replication yes\nreplicaof 127.0.0.1 {}", primary.port()));
+    let writes = |value: &str| primary.call(&["SET", "key", value]) == Some(Reply::Simple(b"OK".to_vec()));
+    await_that("the shard accepts writes", || writes("before"));
+    Talk::to(&primary).ask(&format!("REPLICAOF 127.0.0.1 {}", replica.port()), "+OK\r\n");
+    await_that("the primary leads again", || info(&primary, "role") == "master" && writes("after"));
+    await_that("the replica has the write", || replica.call(&["GET", "key"]) == Some(Reply::Bulk(b"after".to_vec())));
+}

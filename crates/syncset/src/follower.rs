@@ -1,6 +1,7 @@
 //! The roles of servers that don't lead: the follower of a leader, and the founder of a shard.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use quorate_stdx::{Mono, ReplId};
 
@@ -8,7 +9,10 @@ use crate::core::Core;
 use crate::leader::Leader;
 use crate::machine::Role;
 use crate::planted::Planted;
-use crate::{Closed, Membership, Position, Reply, Request, Verdict};
+use crate::{Closed, Membership, Output, Position, Replica, Reply, Request, Verdict};
+
+/// Two servers follow each other for this long before the last leader ends that. A handover passes this state, too.
+const CIRCLE: Duration = Duration::from_secs(1);
 
 /// The part of this server in a shard of which it gets a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,6 +51,8 @@ impl Part {
 pub(crate) struct Follower {
     /// The end of the leader's data.
     goal: Option<Position>,
+    /// Since when this server, the last leader, has followed its own replica.
+    circles_since: Option<Mono>,
 }
 
 impl Follower {
@@ -60,7 +66,20 @@ impl Follower {
         }
     }
 
-    pub(crate) fn on_report(&mut self, core: &mut Core) {
+    /// Sentinels may promote a replica that lacks writes. That one returns to its leader, while they tell the leader to
+    /// follow it. Then no server leads, and Redis' Sentinels find none that they would promote.
+    fn look_for_circle(&mut self, core: &mut Core, now: Mono) {
+        let has_led = core.membership().is_some_and(|membership| membership.leader == core.id());
+        let is_primary = |replica: &Replica| replica.is_online && core.report.primary.as_ref() == Some(&replica.addr);
+        let circles = has_led && core.is_complete() && core.report.replicas.iter().any(is_primary);
+        self.circles_since = circles.then(|| self.circles_since.unwrap_or(now));
+        if self.circles_since.take_if(|since| now.since(*since) >= CIRCLE).is_some() {
+            core.push(Output::Resume);
+        }
+    }
+
+    pub(crate) fn on_report(&mut self, core: &mut Core, now: Mono) {
+        self.look_for_circle(core, now);
         let Some(at) = core.report.at else { return };
         if core.is_complete() {
             return;

@@ -95,6 +95,8 @@ pub struct Report {
     pub replicas: Vec<Replica>,
     /// Servers that could vote without having data, the preferred ones first.
     pub witnesses: Vec<Addr>,
+    /// The server whose stream we receive; `None` for a primary, and while the link is down.
+    pub primary: Option<Addr>,
 }
 
 /// A replica that is connected to us.
@@ -140,6 +142,8 @@ pub enum Output {
     Leader {
         at: Addr,
     },
+    /// This server has led last, and now follows its own replica. Outside of a cluster, it becomes a primary again.
+    Resume,
     Announce(Event),
 }
 

@@ -203,7 +203,7 @@ impl SyncSet {
         let next = match &mut self.role {
             Role::Founder(founder) => founder.on_report(&mut self.core, now),
             Role::Follower(follower) => {
-                follower.on_report(&mut self.core);
+                follower.on_report(&mut self.core, now);
                 None
             }
             Role::Leader(leader) => {

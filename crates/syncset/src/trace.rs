@@ -47,6 +47,7 @@ pub(crate) fn output_line(output: &Output) -> Option<Line> {
         Output::Rule(Rule::Open { term, replicas }) => format!("> Open {term}: {}", all(replicas)),
         Output::Rule(Rule::Closed(reason)) => format!("> Closed {reason:?}"),
         Output::Leader { at } => format!("> Leader {}", at.host),
+        Output::Resume => "> Resume".into(),
         Output::Announce(event) => format!("> {event:?}"),
     };
     Some(Line { text, is_renewal })

@@ -37,7 +37,7 @@ use crate::data::client::ClientId;
 use crate::data::sessions::Everyone;
 use crate::data::worker::Mail;
 use crate::log;
-use crate::server::{Loading, Role, Server};
+use crate::server::{Following, Loading, Role, Server};
 use voters::Voters;
 
 /// File in `dir`: our id, our votes and the newest membership.
@@ -311,7 +311,12 @@ impl<'a> Driver<'a> {
             Output::Lease { until } => server.settlement.extend(server, until),
             // A cluster tells each node itself which primary to follow.
             Output::Leader { at } if server.node().is_none() => self.leader = Some(at),
-            Output::Leader { .. } => {}
+            Output::Resume if server.node().is_none() && !server.published().handover => {
+                log::warning("This server and its primary follow each other. It has led last, so it leads again");
+                let order = replication::Order::Lead;
+                Everyone::run(&mut self.member, |everyone| server.control.order(server, everyone, order));
+            }
+            Output::Leader { .. } | Output::Resume => {}
             Output::Announce(event) => announce(&event),
         }
     }
@@ -364,7 +369,14 @@ impl<'a> Driver<'a> {
             self.looked_at = server.mono();
             self.witnesses = self.find_witnesses();
         }
-        Report { at, settled, replicas, witnesses: self.witnesses.clone() }
+        Report { at, settled, replicas, witnesses: self.witnesses.clone(), primary: self.primary() }
+    }
+
+    fn primary(&self) -> Option<Addr> {
+        let is_linked = matches!(self.server.published().role, Role::Replica(Following { link_up: true, .. }));
+        let config = self.server.config.load();
+        let primary = config.replication.primary.as_ref().filter(|_| is_linked)?;
+        Some(Addr { host: primary.host.to_string(), port: primary.port })
     }
 
     /// Those of `sync-witnesses` come first, then the nodes of other shards, or the Sentinels that were heard lately.

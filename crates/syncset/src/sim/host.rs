@@ -170,6 +170,8 @@ impl Server {
             settled: Offset(self.settled as u64),
             replicas: self.replicas.values().map(replica).collect(),
             witnesses,
+            // The simulated operator ends a circle of replicas itself.
+            primary: None,
         }
     }
 

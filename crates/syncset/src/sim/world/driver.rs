@@ -51,7 +51,7 @@ impl World {
                 Output::Leader { at } => self.hosts[index].server_mut().named = self.find(&at),
                 Output::Send { to, request } => self.ask(index, &to, request),
                 Output::Answer { by, reply } => self.answer(index, by, reply),
-                Output::Announce(_) => {}
+                Output::Resume | Output::Announce(_) => {}
             }
         }
         self.reply_to_clients(index);
