@@ -121,8 +121,11 @@ mod tests {
     use super::*;
     use crate::encode_request;
 
-    /// The kind and the name of each frame, if the stream comes in pieces of this size.
-    fn frames(mut framer: Framer, stream: &[u8], size: usize) -> (Vec<(u8, Option<Vec<u8>>)>, bool) {
+    /// The kind and the name of a frame.
+    type Found = (u8, Option<Vec<u8>>);
+
+    /// The frames of a stream that comes in pieces of this size, and whether the last one has ended.
+    fn frames(mut framer: Framer, stream: &[u8], size: usize) -> (Vec<Found>, bool) {
         let mut found = Vec::new();
         for piece in stream.chunks(size) {
             framer.feed(piece, |frame| found.push((frame.kind, frame.name.map(<[u8]>::to_vec))));
