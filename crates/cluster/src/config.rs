@@ -103,8 +103,8 @@ pub(crate) enum Planted {
     FoundsWithHalf,
     /// A replica begins to vote although it is cut off from the majority.
     TakesSeatInMinority,
-    /// Only the coordinator forgets a node that has left.
-    RemembersDeparted,
+    /// A node announces its departure only to the coordinator.
+    HidesDeparture,
 }
 
 impl Default for Config {

@@ -54,13 +54,10 @@ impl Membership {
 impl Cluster {
     pub(crate) fn identity(&self) -> Identity {
         let (has_seat, is_witness) = (self.myself().has_seat, self.is_witness());
-        Identity {
-            cluster: self.membership.cluster,
-            has_seat,
-            is_witness,
-            leaves: self.leaves(),
-            ..Identity::default()
-        }
+        let leaves = self.leaves();
+        #[cfg(test)]
+        let leaves = leaves && self.config.planted != Some(crate::config::Planted::HidesDeparture);
+        Identity { cluster: self.membership.cluster, has_seat, is_witness, leaves, ..Identity::default() }
     }
 
     /// The header of a packet for one node.

@@ -336,7 +336,7 @@ mod tests {
 
     #[test]
     fn a_departure_that_only_the_coordinator_knows_is_caught() {
-        let caught = (0..50).find_map(|seed| super::balance::replace_all(seed, Some(Planted::RemembersDeparted)).err());
+        let caught = (0..50).find_map(|seed| super::balance::replace_all(seed, Some(Planted::HidesDeparture)).err());
         let violation = caught.expect("a node that has left stays in the cluster");
         assert!(violation.contains("to forget the former nodes"), "it was caught as something else: {violation}");
     }

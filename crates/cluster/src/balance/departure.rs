@@ -18,10 +18,6 @@ const SILENCE: Duration = Duration::from_secs(3);
 impl Cluster {
     /// Runs at each tick.
     pub(super) fn forget_departed(&mut self, settings: &BalanceSettings) {
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::RemembersDeparted) {
-            return;
-        }
         let is_due = |node: &&Node| self.has_departed(node) && !self.is_missed(node, settings);
         let departed: Vec<NodeId> = self.nodes.iter().filter(is_due).map(|node| node.id).collect();
         for node in departed {
@@ -44,5 +40,41 @@ impl Cluster {
         let replaces = |other: &&Node| other.id != node.id && other.primary() == primary && other.is_fine();
         let lacks_replicas = || self.nodes.iter().filter(replaces).count() < settings.replicas.unwrap_or(1);
         node.is_voter() || (primary.is_some() && lacks_replicas())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::{Mono, Now, Rng, UnixMs};
+
+    use super::*;
+    use crate::packet::Identity;
+    use crate::{Config, NodeFlags, NodesConf, SavedNode, Slots};
+
+    const NOW: Now = Now { mono: Mono(10_000_000), unix: UnixMs(1_700_000_000_000) };
+
+    /// Whether a primary forgets a replica that has left and lost its address. `change` alters it and the other replica.
+    fn is_forgotten(change: fn(&mut Cluster, [NodeId; 2])) -> bool {
+        let [me, left, other] = [1, 2, 3].map(|seed| NodeId::random(&mut Rng::new(seed)));
+        let replica = |id| SavedNode { flags: NodeFlags::REPLICA, primary: Some(me), ..SavedNode::new(id) };
+        let myself = SavedNode { flags: NodeFlags::MYSELF.and(NodeFlags::PRIMARY), ..SavedNode::new(me) };
+        let conf = NodesConf { nodes: vec![myself, replica(left), replica(other)], ..NodesConf::default() };
+        let mut machine = Cluster::new(Config::default(), Some(conf), 1, NOW);
+        machine.assign_slots(&Slots::of_range(0, 99), Some(me));
+        let node = machine.node_mut(left);
+        (node.identity, node.heard) = (Some(Identity { leaves: true, ..Identity::default() }), Mono(0));
+        change(&mut machine, [left, other]);
+        machine.forget_departed(&BalanceSettings::default());
+        !machine.nodes.has(left)
+    }
+
+    #[test]
+    fn a_node_is_forgotten_only_if_it_has_left_has_ended_and_is_not_missed() {
+        assert!(is_forgotten(|_, _| {}));
+        assert!(!is_forgotten(|machine, [left, _]| machine.node_mut(left).identity = None));
+        assert!(!is_forgotten(|machine, [left, _]| machine.node_mut(left).heard = NOW.mono));
+        assert!(!is_forgotten(|machine, [left, _]| machine.node_mut(left).address.ip = Some("10.0.0.2".into())));
+        assert!(!is_forgotten(|machine, [left, _]| machine.node_mut(left).has_seat = true));
+        assert!(!is_forgotten(|machine, [_, other]| machine.remove_node(other)));
     }
 }
