@@ -20,6 +20,8 @@ PATIENCE = 30
 SCRIPT = "return redis.call('INCR', KEYS[1])"
 # Each connection sends 20 requests in this time, in seconds.
 ROUND = 0.05
+# Outside of a measurement, operations follow each other so fast that a worker may notice one during the next.
+MOST_RECONNECTS = 1 if "QUORATE_MEASURE" in os.environ else 2
 
 stop, ports = sys.argv[1], [int(word) for word in sys.argv[2:]]
 mode, connections = os.environ["MODE"], int(os.environ["CONNECTIONS"])
@@ -135,6 +137,6 @@ p999, rate = durations[int(len(durations) * 0.999)] * 1000, len(durations) / (en
 reconnects = most_reconnects()
 outcome = f"{reconnects} reconnects, {sum(lost)} lost, {errors.total()} errors {dict(errors)}"
 print(f"redis-py: {rate:.0f} requests/s, p99.9 {p999:.1f} ms, {outcome}")
-if errors or any(lost) or reconnects > 1 or p999 > float(os.environ["P999_MS"]):
+if errors or any(lost) or reconnects > MOST_RECONNECTS or p999 > float(os.environ["P999_MS"]):
     sys.exit(1)
 print("all is well")
