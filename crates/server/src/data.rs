@@ -7,6 +7,7 @@ pub mod call;
 pub mod client;
 pub mod client_list;
 pub mod client_memory;
+pub mod client_table;
 pub mod defrag;
 pub mod dispatch;
 pub mod evict;

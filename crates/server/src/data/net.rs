@@ -12,7 +12,7 @@
 //!
 //! Here a thread may use its clients' sessions although it is quiet; `sessions.rs` explains why that is sound.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
 use std::sync::Arc;
 
@@ -26,6 +26,7 @@ use smallvec::SmallVec;
 use crate::control::upstream::Upstream;
 use crate::data::call::{Access, Cx, Local, write_error};
 use crate::data::client::{Blocked, Client, ClientId, Closing, Kind, Peer, ReplyMode, Session, Socket};
+use crate::data::client_table::ClientTable;
 use crate::data::dispatch::{refuse, refuse_unresolved, resolve};
 use crate::data::gates;
 use crate::data::guard;
@@ -45,7 +46,7 @@ pub struct Net {
     pub index: usize,
     owner: Owner,
     pub poll: Poll,
-    pub clients: BTreeMap<ClientId, Arc<Client>>,
+    pub clients: ClientTable,
     /// Input that was read and not run yet.
     pub(crate) inbox: Inbox,
     /// Our primary, if bytes of its stream were read and wait to be applied.
@@ -64,7 +65,7 @@ impl Net {
             index,
             owner,
             poll,
-            clients: BTreeMap::new(),
+            clients: ClientTable::default(),
             inbox: Inbox::new(),
             follows_on: None,
             is_serving: false,
@@ -114,7 +115,7 @@ impl Net {
         }
         let client = Client::new(id, self.index, self.owner, session);
         server.clients.lock().insert(id, Arc::clone(&client));
-        self.clients.insert(id, Arc::clone(&client));
+        self.clients.insert(&client);
         Some(client)
     }
 

@@ -59,7 +59,7 @@ impl Thread {
 
     /// One of this thread's clients; `None` if it is gone.
     pub fn client(&self, id: ClientId) -> Option<Arc<Client>> {
-        self.net.clients.get(&id).cloned()
+        self.net.clients.get(id).cloned()
     }
 
     /// Becomes active. While a busy script prevents that, the thread answers its clients with -BUSY.

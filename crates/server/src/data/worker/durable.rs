@@ -130,12 +130,12 @@ impl Worker {
                 session.blocked = None;
             }
             let has_ended = std::mem::take(&mut session.ended_while_held);
-            if !self.thread.net.clients.contains_key(&client.id) {
+            if !self.thread.net.clients.contains(client.id) {
                 continue;
             }
             // Send at once: at the end of the turn they would have to wait for later writes of other clients.
             self.send(&client);
-            if self.thread.net.clients.contains_key(&client.id) {
+            if self.thread.net.clients.contains(client.id) {
                 if !later.is_empty() {
                     let mut session = self.thread.presence.session(&client);
                     session.out.extend_from_slice(&later);

@@ -69,7 +69,7 @@ impl Worker {
 
     /// Acknowledges the part of the stream that has come to disk.
     pub(super) fn acknowledge_durable(&mut self) {
-        let Some(client) = self.primary.take_if(|client| self.thread.net.clients.contains_key(&client.id)) else {
+        let Some(client) = self.primary.take_if(|client| self.thread.net.clients.contains(client.id)) else {
             return;
         };
         let server = &self.thread.server;

@@ -32,9 +32,13 @@ impl Worker {
     /// Writes the replies of this turn. The thread calls it once in each turn, so it also counts the turns.
     pub(super) fn write_all(&mut self) {
         self.thread.local.stats.turns.add(1);
-        for client in std::mem::take(&mut self.writes) {
+        let mut writes = std::mem::take(&mut self.writes);
+        for client in writes.drain(..) {
             self.send(&client);
         }
+        // Clients with more to write have queued again. The list keeps its memory.
+        writes.append(&mut self.writes);
+        self.writes = writes;
     }
 
     /// Writes a client's replies to its socket.

@@ -71,7 +71,7 @@ impl Worker {
     }
 
     pub(super) fn close(&mut self, client: &Arc<Client>) {
-        if self.thread.net.clients.remove(&client.id).is_none() {
+        if !self.thread.net.clients.remove(client.id) {
             return;
         }
         self.thread.server.clients.lock().remove(&client.id);
