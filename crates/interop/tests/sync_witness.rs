@@ -226,6 +226,7 @@ fn a_client_that_has_found_a_primary_gets_no_data_from_it_as_a_replica() {
     let mut client = Client::connect(primary.address(), PATIENCE).unwrap();
     client.call(&["ROLE"]).unwrap();
     assert_eq!(replica.call(&["REPLICAOF", "NO", "ONE"]), Some(ok()));
+    await_that("the old primary follows", || primary.info("replication", "role").as_deref() == Some("slave"));
     await_witness(&replica, &primary);
     assert!(text(client.call(&["GET", "key"]).ok()).starts_with("UNCOMMITTED"));
 }

@@ -156,6 +156,7 @@ fn stops_behind(options: &[&str], good: &[&str], bad: &[&str], part: &str) -> (S
     // The same stream would fail again, so the replica must ask for the whole dataset.
     assert_eq!(primary.await_question(), "?", "{part}");
     assert!(primary.acked <= START + stream(good).len(), "{part}: {} is acknowledged", primary.acked);
+    await_that("the second attempt has failed, too", || server.log().matches("can't apply").count() >= 2);
     await_error(&mut client, part);
     (server, client)
 }
