@@ -57,7 +57,7 @@ struct Common {
     jobs: usize,
 }
 
-/// Plays each case, with or without durable writes. Returns the rows, and whether all runs succeeded.
+/// Plays each case. Returns the rows, and whether all runs succeeded.
 fn play<C: Sync, R: Debug + Send>(
     cases: &[(&'static str, C)],
     runs: usize,
@@ -92,38 +92,48 @@ fn choose<C: Copy>(
     cases.iter().filter(is_chosen).map(introduce).collect()
 }
 
+/// The name of a run's fault, its outage, and whether it has neither lost a write nor had two primaries.
+type Outcome = (&'static str, Duration, bool);
+
+/// Plays the cases and their baseline, and prints the tables. `run` also gets whether writes are durable. Returns whether
+/// all runs have passed.
+fn measure<C: Sync, R: Debug + Send>(
+    cases: &[(&'static str, C)],
+    common: &Common,
+    run: impl Fn(&C, bool) -> Result<R, String> + Sync,
+    outcome: fn(&R) -> Outcome,
+    table: fn(&[R]) -> String,
+) -> bool {
+    let (rows, is_whole) = play(cases, common.runs, common.jobs, |case| run(case, common.durable));
+    let (baseline, has_baseline) = play(cases, common.baseline, common.jobs, |case| run(case, false));
+    let outages = |rows: &[R]| rows.iter().map(outcome).map(|(name, outage, _)| (name, outage)).collect::<Vec<_>>();
+    println!("faults that are undone later last {} s\n", common.seconds);
+    print!("{}{}", table(&rows), growth_table(&outages(&baseline), &outages(&rows)));
+    is_whole && has_baseline && (!common.durable || rows.iter().map(outcome).all(|(.., is_safe)| is_safe))
+}
+
 fn play_sentinel(faults: &[String], down_after: u64, common: &Common) -> bool {
-    let cases = choose(&sentinel::CASES, faults, |case| (case.name, case.what));
-    let play = |runs, is_durable| {
-        let length = Duration::from_secs(common.seconds);
-        let plan = sentinel::Plan { down_after: Duration::from_millis(down_after), length, is_durable };
-        play(&cases, runs, common.jobs, |case| sentinel::run(case, &plan))
-    };
-    let ((rows, is_whole), (baseline, has_baseline)) =
-        (play(common.runs, common.durable), play(common.baseline, false));
-    println!("down-after-milliseconds {down_after}; faults that are undone later last {} s\n", common.seconds);
-    print!("{}", sentinel::table(&rows));
-    let outages = |rows: &[sentinel::Row]| rows.iter().map(|row| (row.name, row.outage)).collect::<Vec<_>>();
-    print!("{}", growth_table(&outages(&baseline), &outages(&rows)));
-    let is_safe = rows.iter().all(|row| row.lost == (0, 0) && row.overlap.is_zero());
-    is_whole && has_baseline && (is_safe || !common.durable)
+    println!("down-after-milliseconds {down_after}");
+    let (down_after, length) = (Duration::from_millis(down_after), Duration::from_secs(common.seconds));
+    measure(
+        &choose(&sentinel::CASES, faults, |case| (case.name, case.what)),
+        common,
+        |case, is_durable| sentinel::run(case, &sentinel::Plan { down_after, length, is_durable }),
+        |row| (row.name, row.outage, row.lost == (0, 0) && row.overlap.is_zero()),
+        sentinel::table,
+    )
 }
 
 fn play_cluster(faults: &[String], node_timeout: Option<u64>, common: &Common) -> bool {
-    let cases = choose(&cluster::CASES, faults, |case| (case.name, case.what));
-    let play = |runs, is_durable| {
-        let length = Duration::from_secs(common.seconds);
-        let plan = cluster::Plan { node_timeout: node_timeout.map(Duration::from_millis), length, is_durable };
-        play(&cases, runs, common.jobs, |case| cluster::run(case, &plan))
-    };
-    let ((rows, is_whole), (baseline, has_baseline)) =
-        (play(common.runs, common.durable), play(common.baseline, false));
-    println!("three primaries with a replica each; faults that are undone later last {} s\n", common.seconds);
-    print!("{}", cluster::table(&rows));
-    let outages = |rows: &[cluster::Row]| rows.iter().map(|row| (row.name, row.outage)).collect::<Vec<_>>();
-    print!("{}", growth_table(&outages(&baseline), &outages(&rows)));
-    let is_safe = rows.iter().all(|row| row.lost == (0, 0) && row.overlap.is_zero());
-    is_whole && has_baseline && (is_safe || !common.durable)
+    println!("three primaries with a replica each");
+    let (node_timeout, length) = (node_timeout.map(Duration::from_millis), Duration::from_secs(common.seconds));
+    measure(
+        &choose(&cluster::CASES, faults, |case| (case.name, case.what)),
+        common,
+        |case, is_durable| cluster::run(case, &cluster::Plan { node_timeout, length, is_durable }),
+        |row| (row.name, row.outage, row.lost == (0, 0) && row.overlap.is_zero()),
+        cluster::table,
+    )
 }
 
 fn main() -> ExitCode {
