@@ -367,7 +367,7 @@ impl Node {
         }
     }
 
-    /// Whether its last heartbeat has announced its departure. Always false for this node.
+    /// Whether its last heartbeat has announced its departure. `Cluster::leaves` tells that of our own node.
     pub(crate) fn leaves(&self) -> bool {
         self.identity.is_some_and(|identity| identity.leaves)
     }

@@ -170,7 +170,7 @@ impl Server {
             settled: Offset(self.settled as u64),
             replicas: self.replicas.values().map(replica).collect(),
             witnesses,
-            // The simulated operator ends a circle of replicas itself.
+            // The simulation does not play the rule for a circle of replicas.
             primary: None,
         }
     }
