@@ -248,7 +248,7 @@ impl List {
             Form::Many(chain) => &mut chain.tail,
         };
         if !last.push_back(element, &caps) {
-            self.insert_chunk(self.len(), Chunk::of(element, &caps));
+            self.add_node(End::Back, element, &caps);
         }
     }
 
@@ -260,8 +260,21 @@ impl List {
             Form::Many(chain) => &mut chain.head,
         };
         if !first.push_front(element, &caps) {
-            self.insert_chunk(0, Chunk::of(element, &caps));
+            self.add_node(End::Front, element, &caps);
         }
+    }
+
+    /// Adds a node with one element at `end`. A long list will probably fill it, so it gets as much room as its
+    /// neighbour uses. To grow step by step, it would move about thirty times.
+    #[cold]
+    fn add_node(&mut self, end: End, element: &[u8], caps: &Caps) {
+        let room = match (&self.form, end) {
+            (Form::Many(chain), End::Front) if chain.middle.weight() > 0 => chain.head.packed_bytes(),
+            (Form::Many(chain), End::Back) if chain.middle.weight() > 0 => chain.tail.packed_bytes(),
+            _ => 0,
+        };
+        let at = if end == End::Front { 0 } else { self.len() };
+        self.insert_chunk(at, Chunk::with_room(element, room, caps));
     }
 
     #[inline]

@@ -160,6 +160,11 @@ impl Listpack {
         self.bytes.len()
     }
 
+    /// Length of all elements in bytes.
+    pub fn elements_bytes(&self) -> usize {
+        self.byte_len() - HEADER - 1
+    }
+
     /// The whole listpack in Redis' format.
     #[inline]
     pub fn as_bytes(&self) -> &[u8] {

@@ -104,10 +104,15 @@ impl Weighed for Chunk {
 impl Chunk {
     /// A node of one element.
     pub(super) fn of(element: &[u8], caps: &Caps) -> Chunk {
+        Chunk::with_room(element, 0, caps)
+    }
+
+    /// A node of one element, with room for at least `bytes` bytes of elements if it is a listpack.
+    pub(super) fn with_room(element: &[u8], bytes: usize, caps: &Caps) -> Chunk {
         if element.len() >= caps.plain {
             return Chunk::Plain(element.to_vec().into());
         }
-        let mut pack = Listpack::with_capacity(Listpack::element_bytes(element));
+        let mut pack = Listpack::with_capacity(Listpack::element_bytes(element).max(bytes.min(caps.bytes)));
         pack.push_back(element);
         Chunk::Packed { count: 1, pack }
     }
@@ -130,6 +135,14 @@ impl Chunk {
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.count() == 0
+    }
+
+    /// Bytes of the elements in the listpack; 0 for a large element.
+    pub(super) fn packed_bytes(&self) -> usize {
+        match self {
+            Chunk::Packed { pack, .. } => pack.elements_bytes(),
+            Chunk::Plain(_) => 0,
+        }
     }
 
     pub(super) fn heap_bytes(&self) -> usize {

@@ -226,3 +226,25 @@ fn a_list_of_one_listpack_is_called_so() {
     assert_eq!(self::list(&["a long element"], &limits).encoding(), "quicklist");
     assert_eq!(List::new().encoding(), "listpack");
 }
+
+#[test]
+fn a_new_node_of_a_long_list_gets_all_its_room_at_once() {
+    let limits = Limits::default();
+    for end in [End::Front, End::Back] {
+        let mut list = List::new();
+        let mut sizes = |elements| {
+            let push = |_| {
+                list.push(end, b"an element of 24 bytes..", &limits);
+                list.heap_bytes()
+            };
+            let mut sizes: Vec<usize> = (0..elements).map(push).collect();
+            sizes.dedup();
+            sizes
+        };
+        let short = sizes(400);
+        assert!(short[short.len() - 1] < 400 * 26 * 11 / 10, "{short:?}");
+        sizes(600);
+        let long = sizes(3000);
+        assert!(long.len() <= 1 + 3000_usize.div_ceil(8192 / 26), "{long:?}");
+    }
+}
