@@ -17,8 +17,13 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 /// Free memory returns to the kernel after a minute, not after the usual ten seconds. To return a part of a large page,
 /// the kernel must split it. If the process soon needs memory again, the kernel must clear each page. On a virtual
 /// machine, the host must often find a free page first. `MEMORY PURGE` returns the memory at once.
+///
+/// The allocator needs 128 bytes to describe a slab, and by default some size classes have slabs of a single page. The
+/// classes of short values and of list nodes get larger ones. The classes of a large table's segments get slabs of one
+/// size, so that a growing table can use again what it has freed.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static ALLOCATOR_SETTINGS: &[u8; 51] = b"thp:always,metadata_thp:auto,dirty_decay_ms:60000\0\0";
+static ALLOCATOR_SETTINGS: &[u8; 135] = b"thp:always,metadata_thp:auto,dirty_decay_ms:60000,\
+    slab_sizes:64-64:4|96-96:6|128-128:8|192-192:12|256-256:16|2048-4096:15|8192-8192:16\0";
 
 /// The exit status if nobody reads the output any more: 128 + SIGPIPE, as shells report it for other programs.
 const OUTPUT_CLOSED: u8 = 141;
