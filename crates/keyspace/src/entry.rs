@@ -272,6 +272,9 @@ impl Entry {
     /// Replaces the value by a string and sets the expiry, in place if the allocation's size class allows it.
     #[inline]
     pub fn set_str(&mut self, bytes: &[u8], expiry: Option<UnixMs>) {
+        if bytes.len() > EMBED_MAX && self.overwrite_raw(bytes) {
+            return self.set_expiry(expiry);
+        }
         let same_shape = self.kind() == Kind::Embedded && (self.word() & HAS_EXPIRY != 0) == expiry.is_some();
         if same_shape && bytes.len() <= EMBED_MAX && parse_i64(bytes).is_none() {
             let old = self.total();
@@ -289,6 +292,18 @@ impl Entry {
         let access = self.access();
         *self = Entry::string(self.key(), bytes, expiry);
         self.set_access(access);
+    }
+
+    /// Replaces a long string by one that fits its allocation and size class. Returns false if there is no such string.
+    fn overwrite_raw(&mut self, bytes: &[u8]) -> bool {
+        self.kind() == Kind::Raw
+            && self.bytes_mut(|own| {
+                let fits = (bytes.len()..=size_class(bytes.len())).contains(&own.capacity());
+                if fits {
+                    bytes.clone_into(own);
+                }
+                fits
+            })
     }
 
     /// Replaces the value by an integer, in place if it is one already. The expiry stays.
@@ -630,6 +645,17 @@ mod tests {
         assert_eq!((entry.0, text(&entry)), (place, vec![b'y'; 60]));
         entry.set_str(&[b'z'; 20], None);
         assert_eq!(text(&entry), [b'z'; 20]);
+    }
+
+    #[test]
+    fn a_long_value_reuses_its_memory_unless_much_would_be_unused() {
+        let place = |entry: &mut Entry| entry.bytes_mut(|bytes| (bytes.as_ptr(), bytes.capacity()));
+        let mut entry = Entry::string(b"k", &[b'x'; 5000], None);
+        let first = place(&mut entry);
+        entry.set_str(&[b'y'; 4500], Some(UnixMs(7)));
+        assert_eq!((place(&mut entry), text(&entry), entry.expiry()), (first, vec![b'y'; 4500], Some(UnixMs(7))));
+        entry.set_str(&[b'z'; 2000], None);
+        assert_eq!((place(&mut entry).1, text(&entry), entry.expiry()), (2000, vec![b'z'; 2000], None));
     }
 
     #[test]
