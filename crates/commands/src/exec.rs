@@ -50,6 +50,12 @@ pub enum Origin {
     Replication,
 }
 
+/// Takes a reply to its client at once, without a copy.
+pub trait Outlet {
+    /// Sends the pieces in their order, and returns how many of their bytes it has taken. That may be none.
+    fn send(&self, pieces: [&[u8]; 3]) -> usize;
+}
+
 /// The context of a command. It knows no socket, thread, role or cluster.
 pub struct Exec<'a, 'v> {
     /// Constant during a command.
@@ -59,6 +65,8 @@ pub struct Exec<'a, 'v> {
     /// Access to the keys that the command declares.
     pub keys: &'a mut KeyView<'v>,
     pub reply: ReplyWriter<'a>,
+    /// Only for a command that changes nothing, and only for the beginning of its reply.
+    pub outlet: Option<&'a dyn Outlet>,
     /// Changes for replicas and the append-only file.
     pub effects: &'a mut Effects,
     /// Keyspace notifications.

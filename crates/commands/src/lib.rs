@@ -33,6 +33,6 @@ pub use categories::{CATEGORIES, categories};
 pub use effects::Effects;
 pub use error::CommandError;
 pub use events::{Class, Event, Events};
-pub use exec::{Exec, Origin, Outcome, Settings};
+pub use exec::{Exec, Origin, Outcome, Outlet, Settings};
 pub use spec::{Access, Arity, Flags, Group, Indices, Keys, Run, Spec};
 pub use table::TABLE;

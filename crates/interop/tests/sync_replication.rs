@@ -204,6 +204,20 @@ fn check_full_sync(primary: &Process, replica: &Process) {
     talk.hear("$1\r\n1\r\n");
 }
 
+/// A long string usually goes to its reader at once. `reader` must be a client whose replies wait.
+fn check_long_string(primary: &Process, replica: &Process, mut reader: Talk) {
+    let (mut writer, value) = (Talk::to(primary), "x".repeat(20_000));
+    stop(replica);
+    writer.say(&format!("SET long {value}"));
+    await_turns(primary);
+    reader.say("*2\r\n$3\r\nGET\r\n$4\r\nlong");
+    await_turns(primary);
+    assert!(reader.is_silent(), "a client learns of a write that can be lost");
+    replica.signal("-CONT");
+    reader.hear(&format!("$20000\r\n{value}\r\n"));
+    writer.hear("+OK\r\n");
+}
+
 /// One client doesn't wait, and the others still do. INFO names the replica's silence as the reason.
 fn check_choice(primary: &Process, replica: &Process) {
     let [mut cache, mut other] = [(); 2].map(|()| Talk::to(primary));
@@ -241,6 +255,7 @@ fn no_client_learns_of_a_write_before_all_replicas_have_it() {
     check_expiry(&primary, &replica);
     check_replica(&primary, &replica, &chained, "replica");
     check_replica(&primary, &chained, &replica, "chained");
+    check_long_string(&primary, &replica, Talk::to(&primary));
     check_choice(&primary, &replica);
     check_full_sync(&primary, &replica);
 }
@@ -271,6 +286,10 @@ fn without_the_directive_a_client_can_ask_for_replies_that_wait() {
     assert!(careful.is_silent(), "the reply must wait for the replica");
     replica.signal("-CONT");
     careful.hear("+OK\r\n");
+
+    let mut reader = Talk::to(&primary);
+    reader.ask("CLIENT SYNC-REPLICATION ON", "+OK\r\n");
+    check_long_string(&primary, &replica, reader);
 
     stop(&replica);
     careful.ask("SET key 3", "-UNCOMMITTED ");

@@ -223,6 +223,11 @@ impl<'a> ReplyWriter<'a> {
         }
     }
 
+    /// Makes room for this many more bytes.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.out.reserve(bytes);
+    }
+
     /// A reply that is already encoded.
     pub fn raw(&mut self, reply: &[u8]) {
         self.out.extend_from_slice(reply);

@@ -33,6 +33,7 @@ pub mod scripts;
 pub mod secrets;
 pub mod sessions;
 pub mod settlement;
+mod shortcut;
 pub mod slot_load;
 pub mod slowlog;
 pub mod stats;

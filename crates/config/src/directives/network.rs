@@ -34,6 +34,8 @@ pub struct Network {
     pub mark: u32,
     /// `network-threads`: threads that serve clients; 0 for one thread for each CPU that the process may use.
     pub threads: usize,
+    /// `io-uring`: whether threads serve several sockets with one system call, where the kernel allows that.
+    pub io_uring: bool,
 }
 
 impl Default for Network {
@@ -51,6 +53,7 @@ impl Default for Network {
             keepalive: Some(Duration::from_secs(300)),
             mark: 0,
             threads: 0,
+            io_uring: true,
         }
     }
 }
@@ -104,6 +107,9 @@ pub(super) static TABLE: &[Spec] = &[
     number("socket-mark-id", decimal(0, u32::MAX as i128), |c| c.network.mark.into(), |c, n| c.network.mark = n as u32)
         .is(Flags::IMMUTABLE),
     number("network-threads", decimal(0, 1024), |c| c.network.threads as i128, |c, n| c.network.threads = n as usize)
+        .is(Flags::IMMUTABLE.and(Flags::HIDDEN))
+        .ours(),
+    switch("io-uring", |c| c.network.io_uring, |c, on| c.network.io_uring = on)
         .is(Flags::IMMUTABLE.and(Flags::HIDDEN))
         .ours(),
     kept("io-threads", Form::Number(decimal(1, 256)), "1", "`network-threads` sets the number of threads for clients")

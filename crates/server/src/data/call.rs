@@ -4,9 +4,12 @@
 //! All commands run through this file: those of requests, transactions, scripts, blocked clients and the replication
 //! stream.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
-use quorate_commands::{Args, Block, Class, CommandError, Effects, Event, Events, Exec, Flags, Origin, Outcome, Spec};
+use quorate_commands::{
+    Args, Block, Class, CommandError, Effects, Event, Events, Exec, Flags, Origin, Outcome, Outlet, Spec,
+};
 use quorate_keyspace::{Db, Exclusive, Expired, Flushed, KeyView, Locker, Notice, Place, Scope, SlotSet};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_stdx::{Now, Offset};
@@ -20,6 +23,7 @@ use crate::data::own_expiries;
 use crate::data::redirect;
 use crate::data::scripts::Interpreter;
 use crate::data::sessions::{Everyone, SessionMut};
+use crate::data::shortcut::Shortcut;
 use crate::data::slot_load::{self, Load};
 use crate::data::slowlog;
 use crate::data::stats::{Statistics, Verdict};
@@ -281,6 +285,18 @@ pub enum End {
 /// Runs a data command on a view that covers its keys. Afterwards `local.effects` has its effects.
 #[inline(always)]
 pub fn run_data(view: &mut KeyView<'_>, local: &mut Local, job: &Job<'_>, out: &mut Vec<u8>) -> End {
+    run_with_outlet(view, local, job, out, None)
+}
+
+/// As [`run_data`]. The command may send the beginning of its reply through `outlet`.
+#[inline(always)]
+fn run_with_outlet(
+    view: &mut KeyView<'_>,
+    local: &mut Local,
+    job: &Job<'_>,
+    out: &mut Vec<u8>,
+    outlet: Option<&dyn Outlet>,
+) -> End {
     let start = out.len();
     local.effects.clear();
     local.events.begin();
@@ -289,6 +305,7 @@ pub fn run_data(view: &mut KeyView<'_>, local: &mut Local, job: &Job<'_>, out: &
         db: job.db,
         keys: view,
         reply: ReplyWriter::new(out, job.protocol),
+        outlet,
         effects: &mut local.effects,
         events: &mut local.events,
         settings: &local.published.settings,
@@ -509,7 +526,15 @@ pub fn call_plain(
     let (spec, db, protocol, origin) = (command.spec, session.db, session.protocol, Origin::Client);
     // A new log reader gets this change from its snapshot, which needs this slot's lock first.
     local.effects.set_heard(server.replog.is_on());
-    let end = run_data(&mut view, local, &Job { spec, run, args, db, protocol, origin }, &mut session.out);
+    let Session { socket, waits, out, .. } = session;
+    let shortcut = Shortcut { server, socket, waits, written: Cell::new(0) };
+    let outlet = out.is_empty().then_some::<&dyn Outlet>(&shortcut);
+    let end = run_with_outlet(&mut view, local, &Job { spec, run, args, db, protocol, origin }, out, outlet);
+    if let written @ 1.. = shortcut.written.get() {
+        session.bytes_out += written as u64;
+        local.stats.bytes_out.add(written as i64);
+        local.stats.writes.add(1);
+    }
     local.effects.set_heard(true);
     let is_ordinary = view.is_ordinary();
     if !is_ordinary || !local.effects.is_none() {

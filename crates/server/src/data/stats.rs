@@ -53,6 +53,8 @@ pub struct Statistics {
     pub bytes_out: Tally,
     pub reads: Tally,
     pub writes: Tally,
+    /// System calls that have read or written for several clients.
+    pub batches: Tally,
     /// Number of clients closed because their input exceeded `client-query-buffer-limit`.
     pub input_overflows: Tally,
     /// Number of clients closed because their output exceeded `client-output-buffer-limit`.
@@ -173,6 +175,7 @@ impl Default for Statistics {
             bytes_out: Tally::default(),
             reads: Tally::default(),
             writes: Tally::default(),
+            batches: Tally::default(),
             input_overflows: Tally::default(),
             output_overflows: Tally::default(),
             replica_waits: Tally::default(),
@@ -286,7 +289,7 @@ impl Statistics {
             stats.durations.reset();
         }
         let of_clients = [&self.error_replies, &self.processed, &self.input_overflows, &self.output_overflows];
-        let of_sockets = [&self.bytes_in, &self.bytes_out, &self.reads, &self.writes];
+        let of_sockets = [&self.bytes_in, &self.bytes_out, &self.reads, &self.writes, &self.batches];
         let of_loop = [&self.replica_waits, &self.replica_wait_micros, &self.turns, &self.cpu_nanos];
         for tally in of_clients.into_iter().chain(of_sockets).chain(of_loop) {
             tally.add(-tally.get());

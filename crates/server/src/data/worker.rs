@@ -23,6 +23,7 @@ mod output;
 mod plain;
 mod relayed;
 mod requests;
+mod ring;
 mod sweep;
 mod tracked;
 mod weigh;
@@ -43,9 +44,11 @@ use crate::data::thread::Thread;
 use crate::data::tracking::{self, Note};
 use crate::data::{blocked, dispatch, redirect};
 use crate::listen::Seat;
+use crate::log;
 use crate::server::Server;
 use ahead::Ahead;
 pub use mail::{Mail, Mailbox};
+use ring::Ring;
 
 /// Token of the mailbox's waker. The token of a client is its ID.
 const MAIL: Token = Token(usize::MAX);
@@ -61,6 +64,9 @@ const CALM: i64 = 2;
 /// A network thread with the state of its loop.
 pub struct Worker {
     thread: Thread,
+    ring: Option<Ring>,
+    /// Clients whose sockets the ring will read together, and whether each has closed its side.
+    readable: Vec<(Arc<Client>, bool)>,
     /// Clients with output to write at the end of the turn.
     writes: Vec<Arc<Client>>,
     /// Clients whose replies wait for an fsync or for replicas.
@@ -103,8 +109,14 @@ impl Worker {
 
     /// `index` is the thread's place in `Server::workers`. `seed` is for its random numbers.
     pub fn new(server: Arc<Server>, index: usize, poll: Poll, seed: u64) -> Worker {
+        let ring = server.config.load().network.io_uring.then(Ring::open);
+        if let (0, Some(Err(error))) = (index, &ring) {
+            log::verbose(&format!("Can't use io_uring: {error}. Each read and write is a system call of its own"));
+        }
         let thread = Thread::new(server, index, poll, seed);
         Worker {
+            ring: ring.and_then(Result::ok),
+            readable: Vec::new(),
             writes: Vec::new(),
             held: Vec::new(),
             primary: None,
@@ -172,12 +184,13 @@ impl Worker {
                 continue;
             };
             if event.is_readable() || event.is_error() {
-                self.receive(&client, event.is_read_closed());
+                self.on_readable(&client, event.is_read_closed());
             }
             if event.is_writable() {
                 self.writable(&client);
             }
         }
+        self.receive_together();
         self.run_arrivals();
         if let Some(client) = self.thread.net.follows_on.take() {
             self.follow_on(&client, false);

@@ -212,6 +212,11 @@ impl Aof {
         }
     }
 
+    /// Whether a reply could be sent now: the file has the whole log, and replies don't wait for the disk.
+    pub fn has_written(&self, replog: &ReplicationLog) -> bool {
+        !self.holds() && (!self.follows() || self.written.load(Ordering::Acquire) >= self.mark(replog))
+    }
+
     /// Whether to write now. A write is postponed while it would have to wait for an fsync, but for at most
     /// [`PATIENCE`].
     fn may_write(&self, now: Mono) -> bool {

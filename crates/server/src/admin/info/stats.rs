@@ -111,6 +111,7 @@ fn requests(lines: &mut Lines, server: &Arc<Server>) {
     lines.field("dump_payload_sanitizations", 0);
     lines.field("total_reads_processed", sum(|stats| stats.reads.get()));
     lines.field("total_writes_processed", sum(|stats| stats.writes.get()));
+    lines.field("io_uring_batches", sum(|stats| stats.batches.get()));
     lines.field("io_threaded_reads_processed", 0);
     lines.field("io_threaded_writes_processed", 0);
     lines.field("io_threaded_total_prefetch_batches", 0);

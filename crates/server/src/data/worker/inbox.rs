@@ -5,19 +5,29 @@
 //! CPU's caches: up to sixteen reads run in a row, and then the commands.
 
 use std::collections::VecDeque;
-use std::io::{ErrorKind, Read};
+use std::io::{self, ErrorKind, Read};
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_stdx::Now;
+use smallvec::SmallVec;
 
 use crate::data::client::{Blocked, Client, Closing, Kind, Session};
 use crate::data::sessions::Neighbours;
 use crate::data::stats::Statistics;
 use crate::data::thread::Thread;
 use crate::data::worker::ahead::{Ahead, TOGETHER};
+use crate::data::worker::ring::BATCH;
 use crate::data::worker::{READ, Worker};
 use crate::log;
+
+/// Bytes of the inbox for each client that the ring reads. With a power of two, all requests would compete for the same
+/// lines of the CPU's cache.
+const SHARE: usize = 16_000;
+const _: () = assert!(BATCH * SHARE <= INBOX);
+/// Size of the inbox, bytes.
+const INBOX: usize = 4 * READ;
 
 /// Input of a group of clients that was not run yet.
 pub(crate) struct Inbox {
@@ -42,7 +52,7 @@ struct Arrival {
 
 impl Inbox {
     pub(crate) fn new() -> Inbox {
-        Inbox { buffer: vec![0; 4 * READ].into(), filled: 0, arrivals: VecDeque::with_capacity(TOGETHER) }
+        Inbox { buffer: vec![0; INBOX].into(), filled: 0, arrivals: VecDeque::with_capacity(TOGETHER) }
     }
 
     /// Whether the group must be run before another client is read.
@@ -64,12 +74,54 @@ impl Inbox {
 }
 
 impl Worker {
+    /// Reads a client's input, now or together with that of the next clients; `ended` is true if the client has closed
+    /// its side.
+    #[inline]
+    pub(super) fn on_readable(&mut self, client: &Arc<Client>, ended: bool) {
+        if self.ring.is_none() || !suits_ring(client, &self.thread.presence.session(client)) {
+            return self.receive(client, ended);
+        }
+        self.readable.push((Arc::clone(client), ended));
+        if self.readable.len() == BATCH {
+            self.receive_together();
+        }
+    }
+
+    /// Reads the input of the readable clients into the inbox.
+    pub(super) fn receive_together(&mut self) {
+        let mut readable = std::mem::take(&mut self.readable);
+        if readable.len() > 1 {
+            self.run_arrivals();
+            self.receive_by_ring(&mut readable);
+        }
+        for (client, ended) in readable.drain(..) {
+            self.receive(&client, ended);
+        }
+        self.readable = readable;
+    }
+
+    /// Reads into the empty inbox with one system call, and runs the input. Leaves the clients in `readable` whose state
+    /// a command has changed since their event.
+    fn receive_by_ring(&mut self, readable: &mut Vec<(Arc<Client>, bool)>) {
+        let (Some(ring), Thread { presence, local, net, .. }) = (&mut self.ring, &mut self.thread) else { return };
+        let group: SmallVec<[_; BATCH]> =
+            readable.extract_if(.., |(client, _)| suits_ring(client, &presence.session(client))).collect();
+        let sockets = group.iter().map(|(client, _)| presence.session(client).socket.as_raw_fd());
+        let buffer = Arc::get_mut(&mut net.inbox.buffer).expect("a group is run to its end before the next is read");
+        let results = ring.receive(sockets.zip(buffer.chunks_exact_mut(SHARE)));
+        local.stats.batches.add(1);
+        for (index, (client, ended)) in group.into_iter().enumerate() {
+            self.note_arrival(client, results.get(index), index * SHARE, SHARE, ended);
+        }
+        self.run_arrivals();
+    }
+
     /// Reads a client's input into the inbox; `ended` is true if the client has closed its side. A client with an
     /// incomplete request is served at once. The stream of our primary goes to its own buffer, where other threads
     /// find it.
-    pub(super) fn receive(&mut self, client: &Arc<Client>, ended: bool) {
-        let Thread { presence, local, now, net, .. } = &mut self.thread;
-        let mut session = presence.session(client);
+    fn receive(&mut self, client: &Arc<Client>, ended: bool) {
+        let Thread { presence, net, .. } = &mut self.thread;
+        let session = presence.session(client);
         if session.kind == Kind::Primary {
             return self.follow_on(client, ended);
         }
@@ -80,16 +132,24 @@ impl Worker {
         let from = inbox.filled;
         let buffer = Arc::get_mut(&mut inbox.buffer).expect("a group is run to its end before the next is read");
         let result = (&session.socket).read(&mut buffer[from..from + READ]);
+        self.note_arrival(Arc::clone(client), result, from, READ, ended);
+        if self.thread.net.inbox.is_full() {
+            self.run_arrivals();
+        }
+    }
+
+    /// Handles the result of a read into the inbox, at `from`, for which `room` bytes were free.
+    #[inline]
+    fn note_arrival(&mut self, client: Arc<Client>, result: io::Result<usize>, from: usize, room: usize, ended: bool) {
+        let Thread { presence, local, now, .. } = &mut self.thread;
+        let mut session = presence.session(&client);
         let received = received(&mut session, result, &local.stats, *now);
         session.arrived = matches!(received, Received::Bytes(_));
-        let Some(count) = self.follow_up(client, received) else { return };
-        let (client, to, more) = (Arc::clone(client), from + count, count == READ || ended);
+        let Some(count) = self.follow_up(&client, received) else { return };
+        let (to, more) = (from + count, count == room || ended);
         let inbox = &mut self.thread.net.inbox;
         inbox.filled = to;
         inbox.arrivals.push_back(Arrival { client, from, to, foreseen: 0, more, ended });
-        if inbox.is_full() {
-            self.run_arrivals();
-        }
     }
 
     /// Runs the input of all clients in the inbox.
@@ -195,13 +255,20 @@ impl Worker {
     }
 }
 
+/// Whether the next bytes of a client's socket begin a request, and may go to the inbox as they are.
+#[inline]
+fn suits_ring(client: &Client, session: &Session) -> bool {
+    let is_ordinary = session.kind == Kind::Normal && !session.socket.is_encrypted();
+    is_ordinary && session.input.is_empty() && !is_condemned(client, session)
+}
+
 pub(super) fn is_condemned(client: &Client, session: &Session) -> bool {
     session.closing == Some(Closing::Now) || client.condemned.load(Ordering::Acquire)
 }
 
 /// Updates the session after a read from its socket. [`Worker::follow_up`] does the rest.
 #[inline]
-fn received(session: &mut Session, result: std::io::Result<usize>, stats: &Statistics, now: Now) -> Received {
+fn received(session: &mut Session, result: io::Result<usize>, stats: &Statistics, now: Now) -> Received {
     match result {
         Ok(0) if matches!(session.blocked, Some(Blocked::OnDisk)) => {
             session.ended_while_held = true;
@@ -249,7 +316,7 @@ enum Received {
 
 /// Logs that a client does not speak TLS, or that its certificate is not trusted.
 #[cold]
-fn refused(session: &Session, error: &std::io::Error) {
+fn refused(session: &Session, error: &io::Error) {
     let (address, local) = (session.peer.remote(), session.peer.local());
     if session.socket.is_shaking_hands() {
         log::warning(&format!("Error accepting a client connection: {error} (addr={address} laddr={local})"));

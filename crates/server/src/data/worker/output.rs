@@ -1,11 +1,15 @@
 //! Writes replies to the clients' sockets, and closes clients that don't read them.
 
 use std::io::{ErrorKind, Write};
+use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
+
+use smallvec::SmallVec;
 
 use crate::data::client::{Client, Closing, Kind, Session};
 use crate::data::client_list::describe;
 use crate::data::thread::Thread;
+use crate::data::worker::ring::BATCH;
 use crate::data::worker::{READ, Worker};
 use crate::published::OutputLimit;
 use crate::server::Published;
@@ -33,12 +37,40 @@ impl Worker {
     pub(super) fn write_all(&mut self) {
         self.thread.local.stats.turns.add(1);
         let mut writes = std::mem::take(&mut self.writes);
-        for client in writes.drain(..) {
-            self.send(&client);
+        for group in writes.chunks(BATCH) {
+            if group.len() > 1 {
+                self.send_by_ring(group);
+            }
+            group.iter().for_each(|client| self.send(client));
         }
+        writes.clear();
         // Clients with more to write have queued again. The list keeps its memory.
         writes.append(&mut self.writes);
         self.writes = writes;
+    }
+
+    /// Writes the replies of ordinary clients with one system call, if there is a ring. [`Worker::send`] must follow for
+    /// each client. It writes any rest, and meets any error again.
+    fn send_by_ring(&mut self, group: &[Arc<Client>]) {
+        let (Some(ring), Thread { presence, local, .. }) = (&mut self.ring, &mut self.thread) else { return };
+        // Only one session can be borrowed at a time, so the buffers leave their sessions meanwhile.
+        let mut taken: SmallVec<[(&Client, RawFd, Vec<u8>); BATCH]> = SmallVec::new();
+        for client in group {
+            let mut session = presence.session(client);
+            let may_write = !session.write_blocked && session.held.is_none() && !session.socket.is_encrypted();
+            let is_whole = session.sent == 0 && (1..=WRITE).contains(&session.out.len());
+            if may_write && is_whole && !is_over_hard_limit(&local.published, &session) {
+                taken.push((client, session.socket.as_raw_fd(), std::mem::take(&mut session.out)));
+            }
+        }
+        let results = ring.send(taken.iter().map(|(_, socket, out)| (*socket, &out[..])));
+        local.stats.batches.add(i64::from(!taken.is_empty()));
+        for (index, (client, _, out)) in taken.into_iter().enumerate() {
+            let (mut session, written) = (presence.session(client), results.get(index).unwrap_or(0));
+            (session.out, session.sent) = (out, written);
+            session.bytes_out += written as u64;
+            local.stats.bytes_out.add(written as i64);
+        }
     }
 
     /// Writes a client's replies to its socket.

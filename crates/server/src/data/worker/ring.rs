@@ -1,0 +1,142 @@
+//! Reads from several sockets, or writes to several, with one system call (`io-uring`).
+//!
+//! For a short request, entering and leaving the kernel twice costs up to a fifth of all time. The ring saves only that. epoll
+//! still tells which sockets are ready, no operation waits for its socket, and all have ended when a call returns. So a
+//! thread behaves the same without a ring, as it must in most containers.
+
+use std::io::{self, ErrorKind};
+use std::os::fd::RawFd;
+
+use io_uring::types::Fd;
+use io_uring::{IoUring, Probe, opcode, squeue};
+
+/// The most operations of one call.
+pub(super) const BATCH: usize = 16;
+
+pub(super) struct Ring(IoUring);
+
+/// The results of the operations of one call, in their order.
+pub(super) struct Results([i32; BATCH]);
+
+impl Results {
+    /// The number of bytes that an operation has moved, or its error.
+    pub(super) fn get(&self, index: usize) -> io::Result<usize> {
+        let result = self.0[index];
+        usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result))
+    }
+}
+
+impl Ring {
+    /// # Errors
+    /// The kernel is too old, or io_uring is forbidden here.
+    pub(super) fn open() -> io::Result<Ring> {
+        let ring = IoUring::new(BATCH as u32)?;
+        let mut probe = Probe::new();
+        ring.submitter().register_probe(&mut probe)?;
+        // Kernels without fast poll pass operations on sockets to threads of their own.
+        let knows_sockets = [opcode::Recv::CODE, opcode::Send::CODE].iter().all(|&code| probe.is_supported(code));
+        if !knows_sockets || !ring.params().is_feature_fast_poll() {
+            return Err(ErrorKind::Unsupported.into());
+        }
+        // A filter may allow a ring, but not its use.
+        ring.submit()?;
+        Ok(Ring(ring))
+    }
+
+    /// Reads what each socket holds into its buffer.
+    pub(super) fn receive<'a>(&mut self, reads: impl Iterator<Item = (RawFd, &'a mut [u8])>) -> Results {
+        let read = |(socket, buffer): (RawFd, &mut [u8])| {
+            opcode::Recv::new(Fd(socket), buffer.as_mut_ptr(), length(buffer)).flags(libc::MSG_DONTWAIT).build()
+        };
+        // SAFETY: the buffers are borrowed until this function returns.
+        unsafe { self.run(reads.map(read)) }
+    }
+
+    /// Writes as many of its bytes to each socket as that takes.
+    pub(super) fn send<'a>(&mut self, writes: impl Iterator<Item = (RawFd, &'a [u8])>) -> Results {
+        let write = |(socket, bytes): (RawFd, &[u8])| {
+            let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
+            opcode::Send::new(Fd(socket), bytes.as_ptr(), length(bytes)).flags(flags).build()
+        };
+        // SAFETY: as above.
+        unsafe { self.run(writes.map(write)) }
+    }
+
+    /// Runs at most [`BATCH`] operations, and returns when the kernel has completed them all.
+    ///
+    /// # Safety
+    /// Their buffers stay valid until this function returns.
+    unsafe fn run(&mut self, operations: impl Iterator<Item = squeue::Entry>) -> Results {
+        let mut open = 0;
+        let mut queue = self.0.submission();
+        for operation in operations.take(BATCH) {
+            // SAFETY: the caller vouches for the buffer, and the loop below waits for the operation.
+            unsafe { queue.push(&operation.user_data(open as u64)) }.expect("the queue was empty");
+            open += 1;
+        }
+        drop(queue);
+        let mut results = Results([0; BATCH]);
+        while open > 0 {
+            if let Err(error) = self.0.submit_and_wait(open) {
+                let passes = matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock);
+                assert!(passes, "a ring that has worked fails for no other reason: {error}");
+            }
+            for completion in self.0.completion() {
+                results.0[completion.user_data() as usize] = completion.result();
+                open -= 1;
+            }
+        }
+        results
+    }
+}
+
+fn length(bytes: &[u8]) -> u32 {
+    u32::try_from(bytes.len()).unwrap_or(u32::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::os::fd::AsRawFd;
+    use std::os::unix::net::UnixStream;
+
+    use super::*;
+
+    fn ring() -> Option<Ring> {
+        Ring::open().inspect_err(|error| println!("SKIPPED io_uring: {error}")).ok()
+    }
+
+    fn pairs<const N: usize>() -> [(UnixStream, UnixStream); N] {
+        std::array::from_fn(|_| UnixStream::pair().unwrap())
+    }
+
+    #[test]
+    fn each_read_has_its_own_result_and_none_waits() {
+        let Some(mut ring) = ring() else { return };
+        let [(full, mut sender), (empty, _silent), (ended, closed)] = pairs();
+        sender.write_all(b"abcdef").unwrap();
+        drop(closed);
+        let mut buffers = [0; 12];
+        let results =
+            ring.receive([&full, &empty, &ended].map(AsRawFd::as_raw_fd).into_iter().zip(buffers.chunks_mut(4)));
+        let results = [0, 1, 2].map(|index| results.get(index).map_err(|error| error.kind()));
+        assert_eq!(results, [Ok(4), Err(ErrorKind::WouldBlock), Ok(0)]);
+        assert_eq!(&buffers, b"abcd\0\0\0\0\0\0\0\0");
+    }
+
+    #[test]
+    fn each_write_has_its_own_result_and_none_waits() {
+        let Some(mut ring) = ring() else { return };
+        let [(free, mut receiver), (slow, _idle), (broken, closed)] = pairs();
+        drop(closed);
+        let much = vec![0; 64 << 20];
+        let writes = [(&free, &b"abc"[..]), (&slow, &much), (&slow, &much), (&broken, b"x")];
+        let results = ring.send(writes.into_iter().map(|(socket, bytes)| (socket.as_raw_fd(), bytes)));
+        let [whole, part, none, failed] = [0, 1, 2, 3].map(|index| results.get(index).map_err(|error| error.kind()));
+        assert_eq!([whole, none, failed], [Ok(3), Err(ErrorKind::WouldBlock), Err(ErrorKind::BrokenPipe)]);
+        assert!(part.is_ok_and(|count| (1..much.len()).contains(&count)), "{part:?}");
+        let mut received = [0; 3];
+        receiver.read_exact(&mut received).unwrap();
+        assert_eq!(&received, b"abc");
+    }
+}
