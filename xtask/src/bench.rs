@@ -16,6 +16,7 @@ mod atomics;
 mod cases;
 mod client;
 pub(crate) mod counts;
+mod disturbances;
 mod fanout;
 mod floor;
 mod instructions;
@@ -49,6 +50,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 
 use self::cases::CASES;
+use self::disturbances::Disturbance;
 use self::options::{Append, Binaries, Effort, Options, ProfileOptions};
 use self::report::Report;
 use self::server::{Affinity, Cores, Kind, Launcher};
@@ -58,6 +60,10 @@ const SCENARIOS: &[(&str, &str)] = &[
     ("memory", "resident bytes per key and per element"),
     ("sync", "time of a full sync, and latency during it"),
     ("bgsave", "latency during BGSAVE"),
+    ("rewrite", "latency during a rewrite of the append-only file"),
+    ("defrag", "latency during active defragmentation"),
+    ("expiry", "latency while as many other keys expire"),
+    ("migration", "latency while all slots move to another node"),
     ("snapshot-memory", "extra memory of BGSAVE under full write load"),
     ("replica", "CPU time that an attached replica adds to a write"),
     ("fanout", "CPU time per message to one of 100 subscribers"),
@@ -159,11 +165,20 @@ fn measure(options: &Options, report: &mut Report) -> Result<()> {
     let (keys, repeats) = (effort.keys, effort.rounds);
     for scenario in scenarios {
         let kinds: Vec<Kind> = kinds.iter().copied().filter(|&kind| takes_part(kind, scenario)).collect();
+        let mut latencies =
+            |disturbance| stalls::latencies(&launcher, &kinds, &effort, disturbance, &mut report.skipped);
         report.figures.extend(match scenario {
             _ if kinds.is_empty() => continue,
             "memory" => memory::per_element(&launcher, &kinds, keys, &mut report.skipped)?,
-            "sync" => stalls::full_sync(&launcher, &kinds, keys, repeats)?,
-            "bgsave" => stalls::bgsave(&launcher, &kinds, keys, repeats)?,
+            "sync" => {
+                let times = stalls::sync_times(&launcher, &kinds, keys, repeats)?;
+                times.into_iter().chain(latencies(Disturbance::FullSync)?).collect()
+            }
+            "bgsave" => latencies(Disturbance::Bgsave)?,
+            "rewrite" => latencies(Disturbance::Rewrite)?,
+            "defrag" => latencies(Disturbance::Defrag)?,
+            "expiry" => latencies(Disturbance::Expiry)?,
+            "migration" => latencies(Disturbance::Migration)?,
             "snapshot-memory" => memory::during_snapshot(&launcher, &kinds, keys, repeats)?,
             "replica" => replica::cost(&launcher, &kinds, &effort)?,
             "fanout" => fanout::cost(&launcher, &kinds, &effort)?,

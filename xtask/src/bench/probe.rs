@@ -1,20 +1,20 @@
 //! The latency probe: one connection that times each round trip, and the writers that may run beside it.
 //!
-//! The probe sends GET and SET in turn, one at a time and without pauses. It only keeps the worst round trip, because users
-//! complain about the one request that hung. It asks for real-time priority: otherwise it would also report the times in which it
+//! The probe sends GET and SET in turn, one at a time and without pauses. A long stall delays only one of its requests, so it
+//! reports the worst round trip beside p99.9. It asks for real-time priority: otherwise it would also report the times in which it
 //! had no core itself. If that is refused, a comparison with the quiet figures matters even more. Times in which the host kept a
 //! core from running are left out.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-use super::cases::{self, Batch, CLIENTS, Case, SET_P16, Walk};
+use super::cases::{self, Batch, CLIENTS, Case, Reply, SET_P16, Walk};
 use super::load::{self, Load};
 use super::pauses::Pauses;
 use super::server::Cores;
@@ -54,44 +54,56 @@ impl Drop for Background {
 }
 
 pub(super) struct Probe {
-    seen: Arc<Seen>,
+    trips: Arc<Mutex<Vec<Duration>>>,
     background: Background,
 }
 
-#[derive(Default)]
-struct Seen {
-    worst_nanos: AtomicU64,
-    trips: AtomicU64,
+/// The round trips of a period.
+#[derive(Debug, PartialEq)]
+pub(super) struct Latency {
+    pub(super) p999: Duration,
+    pub(super) worst: Duration,
+}
+
+impl Latency {
+    fn of(mut trips: Vec<Duration>) -> Option<Latency> {
+        trips.sort_unstable();
+        let worst = *trips.last()?;
+        Some(Latency { p999: trips[trips.len() - 1 - trips.len() / 1000], worst })
+    }
 }
 
 impl Probe {
-    /// Starts probing a server that holds `keys` keys.
-    pub(super) fn start(port: u16, keys: u64, cores: &Cores) -> Result<Probe> {
-        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).context("can't connect the probe")?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(Duration::from_secs(30)))?;
-        let seen = Arc::new(Seen::default());
-        let ours = Arc::clone(&seen);
+    /// Starts probing servers that hold `keys` keys together. After a redirection, it asks the next of them.
+    pub(super) fn start(ports: &[u16], keys: u64, cores: &Cores) -> Result<Probe> {
+        let connect = |&port: &u16| {
+            let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).context("can't connect the probe")?;
+            stream.set_nodelay(true)?;
+            stream.set_read_timeout(Some(Duration::from_secs(30)))?;
+            Ok(stream)
+        };
+        let streams = ports.iter().map(connect).collect::<Result<_>>()?;
+        let trips = Arc::new(Mutex::default());
+        let ours = Arc::clone(&trips);
         let pauses = Pauses::watch(cores.each())?;
         let background = Background::start(move |stop| {
             become_realtime(Priority::Probe);
-            probe(stream, keys, &ours, &pauses, stop)
+            probe(streams, keys, &ours, &pauses, stop)
         });
-        Ok(Probe { seen, background })
+        Ok(Probe { trips, background })
     }
 
-    /// The worst round trip that ended since the last call. This waits for the open round trip, so that a stall counts for the time
-    /// in which it began.
-    pub(super) fn take_worst(&self) -> Result<Duration> {
-        let trips = self.seen.trips.load(Ordering::Acquire);
+    /// The round trips that ended since the last call. This waits for the open round trip, so that a stall counts for the time in
+    /// which it began.
+    pub(super) fn take(&self) -> Result<Latency> {
+        let trips = || self.trips.lock().expect("the probe doesn't panic");
+        let ended = trips().len();
         let running = || self.background.thread.as_ref().is_some_and(|thread| !thread.is_finished());
-        while self.seen.trips.load(Ordering::Acquire) == trips && running() {
+        while trips().len() == ended && running() {
             std::thread::sleep(Duration::from_micros(100));
         }
-        if !running() {
-            bail!("the latency probe ended too early");
-        }
-        Ok(Duration::from_nanos(self.seen.worst_nanos.swap(0, Ordering::AcqRel)))
+        let taken = std::mem::take(&mut *trips());
+        Latency::of(taken).filter(|_| running()).context("the latency probe ended too early")
     }
 
     pub(super) fn finish(self) -> Result<()> {
@@ -99,7 +111,13 @@ impl Probe {
     }
 }
 
-fn probe(mut stream: TcpStream, keys: u64, seen: &Seen, pauses: &Pauses, stop: &AtomicBool) -> Result<()> {
+fn probe(
+    mut streams: Vec<TcpStream>,
+    keys: u64,
+    trips: &Mutex<Vec<Duration>>,
+    pauses: &Pauses,
+    stop: &AtomicBool,
+) -> Result<()> {
     let (get, set) = (cases::find("get")?, cases::find("set")?);
     let mut turns = [(get, get.batch(keys)), (set, set.batch(keys))];
     let mut inbox = [0; 1024];
@@ -107,24 +125,37 @@ fn probe(mut stream: TcpStream, keys: u64, seen: &Seen, pauses: &Pauses, stop: &
         for (case, batch) in &mut turns {
             let request = batch.next(1);
             let start = Instant::now();
-            stream.write_all(request)?;
-            let mut filled = 0;
-            while load::reply_len(&inbox[..filled], case.reply)?.is_none() {
-                match stream.read(&mut inbox[filled..])? {
-                    0 => bail!("the server closed the connection"),
-                    read => filled += read,
-                }
+            while !is_served(&mut streams[0], request, case.reply, &mut inbox)? && !stop.load(Ordering::Relaxed) {
+                streams.rotate_left(1);
             }
             let end = Instant::now();
             let mut took = end - start;
             if took > LONG {
                 took -= pauses.within(start, end);
             }
-            seen.worst_nanos.fetch_max(took.as_nanos() as u64, Ordering::AcqRel);
-            seen.trips.fetch_add(1, Ordering::AcqRel);
+            trips.lock().expect("no reader panics").push(took);
         }
     }
     Ok(())
+}
+
+/// Sends a request and waits for its reply. Returns false if that is a redirection.
+fn is_served(stream: &mut TcpStream, request: &[u8], expected: Reply, inbox: &mut [u8]) -> Result<bool> {
+    stream.write_all(request)?;
+    let mut filled = 0;
+    loop {
+        match stream.read(&mut inbox[filled..])? {
+            0 => bail!("the server closed the connection"),
+            read => filled += read,
+        }
+        let reply = &inbox[..filled];
+        if reply.starts_with(b"-MOVED ") && reply.ends_with(b"\n") {
+            return Ok(false);
+        }
+        if load::reply_len(reply, expected)?.is_some() {
+            return Ok(true);
+        }
+    }
 }
 
 /// Real-time priorities. The greater number goes first.
@@ -181,5 +212,18 @@ impl Writers {
 
     pub(super) fn finish(self) -> Result<()> {
         self.0.finish().context("the writers failed")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_of_a_thousand_round_trips_may_exceed_the_percentile() {
+        let of = |count| Latency::of((1..=count).rev().map(Duration::from_micros).collect());
+        let latency =
+            |p999, worst| Some(Latency { p999: Duration::from_micros(p999), worst: Duration::from_micros(worst) });
+        assert_eq!([of(0), of(999), of(5000)], [None, latency(999, 999), latency(4995, 5000)]);
     }
 }

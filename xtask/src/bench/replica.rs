@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use super::cases::{CLIENTS, SET_P16};
+use super::disturbances::follow;
 use super::load::{Bounds, Load};
 use super::options::Effort;
 use super::pauses::take_memory_back;
@@ -15,7 +16,7 @@ use super::proc;
 use super::progress;
 use super::report::{Figure, Unit};
 use super::server::{Affinity, Kind, Launch, Launcher, Server};
-use super::stalls::{filled, follow, until};
+use super::stalls::{filled, until};
 use super::stats::Samples;
 
 /// A replica that shares its core with the load generator may fall behind. The primary must not drop it for that.

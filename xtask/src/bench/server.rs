@@ -162,6 +162,7 @@ pub(super) struct Server {
     pub(super) port: u16,
     /// The port for the load: the one for TLS if there is one.
     pub(super) endpoint: Endpoint,
+    kind: Kind,
     child: Child,
     directory: TempDir,
 }
@@ -212,8 +213,8 @@ impl Launcher {
             });
         }
         let child = command.spawn().with_context(|| format!("can't start {}", words[0].display()))?;
-        let mut server = Server { port, endpoint, child, directory };
-        server.wait_until_up(launch.kind).with_context(|| format!("{} on port {port}", launch.kind.name()))?;
+        let mut server = Server { port, endpoint, kind: launch.kind, child, directory };
+        server.wait_until_up().with_context(|| format!("{} on port {port}", launch.kind.name()))?;
         Ok(server)
     }
 
@@ -241,7 +242,7 @@ impl Launcher {
 }
 
 /// A port that is free now. If another process takes it first, the server reports that and ends.
-fn free_port() -> Result<u16> {
+pub(super) fn free_port() -> Result<u16> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
 }
 
@@ -255,6 +256,10 @@ impl Server {
     }
 
     pub(super) fn pause(&self) -> Result<()> {
+        // kevy may end if a signal interrupts its wait for io_uring. It sleeps by itself while it has no requests.
+        if self.kind == Kind::Kevy {
+            return Ok(());
+        }
         Ok(rustix::process::kill_process(Pid::from_child(&self.child), Signal::STOP)?)
     }
 
@@ -269,15 +274,19 @@ impl Server {
         until("the server has ended", Duration::from_millis(5), || Ok(self.child.try_wait()?.is_some()))
     }
 
-    fn wait_until_up(&mut self, kind: Kind) -> Result<()> {
+    fn wait_until_up(&mut self) -> Result<()> {
         let deadline = Instant::now() + START;
         loop {
             interrupt::check()?;
             if let Some(status) = self.child.try_wait()? {
                 let log = fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
-                bail!("the server ended during its start, {status}:\n{}", log.trim_end());
+                let lines: Vec<&str> = log.lines().collect();
+                bail!(
+                    "the server ended during its start, {status}:\n{}",
+                    lines[lines.len().saturating_sub(2)..].join("\n")
+                );
             }
-            let answers = match kind {
+            let answers = match self.kind {
                 Kind::Floor => TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).is_ok(),
                 _ => self.client().and_then(|mut client| client.call(&["PING"])).is_ok(),
             };

@@ -1,10 +1,10 @@
-//! Measures the latency of clients while the server copies its data: during the full sync of a replica, and during BGSAVE.
+//! Measures the latency of clients while the server works in the background (`disturbances.rs`).
 //!
-//! Each disturbance is repeated. The probe's worst round trip during it is shown beside the worst one in an equally long period
+//! Each disturbance is repeated. The probe's round trips during it are shown beside those of an equally long period
 //! just before. In that period all cores are busy, too, but with threads that do not use the server and have the lowest priority.
 //! So it shows the noise of the machine itself: without an idle core, a process has to wait for the kernel's own threads.
 //!
-//! If a replica fills up during the disturbance, another thread takes as much memory before it. This matters because a virtual
+//! If a second server fills up during the disturbance, another thread takes as much memory before it. This matters because a virtual
 //! machine can stand still for milliseconds until its host has found a page, whichever process needs it.
 //!
 //! The server may use every core here. With a single core, a forked child would compete with its parent. The replica stays on the
@@ -18,10 +18,11 @@ use memmap2::{Advice, MmapMut};
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use super::cases::SET_P16;
-use super::client::Client;
+use super::disturbances::{Disturbance, NO_DELAY, Scene, follow, holds};
 use super::interrupt;
+use super::options::Effort;
 use super::pauses::take_memory_back;
-use super::probe::{Background, Probe, Rate, Writers};
+use super::probe::{Background, Latency, Probe, Rate, Writers};
 use super::progress;
 use super::report::{Figure, Unit};
 use super::server::{Affinity, Kind, Launch, Launcher, Server};
@@ -32,23 +33,6 @@ use super::throughput;
 const COPIED_WITHIN: Duration = Duration::from_secs(120);
 /// 20,000 SETs per second, far below the limit of any server.
 const MODERATE: Rate = Rate::Batches(1000);
-/// Without this, Redis first waits for more replicas.
-const NO_DELAY: &[&str] = &["--repl-diskless-sync-delay", "0"];
-
-#[derive(Clone, Copy)]
-enum Disturbance {
-    FullSync,
-    Bgsave,
-}
-
-impl Disturbance {
-    fn name(self) -> &'static str {
-        match self {
-            Disturbance::FullSync => "full sync",
-            Disturbance::Bgsave => "BGSAVE",
-        }
-    }
-}
 
 /// Starts a server and fills it with `keys` strings.
 pub(super) fn filled(launcher: &Launcher, kind: Kind, affinity: Affinity, extra: &[&str], keys: u64) -> Result<Server> {
@@ -57,8 +41,8 @@ pub(super) fn filled(launcher: &Launcher, kind: Kind, affinity: Affinity, extra:
     Ok(server)
 }
 
-/// Measures how long a full sync takes, with default settings and without Redis' fixed delay, and the latency during it.
-pub(super) fn full_sync(launcher: &Launcher, kinds: &[Kind], keys: u64, repeats: usize) -> Result<Vec<Figure>> {
+/// Measures how long a full sync takes, with default settings and without Redis' fixed delay.
+pub(super) fn sync_times(launcher: &Launcher, kinds: &[Kind], keys: u64, repeats: usize) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for (name, extra) in [("default settings", &[][..]), ("repl-diskless-sync-delay 0", NO_DELAY)] {
         let mut figure = Figure::new(format!("full sync, REPLICAOF to link up, {name}"), Unit::Millis);
@@ -72,88 +56,98 @@ pub(super) fn full_sync(launcher: &Launcher, kinds: &[Kind], keys: u64, repeats:
         }
         figures.push(figure);
     }
-    figures.extend(latencies(launcher, kinds, keys, repeats, Disturbance::FullSync)?);
     Ok(figures)
 }
 
-/// Measures the latency during a BGSAVE.
-pub(super) fn bgsave(launcher: &Launcher, kinds: &[Kind], keys: u64, repeats: usize) -> Result<Vec<Figure>> {
-    latencies(launcher, kinds, keys, repeats, Disturbance::Bgsave)
-}
-
-fn latencies(
+/// Measures the latency before and during a disturbance. Adds to `skipped` why servers of other projects are left out.
+pub(super) fn latencies(
     launcher: &Launcher,
     kinds: &[Kind],
-    keys: u64,
-    repeats: usize,
+    effort: &Effort,
     disturbance: Disturbance,
+    skipped: &mut Vec<String>,
 ) -> Result<Vec<Figure>> {
-    let mut figures = Vec::new();
+    let mut all = Vec::new();
     for (writes, rate) in [("no other load", None), ("20k SET/s beside", Some(MODERATE))] {
-        let name = |when: &str| format!("worst latency, {when} {}, {writes}", disturbance.name());
-        let mut quiet = Figure::new(name("before"), Unit::Millis);
-        let mut disturbed = Figure::new(name("during"), Unit::Millis);
+        // Only the probe follows redirections.
+        if rate.is_some() && disturbance == Disturbance::Migration {
+            continue;
+        }
+        let what = format!("{}, {writes}", disturbance.name());
+        let mut figures = FIGURES.map(|(name, _)| Figure::new(format!("{name} {what}"), Unit::Millis));
         for &kind in kinds {
-            progress::show(&format!("latency of {} during {}, {writes}", kind.name(), disturbance.name()));
-            let server = filled(launcher, kind, Affinity::Anywhere, NO_DELAY, keys)?;
-            let writers = rate.map(|rate| Writers::start(server.port, keys, rate));
-            let worst = worst_latencies(launcher, kind, &server, keys, repeats, disturbance)
-                .with_context(|| format!("{} of {}", disturbance.name(), kind.name()))?;
-            writers.map(Writers::finish).transpose()?;
-            quiet.push(kind, worst.iter().map(|pair| millis(pair.0)).collect());
-            disturbed.push(kind, worst.iter().map(|pair| millis(pair.1)).collect());
+            progress::show(&format!("latency of {} during {what}", kind.name()));
+            match repeat(launcher, kind, effort, disturbance, rate) {
+                Ok(trials) => {
+                    for (figure, (_, time)) in figures.iter_mut().zip(FIGURES) {
+                        figure.push(kind, trials.iter().map(|trial| millis(time(trial))).collect());
+                    }
+                }
+                Err(error) => throughput::excuse(&what, kind, &error, skipped)?,
+            }
             progress::clear();
         }
-        figures.extend([quiet, disturbed]);
+        all.extend(figures);
     }
-    Ok(figures)
+    Ok(all)
 }
 
-/// Pairs of the worst latency before a disturbance, and during it. Both periods have the same length.
-fn worst_latencies(
+/// One repetition of a disturbance.
+struct Trial {
+    before: Latency,
+    during: Latency,
+    took: Duration,
+}
+
+/// The beginning of a figure's name, and its value in a trial.
+type Reading = (&'static str, fn(&Trial) -> Duration);
+
+const FIGURES: [Reading; 5] = [
+    ("p99.9 latency, before", |trial| trial.before.p999),
+    ("p99.9 latency, during", |trial| trial.during.p999),
+    ("worst latency, before", |trial| trial.before.worst),
+    ("worst latency, during", |trial| trial.during.worst),
+    ("duration of", |trial| trial.took),
+];
+
+fn repeat(
     launcher: &Launcher,
     kind: Kind,
-    server: &Server,
-    keys: u64,
-    repeats: usize,
+    effort: &Effort,
     disturbance: Disturbance,
-) -> Result<Vec<(Duration, Duration)>> {
-    let probe = Probe::start(server.port, keys, &launcher.cores)?;
-    let mut worst = Vec::new();
+    rate: Option<Rate>,
+) -> Result<Vec<Trial>> {
+    let keys = effort.keys;
+    let mut scene = Scene::start(launcher, kind, disturbance, keys)?;
+    let writers = rate.map(|rate| Writers::start(scene.server.port, keys, rate));
+    let ports: Vec<u16> = [&scene.server].into_iter().chain(&scene.other).map(|server| server.port).collect();
+    let mut trials = Vec::new();
     // The first disturbance is a rehearsal. It shows how long the period before the others must be.
     let mut length = Duration::ZERO;
-    for _ in 0..=repeats {
+    for _ in 0..=effort.rounds {
+        scene.prepare()?;
+        let probe = Probe::start(&ports, keys, &launcher.cores)?;
         take_memory_back()?;
         let mut neighbours: Vec<Background> = launcher.cores.each().map(busy_neighbour).collect();
-        if let Disturbance::FullSync = disturbance {
+        if scene.other.is_some() {
             neighbours.push(growing_neighbour(launcher.cores.set(Affinity::LoadCore), kind, keys, length));
         }
-        probe.take_worst()?;
+        probe.take()?;
         sleep(length)?;
-        let quiet = probe.take_worst()?;
+        let before = probe.take()?;
         drop(neighbours);
         take_memory_back()?;
-        let (took, disturbed) = match disturbance {
-            Disturbance::FullSync => {
-                let replica = launcher.start(&Launch::of(kind, Affinity::LoadCore))?;
-                // The start of the replica is not part of the disturbance.
-                probe.take_worst()?;
-                let took = follow(&replica, server)?;
-                let worst = probe.take_worst()?;
-                (took, worst)
-            }
-            Disturbance::Bgsave => {
-                probe.take_worst()?;
-                (save(&mut server.client()?)?, probe.take_worst()?)
-            }
-        };
+        probe.take()?;
+        let took = scene.disturb()?;
+        let during = probe.take()?;
+        probe.finish()?;
         if length > Duration::ZERO {
-            worst.push((quiet, disturbed));
+            trials.push(Trial { before, during, took });
         }
         length = took;
     }
-    probe.finish()?;
-    Ok(worst)
+    writers.map(Writers::finish).transpose()?;
+    Ok(trials)
 }
 
 /// Keeps a core busy with the lowest priority.
@@ -199,31 +193,8 @@ fn sync(launcher: &Launcher, kind: Kind, primary: &Server, keys: u64) -> Result<
     let replica = launcher.start(&Launch::of(kind, Affinity::LoadCore))?;
     take_memory_back()?;
     let took = follow(&replica, primary)?;
-    let size = replica.client()?.call(&["DBSIZE"])?;
-    ensure!(size == keys.to_string(), "the replica's link is up, but it has {size} of {keys} keys");
+    ensure!(holds(&mut replica.client()?, keys)?, "the replica's link is up, but it lacks keys");
     Ok(took)
-}
-
-/// Makes `replica` follow `primary`. Returns the time until its link is up.
-pub(super) fn follow(replica: &Server, primary: &Server) -> Result<Duration> {
-    let mut client = replica.client()?;
-    let start = Instant::now();
-    client.call(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()])?;
-    until("the replica's link is up", Duration::from_millis(1), || {
-        Ok(client.info("replication", "master_link_status")? == "up")
-    })?;
-    Ok(start.elapsed())
-}
-
-/// Runs one BGSAVE. Returns its duration.
-pub(super) fn save(client: &mut Client) -> Result<Duration> {
-    let start = Instant::now();
-    client.call(&["BGSAVE"])?;
-    until("BGSAVE is done", Duration::from_millis(5), || {
-        Ok(client.info("persistence", "rdb_bgsave_in_progress")? == "0")
-    })?;
-    ensure!(client.info("persistence", "rdb_last_bgsave_status")? == "ok", "BGSAVE failed");
-    Ok(start.elapsed())
 }
 
 /// Checks the condition after every `pause` until it holds.

@@ -66,12 +66,37 @@ pub(super) fn measure(
     skipped: &mut Vec<String>,
 ) -> Result<Vec<Row>> {
     let kinds: Vec<Kind> = kinds.iter().copied().filter(|&kind| case.suits(kind)).collect();
-    if let Err(error) = allow_connections(case.clients * kinds.len()) {
+    let mut rows = Vec::new();
+    // If this process can't open the connections to all servers at once, the servers don't take turns.
+    let together = if allow_connections(case.clients * kinds.len()).is_ok() { kinds.len().max(1) } else { 1 };
+    if let Err(error) = allow_connections(case.clients) {
         skipped.push(format!("{}: {error:#}", case.name));
-        return Ok(Vec::new());
+        return Ok(rows);
     }
+    for group in kinds.chunks(together) {
+        rows.extend(take_turns(launcher, case, group, effort, skipped)?);
+    }
+    if count_instructions {
+        for row in &mut rows {
+            match instructions::per_request(launcher, case, row.kind) {
+                Ok(count) => row.instructions = Some(count),
+                Err(error) => excuse(case.name, row.kind, &error, skipped)?,
+            }
+        }
+    }
+    Ok(rows)
+}
+
+/// Starts a server of each kind, and measures them in turns.
+fn take_turns(
+    launcher: &Launcher,
+    case: &'static Case,
+    kinds: &[Kind],
+    effort: &Effort,
+    skipped: &mut Vec<String>,
+) -> Result<Vec<Row>> {
     let mut subjects = Vec::new();
-    for &kind in &kinds {
+    for &kind in kinds {
         match Subject::start(launcher, case, kind, effort) {
             Ok(subject) => subjects.push(subject),
             Err(error) => excuse(case.name, kind, &error, skipped)?,
@@ -99,17 +124,7 @@ pub(super) fn measure(
     }
     progress::clear();
     subjects.sort_by_key(|subject| kinds.iter().position(|&kind| kind == subject.kind));
-    let mut rows: Vec<Row> = subjects.iter().map(|subject| subject.row(case.name)).collect();
-    drop(subjects);
-    if count_instructions {
-        for row in &mut rows {
-            match instructions::per_request(launcher, case, row.kind) {
-                Ok(count) => row.instructions = Some(count),
-                Err(error) => excuse(case.name, row.kind, &error, skipped)?,
-            }
-        }
-    }
-    Ok(rows)
+    Ok(subjects.iter().map(|subject| subject.row(case.name)).collect())
 }
 
 /// Raises this process' limit of open files, if it is too low for this many connections. The servers inherit the limit.

@@ -4,10 +4,11 @@
 use anyhow::{Context, Result};
 
 use super::cases::{CASES, CLIENTS, Case, SET_P16};
+use super::disturbances::{follow, save};
 use super::load::Load;
 use super::progress;
 use super::server::{Affinity, Kind, Launch, Launcher, Server};
-use super::stalls::{filled, follow, save};
+use super::stalls::filled;
 use super::throughput;
 
 /// Enough to tell frequent code from rare code.

@@ -1,0 +1,208 @@
+//! The background work of a server that may delay its clients: how to cause it, and how to see that it is over.
+//!
+//! `stalls.rs` measures the latency meanwhile.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+
+use super::cases::Part::{Numbered, Value, Word};
+use super::cases::{Batch, CLIENTS, Reply, SET_P16, Walk};
+use super::client::Client;
+use super::load::Load;
+use super::options::Append;
+use super::server::{Affinity, Kind, Launch, Launcher, Server, free_port};
+use super::stalls::{filled, until};
+use super::throughput;
+
+/// Without this, Redis first waits for more replicas.
+pub(super) const NO_DELAY: &[&str] = &["--repl-diskless-sync-delay", "0"];
+/// Defragmentation starts at once, with the most CPU time that it gets by default.
+const EAGER_DEFRAG: &[&str] = &["--active-defrag-ignore-bytes", "1mb", "--active-defrag-cycle-min", "25"];
+/// The beginning of the keys that only a disturbance uses.
+const OTHER: &str = "other:00";
+/// Time between two questions whether the work is over.
+const POLL: Duration = Duration::from_millis(5);
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Disturbance {
+    /// A new replica gets all keys.
+    FullSync,
+    Bgsave,
+    /// The append-only file is rewritten.
+    Rewrite,
+    /// Three of four other keys were deleted, and the server moves the rest together.
+    Defrag,
+    /// As many other keys have all expired.
+    Expiry,
+    /// All slots move to another node.
+    Migration,
+}
+
+impl Disturbance {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Disturbance::FullSync => "full sync",
+            Disturbance::Bgsave => "BGSAVE",
+            Disturbance::Rewrite => "rewrite",
+            Disturbance::Defrag => "defragmentation",
+            Disturbance::Expiry => "expiry",
+            Disturbance::Migration => "migration",
+        }
+    }
+}
+
+/// The servers of a disturbance, which can be repeated.
+pub(super) struct Scene<'a> {
+    launcher: &'a Launcher,
+    kind: Kind,
+    disturbance: Disturbance,
+    keys: u64,
+    /// It has the keys.
+    pub(super) server: Server,
+    /// The new replica, or the node to which the slots move.
+    pub(super) other: Option<Server>,
+}
+
+impl<'a> Scene<'a> {
+    /// Starts a server with `keys` strings.
+    pub(super) fn start(launcher: &'a Launcher, kind: Kind, disturbance: Disturbance, keys: u64) -> Result<Scene<'a>> {
+        let alone = |extra| filled(launcher, kind, Affinity::Anywhere, extra, keys).map(|server| (server, None));
+        let (server, other) = match disturbance {
+            Disturbance::FullSync | Disturbance::Bgsave => alone(NO_DELAY)?,
+            Disturbance::Rewrite => alone(Append::Everysec.arguments())?,
+            Disturbance::Defrag => alone(EAGER_DEFRAG)?,
+            Disturbance::Expiry => alone(&["--enable-debug-command", "yes"])?,
+            Disturbance::Migration => two_nodes(launcher, kind, keys).map(|(first, second)| (first, Some(second)))?,
+        };
+        Ok(Scene { launcher, kind, disturbance, keys, server, other })
+    }
+
+    /// Does what must happen before each repetition, and is no part of the disturbance.
+    pub(super) fn prepare(&mut self) -> Result<()> {
+        let Scene { server, keys, .. } = &*self;
+        match self.disturbance {
+            Disturbance::FullSync => {
+                self.other = None;
+                self.other = Some(self.launcher.start(&Launch::of(self.kind, Affinity::LoadCore))?);
+            }
+            Disturbance::Defrag => {
+                // The keys that were left last time lie close together now.
+                throughput::send_to_each(server, &[Word("DEL"), Numbered(OTHER)], Reply::Integer(1), *keys, 1)?;
+                throughput::send_to_each(server, &[Word("SET"), Numbered(OTHER), Value], Reply::Ok, *keys, 1)?;
+                let batch = Batch::new(&[Word("DEL"), Numbered(OTHER)], SET_P16.pipeline, Walk::scattered(*keys));
+                Load::connect(&server.endpoint, CLIENTS, SET_P16.pipeline, batch, Reply::Integer(1))?
+                    .exactly(keys / 4 * 3)?;
+            }
+            Disturbance::Expiry => {
+                server.client()?.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "0"])?;
+                let request = [Word("SET"), Numbered(OTHER), Value, Word("PX"), Word("1")];
+                throughput::send_to_each(server, &request, Reply::Ok, *keys, 1)?;
+            }
+            Disturbance::Bgsave | Disturbance::Rewrite | Disturbance::Migration => {}
+        }
+        Ok(())
+    }
+
+    /// Causes the work, and waits for its end. Returns its duration.
+    pub(super) fn disturb(&mut self) -> Result<Duration> {
+        let mut client = self.server.client()?;
+        match (self.disturbance, &mut self.other) {
+            (Disturbance::FullSync, Some(replica)) => follow(replica, &self.server),
+            (Disturbance::Bgsave, _) => save(&mut client),
+            (Disturbance::Rewrite, _) => rewrite(&mut client),
+            (Disturbance::Defrag, _) => defragment(&mut client),
+            (Disturbance::Expiry, _) => expire(&mut client, self.keys),
+            (Disturbance::Migration, Some(target)) => {
+                let took = migrate(&mut client, &mut target.client()?, self.keys)?;
+                std::mem::swap(&mut self.server, target);
+                Ok(took)
+            }
+            (Disturbance::FullSync | Disturbance::Migration, None) => unreachable!("they have a second server"),
+        }
+    }
+}
+
+/// Starts a cluster of two primaries. The first has all slots and all keys.
+fn two_nodes(launcher: &Launcher, kind: Kind, keys: u64) -> Result<(Server, Server)> {
+    let node = || -> Result<(Server, String)> {
+        let bus = free_port()?.to_string();
+        // A node that has lost its last slot stays a primary, so that the slots can move back.
+        let extra = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-allow-replica-migration", "no"];
+        Ok((launcher.start(&Launch { extra: &extra, ..Launch::of(kind, Affinity::Anywhere) })?, bus))
+    };
+    let ((first, _), (second, bus)) = (node()?, node()?);
+    first.client()?.call(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"])?;
+    first.client()?.call(&["CLUSTER", "MEET", "127.0.0.1", &second.port.to_string(), &bus])?;
+    for server in [&first, &second] {
+        let mut client = server.client()?;
+        until("the nodes form a cluster", POLL, || {
+            let info = client.call(&["CLUSTER", "INFO"])?;
+            Ok(info.contains("cluster_state:ok") && info.contains("cluster_known_nodes:2"))
+        })?;
+    }
+    throughput::fill(&first, kind, &SET_P16, keys)?;
+    Ok((first, second))
+}
+
+/// Makes `replica` follow `primary`. Returns the time until its link is up.
+pub(super) fn follow(replica: &Server, primary: &Server) -> Result<Duration> {
+    let mut client = replica.client()?;
+    let start = Instant::now();
+    client.call(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()])?;
+    until("the replica's link is up", Duration::from_millis(1), || {
+        Ok(client.info("replication", "master_link_status")? == "up")
+    })?;
+    Ok(start.elapsed())
+}
+
+/// Runs one BGSAVE. Returns its duration.
+pub(super) fn save(client: &mut Client) -> Result<Duration> {
+    persist(client, "BGSAVE", "rdb_bgsave_in_progress", "rdb_last_bgsave_status")
+}
+
+fn rewrite(client: &mut Client) -> Result<Duration> {
+    persist(client, "BGREWRITEAOF", "aof_rewrite_in_progress", "aof_last_bgrewrite_status")
+}
+
+/// Runs a command that writes a file in the background. The fields of INFO tell its progress and its result.
+fn persist(client: &mut Client, command: &str, progress: &str, status: &str) -> Result<Duration> {
+    let start = Instant::now();
+    client.call(&[command])?;
+    until(&format!("{command} is done"), POLL, || Ok(client.info("persistence", progress)? == "0"))?;
+    ensure!(client.info("persistence", status)? == "ok", "{command} failed");
+    Ok(start.elapsed())
+}
+
+fn defragment(client: &mut Client) -> Result<Duration> {
+    let is_running = |client: &mut Client| Ok(client.info("memory", "active_defrag_running")? != "0");
+    client.call(&["CONFIG", "SET", "activedefrag", "yes"])?;
+    until("defragmentation has begun", POLL, || is_running(client))?;
+    let start = Instant::now();
+    until("defragmentation is done", POLL, || Ok(!is_running(client)?))?;
+    client.call(&["CONFIG", "SET", "activedefrag", "no"])?;
+    Ok(start.elapsed())
+}
+
+/// Lets the server remove the expired keys, until `keys` keys are left.
+fn expire(client: &mut Client, keys: u64) -> Result<Duration> {
+    ensure!(holds(client, 2 * keys)?, "keys have expired too early");
+    let start = Instant::now();
+    client.call(&["DEBUG", "SET-ACTIVE-EXPIRE", "1"])?;
+    until("the expired keys are gone", POLL, || holds(client, keys))?;
+    Ok(start.elapsed())
+}
+
+/// Moves all slots. That ends when the source has deleted its keys.
+fn migrate(source: &mut Client, target: &mut Client, keys: u64) -> Result<Duration> {
+    let id = target.call(&["CLUSTER", "MYID"])?;
+    let start = Instant::now();
+    source.call(&["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", "16383", "NODE", &id])?;
+    until("the keys have moved", POLL, || Ok(holds(source, 0)? && holds(target, keys)?))?;
+    Ok(start.elapsed())
+}
+
+/// Whether the server has exactly this many keys.
+pub(super) fn holds(client: &mut Client, keys: u64) -> Result<bool> {
+    Ok(client.call(&["DBSIZE"])? == keys.to_string())
+}
