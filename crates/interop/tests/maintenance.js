@@ -61,13 +61,15 @@ function nodeRedis() {
 }
 
 const library = name === 'ioredis' ? ioredis() : nodeRedis();
-const durations = [];
+// The successful calls: when each ended, how long it took, how long this process was idle meanwhile, and the
+// number of its requests.
+const calls = [];
 const errors = {};
 let lost = 0;
 
 // Returns whether a call of the application has succeeded. It stands for this number of requests.
 async function run(kind, requests, call) {
-  const began = performance.now();
+  const [began, idle] = [performance.now(), performance.nodeTiming.idleTime];
   try {
     await call();
   } catch (error) {
@@ -75,7 +77,7 @@ async function run(kind, requests, call) {
     errors[text] = (errors[text] ?? 0) + 1;
     return false;
   }
-  durations.push(...Array(requests).fill(performance.now() - began));
+  if (requests) calls.push({ at: Date.now(), took: performance.now() - began, idle: performance.nodeTiming.idleTime - idle, requests });
   return true;
 }
 
@@ -95,10 +97,24 @@ net.Socket.prototype.write = function (data, ...rest) {
 };
 
 // The most new connections of one worker in one operation.
-function mostReconnects() {
-  const starts = fs.readFileSync(process.env.OPERATIONS, 'utf8').trim().split('\n').map(Number);
+function mostReconnects(starts) {
   const operations = connected.map((times) => times.slice(1).map((at) => starts.findLastIndex((start) => start <= at)));
   return Math.max(0, ...operations.flatMap((own) => own.map((one) => own.filter((other) => other === one).length)));
+}
+
+// The p99.9 and the rate of the requests from the first operation on, and the slowest call of each operation. A library
+// that is not idle during a call doesn't wait for the server: it computes, or waits for a core.
+function latencies(starts) {
+  const during = calls.filter(({ at }) => at >= starts[0]);
+  const requests = during.flatMap((call) => Array(call.requests).fill(call));
+  const p999 = (field) => Float64Array.from(requests, (call) => call[field]).sort()[Math.floor(requests.length * 0.999)];
+  const slowest = starts.map(() => 0);
+  for (const { at, took } of during) {
+    const operation = starts.findLastIndex((start) => start <= at);
+    slowest[operation] = Math.max(slowest[operation], Math.round(took));
+  }
+  const rate = Math.round((1000 * requests.length) / (during.at(-1).at - starts[0]));
+  return { p999: p999('took'), idle: p999('idle'), rate, slowest };
 }
 
 async function work(client, number) {
@@ -130,7 +146,6 @@ async function main() {
   };
   consume();
   console.log('writing');
-  const began = performance.now();
   await Promise.all(clients.map(work));
   const ended = performance.now();
   await library.push(clients[0], name);
@@ -140,13 +155,13 @@ async function main() {
   }
   if (!message) errors['the subscriber gets nothing'] = 1;
   if (!element) errors['the blocked client gets nothing'] = 1;
-  durations.sort((a, b) => a - b);
-  const p999 = durations[Math.floor(durations.length * 0.999)];
-  const rate = Math.round((1000 * durations.length) / (ended - began));
+  const starts = fs.readFileSync(process.env.OPERATIONS, 'utf8').trim().split('\n').map(Number);
+  const { p999, idle, rate, slowest } = latencies(starts);
   const failed = Object.values(errors).reduce((sum, count) => sum + count, 0);
-  const reconnects = mostReconnects();
+  const reconnects = mostReconnects(starts);
   const outcome = `${reconnects} reconnects, ${lost} lost, ${failed} errors ${JSON.stringify(errors)}`;
-  console.log(`${name}: ${rate} requests/s, p99.9 ${p999.toFixed(1)} ms, ${outcome}`);
+  console.log(`${name}: ${rate} requests/s, p99.9 ${p999.toFixed(1)} ms (idle ${idle.toFixed(1)}), ${outcome}`);
+  console.log(`  slowest call of each operation, ms: ${slowest.join(' ')}`);
   if (failed || lost || reconnects > MOST_RECONNECTS || p999 > Number(process.env.P999_MS)) process.exit(1);
   console.log('all is well');
 }

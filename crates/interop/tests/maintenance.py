@@ -26,7 +26,9 @@ MOST_RECONNECTS = 1 if "QUORATE_MEASURE" in os.environ else 2
 stop, ports = sys.argv[1], [int(word) for word in sys.argv[2:]]
 mode, connections = os.environ["MODE"], int(os.environ["CONNECTIONS"])
 options = {} if os.environ["LISTENS"] == "true" else {"protocol": 2}
-durations, errors, lost = [], collections.Counter(), []
+# The successful calls: when each ended, how long it took in milliseconds, and the number of its requests.
+calls = []
+errors, lost = collections.Counter(), []
 # The sockets that have carried a worker's key, and for each worker the times of their first use.
 known, connected = weakref.WeakSet(), collections.defaultdict(list)
 
@@ -41,12 +43,21 @@ class CountedSocket(socket.socket):
         return super().sendall(data, *flags)
 
 
-def most_reconnects():
+def most_reconnects(starts):
     """The most new connections of one worker in one operation."""
-    with open(os.environ["OPERATIONS"]) as file:
-        starts = [int(line) for line in file]
     counts = collections.Counter((worker, bisect.bisect(starts, at)) for worker in connected for at in connected[worker][1:])
     return max(counts.values(), default=0)
+
+
+def latencies(starts):
+    """The p99.9 and the rate of the requests from the first operation on, and the slowest call of each operation."""
+    during = [call for call in calls if call[0] >= starts[0]]
+    durations = sorted(took for _, took, requests in during for _ in range(requests))
+    slowest = [0] * len(starts)
+    for at, took, _ in during:
+        operation = bisect.bisect(starts, at) - 1
+        slowest[operation] = max(slowest[operation], round(took))
+    return durations[int(len(durations) * 0.999)], 1000 * len(durations) / (during[-1][0] - starts[0]), slowest
 
 
 def open_client():
@@ -65,7 +76,8 @@ def run(name, requests, call):
     except Exception as error:
         errors[f"{name}: {type(error).__name__} {str(error)[:80]}"] += 1
         return False
-    durations.extend([time.perf_counter() - began] * requests)
+    if requests:
+        calls.append((time.time() * 1000, (time.perf_counter() - began) * 1000, requests))
     return True
 
 
@@ -132,11 +144,13 @@ while any(waiter.is_alive() for waiter in waiters) and time.monotonic() < ended 
     client.publish("redis-py", "hello")
     time.sleep(ROUND)
 errors.update("a subscriber or a blocked client gets nothing" for waiter in waiters if waiter.is_alive())
-durations.sort()
-p999, rate = durations[int(len(durations) * 0.999)] * 1000, len(durations) / (ended - began)
-reconnects = most_reconnects()
+with open(os.environ["OPERATIONS"]) as file:
+    starts = [int(line) for line in file]
+p999, rate, slowest = latencies(starts)
+reconnects = most_reconnects(starts)
 outcome = f"{reconnects} reconnects, {sum(lost)} lost, {errors.total()} errors {dict(errors)}"
 print(f"redis-py: {rate:.0f} requests/s, p99.9 {p999:.1f} ms, {outcome}")
+print("  slowest call of each operation, ms:", *slowest)
 if errors or any(lost) or reconnects > MOST_RECONNECTS or p999 > float(os.environ["P999_MS"]):
     sys.exit(1)
 print("all is well")
