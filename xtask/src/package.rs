@@ -9,13 +9,13 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 
-use crate::sbom;
 use crate::workspace::{self, root};
+use crate::{pgo, sbom};
 
 /// Build the Debian package
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Binary to package (default: a new build with the profile dist)
+    /// Binary to package (default: a new build by cargo xtask pgo)
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
     /// Folder for the package (default: target/debian)
@@ -26,7 +26,7 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let binary = match &options.binary {
         Some(binary) => binary.clone(),
-        None => workspace::tuned_server()?,
+        None => pgo::build(false).context("can't build the trained server; --binary FILE packages another one")?,
     };
     let out = match &options.out {
         Some(out) => out.clone(),

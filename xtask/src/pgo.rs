@@ -26,7 +26,7 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
 }
 
 /// Returns the path of the binary that is built with the profile.
-fn build(trained: bool) -> Result<PathBuf> {
+pub(crate) fn build(trained: bool) -> Result<PathBuf> {
     let version = workspace::output(Command::new("rustc").arg("-vV"))?;
     let said = |name: &str| version.lines().find_map(|line| line.strip_prefix(name));
     let host = said("host: ").context("rustc -vV names no host")?;

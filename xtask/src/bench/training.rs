@@ -37,7 +37,8 @@ fn serve(launcher: &Launcher, case: &Case) -> Result<()> {
 }
 
 fn copy(launcher: &Launcher) -> Result<()> {
-    let primary = filled(launcher, Kind::Quorate, Affinity::ServerCore, &[], KEYS)?;
+    // Most containers have no io_uring, so the other way to the sockets needs training, too.
+    let primary = filled(launcher, Kind::Quorate, Affinity::ServerCore, &["--io-uring", "no"], KEYS)?;
     let replica = launcher.start(&Launch::of(Kind::Quorate, Affinity::LoadCore))?;
     follow(&replica, &primary)?;
     save(&mut primary.client()?)?;
