@@ -63,7 +63,7 @@ const SCENARIOS: &[(&str, &str)] = &[
     ("rewrite", "latency during a rewrite of the append-only file"),
     ("defrag", "latency during active defragmentation"),
     ("expiry", "latency while as many other keys expire"),
-    ("migration", "latency while all slots move to another node"),
+    ("migration", "latency while the slots move to another node"),
     ("snapshot-memory", "extra memory of BGSAVE under full write load"),
     ("replica", "CPU time that an attached replica adds to a write"),
     ("fanout", "CPU time per message to one of 100 subscribers"),

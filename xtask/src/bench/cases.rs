@@ -18,7 +18,7 @@ pub(super) const VALUE_LEN: usize = 64;
 /// Number of digits that can differ between requests, at the end of a key, a member or a score.
 const DIGITS: usize = 8;
 /// The most keys that these digits can number.
-const MOST_KEYS: u64 = 100_000_000;
+pub(super) const MOST_KEYS: u64 = 100_000_000;
 /// Number of elements in each key before an ordinary case begins.
 const ELEMENTS: u8 = 4;
 /// Number of elements in a large collection: enough for every server to leave its compact encoding.

@@ -35,7 +35,7 @@ pub(super) enum Disturbance {
     Defrag,
     /// As many other keys have all expired.
     Expiry,
-    /// All slots move to another node.
+    /// The slots move to another node.
     Migration,
 }
 
@@ -193,12 +193,14 @@ fn expire(client: &mut Client, keys: u64) -> Result<Duration> {
     Ok(start.elapsed())
 }
 
-/// Moves all slots. That ends when the source has deleted its keys.
+/// Moves all slots but the first: a node that loses all at once becomes a replica. That ends when the source has deleted
+/// its keys.
 fn migrate(source: &mut Client, target: &mut Client, keys: u64) -> Result<Duration> {
     let id = target.call(&["CLUSTER", "MYID"])?;
+    let staying: u64 = source.call(&["CLUSTER", "COUNTKEYSINSLOT", "0"])?.parse()?;
     let start = Instant::now();
-    source.call(&["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", "16383", "NODE", &id])?;
-    until("the keys have moved", POLL, || Ok(holds(source, 0)? && holds(target, keys)?))?;
+    source.call(&["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "1", "16383", "NODE", &id])?;
+    until("the keys have moved", POLL, || Ok(holds(source, staying)? && holds(target, keys - staying)?))?;
     Ok(start.elapsed())
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 
 use super::cases::Part::{self, Key, Numbered, Value, Word};
-use super::cases::Reply;
+use super::cases::{MOST_KEYS, Reply};
 use super::probe::{Rate, Writers};
 use super::proc;
 use super::progress;
@@ -25,6 +25,9 @@ struct Content {
     /// Adds a key, or an element of the only key.
     request: Vec<Part>,
     reply: Reply,
+    /// Factor for the number of keys of the run. Resident memory grows in pages of 2 MiB, which would hide differences
+    /// of 2 bytes in a million elements.
+    times: u64,
 }
 
 fn contents() -> [Content; 5] {
@@ -36,26 +39,31 @@ fn contents() -> [Content; 5] {
             name: "resident bytes per key (16-byte key, 64-byte value)",
             request: vec![Word("SET"), Key, Value],
             reply: Reply::Ok,
+            times: 1,
         },
         Content {
             name: "resident bytes per hash (10 fields and values of 7 bytes)",
             request: small("HSET", |name| [Word(name), Word("value:0")]),
             reply: Reply::Integer(10),
+            times: 1,
         },
         Content {
             name: "resident bytes per sorted set (10 members of 7 bytes)",
             request: small("ZADD", |name| [Word("10"), Word(name)]),
             reply: Reply::Integer(10),
+            times: 1,
         },
         Content {
             name: "resident bytes per member of a large set (16 bytes)",
             request: vec![Word("SADD"), Word("set"), Numbered("member:0")],
             reply: Reply::Integer(1),
+            times: 1,
         },
         Content {
             name: "resident bytes per element of a long list (14 bytes)",
             request: vec![Word("RPUSH"), Word("list"), Numbered("item:0")],
             reply: Reply::Integer(1),
+            times: 10,
         },
     ]
 }
@@ -71,6 +79,7 @@ pub(super) fn per_element(
     let mut figures = Vec::new();
     for content in contents() {
         let mut figure = Figure::new(content.name.to_owned(), Unit::Bytes);
+        let count = (count * content.times).min(MOST_KEYS);
         for &kind in kinds {
             progress::show(&format!("{}: {}", content.name, kind.name()));
             match grown(launcher, kind, &content, count) {
