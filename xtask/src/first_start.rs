@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn the_figures_of_the_first_screen_are_measured_ones() {
         let readme = fs::read_to_string(root().join("README.md")).unwrap();
-        let measured = fs::read_to_string(root().join("docs/performance.md")).unwrap();
+        let measured = fs::read_to_string(root().join("docs/performance.md")).unwrap().replace("**", "");
         let (_, figures) = readme.split_once("\n## Figures").unwrap();
         let rows: Vec<&str> = figures.lines().filter(|line| line.starts_with("| ")).skip(2).take(3).collect();
         assert_eq!(rows.len(), 3, "{figures}");
