@@ -540,11 +540,15 @@ pub fn call_plain(
     if !is_ordinary || !local.effects.is_none() {
         log_effects(server, &mut view, local, db, args, raw);
     }
-    let later = if is_ordinary { Vec::new() } else { blocked::serve(server, local, &mut view) };
-    view.end();
     session.shows_data = true;
-    if !later.is_empty() {
-        blocked::serve_later(server, local, Access::Active(locker), scope, later);
+    if is_ordinary {
+        view.end();
+    } else {
+        let later = blocked::serve(server, local, &mut view);
+        view.end();
+        if !later.is_empty() {
+            blocked::serve_later(server, local, Access::Active(locker), scope, later);
+        }
     }
     let verdict = if matches!(end, End::Failed) { Verdict::Failed } else { Verdict::Done };
     account(server, session, local, (command, args, origin), began, verdict);

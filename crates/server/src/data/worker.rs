@@ -65,8 +65,9 @@ const CALM: i64 = 2;
 pub struct Worker {
     thread: Thread,
     ring: Option<Ring>,
-    /// Clients whose sockets the ring will read together, and whether each has closed its side.
-    readable: Vec<(Arc<Client>, bool)>,
+    /// Clients whose sockets the ring will read together, and whether each has closed its side. No command runs while
+    /// there are any, so their sessions stay as they were.
+    batch: Vec<(Arc<Client>, bool)>,
     /// Clients with output to write at the end of the turn.
     writes: Vec<Arc<Client>>,
     /// Clients whose replies wait for an fsync or for replicas.
@@ -78,8 +79,9 @@ pub struct Worker {
     /// When blocked clients time out: (Unix time in milliseconds, client).
     deadlines: BTreeSet<(i64, ClientId)>,
     scratch: Box<[u8]>,
-    /// Requests found ahead in the input of one client, and in that of a group of clients.
-    ahead: Ahead,
+    /// Requests found ahead in the input of one client. It is taken out for each client, and a box is cheap to move.
+    ahead: Option<Box<Ahead>>,
+    /// The same for a group of clients.
     group_ahead: Ahead,
     swept_at: Mono,
     gauged_at: Mono,
@@ -116,14 +118,14 @@ impl Worker {
         let thread = Thread::new(server, index, poll, seed);
         Worker {
             ring: ring.and_then(Result::ok),
-            readable: Vec::new(),
+            batch: Vec::with_capacity(ring::BATCH),
             writes: Vec::new(),
             held: Vec::new(),
             primary: None,
             early_notes: Vec::new(),
             deadlines: BTreeSet::new(),
             scratch: vec![0; READ].into_boxed_slice(),
-            ahead: Ahead::default(),
+            ahead: None,
             group_ahead: Ahead::default(),
             swept_at: thread.now.mono,
             gauged_at: thread.now.mono,
@@ -184,13 +186,18 @@ impl Worker {
                 continue;
             };
             if event.is_readable() || event.is_error() {
-                self.on_readable(&client, event.is_read_closed());
+                if self.may_join_batch(&client) {
+                    self.join_batch(client, event.is_read_closed());
+                    continue;
+                }
+                self.receive_batch();
+                self.receive(&client, event.is_read_closed());
             }
             if event.is_writable() {
                 self.writable(&client);
             }
         }
-        self.receive_together();
+        self.receive_batch();
         self.run_arrivals();
         if let Some(client) = self.thread.net.follows_on.take() {
             self.follow_on(&client, false);

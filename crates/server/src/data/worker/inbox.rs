@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_stdx::Now;
-use smallvec::SmallVec;
 
 use crate::data::client::{Blocked, Client, Closing, Kind, Session};
 use crate::data::sessions::Neighbours;
@@ -74,52 +73,58 @@ impl Inbox {
 }
 
 impl Worker {
-    /// Reads a client's input, now or together with that of the next clients; `ended` is true if the client has closed
-    /// its side.
+    /// Whether the ring can read a client's input. It needs the whole inbox, so earlier input runs first.
     #[inline]
-    pub(super) fn on_readable(&mut self, client: &Arc<Client>, ended: bool) {
+    pub(super) fn may_join_batch(&mut self, client: &Client) -> bool {
         if self.ring.is_none() || !suits_ring(client, &self.thread.presence.session(client)) {
-            return self.receive(client, ended);
+            return false;
         }
-        self.readable.push((Arc::clone(client), ended));
-        if self.readable.len() == BATCH {
-            self.receive_together();
+        if self.thread.net.inbox.arrivals.is_empty() {
+            return true;
+        }
+        self.run_arrivals();
+        suits_ring(client, &self.thread.presence.session(client))
+    }
+
+    /// Lets the ring read a client's input together with that of the next clients; `ended` is true if the client has
+    /// closed its side.
+    #[inline]
+    pub(super) fn join_batch(&mut self, client: Arc<Client>, ended: bool) {
+        self.batch.push((client, ended));
+        if self.batch.len() == BATCH {
+            self.receive_by_ring();
         }
     }
 
-    /// Reads the input of the readable clients into the inbox.
-    pub(super) fn receive_together(&mut self) {
-        let mut readable = std::mem::take(&mut self.readable);
-        if readable.len() > 1 {
-            self.run_arrivals();
-            self.receive_by_ring(&mut readable);
-        }
-        for (client, ended) in readable.drain(..) {
+    /// Reads the input of the clients that have joined the batch.
+    #[inline]
+    pub(super) fn receive_batch(&mut self) {
+        if self.batch.len() > 1 {
+            self.receive_by_ring();
+        } else if let Some((client, ended)) = self.batch.pop() {
             self.receive(&client, ended);
         }
-        self.readable = readable;
     }
 
-    /// Reads into the empty inbox with one system call, and runs the input. Leaves the clients in `readable` whose state
-    /// a command has changed since their event.
-    fn receive_by_ring(&mut self, readable: &mut Vec<(Arc<Client>, bool)>) {
+    /// Reads the batch into the empty inbox with one system call, and runs the input.
+    fn receive_by_ring(&mut self) {
         let (Some(ring), Thread { presence, local, net, .. }) = (&mut self.ring, &mut self.thread) else { return };
-        let group: SmallVec<[_; BATCH]> =
-            readable.extract_if(.., |(client, _)| suits_ring(client, &presence.session(client))).collect();
-        let sockets = group.iter().map(|(client, _)| presence.session(client).socket.as_raw_fd());
+        let mut batch = std::mem::take(&mut self.batch);
+        let sockets = batch.iter().map(|(client, _)| presence.session(client).socket.as_raw_fd());
         let buffer = Arc::get_mut(&mut net.inbox.buffer).expect("a group is run to its end before the next is read");
         let results = ring.receive(sockets.zip(buffer.chunks_exact_mut(SHARE)));
         local.stats.batches.add(1);
-        for (index, (client, ended)) in group.into_iter().enumerate() {
+        for (index, (client, ended)) in batch.drain(..).enumerate() {
             self.note_arrival(client, results.get(index), index * SHARE, SHARE, ended);
         }
+        self.batch = batch;
         self.run_arrivals();
     }
 
     /// Reads a client's input into the inbox; `ended` is true if the client has closed its side. A client with an
     /// incomplete request is served at once. The stream of our primary goes to its own buffer, where other threads
     /// find it.
-    fn receive(&mut self, client: &Arc<Client>, ended: bool) {
+    pub(super) fn receive(&mut self, client: &Arc<Client>, ended: bool) {
         let Thread { presence, net, .. } = &mut self.thread;
         let session = presence.session(client);
         if session.kind == Kind::Primary {
@@ -139,7 +144,7 @@ impl Worker {
     }
 
     /// Handles the result of a read into the inbox, at `from`, for which `room` bytes were free.
-    #[inline]
+    #[inline(always)]
     fn note_arrival(&mut self, client: Arc<Client>, result: io::Result<usize>, from: usize, room: usize, ended: bool) {
         let Thread { presence, local, now, .. } = &mut self.thread;
         let mut session = presence.session(&client);
@@ -255,19 +260,21 @@ impl Worker {
     }
 }
 
-/// Whether the next bytes of a client's socket begin a request, and may go to the inbox as they are.
+/// Whether the next bytes of a client's socket begin a request and may go to the inbox as they are, and nothing waits
+/// for the socket to become writable.
 #[inline]
 fn suits_ring(client: &Client, session: &Session) -> bool {
     let is_ordinary = session.kind == Kind::Normal && !session.socket.is_encrypted();
-    is_ordinary && session.input.is_empty() && !is_condemned(client, session)
+    is_ordinary && !session.write_blocked && session.input.is_empty() && !is_condemned(client, session)
 }
 
+#[inline]
 pub(super) fn is_condemned(client: &Client, session: &Session) -> bool {
     session.closing == Some(Closing::Now) || client.condemned.load(Ordering::Acquire)
 }
 
 /// Updates the session after a read from its socket. [`Worker::follow_up`] does the rest.
-#[inline]
+#[inline(always)]
 fn received(session: &mut Session, result: io::Result<usize>, stats: &Statistics, now: Now) -> Received {
     match result {
         Ok(0) if matches!(session.blocked, Some(Blocked::OnDisk)) => {

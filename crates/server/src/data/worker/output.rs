@@ -1,10 +1,8 @@
 //! Writes replies to the clients' sockets, and closes clients that don't read them.
 
 use std::io::{ErrorKind, Write};
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
-
-use smallvec::SmallVec;
 
 use crate::data::client::{Client, Closing, Kind, Session};
 use crate::data::client_list::describe;
@@ -25,6 +23,7 @@ const STRANGERS_OUTPUT: usize = 1024;
 const STRANGERS_REPLIES: usize = (16 << 10) + STRANGERS_OUTPUT;
 
 impl Worker {
+    #[inline]
     pub(super) fn queue_write(&mut self, client: &Arc<Client>) {
         let mut session = self.thread.presence.session(client);
         if !session.queued_for_write && (session.pending() > 0 || session.closing.is_some()) {
@@ -54,23 +53,29 @@ impl Worker {
     fn send_by_ring(&mut self, group: &[Arc<Client>]) {
         let (Some(ring), Thread { presence, local, .. }) = (&mut self.ring, &mut self.thread) else { return };
         // Only one session can be borrowed at a time, so the buffers leave their sessions meanwhile.
-        let mut taken: SmallVec<[(&Client, RawFd, Vec<u8>); BATCH]> = SmallVec::new();
-        for client in group {
+        let mut taken = [const { (0, Vec::new()) }; BATCH];
+        for (client, (socket, out)) in group.iter().zip(&mut taken) {
             let mut session = presence.session(client);
             let may_write = !session.write_blocked && session.held.is_none() && !session.socket.is_encrypted();
             let is_whole = session.sent == 0 && (1..=WRITE).contains(&session.out.len());
             if may_write && is_whole && !is_over_hard_limit(&local.published, &session) {
-                taken.push((client, session.socket.as_raw_fd(), std::mem::take(&mut session.out)));
+                *socket = session.socket.as_raw_fd();
+                std::mem::swap(out, &mut session.out);
             }
         }
-        let results = ring.send(taken.iter().map(|(_, socket, out)| (*socket, &out[..])));
-        local.stats.batches.add(i64::from(!taken.is_empty()));
-        for (index, (client, _, out)) in taken.into_iter().enumerate() {
-            let (mut session, written) = (presence.session(client), results.get(index).unwrap_or(0));
-            (session.out, session.sent) = (out, written);
-            session.bytes_out += written as u64;
-            local.stats.bytes_out.add(written as i64);
+        let results = ring.send(taken.iter().map(|(socket, out)| (*socket, &out[..])));
+        let mut sum = 0;
+        for (index, (client, (_, out))) in group.iter().zip(&mut taken).enumerate() {
+            if !out.is_empty() {
+                let (mut session, written) = (presence.session(client), results.get(index).unwrap_or(0));
+                std::mem::swap(out, &mut session.out);
+                session.sent = written;
+                session.bytes_out += written as u64;
+                sum += written;
+            }
         }
+        local.stats.bytes_out.add(sum as i64);
+        local.stats.batches.add(i64::from(sum > 0));
     }
 
     /// Writes a client's replies to its socket.

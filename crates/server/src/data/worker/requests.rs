@@ -78,25 +78,21 @@ impl Worker {
     /// Runs the requests of `input` from `at` on, and returns the end of the last one that was run. The caller puts the
     /// rest into the client's buffer. If the client was interrupted, the thread then steps aside.
     pub(super) fn run_requests(&mut self, client: &Arc<Client>, input: &[u8], at: usize, ahead: &mut Ahead) -> usize {
-        // The parser is outside the session while a command runs, because the command borrows the session.
-        let mut parser = std::mem::take(&mut self.thread.presence.session(client).parser);
-        let mut own = std::mem::take(&mut self.ahead);
+        let mut own = self.ahead.take().unwrap_or_default();
         self.thread.local.ended = None;
         self.thread.net.is_serving = true;
         self.thread.net.answered_at = None;
         self.wanted = 0;
-        let end = self.run_parsed(client, &mut parser, input, at, [ahead, &mut own]);
+        let end = self.run_parsed(client, input, at, [ahead, &mut own]);
         self.thread.net.is_serving = false;
         own.clear();
-        self.ahead = own;
-        self.thread.presence.session(client).parser = parser;
+        self.ahead = Some(own);
         end
     }
 
     fn run_parsed(
         &mut self,
         client: &Arc<Client>,
-        parser: &mut RequestParser,
         input: &[u8],
         mut at: usize,
         [given, own]: [&mut Ahead; 2],
@@ -108,14 +104,14 @@ impl Worker {
                 return at;
             }
             let next = match given.take(input, at) {
-                None => foresee(locker, &session, parser, input, at, own),
+                None => foresee(locker, &session, input, at, own),
                 next => next,
             };
             scope.no_touch = session.no_touch;
             let parts = Parts { server, local, scope, now: *now, net: None };
             match next {
                 Some(next) if run_plain(parts, &mut session, locker, &next) => at += next.raw.len(),
-                _ => match self.run_any(client, parser, &input[at..], next) {
+                _ => match self.run_any(client, &input[at..], next) {
                     Ran::Done(len) => at += len,
                     Ran::Stopped(len) => return at + len,
                 },
@@ -135,19 +131,19 @@ impl Worker {
     }
 
     /// Runs the request at the start of `input`, of whatever kind. `next` is that request, if it was found already.
-    fn run_any(
-        &mut self,
-        client: &Arc<Client>,
-        parser: &mut RequestParser,
-        input: &[u8],
-        next: Option<Next<'_>>,
-    ) -> Ran {
+    fn run_any(&mut self, client: &Arc<Client>, input: &[u8], next: Option<Next<'_>>) -> Ran {
         let ran = match next {
             Some(next) => {
                 let step = self.request(client, &next.words(), next.raw, true, next.place);
                 Some((step, next.raw.len()))
             }
-            None => self.parse(client, parser, input),
+            None => {
+                // The words borrow the parser, and the command borrows the session.
+                let mut parser = std::mem::take(&mut self.thread.presence.session(client).parser);
+                let ran = self.parse(client, &mut parser, input);
+                self.thread.presence.session(client).parser = parser;
+                ran
+            }
         };
         let mut session = self.thread.presence.session(client);
         match ran {
@@ -258,12 +254,11 @@ enum Ran {
 fn foresee<'a>(
     locker: &Locker,
     session: &Session,
-    parser: &RequestParser,
     input: &'a [u8],
     at: usize,
     ahead: &'a mut Ahead,
 ) -> Option<Next<'a>> {
-    if ahead.is_at_end() && session.authenticated && !parser.is_midway() {
+    if ahead.is_at_end() && session.may_be_foreseen() {
         ahead.clear();
         ahead.find(session.db, input, at, |place| locker.prefetch_slot(place));
         locker.prefetch_keys(ahead.places());

@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind};
 use std::os::fd::RawFd;
 
 use io_uring::types::Fd;
-use io_uring::{IoUring, Probe, opcode, squeue};
+use io_uring::{IoUring, Probe, opcode};
 
 /// The most operations of one call.
 pub(super) const BATCH: usize = 16;
@@ -20,6 +20,7 @@ pub(super) struct Results([i32; BATCH]);
 
 impl Results {
     /// The number of bytes that an operation has moved, or its error.
+    #[inline]
     pub(super) fn get(&self, index: usize) -> io::Result<usize> {
         let result = self.0[index];
         usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result))
@@ -45,36 +46,34 @@ impl Ring {
 
     /// Reads what each socket holds into its buffer.
     pub(super) fn receive<'a>(&mut self, reads: impl Iterator<Item = (RawFd, &'a mut [u8])>) -> Results {
-        let read = |(socket, buffer): (RawFd, &mut [u8])| {
-            opcode::Recv::new(Fd(socket), buffer.as_mut_ptr(), length(buffer)).flags(libc::MSG_DONTWAIT).build()
-        };
-        // SAFETY: the buffers are borrowed until this function returns.
-        unsafe { self.run(reads.map(read)) }
-    }
-
-    /// Writes as many of its bytes to each socket as that takes.
-    pub(super) fn send<'a>(&mut self, writes: impl Iterator<Item = (RawFd, &'a [u8])>) -> Results {
-        let write = |(socket, bytes): (RawFd, &[u8])| {
-            let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-            opcode::Send::new(Fd(socket), bytes.as_ptr(), length(bytes)).flags(flags).build()
-        };
-        // SAFETY: as above.
-        unsafe { self.run(writes.map(write)) }
-    }
-
-    /// Runs at most [`BATCH`] operations, and returns when the kernel has completed them all.
-    ///
-    /// # Safety
-    /// Their buffers stay valid until this function returns.
-    unsafe fn run(&mut self, operations: impl Iterator<Item = squeue::Entry>) -> Results {
-        let mut open = 0;
         let mut queue = self.0.submission();
-        for operation in operations.take(BATCH) {
-            // SAFETY: the caller vouches for the buffer, and the loop below waits for the operation.
-            unsafe { queue.push(&operation.user_data(open as u64)) }.expect("the queue was empty");
-            open += 1;
+        for (index, (socket, buffer)) in (0..).zip(reads) {
+            let read = opcode::Recv::new(Fd(socket), buffer.as_mut_ptr(), length(buffer)).flags(libc::MSG_DONTWAIT);
+            // SAFETY: the buffer is borrowed until this function returns, and `complete` waits for the operation.
+            unsafe { queue.push(&read.build().user_data(index)) }.expect("a batch fits into the queue");
         }
         drop(queue);
+        self.complete()
+    }
+
+    /// Writes as many of its bytes to each socket as that takes. A socket without bytes is left alone.
+    pub(super) fn send<'a>(&mut self, writes: impl Iterator<Item = (RawFd, &'a [u8])>) -> Results {
+        let mut queue = self.0.submission();
+        for (index, (socket, bytes)) in (0..).zip(writes) {
+            if !bytes.is_empty() {
+                let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
+                let write = opcode::Send::new(Fd(socket), bytes.as_ptr(), length(bytes)).flags(flags);
+                // SAFETY: as above.
+                unsafe { queue.push(&write.build().user_data(index)) }.expect("a batch fits into the queue");
+            }
+        }
+        drop(queue);
+        self.complete()
+    }
+
+    /// Submits the queued operations, and returns when the kernel has completed them all.
+    fn complete(&mut self) -> Results {
+        let mut open = self.0.submission().len();
         let mut results = Results([0; BATCH]);
         while open > 0 {
             if let Err(error) = self.0.submit_and_wait(open) {
@@ -130,10 +129,14 @@ mod tests {
         let [(free, mut receiver), (slow, _idle), (broken, closed)] = pairs();
         drop(closed);
         let much = vec![0; 64 << 20];
-        let writes = [(&free, &b"abc"[..]), (&slow, &much), (&slow, &much), (&broken, b"x")];
+        let writes = [(&free, &b"abc"[..]), (&broken, b""), (&slow, &much), (&slow, &much), (&broken, b"x")];
         let results = ring.send(writes.into_iter().map(|(socket, bytes)| (socket.as_raw_fd(), bytes)));
-        let [whole, part, none, failed] = [0, 1, 2, 3].map(|index| results.get(index).map_err(|error| error.kind()));
-        assert_eq!([whole, none, failed], [Ok(3), Err(ErrorKind::WouldBlock), Err(ErrorKind::BrokenPipe)]);
+        let [whole, skipped, part, none, failed] =
+            std::array::from_fn(|index| results.get(index).map_err(|error| error.kind()));
+        assert_eq!(
+            [whole, skipped, none, failed],
+            [Ok(3), Ok(0), Err(ErrorKind::WouldBlock), Err(ErrorKind::BrokenPipe)]
+        );
         assert!(part.is_ok_and(|count| (1..much.len()).contains(&count)), "{part:?}");
         let mut received = [0; 3];
         receiver.read_exact(&mut received).unwrap();
