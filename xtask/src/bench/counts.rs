@@ -168,8 +168,9 @@ fn count(server: &Path, is_chosen: impl Fn(&Case) -> bool + Sync) -> Result<Coun
 }
 
 /// Whether the case has a count of its own, on any machine. With `appendfsync always`, the number of turns depends on the disk.
+/// `set-64k` copies its value once more in some processes than in others, and callgrind counts each byte of a long copy.
 fn has_count(case: &Case) -> bool {
-    !case.repeats_code && !case.directives.contains(&"always")
+    !case.repeats_code && !case.directives.contains(&"always") && case.name != "set-64k"
 }
 
 /// Counts twice, shows by how much the two differ, and writes the smaller counts.
@@ -244,7 +245,9 @@ mod tests {
     #[test]
     fn cases_that_depend_on_the_machine_are_not_counted() {
         let names: Vec<&str> = CASES.iter().filter(|case| has_count(case)).map(|case| case.name).collect();
-        assert!(["get", "set-p16", "get-tls", "set-everysec-p16", "set-64k"].iter().all(|name| names.contains(name)));
-        assert!(!["get-cold-p16", "set-always", "get-2-threads-p16"].iter().any(|name| names.contains(name)));
+        assert!(["get", "set-p16", "get-tls", "set-everysec-p16", "get-64k"].iter().all(|name| names.contains(name)));
+        assert!(
+            !["get-cold-p16", "set-always", "get-2-threads-p16", "set-64k"].iter().any(|name| names.contains(name))
+        );
     }
 }
