@@ -1,4 +1,5 @@
-//! A client of a cluster that increments counters at a steady rate, and reports what it has noticed.
+//! A client that increments counters at a steady rate, and reports what it has noticed.
+//! It follows the redirections of a cluster. Outside of one, it tries the seeds until it finds the primary.
 //!
 //! A latency counts from the moment at which the request was due. So a pause shows in all requests that it delays.
 
@@ -148,14 +149,19 @@ impl Writer {
                 .collect(),
             Err(error) => {
                 *self.report.errors.entry(error.kind().to_string()).or_default() += 1;
-                self.clients.remove(&to);
-                self.plan.seeds.rotate_left(1);
-                let next = self.plan.seeds.iter().copied().find(|seed| *seed != to).unwrap_or(to);
-                self.counters.iter_mut().filter(|counter| counter.owner == to).for_each(|counter| counter.owner = next);
+                self.leave(to);
                 pause();
                 batch
             }
         }
+    }
+
+    /// Turns to the next seed with the counters of a server.
+    fn leave(&mut self, server: SocketAddr) {
+        self.clients.remove(&server);
+        self.plan.seeds.rotate_left(1);
+        let next = self.plan.seeds.iter().copied().find(|seed| *seed != server).unwrap_or(server);
+        self.counters.iter_mut().filter(|counter| counter.owner == server).for_each(|counter| counter.owner = next);
     }
 
     fn exchange(&mut self, to: SocketAddr, batch: &[Request]) -> io::Result<Vec<Reply>> {
@@ -171,7 +177,11 @@ impl Writer {
         };
         batch.iter().for_each(|(key, _)| client.push(&["INCR", &format!("counter:{key}")]));
         client.flush()?;
-        batch.iter().map(|_| client.receive()).collect()
+        let receive = |_| match client.receive()? {
+            Reply::Error(text) if text.starts_with(b"READONLY") => Err(io::ErrorKind::PermissionDenied.into()),
+            reply => Ok(reply),
+        };
+        batch.iter().map(receive).collect()
     }
 
     /// Returns whether the request is done.

@@ -8,6 +8,8 @@
 //! | `QUORATE_MEASURE` | 20,000 requests a second over 50 connections, and a p99.9 of at most 50 ms |
 //! | `MAINTENANCE_VALKEY` | the same operations with Valkey |
 //!
+//! A measurement adds a client without a library (`steady.rs`). It shows how much of the latency is the servers'.
+//!
 //! The scripts get the kind of deployment as `MODE`, and `CONNECTIONS`, `LISTENS` and `P999_MS`. The file
 //! `OPERATIONS` has a line for the start of each operation, in Unix milliseconds.
 //!
@@ -25,6 +27,7 @@ use quorate_client::{Client, Reply};
 use quorate_interop::cluster::slot;
 use quorate_interop::deployment::{Deployment, Make, NAME, Process};
 use quorate_interop::peers::{self, BackgroundWriter};
+use quorate_interop::steady::{Plan, Steady};
 use quorate_interop::{PATIENCE, await_that, binary, free_port, is_measurement};
 use tempfile::NamedTempFile;
 
@@ -37,11 +40,12 @@ fn make() -> Make {
 /// The installed libraries, which write until [`Clients::end`].
 struct Clients {
     libraries: Vec<BackgroundWriter>,
+    bare: Option<Steady>,
     operations: NamedTempFile,
 }
 
 impl Clients {
-    fn start(mode: &str, listen: bool, seeds: &[Process]) -> Clients {
+    fn start(mode: &str, listen: bool, seeds: &[Process], servers: &[Process]) -> Clients {
         let of_node = |library: &str, module: &str| {
             let mut program = peers::node(module, "maintenance.js")?;
             program.env("LIBRARY", library);
@@ -64,7 +68,10 @@ impl Clients {
             ]);
             Some(BackgroundWriter::start(program, seeds.iter().map(Process::port)))
         };
-        Clients { libraries: programs.into_iter().zip(connections).filter_map(start).collect(), operations }
+        let libraries = programs.into_iter().zip(connections).filter_map(start).collect();
+        let seeds = servers.iter().map(Process::address).collect();
+        let plan = Plan { seeds, rate: 1000, patience: PATIENCE, password: None };
+        Clients { libraries, bare: is_measurement().then(|| Steady::start(plan)), operations }
     }
 
     /// Lets the clients work until the next operation: for 3 s in a measurement, as an operator would.
@@ -84,6 +91,10 @@ impl Clients {
 
     fn end(self) {
         self.rest();
+        if let Some(report) = self.bare.map(Steady::finish) {
+            println!("without a library: {report}");
+            assert_eq!(report.lost, 0);
+        }
         let outcomes: Vec<_> = self.libraries.into_iter().map(BackgroundWriter::outcome).collect();
         outcomes.iter().for_each(|(Ok(output) | Err(output))| print!("{output}"));
         assert!(outcomes.iter().all(Result::is_ok));
@@ -133,8 +144,9 @@ fn resp2_clients_of_one_primary_notice_no_failover() {
 }
 
 fn maintain_pair(listen: bool) {
-    let [mut first, mut second] = pair();
-    let clients = Clients::start("plain", listen, std::slice::from_ref(&first));
+    let servers = pair();
+    let clients = Clients::start("plain", listen, &servers[..1], &servers);
+    let [mut first, mut second] = servers;
     clients.restart(&mut second);
     await_link(&second);
     clients.rest();
@@ -162,7 +174,7 @@ fn resp2_clients_of_sentinels_notice_no_failover_and_no_restart() {
 
 fn maintain_sentinels(listen: bool) {
     let mut deployment = Deployment::start(&[make(); 3], &[make(); 3], "").unwrap();
-    let clients = Clients::start("sentinel", listen, &deployment.sentinels);
+    let clients = Clients::start("sentinel", listen, &deployment.sentinels, &deployment.servers);
     let fail_over = |deployment: &Deployment| {
         clients.rest();
         let old = deployment.servers[deployment.await_stable_roles()].port();
@@ -244,7 +256,7 @@ fn resp2_clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart
 
 fn maintain_cluster(listen: bool) {
     let mut nodes = cluster(3);
-    let clients = Clients::start("cluster", listen, &nodes);
+    let clients = Clients::start("cluster", listen, &nodes, &nodes);
     // Each primary gives all its slots to the next. The first one never has none.
     for (source, slots) in [(0, (0, 2999)), (1, (5461, 10921)), (2, (10922, 16383)), (0, (3000, 5460))] {
         clients.rest();
