@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{Cluster, call};
-use quorate_interop::deployment::Make::Ours;
+use quorate_interop::deployment::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, Process};
 use quorate_interop::shards::ask;
 use quorate_interop::{PATIENCE, await_that};
@@ -264,6 +264,38 @@ fn a_sentinel_takes_back_a_server_that_returns_as_a_primary_without_its_folder()
     std::fs::write(&file, std::fs::read_to_string(&file).unwrap().replace("replicaof", "# replicaof")).unwrap();
     replica.start();
     await_that("it follows", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
+}
+
+#[test]
+fn a_sentinel_of_redis_replaces_a_primary_that_returns_empty_after_a_long_time() {
+    let slow = "sentinel down-after-milliseconds mymaster 20000\nsentinel failover-timeout mymaster 2000";
+    let Some(Deployment { mut servers, mut sentinels }) = Deployment::start_with(&[Ours; 3], SYNC, &[Redis], slow)
+    else {
+        return;
+    };
+    let ([primary, replicas @ ..], [sentinel]) = (&mut servers[..], &mut sentinels[..]) else { unreachable!() };
+    await_that("all servers are members", || count(primary, "sync-set") == 3);
+    sentinel.kill();
+    let acknowledged = kill_while_counting(primary);
+    // The Sentinel's limit is ten times `down-after-milliseconds`.
+    let down_for = |replica: &Process| replica.info("replication", "master_link_down_since_seconds")?.parse().ok();
+    await_that("the replicas seem outdated", || replicas.iter().all(|replica| down_for(replica) >= Some(5)));
+    primary.start();
+    await_that("the primary refuses requests", || text(primary.call(&["GET", "counter"])).starts_with("NOREPLICAS"));
+
+    let mut client = Client::connect(primary.address(), PATIENCE).unwrap();
+    client.push(&["CLIENT", "SETNAME", "sentinel-01234567-cmd"]);
+    client.push(&["PING"]);
+    client.flush().unwrap();
+    let [_, first_ping] = [(); 2].map(|()| text(client.receive().ok()));
+    assert!(first_ping.starts_with("NOREPLICAS"), "{first_ping}");
+
+    let file = std::fs::read_to_string(sentinel.file()).unwrap();
+    std::fs::write(sentinel.file(), file.replace("mymaster 20000", "mymaster 300")).unwrap();
+    sentinel.start();
+    let successor = || replicas.iter().find(|replica| replica.call(&["SET", "key", "value"]) == Some(ok()));
+    await_that("a replica leads", || successor().is_some());
+    assert_has_all(successor().unwrap(), acknowledged);
 }
 
 #[test]

@@ -38,7 +38,7 @@ use crate::event::LinkEvent;
 use crate::handover::{Takeover, TakeoverOutcome};
 use crate::replication::{Cx, Output as MachineOutput};
 use crate::wakes::Earliest;
-use crate::wire::{Framing, Origin, PsyncReply, Reply, Request};
+use crate::wire::{Framing, KEEP_YOUR_DATA, Origin, PsyncReply, Reply, Request};
 use crate::{Addr, LinkId, Timer};
 
 pub use guard::{RefusedOffer, Replacement, may_replace};
@@ -499,7 +499,15 @@ impl Replica {
                 return Turn::Continue { renamed };
             }
             PsyncReply::Continue { .. } | PsyncReply::Malformed => cx.announce(LinkEvent::Nonsense { reply: text() }),
-            PsyncReply::Later => cx.announce(LinkEvent::NotNow { reply: text() }),
+            PsyncReply::Later => {
+                cx.announce(LinkEvent::NotNow { reply: text() });
+                // Sentinels take a replica whose link has been down for long as outdated, and would never promote it.
+                if let (Some(upstream), Reply::Error(error)) = (&mut self.upstream, &reply)
+                    && error == KEEP_YOUR_DATA
+                {
+                    upstream.down_since = upstream.down_since.and(Some(cx.now));
+                }
+            }
             PsyncReply::Unsupported => {
                 cx.announce(LinkEvent::FallingBack { reply: text() });
                 cx.push(Output::Send { link, request: Request::Sync });

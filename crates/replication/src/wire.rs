@@ -187,6 +187,9 @@ fn framing(text: &[u8]) -> Option<Framing> {
     std::str::from_utf8(text).ok()?.parse().ok().map(Framing::Length)
 }
 
+/// The error for a PSYNC whose snapshot might replace the last copy of acknowledged writes.
+pub const KEEP_YOUR_DATA: &str = "NOMASTERLINK This server can't replace the data of a member of the sync set now";
+
 /// The meaning of a reply to PSYNC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PsyncReply {

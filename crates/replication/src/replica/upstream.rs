@@ -36,7 +36,8 @@ pub(super) struct Upstream {
     pub(super) heard: Option<Mono>,
     /// The `run_id` of the process whose stream we received last, if it is known.
     pub(super) run: Option<ReplId>,
-    /// Time at which the stream broke; `None` while it works, or if there was none.
+    /// Time at which the stream broke, or at which it last told us to keep our data. `None` while the stream works, or if
+    /// there was none.
     pub(super) down_since: Option<Mono>,
     /// Whether its last dataset was refused.
     pub(super) refused: bool,

@@ -50,6 +50,12 @@ fn ping(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     {
         node.note_slot_states(cx.server, states);
     }
+    // A Sentinel's first PING arrives before its connection is set aside. A PONG would end the failover.
+    if cx.session.observes
+        && let Some(error) = cx.server.settlement.complaint(cx.server)
+    {
+        return Err(error);
+    }
     let in_subscription = cx.session.is_subscriber() && cx.session.protocol == Protocol::Resp2;
     let mut reply = cx.reply();
     match args.get(1) {

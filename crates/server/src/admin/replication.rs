@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
 use quorate_replication::primary::{self, Asks, Goal};
+use quorate_replication::wire::KEEP_YOUR_DATA;
 use quorate_replication::{
     Addr, Authority, Input, Order, PeerId, PeerState, PrimaryView, Psync, Replconf, Resync, RoleView, View, resync,
 };
@@ -201,9 +202,7 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
     let introduction = cx.session.introduction.as_deref().cloned().unwrap_or_default();
     if !cx.server.settlement.admits(cx.server, &introduction, needs_all(cx.server, &asks)) {
         // The replica keeps its data, and asks again.
-        return Err(CommandError::text(
-            "NOMASTERLINK This server can't replace the data of a member of the sync set now",
-        ));
+        return Err(CommandError::text(KEEP_YOUR_DATA));
     }
     let Ok(socket) = cx.session.socket.try_clone() else {
         return Err(CommandError::text("ERR no file descriptor is left for a replica, raise 'maxclients'"));
