@@ -8,7 +8,7 @@
 //! | `QUORATE_MEASURE` | 20,000 requests a second over 50 connections, and a p99.9 of at most 50 ms |
 //! | `MAINTENANCE_VALKEY` | the same operations with Valkey |
 //!
-//! A measurement adds a client without a library (`steady.rs`). It shows how much of the latency is the servers'.
+//! A measurement adds a client without a library (`steady.rs`). The servers cause at most its latency.
 //!
 //! The scripts get the kind of deployment as `MODE`, and `CONNECTIONS`, `LISTENS` and `P999_MS`. The file
 //! `OPERATIONS` has a line for the start of each operation, in Unix milliseconds.
