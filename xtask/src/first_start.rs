@@ -34,7 +34,7 @@ const KEPT: &[&str] =
 const DASHBOARD: u16 = 7379;
 /// Number of nodes that `quorate up cluster` starts.
 const NODES: usize = 6;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let place = tempfile::tempdir().context("can't create a temporary folder")?;
@@ -130,7 +130,7 @@ impl NewUser {
 
 fn await_healthy_page() -> Result<()> {
     ensure!(fetch("/")?.contains("<title>Quorate</title>"), "port {DASHBOARD} does not serve the dashboard");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let state: Value = serde_json::from_str(&fetch("/api/state")?).unwrap_or_default();
         let up = state["nodes"].as_array().into_iter().flatten().filter(|node| node["state"] == "up").count();
@@ -146,7 +146,7 @@ fn await_healthy_page() -> Result<()> {
 /// The body of a page of the dashboard.
 fn fetch(path: &str) -> Result<String> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, DASHBOARD)).context("the dashboard does not answer")?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer).context("the dashboard sends no whole answer")?;

@@ -29,7 +29,7 @@ const CONTENDERS: [usize; 3] = [1, 8, 64];
 const CONTENTION: Duration = Duration::from_secs(3);
 /// Samples of each library while one server hangs.
 const HUNG: usize = 300;
-const HUNG_PATIENCE: Duration = Duration::from_secs(10);
+const HUNG_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Failure = Box<dyn std::error::Error>;
 
@@ -187,7 +187,7 @@ impl Bench {
             during.0.push(ours(&self.plain).await?);
         }
         let begun = Instant::now();
-        while begun.elapsed() < HUNG_PATIENCE && theirs_.0.len() < HUNG {
+        while begun.elapsed() < HUNG_TIMEOUT && theirs_.0.len() < HUNG {
             match theirs(&self.rslock).await {
                 Ok(took) => theirs_.0.push(took),
                 Err(_) => break,

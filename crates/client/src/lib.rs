@@ -38,7 +38,7 @@ impl Client {
 
     /// Sets the time limit for each wait from now on.
     pub fn set_limit(&mut self, limit: Duration) -> io::Result<()> {
-        self.connection.set_patience(limit)
+        self.connection.set_timeout(limit)
     }
 
     /// Adds a request to those that [`Client::flush`] sends.

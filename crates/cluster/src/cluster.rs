@@ -165,8 +165,8 @@ impl Cluster {
         machine.nodes.change_all(|node| node.has_seat = saved.seats.contains(&node.id));
         // Some may be slots of our own, which we may still lose to an earlier claim.
         machine.dirty = saved.dirty;
-        let patience = machine.config.election_timeout() * 2;
-        machine.fitness = Fitness::starting(machine.myself().leads_shard(), now.mono + patience);
+        let timeout = machine.config.election_timeout() * 2;
+        machine.fitness = Fitness::starting(machine.myself().leads_shard(), now.mono + timeout);
         machine.adopt_saved_grants(saved.granted);
         machine.adopt_saved_claims(saved.claimed);
         machine.adopt_announcement();

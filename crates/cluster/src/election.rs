@@ -44,7 +44,7 @@ const DELAY_A_RANK: Duration = Duration::from_secs(1);
 /// Additional wait for each other failed primary whose replica asks before.
 const TURN: Duration = Duration::from_millis(20);
 /// How long a candidate waits for votes before it asks again. The time doubles with each attempt.
-const FIRST_PATIENCE: Duration = Duration::from_secs(1);
+const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a candidate asks again before that, because of another shard's candidate. The pause doubles, too.
 const RETRIES: u32 = 4;
 /// Shortest time for the comparison of offsets, and interval at which a replica checks whether all have reported.
@@ -81,7 +81,7 @@ pub(crate) enum Election {
         /// When this node asked.
         since: Mono,
         /// How long it waits for the votes.
-        patience: Duration,
+        timeout: Duration,
         /// When it asks again, because another shard's candidate has taken votes away.
         retry_at: Option<Mono>,
         /// Number of such repetitions so far.
@@ -115,15 +115,15 @@ impl Cluster {
             Election::Comparing { .. } | Election::Waiting { .. } if !wanted => self.election = Election::default(),
             Election::Idle { not_before } if wanted && now >= not_before => self.schedule_election(),
             Election::Comparing { since, at, until } if now >= at => self.compare(since, until),
-            Election::Waiting { at, .. } if now >= at => self.ask_for_votes(FIRST_PATIENCE, 0),
+            Election::Waiting { at, .. } if now >= at => self.ask_for_votes(FIRST_TIMEOUT, 0),
             Election::Waiting { at, rank } => self.wait_longer(at, rank),
-            Election::Asking { retry_at: Some(at), patience, retries, .. } if now >= at => match wanted {
-                true => self.ask_for_votes(patience, retries + 1),
+            Election::Asking { retry_at: Some(at), timeout, retries, .. } if now >= at => match wanted {
+                true => self.ask_for_votes(timeout, retries + 1),
                 false => self.election = Election::default(),
             },
-            Election::Asking { since, patience, .. } if now.since(since) > patience => {
-                if wanted && patience * 2 <= self.config.election_timeout() {
-                    return self.ask_for_votes(patience * 2, 0);
+            Election::Asking { since, timeout, .. } if now.since(since) > timeout => {
+                if wanted && timeout * 2 <= self.config.election_timeout() {
+                    return self.ask_for_votes(timeout * 2, 0);
                 }
                 self.announce(Event::ElectionExpired);
                 self.election = Election::Idle { not_before: now + self.config.election_timeout() };
@@ -175,7 +175,7 @@ impl Cluster {
         // The rivals need this node's offset for their comparison.
         self.tell(|node| node.primary() == Some(primary));
         if delay.is_zero() {
-            self.ask_for_votes(FIRST_PATIENCE, 0);
+            self.ask_for_votes(FIRST_TIMEOUT, 0);
         }
     }
 
@@ -209,7 +209,7 @@ impl Cluster {
         }
         let rank = self.rank(primary);
         if rank == 0 {
-            return self.ask_for_votes(FIRST_PATIENCE, 0);
+            return self.ask_for_votes(FIRST_TIMEOUT, 0);
         }
         let delay = FIXED_DELAY + DELAY_A_RANK * rank as u32;
         self.election = Election::Waiting { at: now + delay, rank };
@@ -233,13 +233,13 @@ impl Cluster {
         }
     }
 
-    fn ask_for_votes(&mut self, patience: Duration, retries: u32) {
+    fn ask_for_votes(&mut self, timeout: Duration, retries: u32) {
         let primary = self.myself().primary().expect("only a replica wants an election");
         let epoch = self.current_epoch.next();
         self.current_epoch = epoch;
         self.announce(Event::ElectionStarted(epoch));
         let votes = self.vote_for_itself().then_some(self.me).into_iter().collect();
-        self.election = Election::Asking { epoch, votes, since: self.now.mono, patience, retry_at: None, retries };
+        self.election = Election::Asking { epoch, votes, since: self.now.mono, timeout, retry_at: None, retries };
         // After a crash, this epoch must not be used again.
         self.persist();
         // A voter refuses a replica of which it does not know yet that it follows this primary, and gossip takes time.

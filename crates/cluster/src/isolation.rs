@@ -115,8 +115,8 @@ impl Cluster {
         // The first thread that wakes up after a standstill must ask.
         let awake_until = now + self.standstill();
         let Some(since) = silent_since else { return Some(awake_until) };
-        let patient_until = since + self.patience();
-        let until = if patient_until > now { patient_until } else { self.backed_until().max(now + SOON) };
+        let waits_until = since + self.timeout();
+        let until = if waits_until > now { waits_until } else { self.backed_until().max(now + SOON) };
         Some(until.min(awake_until))
     }
 
@@ -126,7 +126,7 @@ impl Cluster {
     }
 
     /// For how long a replica may be silent. The acknowledgement of a distant one takes longer.
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         self.config.unreplicated_max + self.isolation.distance
     }
 
@@ -160,7 +160,7 @@ impl Cluster {
             return false;
         }
         let now = self.now.mono;
-        let is_silent = self.isolation.silent_since.is_some_and(|since| now >= since + self.patience());
+        let is_silent = self.isolation.silent_since.is_some_and(|since| now >= since + self.timeout());
         (is_silent || self.isolation.unsure_at.is_some()) && self.state.is_ok && self.backed_until() <= now
     }
 
@@ -277,7 +277,7 @@ impl Cluster {
         let now = self.now.mono;
         let silent_for = self.isolation.silent_since.map(|since| now.since(since));
         let is_silent_for = |time: Duration| silent_for.is_some_and(|silence| silence >= time);
-        if is_silent_for(self.standstill().max(self.patience())) && self.backed_until() <= now {
+        if is_silent_for(self.standstill().max(self.timeout())) && self.backed_until() <= now {
             self.isolation.unsure_at = Some(now);
         } else if let Some(at) = self.isolation.unsure_at
             && (now.since(at) >= self.rejoin_delay() || self.backed_until() > now)

@@ -32,7 +32,7 @@ use crate::{ClusterId, Epoch, NodeId, Slots, placement};
 /// Interval between two requests for the seeds' addresses.
 const SEARCH_PERIOD: Duration = Duration::from_millis(500);
 /// How long a quorum waits for the rest of the expected nodes.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a ballot. A random time of at most the same length comes on top, so that two founders don't disturb each
 /// other forever.
 const BALLOT: Duration = Duration::from_secs(1);
@@ -90,7 +90,7 @@ impl Cluster {
             self.tend_founding();
         } else if self.is_alone() {
             let since = *self.joining.holds_keys_since.get_or_insert(now);
-            if now.since(since) >= PATIENCE && !std::mem::replace(&mut self.joining.is_told, true) {
+            if now.since(since) >= TIMEOUT && !std::mem::replace(&mut self.joining.is_told, true) {
                 self.announce(Event::Member(MemberEvent::HoldsKeys));
             }
         }
@@ -208,7 +208,7 @@ impl Cluster {
         }
         let waits_for = now.since(*self.joining.enough_since.get_or_insert(now));
         let lacks_replicas = self.with_data(&nodes).count() < self.config.shards * (1 + self.config.replicas);
-        if (nodes.len() < self.expected() || lacks_replicas) && waits_for < PATIENCE {
+        if (nodes.len() < self.expected() || lacks_replicas) && waits_for < TIMEOUT {
             return;
         }
         let mut pledge = self.joining.pledge.clone();

@@ -23,7 +23,7 @@ use crate::node::Health;
 use crate::packet::{Body, Heartbeat};
 
 /// Time that the replica has to win.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest pause of writes at the primary. It is longer than the replica's time, because the election may begin at the end of that.
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -95,7 +95,7 @@ impl Cluster {
     /// CLUSTER FAILOVER [FORCE] at a replica whose primary is known.
     pub(crate) fn begin_manual(&mut self, primary: NodeId, force: bool) {
         self.end_manual();
-        let until = self.now.mono + PATIENCE;
+        let until = self.now.mono + TIMEOUT;
         self.manual = Manual::Taking { goal: None, may_start: force, until };
         // The operator's command does not wait for the delay after a failed election.
         self.election = crate::election::Election::default();

@@ -14,7 +14,7 @@ use quorate_client::{Client, Reply};
 
 const SLOTS: u16 = 16384;
 /// The timeout for an answer, and for a connection.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay after a refused or broken attempt.
 const RETRY: Duration = Duration::from_millis(2);
 /// The number of values to read back at a time.
@@ -81,7 +81,7 @@ fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 fn connect(port: u16) -> std::io::Result<Client> {
-    Client::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port)), PATIENCE)
+    Client::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, port)), TIMEOUT)
 }
 
 fn slots_by(port: u16) -> Result<Vec<u16>> {

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, bail, ensure};
 use quorate_client::{Client, Reply};
 
 /// The timeout for every command of the demonstration. WAIT gets a shorter one.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(crate) struct Node {
@@ -137,7 +137,7 @@ impl Node {
         let (reply, client) = match answered {
             Some(answered) => answered,
             None => {
-                let mut client = Client::connect(self.address(), PATIENCE).with_context(context)?;
+                let mut client = Client::connect(self.address(), TIMEOUT).with_context(context)?;
                 (client.call(arguments).with_context(context)?, client)
             }
         };

@@ -13,7 +13,7 @@ use quorate_client::{Client, Reply};
 
 /// The number of requests that are sent before their replies are read.
 const DEPTH: u64 = 16;
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a refused or broken attempt.
 const RETRY: Duration = Duration::from_millis(5);
 
@@ -101,7 +101,7 @@ impl Shared {
 
     /// Writes until the connection breaks, a write is refused, or `stop` is set.
     fn write_to(&self, target: SocketAddr) -> std::io::Result<()> {
-        let mut client = Client::connect(target, PATIENCE)?;
+        let mut client = Client::connect(target, TIMEOUT)?;
         while !self.stop.load(Ordering::Acquire) {
             let first = self.acknowledged.load(Ordering::Acquire) + 1;
             for number in first..first + DEPTH {

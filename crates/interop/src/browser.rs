@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::server::{PATIENCE, free_port, pause};
+use crate::server::{TIMEOUT, free_port, pause};
 
 /// A browser with one window. It ends with the test.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub struct Browser {
 /// The server does not answer, or not in HTTP.
 pub fn http(port: u16, request: &str) -> std::io::Result<(u16, String, Vec<u8>)> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-    stream.set_read_timeout(Some(2 * PATIENCE))?;
+    stream.set_read_timeout(Some(2 * TIMEOUT))?;
     stream.write_all(request.as_bytes())?;
     let nonsense = || std::io::Error::from(std::io::ErrorKind::InvalidData);
     let mut answer = Vec::new();
@@ -67,7 +67,7 @@ impl Browser {
         driver.arg(format!("--port={port}")).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let driver = driver.spawn().expect("chromedriver can be started");
         let mut browser = Browser { driver, port, session: String::new() };
-        let deadline = Instant::now() + 2 * PATIENCE;
+        let deadline = Instant::now() + 2 * TIMEOUT;
         while !browser.try_ask("GET", "/status", &Value::Null).is_ok_and(|status| status["ready"] == true) {
             assert!(Instant::now() < deadline, "chromedriver does not answer");
             pause();
@@ -125,7 +125,7 @@ impl Browser {
                 return start.elapsed();
             }
             assert!(
-                start.elapsed() < 3 * PATIENCE,
+                start.elapsed() < 3 * TIMEOUT,
                 "timed out after 90 s waiting for {script}\n{}",
                 self.run("return document.body.innerText")
             );

@@ -8,7 +8,7 @@ use std::time::Instant;
 use quorate_client::{Client, Reply};
 use quorate_stdx::Rng;
 
-use crate::server::{PATIENCE, Server, await_that, free_port};
+use crate::server::{Server, TIMEOUT, await_that, free_port};
 
 pub struct Cluster {
     /// Primaries first, then replicas: with N primaries, the node at `index` follows the one at `index % N`. `None` if
@@ -131,7 +131,7 @@ impl Router {
     /// # Panics
     /// If no node answers within 30 s.
     pub fn call(&mut self, key: &[u8], words: &[&[u8]]) -> Reply {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut to = self.owners.get(key).copied().unwrap_or(self.start);
         loop {
             assert!(Instant::now() < deadline, "no node answers {:?}", words.first().map(|word| word.escape_ascii()));
@@ -165,7 +165,7 @@ impl Router {
         let client = match self.clients.entry(to) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => {
-                let mut client = Client::connect(to, PATIENCE)?;
+                let mut client = Client::connect(to, TIMEOUT)?;
                 if let Some(password) = &self.password {
                     client.call(&["AUTH", password.as_str()])?;
                 }

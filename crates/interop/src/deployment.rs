@@ -10,7 +10,7 @@ use std::time::Instant;
 use quorate_client::{Client, Reply};
 
 use crate::peers::{Newer, newer_server};
-use crate::server::{PATIENCE, await_that, binary, free_port, is_redis_installed, pause};
+use crate::server::{TIMEOUT, await_that, binary, free_port, is_redis_installed, pause};
 
 /// The implementation that a process runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -93,7 +93,7 @@ impl Process {
     /// If it ends, or does not answer within 30 s.
     pub fn start(&mut self) {
         self.spawn();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while self.call(&["PING"]) != Some(Reply::Simple(b"PONG".to_vec())) {
             let ended = self.child.as_mut().is_none_or(|child| !matches!(child.try_wait(), Ok(None)));
             assert!(!ended, "the process on port {} has ended:\n{}", self.port(), self.log());
@@ -159,7 +159,7 @@ impl Process {
 
     /// Sends a request on a new connection; `None` if there is no reply.
     pub fn call(&self, words: &[&str]) -> Option<Reply> {
-        Client::connect(self.address(), PATIENCE).ok()?.call(words).ok()
+        Client::connect(self.address(), TIMEOUT).ok()?.call(words).ok()
     }
 
     pub fn info(&self, section: &str, field: &str) -> Option<String> {

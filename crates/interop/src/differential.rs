@@ -34,7 +34,7 @@ pub const WANTED: f64 = 0.999;
 /// second, blocked clients get their replies closer to their timeouts.
 const OPTIONS: &[&str] = &["--proto-max-bulk-len", "1048576", "--databases", "4", "--hz", "500"];
 /// Longest wait for a reply. No request needs that long.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Most requests of a session. New sessions also choose the protocol version anew.
 const SESSION: usize = 300;
 
@@ -86,7 +86,7 @@ struct Session {
 impl Session {
     fn begin(servers: &[Server; 3], protocol: &str) -> Session {
         let clients = servers.each_ref().map(|server| {
-            let mut client = Client::connect(server.address(), PATIENCE).expect("the server accepts connections");
+            let mut client = Client::connect(server.address(), TIMEOUT).expect("the server accepts connections");
             CLEAN.iter().for_each(|words| expect_success(&mut client, words));
             expect_success(&mut client, &["HELLO", protocol]);
             client

@@ -33,7 +33,7 @@ pub fn are_possible() -> bool {
 
 /// The directives of a server whose replies wait for its disk.
 const SYNCS_ALWAYS: &str = "appendonly yes\nappendfsync always\n";
-/// The additional time of an fsync on a slow disk. Two of them fit into a client's patience.
+/// The additional time of an fsync on a slow disk. Two of them fit into a client's timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(80);
 /// The size of a clock's jump, in seconds.
 const JUMP: i64 = 3600;

@@ -28,4 +28,4 @@ pub mod soak;
 pub mod steady;
 
 pub use checker::{Model, Record, linearize};
-pub use server::{PATIENCE, Server, await_that, binary, free_port, is_measurement, is_redis_installed, pause};
+pub use server::{Server, TIMEOUT, await_that, binary, free_port, is_measurement, is_redis_installed, pause};

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::browser::http;
 use crate::faults::Lan;
-use crate::server::{PATIENCE, await_that, binary};
+use crate::server::{TIMEOUT, await_that, binary};
 
 /// Makes the file system of a container, which only this process sees, and runs the command there. Arguments: an empty folder, the
 /// user ID, pairs of a file or folder and its path in the container, `--`, and the command.
@@ -236,7 +236,7 @@ impl Pods {
         let password = self.password();
         let ask = || {
             let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-            let mut client = Client::connect_over(address, self.tls.as_ref(), PATIENCE).ok()?;
+            let mut client = Client::connect_over(address, self.tls.as_ref(), TIMEOUT).ok()?;
             client.call(&["AUTH", password.as_str()]).ok()?;
             client.call(words).ok()
         };

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use rustix::pty::{OpenptFlags, grantpt, ioctl_tiocgptpeer, openpt, unlockpt};
 use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 
-use crate::server::{PATIENCE, pause};
+use crate::server::{TIMEOUT, pause};
 
 /// A program and its terminal. The program is killed with the test.
 pub struct PseudoTerminal {
@@ -67,7 +67,7 @@ impl PseudoTerminal {
     /// # Panics
     /// If the program ends, or the screen does not show it within 60 s. The message contains the screen.
     pub fn await_text(&mut self, text: &str) {
-        let deadline = Instant::now() + 2 * PATIENCE;
+        let deadline = Instant::now() + 2 * TIMEOUT;
         while !self.text().contains(text) {
             let ended = self.child.try_wait().expect("it is a child process");
             assert!(ended.is_none() && Instant::now() < deadline, "screen lacks {text}; {ended:?}\n{}", self.text());
@@ -106,7 +106,7 @@ impl PseudoTerminal {
     /// If it runs for another 60 s. Also if it leaves the terminal in raw mode, on the alternate screen or without a
     /// cursor.
     pub fn end(mut self) -> ExitStatus {
-        let deadline = Instant::now() + 2 * PATIENCE;
+        let deadline = Instant::now() + 2 * TIMEOUT;
         let status = loop {
             if let Some(status) = self.child.try_wait().expect("it is a child process") {
                 break status;

@@ -13,7 +13,7 @@ use quorate_client::{Client, Reply};
 use crate::peers::{Newer, newer_server};
 
 /// Time limit for an operation that normally ends at once.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Whether `QUORATE_MEASURE` is set. Tests then use their full load, and require limits of time that only an idle machine
 /// can keep.
@@ -31,7 +31,7 @@ pub fn pause() {
 /// # Panics
 /// If that takes more than 60 s.
 pub fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + 2 * PATIENCE;
+    let deadline = Instant::now() + 2 * TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "timed out after 60 s waiting until {what}");
         pause();
@@ -198,9 +198,9 @@ impl Server {
     }
 
     fn await_ready(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let is_ready = |address| {
-            let mut client = Client::connect(address, PATIENCE).ok()?;
+            let mut client = Client::connect(address, TIMEOUT).ok()?;
             client.call(&["PING"]).ok().filter(|reply| *reply == Reply::Simple(b"PONG".to_vec()))
         };
         while is_ready(self.address()).is_none() {
@@ -230,7 +230,7 @@ impl Server {
     /// # Panics
     /// If the server refuses the connection.
     pub fn connect(&self) -> Client {
-        Client::connect(self.address(), PATIENCE).expect("the server accepts connections")
+        Client::connect(self.address(), TIMEOUT).expect("the server accepts connections")
     }
 }
 

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Reply;
 use quorate_stdx::Rng;
 
-use crate::server::{PATIENCE, Server, await_that};
+use crate::server::{Server, TIMEOUT, await_that};
 
 pub use flatness::{FlatnessReport, Sample};
 pub use load::Latency;
@@ -171,7 +171,7 @@ fn operate(primary: &Server, guest: &mut Option<Server>, number: u32, rng: &mut 
 
 /// Waits up to 60 s until all nodes hold the same data and no key can expire any more. Returns their digests.
 fn equal_digests(primary: &Server, replicas: &[&Server]) -> Vec<String> {
-    let deadline = Instant::now() + 2 * PATIENCE;
+    let deadline = Instant::now() + 2 * TIMEOUT;
     loop {
         // Check this first: keys that expire while the digests are computed may be in some of them.
         let is_settled = load::ends_by_itself(|words| ask(primary, words));

@@ -14,7 +14,7 @@ use std::{fmt, io};
 
 use quorate_client::{Client, Reply};
 
-use crate::{PATIENCE, await_that, pause};
+use crate::{TIMEOUT, await_that, pause};
 
 const KEYS: usize = 500;
 
@@ -24,7 +24,7 @@ pub struct Plan {
     /// Requests per second.
     pub rate: u32,
     /// A connection counts as broken after this time without a reply.
-    pub patience: Duration,
+    pub timeout: Duration,
     pub password: Option<String>,
 }
 
@@ -127,7 +127,7 @@ impl Writer {
             let requests = (next..next + KEYS).map(|number| (number % KEYS, begun + interval * number as u32));
             let mut open: Vec<Request> = requests.take_while(|(_, due)| *due <= now).collect();
             while let Some((first, _)) = open.first() {
-                assert!(now.elapsed() < PATIENCE, "no node takes a write: {:?}", self.report.errors);
+                assert!(now.elapsed() < TIMEOUT, "no node takes a write: {:?}", self.report.errors);
                 let to = self.counters[*first].owner;
                 let batch: Vec<Request> = open.extract_if(.., |(key, _)| self.counters[*key].owner == to).collect();
                 open.extend(self.send(to, batch));
@@ -168,7 +168,7 @@ impl Writer {
         let client = match self.clients.entry(to) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(place) => {
-                let mut client = Client::connect(to, self.plan.patience)?;
+                let mut client = Client::connect(to, self.plan.timeout)?;
                 if let Some(password) = &self.plan.password {
                     client.call(&["AUTH", password])?;
                 }

@@ -8,7 +8,7 @@ use std::process::Command;
 use quorate_client::{Client, Reply};
 use quorate_interop::deployment::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, NAME, Process};
-use quorate_interop::{PATIENCE, Server, await_that};
+use quorate_interop::{Server, TIMEOUT, await_that};
 
 fn text(reply: &Reply) -> String {
     match reply {
@@ -317,7 +317,7 @@ fn users_outlive_a_restart_in_either_file() {
     server.kill();
     server.start();
     assert_eq!(text(&server.call(&flush).unwrap()), denied);
-    let mut client = Client::connect(server.address(), PATIENCE).unwrap();
+    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
     assert_eq!(call(&mut client, "AUTH u p"), "OK");
     assert_eq!(text(&server.call(&["ACL", "SETUSER", "u", "+ping"]).unwrap()), "OK");
     assert_eq!(call(&mut client, "PING"), "PONG");
@@ -443,7 +443,7 @@ fn sentinels_of_either_make_talk_to_each_other_as_a_user() {
 fn a_sentinel_has_users_too() {
     let lines = "sentinel monitor mymaster 127.0.0.1 1 1\nuser ops on >p +sentinel|masters +ping &+odown";
     let mut sentinel = Process::sentinel(Ours, lines);
-    let mut client = Client::connect(sentinel.address(), PATIENCE).unwrap();
+    let mut client = Client::connect(sentinel.address(), TIMEOUT).unwrap();
     for (request, expected) in [
         ("AUTH ops wrong", "-WRONGPASS invalid username-password pair or user is disabled."),
         ("AUTH ops p", "OK"),

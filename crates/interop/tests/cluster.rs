@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{PATIENCE, Server, await_that};
+use quorate_interop::{Server, TIMEOUT, await_that};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Maker {
@@ -56,7 +56,7 @@ impl Nodes {
     }
 
     fn await_all(&self, what: &str, is_so: impl Fn(&Server) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.running().all(&is_so) {
             assert!(
                 Instant::now() < deadline,
@@ -143,7 +143,7 @@ fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
     // Our replica must take over long before the node timeout of 15 s.
     nodes.0[1] = None;
     let killed = Instant::now();
-    let deadline = killed + PATIENCE;
+    let deadline = killed + TIMEOUT;
     while !keys.iter().all(|key| nodes.set(key, "2")) {
         assert!(Instant::now() < deadline, "{}", nodes.node(0).log());
     }
@@ -168,7 +168,7 @@ fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
     nodes.await_all("all know each other", |node| {
         call(&mut node.connect(), "CLUSTER INFO").contains("cluster_known_nodes:4")
     });
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while call(&mut client, &format!("CLUSTER REPLICATE {primary}")) != "OK" {
         assert!(Instant::now() < deadline, "{}", nodes.node(3).log());
         quorate_interop::pause();
@@ -177,7 +177,7 @@ fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
         assert!(Instant::now() < deadline, "{}", nodes.node(3).log());
     }
     nodes.0[0] = None;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !keys.iter().all(|key| nodes.get(key).as_deref() == Some("1")) {
         assert!(Instant::now() < deadline, "{}", nodes.node(3).log());
         quorate_interop::pause();
@@ -202,7 +202,7 @@ fn a_primary_that_is_back_at_once_with_nothing_yields_to_a_replica_that_has_ever
     println!("back after {:?}", began.elapsed());
     let mut first = nodes.node(0).connect();
     assert!(matches!(first.call(&["SET", "key:0", "2"]).unwrap(), Reply::Error(_)), "the node must refuse writes");
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !keys.iter().all(|key| nodes.get(key).as_deref() == Some("1")) {
         assert!(Instant::now() < deadline, "{}", nodes.node(0).log());
         quorate_interop::pause();
@@ -232,7 +232,7 @@ fn a_manual_failover_swaps_our_node_and_a_real_one_and_loses_nothing() {
     assert!(keys.iter().all(|key| nodes.set(key, "1")));
     for replica in [3, 4] {
         assert_eq!(call(&mut nodes.node(replica).connect(), "CLUSTER FAILOVER"), "OK");
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !call(&mut nodes.node(replica).connect(), "INFO replication").contains("role:master") {
             assert!(Instant::now() < deadline, "{}", nodes.node(replica).log());
             quorate_interop::pause();

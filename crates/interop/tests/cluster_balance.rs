@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate_interop::cluster::{Cluster, call};
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{PATIENCE, Server, await_that, binary, free_port, is_measurement};
+use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port, is_measurement};
 
 const OPTIONS: [&str; 6] = ["--cluster-balance", "yes", "--cluster-node-timeout", "3000", "--network-threads", "1"];
 /// The new nodes must have work after this time.
@@ -67,8 +67,7 @@ fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client(
     redis.iter().for_each(|redis| join(&cluster, redis));
     await_that("the balance has a coordinator", || has_state(&cluster, "balanced"));
     let rate = if is_measurement() { 20_000 } else { 2000 };
-    let client =
-        Steady::start(Plan { seeds: vec![cluster.node(0).address()], rate, patience: PATIENCE, password: None });
+    let client = Steady::start(Plan { seeds: vec![cluster.node(0).address()], rate, timeout: TIMEOUT, password: None });
     let took = grow_and_shrink(&mut cluster);
     cluster.nodes[3] = None;
     let known = (4 + usize::from(redis.is_some())).to_string();

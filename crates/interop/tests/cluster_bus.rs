@@ -11,14 +11,14 @@ use std::time::Instant;
 use quorate_client::{Client, Reply};
 use quorate_cluster::packet::{self, Body, Header, Heartbeat, Packet};
 use quorate_cluster::{Epoch, NodeFlags, NodeId, Slots};
-use quorate_interop::{PATIENCE, Server, await_that, binary, free_port};
+use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port};
 use quorate_stdx::Rng;
 
 struct Link(TcpStream);
 
 impl Link {
     fn new(stream: TcpStream) -> Link {
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Link(stream)
     }
 
@@ -43,7 +43,7 @@ impl Link {
     }
 
     fn await_packet(&mut self, header: &Header, mut is_wanted: impl FnMut(&Packet) -> bool) -> Packet {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             assert!(Instant::now() < deadline, "the expected packet does not arrive");
             let packet = self.receive();

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{PATIENCE, Server};
+use quorate_interop::{Server, TIMEOUT};
 use redis::cluster::ClusterClient;
 use redis::{Commands, RedisResult};
 
@@ -32,7 +32,7 @@ fn form() -> Option<Vec<Option<Server>>> {
         return None;
     };
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let is_well = |node: &Server| {
         let replication = call(node, "INFO replication");
         let follows = replication.contains("role:master") || replication.contains("master_link_status:up");
@@ -98,7 +98,7 @@ fn redis_rs_rides_through_a_failover_and_through_slots_that_move() {
                     break;
                 }
                 Err(error) => {
-                    assert!(killed.elapsed() < PATIENCE, "{error}");
+                    assert!(killed.elapsed() < TIMEOUT, "{error}");
                     // A connection of redis-rs keeps trying the node that it knows, so its user has to open a new one.
                     if let Ok(fresh) = client.get_connection() {
                         connection = fresh;

@@ -262,7 +262,7 @@ fn two_nodes_and_a_witness_survive_the_loss_of_any_one() {
         for (victim, name) in ["witness", "primary", "replica"].into_iter().enumerate() {
             let nodes = shard_with_witness();
             let seeds = nodes.iter().map(Server::address).collect();
-            let client = Steady::start(Plan { seeds, rate: 4000, patience: Duration::from_millis(50), password: None });
+            let client = Steady::start(Plan { seeds, rate: 4000, timeout: Duration::from_millis(50), password: None });
             kill_process(Pid::from_raw(nodes[victim].pid().try_into().unwrap()).unwrap(), signal).unwrap();
             await_that("the others agree", || ask(&nodes[(victim + 1) % 3], "CLUSTER NODES").contains(",fail "));
             let report = client.finish();

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{Cluster, call, slot};
-use quorate_interop::{PATIENCE, Server, await_that, free_port};
+use quorate_interop::{Server, TIMEOUT, await_that, free_port};
 
 const SLOTS: u16 = 1000;
 const WRITERS: usize = 4;
@@ -44,7 +44,7 @@ fn keys(count: usize) -> Vec<String> {
 }
 
 fn fill(address: SocketAddr, keys: &[String]) {
-    let mut client = Client::connect(address, PATIENCE).unwrap();
+    let mut client = Client::connect(address, TIMEOUT).unwrap();
     for chunk in keys.chunks(1000) {
         chunk.iter().for_each(|key| client.push(&["SET", key.as_str(), "0"]));
         client.flush().unwrap();
@@ -63,7 +63,7 @@ struct Seen {
 /// The clock alone determines when a batch is due, and its wait counts from then. So a late batch also adds to the waits
 /// of those after it.
 fn write(places: [SocketAddr; 2], keys: &[String], seed: u64, rate: usize, stop: &AtomicBool) -> Seen {
-    let mut clients = places.map(|place| Client::connect(place, PATIENCE).unwrap());
+    let mut clients = places.map(|place| Client::connect(place, TIMEOUT).unwrap());
     let mut owner = vec![0_usize; keys.len()];
     let mut seen = Seen { counts: vec![0; keys.len()], ..Seen::default() };
     let mut rng = quorate_stdx::Rng::new(seed);
@@ -256,7 +256,7 @@ fn a_huge_value_moves_and_nobody_waits_for_it() {
         if round.is_multiple_of(50) && has_succeeded(&mut ask) {
             break;
         }
-        assert!(begun.elapsed() < 3 * PATIENCE);
+        assert!(begun.elapsed() < 3 * TIMEOUT);
     }
     let took = begun.elapsed();
     assert_eq!(call(&mut cluster.node(to).connect(), &format!("HLEN {huge}")), fields.to_string());

@@ -10,13 +10,13 @@ import time
 import redis
 from redis.cluster import ClusterNode, RedisCluster
 
-PATIENCE = 120
+TIMEOUT = 120
 KEYS = 200
 
 nodes = [ClusterNode("127.0.0.1", int(word)) for word in sys.argv[2:]]
 # The library must not repeat a write whose reply was lost, because the server may have executed it already.
 client = RedisCluster(startup_nodes=nodes, socket_timeout=2, require_full_coverage=False, cluster_error_retry_attempts=0)
-deadline = time.monotonic() + PATIENCE
+deadline = time.monotonic() + TIMEOUT
 counts, errors = [0] * KEYS, [0] * KEYS
 turn = 0
 while turn <= KEYS or not os.path.exists(sys.argv[1]):

@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{Cluster, call, slot};
-use quorate_interop::{PATIENCE, Server, await_that, binary, free_port};
+use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port};
 
 fn manage(words: &[&str]) -> Option<(bool, String)> {
     let mut command = Command::new("redis-cli");
@@ -192,7 +192,7 @@ fn errors_that_tools_compare_are_those_of_redis() {
 fn a_migration_is_listed_with_its_ranges_as_tools_write_them() {
     let cluster = Cluster::form(2, 0, &[]);
     let to = cluster.id(1);
-    let mut client = Client::connect(cluster.node(0).address(), PATIENCE).unwrap();
+    let mut client = Client::connect(cluster.node(0).address(), TIMEOUT).unwrap();
     let words = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", "5", "7", "7", "NODE", &to];
     assert_eq!(client.call(&words).unwrap(), Reply::Simple(b"OK".to_vec()));
     await_that("the migration ends", || {

@@ -7,14 +7,14 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Instant;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{PATIENCE, Server};
+use quorate_interop::{Server, TIMEOUT};
 
 #[test]
 fn an_end_right_behind_the_last_request_is_noticed_at_once() {
     let server = Server::start(&["--network-threads", "1"]);
     for _ in 0..50 {
         let mut stream = TcpStream::connect(server.address()).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream.write_all(b"PING\r\n").unwrap();
         stream.shutdown(Shutdown::Write).unwrap();
         let mut answer = Vec::new();
@@ -26,14 +26,14 @@ fn an_end_right_behind_the_last_request_is_noticed_at_once() {
 #[test]
 fn a_greeting_names_the_zone_if_there_is_one() {
     let server = Server::start(&["--availability-zone", "eu-1b"]);
-    let mut client = Client::connect(server.address(), PATIENCE).unwrap();
+    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
     let mut greeting = || match client.call(&["HELLO"]) {
         Ok(Reply::Array(items)) => items,
         other => panic!("the reply to HELLO must be an array, not {other:?}"),
     };
     let with_zone = greeting();
     assert_eq!(with_zone[14..], [Reply::Bulk(b"availability_zone".into()), Reply::Bulk(b"eu-1b".into())]);
-    Client::connect(server.address(), PATIENCE).unwrap().call(&["CONFIG", "SET", "availability-zone", ""]).unwrap();
+    Client::connect(server.address(), TIMEOUT).unwrap().call(&["CONFIG", "SET", "availability-zone", ""]).unwrap();
     assert_eq!(greeting().len(), 14);
 }
 
@@ -47,19 +47,19 @@ fn info(client: &mut Client, field: &str) -> u64 {
 #[test]
 fn the_largest_clients_go_when_all_hold_too_much_and_no_others() {
     let server = Server::start(&["--network-threads", "4", "--maxmemory-clients", "10mb"]);
-    let mut observer = Client::connect(server.address(), PATIENCE).unwrap();
+    let mut observer = Client::connect(server.address(), TIMEOUT).unwrap();
     observer.call(&["CLIENT", "NO-EVICT", "ON"]).unwrap();
     // The server has to hold an incomplete request, so each of these clients takes that much memory.
     let begin = |megabytes: usize| {
         let mut stream = TcpStream::connect(server.address()).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let len = megabytes << 20;
         stream.write_all(format!("*2\r\n$4\r\nECHO\r\n${}\r\n", len + 1).as_bytes()).unwrap();
         stream.write_all(&vec![b'x'; len]).unwrap();
         stream
     };
     let held = |observer: &mut Client, megabytes: u64| {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while info(observer, "mem_clients_normal") < megabytes << 20 {
             assert!(Instant::now() < deadline, "the server does not read what was sent");
         }

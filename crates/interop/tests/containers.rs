@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use quorate_client::{Client, Reply};
 use quorate_interop::deployment::{Make, Process};
 use quorate_interop::local::Local;
-use quorate_interop::{PATIENCE, await_that, binary, free_port, peers};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port, peers};
 use rustix::process::{Pid, Signal, kill_process};
 
 fn deploy(path: &str) -> PathBuf {
@@ -115,7 +115,7 @@ fn a_sentinel_that_restarts_keeps_its_identity_and_its_vote() {
     let script = script.replace("primary 6379 2", &format!("127.0.0.1 {} 1", server.port()));
     let place = tempfile::tempdir().unwrap();
     let ask = |words: &[&str]| {
-        let mut client = Client::connect(([127, 0, 0, 1], port).into(), PATIENCE).ok()?;
+        let mut client = Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).ok()?;
         client.call(words).ok().filter(|reply| !matches!(reply, Reply::Error(_)))
     };
     let identity = || ask(&["SENTINEL", "MYID"]);

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{PATIENCE, Server, binary, dataset};
+use quorate_interop::{Server, TIMEOUT, binary, dataset};
 use quorate_stdx::Rng;
 
 const WRITERS: u64 = 4;
@@ -50,7 +50,7 @@ fn info(server: &Server, section: &str, field: &str) -> String {
 }
 
 fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !holds() {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::yield_now();

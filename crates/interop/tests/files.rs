@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 use quorate_client::{Client, Reply};
 use quorate_interop::deployment::Make::Ours;
 use quorate_interop::deployment::{NAME, Process};
-use quorate_interop::{PATIENCE, await_that, binary, free_port};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port};
 
 /// Mounts each file before `--` on itself, as containers do. It can then be written but not replaced.
 const MOUNT: &str = "while [ \"$1\" != -- ]; do mount --bind \"$1\" \"$1\" || exit 9; shift; done; shift; exec \"$@\"";
@@ -49,7 +49,7 @@ impl Node {
     }
 
     fn ask(&self, words: &[&str]) -> Option<Reply> {
-        Client::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, self.port)), PATIENCE).ok()?.call(words).ok()
+        Client::connect(SocketAddr::from((Ipv4Addr::LOCALHOST, self.port)), TIMEOUT).ok()?.call(words).ok()
     }
 
     fn must(&self, words: &[&str]) -> Reply {

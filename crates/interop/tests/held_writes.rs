@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{Cluster, call};
-use quorate_interop::{PATIENCE, Server, await_that, free_port};
+use quorate_interop::{Server, TIMEOUT, await_that, free_port};
 
 fn info(server: &Server, field: &str) -> String {
     let text = call(&mut server.connect(), "INFO replication");
@@ -107,7 +107,7 @@ fn pair() -> Option<(Server, Server)> {
 
 /// The large writes make the replica lag, so that WAIT has to wait.
 fn wait_on_and_on(node: &Server, key: usize, stop: &AtomicBool) {
-    let Ok(mut client) = Client::connect(node.address(), PATIENCE) else { return };
+    let Ok(mut client) = Client::connect(node.address(), TIMEOUT) else { return };
     let (key, value) = (format!("key:{key}"), "x".repeat(200_000));
     while !stop.load(Ordering::Relaxed) {
         let written = client.call(&["SET", &key, &value]);

@@ -13,7 +13,7 @@ use quorate_interop::cluster::Router;
 use quorate_interop::faults::{Lan, are_possible};
 use quorate_interop::pods::{Pods, render};
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{PATIENCE, await_that, is_measurement};
+use quorate_interop::{TIMEOUT, await_that, is_measurement};
 use serde_json::{Value, json};
 
 /// The manifests of a release. `None` if Helm is not installed.
@@ -234,7 +234,7 @@ fn a_shard_without_volumes_restarts_pod_by_pod_and_keeps_its_keys() {
         Some([(host, replica), (primary, format!("quorate-{primary}"))])
     });
     let seeds = (0..6).map(|host| (Lan::ip(host), 6379).into()).collect();
-    let plan = Plan { seeds, rate: 2000, patience: PATIENCE, password: Some(pods.password()) };
+    let plan = Plan { seeds, rate: 2000, timeout: TIMEOUT, password: Some(pods.password()) };
     let client = pods.within("quorate-0", || Steady::start(plan));
     let mut order = shard.unwrap().to_vec();
     if is_measurement() {

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Instant;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{PATIENCE, Server};
+use quorate_interop::{Server, TIMEOUT};
 
 const NOTHING: &[u8] = b"REDIS0009\xff\0\0\0\0\0\0\0\0";
 const MARK: &str = "0123456789abcdef0123456789abcdef01234567";
@@ -79,7 +79,7 @@ fn begin(answer: Vec<u8>, close: bool) -> (u16, Receiver<()>) {
 
 /// The replica may have asked for another snapshot, which takes a moment to load.
 fn loaded(client: &mut Client, command: &str) -> Reply {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match client.call(&[command]).unwrap() {
             Reply::Error(error) if error.starts_with(b"LOADING") && Instant::now() < deadline => {}
@@ -97,7 +97,7 @@ fn suffer(name: &str, answer: Vec<u8>, close: bool, keys_left: i64) {
     let (port, hears) = begin(answer, close);
     client.call(&["REPLICAOF", "127.0.0.1", &port.to_string()]).unwrap();
     for time in ["asks", "comes back"] {
-        hears.recv_timeout(PATIENCE).unwrap_or_else(|_| panic!("{name}: the replica never {time}"));
+        hears.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("{name}: the replica never {time}"));
     }
     assert_eq!(loaded(&mut client, "PING"), Reply::Simple(b"PONG".to_vec()), "{name}");
     let memory = client.call(&["INFO", "memory"]).unwrap();

@@ -7,11 +7,11 @@ use std::net::{SocketAddr, TcpStream};
 
 use quorate_client::Reply;
 use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{PATIENCE, Server, await_that};
+use quorate_interop::{Server, TIMEOUT, await_that};
 
 fn answer_until_closed(to: SocketAddr, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(to).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(bytes).unwrap();
     let mut answer = Vec::new();
     match stream.read_to_end(&mut answer) {

@@ -4,11 +4,11 @@ const assert = require("node:assert/strict");
 const { once } = require("node:events");
 const Redis = require("ioredis");
 
-const PATIENCE = 30_000;
+const TIMEOUT = 30_000;
 const port = Number(process.argv[2]);
 
 async function waitUntil(look, what) {
-  const deadline = Date.now() + PATIENCE;
+  const deadline = Date.now() + TIMEOUT;
   while (!(await look())) {
     assert(Date.now() < deadline, `timed out waiting until ${what}`);
   }
@@ -54,7 +54,7 @@ async function main() {
   assert.equal(await client.double("counter", 1), 42);
 
   // A blocking pop gets an element that is pushed later.
-  const popped = other.blpop("queue", PATIENCE / 1000);
+  const popped = other.blpop("queue", TIMEOUT / 1000);
   await waitUntil(async () => (await client.info("clients")).includes("blocked_clients:1"), "a client is blocked");
   await client.rpush("queue", "element");
   assert.deepEqual(await popped, ["queue", "element"]);
@@ -78,7 +78,7 @@ async function main() {
 const timer = setTimeout(() => {
   console.error("timed out");
   process.exit(1);
-}, 2 * PATIENCE);
+}, 2 * TIMEOUT);
 main().then(
   () => clearTimeout(timer),
   (error) => {

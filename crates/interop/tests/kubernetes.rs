@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use quorate_client::{Client, Reply};
 use quorate_interop::browser::http;
 use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{PATIENCE, await_that, binary, free_port, peers};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port, peers};
 use serde_json::Value;
 
 /// The configuration has to quote these characters.
@@ -109,7 +109,7 @@ impl Pod {
 }
 
 fn ask(port: u16, words: &[&str]) -> Option<Reply> {
-    let mut client = Client::connect(([127, 0, 0, 1], port).into(), PATIENCE).ok()?;
+    let mut client = Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).ok()?;
     client.call(&["AUTH", PASSWORD]).ok()?;
     client.call(words).ok()
 }

@@ -8,7 +8,7 @@
 
 use std::process::Command;
 
-use quorate_interop::{PATIENCE, Server, peers};
+use quorate_interop::{Server, TIMEOUT, peers};
 use redis::{Commands, Connection, RedisResult, Script};
 
 fn run(mut program: Command, server: &Server) {
@@ -38,8 +38,8 @@ fn ioredis_gets_on_with_the_server() {
 
 fn connect(server: &Server, parameters: &str) -> Connection {
     let client = redis::Client::open(format!("redis://127.0.0.1:{}/{parameters}", server.port())).unwrap();
-    let connection = client.get_connection_with_timeout(PATIENCE).unwrap();
-    connection.set_read_timeout(Some(PATIENCE)).unwrap();
+    let connection = client.get_connection_with_timeout(TIMEOUT).unwrap();
+    connection.set_read_timeout(Some(TIMEOUT)).unwrap();
     connection
 }
 
@@ -98,7 +98,7 @@ fn wait_for_an_element(connection: &mut Connection, server: &Server, parameters:
 fn subscribe(server: &Server) {
     let mut listening = connect(server, "");
     let mut subscription = listening.as_pubsub();
-    subscription.set_read_timeout(Some(PATIENCE)).unwrap();
+    subscription.set_read_timeout(Some(TIMEOUT)).unwrap();
     subscription.subscribe("news").unwrap();
     subscription.psubscribe("n*").unwrap();
     let receivers: i64 = connect(server, "").publish("news", "hello").unwrap();
@@ -110,7 +110,7 @@ fn subscribe(server: &Server) {
 }
 
 fn wait_until<T: std::fmt::Debug>(mut look: impl FnMut() -> T, is_reached: impl Fn(&T) -> bool) {
-    let deadline = std::time::Instant::now() + PATIENCE;
+    let deadline = std::time::Instant::now() + TIMEOUT;
     loop {
         let seen = look();
         if is_reached(&seen) {

@@ -12,7 +12,7 @@ use quorate_client::{Client, Reply};
 use quorate_interop::browser::http;
 use quorate_interop::deployment::{Deployment, Make, NAME, Process};
 use quorate_interop::local::Local;
-use quorate_interop::{PATIENCE, await_that, binary, free_port, is_redis_installed};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port, is_redis_installed};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -114,7 +114,7 @@ fn a_demonstration_can_be_watched_on_the_dashboard() {
 }
 
 fn call(port: u16, words: &[&str]) -> Reply {
-    Client::connect(([127, 0, 0, 1], port).into(), PATIENCE).unwrap().call(words).unwrap()
+    Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).unwrap().call(words).unwrap()
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn a_node_that_is_cut_off_hears_nothing_and_catches_up_when_it_is_joined() {
     await_that("the other replica has the key", || get(other) == value("1"));
     await_that("the primary hears from only one replica", || {
         // WAIT only covers writes of its own connection, so the client must write first.
-        let mut client = Client::connect(([127, 0, 0, 1], primary).into(), PATIENCE).unwrap();
+        let mut client = Client::connect(([127, 0, 0, 1], primary).into(), TIMEOUT).unwrap();
         client.call(&["SET", "b", "1"]).unwrap();
         client.call(&["WAIT", "2", "300"]).unwrap() == Reply::Int(1)
     });

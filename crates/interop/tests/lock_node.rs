@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{PATIENCE, Server, binary};
+use quorate_interop::{Server, TIMEOUT, binary};
 
 fn ask(client: &mut Client, line: &str) -> Reply {
     client.call(&line.split(' ').collect::<Vec<_>>()).unwrap()
@@ -34,7 +34,7 @@ fn after_a_start_without_proof_locks_are_refused_until_the_longest_is_over() {
         text.windows(10).any(|part| part == b"QUARANTINE")));
     assert_eq!(ask(&mut client, "SET other value"), ok());
     while ask(&mut client, "SET r token NX PX 60000") != ok() {
-        assert!(started.elapsed() < PATIENCE, "the quarantine does not end");
+        assert!(started.elapsed() < TIMEOUT, "the quarantine does not end");
     }
     assert!(started.elapsed() >= Duration::from_millis(1500));
     let server = Server::start(&["--lock-quarantine", "600000"]);
@@ -42,7 +42,7 @@ fn after_a_start_without_proof_locks_are_refused_until_the_longest_is_over() {
     assert!(is_refused(&ask(&mut client, "SET r token NX PX 100")));
     assert_eq!(ask(&mut client, "CONFIG SET lock-quarantine 0"), ok());
     while ask(&mut client, "SET r token NX PX 60000") != ok() {
-        assert!(started.elapsed() < PATIENCE, "CONFIG SET does not end the quarantine");
+        assert!(started.elapsed() < TIMEOUT, "CONFIG SET does not end the quarantine");
     }
 }
 
@@ -57,10 +57,10 @@ impl Stay {
         let mut command = Command::new(binary());
         command.args(["server", "--port", &port.to_string(), "--save", "", "--lock-quarantine", "600000", "--dir"]);
         let child = command.arg(place).stdout(Stdio::null()).stdin(Stdio::null()).spawn().unwrap();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let client = loop {
             let address = std::net::SocketAddr::from(([127, 0, 0, 1], port));
-            if let Ok(mut client) = Client::connect(address, PATIENCE)
+            if let Ok(mut client) = Client::connect(address, TIMEOUT)
                 && client.call(&["PING"]).is_ok_and(|reply| reply == Reply::Simple(b"PONG".to_vec()))
             {
                 break client;
@@ -109,7 +109,7 @@ fn a_jump_of_the_wall_clock_frees_no_lock_with_the_steady_clock() {
         assert_eq!(ask(&mut client, "SET r token NX PX 60000"), ok());
         assert_eq!(ask(&mut client, &format!("CONFIG SET wall-clock-offset {hour}")), ok());
         let exists = Reply::Int(i64::from(is_kept));
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !is_kept && ask(&mut client, "EXISTS r") != exists {
             assert!(Instant::now() < deadline, "the server does not notice the jump");
         }
@@ -120,7 +120,7 @@ fn a_jump_of_the_wall_clock_frees_no_lock_with_the_steady_clock() {
         assert_eq!(ask(&mut client, "SET r token NX PX 300"), ok());
         let begun = Instant::now();
         while ask(&mut client, "EXISTS r") != Reply::Int(0) {
-            assert!(begun.elapsed() < PATIENCE, "the lock does not expire");
+            assert!(begun.elapsed() < TIMEOUT, "the lock does not expire");
         }
         assert!(begun.elapsed() >= Duration::from_millis(290), "{clock}: {:?}", begun.elapsed());
     }

@@ -14,7 +14,7 @@ const name = process.env.LIBRARY;
 // Each connection sends 20 requests in this time, in milliseconds.
 const ROUND = 50;
 const SCRIPT = "return redis.call('INCR', KEYS[1])";
-const PATIENCE = 30_000;
+const TIMEOUT = 30_000;
 // Outside of a measurement, operations follow each other so fast that a worker may notice one during the next.
 const MOST_RECONNECTS = 'QUORATE_MEASURE' in process.env ? 1 : 2;
 
@@ -149,7 +149,7 @@ async function main() {
   await Promise.all(clients.map(work));
   const ended = performance.now();
   await library.push(clients[0], name);
-  while (!(message && element) && performance.now() < ended + PATIENCE) {
+  while (!(message && element) && performance.now() < ended + TIMEOUT) {
     await clients[0].publish(name, 'hello');
     await pause(ROUND);
   }

@@ -16,7 +16,7 @@ import redis
 from redis.cluster import ClusterNode, RedisCluster
 from redis.sentinel import Sentinel
 
-PATIENCE = 30
+TIMEOUT = 30
 SCRIPT = "return redis.call('INCR', KEYS[1])"
 # Each connection sends 20 requests in this time, in seconds.
 ROUND = 0.05
@@ -140,7 +140,7 @@ for worker in workers:
 ended = time.monotonic()
 assert len(lost) == connections, f"a thread has failed: {errors}"
 client.rpush("redis-py", "element")
-while any(waiter.is_alive() for waiter in waiters) and time.monotonic() < ended + PATIENCE:
+while any(waiter.is_alive() for waiter in waiters) and time.monotonic() < ended + TIMEOUT:
     client.publish("redis-py", "hello")
     time.sleep(ROUND)
 errors.update("a subscriber or a blocked client gets nothing" for waiter in waiters if waiter.is_alive())

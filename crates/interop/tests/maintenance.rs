@@ -28,7 +28,7 @@ use quorate_interop::cluster::slot;
 use quorate_interop::deployment::{Deployment, Make, NAME, Process};
 use quorate_interop::peers::{self, BackgroundWriter};
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{PATIENCE, await_that, binary, free_port, is_measurement};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port, is_measurement};
 use tempfile::NamedTempFile;
 
 const SERVER: &str = "repl-diskless-sync-delay 0\nenable-debug-command yes";
@@ -70,7 +70,7 @@ impl Clients {
         };
         let libraries = programs.into_iter().zip(connections).filter_map(start).collect();
         let seeds = servers.iter().map(Process::address).collect();
-        let plan = Plan { seeds, rate: 1000, patience: PATIENCE, password: None };
+        let plan = Plan { seeds, rate: 1000, timeout: TIMEOUT, password: None };
         Clients { libraries, bare: is_measurement().then(|| Steady::start(plan)), operations }
     }
 
@@ -278,7 +278,7 @@ fn the_connection_of_a_sentinel_is_never_relayed() {
     let [old, new] = pair();
     hand_over(&old, &new);
     for (name, role) in [("application", "master"), ("sentinel-01234567-cmd", "slave")] {
-        let mut client = Client::connect(old.address(), PATIENCE).unwrap();
+        let mut client = Client::connect(old.address(), TIMEOUT).unwrap();
         client.push(&["CLIENT", "SETNAME", name]);
         client.push(&["PUBLISH", "news", "hello"]);
         client.push(&["ROLE"]);
@@ -295,7 +295,7 @@ fn a_relayed_connection_ends_together_with_its_last_reply() {
     let [mut old, new] = pair();
     hand_over(&old, &new);
     let mut stream = TcpStream::connect(old.address()).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut reply = [0; 64];
     for count in 1..1_000_000 {
         stream.write_all(b"INCR counter\r\n").unwrap();
@@ -324,7 +324,7 @@ struct Listener {
 impl Listener {
     fn connect(to: SocketAddr) -> Listener {
         let stream = TcpStream::connect(to).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut listener = Listener { stream, messages: Vec::new() };
         listener.exchange("HELLO 3\r\nCLIENT MAINT_NOTIFICATIONS ON\r\n", b"+OK\r\n");
         listener.messages.clear();
@@ -364,7 +364,7 @@ fn the_parsers_of_client_libraries_understand_every_message() {
     // A shutdown waits for a replica that lags behind, until it is aborted.
     replica.signal("-STOP");
     assert_eq!(primary.call(&["SET", "key", "value"]), ok());
-    let mut operator = Client::connect(primary.address(), PATIENCE).unwrap();
+    let mut operator = Client::connect(primary.address(), TIMEOUT).unwrap();
     operator.push(&["SHUTDOWN"]);
     operator.flush().unwrap();
     listener.await_message("MIGRATING");

@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use quorate_client::{Client, Reply};
 use quorate_interop::deployment::{self, Process};
 use quorate_interop::peers::{Newer, newer_server};
-use quorate_interop::{PATIENCE, Server, await_that, free_port};
+use quorate_interop::{Server, TIMEOUT, await_that, free_port};
 
 /// The beginnings of names that are missing on purpose, with the reason.
 const KNOWN: &[(&str, &str)] = &[
@@ -132,7 +132,7 @@ impl Sentinel {
         std::fs::write(&file, lines).unwrap();
         let child = Command::new(program).arg(file).arg("--sentinel").stdout(Stdio::null()).spawn().unwrap();
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        let is_ready = || Client::connect(address, PATIENCE).is_ok_and(|mut client| client.call(&["PING"]).is_ok());
+        let is_ready = || Client::connect(address, TIMEOUT).is_ok_and(|mut client| client.call(&["PING"]).is_ok());
         let sentinel = Sentinel { child, address, _directory: directory };
         await_that("the Sentinel answers", is_ready);
         Some(sentinel)
@@ -153,7 +153,7 @@ fn watch() -> String {
 }
 
 fn names_of_sentinel(address: SocketAddr) -> BTreeSet<String> {
-    let mut client = Client::connect(address, PATIENCE).unwrap();
+    let mut client = Client::connect(address, TIMEOUT).unwrap();
     let mut names = names_in_info("sentinel", &mut client);
     names.extend(other_names("sentinel", &mut client));
     names
@@ -173,7 +173,7 @@ fn sentinels_have_all_names_that_both_newer_ones_have() {
 #[test]
 fn the_figures_of_a_sentinel_change() {
     let sentinel = Process::sentinel(deployment::Make::Ours, &watch());
-    let mut client = Client::connect(sentinel.address(), PATIENCE).unwrap();
+    let mut client = Client::connect(sentinel.address(), TIMEOUT).unwrap();
     let names = [
         "total_connections_received",
         "total_commands_processed",
@@ -187,7 +187,7 @@ fn the_figures_of_a_sentinel_change() {
         "eventloop_duration_cmd_sum",
     ];
     let before = names.map(|name| number(&mut client, name));
-    let mut other = Client::connect(sentinel.address(), PATIENCE).unwrap();
+    let mut other = Client::connect(sentinel.address(), TIMEOUT).unwrap();
     assert!(matches!(ask(&mut other, "NONE"), Reply::Error(_)));
     ask(&mut other, "SUBSCRIBE a b");
     for (name, before) in names.into_iter().zip(before) {

@@ -14,7 +14,7 @@ use std::time::Instant;
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{call, slot};
 use quorate_interop::peers::Newer;
-use quorate_interop::{PATIENCE, Server, await_that, binary, free_port, pause};
+use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port, pause};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Make {
@@ -78,10 +78,10 @@ impl Finder {
     /// Sends the words of `line`. `key` may be any key of the same slot.
     fn call(&mut self, key: &str, line: &str) -> Reply {
         let (words, slot) = (line.split(' ').collect::<Vec<_>>(), slot(key.as_bytes()));
-        let deadline = Instant::now() + 2 * PATIENCE;
+        let deadline = Instant::now() + 2 * TIMEOUT;
         let (mut to, mut asks) = (self.owners.get(&slot).copied().unwrap_or(self.known[0]), false);
         loop {
-            let client = self.clients.entry(to).or_insert_with(|| Client::connect(to, PATIENCE).unwrap());
+            let client = self.clients.entry(to).or_insert_with(|| Client::connect(to, TIMEOUT).unwrap());
             if asks {
                 client.call(&["ASKING"]).unwrap();
             }

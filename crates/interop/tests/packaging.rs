@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{PATIENCE, await_that, binary, free_port, peers};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port, peers};
 use serde_json::Value;
 
 fn deploy() -> PathBuf {
@@ -104,7 +104,7 @@ fn try_samples(program: &Path, examples: &Path, place: &Path) {
         Running(command.spawn().unwrap())
     };
     let ask = |port: u16, words: &[&str]| {
-        let mut client = Client::connect(([127, 0, 0, 1], port).into(), PATIENCE).ok()?;
+        let mut client = Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).ok()?;
         client.call(&["AUTH", "SECRET"]).ok()?;
         client.call(words).ok()
     };
@@ -155,10 +155,10 @@ fn install(package: &Path, layer: &Path) {
     let address = ([127, 0, 0, 1], port.parse().unwrap()).into();
     await_that("the installed server answers, or it can't be installed", || {
         let ask = |mut client: Client| client.call(&["SET", "key", "value"]).ok();
-        Client::connect(address, PATIENCE).ok().and_then(ask) == Some(Reply::Simple(b"OK".to_vec()))
+        Client::connect(address, TIMEOUT).ok().and_then(ask) == Some(Reply::Simple(b"OK".to_vec()))
             || running.0.try_wait().unwrap().is_some()
     });
-    if let Ok(mut client) = Client::connect(address, PATIENCE) {
+    if let Ok(mut client) = Client::connect(address, TIMEOUT) {
         let reply = client.call(&["SHUTDOWN", "SAVE"]);
         assert!(reply.is_err(), "the server did not shut down: {reply:?}");
     }

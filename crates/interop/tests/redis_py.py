@@ -6,16 +6,16 @@ import time
 
 import redis
 
-PATIENCE = 30
+TIMEOUT = 30
 
 
 def wait_until(look, what):
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while not look():
         assert time.monotonic() < deadline, "timed out waiting until " + what
 
 
-client = redis.Redis(port=int(sys.argv[1]), socket_timeout=PATIENCE)
+client = redis.Redis(port=int(sys.argv[1]), socket_timeout=TIMEOUT)
 assert client.ping()
 
 # Values of any bytes arrive unchanged.
@@ -70,11 +70,11 @@ assert client.eval("return {1, 'two', {3}}", 0) == [1, b"two", [3]]
 
 # A blocking pop gets an element that is pushed later.
 popped = []
-waiter = threading.Thread(target=lambda: popped.append(client.blpop(["queue"], timeout=PATIENCE)))
+waiter = threading.Thread(target=lambda: popped.append(client.blpop(["queue"], timeout=TIMEOUT)))
 waiter.start()
 wait_until(lambda: client.info("clients")["blocked_clients"] == 1, "a client is blocked")
 client.rpush("queue", "element")
-waiter.join(PATIENCE)
+waiter.join(TIMEOUT)
 assert [tuple(pair) for pair in popped] == [(b"queue", b"element")], popped
 assert client.blpop(["queue"], timeout=0.01) is None
 

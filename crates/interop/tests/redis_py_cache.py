@@ -8,22 +8,22 @@ import redis
 from redis.cache import CacheConfig
 from redis.connection import CacheProxyConnection
 
-PATIENCE = 30
+TIMEOUT = 30
 ROUNDS = 2000
 
 # redis-py only uses its cache with servers from 7.4 on. Our server reports an older version, but its tracking is good enough.
 CacheProxyConnection.MIN_ALLOWED_VERSION = "7.2.0"
 
 port = int(sys.argv[1])
-plain = redis.Redis(port=port, socket_timeout=PATIENCE)
+plain = redis.Redis(port=port, socket_timeout=TIMEOUT)
 
 
 def caching():
-    return redis.Redis(port=port, protocol=3, cache_config=CacheConfig(), socket_timeout=PATIENCE)
+    return redis.Redis(port=port, protocol=3, cache_config=CacheConfig(), socket_timeout=TIMEOUT)
 
 
 def wait_until(look, what):
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while not look():
         assert time.monotonic() < deadline, "timed out waiting until the cache reflects " + what
 
@@ -71,7 +71,7 @@ def read():
         if last == ROUNDS:
             return
         if ends:
-            deadline = time.monotonic() + PATIENCE
+            deadline = time.monotonic() + TIMEOUT
             while int(client.get("n")) != ROUNDS:
                 if time.monotonic() > deadline:
                     return failures.append(f"{last} stays in the cache")

@@ -15,7 +15,7 @@ use redis::AsyncCommands;
 
 const TTL: Duration = Duration::from_secs(10);
 /// Time limit of the whole test. It is long, because the machine may be busy.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 const CONTENDERS: u64 = 4;
 
 /// `QUORATE_SECTIONS` sets the number of critical sections.
@@ -57,14 +57,13 @@ fn contend(servers: &[Server], most: u64) {
         programs.push((name, program.stdout(Stdio::piped()).spawn().unwrap()));
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime
-        .block_on(async { tokio::time::timeout(PATIENCE, ours(witness, nodes, share)).await.expect("clients hang") });
+    runtime.block_on(async { tokio::time::timeout(TIMEOUT, ours(witness, nodes, share)).await.expect("clients hang") });
     println!("our clients are done after {:.1?}", started.elapsed());
     for (name, program) in programs {
         let pid = program.id();
         let (sender, ended) = std::sync::mpsc::channel();
         std::thread::spawn(move || sender.send(program.wait_with_output()));
-        let Ok(output) = ended.recv_timeout(PATIENCE.saturating_sub(started.elapsed())) else {
+        let Ok(output) = ended.recv_timeout(TIMEOUT.saturating_sub(started.elapsed())) else {
             let _ = Command::new("kill").arg(pid.to_string()).status();
             panic!("{name} hangs");
         };
@@ -83,7 +82,7 @@ fn contend(servers: &[Server], most: u64) {
 async fn ours(witness: &Server, nodes: &[Server], share: u64) {
     let retry = Retry { delay: Duration::from_millis(2), jitter: Duration::from_millis(4) };
     let addresses = nodes.iter().map(|node| node.address().to_string());
-    let redlock = RedLock::builder().nodes(addresses).fenced(true).retry(retry).wait(PATIENCE).connect().await.unwrap();
+    let redlock = RedLock::builder().nodes(addresses).fenced(true).retry(retry).wait(TIMEOUT).connect().await.unwrap();
     let client = redis::Client::open(format!("redis://{}", witness.address())).unwrap();
     let mut contenders = Vec::new();
     for _ in 0..CONTENDERS {

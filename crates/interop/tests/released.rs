@@ -31,7 +31,7 @@ use std::process::{Child, Command, Stdio};
 use quorate_client::Reply;
 use quorate_interop::browser::http;
 use quorate_interop::deployment::{Make, NAME, Process};
-use quorate_interop::{PATIENCE, await_that, binary, free_port};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port};
 use serde_json::Value;
 
 const DIRECTIVES: &str = include_str!("released/directives.txt");
@@ -120,7 +120,7 @@ fn names(text: &str) -> HashSet<String> {
 /// Whether the server knows a route such as `GET /live`. The body isn't read, because a stream has no end.
 fn is_served(port: u16, route: &str) -> bool {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let own = "Host: localhost\r\nOrigin: http://localhost\r\nContent-Type: application/json\r\nContent-Length: 0";
     write!(stream, "{route} HTTP/1.1\r\n{own}\r\nAuthorization: Bearer {TOKEN}\r\n\r\n").unwrap();
     let mut start = [0; 12];

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::dataset;
-use quorate_interop::{PATIENCE, Server};
+use quorate_interop::{Server, TIMEOUT};
 use quorate_stdx::Rng;
 
 fn setting(name: &str, default: u64) -> u64 {
@@ -30,8 +30,8 @@ fn seconds() -> u64 {
 }
 
 /// DEBUG DIGEST reads every byte of the dataset, so the limit grows with the number of keys.
-fn patience() -> Duration {
-    PATIENCE + Duration::from_millis(keys() / 5)
+fn timeout() -> Duration {
+    TIMEOUT + Duration::from_millis(keys() / 5)
 }
 
 fn text(reply: Reply) -> String {
@@ -42,7 +42,7 @@ fn text(reply: Reply) -> String {
 }
 
 fn ask(server: &Server, words: &[&str]) -> Reply {
-    let mut client = Client::connect(server.address(), patience()).expect("the server accepts connections");
+    let mut client = Client::connect(server.address(), timeout()).expect("the server accepts connections");
     client.call(words).expect("the server answers")
 }
 
@@ -57,7 +57,7 @@ fn info(server: &Server, section: &str, field: &str) -> String {
 }
 
 fn wait_until<T: PartialEq + std::fmt::Debug>(what: &str, expected: &T, mut see: impl FnMut() -> T) {
-    let deadline = Instant::now() + patience();
+    let deadline = Instant::now() + timeout();
     loop {
         let seen = see();
         if seen == *expected {

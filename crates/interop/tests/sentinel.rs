@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::deployment::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, Make, NAME, Process};
-use quorate_interop::{PATIENCE, await_that};
+use quorate_interop::{TIMEOUT, await_that};
 
 /// With their default settings, Redis' Sentinels would take half a minute.
 const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
@@ -143,7 +143,7 @@ fn connect(sentinels: &[std::net::SocketAddr]) -> Option<Client> {
 }
 
 fn lost(server: &Process, good: &[u64]) -> usize {
-    let mut client = Client::connect(server.address(), PATIENCE).unwrap();
+    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
     let Ok(Reply::Array(items) | Reply::Set(items)) = client.call(&["SMEMBERS", "written"]) else { return good.len() };
     let held: std::collections::BTreeSet<u64> = items
         .into_iter()
@@ -163,7 +163,7 @@ fn a_killed_primary_is_replaced_at_once_and_nothing_acknowledged_is_lost() {
     for run in 1..=runs {
         let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
         let writer = Writer::start(&deployment);
-        let primary = Client::connect(deployment.servers[0].address(), PATIENCE).unwrap();
+        let primary = Client::connect(deployment.servers[0].address(), TIMEOUT).unwrap();
         let mut primary = primary;
         await_that(
             "the writer writes",
@@ -333,7 +333,7 @@ fn a_configuration_that_was_cut_off_starts_no_sentinel() {
 fn events_are_published_and_the_failover_can_be_explained() {
     let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
     let switched = Arc::new(AtomicU16::new(0));
-    let mut listener = Client::connect(deployment.sentinels[0].address(), PATIENCE).unwrap();
+    let mut listener = Client::connect(deployment.sentinels[0].address(), TIMEOUT).unwrap();
     listener.call(&["PSUBSCRIBE", "*"]).unwrap();
     let heard = Arc::clone(&switched);
     let thread = std::thread::spawn(move || {

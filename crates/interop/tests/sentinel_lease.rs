@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::deployment::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, Process};
-use quorate_interop::{PATIENCE, await_that};
+use quorate_interop::{TIMEOUT, await_that};
 
 fn standing(server: &Process) -> Option<String> {
     server.info("replication", "tenure")
@@ -22,7 +22,7 @@ fn ok() -> Reply {
 }
 
 fn begin_to_write(server: &Process, value: &str) -> Client {
-    let mut client = Client::connect(server.address(), 2 * PATIENCE).unwrap();
+    let mut client = Client::connect(server.address(), 2 * TIMEOUT).unwrap();
     client.push(&["SET", "key", value]);
     client.flush().unwrap();
     client
@@ -131,7 +131,7 @@ fn lease_and_tenure_are_the_same_command() {
     let id = "0123456789012345678901234567890123456789";
     let server = Process::server(Ours, "");
     let answers = ["LEASE", "TENURE"].map(|name| {
-        let mut sentinel = Client::connect(server.address(), PATIENCE).unwrap();
+        let mut sentinel = Client::connect(server.address(), TIMEOUT).unwrap();
         // The thread for Sentinels serves connections with such a name. It notices when they close.
         assert_eq!(sentinel.call(&["CLIENT", "SETNAME", "sentinel-0a1b2c3d-cmd"]).unwrap(), ok());
         let mut stamp = "0".to_owned();

@@ -11,7 +11,7 @@ use quorate_client::Reply;
 use quorate_interop::deployment::Make::Ours;
 use quorate_interop::deployment::{Deployment, NAME, Process};
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{PATIENCE, await_that};
+use quorate_interop::{TIMEOUT, await_that};
 use redis::Commands as _;
 use redis::sentinel::{Sentinel, SentinelNodeConnectionInfo};
 
@@ -52,13 +52,13 @@ fn redis_rs_rides_through_a_failover() {
     let urls: Vec<String> =
         deployment.sentinels.iter().map(Process::address).map(|address| format!("redis://{address}/")).collect();
     let mut sentinel = Sentinel::build(urls).unwrap();
-    let deadline = Instant::now() + 2 * PATIENCE;
+    let deadline = Instant::now() + 2 * TIMEOUT;
     let old = deployment.servers[0].port();
     let (mut last, mut killed_at, mut errors) = (0_u64, None, 0);
     while killed_at.is_none_or(|killed| last < killed + 50) {
         assert!(Instant::now() < deadline, "{last} writes, {errors} errors");
         let found = sentinel.master_for(NAME, None::<&SentinelNodeConnectionInfo>);
-        let Some(mut connection) = found.ok().and_then(|client| client.get_connection_with_timeout(PATIENCE).ok())
+        let Some(mut connection) = found.ok().and_then(|client| client.get_connection_with_timeout(TIMEOUT).ok())
         else {
             errors += 1;
             continue;

@@ -10,12 +10,12 @@ import time
 import redis
 from redis.sentinel import Sentinel
 
-PATIENCE = 60
+TIMEOUT = 60
 
 ports = [int(word) for word in sys.argv[2:]]
 sentinel = Sentinel([("127.0.0.1", port) for port in ports], socket_timeout=1)
 primary = sentinel.master_for("mymaster", socket_timeout=1)
-deadline = time.monotonic() + PATIENCE
+deadline = time.monotonic() + TIMEOUT
 last, errors = 0, 0
 while not os.path.exists(sys.argv[1]):
     assert time.monotonic() < deadline, "timed out: the file does not exist"

@@ -7,11 +7,11 @@ use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
 
 use quorate_client::Reply;
-use quorate_interop::{PATIENCE, Server, await_that};
+use quorate_interop::{Server, TIMEOUT, await_that};
 
 fn connect(server: &Server) -> TcpStream {
     let stream = TcpStream::connect(server.address()).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream
 }
 

@@ -8,7 +8,7 @@ use std::net::{Shutdown, TcpStream};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{PATIENCE, await_that};
+use quorate_interop::{TIMEOUT, await_that};
 
 fn server(lines: &str) -> Process {
     Process::server(Make::Ours, &format!("network-threads 1\nloglevel verbose\nenable-debug-command yes\n{lines}"))
@@ -17,7 +17,7 @@ fn server(lines: &str) -> Process {
 /// A connection that the server has accepted.
 fn connect(server: &Process) -> TcpStream {
     let mut stream = TcpStream::connect(server.address()).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"PING\r\n").unwrap();
     expect(&mut stream, b"+PONG\r\n");
     stream
@@ -48,7 +48,7 @@ fn request(words: &[&[u8]]) -> Vec<u8> {
 }
 
 fn set(server: &Process, value: &[u8]) {
-    let mut client = Client::connect(server.address(), PATIENCE).unwrap();
+    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
     assert_eq!(client.call(&[b"SET", &b"key"[..], value]).unwrap(), Reply::Simple(b"OK".to_vec()));
 }
 
@@ -108,7 +108,7 @@ fn a_long_string_needs_no_copy_before_the_end_of_a_turn() {
     let server = server("");
     let (value, mut reader) = (text(0, 20_000), connect(&server));
     set(&server, &value);
-    // The turn doesn't end within the patience of the test.
+    // The turn doesn't end within the timeout of the test.
     reader.write_all(&[request(&[b"GET", b"key"]), request(&[b"DEBUG", b"SLEEP", b"1000"])].concat()).unwrap();
     expect(&mut reader, &bulk(&value));
 }

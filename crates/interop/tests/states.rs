@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Reply;
 use quorate_interop::alerts::{Rule, Sample, fires, rules, samples};
 use quorate_interop::deployment::{Make, NAME, Process};
-use quorate_interop::{PATIENCE, await_that, binary, free_port};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port};
 use serde_json::Value;
 
 /// A state, and what everything must say about it.
@@ -369,7 +369,7 @@ fn disagreement(state: &State, rules: &[Rule]) -> Option<String> {
     let nodes = (state.make)();
     let addresses: Vec<String> = nodes.iter().map(|node| node.process.address().to_string()).collect();
     let dashboard = Dashboard::watch(&addresses);
-    let deadline = Instant::now() + 2 * PATIENCE;
+    let deadline = Instant::now() + 2 * TIMEOUT;
     loop {
         let ready: Vec<u16> =
             nodes.iter().map(|node| get(node.metrics, "/ready").map_or(0, |(status, _)| status)).collect();

@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 use quorate_client::{Client, Reply};
 use quorate_interop::deployment::{Deployment, Make, Process};
 use quorate_interop::shards::{self, ask};
-use quorate_interop::{PATIENCE, Server, await_that, binary, free_port};
+use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port};
 use serde_json::Value;
 
 fn status(addresses: &[SocketAddr], options: &[&str]) -> (i32, String) {
@@ -168,7 +168,7 @@ fn what_is_no_server_is_called_so() {
 #[test]
 fn a_password_is_asked_for_and_used() {
     let server = Server::start(&[]);
-    let mut client = Client::connect(server.address(), PATIENCE).unwrap();
+    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
     assert_eq!(client.call(&["CONFIG", "SET", "requirepass", "secret"]).unwrap(), Reply::Simple(b"OK".to_vec()));
     let run = |password: Option<&str>| {
         let mut command = Command::new(binary());

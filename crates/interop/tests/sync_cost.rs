@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::delay::distant;
 use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{PATIENCE, await_that, free_port, is_measurement, is_redis_installed};
+use quorate_interop::{TIMEOUT, await_that, free_port, is_measurement, is_redis_installed};
 
 /// A primary and its replicas. The durable one never goes on without them.
 fn shard(is_durable: bool, delay: Duration) -> [Process; 3] {
@@ -29,7 +29,7 @@ fn shard(is_durable: bool, delay: Duration) -> [Process; 3] {
 
 /// The p50 and p99 of each request, in milliseconds. The requests take turns.
 fn latencies<const N: usize>(requests: [(SocketAddr, &[&str]); N], rounds: usize) -> [[f64; 2]; N] {
-    let mut clients = requests.map(|(to, words)| (Client::connect(to, PATIENCE).unwrap(), words, Vec::new()));
+    let mut clients = requests.map(|(to, words)| (Client::connect(to, TIMEOUT).unwrap(), words, Vec::new()));
     for _ in 0..rounds {
         for (client, words, times) in &mut clients {
             let begun = Instant::now();
@@ -65,7 +65,7 @@ fn a_durable_write_takes_one_round_trip_more() {
 /// SETs per second, until the replicas have them all.
 fn throughput(primary: &Process, requests: u32) -> f64 {
     let line = format!("-p {} -n {requests} -t set -c 50 -P 16 -r 100000 -d 64 -q", primary.port());
-    let mut client = Client::connect(primary.address(), PATIENCE).unwrap();
+    let mut client = Client::connect(primary.address(), TIMEOUT).unwrap();
     let begun = Instant::now();
     let output = Command::new("redis-benchmark").args(line.split(' ')).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

@@ -10,7 +10,7 @@ use std::process::Command;
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::call;
 use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{PATIENCE, await_that, binary, free_port};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port};
 
 /// A silent replica stays in the sync set, so nothing is settled meanwhile. The other one still lets the primary lead.
 /// With a single network thread, the reply to a PING shows that all earlier requests have been run. A PING in the
@@ -26,7 +26,7 @@ struct Talk(TcpStream);
 impl Talk {
     fn to(server: &Process) -> Talk {
         let stream = TcpStream::connect(server.address()).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Talk(stream)
     }
 
@@ -319,7 +319,7 @@ fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
     let replica = nodes.iter().find(|node| info(node, "master_port") == target.port().to_string()).unwrap();
     let Some(Reply::Bulk(id)) = target.call(&["CLUSTER", "MYID"]) else { panic!("the node has no ID") };
     let has_slot =
-        || call(&mut Client::connect(target.address(), PATIENCE).unwrap(), "CLUSTER NODES").contains(" 3300 ");
+        || call(&mut Client::connect(target.address(), TIMEOUT).unwrap(), "CLUSTER NODES").contains(" 3300 ");
     let [mut operator, mut reader] = [(); 2].map(|()| Talk::to(source));
     operator.ask("SET b old\r\nDEBUG DROP-CLUSTER-PACKET-FILTER -2", "+OK\r\n+OK\r\n");
 

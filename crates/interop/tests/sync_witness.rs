@@ -14,7 +14,7 @@ use quorate_interop::cluster::{Cluster, call};
 use quorate_interop::deployment::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, Process};
 use quorate_interop::shards::ask;
-use quorate_interop::{PATIENCE, await_that};
+use quorate_interop::{TIMEOUT, await_that};
 
 const SYNC: &str = "sync-replication yes\nrepl-diskless-sync-delay 0";
 
@@ -66,7 +66,7 @@ fn kill_while_counting(primary: &mut Process) -> i64 {
     let counter = {
         let seen = Arc::clone(&seen);
         std::thread::spawn(move || {
-            let mut client = Client::connect(address, PATIENCE).unwrap();
+            let mut client = Client::connect(address, TIMEOUT).unwrap();
             while let Ok(Reply::Int(number)) = client.call(&["INCR", "counter"]) {
                 seen.store(number, Ordering::Relaxed);
             }
@@ -98,7 +98,7 @@ fn a_dead_replica_stops_writes_for_less_than_half_a_second() {
     // A busy machine may delay a single round.
     while stops.len() < 3 && !stops.iter().any(|stop| *stop < Duration::from_millis(500)) {
         await_witness(&deployment.servers[0], &deployment.servers[1]);
-        let mut client = Client::connect(deployment.servers[0].address(), PATIENCE).unwrap();
+        let mut client = Client::connect(deployment.servers[0].address(), TIMEOUT).unwrap();
         assert_eq!(client.call(&["SET", "key", "before"]).unwrap(), ok());
         deployment.servers[1].kill();
         let killed = Instant::now();
@@ -156,7 +156,7 @@ fn a_restarted_sentinel_remembers_its_vote() {
 #[test]
 fn votes_keep_their_place_among_other_replies() {
     let sentinel = Process::sentinel(Ours, "sentinel monitor mymaster 127.0.0.1 1 1");
-    let mut client = Client::connect(sentinel.address(), PATIENCE).unwrap();
+    let mut client = Client::connect(sentinel.address(), TIMEOUT).unwrap();
     let elect = format!("elect {0} 1 {0} 0 0", "a".repeat(40));
     client.push(&["SYNCSET", "VOTE", &elect]);
     client.push(&["PING"]);
@@ -183,7 +183,7 @@ fn servers_log_in_to_a_sentinel_with_the_password_that_it_has_for_them() {
     assert!(text(sentinel.call(&["SYNCSET", "HELP"])).starts_with("NOPERM"));
     assert!(text(sentinel.call(&["CLIENT", "LIST"])).contains("user=quorate-server"));
     // This login is only for votes.
-    let mut client = Client::connect(sentinel.address(), PATIENCE).unwrap();
+    let mut client = Client::connect(sentinel.address(), TIMEOUT).unwrap();
     assert!(text(client.call(&["AUTH", "quorate-server", "wrong"]).ok()).starts_with("WRONGPASS"));
     assert_eq!(client.call(&["AUTH", "quorate-server", "secret"]).unwrap(), ok());
     assert!(text(client.call(&["SENTINEL", "MYID"]).ok()).starts_with("NOPERM"));
@@ -223,7 +223,7 @@ fn a_client_that_has_found_a_primary_gets_no_data_from_it_as_a_replica() {
     let witness = Process::server(Ours, "");
     let [primary, replica] = pair(witness.port());
     await_witness(&primary, &replica);
-    let mut client = Client::connect(primary.address(), PATIENCE).unwrap();
+    let mut client = Client::connect(primary.address(), TIMEOUT).unwrap();
     client.call(&["ROLE"]).unwrap();
     assert_eq!(replica.call(&["REPLICAOF", "NO", "ONE"]), Some(ok()));
     await_that("the old primary follows", || primary.info("replication", "role").as_deref() == Some("slave"));
@@ -283,7 +283,7 @@ fn a_sentinel_of_redis_replaces_a_primary_that_returns_empty_after_a_long_time()
     primary.start();
     await_that("the primary refuses requests", || text(primary.call(&["GET", "counter"])).starts_with("NOREPLICAS"));
 
-    let mut client = Client::connect(primary.address(), PATIENCE).unwrap();
+    let mut client = Client::connect(primary.address(), TIMEOUT).unwrap();
     client.push(&["CLIENT", "SETNAME", "sentinel-01234567-cmd"]);
     client.push(&["PING"]);
     client.flush().unwrap();

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::certificates::Authority;
-use quorate_interop::{PATIENCE, Server, await_that, free_port, is_redis_installed};
+use quorate_interop::{Server, TIMEOUT, await_that, free_port, is_redis_installed};
 use quorate_stdx::Rng;
 use quorate_tls::Outgoing;
 
@@ -43,7 +43,7 @@ impl Encrypted {
     }
 
     fn connect(&self, context: &Outgoing) -> std::io::Result<Client> {
-        Client::connect_over(self.address(), Some(context), PATIENCE)
+        Client::connect_over(self.address(), Some(context), TIMEOUT)
     }
 
     fn serves(&self, context: &Outgoing) -> bool {
@@ -153,12 +153,12 @@ fn a_port_for_tls_alone_can_be_opened_moved_and_closed() {
     let elsewhere = free_port();
     assert_eq!(text(client.call(&["CONFIG", "SET", "tls-port", &elsewhere.to_string()]).unwrap()), "OK");
     let moved = SocketAddr::from((Ipv4Addr::LOCALHOST, elsewhere));
-    let mut second = Client::connect_over(moved, Some(&known), PATIENCE).unwrap();
+    let mut second = Client::connect_over(moved, Some(&known), TIMEOUT).unwrap();
     assert_eq!(text(second.call(&["PING"]).unwrap()), "PONG");
     assert!(ours.connect(&known).is_err());
     let port = plain.port().to_string();
     assert_eq!(text(second.call(&["CONFIG", "SET", "tls-port", "0", "port", &port]).unwrap()), "OK");
-    assert!(Client::connect_over(moved, Some(&known), PATIENCE).is_err());
+    assert!(Client::connect_over(moved, Some(&known), TIMEOUT).is_err());
     assert_eq!(text(second.call(&["PING"]).unwrap()), "PONG", "existing connections must stay open");
     assert_eq!(text(ask(&ours.server, &["PING"])), "PONG");
 }
@@ -208,7 +208,7 @@ fn what_is_not_tls_is_turned_away_and_holds_nothing() {
     let mut rng = Rng::new(7);
     for round in 0..200_u64 {
         let mut socket = TcpStream::connect(ours.address()).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let bytes: Vec<u8> = match round % 4 {
             0 => b"*1\r\n$4\r\nPING\r\n".to_vec(),
             1 => b"GET / HTTP/1.0\r\n\r\n".to_vec(),
@@ -241,9 +241,9 @@ fn who_does_not_get_through_the_handshake_is_let_go_and_keeps_nobody_waiting() {
     }
     let begun = Instant::now();
     assert!(ours.serves(&known));
-    assert!(begun.elapsed() < PATIENCE, "the server must serve other clients meanwhile");
+    assert!(begun.elapsed() < TIMEOUT, "the server must serve other clients meanwhile");
     for socket in &mut slow {
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut end = Vec::new();
         // The server may send an alert first.
         socket.read_to_end(&mut end).unwrap();

@@ -7,7 +7,7 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
 use quorate_interop::certificates::Authority;
-use quorate_interop::{PATIENCE, Server, await_that, binary, free_port};
+use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port};
 
 /// The exit status of `quorate status` if no node answered.
 const UNKNOWN: i32 = 3;
@@ -53,7 +53,7 @@ fn a_cluster_is_asked_under_the_name_on_the_command_line() {
     });
     let (mut socket, _) = accepted.unwrap();
     socket.set_nonblocking(false).unwrap();
-    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut header = [0; 5];
     socket.read_exact(&mut header).unwrap();
     let mut hello = vec![0; usize::from(u16::from_be_bytes([header[3], header[4]]))];

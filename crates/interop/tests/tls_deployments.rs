@@ -9,7 +9,7 @@ use quorate_client::{Client, Reply};
 use quorate_interop::certificates::Authority;
 use quorate_interop::deployment::Make::{Ours, Redis};
 use quorate_interop::deployment::{Make, NAME, Process};
-use quorate_interop::{PATIENCE, Server, await_that, free_port, is_redis_installed};
+use quorate_interop::{Server, TIMEOUT, await_that, free_port, is_redis_installed};
 use quorate_tls::Outgoing;
 
 fn authority() -> Authority {
@@ -83,12 +83,12 @@ fn fail_over(last: Make) {
     let known = authority.client(Some("client"));
     await_that("the others follow the new primary over TLS", || {
         let told =
-            Client::connect_over(at(next), Some(&known), PATIENCE).and_then(|mut it| it.call(&["INFO", "replication"]));
+            Client::connect_over(at(next), Some(&known), TIMEOUT).and_then(|mut it| it.call(&["INFO", "replication"]));
         let Ok(Reply::Bulk(text)) = told else { return false };
         let text = String::from_utf8_lossy(&text).into_owned();
         text.contains("role:master") && text.matches("state=online").count() == 2
     });
-    let mut through = Client::connect_over(at(ports[0]), Some(&known), PATIENCE).unwrap();
+    let mut through = Client::connect_over(at(ports[0]), Some(&known), TIMEOUT).unwrap();
     let answer = through.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME]).unwrap();
     let expected = [&b"127.0.0.1"[..], next.to_string().as_bytes()].map(|text| Reply::Bulk(text.to_vec()));
     assert_eq!(answer, Reply::Array(expected.to_vec()), "clients must be able to use TLS, too");
@@ -131,7 +131,7 @@ impl Node {
     }
 
     fn ask_over_tls(&self, known: &Outgoing, line: &str) -> String {
-        let mut client = Client::connect_over(at(self.tls), Some(known), PATIENCE).unwrap();
+        let mut client = Client::connect_over(at(self.tls), Some(known), TIMEOUT).unwrap();
         text(client.call(&line.split(' ').collect::<Vec<_>>()).unwrap())
     }
 }

@@ -8,7 +8,7 @@ use std::process::{Command, Output, Stdio};
 
 use quorate_client::Client;
 use quorate_interop::local::Local;
-use quorate_interop::{PATIENCE, binary, is_redis_installed};
+use quorate_interop::{TIMEOUT, binary, is_redis_installed};
 
 /// The pages use the ports 7000 to 7009 and 8000 to 8009.
 const FIRST: u16 = 7000;
@@ -61,7 +61,7 @@ fn follow(text: &str, check: &str) -> (Local, Output) {
     // The servers must end even if a command has failed.
     let _ = Command::new(binary()).args(["down", "--delete"]).current_dir(local.place()).output();
     for port in [base, base + 1000] {
-        if let Ok(mut client) = Client::connect(([127, 0, 0, 1], port).into(), PATIENCE) {
+        if let Ok(mut client) = Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT) {
             // There is no reply.
             let _ = client.call(&["SHUTDOWN", "NOSAVE"]);
         }

@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{PATIENCE, Server, await_that};
+use quorate_interop::{Server, TIMEOUT, await_that};
 
 const NOTHING: &[u8] = b"REDIS0009\xff\0\0\0\0\0\0\0\0";
 const START: usize = 100;
@@ -46,7 +46,7 @@ impl Primary {
 
     fn await_question(&mut self) -> String {
         loop {
-            match self.hears.recv_timeout(PATIENCE).expect("the replica asks") {
+            match self.hears.recv_timeout(TIMEOUT).expect("the replica asks") {
                 Said::Asks(history) => return history,
                 Said::Acks(upto) => self.acked = upto.max(self.acked),
             }
@@ -59,7 +59,7 @@ impl Primary {
 
     fn await_ack(&mut self, upto: usize) {
         while self.acked < upto {
-            match self.hears.recv_timeout(PATIENCE).expect("the replica acknowledges") {
+            match self.hears.recv_timeout(TIMEOUT).expect("the replica acknowledges") {
                 Said::Acks(upto) => self.acked = upto.max(self.acked),
                 Said::Asks(history) => panic!("the replica asks again, for {history}"),
             }

@@ -88,13 +88,13 @@ impl Participant {
         while !self.enter_within(LONG) {}
     }
 
-    /// As [`Participant::enter`], but returns false, still quiet, if it has waited for `patience`. The time starts
+    /// As [`Participant::enter`], but returns false, still quiet, if it has waited for `timeout`. The time starts
     /// again when another exclusive access begins meanwhile.
     #[inline]
-    pub fn enter_within(&mut self, patience: Duration) -> bool {
+    pub fn enter_within(&mut self, timeout: Duration) -> bool {
         self.active.store(true, Ordering::SeqCst);
         in_one_order();
-        !self.exclusion.wanted.load(Ordering::SeqCst) || self.step_aside(patience)
+        !self.exclusion.wanted.load(Ordering::SeqCst) || self.step_aside(timeout)
     }
 
     /// Becomes quiet: the thread touches no data any more.
@@ -183,14 +183,14 @@ impl Participant {
     }
 
     #[cold]
-    fn step_aside(&mut self, patience: Duration) -> bool {
+    fn step_aside(&mut self, timeout: Duration) -> bool {
         loop {
             self.active.store(false, Ordering::SeqCst);
             self.report_quiet();
             {
                 let mut door = locked(&self.exclusion.door);
                 while self.exclusion.wanted.load(Ordering::SeqCst) {
-                    let waited = self.exclusion.reopened.wait_timeout(door, patience);
+                    let waited = self.exclusion.reopened.wait_timeout(door, timeout);
                     let (again, in_vain) = waited.expect("no thread panics while it holds the door");
                     if in_vain.timed_out() {
                         return false;

@@ -464,10 +464,10 @@ impl Member {
         self.locker.participant.enter();
     }
 
-    /// As [`Member::enter`], but gives up after `patience`; see [`Participant::enter_within`].
+    /// As [`Member::enter`], but gives up after `timeout`; see [`Participant::enter_within`].
     #[inline]
-    pub fn enter_within(&mut self, patience: Duration) -> bool {
-        self.locker.participant.enter_within(patience)
+    pub fn enter_within(&mut self, timeout: Duration) -> bool {
+        self.locker.participant.enter_within(timeout)
     }
 
     /// Becomes quiet.

@@ -16,7 +16,7 @@ use crate::terminal::{ProgressBar, confirm};
 use crate::{Options, moving};
 
 /// How long to wait for the nodes to reach an expected state.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(50);
 
 /// Shows moves, and carries them out if the operator confirms.
@@ -243,8 +243,8 @@ pub(crate) fn await_that(what: &str, mut is_so: impl FnMut() -> Result<bool>) ->
     let (begun, mut bar) = (Instant::now(), ProgressBar::waiting(format!("waiting for {what}")));
     while !is_so()? {
         bar.at(0, "");
-        if begun.elapsed() > PATIENCE {
-            bail!("gave up after {} s of waiting for {what}", PATIENCE.as_secs());
+        if begun.elapsed() > TIMEOUT {
+            bail!("gave up after {} s of waiting for {what}", TIMEOUT.as_secs());
         }
         sleep(POLL);
     }

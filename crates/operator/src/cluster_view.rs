@@ -12,7 +12,7 @@ use crate::node::{Credentials, Node, address};
 use crate::terminal::ProgressBar;
 
 /// How long to wait for the nodes to agree; gossip takes a few seconds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const POLL: Duration = Duration::from_millis(50);
 /// How many nodes are contacted at the same time. A host that is gone delays only its group.
 const AT_ONCE: usize = 16;
@@ -127,7 +127,7 @@ impl ClusterView {
         let (begun, mut bar) = (Instant::now(), ProgressBar::waiting("waiting for the nodes to agree".to_owned()));
         loop {
             let cluster = ClusterView::read(entry, credentials)?;
-            if cluster.agrees() || begun.elapsed() > PATIENCE {
+            if cluster.agrees() || begun.elapsed() > TIMEOUT {
                 return Ok(cluster);
             }
             bar.at(0, "");

@@ -19,7 +19,7 @@ use crate::plan::Move;
 /// Keys in one MIGRATE.
 const KEYS: usize = 100;
 /// The timeout of a MIGRATE, in milliseconds.
-const PATIENCE: &str = "60000";
+const TIMEOUT: &str = "60000";
 /// How long to retry while the target answers CLUSTERDOWN. A node does so for 2 s after its start. After a partition, it does so
 /// until the other nodes see it again.
 const HELD_BACK: Duration = Duration::from_secs(15);
@@ -185,7 +185,7 @@ pub(crate) fn migrate_words(
     keys: impl Iterator<Item = Vec<u8>>,
 ) -> Vec<Vec<u8>> {
     let (ip, port) = (to.ip().to_string(), to.port().to_string());
-    let mut words = vec!["MIGRATE", &ip, &port, "", "0", PATIENCE];
+    let mut words = vec!["MIGRATE", &ip, &port, "", "0", TIMEOUT];
     words.extend(options);
     match (&credentials.password, &credentials.user) {
         (Some(password), Some(user)) => words.extend(["AUTH2", user, password]),

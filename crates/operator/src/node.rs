@@ -9,7 +9,7 @@ use quorate_client::{Client, Reply};
 use quorate_tls::Outgoing;
 
 /// How long to wait for an answer, and for a node that loads its data.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to try to connect. A host that is gone doesn't answer at all.
 const REACH: Duration = Duration::from_secs(10);
 /// The delay before another request to a node that loads its data.
@@ -73,7 +73,7 @@ impl Node {
     pub(crate) fn connect(address: SocketAddr, credentials: &Credentials) -> Result<Node> {
         let connect = || {
             let mut client = Client::connect_over(address, credentials.tls.as_ref(), REACH)?;
-            client.set_limit(PATIENCE).map(|()| client)
+            client.set_limit(TIMEOUT).map(|()| client)
         };
         let client = connect().with_context(|| format!("can't connect to {address}"))?;
         let mut node = Node { address, client };
@@ -97,7 +97,7 @@ impl Node {
         loop {
             let reply = self.client.call(words);
             match reply.with_context(|| format!("{} does not answer {}", self.address, name()))? {
-                Reply::Error(text) if text.starts_with(b"LOADING ") && begun.elapsed() < PATIENCE => {
+                Reply::Error(text) if text.starts_with(b"LOADING ") && begun.elapsed() < TIMEOUT => {
                     thread::sleep(PAUSE)
                 }
                 Reply::Error(text) => bail!("{} answers {}: {}", self.address, name(), String::from_utf8_lossy(&text)),

@@ -12,7 +12,7 @@ use quorate_redlock::{
 use redis::aio::MultiplexedConnection;
 
 const TTL: Duration = Duration::from_secs(5);
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -38,7 +38,7 @@ async fn connect(address: &str) -> MultiplexedConnection {
 
 /// Acquires a lock that may have been released only a moment ago.
 async fn eventually(redlock: &RedLock, resource: &str) -> Guard {
-    redlock.request([resource], TTL).wait(PATIENCE).lock().await.unwrap()
+    redlock.request([resource], TTL).wait(TIMEOUT).lock().await.unwrap()
 }
 
 /// Repeats a command on each server until its reply satisfies `is_reached`.
@@ -49,7 +49,7 @@ async fn until_all<T: redis::FromRedisValue + std::fmt::Debug>(
 ) {
     for address in servers.addresses() {
         let mut connection = connect(&address).await;
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let seen: T = cmd.query_async(&mut connection).await.unwrap();
             if is_reached(&seen) {
@@ -160,7 +160,7 @@ fn a_waiter_wakes_when_the_lock_is_released() {
     story(3, async |servers, _| {
         // With these pauses, a retry would come too late to notice the release.
         let retry = Retry { delay: Duration::from_secs(15), jitter: Duration::ZERO };
-        let redlock = RedLock::builder().nodes(servers.addresses()).retry(retry).wait(PATIENCE).build().unwrap();
+        let redlock = RedLock::builder().nodes(servers.addresses()).retry(retry).wait(TIMEOUT).build().unwrap();
         for is_fair in [false, true] {
             let lock = redlock.request(["r"], TTL * 10).fair(is_fair).lock().await.unwrap();
             let waiting = tokio::spawn(redlock.request(["r"], TTL).fair(is_fair).lock());
@@ -181,7 +181,7 @@ fn a_waiter_wakes_when_another_library_releases_if_the_server_tells_of_keys() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let retry = Retry { delay: Duration::from_secs(15), jitter: Duration::ZERO };
-        let redlock = RedLock::builder().nodes(servers.addresses()).retry(retry).wait(PATIENCE).build().unwrap();
+        let redlock = RedLock::builder().nodes(servers.addresses()).retry(retry).wait(TIMEOUT).build().unwrap();
         for address in servers.addresses() {
             let mut other = connect(&address).await;
             let () = redis::cmd("SET").arg("r").arg("theirs").query_async(&mut other).await.unwrap();
@@ -208,7 +208,7 @@ fn those_who_wait_in_order_get_it_in_order() {
         for number in 0..6 {
             let (redlock, sender) = (redlock.clone(), sender.clone());
             waiters.push(tokio::spawn(async move {
-                let lock = redlock.request(["r"], TTL).fair(true).wait(PATIENCE).lock().await.unwrap();
+                let lock = redlock.request(["r"], TTL).fair(true).wait(TIMEOUT).lock().await.unwrap();
                 sender.send(number).unwrap();
                 lock.release().await;
             }));
@@ -274,10 +274,10 @@ fn an_extension_keeps_what_is_ours_and_revives_nothing() {
 #[test]
 fn work_outlives_the_ttl_and_never_the_cap() {
     story(3, async |servers, redlock| {
-        let held = redlock.request(["r"], ms(200)).extend_for(PATIENCE).lock().await.unwrap();
+        let held = redlock.request(["r"], ms(200)).extend_for(TIMEOUT).lock().await.unwrap();
         let begun = Instant::now();
         // Another client waits for the lock, and gets it only after the release.
-        let waiting = tokio::spawn(redlock.request(["r"], TTL).wait(PATIENCE).lock());
+        let waiting = tokio::spawn(redlock.request(["r"], TTL).wait(TIMEOUT).lock());
         let lost = tokio::time::timeout(ms(1000), held.lost()).await;
         assert!(lost.is_err() && held.is_valid(), "{lost:?}");
         assert!(!waiting.is_finished());
@@ -299,7 +299,7 @@ fn work_outlives_the_ttl_and_never_the_cap() {
 fn ttls_of_a_few_milliseconds_work() {
     story(3, async |_servers, redlock| {
         for ttl in [10, 20, 50, 99] {
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             // On a busy machine an attempt may take longer than the TTL, and fails.
             let lock = loop {
                 match redlock.request(["r"], ms(ttl)).lock().await {
@@ -344,7 +344,7 @@ fn a_primary_that_becomes_a_replica_loses_its_vote() {
             let mut connection = connect(address).await;
             let () = redis::cmd("REPLICAOF").arg("127.0.0.1").arg(&port).query_async(&mut connection).await.unwrap();
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let error = redlock.try_lock("r", TTL).await.unwrap_err();
             let LockError::NotAcquired { votes, .. } = error else { panic!("{error}") };

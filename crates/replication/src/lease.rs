@@ -16,9 +16,9 @@
 //! So no two clocks are compared. A confirmation that was on its way while the primary stood still has an old stamp,
 //! and has expired when the primary reads it.
 //!
-//! A monitor whose process ends is *gone*, not silent. Its link closes before its term and its *patience* have passed.
+//! A monitor whose process ends is *gone*, not silent. Its link closes before its term and its *timeout* have passed.
 //! So if all Sentinels are stopped, the primary continues to accept writes. A monitor also closes its link if the
-//! primary doesn't answer, but only after its patience. This monitor still counts as silent.
+//! primary doesn't answer, but only after its timeout. This monitor still counts as silent.
 //!
 //! **Restart.** A primary may be replaced while it is not running. So it records on disk that a majority has confirmed
 //! it. If this record exists at the start, writes wait until a majority confirms the primary, or until it is told to
@@ -57,7 +57,7 @@ pub struct Confirmation {
     /// The confirmation is valid for this time after the stamp.
     pub term: Duration,
     /// The monitor does not close its link because of silence before this time has passed.
-    pub patience: Duration,
+    pub timeout: Duration,
     /// The last stamp that the monitor received from the primary; zero if there is none.
     pub stamp: Mono,
 }
@@ -121,7 +121,7 @@ struct Monitor {
     /// The end of its last confirmation.
     until: Mono,
     monitors: u32,
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// The lease of this server.
@@ -245,7 +245,7 @@ impl Lease {
     }
 
     fn on_confirmed(&mut self, confirmation: Confirmation) {
-        let Confirmation { by, monitors, term, patience, stamp } = confirmation;
+        let Confirmation { by, monitors, term, timeout, stamp } = confirmation;
         if !self.leads || (self.monitors.len() >= MONITORS_MAX && !self.monitors.contains_key(&by)) {
             return;
         }
@@ -256,12 +256,12 @@ impl Lease {
         match self.monitors.get_mut(&by) {
             Some(known) => {
                 *known =
-                    Monitor { until: until.map_or(known.until, |until| known.until.max(until)), monitors, patience };
+                    Monitor { until: until.map_or(known.until, |until| known.until.max(until)), monitors, timeout };
             }
             // A monitor counts from its first valid confirmation on. So a new monitor can't cause a hold.
             None if until.is_some_and(|until| until > self.now) => {
                 let until = until.unwrap_or(self.now);
-                self.monitors.insert(by, Monitor { until, monitors, patience });
+                self.monitors.insert(by, Monitor { until, monitors, timeout });
             }
             None => {}
         }
@@ -276,7 +276,7 @@ impl Lease {
 
     fn on_closed(&mut self, by: ReplId) {
         let now = self.now;
-        let is_gone = |monitor: &Monitor| now < monitor.until + monitor.patience;
+        let is_gone = |monitor: &Monitor| now < monitor.until + monitor.timeout;
         if self.monitors.get(&by).is_some_and(is_gone) {
             self.monitors.remove(&by);
             if self.monitors.is_empty() {
@@ -356,7 +356,7 @@ mod tests {
     use quorate_stdx::{Rng, UnixMs};
 
     const TERM: Duration = Duration::from_millis(100);
-    const PATIENCE: Duration = Duration::from_millis(500);
+    const TIMEOUT: Duration = Duration::from_millis(500);
 
     fn id(number: u8) -> ReplId {
         ReplId::parse(&[b'0' + number; 40]).unwrap()
@@ -405,7 +405,7 @@ mod tests {
 
         fn confirm(&mut self, by: u8, monitors: u32, stamp: u64) -> bool {
             let (by, stamp) = (id(by), Mono(stamp * 1000));
-            self.put(Input::Confirmed(Confirmation { by, monitors, term: TERM, patience: PATIENCE, stamp }))
+            self.put(Input::Confirmed(Confirmation { by, monitors, term: TERM, timeout: TIMEOUT, stamp }))
         }
 
         fn hello(&mut self, millis: u64, names: &str) -> bool {

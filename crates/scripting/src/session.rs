@@ -11,7 +11,7 @@ use crate::lua::Failure;
 use crate::random::Rand48;
 
 /// Loops, calls and returns between two calls of [`Host::should_stop`].
-const PATIENCE: u32 = 4096;
+const CHECK_INTERVAL: u32 = 4096;
 
 /// The data that belongs to one Lua state.
 pub(crate) struct Session {
@@ -25,7 +25,7 @@ pub(crate) struct Session {
     pub(crate) protocol: Protocol,
     /// The reason why the script must end. Once it is set, the script can't continue, even if it catches errors.
     pub(crate) stopped: Option<Stop>,
-    patience: u32,
+    until_check: u32,
     /// A reusable buffer for the replies of commands.
     pub(crate) reply: Vec<u8>,
     /// The state of `math.random`.
@@ -45,7 +45,7 @@ impl Session {
             host: None,
             protocol: Protocol::Resp2,
             stopped: None,
-            patience: PATIENCE,
+            until_check: CHECK_INTERVAL,
             reply: Vec::new(),
             random: Rand48::new(seed),
             source_limit,
@@ -63,7 +63,7 @@ impl Session {
         self.host = Some(host);
         self.protocol = Protocol::Resp2;
         self.stopped = None;
-        self.patience = PATIENCE;
+        self.until_check = CHECK_INTERVAL;
     }
 
     pub(crate) fn end(&mut self) {
@@ -76,11 +76,11 @@ impl Session {
         self.host.map(|mut host| unsafe { host.as_mut() })
     }
 
-    /// Counts a safepoint, and asks the host at every [`PATIENCE`]th. Returns whether the script must end.
+    /// Counts a safepoint, and asks the host at every [`CHECK_INTERVAL`]th. Returns whether the script must end.
     #[inline]
     pub(crate) fn tick(&mut self) -> bool {
-        self.patience -= 1;
-        self.patience == 0 && self.ask()
+        self.until_check -= 1;
+        self.until_check == 0 && self.ask()
     }
 
     /// Asks the host whether the script must end. After the first yes, every safepoint returns true.
@@ -88,7 +88,7 @@ impl Session {
         if self.stopped.is_none() {
             self.stopped = self.host().and_then(|host| host.should_stop());
         }
-        self.patience = if self.stopped.is_some() { 1 } else { PATIENCE };
+        self.until_check = if self.stopped.is_some() { 1 } else { CHECK_INTERVAL };
         self.stopped.is_some()
     }
 }

@@ -344,11 +344,11 @@ impl Primary {
     }
 
     fn retell_the_slow(&mut self, core: &mut Core) {
-        let patience = core.periods.reconfiguration;
+        let timeout = core.periods.reconfiguration;
         let mut slow = Vec::new();
         for (addr, server) in &mut self.replicas {
             if let Reconfiguration::Sent(at) = server.reconfiguration
-                && core.due(at + patience, Timer::Failover)
+                && core.due(at + timeout, Timer::Failover)
             {
                 server.reconfiguration = Reconfiguration::No;
                 slow.push(addr.clone());

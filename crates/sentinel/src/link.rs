@@ -321,12 +321,12 @@ impl Node {
 
     fn give_up_the_silent(&mut self, core: &mut Core, care: &Care<'_>) {
         let now = core.mono();
-        let patience = care.watch.down_after / 2;
+        let timeout = care.watch.down_after / 2;
         for events in [false, true] {
             let silent_at = match (*self.conn(events), events, self.link.waiting_since) {
                 (Conn::Opening { since, .. }, ..) => Some(since + OPEN_MAX),
                 (Conn::Up { since, .. }, false, Some(waiting)) => {
-                    let silent = (waiting + patience).max(self.link.last_reply + patience);
+                    let silent = (waiting + timeout).max(self.link.last_reply + timeout);
                     Some(silent.max(since + core.periods.min_link))
                 }
                 (Conn::Up { .. }, true, _) => Some(self.link.last_event + core.periods.publish * 3),

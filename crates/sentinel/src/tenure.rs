@@ -47,14 +47,14 @@ impl Primary {
         if talk.confirmed.is_some_and(|at| !core.due(at + term / 4, Timer::Tenure)) {
             return;
         }
-        let (monitors, patience) = (self.voters(), self.watch.down_after / 2);
+        let (monitors, timeout) = (self.voters(), self.watch.down_after / 2);
         let words = [
             "TENURE".to_owned(),
             "CONFIRM".to_owned(),
             core.my_id.to_string(),
             monitors.to_string(),
             term.as_millis().to_string(),
-            patience.as_millis().to_string(),
+            timeout.as_millis().to_string(),
             talk.stamp.max(0).to_string(),
         ];
         let watch = self.watch.clone();

@@ -117,12 +117,12 @@ impl Acceptor {
         let mut events = Events::with_capacity(64);
         let mut left_waiting = false;
         loop {
-            let patience = if self.server.acceptor.shutdown.lock().is_some() {
+            let timeout = if self.server.acceptor.shutdown.lock().is_some() {
                 Some(SHUTDOWN_LOOK)
             } else {
                 left_waiting.then_some(RETRY)
             };
-            if let Err(error) = self.poll.poll(&mut events, patience) {
+            if let Err(error) = self.poll.poll(&mut events, timeout) {
                 assert!(error.kind() == io::ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
             }
             let server = Arc::clone(&self.server);

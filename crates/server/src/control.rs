@@ -187,16 +187,16 @@ impl Control {
     pub fn run(&self, server: &Arc<Server>) {
         let mut member = server.space.join();
         while !server.stopping.load(Ordering::Acquire) {
-            let patience = self.patience(server.mono(), server.idle.period(TICK));
+            let timeout = self.timeout(server.mono(), server.idle.period(TICK));
             // The only possible error is a timeout, because `self` owns the sender.
-            let _ = self.nudged.recv_timeout(patience);
+            let _ = self.nudged.recv_timeout(timeout);
             self.turn(server, &mut member);
         }
     }
 
     /// How long the control thread may sleep: until the machine's next deadline, but at most `rest`, or [`SHORT_TICK`]
     /// while a snapshot waits for another walk.
-    fn patience(&self, now: Mono, rest: Duration) -> Duration {
+    fn timeout(&self, now: Mono, rest: Duration) -> Duration {
         let mut inner = self.inner.lock();
         let tick = if inner.postponed.is_some() { SHORT_TICK } else { rest };
         let due = inner.machine.poll_timeout().map_or(tick, |(at, _)| at.since(now).min(tick));

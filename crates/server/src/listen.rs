@@ -312,13 +312,13 @@ pub fn own_address(config: &Config) -> SocketAddr {
     SocketAddr::new(host, port)
 }
 
-/// Connects to `address` within `patience`. `source` is the local address, if it is given.
+/// Connects to `address` within `timeout`. `source` is the local address, if it is given.
 ///
 /// # Errors
 /// No process accepts the connection, or this machine doesn't have the address `source`.
-pub fn connect(address: SocketAddr, source: Option<&Text>, patience: Duration) -> io::Result<std::net::TcpStream> {
+pub fn connect(address: SocketAddr, source: Option<&Text>, timeout: Duration) -> io::Result<std::net::TcpStream> {
     let socket = outgoing(address, source)?;
-    socket.connect_timeout(&address.into(), patience)?;
+    socket.connect_timeout(&address.into(), timeout)?;
     Ok(socket.into())
 }
 

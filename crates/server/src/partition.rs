@@ -133,15 +133,15 @@ mod tests {
     /// No other test in this process uses this address.
     const ASIDE: Ipv4Addr = Ipv4Addr::new(127, 9, 8, 7);
 
-    fn dial(from: Ipv4Addr, to: SocketAddr, patience: Duration) -> io::Result<TcpStream> {
+    fn dial(from: Ipv4Addr, to: SocketAddr, timeout: Duration) -> io::Result<TcpStream> {
         let socket = Socket::new(Domain::IPV4, Type::STREAM, Some(Protocol::TCP))?;
         socket.bind(&SocketAddr::from((from, 0)).into())?;
-        socket.connect_timeout(&to.into(), patience)?;
+        socket.connect_timeout(&to.into(), timeout)?;
         Ok(socket.into())
     }
 
-    fn hears(stream: &mut TcpStream, patience: Duration) -> bool {
-        stream.set_read_timeout(Some(patience)).unwrap();
+    fn hears(stream: &mut TcpStream, timeout: Duration) -> bool {
+        stream.set_read_timeout(Some(timeout)).unwrap();
         stream.read_exact(&mut [0]).is_ok()
     }
 

@@ -33,7 +33,7 @@ const ELECTION: Duration = Duration::from_secs(5);
 /// A leader that has met a higher term lets others elect a new leader for this time, before it stands again.
 const MOMENT: Duration = Duration::from_millis(200);
 /// While another server leads, it is asked for at this interval.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// A candidate that has lacked writes for this time follows a leader that answers. Until then, Sentinels can see that the
 /// promotion has failed.
 const HOPELESS: Duration = Duration::from_secs(10);
@@ -206,7 +206,7 @@ impl Candidate {
     pub(crate) fn on_led(&mut self, core: &mut Core, now: Mono, membership: &Membership) {
         if !self.takes_over {
             core.depose(now, membership);
-            self.rest(now, PATIENCE);
+            self.rest(now, TIMEOUT);
         }
     }
 
@@ -268,7 +268,7 @@ impl Candidate {
         if (!self.takes_over || is_hopeless) && current.leader != id {
             let current = self.answers.located(current);
             core.depose(now, &current);
-            self.rest(now, PATIENCE);
+            self.rest(now, TIMEOUT);
             return None;
         }
         let is_anybody_fit = core.bugs.has(Planted::LeadsUnlisted);

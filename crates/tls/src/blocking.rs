@@ -13,31 +13,31 @@ use crate::{Outgoing, Stream};
 pub struct Blocking {
     socket: TcpStream,
     stream: Stream,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 }
 
 impl Blocking {
-    /// Performs the handshake over a connected socket. No wait takes longer than `patience`; `None` is no limit.
+    /// Performs the handshake over a connected socket. No wait takes longer than `timeout`; `None` is no limit.
     ///
     /// # Errors
     /// If the handshake fails or takes too long.
-    pub fn connect(context: &Outgoing, socket: TcpStream, patience: Option<Duration>) -> io::Result<Blocking> {
-        Blocking::over(context.connect().map_err(io::Error::other)?, socket, patience)
+    pub fn connect(context: &Outgoing, socket: TcpStream, timeout: Option<Duration>) -> io::Result<Blocking> {
+        Blocking::over(context.connect().map_err(io::Error::other)?, socket, timeout)
     }
 
     /// As [`Blocking::connect`], over a stream that exists already.
     ///
     /// # Errors
     /// As [`Blocking::connect`].
-    pub fn over(stream: Stream, socket: TcpStream, patience: Option<Duration>) -> io::Result<Blocking> {
+    pub fn over(stream: Stream, socket: TcpStream, timeout: Option<Duration>) -> io::Result<Blocking> {
         socket.set_nonblocking(true)?;
-        stream.shake_hands(&socket, patience.unwrap_or(Duration::MAX))?;
-        Ok(Blocking { socket, stream, patience })
+        stream.shake_hands(&socket, timeout.unwrap_or(Duration::MAX))?;
+        Ok(Blocking { socket, stream, timeout })
     }
 
-    /// Limits each further wait to `patience`; `None` is no limit.
-    pub fn set_patience(&mut self, patience: Option<Duration>) {
-        self.patience = patience;
+    /// Limits each further wait to `timeout`; `None` is no limit.
+    pub fn set_timeout(&mut self, timeout: Option<Duration>) {
+        self.timeout = timeout;
     }
 
     pub fn socket(&self) -> &TcpStream {
@@ -45,8 +45,8 @@ impl Blocking {
     }
 
     fn wait(&self, wanted: PollFlags) -> io::Result<()> {
-        let patience = self.patience.and_then(|patience| Timespec::try_from(patience).ok());
-        match rustix::event::poll(&mut [PollFd::new(&self.socket, wanted)], patience.as_ref()) {
+        let timeout = self.timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
+        match rustix::event::poll(&mut [PollFd::new(&self.socket, wanted)], timeout.as_ref()) {
             Ok(0) => Err(ErrorKind::TimedOut.into()),
             Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
             Err(error) => Err(error.into()),
@@ -62,49 +62,49 @@ pub enum Connection {
 
 impl Connection {
     /// Uses a connected socket: encrypted after a handshake if there is a `context`, otherwise plain. No wait takes
-    /// longer than `patience`.
+    /// longer than `timeout`.
     ///
     /// # Errors
     /// If the handshake fails or takes too long.
-    pub fn over(socket: TcpStream, context: Option<&Outgoing>, patience: Duration) -> io::Result<Connection> {
+    pub fn over(socket: TcpStream, context: Option<&Outgoing>, timeout: Duration) -> io::Result<Connection> {
         let mut connection = match context {
             None => Connection::Plain(socket),
-            Some(context) => Connection::Encrypted(Box::new(Blocking::connect(context, socket, Some(patience))?)),
+            Some(context) => Connection::Encrypted(Box::new(Blocking::connect(context, socket, Some(timeout))?)),
         };
-        connection.set_patience(patience)?;
+        connection.set_timeout(timeout)?;
         Ok(connection)
     }
 
-    /// Limits each further wait to `patience`.
+    /// Limits each further wait to `timeout`.
     ///
     /// # Errors
-    /// If `patience` is zero and the connection is plain.
-    pub fn set_patience(&mut self, patience: Duration) -> io::Result<()> {
+    /// If `timeout` is zero and the connection is plain.
+    pub fn set_timeout(&mut self, timeout: Duration) -> io::Result<()> {
         match self {
             Connection::Plain(socket) => {
-                socket.set_read_timeout(Some(patience))?;
-                socket.set_write_timeout(Some(patience))
+                socket.set_read_timeout(Some(timeout))?;
+                socket.set_write_timeout(Some(timeout))
             }
             Connection::Encrypted(blocking) => {
-                blocking.set_patience(Some(patience));
+                blocking.set_timeout(Some(timeout));
                 Ok(())
             }
         }
     }
 
-    /// Reads the bytes that are there or arrive within `patience`; `None` if there are none.
+    /// Reads the bytes that are there or arrive within `timeout`; `None` if there are none.
     ///
     /// # Errors
     /// If the connection is broken.
-    pub fn read_within(&mut self, buffer: &mut [u8], patience: Duration) -> io::Result<Option<usize>> {
-        let patience = Timespec::try_from(patience).ok();
+    pub fn read_within(&mut self, buffer: &mut [u8], timeout: Duration) -> io::Result<Option<usize>> {
+        let timeout = Timespec::try_from(timeout).ok();
         if let Connection::Encrypted(blocking) = self {
             match blocking.stream.read(&blocking.socket, buffer) {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
                 other => return other.map(Some),
             }
         }
-        let ready = rustix::event::poll(&mut [PollFd::new(self.socket(), PollFlags::IN)], patience.as_ref());
+        let ready = rustix::event::poll(&mut [PollFd::new(self.socket(), PollFlags::IN)], timeout.as_ref());
         if !ready.is_ok_and(|ready| ready > 0) {
             return Ok(None);
         }

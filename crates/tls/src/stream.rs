@@ -169,16 +169,16 @@ impl Stream {
         Ok(is_over && !inner.connection.wants_write())
     }
 
-    /// Performs the handshake within `patience`.
+    /// Performs the handshake within `timeout`.
     ///
     /// # Errors
     /// If it fails or takes longer.
-    pub fn shake_hands(&self, socket: impl AsFd, patience: Duration) -> io::Result<()> {
+    pub fn shake_hands(&self, socket: impl AsFd, timeout: Duration) -> io::Result<()> {
         let begun = Instant::now();
         while !self.proceed(&socket)? {
             let wants_write = self.inner.lock().connection.wants_write();
             let wanted = if wants_write { PollFlags::IN | PollFlags::OUT } else { PollFlags::IN };
-            let Some(left) = patience.checked_sub(begun.elapsed()).filter(|left| !left.is_zero()) else {
+            let Some(left) = timeout.checked_sub(begun.elapsed()).filter(|left| !left.is_zero()) else {
                 return Err(ErrorKind::TimedOut.into());
             };
             let left = Timespec::try_from(left).ok();

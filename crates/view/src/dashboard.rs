@@ -40,7 +40,7 @@ const PUBLISH: Duration = Duration::from_secs(1);
 /// The shortest time between two publications.
 const CALM: Duration = Duration::from_millis(100);
 /// The default timeout for the answer of a node.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// The variable that may hold the token, which keeps it out of process lists.
 const TOKEN: &str = "QUORATE_DASHBOARD_TOKEN";
 
@@ -104,7 +104,7 @@ pub fn start(address: SocketAddr, node: SocketAddr, password: Option<String>) ->
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let seed = Address { host: node.ip().to_string(), port: node.port() };
     let connect_options =
-        ConnectOptions { user: None, passwords: password.into_iter().collect(), limit: PATIENCE, tls: None };
+        ConnectOptions { user: None, passwords: password.into_iter().collect(), limit: TIMEOUT, tls: None };
     std::thread::Builder::new().name("dashboard".to_owned()).spawn(move || {
         runtime.block_on(async {
             // The conversion can hardly fail, since the listener was valid a moment ago.

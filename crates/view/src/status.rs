@@ -55,10 +55,10 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
     if options.live {
         return Ok(probe(&options.nodes, connect_options, options.quiet).await);
     }
-    let patience = connect_options.limit * ROUNDS + Duration::from_secs(5);
+    let timeout = connect_options.limit * ROUNDS + Duration::from_secs(5);
     let mut watch = Watch::new(&options.nodes, connect_options, Pace::default());
     let explored = watch.until("exploring the deployment", Explorer::is_settled);
-    let is_whole = tokio::time::timeout(patience, explored).await.is_ok();
+    let is_whole = tokio::time::timeout(timeout, explored).await.is_ok();
     let topology = watch.explorer().topology();
     let health = topology.health();
     if options.json {

@@ -26,7 +26,7 @@ const SUBSCRIBERS: usize = 100;
 const PIPELINE: usize = 16;
 const PUBLISH: &[Part] = &[Part::Word("PUBLISH"), Part::Word("channel"), Part::Value];
 /// How long the last messages may take to arrive.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Subject {
     kind: Kind,
@@ -125,7 +125,7 @@ impl Subscribers {
 
     /// Waits until no more messages arrive. Returns the number of messages since the counter was at `before` bytes.
     fn settle(&self, before: u64) -> Result<u64> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let whole = self.message * SUBSCRIBERS as u64;
         loop {
             let seen = self.bytes();
@@ -134,7 +134,7 @@ impl Subscribers {
                 ensure!(seen > before, "no message arrived");
                 return Ok((seen - before) / self.message);
             }
-            ensure!(Instant::now() < deadline, "some messages did not arrive within {PATIENCE:?}");
+            ensure!(Instant::now() < deadline, "some messages did not arrive within {TIMEOUT:?}");
         }
     }
 

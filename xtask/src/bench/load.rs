@@ -27,7 +27,7 @@ use super::transport::{Endpoint, Transport};
 
 const INBOX: usize = 256 * 1024;
 /// A server that answers nothing for this long counts as hanging.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long it polls for replies before its caller can do other work.
 const TURN: Duration = Duration::from_millis(10);
 
@@ -196,7 +196,7 @@ impl Load {
             self.idle += since.elapsed();
         }
         if self.events.is_empty() {
-            ensure!(self.last_progress.elapsed() < PATIENCE, "the server has not replied for {PATIENCE:?}");
+            ensure!(self.last_progress.elapsed() < TIMEOUT, "the server has not replied for {TIMEOUT:?}");
             return Ok(());
         }
         self.last_progress = Instant::now();
@@ -230,7 +230,7 @@ impl Load {
         }
         self.budget -= requests as u64;
         connection.outstanding = requests;
-        connection.transport.write_all(self.batch.next(requests), PATIENCE)
+        connection.transport.write_all(self.batch.next(requests), TIMEOUT)
     }
 
     fn receive(&mut self, index: usize) -> Result<()> {
@@ -364,11 +364,11 @@ mod tests {
     #[test]
     fn a_window_ends_with_its_requests_and_leaves_nothing_on_its_way() {
         let mut load = load_on_floor(Reply::Ok);
-        let bounds = Bounds { warmup: Duration::ZERO, window: PATIENCE, requests: 5000 };
+        let bounds = Bounds { warmup: Duration::ZERO, window: TIMEOUT, requests: 5000 };
         let window = load.measure(bounds, || Ok(Duration::ZERO)).unwrap();
         assert_eq!(load.answered, 5000);
         assert!(window.requests <= 5000 && window.requests > 4900, "{}", window.requests);
-        assert!(window.elapsed < PATIENCE && window.load_busy > Duration::ZERO);
+        assert!(window.elapsed < TIMEOUT && window.load_busy > Duration::ZERO);
     }
 
     #[test]

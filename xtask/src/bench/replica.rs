@@ -20,7 +20,7 @@ use super::stalls::{filled, until};
 use super::stats::Samples;
 
 /// A replica that shares its core with the load generator may fall behind. The primary must not drop it for that.
-const PATIENT: &[&str] =
+const LONG_TIMEOUTS: &[&str] =
     &["--repl-diskless-sync-delay", "0", "--client-output-buffer-limit", "replica 0 0 0", "--repl-timeout", "600"];
 
 struct Primary {
@@ -64,10 +64,11 @@ pub(super) fn cost(launcher: &Launcher, kinds: &[Kind], effort: &Effort) -> Resu
 
 impl Primary {
     fn start(launcher: &Launcher, kind: Kind, effort: &Effort, with_replica: bool) -> Result<Primary> {
-        let server = filled(launcher, kind, Affinity::ServerCore, PATIENT, effort.keys)?;
+        let server = filled(launcher, kind, Affinity::ServerCore, LONG_TIMEOUTS, effort.keys)?;
         let replica = match with_replica {
             true => {
-                let replica = launcher.start(&Launch { extra: PATIENT, ..Launch::of(kind, Affinity::LoadCore) })?;
+                let replica =
+                    launcher.start(&Launch { extra: LONG_TIMEOUTS, ..Launch::of(kind, Affinity::LoadCore) })?;
                 follow(&replica, &server)?;
                 Some(replica)
             }

@@ -97,8 +97,8 @@ impl Transport {
         }
     }
 
-    /// Writes all bytes. If the socket is full, waits for at most `patience`. Only the long requests of fills ever fill it.
-    pub(super) fn write_all(&mut self, mut bytes: &[u8], patience: Duration) -> Result<()> {
+    /// Writes all bytes. If the socket is full, waits for at most `timeout`. Only the long requests of fills ever fill it.
+    pub(super) fn write_all(&mut self, mut bytes: &[u8], timeout: Duration) -> Result<()> {
         if let Transport::Encrypted(tls, _) = self {
             tls.writer().write_all(bytes)?;
         }
@@ -122,11 +122,11 @@ impl Transport {
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                    let timeout = Timespec { tv_sec: patience.as_secs() as i64, tv_nsec: 0 };
+                    let limit = Timespec { tv_sec: timeout.as_secs() as i64, tv_nsec: 0 };
                     let mut polled = [PollFd::from_borrowed_fd(self.socket().as_fd(), PollFlags::OUT)];
                     ensure!(
-                        rustix::event::poll(&mut polled, Some(&timeout))? > 0,
-                        "the server has read nothing for {patience:?}"
+                        rustix::event::poll(&mut polled, Some(&limit))? > 0,
+                        "the server has read nothing for {timeout:?}"
                     );
                 }
                 Err(error) => return Err(error).context("can't write requests"),

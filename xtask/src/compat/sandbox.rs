@@ -284,9 +284,9 @@ impl<'a> Sandbox<'a> {
                 Server::Ours(binary) => write_program(&path, &wrapper(binary, mode))?,
             }
         }
-        let patient = self.tree.join("bin");
-        fs::create_dir_all(&patient)?;
-        write_program(&patient.join("kill"), &kill(&workspace::program("kill").context("kill is not installed")?))
+        let programs = self.tree.join("bin");
+        fs::create_dir_all(&programs)?;
+        write_program(&programs.join("kill"), &kill(&workspace::program("kill").context("kill is not installed")?))
     }
 
     fn change(&self) -> Result<()> {

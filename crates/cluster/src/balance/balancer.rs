@@ -14,7 +14,7 @@ use super::{BalanceSettings, Own, Scene, has_lasted};
 use crate::NodeId;
 
 /// Time without a coordinator after which a node stands for the office.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Additional wait for each primary with a smaller ID, so that usually only one node stands.
 const A_RANK: Duration = Duration::from_millis(300);
 const MOST_RANKS: usize = 10;
@@ -47,7 +47,7 @@ pub(crate) struct Balancer {
     /// Since when this node has been a voter.
     votes_since: Option<Mono>,
     /// This node does not stand for the office before.
-    patient_until: Mono,
+    waits_until: Mono,
     /// The coordinator, and when it was last heard.
     lead: Option<(NodeId, Mono)>,
     /// The latest moment at which the coordinator certainly was one, by this node's clock.
@@ -70,7 +70,7 @@ pub(crate) struct Balancer {
 impl Balancer {
     pub(crate) fn new(saved: SavedBalance, now: Mono) -> Balancer {
         let SavedBalance { limits, leaves } = saved;
-        Balancer { limits, leaves, patient_until: now + PATIENCE, ..Balancer::default() }
+        Balancer { limits, leaves, waits_until: now + TIMEOUT, ..Balancer::default() }
     }
 
     pub(crate) fn to_saved(&self) -> SavedBalance {
@@ -91,7 +91,7 @@ impl Balancer {
 
     /// The coordinator, as far as this node knows.
     pub(crate) fn coordinator(&self, now: Mono) -> Option<NodeId> {
-        self.lead.filter(|(_, heard)| now.since(*heard) <= PATIENCE).map(|(id, _)| id)
+        self.lead.filter(|(_, heard)| now.since(*heard) <= TIMEOUT).map(|(id, _)| id)
     }
 
     /// Whether anything is under way, so that the machine has to tick often.
@@ -158,7 +158,7 @@ impl Balancer {
             self.obey(now, own, from, beacon);
         } else if from < own.id && self.office.as_ref().is_none_or(|office| office.leads_since.is_none()) {
             // The candidate with the smallest ID goes first.
-            (self.office, self.patient_until) = (None, now + PATIENCE);
+            (self.office, self.waits_until) = (None, now + TIMEOUT);
             self.backed = self.backed.filter(|(to, _)| *to != own.id);
         }
         let news = self.news(now, own, Some(beacon), backs, is_outdated);
@@ -182,7 +182,7 @@ impl Balancer {
 
     /// Follows the coordinator, if its beacon is certainly fresh.
     fn obey(&mut self, now: Mono, own: &Own, from: NodeId, beacon: &Beacon) {
-        (self.lead, self.patient_until) = (Some((from, now)), now + PATIENCE);
+        (self.lead, self.waits_until) = (Some((from, now)), now + TIMEOUT);
         let is_fresh = beacon.run == self.run && beacon.echo <= now && now.since(beacon.echo) <= LEASE;
         if !is_fresh {
             return;
@@ -247,12 +247,12 @@ impl Balancer {
     }
 
     fn may_stand(&self, now: Mono, own: &Own, scene: &Scene) -> bool {
-        if !has_lasted(self.votes_since, now, PROMISE) || now < self.patient_until || !self.is_free_for(own.id, now) {
+        if !has_lasted(self.votes_since, now, PROMISE) || now < self.waits_until || !self.is_free_for(own.id, now) {
             return false;
         }
         let stands_before = |known: &&super::Known| known.is_voter() && known.is_up && known.id < own.id;
         let rank = scene.nodes.iter().filter(stands_before).take(MOST_RANKS).count();
-        scene.is_whole && now >= self.patient_until + A_RANK * rank as u32
+        scene.is_whole && now >= self.waits_until + A_RANK * rank as u32
     }
 
     /// Continues as a coordinator or as a candidate. Returns `None` if this node gives the office up.
@@ -266,7 +266,7 @@ impl Balancer {
     ) -> Option<Office> {
         let at = now.mono;
         if !own.is_voter || (office.leads_since.is_none() && at.since(office.tried_at) > CANDIDACY) {
-            (self.backed, self.patient_until) = (None, at + PATIENCE);
+            (self.backed, self.waits_until) = (None, at + TIMEOUT);
             return None;
         }
         self.backed = Some((own.id, at + PROMISE));

@@ -10,7 +10,7 @@ use super::world::{What, World};
 use crate::{Answer, Epoch, ExportNews, Input, NodeId, Order, OrderId, Output, SLOTS, Slots, TransferId};
 
 /// Time until silence is noticed.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// Only every 512th slot holds keys.
 const STRIDE: usize = 512;
 
@@ -96,7 +96,7 @@ impl World {
         let export = self.processes[host].as_ref().and_then(|process| process.exports.get(&id));
         match export.is_some_and(|export| self.can_talk(host, export.to)) {
             true => Duration::from_millis(1),
-            false => PATIENCE,
+            false => TIMEOUT,
         }
     }
 
@@ -223,12 +223,12 @@ impl World {
 
     /// The source will notice that the connection is gone.
     fn lose(&mut self, source: Party, id: TransferId) {
-        self.at(self.now + PATIENCE, What::Lost { source, id });
+        self.at(self.now + TIMEOUT, What::Lost { source, id });
     }
 
     pub(super) fn on_lost(&mut self, source: Party, id: TransferId) {
         if self.lives(source) && self.process(source.host).exports.contains_key(&id) {
-            self.close(source, id, PATIENCE);
+            self.close(source, id, TIMEOUT);
             self.hand(source.host, Input::ExportProgress { id, news: ExportNews::Broken("timed out".into()) });
         }
     }

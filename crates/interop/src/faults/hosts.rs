@@ -16,7 +16,7 @@ use crate::binary;
 /// Time limit for each condition that is awaited.
 const LIMIT: Duration = Duration::from_secs(60);
 /// Time limit for a process to accept a connection and to answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Lines shown from the end of each log.
 const SHOWN: usize = 25;
 
@@ -130,14 +130,14 @@ impl Hosts {
     /// Sends a request to a host's process from the same host.
     pub(crate) fn ask(&self, host: usize, port: u16, words: &[&str]) -> Option<Reply> {
         let address = SocketAddr::from((Lan::ip(host), port));
-        self.lan.within(host, || Client::connect(address, PATIENCE).ok()?.call(words).ok()).ok()?
+        self.lan.within(host, || Client::connect(address, TIMEOUT).ok()?.call(words).ok()).ok()?
     }
 
     /// Like [`Hosts::ask`], but does not wait for the reply.
     pub(crate) fn send(&self, host: usize, port: u16, words: &[&str]) -> Result<(), String> {
         let address = SocketAddr::from((Lan::ip(host), port));
         let send = || {
-            let mut client = Client::connect(address, PATIENCE)?;
+            let mut client = Client::connect(address, TIMEOUT)?;
             client.push(words);
             client.flush()
         };

@@ -21,7 +21,7 @@ const TURN: Duration = Duration::from_millis(50);
 /// Time limit for an answer.
 const ANSWER: Duration = Duration::from_millis(300);
 /// The primary is replaced after this time without a successful write.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 struct Orders {
@@ -78,7 +78,7 @@ impl Task {
             if matches!(ask(primary, &["SET", "operator", "works"]), Some(Reply::Simple(_))) {
                 written = Instant::now();
             }
-            if self.orders.replace.swap(false, Ordering::Relaxed) || written.elapsed() > PATIENCE {
+            if self.orders.replace.swap(false, Ordering::Relaxed) || written.elapsed() > TIMEOUT {
                 written = Instant::now();
                 self.promote_another(primary);
             }

@@ -18,7 +18,7 @@ use super::server::Server;
 use super::world::{Host, MS, NAME, SECOND, World};
 
 /// Maximum time until all nodes agree after the end of all faults.
-const PATIENCE: u64 = 240 * SECOND;
+const TIMEOUT: u64 = 240 * SECOND;
 
 /// Runs one seed. See [`super::Play`].
 pub(crate) fn play(seed: u64, planted: Option<Planted>, traced: bool) -> (Result<(), String>, String) {
@@ -243,7 +243,7 @@ pub(crate) fn heal(world: &mut World) -> Result<(), String> {
     world.delay = (200, 500);
     (0..world.servers.len()).for_each(|index| world.start_server(index, true));
     (0..world.sentinels.len()).for_each(|host| world.start(host, true));
-    let deadline = world.now + PATIENCE;
+    let deadline = world.now + TIMEOUT;
     let mut agreed = 0;
     let mut last = Ok(());
     while world.now < deadline {
@@ -259,5 +259,5 @@ pub(crate) fn heal(world: &mut World) -> Result<(), String> {
             return Ok(());
         }
     }
-    last.map_err(|why| format!("they do not agree after {} s: {why}", PATIENCE / SECOND))
+    last.map_err(|why| format!("they do not agree after {} s: {why}", TIMEOUT / SECOND))
 }

@@ -56,7 +56,7 @@ pub fn take_confirmation(server: &Server, args: Args<'_>) -> Result<(ReplId, Mon
         by,
         monitors: u32::try_from(number(3)?).unwrap_or(u32::MAX),
         term: Duration::from_millis(number(4)?),
-        patience: Duration::from_millis(number(5)?),
+        timeout: Duration::from_millis(number(5)?),
         stamp: Mono(number(6)?),
     };
     server.lease.submit(server, Input::Confirmed(confirmation));
@@ -79,10 +79,10 @@ fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         cx,
         name,
         &[
-            "CONFIRM <monitor-id> <monitors> <term-ms> <patience-ms> <stamp>",
+            "CONFIRM <monitor-id> <monitors> <term-ms> <timeout-ms> <stamp>",
             "    Confirm this server as primary until <term-ms> after <stamp>.",
             "    <stamp> is the reply to the sender's last CONFIRM, or 0. <monitors> is the number of Sentinels.",
-            "    The sender closes a silent connection only after <patience-ms>.",
+            "    The sender closes a silent connection only after <timeout-ms>.",
         ],
     );
     Ok(())

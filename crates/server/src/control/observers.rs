@@ -115,7 +115,7 @@ impl Observers {
     fn run(mut self) {
         let mut events = Events::with_capacity(256);
         while !self.server.stopping.load(Ordering::Acquire) {
-            if let Err(error) = self.poll.poll(&mut events, Some(self.patience())) {
+            if let Err(error) = self.poll.poll(&mut events, Some(self.timeout())) {
                 assert!(error.kind() == ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
                 continue;
             }
@@ -137,8 +137,8 @@ impl Observers {
     }
 
     /// How long the thread may sleep. It checks the data plane more often while Sentinels are connected.
-    fn patience(&self) -> Duration {
-        let longest = if self.visits.is_empty() { self.server.progress().patience() } else { TICK };
+    fn timeout(&self) -> Duration {
+        let longest = if self.visits.is_empty() { self.server.progress().timeout() } else { TICK };
         let due = self.server.lease.poll_timeout().map(|(at, _)| at.since(self.server.mono()));
         due.map_or(longest, |due| due.min(longest).max(Duration::from_millis(1)))
     }

@@ -3,7 +3,7 @@
 //! Each network thread counts its *steps*: turns of its loop, and the checks during a script. A thread takes none while
 //! it sleeps in a system call, waits for a slot, or is stuck in one command. A thread that *idles* waits for its
 //! clients, and would take a step if they sent a request. The data plane makes progress as long as any thread takes
-//! steps or idles. After [`PATIENCE`] without that it hangs, and this server no longer claims to be healthy.
+//! steps or idles. After [`TIMEOUT`] without that it hangs, and this server no longer claims to be healthy.
 //!
 //! A long script takes steps, but they count only for [`SCRIPT_MAX`].
 
@@ -12,7 +12,7 @@ use std::time::Duration;
 use quorate_stdx::Mono;
 
 /// Time without a step after which the data plane hangs.
-pub const PATIENCE: Duration = Duration::from_secs(1);
+pub const TIMEOUT: Duration = Duration::from_secs(1);
 /// Time after which a script's steps no longer count. While a script runs with exclusive access, no other client is
 /// served. A server that serves none for this long is as good as down.
 pub const SCRIPT_MAX: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Records the counters of all threads. Call it at least as often as [`Progress::patience`] says.
+    /// Records the counters of all threads. Call it at least as often as [`Progress::timeout`] says.
     pub fn look(&mut self, now: Mono, threads: impl Iterator<Item = Pace>) {
         let looked_away = now.since(self.looked_at) > LOOKED_AWAY;
         for (index, Pace { steps, idles }) in threads.enumerate() {
@@ -65,7 +65,7 @@ impl Progress {
     }
 
     /// How soon the next check is due.
-    pub fn patience(&self) -> Duration {
+    pub fn timeout(&self) -> Duration {
         if self.threads.iter().all(|thread| thread.idles) { LATER } else { SOON }
     }
 
@@ -75,7 +75,7 @@ impl Progress {
     }
 
     pub fn hangs(&self, now: Mono) -> bool {
-        self.rests_for(now) >= PATIENCE
+        self.rests_for(now) >= TIMEOUT
     }
 
     /// The next thread after `last`, going round, that makes progress; simply the next one if none does.
@@ -126,10 +126,10 @@ mod tests {
         let mut progress = Progress::default();
         for millis in (0..3000).step_by(500) {
             progress.look(at(millis), [Pace { steps: 3, idles: true }].into_iter());
-            assert_eq!((progress.hangs(at(millis)), progress.patience()), (false, LATER), "{millis}");
+            assert_eq!((progress.hangs(at(millis)), progress.timeout()), (false, LATER), "{millis}");
         }
         progress.look(at(3000), steps([4]));
-        assert_eq!(progress.patience(), SOON);
+        assert_eq!(progress.timeout(), SOON);
         (3100..=4000).step_by(100).for_each(|millis| progress.look(at(millis), steps([4])));
         assert!(progress.hangs(at(4000)));
     }

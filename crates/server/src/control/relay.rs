@@ -44,7 +44,7 @@ const READ: usize = 16 << 10;
 /// Reads in one direction before other clients have their turn.
 const ROUNDS: usize = 32;
 /// Time for the new primary to accept a client.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between two looks at all clients while this server stops.
 const LOOK: Duration = Duration::from_millis(5);
 /// While this server stops, a client that is silent for this long is closed without a last reply.
@@ -240,7 +240,7 @@ impl RelayThread {
     fn run(mut self) {
         let mut events = Events::with_capacity(256);
         while !self.server.stopping.load(Ordering::Acquire) {
-            if let Err(error) = self.poll.poll(&mut events, self.patience()) {
+            if let Err(error) = self.poll.poll(&mut events, self.timeout()) {
                 assert!(error.kind() == ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
                 continue;
             }
@@ -263,8 +263,8 @@ impl RelayThread {
     }
 
     /// How long to wait for events. Only clients that may time out limit it.
-    fn patience(&self) -> Option<Duration> {
-        self.clients.values().any(|client| !client.steps.is_empty()).then_some(PATIENCE / 10)
+    fn timeout(&self) -> Option<Duration> {
+        self.clients.values().any(|client| !client.steps.is_empty()).then_some(TIMEOUT / 10)
     }
 
     fn admit(&mut self, mut passage: Passage) {
@@ -330,7 +330,7 @@ impl RelayThread {
         let phase = self.phase();
         let is_over = |client: &Relayed| match client.steps.is_empty() {
             true => phase != Phase::Running && client.is_settled() && client.moved_at.elapsed() >= IDLE,
-            false => client.since.elapsed() > PATIENCE,
+            false => client.since.elapsed() > TIMEOUT,
         };
         let over: Vec<usize> =
             self.clients.iter().filter(|(_, client)| is_over(client)).map(|(number, _)| *number).collect();

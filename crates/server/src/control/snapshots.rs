@@ -69,9 +69,9 @@ impl Begun {
     }
 
     /// See [`Snapshot::bound`].
-    fn bound(&mut self, bound: usize, patience: Duration) {
+    fn bound(&mut self, bound: usize, timeout: Duration) {
         if let Begun::Walk(snapshot) = self {
-            snapshot.bound(bound, patience);
+            snapshot.bound(bound, timeout);
         }
     }
 

@@ -41,7 +41,7 @@ use crate::server::{Loading, Server, unix_now};
 const LINE_MAX: usize = 64 << 10;
 const INFO_MAX: usize = 4 << 20;
 /// Timeout for connecting to our primary, and then for the TLS handshake.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of a snapshot to read at a time.
 const PIECE: usize = 256 << 10;
 /// How often to tell the machine that a snapshot makes progress.
@@ -195,7 +195,7 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
     if let Socket::Tls(stream, tls) = &socket
         && !upstream.has_ended()
     {
-        tls.shake_hands(stream, PATIENCE)?;
+        tls.shake_hands(stream, TIMEOUT)?;
     }
     if upstream.has_ended() {
         return Ok(());
@@ -267,7 +267,7 @@ fn dial(server: &Server, to: &Addr) -> io::Result<Socket> {
     let source = config.network.source_address.as_ref();
     let mut last = None;
     for address in (to.host.as_str(), to.port).to_socket_addrs()? {
-        match crate::listen::connect(address, source, PATIENCE) {
+        match crate::listen::connect(address, source, TIMEOUT) {
             Ok(socket) => {
                 socket.set_nodelay(true)?;
                 socket.set_nonblocking(true)?;

@@ -29,7 +29,7 @@ const POOL: usize = 16;
 /// Keys to evict between two checks of the time.
 const BATCH: usize = 16;
 /// Draws without a victim before giving up.
-const PATIENCE: usize = 64;
+const DRAWS_MAX: usize = 64;
 
 /// The keys that may be evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +62,7 @@ fn meaning(policy: Policy) -> Option<(Among, By)> {
 }
 
 /// How long eviction may delay a command; `None` is without a limit.
-fn patience(tenacity: u32) -> Option<Duration> {
+fn time_limit(tenacity: u32) -> Option<Duration> {
     let micros = match tenacity {
         0..=10 => 50.0 * f64::from(tenacity),
         11..=99 => 500.0 * 1.15f64.powi(tenacity as i32 - 10),
@@ -152,7 +152,7 @@ fn make_room_slowly(server: &Arc<Server>, locker: &mut Locker, local: &mut Local
     }
     let mut state = server.evictor.state.lock();
     let began = Instant::now();
-    let patience = patience(published.memory.eviction_tenacity);
+    let time_limit = time_limit(published.memory.eviction_tenacity);
     let mut left = excess(server, local, &published);
     let room = loop {
         left = left.min(excess(server, local, &published));
@@ -176,7 +176,7 @@ fn make_room_slowly(server: &Arc<Server>, locker: &mut Locker, local: &mut Local
             // Memory that the freeing thread is about to free also counts as room.
             break if server.space.reclaim().pending() > 0 { Room::Soon } else { Room::None };
         }
-        if patience.is_some_and(|patience| began.elapsed() >= patience) && left > 0 {
+        if time_limit.is_some_and(|time_limit| began.elapsed() >= time_limit) && left > 0 {
             break Room::Soon;
         }
     };
@@ -212,7 +212,7 @@ fn evict_one(
     pool: &mut Vec<Candidate>,
 ) -> Option<usize> {
     let (among, by) = meaning(published.memory.policy)?;
-    for _ in 0..PATIENCE {
+    for _ in 0..DRAWS_MAX {
         draw(server, locker, scope, published.memory.samples as usize, among, by, pool);
         while let Some(candidate) = pool.pop() {
             // Skip a slot that a busy script holds. All clients that need room wait for this thread, perhaps also the
@@ -344,9 +344,9 @@ mod tests {
 
     #[test]
     fn tenacity_says_how_long_a_command_may_be_held_up() {
-        assert_eq!(patience(0), Some(Duration::ZERO));
-        assert_eq!(patience(10), Some(Duration::from_micros(500)));
-        assert!(patience(50).is_some_and(|patience| patience > Duration::from_millis(100)));
-        assert_eq!(patience(100), None);
+        assert_eq!(time_limit(0), Some(Duration::ZERO));
+        assert_eq!(time_limit(10), Some(Duration::from_micros(500)));
+        assert!(time_limit(50).is_some_and(|time_limit| time_limit > Duration::from_millis(100)));
+        assert_eq!(time_limit(100), None);
     }
 }

@@ -153,7 +153,7 @@ impl Reader {
 
     pub fn read(&mut self, source: &[u8]) -> Result<Library, LibraryError> {
         let functions = self.functions.get_or_insert_with(|| Functions::on_trial(self.options.clone()));
-        functions.load(source, &mut Patience::new())
+        functions.load(source, &mut LoadDeadline::new())
     }
 }
 
@@ -163,24 +163,24 @@ pub fn options(config: &Config) -> Options {
 }
 
 /// The host of a library that is being loaded: it only limits the time.
-pub struct Patience {
+pub struct LoadDeadline {
     until: Instant,
 }
 
-impl Patience {
+impl LoadDeadline {
     /// Starts the time that a library gets (`LOADING_TIME`).
-    pub fn new() -> Patience {
-        Patience { until: Instant::now() + LOADING_TIME }
+    pub fn new() -> LoadDeadline {
+        LoadDeadline { until: Instant::now() + LOADING_TIME }
     }
 }
 
-impl Default for Patience {
-    fn default() -> Patience {
-        Patience::new()
+impl Default for LoadDeadline {
+    fn default() -> LoadDeadline {
+        LoadDeadline::new()
     }
 }
 
-impl Host for Patience {
+impl Host for LoadDeadline {
     fn call(&mut self, _: &[&[u8]], reply: &mut Vec<u8>) {
         reply.extend_from_slice(b"-ERR a library that is being loaded calls no commands\r\n");
     }

@@ -170,9 +170,9 @@ impl Link {
         if stop() || self.is_broken() {
             return Err(Gone);
         }
-        let patience = Timespec { tv_sec: 0, tv_nsec: Duration::from_millis(100).as_nanos() as i64 };
+        let timeout = Timespec { tv_sec: 0, tv_nsec: Duration::from_millis(100).as_nanos() as i64 };
         // Ignore the result of poll: the next write shows the socket's state.
-        let _ = rustix::event::poll(&mut [PollFd::new(&self.socket, PollFlags::OUT)], Some(&patience));
+        let _ = rustix::event::poll(&mut [PollFd::new(&self.socket, PollFlags::OUT)], Some(&timeout));
         Ok(())
     }
 

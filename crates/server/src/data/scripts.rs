@@ -34,7 +34,7 @@ use quorate_scripting::{
     Call, Engine, Flags, Functions, Held, Host, LibraryError, LoadError, Options, Outcome, ScriptId,
 };
 
-use crate::data::functions::{Found, Libraries, Patience, Shelf};
+use crate::data::functions::{Found, Libraries, LoadDeadline, Shelf};
 use crate::data::memory::{Memory, Meter};
 use crate::data::tracking::Trackers;
 use crate::server::Server;
@@ -425,7 +425,7 @@ impl Interpreter {
             Functions::new(Options { seed: rand::random(), ..self.options.clone() })
         });
         if !functions.has(&found.library.name) {
-            functions.load(&found.library.source, &mut Patience::new())?;
+            functions.load(&found.library.source, &mut LoadDeadline::new())?;
         }
         Ok(())
     }

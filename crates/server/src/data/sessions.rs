@@ -270,11 +270,11 @@ impl Presence {
     }
 
     /// Becomes active, so that the thread may use keys and sessions. Returns false, still quiet, if another thread has
-    /// had exclusive access for `patience`.
+    /// had exclusive access for `timeout`.
     #[inline]
-    pub fn enter_within(&mut self, patience: Duration) -> bool {
+    pub fn enter_within(&mut self, timeout: Duration) -> bool {
         self.busy = None;
-        let has_entered = self.member.enter_within(patience);
+        let has_entered = self.member.enter_within(timeout);
         self.active = if has_entered { self.owner } else { Owner::NONE };
         has_entered
     }

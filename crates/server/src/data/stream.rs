@@ -89,7 +89,7 @@ pub fn request(thread: &mut Thread, client: &Arc<Client>, words: &[&[u8]], raw: 
 /// It waits for more bytes if `more_may_come`. If the primary's process is dead, its system still sends the rest as
 /// soon as there is room for it here. A living primary would never stop sending, so `DRAINS_FOR` limits the whole.
 pub fn drain(server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, client: &Arc<Client>, more_may_come: bool) {
-    let patience = if more_may_come { MOMENT } else { Duration::ZERO };
+    let timeout = if more_may_come { MOMENT } else { Duration::ZERO };
     let mut session = everyone.session(client);
     if session.kind != Kind::Primary || session.closing.is_some() {
         return;
@@ -121,7 +121,7 @@ pub fn drain(server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, client: &Arc
             Parsed::Incomplete(_) => {
                 input.drain(..std::mem::take(&mut at));
                 let session = everyone.session(client);
-                if Instant::now() > deadline || !read_more(&session.socket, &mut input, patience) {
+                if Instant::now() > deadline || !read_more(&session.socket, &mut input, timeout) {
                     break;
                 }
             }

@@ -16,7 +16,7 @@ use crate::data::sessions::{Everyone, Presence};
 use crate::server::{Published, Server};
 
 /// How long a thread waits for its turn before it serves its clients beside a busy script.
-const PATIENCE: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The same for a thread that has to finish a client's request.
 const SHORTLY: Duration = Duration::from_millis(1);
@@ -64,7 +64,7 @@ impl Thread {
 
     /// Becomes active. While a busy script prevents that, the thread answers its clients with -BUSY.
     pub fn enter(&mut self) {
-        while !self.presence.enter_within(PATIENCE) {
+        while !self.presence.enter_within(TIMEOUT) {
             self.now = self.server.now();
             if let Some(busy) = self.server.scripts.while_busy() {
                 self.presence.rest_beside(busy);

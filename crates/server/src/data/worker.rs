@@ -143,9 +143,9 @@ impl Worker {
     pub fn run(mut self) {
         let mut events = MioEvents::with_capacity(1024);
         while !self.thread.server.stopping.load(Ordering::Acquire) {
-            let patience = self.patience();
+            let timeout = self.timeout();
             self.thread.local.stats.idles.set(1);
-            let polled = self.thread.net.poll.poll(&mut events, Some(patience));
+            let polled = self.thread.net.poll.poll(&mut events, Some(timeout));
             self.thread.local.stats.idles.set(0);
             if let Err(error) = polled {
                 assert!(error.kind() == ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
@@ -156,7 +156,7 @@ impl Worker {
     }
 
     /// How long to wait for events: until the next deadline, but no longer than the interval between two sweeps.
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         if self.thread.net.follows_on.is_some() || self.thread.net.has_postponed() {
             return Duration::ZERO;
         }

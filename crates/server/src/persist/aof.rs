@@ -57,7 +57,7 @@ use crate::server::{Role, Server};
 use quorate_formats::aof::Manifest;
 
 /// How long writes are postponed because of an fsync that is under way.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// See the module's text.
 pub struct Aof {
@@ -218,11 +218,11 @@ impl Aof {
     }
 
     /// Whether to write now. A write is postponed while it would have to wait for an fsync, but for at most
-    /// [`PATIENCE`].
+    /// [`TIMEOUT`].
     fn may_write(&self, now: Mono) -> bool {
         match self.syncing_since.load(Ordering::Acquire) {
             0 => true,
-            since if now.since(Mono(since)) < PATIENCE => false,
+            since if now.since(Mono(since)) < TIMEOUT => false,
             _ => {
                 self.delayed.fetch_add(1, Ordering::Relaxed);
                 true

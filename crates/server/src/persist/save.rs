@@ -9,7 +9,7 @@
 //! The walker and the writers add to the buffer under a slot's lock. The thread that called [`Snapshot::run`] empties
 //! it, and holds no lock meanwhile. The walker stops when the buffer holds a few megabytes. Writers save each key's
 //! value at most once. If the buffer still gets full, because the disk is slower than they are, they wait for room. If
-//! nothing is taken for [`PATIENCE`] while a writer waits, the snapshot fails and the writers continue. So an unusable
+//! nothing is taken for [`TIMEOUT`] while a writer waits, the snapshot fails and the writers continue. So an unusable
 //! disk costs the snapshot, not the service. Memory is bounded by twice `BOUND` (data collected, and data being taken)
 //! and one value.
 //!
@@ -51,7 +51,7 @@ const AHEAD: usize = 4 << 20;
 /// Bytes above which writers wait.
 const BOUND: usize = 64 << 20;
 /// How long writers wait while nothing is taken from the buffer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// Why the locks here are not poisoned.
 const SOUND: &str = "a panic ends the process";
 
@@ -126,7 +126,7 @@ struct Pipe {
     filled: Condvar,
     drained: Condvar,
     bound: AtomicU64,
-    patience: Mutex<Duration>,
+    timeout: Mutex<Duration>,
 }
 
 impl Pipe {
@@ -136,7 +136,7 @@ impl Pipe {
             filled: Condvar::new(),
             drained: Condvar::new(),
             bound: AtomicU64::new(BOUND as u64),
-            patience: Mutex::new(PATIENCE),
+            timeout: Mutex::new(TIMEOUT),
         }
     }
 
@@ -162,7 +162,7 @@ impl Pipe {
     /// Makes a writer, which holds a slot's lock, wait for room. The taking thread needs no slot, so it can make room.
     #[cold]
     fn hold_writer(&self, mut collected: MutexGuard<'_, Collected>, bound: usize) {
-        let until = Instant::now() + *self.patience.lock().expect(SOUND);
+        let until = Instant::now() + *self.timeout.lock().expect(SOUND);
         while collected.len() > bound && !collected.closed {
             // Set again after each wait: the walker may have used the room before this writer woke up.
             collected.awaited = true;
@@ -485,11 +485,11 @@ impl Snapshot {
         &self.progress
     }
 
-    /// Makes writers wait while more than `bound` bytes are collected and not taken. After `patience` the snapshot
-    /// fails. With a `patience` of zero no writer waits, and slow replicas lose the snapshot instead.
-    pub fn bound(&mut self, bound: usize, patience: Duration) {
+    /// Makes writers wait while more than `bound` bytes are collected and not taken. After `timeout` the snapshot
+    /// fails. With a `timeout` of zero no writer waits, and slow replicas lose the snapshot instead.
+    pub fn bound(&mut self, bound: usize, timeout: Duration) {
         self.pipe.bound.store(bound as u64, Ordering::Relaxed);
-        *self.pipe.patience.lock().expect(SOUND) = patience;
+        *self.pipe.timeout.lock().expect(SOUND) = timeout;
     }
 
     /// Walks to the end on a separate thread, while `take` gets the file's bytes on this one, piece by piece. The

@@ -217,14 +217,14 @@ impl Clients {
     }
 
     /// The time at which the next client must be closed if it doesn't complete its TLS handshake.
-    pub(super) fn first_deadline(&self, patience: Duration) -> Option<Instant> {
-        self.shaking_hands().filter_map(|client| client.since.checked_add(patience)).min()
+    pub(super) fn first_deadline(&self, timeout: Duration) -> Option<Instant> {
+        self.shaking_hands().filter_map(|client| client.since.checked_add(timeout)).min()
     }
 
     /// Closes the clients whose TLS handshake has taken too long.
-    pub(super) fn drop_the_slow(&mut self, patience: Duration) {
+    pub(super) fn drop_the_slow(&mut self, timeout: Duration) {
         let slow: Vec<u64> =
-            self.shaking_hands().filter(|client| client.since.elapsed() >= patience).map(|client| client.id).collect();
+            self.shaking_hands().filter(|client| client.since.elapsed() >= timeout).map(|client| client.id).collect();
         slow.into_iter().for_each(|id| self.close(id));
     }
 

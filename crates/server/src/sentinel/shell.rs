@@ -157,7 +157,7 @@ impl Shell {
         let mut events = Events::with_capacity(256);
         self.settle();
         while !self.context.is_ending {
-            if let Err(error) = self.poll.poll(&mut events, self.patience())
+            if let Err(error) = self.poll.poll(&mut events, self.timeout())
                 && error.kind() != io::ErrorKind::Interrupted
             {
                 return Err(error);
@@ -194,7 +194,7 @@ impl Shell {
         Ok(())
     }
 
-    fn patience(&self) -> Option<Duration> {
+    fn timeout(&self) -> Option<Duration> {
         let now = self.now().mono;
         let by_machine = self.machine.poll_timeout().map(|(at, _)| at.since(now));
         let by_listeners = self.accept_at.map(|at| at.saturating_duration_since(Instant::now()));

@@ -23,7 +23,7 @@ use crate::log;
 const QUEUE_MAX: usize = 256;
 const TRIES: u32 = 3;
 /// Time limit for each step of a request: finding the host, connecting, sending and receiving.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay before the second try. The delay before the third one is twice as long.
 const RETRY: Duration = Duration::from_millis(500);
 
@@ -106,11 +106,11 @@ fn send(url: &str, body: &str, tls: &Tls) -> anyhow::Result<()> {
         .max_redirects(0)
         .http_status_as_error(false)
         .user_agent(format!("quorate/{}", crate::VERSION))
-        .timeout_resolve(Some(PATIENCE))
-        .timeout_connect(Some(PATIENCE))
-        .timeout_send_request(Some(PATIENCE))
-        .timeout_send_body(Some(PATIENCE))
-        .timeout_recv_response(Some(PATIENCE))
+        .timeout_resolve(Some(TIMEOUT))
+        .timeout_connect(Some(TIMEOUT))
+        .timeout_send_request(Some(TIMEOUT))
+        .timeout_send_body(Some(TIMEOUT))
+        .timeout_recv_response(Some(TIMEOUT))
         .build()
         .into();
     let request = agent.post(uri).content_type("application/json").header("connection", "close");
@@ -244,7 +244,7 @@ mod tests {
         let server = std::thread::spawn(move || {
             let take = || {
                 let (socket, _) = listener.accept()?;
-                let mut stream = Blocking::over(contexts.accept().unwrap(), socket, Some(PATIENCE * 10))?;
+                let mut stream = Blocking::over(contexts.accept().unwrap(), socket, Some(TIMEOUT * 10))?;
                 answer(&mut stream, "204 Yes")
             };
             [take(), take()]

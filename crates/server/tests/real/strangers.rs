@@ -34,10 +34,10 @@ fn a_client_that_never_logs_in_is_not_refused_for_ever() {
     let (_server, mut stranger) = stranger();
     let mut replies = vec![0; AT_ONCE * REFUSAL.len()];
     // The client reads the refusals and continues anyway.
-    let patience = 10_000;
-    let rounds = (0..patience).take_while(|_| {
+    let rounds_max = 10_000;
+    let rounds = (0..rounds_max).take_while(|_| {
         stranger.write_all(&b"PING\r\n".repeat(AT_ONCE)).is_ok() && stranger.read_exact(&mut replies).is_ok()
     });
     let rounds = rounds.count();
-    assert!((1000..patience).contains(&rounds), "refused {rounds} times a hundred requests");
+    assert!((1000..rounds_max).contains(&rounds), "refused {rounds} times a hundred requests");
 }

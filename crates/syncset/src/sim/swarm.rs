@@ -13,10 +13,10 @@ use crate::planted::Planted;
 
 /// The longest time until the shard serves its clients again, and the time between two promotions, if no server leads.
 const BOUND: u64 = 5000 * MS;
-const PATIENCE: u64 = 600 * MS;
+const TIMEOUT: u64 = 600 * MS;
 /// The same if disks stay slow. An election takes three writes, one after the other.
 const SLOW_BOUND: u64 = 20_000 * MS;
-const SLOW_PATIENCE: u64 = 4000 * MS;
+const SLOW_TIMEOUT: u64 = 4000 * MS;
 
 /// Plays one seed, and returns the first violated property.
 pub(crate) fn run(seed: u64, planted: Option<Planted>) -> Result<(), String> {
@@ -180,7 +180,7 @@ fn disturb(world: &mut World, dice: &mut Rng) {
 fn heal(world: &mut World) {
     world.net.heal();
     (world.net.jitter, world.net.loss, world.net.lags) = (500, 0, Default::default());
-    let (bound, patience) = if world.are_disks_slow { (SLOW_BOUND, SLOW_PATIENCE) } else { (BOUND, PATIENCE) };
+    let (bound, timeout) = if world.are_disks_slow { (SLOW_BOUND, SLOW_TIMEOUT) } else { (BOUND, TIMEOUT) };
     if !world.are_disks_slow {
         world.hosts.iter_mut().for_each(|host| host.disk = world.disk);
     }
@@ -196,7 +196,7 @@ fn heal(world: &mut World) {
                 let heirs = heirs(world);
                 let heir = heirs[orders % heirs.len()];
                 world.promote(heir);
-                (next_order, orders) = (world.now + patience, orders + 1);
+                (next_order, orders) = (world.now + timeout, orders + 1);
                 Some(heir)
             }
             None => None,

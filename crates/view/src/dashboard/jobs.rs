@@ -75,7 +75,7 @@ enum Update {
 pub(super) struct Jobs {
     connect_options: ConnectOptions,
     /// The time limit for the answers of a node that is to join.
-    patience: Duration,
+    timeout: Duration,
     /// The plans that wait for a confirmation, oldest first. Their numbers are random, so that a page can't confirm a plan of an
     /// earlier dashboard.
     plans: Vec<(u64, CompletePlan)>,
@@ -88,11 +88,11 @@ pub(super) struct Jobs {
 impl Jobs {
     pub(super) fn new(connect_options: ConnectOptions) -> Jobs {
         let (sender, updates) = mpsc::unbounded_channel();
-        let patience = connect_options.limit;
+        let timeout = connect_options.limit;
         // A failover that waits for its replica takes longer than other commands.
-        let limit = patience.max(Duration::from_secs(15));
+        let limit = timeout.max(Duration::from_secs(15));
         let connect_options = ConnectOptions { limit, ..connect_options };
-        Jobs { connect_options, patience, plans: Vec::new(), jobs: Vec::new(), updates, sender, has_news: false }
+        Jobs { connect_options, timeout, plans: Vec::new(), jobs: Vec::new(), updates, sender, has_news: false }
     }
 
     /// Makes a plan, or starts to carry one out.
@@ -111,9 +111,9 @@ impl Jobs {
     /// Asks the node that joins whether it can, and the others which slots would move. Completes the plan with the answers.
     fn complete(&self, plan: Plan, answer: Answer) {
         let (connect_options, sender) = (self.connect_options.clone(), self.sender.clone());
-        let patient = ConnectOptions { limit: self.patience, ..connect_options.clone() };
+        let short_timeout = ConnectOptions { limit: self.timeout, ..connect_options.clone() };
         tokio::task::spawn_local(async move {
-            let plan = match admit(plan, &patient).await {
+            let plan = match admit(plan, &short_timeout).await {
                 Ok(plan) => blocking(move || add_slot_moves(plan, &connect_options)).await,
                 Err(why) => Err(why),
             };

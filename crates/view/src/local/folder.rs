@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 const LIST: &str = "nodes.json";
 /// How long a process may take to end after SIGTERM.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Process {
@@ -34,7 +34,7 @@ impl Process {
     /// Waits until a killed process is gone and has released its ports. Its main thread may be dead while other threads still hold
     /// them.
     pub(super) fn await_end(&self) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let is_left = || match stat(self.pid) {
             Some((_, started)) if started != self.started => false,
             Some((state, _)) => !is_over(&state) || threads(self.pid) > 1,
@@ -179,7 +179,7 @@ impl Folder {
             // A paused process can't end before it resumes.
             self.signal(process, Signal::CONT).ok();
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let mut bar = ProgressBar::new("stopping".to_owned(), running.len());
         for (done, process) in running.iter().enumerate() {
             bar.at(done, "");

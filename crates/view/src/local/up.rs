@@ -19,7 +19,7 @@ use crate::report;
 use crate::watch::Watch;
 
 /// How long a node may take to answer its first command.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Milliseconds of silence after which a node counts as failed.
 const SILENCE: u32 = 5000;
 const SLOTS: usize = 16384;
@@ -224,7 +224,7 @@ async fn serve_dashboard(folder: &mut Folder, port: u16, seeds: &[Address]) -> R
     let listen = format!("--listen=127.0.0.1:{port}");
     let words = ["dashboard", "--actions", &format!("--watch={watch}"), &listen].map(str::to_owned);
     folder.start("dashboard", port, [vec![own.display().to_string()], words.to_vec()].concat(), None)?;
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     while tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_err() {
         ensure!(tokio::time::Instant::now() < deadline, "the dashboard at port {port} does not answer; see its log");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -263,7 +263,7 @@ pub(super) fn connect_options() -> ConnectOptions {
 
 /// Sends a command to a node that has just started, and repeats it until the node is ready.
 pub(super) async fn ask(port: u16, words: &[&str]) -> Result<Reply> {
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         let said = match NodeConnection::connect(&here(port), &connect_options()).await {
             Ok(mut connection) => connection.ask(&[words.to_vec()]).await,
@@ -309,7 +309,7 @@ async fn form(ports: &[u16]) -> Result<()> {
             ask(*port, &["CLUSTER", "MEET", "127.0.0.1", &first, &bus]).await?;
         }
     }
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     for port in ports {
         while text(*port, &["CLUSTER", "NODES"]).await?.lines().filter(|line| !line.contains("handshake")).count()
             < ports.len()

@@ -10,7 +10,7 @@ use super::{APART, CLIENTS, Deployment, HOSTS, Lan, NODES, PORT, SLOTS, VICTIM, 
 use crate::cluster::slot;
 
 /// A client gives up a connection after this time without a reply.
-const PATIENCE: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_millis(200);
 /// After a node did not answer, a client ignores redirections to it for this time.
 const REDIRECTION_BAN: Duration = Duration::from_millis(100);
 
@@ -104,7 +104,7 @@ fn write(kind: Kind, key: &str, shared: &Shared) -> Written {
             std::thread::sleep(PACE);
             continue;
         };
-        client.set_limit(PATIENCE).expect("the limit is not zero");
+        client.set_limit(TIMEOUT).expect("the limit is not zero");
         while !shared.is_over() {
             next += 1;
             let sent = Instant::now();

@@ -9,7 +9,7 @@ use super::super::written::{self, CONNECT, Clients, PACE, Shared, Written};
 use super::{CLIENTS, Deployment, Lan, NAME, SENTINEL_PORT, SENTINELS, SERVER_PORT, SERVERS, address};
 
 /// A roaming client gives up a connection after this time without a reply.
-const PATIENCE: Duration = Duration::from_millis(200);
+const TIMEOUT: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -72,11 +72,11 @@ fn connect(kind: Kind) -> Option<(usize, Client)> {
         return Some((0, Client::connect(SocketAddr::from((Lan::ip(0), SERVER_PORT)), Duration::from_secs(1)).ok()?));
     }
     (SERVERS..SERVERS + SENTINELS).find_map(|host| {
-        let mut sentinel = Client::connect(SocketAddr::from((Lan::ip(host), SENTINEL_PORT)), PATIENCE).ok()?;
+        let mut sentinel = Client::connect(SocketAddr::from((Lan::ip(host), SENTINEL_PORT)), TIMEOUT).ok()?;
         let named = address(&sentinel.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME]).ok()?)?;
         let server = (0..SERVERS).find(|server| Lan::ip(*server) == named)?;
         let mut client = Client::connect(SocketAddr::from((named, SERVER_PORT)), CONNECT).ok()?;
-        client.set_limit(PATIENCE).ok()?;
+        client.set_limit(TIMEOUT).ok()?;
         Some((server, client))
     })
 }

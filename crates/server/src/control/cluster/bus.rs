@@ -113,7 +113,7 @@ impl Bus {
         let server = Arc::clone(&self.server);
         self.perform();
         while !server.stopping.load(Ordering::Acquire) {
-            if let Err(error) = self.poll.poll(&mut events, Some(self.patience())) {
+            if let Err(error) = self.poll.poll(&mut events, Some(self.timeout())) {
                 assert!(error.kind() == io::ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
             }
             for event in &events {
@@ -145,7 +145,7 @@ impl Bus {
         }
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         let inner = lock(Bus::node(&self.server));
         let now = self.server.mono();
         inner.machine.poll_timeout().map_or(LONGEST_SLEEP, |(at, _)| at.since(now).min(LONGEST_SLEEP))

@@ -60,7 +60,7 @@ const IDLE: Duration = Duration::from_millis(1);
 /// Longest time between two marks, which show the target that this node is alive.
 const HEARTBEAT: Duration = Duration::from_millis(500);
 /// Timeout for connecting, and for an answer of the target.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to retry while the target still deletes keys of an earlier migration, or has yet to hear that the slots are
 /// ours.
 const TIDY_UP: Duration = Duration::from_secs(30);
@@ -223,11 +223,11 @@ impl Pipe {
     fn open(server: &Server, job: &Job) -> io::Result<Pipe> {
         let config = server.config.load();
         let address = (&*job.ip, job.port).to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
-        let socket = crate::listen::connect(address, config.network.source_address.as_ref(), PATIENCE)?;
+        let socket = crate::listen::connect(address, config.network.source_address.as_ref(), TIMEOUT)?;
         socket.set_nodelay(true)?;
         let tls = server.tls.load();
         let tls = tls.as_ref().filter(|_| config.tls.cluster).map(|contexts| contexts.outgoing());
-        let socket = Connection::over(socket, tls, PATIENCE)?;
+        let socket = Connection::over(socket, tls, TIMEOUT)?;
         let now = Instant::now();
         let mut pipe = Pipe {
             socket,
@@ -320,12 +320,12 @@ impl Pipe {
         self.marked = Instant::now();
     }
 
-    /// Waits for the target's replies for at most `patience`, and processes them.
-    fn listen(&mut self, patience: Duration) -> Result<(), End> {
+    /// Waits for the target's replies for at most `timeout`, and processes them.
+    fn listen(&mut self, timeout: Duration) -> Result<(), End> {
         let mut chunk = [0; 4096];
-        if let Some(count) = self.socket.read_within(&mut chunk, patience)? {
+        if let Some(count) = self.socket.read_within(&mut chunk, timeout)? {
             self.take_in(&chunk[..count])?;
-        } else if (self.valkey.is_some() || !self.marks.is_empty()) && self.heard.elapsed() > PATIENCE {
+        } else if (self.valkey.is_some() || !self.marks.is_empty()) && self.heard.elapsed() > TIMEOUT {
             return Err(io::Error::from(ErrorKind::TimedOut).into());
         }
         while let Some(line) = self.take_line() {

@@ -22,7 +22,7 @@ use crate::log;
 use crate::server::Server;
 
 /// Time for a connection attempt or a reply. The machine repeats its requests.
-const PATIENCE: Duration = Duration::from_millis(500);
+const TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause after a failed attempt. Requests that come meanwhile are dropped.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Pause after a refusal that only an operator can end.
@@ -145,7 +145,7 @@ fn connect(server: &Server, to: &Addr) -> Result<Link, Failure> {
     let is_sentinel = server.sync_set.as_ref().is_some_and(|set| set.is_sentinel(to));
     let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
     for address in (to.host.as_str(), to.port).to_socket_addrs()? {
-        match Client::connect_over(address, tls, PATIENCE) {
+        match Client::connect_over(address, tls, TIMEOUT) {
             Ok(mut client) => {
                 let refusal = log_in(&mut client, &config, is_sentinel)?;
                 return Ok(Link { client, own: own_address(address)?, refusal });

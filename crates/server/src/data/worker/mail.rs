@@ -161,9 +161,9 @@ mod tests {
         (poll, Mailbox::new(waker))
     }
 
-    fn is_woken(poll: &mut Poll, patience: Duration) -> bool {
+    fn is_woken(poll: &mut Poll, timeout: Duration) -> bool {
         let mut events = Events::with_capacity(4);
-        poll.poll(&mut events, Some(patience)).unwrap();
+        poll.poll(&mut events, Some(timeout)).unwrap();
         !events.is_empty()
     }
 

@@ -141,8 +141,8 @@ impl Worker {
 }
 
 fn takes_long_to_shake_hands(server: &Server, session: &Session, now: Now) -> bool {
-    let patience = server.config.load().tls.handshake_timeout;
-    let takes_long = now.mono.since(session.since) > patience;
+    let timeout = server.config.load().tls.handshake_timeout;
+    let takes_long = now.mono.since(session.since) > timeout;
     if takes_long {
         log::verbose(&format!("Closing a client that exceeded 'tls-handshake-timeout': {}", session.peer.remote()));
     }

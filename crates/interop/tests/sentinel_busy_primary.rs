@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::deployment::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, Make, Process};
-use quorate_interop::{PATIENCE, await_that, is_redis_installed};
+use quorate_interop::{TIMEOUT, await_that, is_redis_installed};
 
 const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
 /// The script uses a key that it did not declare, so it runs exclusively and blocks all other requests.
@@ -36,15 +36,15 @@ fn deploy(server_lines: &str) -> Deployment {
 }
 
 fn ask_aside(server: &Process, words: &[&str]) -> JoinHandle<Option<Reply>> {
-    let mut client = Client::connect(server.address(), PATIENCE).unwrap();
-    client.set_limit(4 * PATIENCE).unwrap();
+    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
+    client.set_limit(4 * TIMEOUT).unwrap();
     let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
     std::thread::spawn(move || client.call(&words).ok())
 }
 
 /// The server recognises the connections of Sentinels by such names.
 fn observer(server: &Process) -> Client {
-    let mut client = Client::connect(server.address(), PATIENCE).unwrap();
+    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
     let named = client.call(&["CLIENT", "SETNAME", "sentinel-0a1b2c3d-cmd"]).unwrap();
     assert_eq!(named, Reply::Simple(b"OK".to_vec()));
     client
@@ -135,7 +135,7 @@ fn a_burst_of_connections_is_no_reason() {
     let mut all_served = false;
     nobody_minds(&deployment, || {
         if clients.is_empty() {
-            clients.extend((0..1000).map(|_| Client::connect(deployment.servers[0].address(), PATIENCE).unwrap()));
+            clients.extend((0..1000).map(|_| Client::connect(deployment.servers[0].address(), TIMEOUT).unwrap()));
             all_served = clients.iter_mut().all(|client| client.call(&["PING"]).is_ok());
         }
         begun.elapsed() >= stall()
@@ -147,7 +147,7 @@ fn a_burst_of_connections_is_no_reason() {
 fn a_full_synchronisation_is_no_reason() {
     let deployment = deploy("");
     let size = knob("QUORATE_SYNC_MB", 64);
-    let mut client = Client::connect(deployment.servers[0].address(), PATIENCE).unwrap();
+    let mut client = Client::connect(deployment.servers[0].address(), TIMEOUT).unwrap();
     let value = "x".repeat(1 << 20);
     for number in 0..size {
         client.call(&["SET", &format!("key:{number}"), &value]).unwrap();
