@@ -12,7 +12,7 @@ const EMPTY_NAMES: &[&str] = &["utils", "util", "common", "manager", "helper", "
 const UNDONE: &[&str] = &["todo", "unimplemented", "dbg"];
 /// Files whose tests may sleep, with reasons.
 const SLEEPERS: &[(&str, &str)] = &[(
-    "crates/interop/tests/cluster_migration_speed.rs",
+    "crates/interop/tests/it/cluster_migration_speed.rs",
     "its clients write at a rate, and would take the servers' cores if they spun",
 )];
 

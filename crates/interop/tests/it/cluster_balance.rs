@@ -1,0 +1,92 @@
+//! Tests `cluster-balance yes` with real processes. While a client writes, new nodes get slots, and one that leaves loses them first.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use quorate_interop::cluster::{Cluster, call};
+use quorate_interop::steady::{Plan, Steady};
+use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port, is_measurement};
+
+const OPTIONS: [&str; 6] = ["--cluster-balance", "yes", "--cluster-node-timeout", "3000", "--network-threads", "1"];
+/// The new nodes must have work after this time.
+const LIMIT: Duration = Duration::from_secs(10);
+
+/// Lets a node meet the first one of the cluster.
+fn join(cluster: &Cluster, node: &Server) {
+    let known = call(&mut cluster.node(0).connect(), "CLUSTER NODES");
+    let myself = known.lines().find(|line| line.contains("myself")).unwrap();
+    let bus = myself.split(['@', ' ', ',']).nth(2).unwrap();
+    let line = format!("CLUSTER MEET 127.0.0.1 {} {bus}", cluster.node(0).port());
+    assert_eq!(call(&mut node.connect(), &line), "OK");
+}
+
+/// A field of CLUSTER INFO.
+fn info(node: &Server, name: &str) -> String {
+    let text = call(&mut node.connect(), "CLUSTER INFO");
+    let field = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    field.unwrap_or_default().to_owned()
+}
+
+fn has_state(cluster: &Cluster, state: &str) -> bool {
+    cluster.running().any(|node| info(node, "cluster_balance_state") == state)
+}
+
+/// Whether the node has slots, or a primary.
+fn has_work(node: &Server) -> bool {
+    let known = call(&mut node.connect(), "CLUSTER NODES");
+    let myself = known.lines().find(|line| line.contains("myself")).unwrap();
+    myself.contains("slave") || myself.split(' ').count() > 8
+}
+
+/// Adds two nodes, and removes one of them. Returns the time until both had work.
+fn grow_and_shrink(cluster: &mut Cluster) -> Duration {
+    let begun = Instant::now();
+    for _ in 0..2 {
+        let bus = free_port().to_string();
+        let node = Server::start(&[&["--cluster-enabled", "yes", "--cluster-port", &bus][..], &OPTIONS].concat());
+        join(cluster, &node);
+        cluster.nodes.push(Some(node));
+    }
+    await_that("the new nodes have work", || cluster.nodes[3..].iter().flatten().all(has_work));
+    let took = begun.elapsed();
+    let leaving = cluster.node(3).address().to_string();
+    let output = Command::new(binary()).args(["cluster", "leave", &leaving, "--timeout", "60"]).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(!has_work(cluster.node(3)), "it still has slots");
+    took
+}
+
+#[test]
+fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client() {
+    let mut cluster = Cluster::form(3, 0, &OPTIONS);
+    // A Redis node must not notice the balance, which leaves it alone.
+    let bus = free_port().to_string();
+    let redis = Server::start_redis(&["--cluster-enabled", "yes", "--cluster-port", &bus], None);
+    redis.iter().for_each(|redis| join(&cluster, redis));
+    await_that("the balance has a coordinator", || has_state(&cluster, "balanced"));
+    let rate = if is_measurement() { 20_000 } else { 2000 };
+    let client = Steady::start(Plan { seeds: vec![cluster.node(0).address()], rate, timeout: TIMEOUT, password: None });
+    let took = grow_and_shrink(&mut cluster);
+    cluster.nodes[3] = None;
+    let known = (4 + usize::from(redis.is_some())).to_string();
+    cluster.await_all("the others forget the node that has left", |node| info(node, "cluster_known_nodes") == known);
+    let report = client.finish();
+    println!("both nodes had work after {took:.1?}; {rate} requests a second: {report}");
+    assert!(took < LIMIT && report.errors.is_empty() && report.lost == 0);
+    assert!(!is_measurement() || report.latency(0.999) <= Duration::from_millis(50));
+    if let Some(redis) = redis {
+        assert!(!has_work(&redis) && !redis.log().contains("eceived unknown"), "{}", redis.log());
+    }
+}
+
+#[test]
+fn an_operator_can_pause_the_balance_at_any_node() {
+    let cluster = Cluster::form(1, 1, &OPTIONS);
+    await_that("the balance has a coordinator", || has_state(&cluster, "balanced"));
+    let say = |line: &str| call(&mut cluster.node(1).connect(), line);
+    assert_eq!(say("CLUSTER SETBALANCE PAUSE"), "OK");
+    await_that("the coordinator pauses", || has_state(&cluster, "paused"));
+    assert_eq!(say("CLUSTER SETBALANCE RESUME"), "OK");
+    await_that("the coordinator goes on", || has_state(&cluster, "balanced"));
+    assert!(say("CLUSTER SETBALANCE FORBID everything").starts_with("ERR Unknown kind"));
+}

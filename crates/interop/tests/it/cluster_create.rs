@@ -1,0 +1,50 @@
+//! Tests `quorate cluster create` with nodes that are not new.
+
+use std::collections::BTreeSet;
+use std::process::{Command, Output};
+
+use quorate_interop::deployment::Make;
+use quorate_interop::shards::{ask, node};
+use quorate_interop::{Server, await_that, binary};
+
+fn create(nodes: &[Server]) -> Output {
+    let addresses = nodes.iter().map(|node| node.address().to_string());
+    Command::new(binary()).args(["cluster", "create", "--yes"]).args(addresses).output().unwrap()
+}
+
+/// The config epochs of all nodes, as this node sees them.
+fn epochs(node: &Server) -> Vec<String> {
+    let lines = ask(node, "CLUSTER NODES");
+    lines.lines().map(|line| line.split(' ').nth(6).unwrap().to_owned()).collect()
+}
+
+fn create_from_a_removed_node(make: Make) {
+    let Some(nodes) = (0..3).map(|_| node(make)).collect::<Option<Vec<_>>>() else { return };
+    let nodes: Vec<Server> = nodes.into_iter().map(|(node, _)| node).collect();
+    // del-node sends CLUSTER RESET SOFT, which keeps the epoch. The first new node must not get the same one.
+    assert_eq!(ask(&nodes[1], "CLUSTER SET-CONFIG-EPOCH 1"), "OK");
+    let output = create(&nodes);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    await_that("all nodes have different epochs", || epochs(&nodes[0]).iter().collect::<BTreeSet<_>>().len() == 3);
+    assert!(epochs(&nodes[1]).contains(&"1".to_owned()));
+}
+
+#[test]
+fn a_node_that_was_removed_from_a_cluster_can_join_a_new_one() {
+    create_from_a_removed_node(Make::Ours);
+}
+
+#[test]
+fn a_real_node_that_was_removed_from_a_cluster_can_join_a_new_one() {
+    create_from_a_removed_node(Make::Redis);
+}
+
+#[test]
+fn a_node_with_slots_is_refused_before_any_node_is_changed() {
+    let nodes = [0; 3].map(|_| node(Make::Ours).unwrap().0);
+    assert_eq!(ask(&nodes[2], "CLUSTER ADDSLOTS 16000"), "OK");
+    let output = create(&nodes);
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && errors.contains("is not empty"), "{errors}");
+    assert!(ask(&nodes[0], "CLUSTER INFO").contains("cluster_slots_assigned:0\r"));
+}

@@ -1,0 +1,79 @@
+//! Tests which writes a cluster's primary accepts while other nodes are silent, and after it stood still itself.
+//! Stopped processes stand for nodes that are cut off.
+
+use quorate_client::{Client, Reply};
+use quorate_interop::cluster::{Cluster, call, slot};
+use quorate_interop::{Server, await_that};
+use rustix::process::{Pid, Signal, kill_process};
+
+fn signal(node: &Server, signal: Signal) {
+    let pid = Pid::from_raw(node.pid().try_into().unwrap()).unwrap();
+    kill_process(pid, signal).unwrap();
+}
+
+fn info(node: &Server, field: &str) -> String {
+    let text = call(&mut node.connect(), "INFO");
+    text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':').map(str::to_owned)).unwrap_or_default()
+}
+
+/// A key in the slots of the first of three primaries.
+fn key() -> String {
+    (0..).map(|number| format!("key:{number}")).find(|key| slot(key.as_bytes()) < 5000).unwrap()
+}
+
+/// Sends a write, and does not wait for the reply.
+fn begin_to_write(node: &Server, value: &str) -> Client {
+    let mut client = node.connect();
+    client.push(&["SET", &key(), value]);
+    client.flush().unwrap();
+    client
+}
+
+#[test]
+fn writes_wait_only_if_the_other_primaries_are_as_silent_as_the_replica() {
+    let cluster = Cluster::form(3, 1, &[]);
+    let (primary, replica, others) = (cluster.node(0), cluster.node(3), [cluster.node(1), cluster.node(2)]);
+    let mut client = primary.connect();
+    let ok = || Reply::Simple(b"OK".to_vec());
+    // So it does not count the others as failed, however long this test takes.
+    assert_eq!(call(&mut client, "CONFIG SET cluster-node-timeout 60000"), "OK");
+    assert_eq!(call(&mut client, &format!("SET {} one", key())), "OK");
+    assert_eq!(call(&mut client, "WAIT 1 0"), "1");
+
+    signal(replica, Signal::STOP);
+    assert_eq!(call(&mut client, &format!("SET {} two", key())), "OK");
+    let is_old = || info(primary, "unreplicated_age_ms").parse::<u64>().is_ok_and(|millis| millis > 1000);
+    await_that("the write is far older than the limit", is_old);
+    assert_eq!(begin_to_write(primary, "three").receive().unwrap(), ok());
+
+    others.iter().for_each(|other| signal(other, Signal::STOP));
+    await_that("writes are held back", || info(primary, "unreplicated_writes_held") == "1");
+    let mut writer = begin_to_write(primary, "four");
+    await_that("the write waits", || info(primary, "blocked_clients") == "1");
+    assert_eq!(call(&mut client, &format!("GET {}", key())), "three");
+    signal(others[0], Signal::CONT);
+    assert_eq!(writer.receive().unwrap(), ok());
+
+    signal(others[0], Signal::STOP);
+    await_that("writes are held back again", || info(primary, "unreplicated_writes_held") == "1");
+    let mut writer = begin_to_write(primary, "five");
+    assert_eq!(call(&mut client, "CONFIG SET max-unreplicated-age 0"), "OK");
+    assert_eq!(writer.receive().unwrap(), ok());
+}
+
+#[test]
+fn a_primary_that_stood_still_while_it_was_replaced_accepts_no_write() {
+    let cluster = Cluster::form(3, 1, &["--cluster-node-timeout", "1000"]);
+    let (primary, replica) = (cluster.node(0), cluster.node(3));
+    let mut client = primary.connect();
+    assert_eq!(call(&mut client, &format!("SET {} one", key())), "OK");
+    assert_eq!(call(&mut client, "WAIT 1 0"), "1");
+    signal(primary, Signal::STOP);
+    await_that("the replica leads", || info(replica, "role") == "master");
+    client.push(&["SET", &key(), "two"]);
+    client.flush().unwrap();
+    signal(primary, Signal::CONT);
+    let reply = client.receive().unwrap();
+    assert!(matches!(reply, Reply::Error(_)), "the old primary accepts a write: {reply:?}");
+    assert_eq!(call(&mut replica.connect(), &format!("GET {}", key())), "one");
+}

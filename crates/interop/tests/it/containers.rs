@@ -1,0 +1,177 @@
+//! Tests the container image and the compose file without a container engine: a plain shell runs their scripts.
+
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::{PermissionsExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use quorate_client::{Client, Reply};
+use quorate_interop::deployment::{Make, Process};
+use quorate_interop::local::Local;
+use quorate_interop::{TIMEOUT, await_that, binary, free_port, peers};
+use rustix::process::{Pid, Signal, kill_process};
+
+fn deploy(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy").join(path).canonicalize().unwrap()
+}
+
+/// A shell in a folder that stands for the container: it has the image's programs, and receives the data.
+fn shell(folder: &Path) -> Command {
+    for name in ["quorate", "redis-server"] {
+        // The link may be there already.
+        let _ = symlink(binary(), folder.join(name));
+    }
+    let path = format!("{}:{}", folder.display(), std::env::var("PATH").unwrap());
+    let mut shell = Command::new("sh");
+    shell.current_dir(folder).env("PATH", path).env_remove("REDISCLI_AUTH").stdin(Stdio::null());
+    shell
+}
+
+/// Runs `docker run quorate WORDS`. Returns the exit status and the output.
+fn docker_run(folder: &Path, words: &[&str]) -> (Option<i32>, String) {
+    let output = shell(folder).arg(deploy("docker/entrypoint.sh")).args(words).output().unwrap();
+    (output.status.code(), String::from_utf8(output.stdout).unwrap())
+}
+
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // The process may have ended already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn the_image_runs_every_command() {
+    let place = tempfile::tempdir().unwrap();
+    let pages = place.path().join("pages");
+    std::fs::create_dir(&pages).unwrap();
+    assert!(Command::new(binary()).arg("manual").arg(&pages).status().unwrap().success());
+    let mut seen = 0;
+    for page in std::fs::read_dir(pages).unwrap() {
+        let page = page.unwrap().file_name().into_string().unwrap();
+        let Some(name) = page.strip_prefix("quorate-").and_then(|name| name.strip_suffix(".1")) else { continue };
+        let output = Command::new(binary()).args([name, "--help"]).output().unwrap();
+        // There are pages for subcommands, too, such as quorate-cluster-check.
+        if output.status.success() {
+            let expected = (Some(0), String::from_utf8(output.stdout).unwrap());
+            assert_eq!(docker_run(place.path(), &[name, "--help"]), expected, "{name}");
+            seen += 1;
+        }
+    }
+    assert!(seen > 15, "{seen}");
+    let (status, said) = docker_run(place.path(), &["--version"]);
+    assert!(status == Some(0) && said.starts_with("Redis server v="), "{said}");
+}
+
+#[test]
+fn a_container_with_a_deployment_lasts_until_it_is_stopped() {
+    let local = Local::empty();
+    let port = local.ports.base.to_string();
+    let mut run = shell(local.place());
+    run.arg(deploy("docker/entrypoint.sh")).args(["up", "redlock", "--nodes", "2", "--port", &port]);
+    let mut run = Running(run.stdout(Stdio::piped()).spawn().unwrap());
+    let mut lines = BufReader::new(run.0.stdout.take().unwrap()).lines().map_while(Result::ok);
+    assert!(lines.any(|line| line == "Ctrl+C stops all nodes"), "the command has ended");
+    assert!(local.must(&["chaos", "list"]).lines().all(|line| line.contains("runs")));
+    kill_process(Pid::from_child(&run.0), Signal::TERM).unwrap();
+    assert!(run.0.wait().unwrap().success());
+    assert!(local.must(&["chaos", "list"]).lines().all(|line| line.contains("is down")));
+}
+
+#[test]
+fn the_health_check_tests_only_its_own_process() {
+    let file = std::fs::read_to_string(deploy("docker/Dockerfile")).unwrap();
+    let line = file.lines().find(|line| line.starts_with("HEALTHCHECK")).unwrap();
+    let words: Vec<String> = serde_json::from_str(line.split_once(" CMD ").unwrap().1).unwrap();
+    let [sh, option, script] = &words[..] else { panic!("{words:?}") };
+    assert_eq!((sh.as_str(), option.as_str()), ("sh", "-c"));
+    let place = tempfile::tempdir().unwrap();
+    let is_healthy = |port: u16| {
+        let mut check = shell(place.path());
+        check.args([option, script]).env("PORT", port.to_string()).status().unwrap().success()
+    };
+    // The primary of this replica is gone.
+    let server = Process::server(Make::Ours, &format!("replicaof 127.0.0.1 {}", free_port()));
+    assert!(is_healthy(server.port()));
+    assert!(server.call(&["CONFIG", "SET", "requirepass", "secret"]).is_some());
+    assert!(is_healthy(server.port()), "a password must not make it unhealthy");
+    server.signal("-STOP");
+    assert!(!is_healthy(server.port()), "it hangs");
+    assert!(!is_healthy(free_port()), "there is no process");
+}
+
+#[test]
+fn a_sentinel_that_restarts_keeps_its_identity_and_its_vote() {
+    let Some(all) = peers::manifests() else { return };
+    let script = all["docker/compose.yml"][0]["services"]["sentinel-1"]["command"][0].as_str().unwrap();
+    let (server, port) = (Process::server(Make::Ours, ""), free_port());
+    let script = script.replace("26379", &port.to_string()).replace("$$(hostname)", "127.0.0.1");
+    // A new Sentinel votes only when it knows a quorum.
+    let script = script.replace("primary 6379 2", &format!("127.0.0.1 {} 1", server.port()));
+    let place = tempfile::tempdir().unwrap();
+    let ask = |words: &[&str]| {
+        let mut client = Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).ok()?;
+        client.call(words).ok().filter(|reply| !matches!(reply, Reply::Error(_)))
+    };
+    let identity = || ask(&["SENTINEL", "MYID"]);
+    let votes_for = |candidate: &str| {
+        let (primary, id) = (server.port().to_string(), candidate.repeat(40));
+        let reply = ask(&["SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", &primary, "5", &id]);
+        matches!(reply, Some(Reply::Array(told)) if told[1..] == [Reply::Bulk(id.into_bytes()), Reply::Int(5)])
+    };
+    let start = || {
+        let container = Running(shell(place.path()).args(["-ec", &script]).stdout(Stdio::null()).spawn().unwrap());
+        await_that("the Sentinel answers", || identity().is_some());
+        container
+    };
+    let container = start();
+    let id = identity();
+    await_that("the Sentinel votes", || votes_for("a"));
+    drop(container);
+    let _container = start();
+    assert_eq!(identity(), id);
+    assert!(!votes_for("b"), "it has voted twice in one epoch");
+}
+
+/// No container engine runs here. So the programs that the build step calls only print their arguments.
+#[test]
+fn the_build_step_chooses_the_tools_for_each_processor() {
+    let file = std::fs::read_to_string(deploy("docker/Dockerfile")).unwrap();
+    let (script, _) = file.split_once("<<END\n").unwrap().1.split_once("\nEND\n").unwrap();
+    let place = tempfile::tempdir().unwrap();
+    for name in ["apt-get", "rustup", "cargo", "x86_64-linux-gnu-strip", "aarch64-linux-gnu-strip"] {
+        let program = place.path().join(name);
+        std::fs::write(&program, format!("#!/bin/sh\necho \"{name} $* page=$JEMALLOC_SYS_WITH_LG_PAGE\"\n")).unwrap();
+        std::fs::set_permissions(program, std::fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let build = |processor: &str| {
+        let mut shell = Command::new("/bin/sh");
+        let output =
+            shell.args(["-c", script]).env_clear().env("PATH", place.path()).env("TARGETARCH", processor).output();
+        output.map(|output| (output.status.success(), String::from_utf8(output.stdout).unwrap())).unwrap()
+    };
+    for (processor, cpu, package, page) in [("amd64", "x86_64", "x86-64", ""), ("arm64", "aarch64", "aarch64", "16")] {
+        let (is_built, calls) = build(processor);
+        assert!(is_built, "{calls}");
+        for call in [
+            format!(" g++-{package}-linux-gnu "),
+            format!("rustup target add {cpu}-unknown-linux-gnu "),
+            format!("--profile dist --locked -p quorate --target {cpu}-unknown-linux-gnu page={page}\n"),
+            format!("{cpu}-linux-gnu-strip -o /quorate target/{cpu}-unknown-linux-gnu/dist/quorate "),
+        ] {
+            assert!(calls.contains(&call), "{call}: {calls}");
+        }
+    }
+    assert_eq!(build("riscv64"), (false, String::new()));
+}
+
+#[test]
+fn the_context_of_the_build_has_neither_builds_nor_data() {
+    let ignored = std::fs::read_to_string(deploy("../.dockerignore")).unwrap();
+    for pattern in [".git", "**/target", "**/quorate-local", "**/appendonlydir", "**/*.rdb"] {
+        assert!(ignored.lines().any(|line| line == pattern), "{pattern}");
+    }
+}

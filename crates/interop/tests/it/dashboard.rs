@@ -1,0 +1,443 @@
+//! Tests `quorate dashboard` in a browser while nodes die and slots move, and its defences against strangers.
+//!
+//! The screenshots are saved in `target/dashboard`.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+
+use quorate_client::Reply;
+use quorate_interop::browser::Browser;
+use quorate_interop::certificates::Authority;
+use quorate_interop::cluster::slot;
+use quorate_interop::dashboard::{Dashboard, TOKEN, barriers, picture};
+use quorate_interop::deployment::{Deployment, Make, NAME};
+use quorate_interop::shards::{self, ask};
+use quorate_interop::{Server, await_that, free_port};
+use serde_json::{Value, json};
+
+fn confirm(browser: &Browser) -> u64 {
+    browser.await_that("return document.querySelector('#token') || document.querySelector('#confirm')");
+    if browser.run("return document.querySelector('#token') !== null") == true {
+        let fill = format!(
+            "const field = document.querySelector('#token'); field.value = '{TOKEN}'; field.form.requestSubmit()"
+        );
+        browser.run(&fill);
+    }
+    browser.await_that("return document.querySelector('#confirm')");
+    let steps = browser.run("return document.querySelectorAll('.steps.plan li').length").as_u64().unwrap();
+    browser.run("document.querySelector('#confirm').click()");
+    browser.await_that("return !document.querySelector('#dialog').open");
+    steps
+}
+
+/// Sets each key at the primary that owns it.
+fn fill(primaries: &[Server], keys: usize) {
+    let mut owners: Vec<_> = primaries.iter().map(Server::connect).collect();
+    for number in 0..keys {
+        let key = format!("key:{number}");
+        let set = |owner: &mut quorate_client::Client| owner.call(&["SET", &key, "v"]).unwrap();
+        let is_set = |reply| reply == Reply::Simple(b"OK".to_vec());
+        assert_eq!(owners.iter_mut().map(set).filter(|reply| is_set(reply.clone())).count(), 1);
+    }
+}
+
+fn follow_a_cluster(make: Make) {
+    let Some(browser) = Browser::start(1440, 1100) else { return };
+    let Some(mut nodes) = shards::form(make, UNEVEN) else { return };
+    fill(&nodes[..3], 300);
+    let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
+    browser.open(&dashboard.url());
+    browser.await_that("return document.querySelectorAll('#table tbody tr').length === 6");
+    browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
+    browser.await_that("return document.querySelectorAll('.graph .node').length === 6");
+    browser.await_that("return document.querySelector('#throughput-now').textContent.includes('/s')");
+    let colours = "return Object.fromEntries([...document.querySelectorAll('.graph .node')]
+        .map(node => [node.dataset.address, node.querySelector('.body').className.baseVal]))";
+    let before = browser.run(colours);
+    assert!(before.as_object().unwrap().values().all(|class| class.as_str().unwrap().contains(" c")), "{before}");
+    browser.save_screenshot(&picture(&format!("{make:?}-cluster.png")));
+    if let Some(found) = barriers(&browser) {
+        assert!(found.is_empty(), "{found:#?}");
+    }
+
+    drop(nodes.remove(1));
+    let seen = browser.await_that("return document.querySelector('#verdict').textContent !== 'healthy'");
+    println!("a kill is on the page after {} ms", seen.as_millis());
+    browser.await_that("return document.querySelector('#table tr.down .old')");
+    browser.await_that("return document.querySelector('.explain')");
+    browser.run("document.querySelector('.explain').click()");
+    browser.await_that("return document.querySelectorAll('.steps li').length >= 2");
+    browser.await_that("return document.querySelector('#dialog').textContent.includes('took over')");
+    browser.await_that("const told = document.querySelectorAll('.sentences li').length; return told >= 2 && told <= 8");
+    await_that("each node has its colour from before the failover", || browser.run(colours) == before);
+    browser.await_that("return document.querySelector('.steps li.milestone')");
+    browser.save_screenshot(&picture(&format!("{make:?}-story.png")));
+    browser.run("document.querySelector('#dialog').close()");
+
+    browser.run("document.querySelector('#table tbody tr.down').click()");
+    let remove = "[...document.querySelectorAll('#drawer button')].find(one => one.textContent === 'Remove…')";
+    browser.await_that(&format!("return {remove}"));
+    browser.run(&format!("{remove}.click()"));
+    assert!(confirm(&browser) >= 1);
+    let done = |count: usize| format!("return document.querySelectorAll('.job[data-state=done]').length === {count}");
+    browser.await_that(&done(1));
+    browser.run("document.querySelector('#actions').click()");
+    browser.await_that("return document.querySelector('[data-action=rebalance]')");
+    browser.run("document.querySelector('[data-action=rebalance]').click()");
+    assert_eq!(confirm(&browser), 1);
+    browser.await_that("return document.querySelectorAll('.job progress').length === 2");
+    browser.save_screenshot(&picture(&format!("{make:?}-rebalance.png")));
+    browser.await_that(&done(2));
+    browser.run("document.querySelectorAll('.job .close').forEach(button => button.click())");
+    browser.await_that("return document.querySelectorAll('.job').length === 0");
+    await_that("every primary has its share", || {
+        let state = dashboard.state().unwrap();
+        let nodes = state["nodes"].as_array().unwrap();
+        let live = nodes.iter().filter(|node| node["state"] == "up");
+        let mut slots: Vec<u64> = live.filter_map(|node| node["cluster"]["slots"].as_u64()).collect();
+        slots.sort_unstable();
+        slots.ends_with(&[5461, 5461, 5462])
+    });
+    let primaries = nodes.iter().filter(|node| ask(node, "INFO replication").contains("role:master"));
+    let count = |node: &Server| match node.connect().call(&["DBSIZE"]).unwrap() {
+        Reply::Int(keys) => keys,
+        other => panic!("{other:?}"),
+    };
+    let keys: i64 = primaries.map(count).sum();
+    assert_eq!(keys, 300);
+    browser.run("document.querySelector('#drawer button')?.click()");
+    browser.emulate_phone();
+    browser.await_that("return document.documentElement.scrollWidth <= innerWidth");
+    browser.save_screenshot(&picture(&format!("{make:?}-phone.png")));
+    assert_eq!(browser.console_errors(), Vec::<String>::new());
+}
+
+#[test]
+fn a_real_cluster_is_followed_through_a_kill_and_a_rebalance() {
+    follow_a_cluster(Make::Redis);
+}
+
+#[test]
+fn our_cluster_is_followed_through_a_kill_and_a_rebalance() {
+    follow_a_cluster(Make::Ours);
+}
+
+#[test]
+fn strangers_can_neither_read_nor_act() {
+    let server = Server::start(&[]);
+    let dashboard = Dashboard::watch(&[server.address()], &["--actions", "--name", "board.example"]);
+    let own = format!("127.0.0.1:{}", dashboard.port());
+    // An attacker can point another domain name at this address.
+    for (host, status) in
+        [(own.as_str(), 200), ("board.example", 200), ("evil.example", 403), ("127.0.0.1.evil.example", 403)]
+    {
+        for path in ["/", "/api/state", "/api/history", "/api/stream"] {
+            // A stream has no end, so it can't be read as a whole.
+            if status != 200 || path != "/api/stream" {
+                assert_eq!(dashboard.get(path, host).0, status, "{host}{path}");
+            }
+        }
+    }
+    let (_, head, page) = dashboard.get("/", &own);
+    for said in
+        ["script-src 'self'", "default-src 'none'", "frame-ancestors 'none'", "nosniff", "no-store", "same-origin"]
+    {
+        assert!(head.contains(said), "{said}: {head}");
+    }
+    assert!(!page.contains("http:") && !page.contains("https:"), "the page must load nothing from other hosts");
+    let wish = json!({ "wish": "rebalance" });
+    let kind = "Content-Type: application/json\r\n";
+    let origin = format!("Origin: http://{own}\r\n");
+    let token = format!("Authorization: Bearer {TOKEN}\r\n");
+    for (headers, status) in [
+        (format!("{kind}{origin}{token}"), 409),
+        (format!("{kind}{origin}"), 401),
+        (format!("{kind}{origin}Authorization: Bearer wrong\r\n"), 401),
+        (format!("{kind}{token}"), 403),
+        (format!("{kind}{token}Origin: http://evil.example\r\n"), 403),
+        (format!("{kind}{origin}{token}Sec-Fetch-Site: cross-site\r\n"), 403),
+        (format!("Content-Type: text/plain\r\n{origin}{token}"), 403),
+    ] {
+        let (got, answer) = dashboard.post("/api/plan", &wish, &headers);
+        assert_eq!((got, answer["error"].is_string()), (status, true), "{headers}: {answer}");
+    }
+    for path in ["/api/keys", "/api/value", "/api/command", "/api/slowlog", "/api/locks"] {
+        assert_eq!(dashboard.post(path, &json!({}), &format!("{kind}{origin}")).0, 401, "{path}");
+        assert_eq!(dashboard.post(path, &json!({}), &format!("{kind}{token}")).0, 403, "{path}");
+    }
+    let all = format!("{kind}{origin}{token}");
+    assert_eq!(dashboard.post("/api/perform", &json!({ "plan": 1 }), &all).0, 409);
+    assert_eq!(dashboard.post("/api/plan", &json!({ "wish": "x".repeat(10_000) }), &all).0, 409);
+    let dashboard = Dashboard::watch(&[server.address()], &[]);
+    let origin = format!("Origin: http://127.0.0.1:{}\r\n", dashboard.port());
+    for path in ["/api/plan", "/api/keys", "/api/command", "/api/slowlog"] {
+        assert_eq!(dashboard.post(path, &wish, &format!("{kind}{origin}{token}")).0, 403, "{path}");
+    }
+}
+
+fn requests(stream: &TcpStream) -> impl Iterator<Item = Vec<String>> + use<> {
+    let mut lines = std::io::BufRead::lines(std::io::BufReader::new(stream.try_clone().unwrap()));
+    std::iter::from_fn(move || {
+        let count: usize = lines.next()?.ok()?.strip_prefix('*')?.parse().ok()?;
+        (0..count).map(|_| lines.next().and_then(|_| lines.next()?.ok())).collect()
+    })
+}
+
+fn pretend(listener: TcpListener, answer: impl Fn(&[String]) -> String + Send + Sync + 'static) {
+    let answer = std::sync::Arc::new(answer);
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let (mut stream, answer) = (stream.unwrap(), std::sync::Arc::clone(&answer));
+            std::thread::spawn(move || {
+                for words in requests(&stream) {
+                    let text = answer(&words);
+                    // The client may have closed the connection.
+                    let _ = write!(stream, "${}\r\n{text}\r\n", text.len());
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn two_hundred_nodes_are_drawn_fast_enough() {
+    let Some(browser) = Browser::start(1440, 1100) else { return };
+    let listeners: Vec<TcpListener> = (0..200).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
+    let ports: Vec<u16> = listeners.iter().map(|listener| listener.local_addr().unwrap().port()).collect();
+    for (own, listener) in listeners.into_iter().enumerate() {
+        let ports = ports.clone();
+        pretend(listener, move |words| match words[0].as_str() {
+            "INFO" => {
+                let role = if own % 2 == 0 {
+                    let (replica, offset) = (ports[own + 1], 1_000_000);
+                    format!(
+                        "role:master\r\nmaster_repl_offset:{offset}\r\nslave0:ip=127.0.0.1,port={replica},state=online,offset={},lag=0\r\n",
+                        offset - own
+                    )
+                } else {
+                    format!(
+                        "role:slave\r\nmaster_host:127.0.0.1\r\nmaster_port:{}\r\nmaster_link_status:up\r\n",
+                        ports[own - 1]
+                    )
+                };
+                format!(
+                    "redis_version:7.0.15\r\nredis_mode:cluster\r\nrun_id:{own}\r\n{role}instantaneous_ops_per_sec:{}\r\n",
+                    1000 + own
+                )
+            }
+            _ if words[1] == "INFO" => {
+                "cluster_state:ok\r\ncluster_slots_assigned:16384\r\ncluster_current_epoch:7\r\n".to_owned()
+            }
+            _ => {
+                let line = |(index, port): (usize, &u16)| {
+                    let myself = if index == own { "myself," } else { "" };
+                    let shard = index / 2;
+                    if index % 2 == 1 {
+                        return format!(
+                            "{index:040} 127.0.0.1:{port}@1 {myself}slave {:040} 0 0 {shard} connected\n",
+                            index - 1
+                        );
+                    }
+                    let (first, last) = (shard * 16384 / 100, (shard + 1) * 16384 / 100 - 1);
+                    format!("{index:040} 127.0.0.1:{port}@1 {myself}master - 0 0 {shard} connected {first}-{last}\n")
+                };
+                ports.iter().enumerate().map(line).collect()
+            }
+        });
+    }
+    let dashboard = Dashboard::watch(&[SocketAddr::from(([127, 0, 0, 1], ports[0]))], &[]);
+    browser.open(&dashboard.url());
+    browser.await_that("return document.querySelectorAll('.graph .node').length === 200");
+    browser.await_that("return document.querySelectorAll('#table tbody tr').length === 200");
+    browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
+    // Other processes may slow the page down, so one good measurement is enough.
+    let rate = "return new Promise(done => { let frames = 0; const start = performance.now();
+        const step = () => { frames += 1; const spent = performance.now() - start;
+            spent < 2000 ? requestAnimationFrame(step) : done(Math.round(1000 * frames / spent)) };
+        requestAnimationFrame(step) })";
+    let mut best = 0;
+    await_that("the page draws 30 frames per second", || {
+        best = best.max(browser.run(rate).as_u64().unwrap());
+        best >= 30
+    });
+    println!("the page draws 200 nodes {best} times per second");
+    browser.save_screenshot(&picture("two-hundred.png"));
+    assert_eq!(browser.console_errors(), Vec::<String>::new());
+}
+
+#[test]
+fn hostile_names_are_text() {
+    let Some(browser) = Browser::start(1200, 900) else { return };
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    const EVIL: &str = "<img/src=x/onerror=window.owned=1>";
+    pretend(listener, |words| match words[0].as_str() {
+        "INFO" => format!(
+            "redis_version:{EVIL}\r\nredis_mode:cluster\r\nrun_id:1\r\nrole:master\r\nmaster_replid:{EVIL}\r\n\
+             slave0:ip={EVIL},port=1,state={EVIL},offset=1,lag=0\r\n"
+        ),
+        _ if words[1] == "INFO" => "cluster_state:ok\r\n".to_owned(),
+        _ => format!(
+            "{EVIL} 127.0.0.1:1@1,{EVIL} myself,master,{EVIL} - 0 0 1 connected 0-16383 [5->-{EVIL}]\n\
+             {EVIL}2 {EVIL}:1@1 slave,{EVIL} {EVIL} 0 0 1 connected\n"
+        ),
+    });
+    let dashboard = Dashboard::watch(&[address], &[]);
+    browser.open(&dashboard.url());
+    browser.await_that("return document.querySelectorAll('#table tbody tr').length >= 2");
+    browser.await_that("return document.body.textContent.includes('<img/src=x')");
+    for row in 0..2 {
+        browser.run(&format!("document.querySelectorAll('#table tbody tr')[{row}].click()"));
+        browser.await_that("return !document.querySelector('#drawer').hidden");
+    }
+    assert_eq!(browser.run("return document.querySelectorAll('img').length + (window.owned ? 1 : 0)"), 0);
+    browser.save_screenshot(&picture("hostile.png"));
+}
+
+#[test]
+fn what_can_t_be_watched_is_said_and_tried_again() {
+    let port = free_port();
+    let dashboard = Dashboard::watch(&[SocketAddr::from(([127, 0, 0, 1], port))], &[]);
+    dashboard.await_problem("connection refused");
+    assert_eq!(dashboard.state().unwrap()["verdict"], "unreachable");
+    let listener = TcpListener::bind(("127.0.0.1", port)).unwrap();
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let mut stream = stream.unwrap();
+            // The client may have closed the connection.
+            let _ = stream.read(&mut [0; 512]);
+            let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
+        }
+    });
+    dashboard.await_problem("it speaks HTTP");
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    assert_eq!(client.call(&["CONFIG", "SET", "requirepass", "secret"]).unwrap(), Reply::Simple(b"OK".to_vec()));
+    let dashboard = Dashboard::watch(&[server.address()], &[]);
+    dashboard.await_problem("access denied: NOAUTH");
+    assert_eq!(client.call(&["AUTH", "secret"]).unwrap(), Reply::Simple(b"OK".to_vec()));
+    assert_eq!(client.call(&["CONFIG", "SET", "requirepass", ""]).unwrap(), Reply::Simple(b"OK".to_vec()));
+    await_that("the deployment is healthy", || dashboard.state().is_some_and(|state| state["verdict"] == "healthy"));
+}
+
+/// The slots of three primaries, of which the second must give 60 to the first.
+const UNEVEN: [&str; 3] = ["0 5400", "5401 10922", "10923 16383"];
+
+/// Whether the state shows no problem, except that primaries have no replica.
+fn is_complete(state: &Value) -> bool {
+    let is_expected = |problem: &Value| problem["text"] == "has no replica that could take over";
+    state["problems"].as_array().is_some_and(|problems| problems.iter().all(is_expected))
+}
+
+/// Rebalances a cluster with the slots [`UNEVEN`] on the dashboard.
+fn rebalance(nodes: &[SocketAddr], options: &[&str], how: &str) {
+    let dashboard = Dashboard::watch(&nodes[..1], &[&["--actions"], options].concat());
+    await_that("the deployment is healthy, and every node has a rate", || {
+        let state = dashboard.state().unwrap();
+        let seen = state["nodes"].as_array().unwrap();
+        is_complete(&state) && seen.len() == nodes.len() && seen.iter().all(|node| node["recent"].is_object())
+    });
+    let action = json!({ "action": "rebalance" });
+    let (mut status, mut plan) = (0, json!(null));
+    await_that("every node has reported its slots", || {
+        (status, plan) = dashboard.order("/api/plan", &action);
+        !plan["error"].as_str().is_some_and(|error| error.ends_with("slots have no owner that answers"))
+    });
+    let expected = format!("Moving 60 slots from {} to {} {how}", nodes[1], nodes[0]);
+    assert_eq!((status, &plan["steps"]), (200, &json!([expected])), "{plan}");
+    let begun = dashboard.state().unwrap()["now"].as_i64().unwrap();
+    dashboard.carry_out(&action);
+    await_that("all nodes know the new owner, and no move is left", || {
+        let (_, answer) = dashboard.order("/api/plan", &action);
+        answer["error"] == "every primary has its share already"
+    });
+    expect_no_load_since(&dashboard, begun);
+}
+
+/// Checks that no node reports commands of clients since this time. Moving slots takes commands, too, but they are no load.
+fn expect_no_load_since(dashboard: &Dashboard, begun: i64) {
+    let samples = || dashboard.state().unwrap()["samples"].as_u64().unwrap();
+    let last = samples();
+    await_that("the rates include the end of the move", || samples() >= last + 2);
+    let history = dashboard.json("/api/history").unwrap();
+    let times: Vec<i64> = history["times"].as_array().unwrap().iter().filter_map(Value::as_i64).collect();
+    for (node, series) in history["nodes"].as_object().unwrap() {
+        let rates = times.iter().zip(series["ops"].as_array().unwrap()).filter(|(at, _)| **at > begun);
+        let busy: Vec<_> = rates.filter(|(_, rate)| **rate != 0).collect();
+        assert!(busy.is_empty(), "{node}: {busy:?}");
+    }
+}
+
+fn rebalance_servers(make: Make, how: &str) -> Option<Vec<Server>> {
+    let nodes = shards::form(make, UNEVEN)?;
+    // The slots that move are at either end of the second range.
+    let moves = |key: &String| matches!(slot(key.as_bytes()), 5401..=5460 | 10863..=10922);
+    let mut owner = nodes[1].connect();
+    for key in (0..60_000).map(|number| format!("key:{number}")).filter(moves) {
+        assert_eq!(owner.call(&["SET", &key, "v"]).unwrap(), Reply::Simple(b"OK".to_vec()));
+    }
+    rebalance(&nodes.iter().map(Server::address).collect::<Vec<_>>(), &[], how);
+    assert_ne!(nodes[0].connect().call(&["DBSIZE"]).unwrap(), Reply::Int(0), "no key has moved");
+    Some(nodes)
+}
+
+#[test]
+fn slots_move_as_a_whole_where_both_nodes_can_do_that() {
+    let Some(nodes) = rebalance_servers(Make::Ours, "as a whole") else { return };
+    let migrations = nodes[1].connect().call(&["CLUSTER", "GETSLOTMIGRATIONS"]).unwrap();
+    assert!(matches!(&migrations, Reply::Array(all) if all.len() == 1), "{migrations:?}");
+}
+
+#[test]
+fn slots_of_real_nodes_move_key_by_key() {
+    rebalance_servers(Make::Redis, "key by key");
+}
+
+/// Starts a node that encrypts all connections to other nodes, and returns it with its TLS port and its bus port.
+fn node_with_tls(authority: &Authority) -> (Server, u16, u16) {
+    let (tls, bus) = (free_port(), free_port());
+    let mut options = authority.options("server", Some(tls));
+    options.extend(["--cluster-enabled", "yes", "--tls-cluster", "yes", "--tls-replication", "yes"].map(str::to_owned));
+    options.extend(["--cluster-port".to_owned(), bus.to_string()]);
+    let options: Vec<&str> = options.iter().map(String::as_str).collect();
+    (Server::start(&options), tls, bus)
+}
+
+#[test]
+fn slots_move_in_a_cluster_that_is_watched_over_tls() {
+    let authority = Authority::new();
+    authority.issue("server");
+    authority.issue("client");
+    let nodes = [0; 3].map(|_| node_with_tls(&authority));
+    for (index, (node, ..)) in nodes.iter().enumerate() {
+        assert_eq!(ask(node, &format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1)), "OK");
+        assert_eq!(ask(node, &format!("CLUSTER ADDSLOTSRANGE {}", UNEVEN[index])), "OK");
+        if index > 0 {
+            let (_, tls, bus) = &nodes[0];
+            assert_eq!(ask(node, &format!("CLUSTER MEET 127.0.0.1 {tls} {bus}")), "OK");
+        }
+    }
+    await_that("the cluster works", || {
+        nodes.iter().all(|(node, ..)| {
+            let info = ask(node, "CLUSTER INFO");
+            info.contains("cluster_state:ok") && info.contains("cluster_known_nodes:3")
+        })
+    });
+    let files = ["ca.crt", "client.crt", "client.key"].map(|name| authority.path(name));
+    let encryption = ["--tls", "--cacert", &files[0], "--cert", &files[1], "--key", &files[2]];
+    let addresses = nodes.each_ref().map(|(_, tls, _)| SocketAddr::from(([127, 0, 0, 1], *tls)));
+    rebalance(&addresses, &encryption, "as a whole");
+}
+
+#[test]
+fn a_deployment_that_vanishes_and_returns_is_followed() {
+    let Some(mut all) = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 2], "") else { return };
+    let dashboard = Dashboard::watch(&[all.servers[0].address()], &[]);
+    let is = |verdict: &str| dashboard.state().is_some_and(|state| state["verdict"] == verdict);
+    await_that("the deployment is healthy", || is("healthy"));
+    await_that("the Sentinels are found", || dashboard.state().is_some_and(|state| state["groups"][0]["name"] == NAME));
+    all.servers.iter_mut().chain(&mut all.sentinels).for_each(quorate_interop::deployment::Process::kill);
+    await_that("no node answers", || is("unreachable"));
+    all.servers.iter_mut().chain(&mut all.sentinels).for_each(quorate_interop::deployment::Process::start);
+    await_that("the deployment is healthy again", || is("healthy"));
+}

@@ -1,0 +1,145 @@
+//! Tests that the dashboard reports a change as done only when the whole deployment knows it, and that it explains a
+//! failover under Sentinels in a few sentences.
+
+use quorate_interop::browser::Browser;
+use quorate_interop::cluster::Cluster;
+use quorate_interop::dashboard::{Dashboard, barriers, picture};
+use quorate_interop::deployment::{Deployment, Make, NAME, Process};
+use quorate_interop::shards::{self, ask};
+use quorate_interop::{Server, await_that, free_port};
+use serde_json::{Value, json};
+
+const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
+
+fn await_nodes(dashboard: &Dashboard, count: usize) {
+    await_that("the dashboard reaches all nodes, and they are healthy", || {
+        let state = dashboard.state().unwrap();
+        let nodes = state["nodes"].as_array().unwrap();
+        state["verdict"] == "healthy" && nodes.iter().filter(|node| node["state"] == "up").count() == count
+    });
+}
+
+#[test]
+fn a_node_that_can_t_join_is_refused_and_one_that_joins_is_known_to_all() {
+    let Some(nodes) = shards::form(Make::Ours, shards::EVEN) else { return };
+    let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
+    await_nodes(&dashboard, nodes.len());
+    let add = |node: String| json!({ "action": "add", "node": node });
+    let alone = Server::start(&[]);
+    for (node, said) in [
+        (format!("127.0.0.1:{}", free_port()), "does not answer: connection refused"),
+        (alone.address().to_string(), "not in cluster mode"),
+    ] {
+        let (status, answer) = dashboard.order("/api/plan", &add(node));
+        assert_eq!((status, answer["error"].to_string().contains(said)), (409, true), "{answer}");
+    }
+    let (new, _) = shards::node(Make::Ours).unwrap();
+    dashboard.carry_out(&add(new.address().to_string()));
+    for node in &nodes {
+        let view = ask(node, "CLUSTER NODES");
+        assert!(view.lines().count() == nodes.len() + 1 && !view.contains("handshake"), "{view}");
+    }
+}
+
+#[test]
+fn a_failover_is_done_when_all_sentinels_name_the_new_primary() {
+    let Some(all) = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 3], QUICK) else { return };
+    let dashboard = Dashboard::watch(&[all.sentinels[0].address()], &["--actions"]);
+    await_nodes(&dashboard, 5);
+    dashboard.carry_out(&json!({ "action": "failover", "name": NAME }));
+    let named: Vec<Option<u16>> = all.sentinels.iter().map(Process::named_primary).collect();
+    assert_eq!(named, [Some(all.servers[1].port()); 3]);
+}
+
+#[test]
+fn a_failover_under_sentinels_is_explained_in_a_few_sentences() {
+    let Some(browser) = Browser::start(1440, 1100) else { return };
+    let Some(mut all) = Deployment::start(&[Make::Ours; 3], &[Make::Ours; 3], QUICK) else { return };
+    let old = all.servers[0].port();
+    let dashboard = Dashboard::watch(&[all.sentinels[0].address()], &[]);
+    await_nodes(&dashboard, 6);
+    browser.open(&dashboard.url());
+    browser.await_that("return document.querySelectorAll('.graph .node').length === 6");
+    let lines = || browser.run("return document.querySelectorAll('#timeline .event').length").as_u64().unwrap();
+    let before = lines();
+
+    all.servers[0].kill();
+    all.await_successor(old);
+    let mut sentences = Vec::new();
+    await_that("the Sentinels and the other replica have followed", || {
+        let state = dashboard.state().unwrap();
+        let told = state["stories"][0]["sentences"].as_array().into_iter().flatten();
+        sentences = told.filter_map(Value::as_str).map(str::to_owned).collect();
+        let is_told = |text: &str| sentences.iter().any(|sentence| sentence.contains(text));
+        is_told("all three Sentinels sent clients") && is_told("one other replica followed")
+    });
+    // The dashboard may have waited for an answer at that moment.
+    let causes = ["refused connections.", "closed its connections."].map(|cause| format!("127.0.0.1:{old} {cause}"));
+    assert!(causes.contains(&sentences[0]), "{sentences:#?}");
+    assert!(sentences[1].ends_with("Sentinels agreed that it was down."), "{sentences:#?}");
+    assert!(sentences.len() <= 8, "{sentences:#?}");
+
+    browser.await_that("return document.querySelector('.explain')");
+    let short = lines();
+    assert!(short <= before + 8, "the timeline has grown from {before} to {short} lines");
+    browser.run("document.querySelector('#timeline-all').click()");
+    browser.await_that(&format!("return document.querySelectorAll('#timeline .event').length > {short}"));
+    browser.run("document.querySelector('#timeline-all').click()");
+    let count = sentences.len();
+    browser.await_that(&format!(
+        "document.querySelector('.explain').click(); return document.querySelectorAll('.sentences li').length === {count}"
+    ));
+    // The events are there, but folded.
+    browser.await_that("return document.querySelectorAll('#dialog .steps li').length > 8");
+    assert_eq!(browser.run("return document.querySelectorAll('#dialog details[open]').length"), 0);
+    browser.save_screenshot(&picture("sentinel-failover.png"));
+    if let Some(found) = barriers(&browser) {
+        assert!(found.is_empty(), "{found:#?}");
+    }
+    assert_eq!(browser.console_errors(), Vec::<String>::new());
+}
+
+#[test]
+fn the_balance_is_paused_read_and_limited_on_the_page() {
+    let Some(browser) = Browser::start(1440, 1100) else { return };
+    let cluster = Cluster::form(1, 0, &["--cluster-balance", "yes"]);
+    let dashboard = Dashboard::watch(&[cluster.node(0).address()], &["--actions"]);
+    browser.open(&dashboard.url());
+    let shows = |text: &str| {
+        browser.await_that(&format!("return document.getElementById('balance').innerText.includes('{text}')"))
+    };
+    let order = |order: &str| json!({ "action": "balance", "order": order });
+    shows("Pause…");
+    assert_eq!(dashboard.order("/api/plan", &order("pause 1 FLUSHALL")).0, 409);
+    dashboard.carry_out(&order("pause"));
+    let (new, bus) = shards::node(Make::Ours).unwrap();
+    assert_eq!(ask(&new, "CONFIG SET cluster-balance yes"), "OK");
+    assert_eq!(ask(cluster.node(0), &format!("CLUSTER MEET 127.0.0.1 {} {bus}", new.port())), "OK");
+    shows(&format!("Next: {} gives slots to {}", cluster.node(0).address(), new.address()));
+    shows("Resume…");
+    browser.save_screenshot(&picture("balance.png"));
+    assert_eq!(barriers(&browser).unwrap_or_default(), [""; 0]);
+    dashboard.carry_out(&order("forbid slots"));
+    shows("Moves of slots are forbidden");
+    shows("No change is planned");
+}
+
+#[test]
+fn a_durable_primary_shows_its_sync_set_and_the_delay_of_replies() {
+    let Some(browser) = Browser::start(1440, 1100) else { return };
+    let primary = Process::server(Make::Ours, "sync-replication yes");
+    let _replica =
+        Process::server(Make::Ours, &format!("sync-replication yes\nreplicaof 127.0.0.1 {}", primary.port()));
+    let dashboard = Dashboard::watch(&[primary.address()], &[]);
+    await_nodes(&dashboard, 2);
+    browser.open(&dashboard.url());
+    browser.await_that("return document.querySelectorAll('.graph .node').length === 2");
+    browser.run(
+        "[...document.querySelectorAll('#table tbody tr')].find((row) => row.innerText.includes('primary')).click()",
+    );
+    await_that("the page shows both", || {
+        primary.call(&["SET", "key", "value"]);
+        let text = browser.run("return document.getElementById('drawer').textContent").to_string();
+        text.contains("Sync set2 servers") && text.contains("Replies wait")
+    });
+}

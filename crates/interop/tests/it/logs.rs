@@ -1,0 +1,41 @@
+//! Tests `log-format json` of a server and a Sentinel: each line must be one object, whatever is logged.
+
+use quorate_client::Reply;
+use quorate_interop::await_that;
+use quorate_interop::deployment::{Make, Process};
+use serde_json::Value;
+
+fn messages(process: &Process) -> Vec<String> {
+    // The last line may be incomplete.
+    let log = process.log();
+    let whole = log.rfind('\n').map_or("", |end| &log[..end]);
+    let message = |line: &str| {
+        let object: Value = serde_json::from_str(line).unwrap_or_else(|error| panic!("{error}: {line}"));
+        let names: Vec<&String> = object.as_object().unwrap().keys().collect();
+        assert_eq!(names, ["level", "message", "pid", "role", "time"], "{line}");
+        object["message"].as_str().unwrap().to_owned()
+    };
+    whole.lines().map(message).collect()
+}
+
+#[test]
+fn every_line_is_an_object_whatever_is_logged() {
+    let server = Process::server(Make::Ours, "log-format json\nenable-debug-command yes");
+    let hostile = "\"}\n{\"level\":\"owned\"}\r\n\u{1b}[2J\u{2028}\\";
+    assert_eq!(server.call(&["DEBUG", "LOG", hostile]), Some(Reply::Simple(b"OK".to_vec())));
+    await_that("the log has the message", || messages(&server).iter().any(|message| message.contains(hostile)));
+    // The server may answer before another thread logs this.
+    await_that("the server reports that it is ready", || {
+        messages(&server).iter().any(|message| message == "Ready to accept connections tcp")
+    });
+    let watch = format!("log-format json\nsentinel monitor m 127.0.0.1 {} 1", server.port());
+    let sentinel = Process::sentinel(Make::Ours, &watch);
+    await_that("the Sentinel logs its primary", || {
+        messages(&sentinel).iter().any(|message| message.starts_with("+monitor master m"))
+    });
+    assert_eq!(server.call(&["CONFIG", "SET", "log-format", "legacy"]), Some(Reply::Simple(b"OK".to_vec())));
+    assert_eq!(server.call(&["DEBUG", "LOG", "as ever"]), Some(Reply::Simple(b"OK".to_vec())));
+    await_that("the log has the usual format again", || {
+        server.log().lines().any(|line| line.ends_with("as ever") && !line.starts_with('{'))
+    });
+}

@@ -1,0 +1,410 @@
+//! Tests that clients notice no planned operation: requested failovers, moves of slots, and a restart of every server
+//! by SIGTERM. redis-py, ioredis and node-redis send all kinds of requests meanwhile (`maintenance.py`,
+//! `maintenance.js`). They fail if the application gets an error, if a write is lost, or if a worker needs more than one
+//! new connection in an operation. Each test runs with libraries that listen to notifications, and with RESP2.
+//!
+//! | variable | effect |
+//! | --- | --- |
+//! | `QUORATE_MEASURE` | 20,000 requests a second over 50 connections, and a p99.9 of at most 50 ms |
+//! | `MAINTENANCE_VALKEY` | the same operations with Valkey |
+//!
+//! A measurement adds a client without a library (`steady.rs`). The servers cause at most its latency.
+//!
+//! The scripts get the kind of deployment as `MODE`, and `CONNECTIONS`, `LISTENS` and `P999_MS`. The file
+//! `OPERATIONS` has a line for the start of each operation, in Unix milliseconds.
+//!
+//! If a library is not installed, it is left out with a message. `cargo xtask peers` installs them.
+
+use std::collections::BTreeSet;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
+use std::process::{Command, Output};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use quorate_client::{Client, Reply};
+use quorate_interop::cluster::slot;
+use quorate_interop::deployment::{Deployment, Make, NAME, Process};
+use quorate_interop::peers::{self, BackgroundWriter};
+use quorate_interop::steady::{Plan, Steady};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port, is_measurement};
+use tempfile::NamedTempFile;
+
+const SERVER: &str = "repl-diskless-sync-delay 0\nenable-debug-command yes";
+
+fn make() -> Make {
+    if std::env::var_os("MAINTENANCE_VALKEY").is_some() { Make::Valkey } else { Make::Ours }
+}
+
+/// The installed libraries, which write until [`Clients::end`].
+struct Clients {
+    libraries: Vec<BackgroundWriter>,
+    bare: Option<Steady>,
+    operations: NamedTempFile,
+}
+
+impl Clients {
+    fn start(mode: &str, listen: bool, seeds: &[Process], servers: &[Process]) -> Clients {
+        let of_node = |library: &str, module: &str| {
+            let mut program = peers::node(module, "maintenance.js")?;
+            program.env("LIBRARY", library);
+            Some(program)
+        };
+        let programs = [
+            peers::python("redis", "maintenance.py"),
+            of_node("ioredis", "ioredis"),
+            of_node("node-redis", "@redis/client"),
+        ];
+        let (connections, limit) = if is_measurement() { ([6, 22, 22], "50") } else { ([3; 3], "30000") };
+        let operations = NamedTempFile::new().unwrap();
+        let start = |(program, connections): (Option<Command>, usize)| {
+            let mut program = program?;
+            program.env("OPERATIONS", operations.path()).envs([
+                ("MODE", mode),
+                ("CONNECTIONS", &connections.to_string()),
+                ("LISTENS", &listen.to_string()),
+                ("P999_MS", limit),
+            ]);
+            Some(BackgroundWriter::start(program, seeds.iter().map(Process::port)))
+        };
+        let libraries = programs.into_iter().zip(connections).filter_map(start).collect();
+        let seeds = servers.iter().map(Process::address).collect();
+        let plan = Plan { seeds, rate: 1000, timeout: TIMEOUT, password: None };
+        Clients { libraries, bare: is_measurement().then(|| Steady::start(plan)), operations }
+    }
+
+    /// Lets the clients work until the next operation: for 3 s in a measurement, as an operator would.
+    fn rest(&self) {
+        let end = Instant::now() + Duration::from_millis(if is_measurement() { 3000 } else { 300 });
+        await_that("the next operation is due", || Instant::now() >= end);
+        writeln!(self.operations.as_file(), "{}", UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+    }
+
+    /// Restarts a server as an operator does.
+    fn restart(&self, server: &mut Process) {
+        self.rest();
+        server.signal("-TERM");
+        await_that("the server has ended", || server.ended() == Some(true));
+        server.start();
+    }
+
+    fn end(self) {
+        self.rest();
+        if let Some(report) = self.bare.map(Steady::finish) {
+            println!("without a library: {report}");
+            assert_eq!(report.lost, 0);
+        }
+        let outcomes: Vec<_> = self.libraries.into_iter().map(BackgroundWriter::outcome).collect();
+        outcomes.iter().for_each(|(Ok(output) | Err(output))| print!("{output}"));
+        assert!(outcomes.iter().all(Result::is_ok));
+    }
+}
+
+fn ok() -> Option<Reply> {
+    Some(Reply::Simple(b"OK".to_vec()))
+}
+
+/// A primary and a replica. As on two machines, they have the same port.
+fn pair() -> [Process; 2] {
+    let port = free_port();
+    let start = |ip: &str, lines: &str| {
+        Process::server_at(
+            SocketAddr::new(ip.parse().unwrap(), port),
+            make(),
+            &format!("{SERVER}\nreplica-announce-ip {ip}\n{lines}"),
+        )
+    };
+    let servers = [start("127.0.0.1", ""), start("127.0.0.2", &format!("replicaof 127.0.0.1 {port}"))];
+    await_link(&servers[1]);
+    servers
+}
+
+fn await_link(replica: &Process) {
+    await_that("the replica is linked", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
+}
+
+fn hand_over(from: &Process, to: &Process) {
+    // The replica may need a moment to be online.
+    await_that("the failover begins", || {
+        from.call(&["FAILOVER", "TO", &to.address().ip().to_string(), &to.port().to_string()]) == ok()
+    });
+    await_that("the replica leads", || to.info("replication", "role").as_deref() == Some("master"));
+    await_link(from);
+}
+
+#[test]
+fn clients_of_one_primary_notice_no_failover_and_no_restart() {
+    maintain_pair(true);
+}
+
+#[test]
+fn resp2_clients_of_one_primary_notice_no_failover() {
+    maintain_pair(false);
+}
+
+fn maintain_pair(listen: bool) {
+    let servers = pair();
+    let clients = Clients::start("plain", listen, &servers[..1], &servers);
+    let [mut first, mut second] = servers;
+    clients.restart(&mut second);
+    await_link(&second);
+    clients.rest();
+    hand_over(&first, &second);
+    // Other clients know no address but that of this server.
+    if listen {
+        assert_eq!(first.call(&["CONFIG", "REWRITE"]), ok());
+        clients.restart(&mut first);
+        await_link(&first);
+    }
+    clients.rest();
+    hand_over(&second, &first);
+    clients.end();
+}
+
+#[test]
+fn clients_of_sentinels_notice_no_failover_and_no_restart() {
+    maintain_sentinels(true);
+}
+
+#[test]
+fn resp2_clients_of_sentinels_notice_no_failover_and_no_restart() {
+    maintain_sentinels(false);
+}
+
+fn maintain_sentinels(listen: bool) {
+    let mut deployment = Deployment::start(&[make(); 3], &[make(); 3], "").unwrap();
+    let clients = Clients::start("sentinel", listen, &deployment.sentinels, &deployment.servers);
+    let fail_over = |deployment: &Deployment| {
+        clients.rest();
+        let old = deployment.servers[deployment.await_stable_roles()].port();
+        let order = || deployment.sentinels[0].call(&["SENTINEL", "FAILOVER", NAME, "COORDINATED"]);
+        await_that("the Sentinel starts the failover", || order() == ok());
+        let new = &deployment.servers[deployment.await_successor(old)];
+        let follows = |server: &Process| std::fs::read_to_string(server.file()).unwrap().contains("replicaof 127");
+        await_that("all servers have stored their roles", || {
+            deployment.servers.iter().all(|server| follows(server) == (server.port() != new.port()))
+        });
+    };
+    fail_over(&deployment);
+    for index in 0..deployment.servers.len() {
+        // Valkey doesn't hand over by itself.
+        if deployment.await_stable_roles() == index && make() == Make::Valkey {
+            fail_over(&deployment);
+            deployment.await_stable_roles();
+        }
+        clients.restart(&mut deployment.servers[index]);
+    }
+    deployment.await_stable_roles();
+    clients.end();
+}
+
+fn leads(node: &Process) -> bool {
+    node.info("replication", "role").as_deref() == Some("master")
+}
+
+/// Starts a cluster of `primaries` primaries with one replica each.
+fn cluster(primaries: usize) -> Vec<Process> {
+    let node = |_| {
+        Process::server(
+            make(),
+            &format!("{SERVER}\nshutdown-on-sigterm failover\ncluster-enabled yes\ncluster-port {}", free_port()),
+        )
+    };
+    let nodes: Vec<Process> = (0..2 * primaries).map(node).collect();
+    let addresses = nodes.iter().map(|node| node.address().to_string());
+    let mut create = Command::new(binary());
+    create.args(["cluster", "create", "--yes", "--replicas", "1"]).args(addresses);
+    let Output { status, stderr, .. } = create.output().unwrap();
+    assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
+    await_cluster(&nodes);
+    nodes
+}
+
+/// Waits until all nodes work, and each primary has its replica.
+fn await_cluster(nodes: &[Process]) {
+    let works = |node: &Process| match node.call(&["CLUSTER", "INFO"]) {
+        Some(Reply::Bulk(text) | Reply::Verbatim(_, text)) => {
+            String::from_utf8_lossy(&text).contains("cluster_state:ok")
+        }
+        _ => false,
+    };
+    let is_whole = |node: &Process| {
+        let info = |field| node.info("replication", field);
+        info("master_link_status").as_deref() == Some("up") || info("connected_slaves").as_deref() == Some("1")
+    };
+    await_that("the cluster works", || nodes.iter().all(|node| works(node) && is_whole(node)));
+}
+
+fn move_slots(source: &Process, target: &Process, (first, last): (u16, u16)) {
+    let key = (0..).map(|number: u32| number.to_string()).find(|key| slot(key.as_bytes()) == first).unwrap();
+    let Some(Reply::Bulk(id)) = target.call(&["CLUSTER", "MYID"]) else { panic!("the node has no ID") };
+    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", id.escape_ascii());
+    assert_eq!(source.call(&order.split(' ').collect::<Vec<_>>()), ok());
+    await_that("the slots have moved", || matches!(target.call(&["EXISTS", &key]), Some(Reply::Int(_))));
+}
+
+#[test]
+fn clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart() {
+    maintain_cluster(true);
+}
+
+#[test]
+fn resp2_clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart() {
+    maintain_cluster(false);
+}
+
+fn maintain_cluster(listen: bool) {
+    let mut nodes = cluster(3);
+    let clients = Clients::start("cluster", listen, &nodes, &nodes);
+    // Each primary gives all its slots to the next. The first one never has none.
+    for (source, slots) in [(0, (0, 2999)), (1, (5461, 10921)), (2, (10922, 16383)), (0, (3000, 5460))] {
+        clients.rest();
+        move_slots(&nodes[source], &nodes[(source + 1) % 3], slots);
+    }
+    clients.rest();
+    assert_eq!(nodes[3].call(&["CLUSTER", "FAILOVER"]), ok());
+    await_that("the replica leads", || leads(&nodes[3]));
+    for index in 0..nodes.len() {
+        await_cluster(&nodes);
+        clients.restart(&mut nodes[index]);
+    }
+    await_cluster(&nodes);
+    clients.end();
+}
+
+#[test]
+fn the_connection_of_a_sentinel_is_never_relayed() {
+    let [old, new] = pair();
+    hand_over(&old, &new);
+    for (name, role) in [("application", "master"), ("sentinel-01234567-cmd", "slave")] {
+        let mut client = Client::connect(old.address(), TIMEOUT).unwrap();
+        client.push(&["CLIENT", "SETNAME", name]);
+        client.push(&["PUBLISH", "news", "hello"]);
+        client.push(&["ROLE"]);
+        client.flush().unwrap();
+        let [_, _, Reply::Array(told)] = [(); 3].map(|()| client.receive().unwrap()) else {
+            panic!("{name} gets no role")
+        };
+        assert_eq!(told[0], Reply::Bulk(role.into()), "{name}");
+    }
+}
+
+#[test]
+fn a_relayed_connection_ends_together_with_its_last_reply() {
+    let [mut old, new] = pair();
+    hand_over(&old, &new);
+    let mut stream = TcpStream::connect(old.address()).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let mut reply = [0; 64];
+    for count in 1..1_000_000 {
+        stream.write_all(b"INCR counter\r\n").unwrap();
+        let len = stream.read(&mut reply).unwrap_or_default();
+        assert_eq!(String::from_utf8_lossy(&reply[..len]), format!(":{count}\r\n"), "a request has crossed the end");
+        if count == 1 {
+            old.signal("-TERM");
+        }
+        // A pool of connections looks like this before it hands one out.
+        stream.set_nonblocking(true).unwrap();
+        if stream.read(&mut reply).is_ok_and(|len| len == 0) {
+            return await_that("the server has ended", || old.ended() == Some(true));
+        }
+        stream.set_nonblocking(false).unwrap();
+    }
+    panic!("the server does not close the connection");
+}
+
+/// A connection that listens to maintenance notifications.
+struct Listener {
+    stream: TcpStream,
+    /// The messages so far.
+    messages: Vec<u8>,
+}
+
+impl Listener {
+    fn connect(to: SocketAddr) -> Listener {
+        let stream = TcpStream::connect(to).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        let mut listener = Listener { stream, messages: Vec::new() };
+        listener.exchange("HELLO 3\r\nCLIENT MAINT_NOTIFICATIONS ON\r\n", b"+OK\r\n");
+        listener.messages.clear();
+        listener
+    }
+
+    /// Sends requests, and reads until `reply`. Keeps everything but that.
+    fn exchange(&mut self, requests: &str, reply: &[u8]) {
+        self.stream.write_all(requests.as_bytes()).unwrap();
+        let at = loop {
+            if let Some(at) = self.messages.windows(reply.len()).position(|bytes| bytes == reply) {
+                break at;
+            }
+            let mut bytes = [0; 4096];
+            let count = self.stream.read(&mut bytes).unwrap();
+            assert!(count > 0, "the server has closed the connection");
+            self.messages.extend_from_slice(&bytes[..count]);
+        };
+        self.messages.drain(at..at + reply.len());
+    }
+
+    /// Waits for a message of this type.
+    fn await_message(&mut self, name: &str) {
+        let head = format!("\r\n{name}\r\n");
+        await_that(&format!("the server sends {name}"), || {
+            self.exchange("PING\r\n", b"+PONG\r\n");
+            self.messages.windows(head.len()).any(|bytes| bytes == head.as_bytes())
+        });
+    }
+}
+
+#[test]
+fn the_parsers_of_client_libraries_understand_every_message() {
+    let [primary, replica] = pair();
+    let mut listener = Listener::connect(primary.address());
+
+    // A shutdown waits for a replica that lags behind, until it is aborted.
+    replica.signal("-STOP");
+    assert_eq!(primary.call(&["SET", "key", "value"]), ok());
+    let mut operator = Client::connect(primary.address(), TIMEOUT).unwrap();
+    operator.push(&["SHUTDOWN"]);
+    operator.flush().unwrap();
+    listener.await_message("MIGRATING");
+    assert_eq!(primary.call(&["SHUTDOWN", "ABORT"]), ok());
+    listener.await_message("MIGRATED");
+    replica.signal("-CONT");
+
+    hand_over(&primary, &replica);
+    ["FAILING_OVER", "FAILED_OVER", "MOVING"].into_iter().for_each(|name| listener.await_message(name));
+    let mut messages = std::mem::take(&mut listener.messages);
+
+    let nodes = cluster(3);
+    let mut listeners: Vec<Listener> = nodes.iter().map(|node| Listener::connect(node.address())).collect();
+    move_slots(&nodes[0], &nodes[1], (1000, 1999));
+    // Only the node that gives the slots away sends messages.
+    let source = listeners.iter_mut().find_map(|listener| {
+        listener.exchange("PING\r\n", b"+PONG\r\n");
+        (!listener.messages.is_empty()).then_some(listener)
+    });
+    let source = source.expect("the clients of the source get messages");
+    ["SMIGRATING", "SMIGRATED"].into_iter().for_each(|name| source.await_message(name));
+    messages.append(&mut source.messages);
+
+    // redis-rs has no meaning for them, and passes them to the application.
+    let (mut parser, mut rest, mut names) = (redis::Parser::new(), &messages[..], BTreeSet::new());
+    while let Ok(value) = parser.parse_value(&mut rest) {
+        let redis::Value::Push { kind: redis::PushKind::Other(name), data } = value else { panic!("{value:?}") };
+        assert!(matches!(data[0], redis::Value::Int(1..)), "{name} has no sequence number: {data:?}");
+        names.insert(name);
+    }
+    let all = ["FAILED_OVER", "FAILING_OVER", "MIGRATED", "MIGRATING", "MOVING", "SMIGRATED", "SMIGRATING"];
+    assert_eq!(Vec::from_iter(names), all);
+
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("messages");
+    std::fs::write(&file, &messages).unwrap();
+    let are_there = [peers::node("ioredis", ""), peers::node("@redis/client", "maintenance_parsers.js")];
+    let [_, of_node] = if are_there.iter().all(Option::is_some) { are_there } else { [None, None] };
+    for mut program in [peers::python("redis", "maintenance_parsers.py"), of_node].into_iter().flatten() {
+        let Output { status, stdout, stderr } = program.arg(&file).output().unwrap();
+        let [said, errors] = [stdout, stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
+        let are_understood = status.success() && said.ends_with("all is well\n");
+        assert!(are_understood, "{said}\n{errors}\n{}", messages.escape_ascii());
+    }
+}

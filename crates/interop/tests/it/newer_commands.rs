@@ -1,0 +1,141 @@
+//! Tests what data commands have learned since Redis 7.0: their replies, and the data of replicas when a primary runs
+//! them.
+
+use quorate_client::{Client, Reply};
+use quorate_interop::peers::Newer;
+use quorate_interop::{Server, await_that};
+
+const OPTIONS: &[&str] = &["--repl-diskless-sync-delay", "0"];
+
+/// Redis 8 and Valkey 9 give the same replies to these requests. Those of Redis 7.0 differ from most of them.
+const AGREED: &[&str] = &[
+    "WAITAOF 0 2 1",
+    "RPUSH list a b c",
+    "OBJECT ENCODING list",
+    "LREM list -9223372036854775808 a",
+    "LSET list -9223372036854775808 d",
+    "LRANGE list 0 -1",
+    "BLPOP list 1e400",
+    "SET number 5",
+    "OBJECT REFCOUNT number",
+    "HSET hash f v",
+    "HSCAN hash 0 NOVALUES",
+    "HSETEX hash EX 0 FIELDS 1 g v",
+    "HGETALL hash",
+    "HGETEX hash EX 0 FIELDS 1 f",
+    "EXISTS hash",
+    "ZADD scores 1 a",
+    "ZCOUNT scores 0x1 2",
+    "XADD stream 1-1 f v",
+    "XREAD STREAMS stream +",
+    "XREADGROUP GROUP g c STREAMS stream stream +",
+    "XDEL none x",
+    "XINFO STREAM none FULL COUNT x",
+    "GEORADIUSBYMEMBER none member x y",
+];
+
+/// Commands with the requests whose replies show the data that they leave.
+#[derive(Clone, Copy)]
+struct Example {
+    writes: &'static [&'static str],
+    reads: &'static [&'static str],
+}
+
+/// Commands of Valkey 9.
+const FROM_VALKEY: Example = Example {
+    writes: &[
+        "MSETEX 2 a 1 b 2 EX 100000",
+        "MSETEX 2 a 3 c 4 NX",
+        "MSETEX 2 a 5 b 6 XX KEEPTTL",
+        "GEOADD places 13.361389 38.115556 Palermo 15.087269 37.502669 Catania 2.35 48.85 Paris",
+        "GEOSEARCHSTORE near places BYPOLYGON 3 12 37 16 37 14 39",
+    ],
+    reads: &["MGET a b c", "PEXPIRETIME a", "PEXPIRETIME b", "ZRANGE near 0 -1 WITHSCORES"],
+};
+/// Commands of Redis 8.2. At the end, the stream has the entries 5-1 and 6-1, and 5-1 is pending.
+const FROM_REDIS: Example = Example {
+    writes: &[
+        "SET x foo",
+        "SET y bar",
+        "BITOP DIFF difference x y",
+        "BITOP ONE once x y",
+        "XADD stream 1-1 f 1",
+        "XADD stream 2-1 f 2",
+        "XADD stream 3-1 f 3",
+        "XADD stream 4-1 f 4",
+        "XADD stream 5-1 f 5",
+        "XGROUP CREATE stream g 0",
+        "XREADGROUP GROUP g c STREAMS stream >",
+        "XDELEX stream DELREF IDS 1 1-1",
+        "XACKDEL stream g IDS 1 2-1",
+        "XACK stream g 4-1",
+        "XTRIM stream MAXLEN 1 ACKED",
+        "XADD stream DELREF MAXLEN 2 6-1 f 6",
+    ],
+    reads: &["MGET x y difference once", "XRANGE stream - +", "XPENDING stream g"],
+};
+
+/// Commands for hash fields that expire, which replicas of version 7.2 or older can't follow.
+const FIELDS: Example = Example {
+    writes: &[
+        "HSETEX hash EX 100000 FIELDS 2 f 1 g 2",
+        "HSETEX hash KEEPTTL FIELDS 1 f 3",
+        "HGETEX hash EX 0 FIELDS 1 g",
+    ],
+    reads: &["HGETALL hash", "HPEXPIRETIME hash FIELDS 1 f"],
+};
+
+fn ask(client: &mut Client, line: &str) -> Reply {
+    client.call(&line.split(' ').collect::<Vec<_>>()).unwrap()
+}
+
+fn must(client: &mut Client, line: &str) -> Reply {
+    match ask(client, line) {
+        Reply::Error(error) => panic!("{line}: {}", String::from_utf8_lossy(&error)),
+        reply => reply,
+    }
+}
+
+/// Runs the writes on a primary that the replica follows, and compares the replies of both to the reads.
+fn compare(primary: &Server, replica: &Server, examples: [Example; 2]) {
+    let (mut above, mut below) = (primary.connect(), replica.connect());
+    must(&mut below, &format!("REPLICAOF 127.0.0.1 {}", primary.port()));
+    await_that("the replica is linked", || match ask(&mut below, "INFO replication") {
+        Reply::Bulk(info) => String::from_utf8_lossy(&info).contains("master_link_status:up"),
+        _ => false,
+    });
+    for line in examples.iter().flat_map(|example| example.writes) {
+        must(&mut above, line);
+    }
+    must(&mut above, "SET last 1");
+    await_that("the last write has arrived", || ask(&mut below, "GET last") == Reply::Bulk(b"1".to_vec()));
+    for line in examples.iter().flat_map(|example| example.reads) {
+        assert_eq!(ask(&mut below, line), must(&mut above, line), "{line}\n{}", replica.log());
+    }
+}
+
+#[test]
+fn replies_follow_the_newer_servers() {
+    for version in [Newer::Valkey9, Newer::Redis8] {
+        let Some(theirs) = Server::start_newer(version, OPTIONS, None) else { continue };
+        let ours = Server::start(OPTIONS);
+        let (mut theirs, mut own) = (theirs.connect(), ours.connect());
+        for line in AGREED {
+            assert_eq!(ask(&mut own, line), ask(&mut theirs, line), "{version:?}: {line}");
+        }
+    }
+}
+
+#[test]
+fn our_replica_understands_what_newer_primaries_replicate() {
+    for (version, example) in [(Newer::Valkey9, FROM_VALKEY), (Newer::Redis8, FROM_REDIS)] {
+        let Some(primary) = Server::start_newer(version, OPTIONS, None) else { continue };
+        compare(&primary, &Server::start(OPTIONS), [example, FIELDS]);
+    }
+}
+
+#[test]
+fn an_older_replica_understands_what_we_replicate() {
+    let Some(replica) = Server::start_redis(OPTIONS, None) else { return };
+    compare(&Server::start(OPTIONS), &replica, [FROM_VALKEY, FROM_REDIS]);
+}

@@ -1,0 +1,252 @@
+//! Compares the configuration with that of Redis 8 and Valkey 9: the directives and their values, files that move from
+//! one server to the other and back, and the form of ACL rules.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs;
+use std::path::Path;
+
+use quorate_client::{Client, Reply};
+use quorate_interop::peers::{Newer, newer_server};
+use quorate_interop::{Server, await_that, binary, free_port};
+
+const NEWER: [Newer; 2] = [Newer::Valkey9, Newer::Redis8];
+
+fn text(reply: &Reply) -> String {
+    match reply {
+        Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
+        Reply::Error(text) => format!("-{}", String::from_utf8_lossy(text)),
+        other => panic!("a text was expected, not {other:?}"),
+    }
+}
+
+fn call(client: &mut Client, words: &[&str]) -> String {
+    text(&client.call(words).unwrap())
+}
+
+fn must(server: &Server, words: &[&str]) {
+    assert_eq!(call(&mut server.connect(), words), "OK", "{words:?}");
+}
+
+fn list(client: &mut Client, words: &[&str]) -> Vec<String> {
+    match client.call(words).unwrap() {
+        Reply::Array(items) => items.iter().map(text).collect(),
+        other => panic!("a list was expected, not {other:?}"),
+    }
+}
+
+/// The reply to a request that returns names and values in turn.
+fn values(client: &mut Client, words: &[&str]) -> BTreeMap<String, String> {
+    let items = list(client, words);
+    items.as_chunks::<2>().0.iter().cloned().map(|[name, value]| (name, value)).collect()
+}
+
+/// All directives but those that `Server` sets on the command line.
+fn configuration(server: &Server) -> BTreeMap<String, String> {
+    let mut all = values(&mut server.connect(), &["CONFIG", "GET", "*"]);
+    all.retain(|name, _| !["port", "dir"].contains(&&**name));
+    all
+}
+
+/// The words that start a newer server with this file.
+fn with_file(version: Newer, file: &Path) -> [OsString; 2] {
+    [newer_server(version).unwrap().into(), file.into()]
+}
+
+const COMMON: &str = "maxmemory 100mb\nlatency-tracking-info-percentiles 50 90.5\nmaxmemory-clients 5%\n\
+    client-output-buffer-limit replica 512mb 128mb 30\nset-max-listpack-value 2048\noom-score-adj-values 1 2 3\n\
+    user alice on nopass ~x* +@all -@dangerous +config|get\n";
+const OF_VALKEY: &str = "primaryauth secret\nshutdown-on-sigterm now failover\ncommandlog-reply-larger-than -1\n\
+    slot-migration-max-failover-repl-bytes -1\ncluster-announce-client-ipv6 2001:db8::1\navailability-zone here\n\
+    hash-seed 0123456789abcdef\n";
+const OF_REDIS: &str = "notify-keyspace-events Koc\nreplica-full-sync-buffer-limit 1gb\n\
+    cluster-compatibility-sample-ratio 5\nvset-force-single-threaded-execution yes\n";
+
+#[test]
+fn a_file_of_a_newer_server_means_the_same_here_and_loses_nothing_on_its_way_back() {
+    for (version, lines) in [(Newer::Valkey9, OF_VALKEY), (Newer::Redis8, OF_REDIS)] {
+        let Some(mut theirs) = Server::start_newer(version, &[], None) else { continue };
+        let mut ours = Server::start(&[]);
+        let [file, copy] = [&theirs, &ours].map(|server| server.directory().join("moved.conf"));
+        fs::write(&file, format!("{COMMON}{lines}")).unwrap();
+        theirs.kill_and_start(&with_file(version, &file), &["--enable-debug-command", "yes"]);
+        // The file then has a line for every directive.
+        must(&theirs, &["DEBUG", "CONFIG-REWRITE-FORCE-ALL"]);
+        let mut expected = configuration(&theirs);
+        let users = list(&mut theirs.connect(), &["ACL", "LIST"]);
+
+        fs::copy(&file, &copy).unwrap();
+        ours.kill_and_start(&[binary(), "server".into(), copy.clone().into()], &[]);
+        let here = configuration(&ours);
+        for (name, value) in &expected {
+            assert_eq!(here.get(name), Some(value), "{name} of {version:?}");
+        }
+        must(&ours, &["CONFIG", "SET", "maxmemory", "7mb"]);
+        must(&ours, &["CONFIG", "REWRITE"]);
+
+        theirs.kill_and_start(&with_file(version, &copy), &[]);
+        expected.insert("maxmemory".to_owned(), (7 << 20).to_string());
+        assert_eq!(configuration(&theirs), expected, "{version:?}");
+        assert_eq!(list(&mut theirs.connect(), &["ACL", "LIST"]), users, "{version:?}");
+    }
+}
+
+const VALUES: [&str; 13] =
+    ["", "abc", "-1", "3000000000", "99999999999999999999", "1.5", "10%", "yes", "1KB", "0", "a b", "70000", "NO"];
+
+/// Directives that would need other certificates, addresses or limits of the system. `locale-collate` has no effect
+/// here, so every name is accepted. `disable-thp` can be set at runtime, as in our first release.
+fn is_left_out(name: &str) -> bool {
+    name.starts_with("tls-") || ["bind", "port", "dir", "maxclients", "locale-collate", "disable-thp"].contains(&name)
+}
+
+#[test]
+fn values_are_accepted_shown_and_refused_as_by_both_newer_servers() {
+    let [Some(valkey), Some(redis)] = NEWER.map(|version| Server::start_newer(version, &[], None)) else { return };
+    let ours = Server::start(&[]);
+    let mut clients = [&valkey, &redis, &ours].map(Server::connect);
+    let [of_valkey, of_redis, of_ours] = clients.each_mut().map(|client| values(client, &["CONFIG", "GET", "*"]));
+    let names: Vec<&String> = of_valkey.keys().filter(|name| of_redis.contains_key(*name)).collect();
+    assert!(names.len() > 150);
+    for name in names {
+        let before = of_ours.get(name).unwrap_or_else(|| panic!("{name} is missing"));
+        if is_left_out(name) {
+            continue;
+        }
+        for value in VALUES {
+            let replies = clients.each_mut().map(|client| match call(client, &["CONFIG", "SET", name, value]) {
+                done if done == "OK" => values(client, &["CONFIG", "GET", name]).remove(name),
+                refusal => Some(refusal),
+            });
+            let [valkey, redis, ours] = replies;
+            assert!(valkey != redis || ours == valkey, "{name} {value:?}: {ours:?}, and not {valkey:?}");
+        }
+        for (client, value) in clients.iter_mut().zip([&of_valkey[name], &of_redis[name], before]) {
+            // It is refused if the directive can't change at runtime.
+            call(client, &["CONFIG", "SET", name, value]);
+        }
+    }
+}
+
+#[test]
+fn a_limit_below_the_memory_in_use_gives_a_warning() {
+    let server = Server::start(&[]);
+    must(&server, &["CONFIG", "SET", "maxmemory", "1"]);
+    let log = server.log();
+    assert!(log.contains("WARNING: the new maxmemory value set via CONFIG SET (1) is smaller than"), "{log}");
+}
+
+#[test]
+fn a_limit_without_a_unit_gives_a_warning_at_the_start() {
+    let server = Server::start(&["--maxmemory", "100"]);
+    await_that("the server warns", || {
+        server
+            .log()
+            .contains("WARNING: You specified a maxmemory value that is less than 1MB (current value is 100 bytes)")
+    });
+}
+
+#[test]
+fn clients_get_the_address_that_is_announced_for_them() {
+    let bus = free_port().to_string();
+    let options = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-announce-client-ipv4", "10.9.9.9"];
+    let server = Server::start(&options);
+    must(&server, &["CONFIG", "SET", "cluster-announce-client-port", "7777"]);
+    await_that("clients get the address", || {
+        call(&mut server.connect(), &["CLUSTER", "NODES"]).contains(" 10.9.9.9:7777@")
+    });
+}
+
+/// A `_` stands for a space within a word.
+const RULES: [&str; 18] = [
+    "-get",
+    "+get -get",
+    "+@all +get",
+    "+@all -get +get",
+    "+@all +client|id",
+    "+GET +@READ -Config|Get",
+    "+config|get +config|set +config",
+    "+config +config|get",
+    "-config|set -config",
+    "+select|0 +select|1 +select|0",
+    "+select +select|0",
+    "+select|Ab -select",
+    "+@read -@read +@write",
+    "-@all -@string +incr",
+    "sanitize-payload",
+    "~a %R~b %W~b &c (+@all_-get_+get_~x)",
+    "on nopass allkeys allchannels allcommands",
+    "+@all -@dangerous reset",
+];
+
+#[test]
+fn users_are_shown_as_newer_servers_show_them() {
+    let ours = Server::start(&[]);
+    for theirs in NEWER.into_iter().filter_map(|version| Server::start_newer(version, &[], None)) {
+        for rules in RULES {
+            let [our, their] = [&ours, &theirs].map(|server| {
+                let mut client = server.connect();
+                client.call(&["ACL", "DELUSER", "u"]).unwrap();
+                let words = ["ACL", "SETUSER", "u"].into_iter().chain(rules.split(' '));
+                let words: Vec<String> = words.map(|word| word.replace('_', " ")).collect();
+                assert_eq!(text(&client.call(&words).unwrap()), "OK", "{rules}");
+                let line = list(&mut client, &["ACL", "LIST"]).into_iter().find(|line| line.starts_with("user u "));
+                // Redis 8 shows this for every user, and Valkey 9 for none.
+                line.unwrap().replace(" sanitize-payload", "")
+            });
+            assert_eq!(our, their, "{rules}");
+        }
+    }
+}
+
+/// The settings of a Sentinel that any client can see.
+fn watched(server: &Server) -> [BTreeMap<String, String>; 2] {
+    let mut client = server.connect();
+    let mut primary = values(&mut client, &["SENTINEL", "MASTER", "m"]);
+    let settings = [
+        "ip",
+        "port",
+        "quorum",
+        "down-after-milliseconds",
+        "failover-timeout",
+        "parallel-syncs",
+        "notification-script",
+        "client-reconfig-script",
+        "num-slaves",
+        "num-other-sentinels",
+    ];
+    primary.retain(|name, _| settings.contains(&&**name));
+    assert_eq!(primary.len(), settings.len());
+    let mut globals = values(&mut client, &["SENTINEL", "CONFIG", "GET", "*"]);
+    // Only Quorate has this one.
+    globals.remove("forget-after");
+    [primary, globals]
+}
+
+#[test]
+fn a_file_of_a_newer_sentinel_means_the_same_here() {
+    for version in NEWER {
+        let Some(mut theirs) = Server::start_newer(version, &[], None) else { continue };
+        let [primary, replica, sentinel] = [(); 3].map(|()| free_port());
+        let file = theirs.directory().join("sentinel.conf");
+        let lines = format!(
+            "sentinel deny-scripts-reconfig no\nsentinel resolve-hostnames yes\nsentinel announce-hostnames yes\n\
+             sentinel announce-ip localhost\nsentinel announce-port {sentinel}\nsentinel sentinel-user a\n\
+             sentinel sentinel-pass b\nsentinel monitor m 127.0.0.1 {primary} 2\n\
+             sentinel down-after-milliseconds m 300001\nsentinel failover-timeout m 60001\n\
+             sentinel parallel-syncs m 2\nsentinel auth-user m c\nsentinel auth-pass m d#e\n\
+             sentinel rename-command m CONFIG other\nsentinel master-reboot-down-after-period m 5000\n\
+             sentinel notification-script m /bin/true\nsentinel client-reconfig-script m /bin/true\n\
+             sentinel known-replica m 127.0.0.1 {replica}\n\
+             sentinel known-sentinel m 127.0.0.1 {sentinel} be00dda0cba712b7fef2c8218de1ae21e10e9981\n"
+        );
+        fs::write(&file, lines).unwrap();
+        theirs.kill_and_start(&with_file(version, &file), &["--sentinel"]);
+        must(&theirs, &["SENTINEL", "FLUSHCONFIG"]);
+        let mut ours = Server::start(&[]);
+        let copy = ours.directory().join("sentinel.conf");
+        fs::copy(&file, &copy).unwrap();
+        ours.kill_and_start(&[binary(), "sentinel".into(), copy.into()], &[]);
+        assert_eq!(watched(&ours), watched(&theirs), "{version:?}");
+    }
+}

@@ -1,0 +1,371 @@
+//! Compares the fields of INFO and CLIENT LIST, and the commands, with those of Redis 8 and Valkey 9. Everything that
+//! both have must be here, and its values must change as theirs do.
+
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Child, Command, Stdio};
+
+use quorate_client::{Client, Reply};
+use quorate_interop::deployment::{self, Process};
+use quorate_interop::peers::{Newer, newer_server};
+use quorate_interop::{Server, TIMEOUT, await_that, free_port};
+
+/// The beginnings of names that are missing on purpose, with the reason.
+const KNOWN: &[(&str, &str)] = &[
+    ("INFO module ", "modules are not supported"),
+    ("INFO module.", "modules are not supported"),
+    ("COMMAND module", "modules are not supported"),
+];
+
+#[derive(Debug, Clone, Copy)]
+enum Make {
+    Ours,
+    Theirs(Newer),
+}
+
+const ALL: [Make; 3] = [Make::Ours, Make::Theirs(Newer::Valkey9), Make::Theirs(Newer::Redis8)];
+
+fn start(make: Make, options: &[&str]) -> Option<Server> {
+    match make {
+        Make::Ours => Some(Server::start(options)),
+        Make::Theirs(version) => Server::start_newer(version, options, None),
+    }
+}
+
+fn text(reply: &Reply) -> String {
+    match reply {
+        Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
+        other => panic!("a text was expected, not {other:?}"),
+    }
+}
+
+fn ask(client: &mut Client, line: &str) -> Reply {
+    let words: Vec<&str> = line.split(' ').collect();
+    client.call(&words).unwrap()
+}
+
+/// The fields of INFO, with their values.
+fn info(client: &mut Client) -> Vec<(String, String)> {
+    let text = text(&ask(client, "INFO everything"));
+    let fields = text.lines().filter_map(|line| line.trim_end().split_once(':'));
+    fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+}
+
+fn field(client: &mut Client, name: &str) -> String {
+    let fields = info(client);
+    let found = fields.into_iter().find(|(field, _)| field == name);
+    found.unwrap_or_else(|| panic!("INFO has no {name}")).1
+}
+
+fn number(client: &mut Client, name: &str) -> u64 {
+    field(client, name).parse().unwrap()
+}
+
+/// The names of INFO's fields, and of the parts of values such as `ip=127.0.0.1,port=1`.
+fn names_in_info(role: &str, client: &mut Client) -> BTreeSet<String> {
+    // These fields are named by the commands and errors that there have been.
+    let varies = |name: &str| ["cmdstat_", "errorstat_", "latency_"].iter().any(|start| name.starts_with(start));
+    let mut names = BTreeSet::new();
+    for (name, value) in info(client).into_iter().filter(|(name, _)| !varies(name)) {
+        let parts = value.split(',').filter_map(|part| part.split_once('='));
+        names.extend(parts.map(|(part, _)| format!("INFO {name}.{part} of a {role}")));
+        names.insert(format!("INFO {name} of a {role}"));
+    }
+    names
+}
+
+/// The commands, and the names in a line of CLIENT LIST.
+fn other_names(role: &str, client: &mut Client) -> BTreeSet<String> {
+    let Reply::Array(commands) = ask(client, "COMMAND LIST") else { panic!("COMMAND LIST returns an array") };
+    let commands = commands.iter().map(|name| format!("COMMAND {} of a {role}", text(name)));
+    let clients = text(&ask(client, "CLIENT LIST"));
+    let parts = clients.split_whitespace().filter_map(|part| part.split_once('='));
+    commands.chain(parts.map(|(name, _)| format!("CLIENT LIST {name} of a {role}"))).collect()
+}
+
+/// Checks that the first set, which is ours, has all names that both others have.
+fn check(all: &[BTreeSet<String>]) {
+    let [ours, valkey, redis] = all else { return };
+    let is_known = |name: &&String| KNOWN.iter().any(|(start, _)| name.starts_with(start));
+    let both = valkey.intersection(redis).collect::<BTreeSet<_>>();
+    assert!(both.len() > 200, "both newer servers have only {} names in common", both.len());
+    let missing: Vec<&String> =
+        both.into_iter().filter(|name| !ours.contains(*name)).filter(|name| !is_known(name)).collect();
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+fn names(make: Make) -> Option<BTreeSet<String>> {
+    let primary = start(make, &["--appendonly", "yes"])?;
+    let replica = start(make, &["--replicaof", &format!("127.0.0.1 {}", primary.port())])?;
+    let node = start(make, &["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()])?;
+    let mut client = primary.connect();
+    ask(&mut client, "SET a 1 EX 1000");
+    await_that("the replica is linked", || field(&mut replica.connect(), "master_link_status") == "up");
+    let mut names = names_in_info("primary", &mut client);
+    names.extend(names_in_info("replica", &mut replica.connect()));
+    names.extend(names_in_info("node", &mut node.connect()));
+    names.extend(other_names("server", &mut client));
+    Some(names)
+}
+
+#[test]
+fn servers_have_all_names_that_both_newer_ones_have() {
+    check(&ALL.into_iter().map_while(names).collect::<Vec<_>>());
+}
+
+/// A Sentinel of another make. It ends with the test.
+struct Sentinel {
+    child: Child,
+    address: SocketAddr,
+    _directory: tempfile::TempDir,
+}
+
+impl Sentinel {
+    fn start(version: Newer) -> Option<Sentinel> {
+        let program = newer_server(version)?;
+        let (port, directory) = (free_port(), tempfile::tempdir().unwrap());
+        let file = directory.path().join("conf");
+        let lines = format!("port {port}\nbind 127.0.0.1\ndir {}\n{}\n", directory.path().display(), watch());
+        std::fs::write(&file, lines).unwrap();
+        let child = Command::new(program).arg(file).arg("--sentinel").stdout(Stdio::null()).spawn().unwrap();
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let is_ready = || Client::connect(address, TIMEOUT).is_ok_and(|mut client| client.call(&["PING"]).is_ok());
+        let sentinel = Sentinel { child, address, _directory: directory };
+        await_that("the Sentinel answers", is_ready);
+        Some(sentinel)
+    }
+}
+
+impl Drop for Sentinel {
+    fn drop(&mut self) {
+        // It may have ended already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Lines for a Sentinel whose primary is down: the port is ours, and nothing listens on it.
+fn watch() -> String {
+    format!("sentinel monitor m 127.0.0.1 {} 1\nsentinel down-after-milliseconds m 100", free_port())
+}
+
+fn names_of_sentinel(address: SocketAddr) -> BTreeSet<String> {
+    let mut client = Client::connect(address, TIMEOUT).unwrap();
+    let mut names = names_in_info("sentinel", &mut client);
+    names.extend(other_names("sentinel", &mut client));
+    names
+}
+
+#[test]
+fn sentinels_have_all_names_that_both_newer_ones_have() {
+    let ours = Process::sentinel(deployment::Make::Ours, &watch());
+    let mut all = vec![names_of_sentinel(ours.address())];
+    for version in [Newer::Valkey9, Newer::Redis8] {
+        let Some(sentinel) = Sentinel::start(version) else { return };
+        all.push(names_of_sentinel(sentinel.address));
+    }
+    check(&all);
+}
+
+#[test]
+fn the_figures_of_a_sentinel_change() {
+    let sentinel = Process::sentinel(deployment::Make::Ours, &watch());
+    let mut client = Client::connect(sentinel.address(), TIMEOUT).unwrap();
+    let names = [
+        "total_connections_received",
+        "total_commands_processed",
+        "total_net_input_bytes",
+        "total_net_output_bytes",
+        "total_reads_processed",
+        "total_writes_processed",
+        "total_error_replies",
+        "eventloop_cycles",
+        "eventloop_duration_sum",
+        "eventloop_duration_cmd_sum",
+    ];
+    let before = names.map(|name| number(&mut client, name));
+    let mut other = Client::connect(sentinel.address(), TIMEOUT).unwrap();
+    assert!(matches!(ask(&mut other, "NONE"), Reply::Error(_)));
+    ask(&mut other, "SUBSCRIBE a b");
+    for (name, before) in names.into_iter().zip(before) {
+        let now = number(&mut client, name);
+        assert!(now > before, "{name} was {before} and is {now}");
+    }
+    assert_eq!(["pubsub_clients", "pubsub_channels"].map(|name| number(&mut client, name)), [1, 2]);
+    await_that("the rates are known", || {
+        number(&mut client, "instantaneous_ops_per_sec") > 0
+            && number(&mut client, "instantaneous_eventloop_cycles_per_sec") > 0
+    });
+    let list = text(&ask(&mut client, "CLIENT LIST"));
+    assert!(list.contains(" cmd=subscribe ") && list.contains(" cmd=client|list "), "{list}");
+}
+
+#[test]
+fn a_sentinel_logs_the_output_of_its_scripts() {
+    let directory = tempfile::tempdir().unwrap();
+    let script = directory.path().join("notify");
+    std::fs::write(&script, "#!/bin/sh\necho \"told of $1\"\necho \"an error\" >&2\n").unwrap();
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let lines = format!("{}\nsentinel notification-script m {}", watch(), script.display());
+    let sentinel = Process::sentinel(deployment::Make::Ours, &lines);
+    await_that("the log has both streams", || {
+        let log = sentinel.log();
+        log.contains("\ntold of +sdown\n") && log.contains("\nan error\n")
+    });
+}
+
+/// INFO's figures about clients after each step.
+fn interests(make: Make) -> Option<Vec<[u64; 3]>> {
+    let server = start(make, &[])?;
+    let [mut observer, mut first, mut second] = [0; 3].map(|_| server.connect());
+    let mut look =
+        || ["pubsub_clients", "watching_clients", "total_watched_keys"].map(|name| number(&mut observer, name));
+    let mut found = vec![look()];
+    for request in ["WATCH a b", "WATCH a", "UNWATCH", "WATCH a", "MULTI", "SET a 1", "EXEC", "WATCH a", "RESET"] {
+        ask(&mut first, request);
+        found.push(look());
+    }
+    for request in ["SUBSCRIBE c", "UNSUBSCRIBE d", "PSUBSCRIBE p*", "UNSUBSCRIBE c", "PUNSUBSCRIBE p*", "SSUBSCRIBE s"]
+    {
+        ask(&mut second, request);
+        found.push(look());
+    }
+    ask(&mut first, "WATCH a");
+    drop((first, second));
+    await_that("clients that are gone no longer count", || look() == [0; 3]);
+    Some(found)
+}
+
+#[test]
+fn subscriptions_and_watched_keys_show_at_once() {
+    let ours = interests(Make::Ours).unwrap();
+    assert_eq!(ours[1..4], [[0, 1, 2], [0, 1, 2], [0, 0, 0]]);
+    for make in &ALL[1..] {
+        let Some(theirs) = interests(*make) else { continue };
+        assert_eq!(ours, theirs, "{make:?}");
+    }
+}
+
+/// The traffic of a client as CLIENT LIST shows it, for a client that has sent some requests, and for a blocked one.
+fn traffic(make: Make) -> Option<Vec<String>> {
+    let server = start(make, &[])?;
+    let [mut client, mut blocked] = [0; 2].map(|_| server.connect());
+    for request in ["PING", "NONE", "GET", "MULTI", "GET a", "EXEC", "WATCH a b"] {
+        ask(&mut client, request);
+    }
+    ask(&mut blocked, "PING");
+    blocked.push(&["BLPOP", "x", "0"]);
+    blocked.flush().unwrap();
+    await_that("the client is blocked", || number(&mut server.connect(), "blocked_clients") == 1);
+    let list = text(&ask(&mut client, "CLIENT LIST"));
+    let of = |command: &str| list.lines().find(|line| line.contains(&format!(" cmd={command} "))).unwrap().to_owned();
+    let is_compared = |part: &&str| ["watch=", "tot-"].iter().any(|start| part.starts_with(start));
+    // The memory of a client depends on the server.
+    let is_traffic = |part: &&str| is_compared(part) && !part.starts_with("tot-mem=");
+    let parts = |line: String| line.split(' ').filter(is_traffic).collect::<Vec<_>>().join(" ");
+    Some([of("client|list"), of("blpop")].into_iter().map(parts).collect())
+}
+
+#[test]
+fn the_traffic_of_each_client_is_counted_alike() {
+    let ours = traffic(Make::Ours).unwrap();
+    assert!(ours[1].starts_with("watch=0 tot-net-in=") && ours[1].ends_with(" tot-net-out=7 tot-cmds=1"), "{ours:?}");
+    for make in &ALL[1..] {
+        let Some(theirs) = traffic(*make) else { continue };
+        // The texts of errors differ, so the number of bytes sent to the first client does too.
+        let without_output = |parts: &[String]| -> Vec<String> {
+            let parts = parts[0].split(' ').filter(|part| !part.starts_with("tot-net-out="));
+            parts.map(str::to_owned).collect()
+        };
+        assert_eq!((without_output(&ours), &ours[1]), (without_output(&theirs), &theirs[1]), "{make:?}");
+    }
+}
+
+#[test]
+fn the_event_loop_and_slow_readers_are_counted() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    let names = ["eventloop_cycles", "eventloop_duration_sum", "eventloop_duration_cmd_sum"];
+    let before = names.map(|name| number(&mut client, name));
+    let after = names.map(|name| number(&mut client, name));
+    assert!((0..3).all(|index| after[index] > before[index]), "{names:?}: {before:?}, {after:?}");
+    await_that("the rates are known", || {
+        ["instantaneous_eventloop_cycles_per_sec", "instantaneous_eventloop_duration_usec"]
+            .iter()
+            .all(|name| number(&mut client, name) > 0)
+    });
+    client.call(&["CONFIG", "SET", "client-output-buffer-limit", "normal 10 0 0"]).unwrap();
+    client.call(&["SET", "a", &"x".repeat(100_000)]).unwrap();
+    assert!(client.call(&["GET", "a"]).is_err(), "the reply exceeds the limit");
+    // The limit holds for the reply to INFO as well.
+    let mut other = server.connect();
+    other.call(&["CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0"]).unwrap();
+    assert_eq!(number(&mut other, "client_output_buffer_limit_disconnections"), 1);
+    other.call(&["CONFIG", "RESETSTAT"]).unwrap();
+    assert_eq!(number(&mut other, "client_output_buffer_limit_disconnections"), 0);
+}
+
+#[test]
+fn the_links_of_a_cluster_are_counted() {
+    let [bus, other_bus] = [free_port(), free_port()].map(|port| port.to_string());
+    let node = |bus: &str| Server::start(&["--cluster-enabled", "yes", "--cluster-port", bus]);
+    let (node, other) = (node(&bus), node(&other_bus));
+    let mut client = node.connect();
+    assert_eq!(number(&mut client, "cluster_connections"), 0);
+    client.call(&["CLUSTER", "MEET", "127.0.0.1", &other.port().to_string(), &other_bus]).unwrap();
+    await_that("each node has connected to the other", || number(&mut client, "cluster_connections") == 2);
+    await_that("the links have buffers", || number(&mut client, "mem_cluster_links") > 0);
+}
+
+#[test]
+fn a_key_counts_once_however_many_clients_use_it() {
+    for make in ALL {
+        let Some(server) = start(make, &[]) else { continue };
+        let mut client = server.connect();
+        ask(&mut client, "XGROUP CREATE s g $ MKSTREAM");
+        let _watchers = ["WATCH a b", "WATCH a"].map(|request| {
+            let mut watcher = server.connect();
+            ask(&mut watcher, request);
+            watcher
+        });
+        let requests = ["BLPOP x y 0", "BLPOP x 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"];
+        let _waiters = requests.map(|request| {
+            let mut waiter = server.connect();
+            waiter.push(&request.split(' ').collect::<Vec<_>>());
+            waiter.flush().unwrap();
+            waiter
+        });
+        let names = ["total_watched_keys", "total_blocking_keys", "total_blocking_keys_on_nokey"];
+        for (request, expected) in [("PING", [2, 3, 1]), ("LPUSH x 1 2", [2, 1, 1]), ("DEL s", [2, 0, 0])] {
+            ask(&mut client, request);
+            let mut is_expected = || names.map(|name| number(&mut client, name)) == expected;
+            await_that(&format!("{make:?} shows {expected:?} after {request}"), &mut is_expected);
+        }
+    }
+}
+
+#[test]
+fn the_traffic_of_replication_is_counted() {
+    let primary = Server::start(&[]);
+    let replica = Server::start(&["--replicaof", &format!("127.0.0.1 {}", primary.port())]);
+    let (mut of_primary, mut of_replica) = (primary.connect(), replica.connect());
+    await_that("the replica is linked", || field(&mut of_replica, "master_link_status") == "up");
+    let (sent, received) = ("total_net_repl_output_bytes", "total_net_repl_input_bytes");
+    let before = [number(&mut of_primary, sent), number(&mut of_replica, received)];
+    assert!(before[0] > 0 && before[1] > 0, "{before:?}");
+    of_primary.call(&["SET", "a", &"x".repeat(1 << 20)]).unwrap();
+    await_that("both have counted the value", || {
+        number(&mut of_primary, sent) > before[0] + (1 << 20)
+            && number(&mut of_replica, received) > before[1] + (1 << 20)
+    });
+    assert!(number(&mut of_replica, "total_net_input_bytes") > 1 << 20);
+}
+
+#[test]
+fn a_client_that_sends_too_much_at_once_is_counted() {
+    let server = Server::start(&["--client-query-buffer-limit", "1048576"]);
+    let (mut greedy, mut client) = (server.connect(), server.connect());
+    assert!(greedy.call(&["SET", "a", &"x".repeat(1 << 20)]).is_err(), "the request exceeds the limit");
+    assert_eq!(number(&mut client, "client_query_buffer_limit_disconnections"), 1);
+}

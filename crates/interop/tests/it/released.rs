@@ -1,0 +1,295 @@
+//! Tests that the released names, those of commit 4ff5fab, still work. A better name may be added beside an old one.
+//!
+//! The lists in `released/` have one name per line, some behind the places that show it. They were made from these files
+//! of that commit, below `crates/`. To check them, run this test with a build of that commit in `QUORATE_BINARY`.
+//!
+//! | list | source |
+//! | --- | --- |
+//! | `flags.txt` | the clap definitions in `demo`, `lock`, `operator`, `tls`, `view` and `server/src/manual.rs` |
+//! | `programs.txt` | `server/src/command_line.rs` |
+//! | `directives.txt` | the names and aliases in the tables of `config/src/directives/` |
+//! | `server.conf`, `sentinel.conf` | other directives, with harmless values: `config/src/parse.rs`, `sentinel/src/saved.rs` |
+//! | `commands.txt` | `commands/src/table.rs`, `RUNS` in `server/src/admin/`, and the help of DEBUG |
+//! | `sentinel.txt` | `server/src/sentinel/commands.rs` and the files below it, as harmless requests |
+//! | `info.txt` | `server/src/admin/info/` and `server/src/sentinel/commands/info.rs` |
+//! | `metrics.txt` | `view/src/metrics.rs` and `view/src/metrics/table.rs` |
+//! | `routes.txt` | `view/src/metrics/endpoint.rs`, `view/src/dashboard/http.rs`, and the files that `index.html` loads |
+//! | `json.txt` | `view/src/json.rs`, `view/src/dashboard/`, `operator/src/report.rs` and `server/src/log.rs` |
+//!
+//! Names that need another setup are left to other tests: the TLS listener in INFO to `tls.rs`, the INFO of a shutdown
+//! to Redis' own suite, the option `--sentinel` to `demo.rs`, plans and jobs of the dashboard to `dashboard.rs`, and
+//! webhooks to `server/src/sentinel/webhook.rs`.
+
+use std::collections::{HashMap, HashSet};
+use std::io::{Read as _, Write as _};
+use std::net::{Ipv4Addr, TcpStream};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+
+use quorate_client::Reply;
+use quorate_interop::browser::http;
+use quorate_interop::deployment::{Make, NAME, Process};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port};
+use serde_json::Value;
+
+const DIRECTIVES: &str = include_str!("released/directives.txt");
+const TOKEN: &str = "a token for tests";
+/// A cluster node with all settings that add fields to INFO.
+const NODE: &str = "cluster-enabled yes\nappendonly yes\navailability-zone here\nmin-replicas-to-write 1\n\
+    unixsocket socket\nlog-format json";
+
+/// The names that each place shows.
+type Shown = HashMap<&'static str, HashSet<String>>;
+
+/// Checks a line such as `primary,replica db0`: whether all these places show the name.
+fn is_shown(line: &str, shown: &Shown) -> bool {
+    let (places, name) = line.split_once(' ').unwrap();
+    places.split(',').all(|place| shown[place].contains(name))
+}
+
+/// The lines of a list that don't work.
+fn missing(list: &str, lines: &str, mut works: impl FnMut(&str) -> bool) -> Vec<String> {
+    lines.lines().filter(|line| !works(line)).map(|line| format!("{list}: {line}")).collect()
+}
+
+/// Runs the program under this name. Returns whether it succeeds, and all that it prints.
+fn run<'a>(name: &str, words: impl IntoIterator<Item = &'a str>) -> (bool, String) {
+    let mut command = Command::new(binary());
+    let output = command.arg0(name).args(words).env_remove("REDISCLI_AUTH").stdin(Stdio::null()).output().unwrap();
+    (output.status.success(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+/// Whether a help text lists an option. Two spaces separate the names of an option from its description.
+fn lists(help: &str, option: &str) -> bool {
+    let mut lines = help.lines().filter_map(|line| line.trim_start().split("  ").next());
+    lines.any(|names| names.starts_with('-') && names.split([' ', ',', '=', '[']).any(|name| name == option))
+}
+
+/// In the list, the flags of a subcommand follow the subcommand.
+fn missing_flags() -> Vec<String> {
+    let mut help = String::new();
+    missing("flags.txt", include_str!("released/flags.txt"), |line| {
+        let last = line.split(' ').next_back().unwrap();
+        if lists(&help, last) {
+            return true;
+        }
+        let (succeeds, said) = run("quorate", line.split(' ').chain(["--help"]));
+        if last.starts_with('-') {
+            // Help texts leave out hidden flags. The parser accepts them, but may miss their values.
+            return succeeds || said.contains("a value is required");
+        }
+        help = said;
+        succeeds
+    })
+}
+
+/// All texts of a reply, in order.
+fn texts(reply: &Reply) -> Vec<String> {
+    match reply {
+        Reply::Array(items) => items.iter().flat_map(texts).collect(),
+        Reply::Simple(text) | Reply::Bulk(text) | Reply::Error(text) => vec![String::from_utf8_lossy(text).into()],
+        _ => Vec::new(),
+    }
+}
+
+fn ask(process: &Process, line: &str) -> Vec<String> {
+    let words: Vec<&str> = line.split(' ').collect();
+    texts(&process.call(&words).unwrap())
+}
+
+fn commands(server: &Process) -> HashSet<String> {
+    let help = ask(server, "DEBUG HELP");
+    let usages = help.iter().filter(|line| !line.starts_with(' '));
+    let of_debug = usages.flat_map(|line| line.split(' ')).map(|word| format!("debug|{}", word.to_lowercase()));
+    ask(server, "COMMAND LIST").into_iter().chain(of_debug).collect()
+}
+
+fn get(port: u16, path: &str) -> String {
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    http(port, &request).map_or_else(|_| String::new(), |(_, _, body)| String::from_utf8_lossy(&body).into_owned())
+}
+
+/// The names at the beginning of the lines of INFO or of metrics.
+fn names(text: &str) -> HashSet<String> {
+    let lines = text.lines().filter(|line| !line.starts_with('#'));
+    lines.filter_map(|line| line.split([':', '{', ' ']).next()).map(str::to_owned).collect()
+}
+
+/// Whether the server knows a route such as `GET /live`. The body isn't read, because a stream has no end.
+fn is_served(port: u16, route: &str) -> bool {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    let own = "Host: localhost\r\nOrigin: http://localhost\r\nContent-Type: application/json\r\nContent-Length: 0";
+    write!(stream, "{route} HTTP/1.1\r\n{own}\r\nAuthorization: Bearer {TOKEN}\r\n\r\n").unwrap();
+    let mut start = [0; 12];
+    stream.read_exact(&mut start).unwrap();
+    !matches!(&start[9..], b"404" | b"405")
+}
+
+fn parse(json: &str) -> Value {
+    serde_json::from_str(json).unwrap_or_default()
+}
+
+/// The path of each key, for example `.nodes.load.ops`. Lists add nothing to it.
+fn keys(value: &Value) -> HashSet<String> {
+    match value {
+        Value::Object(fields) => {
+            let paths = fields.iter().flat_map(|(name, value)| {
+                let below = keys(value).into_iter().map(move |path| format!(".{name}{path}"));
+                below.chain([format!(".{name}")])
+            });
+            paths.collect()
+        }
+        Value::Array(items) => items.iter().flat_map(keys).collect(),
+        _ => HashSet::new(),
+    }
+}
+
+struct Running(Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Starts a dashboard, and waits until it reaches all nodes. Also returns its port.
+fn watch(nodes: &[String; 4]) -> (Running, u16) {
+    let port = free_port();
+    let mut command = Command::new(binary());
+    command.args(["dashboard", "--actions", "--timeout", "8000", "--watch", &nodes.join(",")]);
+    command.args(["--listen", &format!("127.0.0.1:{port}")]).env("QUORATE_DASHBOARD_TOKEN", TOKEN);
+    command.env_remove("REDISCLI_AUTH").stdin(Stdio::null()).stdout(Stdio::null());
+    let running = Running(command.spawn().unwrap());
+    let count = || get(port, "/api/state").matches(r#""state":"up""#).count();
+    await_that("the dashboard reaches all nodes", || count() == nodes.len());
+    (running, port)
+}
+
+struct Deployment {
+    primary: Process,
+    replica: Process,
+    node: Process,
+    sentinel: Process,
+    /// The ports of their metrics, in this order.
+    metrics: [u16; 4],
+}
+
+impl Deployment {
+    fn start() -> Deployment {
+        let metrics = [0; 4].map(|_| free_port());
+        let server = |index: usize, lines: &str| {
+            let process = Process::server(Make::Ours, &format!("metrics-port {}\n{lines}", metrics[index]));
+            // INFO and the metrics count errors only after the first one.
+            ask(&process, "CONFIG SET released 1");
+            process
+        };
+        let primary = server(0, "enable-debug-command local");
+        ask(&primary, "SET key value");
+        let replica = server(1, &format!("replicaof 127.0.0.1 {}", primary.port()));
+        let node = server(2, &format!("cluster-port {}\n{NODE}", free_port()));
+        let watch = format!("metrics-port {}\nsentinel monitor {NAME} 127.0.0.1 {} 1", metrics[3], primary.port());
+        let sentinel = Process::sentinel(Make::Ours, &watch);
+        await_that("the replica is linked", || replica.info("replication", "master_link_status") == Some("up".into()));
+        Deployment { primary, replica, node, sentinel, metrics }
+    }
+
+    fn places(&self) -> [(&'static str, &Process); 4] {
+        let Deployment { primary, replica, node, sentinel, .. } = self;
+        [("primary", primary), ("replica", replica), ("node", node), ("sentinel", sentinel)]
+    }
+
+    fn info(&self) -> Shown {
+        // These delays, in microseconds per key, hold a sync and a start for 100 s.
+        let [syncing, mut loading] = ["", "key-load-delay 100000000"].map(|lines| Process::server(Make::Ours, lines));
+        ask(&self.primary, "CONFIG SET rdb-key-save-delay 100000000");
+        ask(&syncing, &format!("REPLICAOF 127.0.0.1 {}", self.primary.port()));
+        ask(&loading, "SET key value");
+        ask(&loading, "SAVE");
+        loading.kill();
+        loading.spawn();
+        let is = |process: &Process, section, field| process.info(section, field).as_deref() == Some("1");
+        await_that("the replica syncs", || is(&syncing, "replication", "master_sync_in_progress"));
+        await_that("the server loads its file", || is(&loading, "persistence", "loading"));
+        let places = self.places().into_iter().chain([("syncing", &syncing), ("loading", &loading)]);
+        places.map(|(place, process)| (place, names(&ask(process, "INFO everything").concat()))).collect()
+    }
+
+    fn json(&self, nodes: &[String; 4], dashboard: u16) -> Shown {
+        let of_status = ["status", "--json", "--timeout", "8000"].into_iter().chain(nodes.iter().map(String::as_str));
+        let node = self.node.address().to_string();
+        let log = self.node.log().lines().map(parse).collect();
+        HashMap::from([
+            ("status", keys(&parse(&run("quorate", of_status).1))),
+            ("check", keys(&parse(&run("quorate", ["cluster", "check", "--json", &node]).1))),
+            ("dashboard", keys(&parse(&get(dashboard, "/api/state")))),
+            ("history", keys(&parse(&get(dashboard, "/api/history")))),
+            ("log", keys(&Value::Array(log))),
+        ])
+    }
+}
+
+/// Restarts a process with these lines as its configuration file. Returns the lines that it refuses.
+fn refused(process: &mut Process, mut lines: Vec<String>) -> Vec<String> {
+    let mut refused = Vec::new();
+    loop {
+        process.kill();
+        std::fs::write(process.file(), lines.join("\n") + "\n").unwrap();
+        let before = process.log().len();
+        process.spawn();
+        await_that("the process answers or ends", || process.ended().is_some() || process.call(&["PING"]).is_some());
+        if process.ended().is_none() {
+            return refused;
+        }
+        let said = process.log().split_off(before);
+        let number = said.split_once("at line ").and_then(|(_, rest)| rest.lines().next()?.parse::<usize>().ok());
+        let number = number.unwrap_or_else(|| panic!("the process ends for another reason than a line:\n{said}"));
+        refused.push(format!("refused line: {}", lines.remove(number - 1)));
+    }
+}
+
+fn missing_directives(all: &mut Deployment) -> Vec<String> {
+    let settings = ask(&all.replica, &format!("CONFIG GET {}", DIRECTIVES.trim_end().replace('\n', " ")));
+    let settings: HashMap<&str, &str> = settings.chunks_exact(2).map(|pair| (&*pair[0], &*pair[1])).collect();
+    let unknown = missing("directives.txt", DIRECTIVES, |name| settings.contains_key(name));
+    let lines = settings.iter().map(|(name, value)| format!("{name} \"{value}\""));
+    let lines = lines.chain(include_str!("released/server.conf").lines().map(str::to_owned)).collect();
+    let of_server = refused(&mut all.replica, lines);
+    let text = include_str!("released/sentinel.conf").replace("PRIMARY", &all.primary.port().to_string());
+    let text = text.replace("REPLICA", &all.replica.port().to_string());
+    let own = std::fs::read_to_string(all.sentinel.file()).unwrap();
+    let own = own.lines().filter(|line| !line.starts_with("sentinel"));
+    let lines = own.chain(text.lines()).map(str::to_owned).collect();
+    [unknown, of_server, refused(&mut all.sentinel, lines)].concat()
+}
+
+#[test]
+fn every_released_name_still_works() {
+    let mut all = Deployment::start();
+    let nodes = all.places().map(|(_, process)| process.address().to_string());
+    let (_running, dashboard) = watch(&nodes);
+    let endpoints = all.places().into_iter().zip(all.metrics);
+    let metrics: Shown = endpoints.map(|((place, _), port)| (place, names(&get(port, "/metrics")))).collect();
+    let (json, info) = (all.json(&nodes, dashboard), all.info());
+    let commands = commands(&all.primary);
+    let runs = |line: &str| line.split_once(' ').is_some_and(|(name, words)| run(name, words.split(' ')).0);
+    let is_known = |line: &str| !ask(&all.sentinel, line).concat().starts_with("ERR unknown");
+    let answers = |line: &str| {
+        let (place, route) = line.split_once(' ').unwrap();
+        is_served(if place == "metrics" { all.metrics[0] } else { dashboard }, route)
+    };
+    let lost = [
+        missing_flags(),
+        missing("programs.txt", include_str!("released/programs.txt"), runs),
+        missing("commands.txt", include_str!("released/commands.txt"), |name| commands.contains(name)),
+        missing("sentinel.txt", include_str!("released/sentinel.txt"), is_known),
+        missing("info.txt", include_str!("released/info.txt"), |line| is_shown(line, &info)),
+        missing("metrics.txt", include_str!("released/metrics.txt"), |line| is_shown(line, &metrics)),
+        missing("json.txt", include_str!("released/json.txt"), |line| is_shown(line, &json)),
+        missing("routes.txt", include_str!("released/routes.txt"), answers),
+        missing_directives(&mut all),
+    ]
+    .concat();
+    assert!(lost.is_empty(), "{} released names don't work:\n{}", lost.len(), lost.join("\n"));
+}

@@ -1,0 +1,17 @@
+//! Runs a day of a server in 10 s. `cargo xtask soak` takes longer, and also checks that memory and latency stay flat.
+
+use std::time::Duration;
+
+use quorate_interop::soak::{Plan, run};
+
+#[test]
+fn after_a_day_in_ten_seconds_all_nodes_hold_the_same_within_their_limit() {
+    let plan = Plan { lasts: Duration::from_secs(10), max_memory: 24 << 20, longest: 4000, pace: 6000, seed: 3 };
+    let outcome = run(&plan, |_| ());
+    for (name, figure) in &outcome.figures {
+        assert!(*figure > 0, "{name}: {:?}", outcome.figures);
+    }
+    assert_eq!(outcome.digests.len(), 4);
+    assert!(outcome.digests.iter().all(|digest| *digest == outcome.digests[0]), "{:?}", outcome.digests);
+    assert!(outcome.flatness.is_within_limit(), "{}", outcome.flatness);
+}

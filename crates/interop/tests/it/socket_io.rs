@@ -1,0 +1,139 @@
+//! Tests the two shorter ways between sockets and commands: one system call for several clients (`io-uring`), and long
+//! strings that go from the keyspace straight to a socket.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+
+use quorate_client::{Client, Reply};
+use quorate_interop::deployment::{Make, Process};
+use quorate_interop::{TIMEOUT, await_that};
+
+fn server(lines: &str) -> Process {
+    Process::server(Make::Ours, &format!("network-threads 1\nloglevel verbose\nenable-debug-command yes\n{lines}"))
+}
+
+/// A connection that the server has accepted.
+fn connect(server: &Process) -> TcpStream {
+    let mut stream = TcpStream::connect(server.address()).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(b"PING\r\n").unwrap();
+    expect(&mut stream, b"+PONG\r\n");
+    stream
+}
+
+fn expect(stream: &mut TcpStream, expected: &[u8]) {
+    let mut bytes = vec![0; expected.len()];
+    stream.read_exact(&mut bytes).unwrap();
+    let wrong = bytes.iter().zip(expected).position(|(got, wanted)| got != wanted);
+    assert_eq!(wrong, None, "of {} bytes", expected.len());
+}
+
+/// A text in which a missing or repeated part would show.
+fn text(seed: usize, len: usize) -> Vec<u8> {
+    (0..len).map(|at| b'a' + ((seed + at + at / 251) % 26) as u8).collect()
+}
+
+fn bulk(text: &[u8]) -> Vec<u8> {
+    [format!("${}\r\n", text.len()).as_bytes(), text, b"\r\n"].concat()
+}
+
+fn request(words: &[&[u8]]) -> Vec<u8> {
+    [format!("*{}\r\n", words.len()).into_bytes()]
+        .into_iter()
+        .chain(words.iter().map(|word| bulk(word)))
+        .flatten()
+        .collect()
+}
+
+fn set(server: &Process, value: &[u8]) {
+    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
+    assert_eq!(client.call(&[b"SET", &b"key"[..], value]).unwrap(), Reply::Simple(b"OK".to_vec()));
+}
+
+fn count(server: &Process, section: &str, field: &str) -> usize {
+    server.info(section, field).unwrap().parse().unwrap()
+}
+
+#[test]
+fn clients_that_send_at_the_same_time_get_their_own_replies() {
+    for uses_ring in [true, false] {
+        let server = server(if uses_ring { "" } else { "io-uring no" });
+        // One of the middle requests fills exactly the room that the ring has for a client.
+        let lengths = (0..20).chain(15_970..15_990).chain([20_000, 40_000]);
+        let mut clients: Vec<_> = lengths.map(|len| (connect(&server), text(len, len))).collect();
+        server.signal("-STOP");
+        for (stream, text) in &mut clients {
+            stream.write_all(&request(&[b"ECHO", text])).unwrap();
+            if text.len().is_multiple_of(3) {
+                stream.shutdown(Shutdown::Write).unwrap();
+            }
+        }
+        server.signal("-CONT");
+        for (stream, text) in &mut clients {
+            expect(stream, &bulk(text));
+            assert!(!text.len().is_multiple_of(3) || stream.read(&mut [0]).unwrap() == 0, "the server closes its side");
+        }
+        assert!(count(&server, "stats", "total_net_output_bytes") > clients.iter().map(|client| client.1.len()).sum());
+        if server.log().contains("Can't use io_uring") {
+            println!("SKIPPED io_uring: this machine doesn't allow it");
+        } else {
+            assert_eq!(count(&server, "stats", "io_uring_batches") > 0, uses_ring);
+        }
+    }
+}
+
+#[test]
+fn a_long_string_keeps_its_place_among_the_replies_and_its_content() {
+    let server = server("");
+    // A socket takes the first at once, and only the beginning of the second.
+    for len in [20_000, 20_000_000] {
+        let (value, mut reader) = (text(0, len), connect(&server));
+        set(&server, &value);
+        let before = count(&server, "stats", "total_net_output_bytes");
+        let get = request(&[b"GET", b"key"]);
+        reader
+            .write_all(&[&get[..], b"PING\r\n", &get, &request(&[b"INCR", len.to_string().as_bytes()])].concat())
+            .unwrap();
+        await_that("the requests have run", || server.call(&["EXISTS", &len.to_string()]) == Some(Reply::Int(1)));
+        set(&server, &text(1, len));
+        expect(&mut reader, &[&bulk(&value)[..], b"+PONG\r\n", &bulk(&value), b":1\r\n"].concat());
+        assert!(count(&server, "stats", "total_net_output_bytes") > before + 2 * len);
+    }
+}
+
+#[test]
+fn a_long_string_needs_no_copy_before_the_end_of_a_turn() {
+    let server = server("");
+    let (value, mut reader) = (text(0, 20_000), connect(&server));
+    set(&server, &value);
+    // The turn doesn't end within the timeout of the test.
+    reader.write_all(&[request(&[b"GET", b"key"]), request(&[b"DEBUG", b"SLEEP", b"1000"])].concat()).unwrap();
+    expect(&mut reader, &bulk(&value));
+}
+
+#[test]
+fn a_long_string_above_the_limit_of_the_output_closes_its_client() {
+    let server = server("client-output-buffer-limit normal 30000 0 0");
+    let mut reader = connect(&server);
+    set(&server, &text(0, 40_000));
+    reader.write_all(&request(&[b"GET", b"key"])).unwrap();
+    assert_eq!(reader.read(&mut [0]).unwrap(), 0);
+}
+
+#[test]
+fn a_long_string_is_in_the_append_only_file_before_a_client_sees_it() {
+    let server = server("appendonly yes");
+    let (value, mut reader) = (text(0, 20_000), connect(&server));
+    set(&server, &value);
+    let mut writer = connect(&server);
+    assert!(server.call(&["DEBUG", "AOF-FLUSH-SLEEP", "300000"]).is_some());
+    // Both requests run in one turn.
+    server.signal("-STOP");
+    writer.write_all(&request(&[b"APPEND", b"key", b"the new end"])).unwrap();
+    reader.write_all(&request(&[b"GET", b"key"])).unwrap();
+    server.signal("-CONT");
+    expect(&mut reader, &bulk(&[&value[..], b"the new end"].concat()));
+    let files = std::fs::read_dir(server.file().with_file_name("appendonlydir")).unwrap();
+    let has_it = |file: std::fs::DirEntry| std::fs::read(file.path()).unwrap().ends_with(b"the new end\r\n");
+    assert!(files.flatten().any(has_it));
+}

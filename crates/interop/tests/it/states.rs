@@ -1,0 +1,417 @@
+//! Puts deployments into states that operators meet. In each of them, `quorate status`, the dashboard, the probe `/ready` and the
+//! alerts must agree.
+
+use std::io::{Read as _, Write as _};
+use std::net::{Ipv4Addr, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use quorate_client::Reply;
+use quorate_interop::alerts::{Rule, Sample, fires, rules, samples};
+use quorate_interop::deployment::{Make, NAME, Process};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port};
+use serde_json::Value;
+
+/// A state, and what everything must say about it.
+struct State {
+    name: &'static str,
+    make: fn() -> Vec<Node>,
+    /// The verdict of `quorate status` and of the dashboard.
+    verdict: &'static str,
+    /// The status of `/ready` for each node; 0 for no answer.
+    ready: &'static [u16],
+    /// The alerts that fire, in the order of the rules.
+    alerts: &'static [&'static str],
+}
+
+const fn state(
+    name: &'static str,
+    make: fn() -> Vec<Node>,
+    verdict: &'static str,
+    ready: &'static [u16],
+    alerts: &'static [&'static str],
+) -> State {
+    State { name, make, verdict, ready, alerts }
+}
+
+static STATES: [State; 27] = [
+    state("a single server", || vec![server("")], "healthy", &[200], &[]),
+    state("a server with a password", locked, "healthy", &[200], &[]),
+    state("a primary and its replica", || pair("", ""), "healthy", &[200, 200], &[]),
+    state("the replica has ended", || killed(pair("", ""), &[1]), "degraded", &[200, 0], &["RedisTargetGone"]),
+    state("the replica hangs", || stopped(pair("", ""), &[1]), "degraded", &[200, 0], &["RedisTargetGone"]),
+    state("the replica is cut off", cut_off, "degraded", &[200, 503], &["RedisReplicaBroken"]),
+    state("the replica has a wrong password", refused, "degraded", &[200, 503], &["RedisReplicaBroken"]),
+    state("the replica copies the dataset", copying, "degraded", &[200, 503], &["RedisReplicaBroken"]),
+    state("the primary has lost its data", emptied, "degraded", &[200, 503], &["RedisReplicaBroken"]),
+    state(
+        "the primary has ended",
+        || killed(pair("", ""), &[0]),
+        "down",
+        &[0, 503],
+        &["RedisTargetGone", "RedisReplicaBroken"],
+    ),
+    state("the primary hangs", || stopped(pair("", ""), &[0]), "down", &[0, 200], &["RedisTargetGone"]),
+    state("the primary loads its dataset", loading, "down", &[503], &["RedisTakesNoWrites"]),
+    state("writes are paused", || paused("WRITE"), "down", &[503, 200], &["RedisTakesNoWrites"]),
+    state("all clients are paused", || paused("ALL"), "down", &[503, 200], &["RedisTakesNoWrites"]),
+    state("the disk is full", || full_disk("yes"), "down", &[503], &["RedisTakesNoWrites", "RedisSnapshotFailed"]),
+    state("a snapshot failed, and writes go on", || full_disk("no"), "degraded", &[200], &["RedisSnapshotFailed"]),
+    state(
+        "durable writes need a replica",
+        || vec![server("sync-replication yes")],
+        "down",
+        &[200],
+        &["RedisTakesNoWrites"],
+    ),
+    state(
+        "durable writes have lost their only replica",
+        || killed(durable(), &[1]),
+        "down",
+        &[503, 0],
+        &["RedisTargetGone", "RedisTakesNoWrites"],
+    ),
+    state("a primary is alone in its sync set", forced, "degraded", &[200], &["RedisAloneInSyncSet"]),
+    state("the memory is nearly full", full_memory, "degraded", &[200], &["RedisMemoryNearlyFull"]),
+    state("a cluster", || cluster(2), "healthy", &[200, 200], &[]),
+    state("a shard without a replica", || cluster(1), "degraded", &[200], &["RedisNoReplica"]),
+    state(
+        "slots without an owner",
+        uncovered,
+        "down",
+        &[503],
+        &["RedisTakesNoWrites", "RedisNoReplica", "RedisClusterDown"],
+    ),
+    state("three Sentinels", watched, "healthy", &[200; 5], &[]),
+    state(
+        "two of three Sentinels have ended",
+        || killed(watched(), &[3, 4]),
+        "degraded",
+        &[200, 200, 200, 0, 0],
+        &["RedisTargetGone", "SentinelWithoutQuorum"],
+    ),
+    state(
+        "two of three Sentinels hang",
+        || stopped(watched(), &[3, 4]),
+        "down",
+        &[503, 200, 200, 0, 0],
+        &["RedisTargetGone", "RedisTakesNoWrites", "SentinelWithoutQuorum"],
+    ),
+    state("a Sentinel without a replica", alone, "degraded", &[200, 200], &["SentinelKnowsNoReplica"]),
+];
+
+/// The password of the servers that have one. The other servers ignore it.
+const PASSWORD: &str = "secret";
+/// Number of states to try at the same time. Most of the time they wait.
+const AT_ONCE: usize = 3;
+
+/// A process with the port of its metrics.
+struct Node {
+    process: Process,
+    metrics: u16,
+}
+
+impl Node {
+    /// Sends the words of a line, which must succeed.
+    fn ask(&self, line: &str) {
+        let reply = self.process.call(&line.split(' ').collect::<Vec<_>>());
+        assert!(matches!(reply, Some(Reply::Simple(_))), "{line}: {reply:?}");
+    }
+
+    fn await_field(&self, section: &str, field: &str, value: &str) {
+        await_that(&format!("{field} is {value}"), || self.process.info(section, field).as_deref() == Some(value));
+    }
+}
+
+fn server(lines: &str) -> Node {
+    let metrics = free_port();
+    let lines = format!("metrics-port {metrics}\nenable-debug-command yes\n{lines}");
+    Node { process: Process::server(Make::Ours, &lines), metrics }
+}
+
+fn pair(of_primary: &str, of_replica: &str) -> Vec<Node> {
+    let primary = server(of_primary);
+    let replica = server(&format!("replicaof 127.0.0.1 {}\n{of_replica}", primary.process.port()));
+    replica.await_field("replication", "master_link_status", "up");
+    vec![primary, replica]
+}
+
+fn killed(mut nodes: Vec<Node>, gone: &[usize]) -> Vec<Node> {
+    gone.iter().for_each(|index| nodes[*index].process.kill());
+    nodes
+}
+
+fn stopped(nodes: Vec<Node>, hanging: &[usize]) -> Vec<Node> {
+    hanging.iter().for_each(|index| nodes[*index].process.signal("-STOP"));
+    nodes
+}
+
+fn locked() -> Vec<Node> {
+    let server = server("");
+    server.ask(&format!("CONFIG SET requirepass {PASSWORD}"));
+    vec![server]
+}
+
+/// Both sides drop each other's packets, and notice it after 3 s.
+fn cut_off() -> Vec<Node> {
+    const QUICK: &str = "repl-timeout 3\nrepl-ping-replica-period 1";
+    let nodes = pair(QUICK, &format!("{QUICK}\nbind-source-addr 127.0.1.9\nreplica-announce-ip 127.0.0.1"));
+    nodes[0].ask("DEBUG DROP-FROM 127.0.1.9");
+    nodes[1].ask(&format!("DEBUG DROP-FROM 127.0.0.1:{}", nodes[0].process.port()));
+    nodes
+}
+
+fn refused() -> Vec<Node> {
+    let primary = server("");
+    let port = primary.process.port();
+    let replica = server(&format!("replicaof 127.0.0.1 {port}\nmasteruser nobody\nmasterauth wrong"));
+    vec![primary, replica]
+}
+
+fn copying() -> Vec<Node> {
+    // Microseconds for each key.
+    let primary = server("rdb-key-save-delay 100000000");
+    primary.ask("SET key value");
+    let replica = server(&format!("replicaof 127.0.0.1 {}", primary.process.port()));
+    replica.await_field("replication", "master_sync_in_progress", "1");
+    vec![primary, replica]
+}
+
+/// The primary returns without its dataset. The replica keeps its own, and refuses to follow.
+fn emptied() -> Vec<Node> {
+    let mut nodes = pair("", "");
+    nodes[0].ask("SET key value");
+    await_that("the replica has the key", || nodes[1].process.call(&["EXISTS", "key"]) == Some(Reply::Int(1)));
+    nodes[0].process.kill();
+    nodes[0].process.start();
+    await_that("the replica refuses the empty dataset", || nodes[1].process.log().contains("Full resync refused"));
+    nodes
+}
+
+fn loading() -> Vec<Node> {
+    let mut server = server("key-load-delay 100000000");
+    ["SET key value", "SAVE"].iter().for_each(|line| server.ask(line));
+    server.process.kill();
+    server.process.spawn();
+    server.await_field("persistence", "loading", "1");
+    vec![server]
+}
+
+fn paused(mode: &str) -> Vec<Node> {
+    let nodes = pair("", "");
+    nodes[0].ask(&format!("CLIENT PAUSE 1000000 {mode}"));
+    nodes
+}
+
+/// No file can replace a folder, so each snapshot fails, as on a full disk.
+fn full_disk(stops_writes: &str) -> Vec<Node> {
+    let server = server(&format!("dbfilename taken.rdb\nstop-writes-on-bgsave-error {stops_writes}"));
+    std::fs::create_dir(server.process.file().with_file_name("taken.rdb")).unwrap();
+    assert!(server.process.call(&["CONFIG", "SET", "save", "3600 1"]).is_some());
+    server.ask("BGSAVE");
+    server.await_field("persistence", "rdb_last_bgsave_status", "err");
+    vec![server]
+}
+
+fn durable() -> Vec<Node> {
+    let nodes = pair("sync-replication yes", "sync-replication yes");
+    nodes[0].await_field("replication", "sync_repl_members", "2");
+    // Only this reply shows that the shard has been founded.
+    nodes[0].ask("SET key value");
+    nodes
+}
+
+fn forced() -> Vec<Node> {
+    let server = server("sync-replication yes");
+    server.ask("SYNCSET FORCE");
+    vec![server]
+}
+
+fn full_memory() -> Vec<Node> {
+    let server = server("");
+    server.ask("DEBUG POPULATE 50000 key 1000");
+    let used: u64 = server.process.info("memory", "used_memory").unwrap().parse().unwrap();
+    server.ask(&format!("CONFIG SET maxmemory {}", used / 95 * 100));
+    vec![server]
+}
+
+/// A shard with this number of nodes.
+fn cluster(count: usize) -> Vec<Node> {
+    let [bus, other] = [(); 2].map(|()| free_port());
+    let node = |bus: u16| server(&format!("cluster-enabled yes\ncluster-port {bus}\ncluster-announce-ip 127.0.0.1"));
+    let mut nodes = vec![node(bus)];
+    nodes[0].ask("CLUSTER ADDSLOTSRANGE 0 16383");
+    if count > 1 {
+        let replica = node(other);
+        replica.ask(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", nodes[0].process.port()));
+        let id = nodes[0].process.call(&["CLUSTER", "MYID"]).unwrap();
+        let Reply::Bulk(id) = id else { panic!("{id:?}") };
+        let id = String::from_utf8(id).unwrap();
+        let ok = Reply::Simple(b"OK".to_vec());
+        await_that("the node follows", || replica.process.call(&["CLUSTER", "REPLICATE", &id]).as_ref() == Some(&ok));
+        nodes.push(replica);
+    }
+    nodes
+}
+
+fn uncovered() -> Vec<Node> {
+    let nodes = cluster(1);
+    nodes[0].ask("CLUSTER DELSLOTS 7");
+    nodes
+}
+
+fn sentinel(primary: &Node, number: usize, quorum: usize) -> Node {
+    let (metrics, port) = (free_port(), primary.process.port());
+    // Without an ID, it would abstain from votes at first.
+    let lines = format!(
+        "metrics-port {metrics}\nsentinel myid {:040x}\nsentinel monitor {NAME} 127.0.0.1 {port} {quorum}\n\
+         sentinel down-after-milliseconds {NAME} 3000",
+        usize::from(port) * 10 + number
+    );
+    Node { process: Process::sentinel(Make::Ours, &lines), metrics }
+}
+
+/// A primary, a replica and three Sentinels that know each other.
+fn watched() -> Vec<Node> {
+    let mut nodes = pair("", "");
+    for number in 0..3 {
+        let sentinel = sentinel(&nodes[0], number, 2);
+        nodes.push(sentinel);
+    }
+    for sentinel in &nodes[2..] {
+        await_that("the Sentinels know each other and the replica", || {
+            let count = |field| sentinel.process.field(field).and_then(|value| value.parse::<usize>().ok());
+            (count("num-other-sentinels"), count("num-slaves")) == (Some(2), Some(1))
+        });
+    }
+    nodes[0].await_field("replication", "tenure_monitors", "3");
+    nodes
+}
+
+fn alone() -> Vec<Node> {
+    let server = server("");
+    let sentinel = sentinel(&server, 0, 1);
+    vec![server, sentinel]
+}
+
+/// The status and the body of an answer, unless it takes more than a second.
+fn get(port: u16, path: &str) -> Option<(u16, String)> {
+    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()?;
+    stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
+    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").ok()?;
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).ok()?;
+    let (head, body) = answer.split_once("\r\n\r\n")?;
+    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
+}
+
+/// A command about all nodes.
+fn quorate(words: &[&str]) -> Command {
+    let mut command = Command::new(binary());
+    command.args(words).env("QUORATE_AUTH", PASSWORD).env_remove("REDISCLI_AUTH").stdin(Stdio::null());
+    command
+}
+
+struct Dashboard {
+    child: Child,
+    port: u16,
+}
+
+impl Drop for Dashboard {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+impl Dashboard {
+    fn watch(addresses: &[String]) -> Dashboard {
+        let port = free_port();
+        let mut command = quorate(&["dashboard", "--watch", &addresses.join(",")]);
+        command.args(["--listen", &format!("127.0.0.1:{port}")]).stdout(Stdio::null());
+        Dashboard { child: command.spawn().unwrap(), port }
+    }
+
+    fn verdict(&self) -> String {
+        let state: Option<Value> = get(self.port, "/api/state").and_then(|(_, body)| serde_json::from_str(&body).ok());
+        state.map_or_else(String::new, |state| state["verdict"].as_str().unwrap_or_default().to_owned())
+    }
+}
+
+fn status(addresses: &[String]) -> String {
+    let output = quorate(&["status", "--json"]).args(addresses).output().unwrap();
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let verdicts = [(0, "healthy"), (1, "degraded"), (2, "down"), (3, "unreachable")];
+    let verdict = report["verdict"].as_str().unwrap();
+    assert!(verdicts.contains(&(output.status.code().unwrap(), verdict)), "{}: {verdict}", output.status);
+    verdict.to_owned()
+}
+
+/// The metrics of all nodes, as Prometheus has them after a scrape.
+fn scrape(nodes: &[Node]) -> Vec<Sample> {
+    let mut all = Vec::new();
+    for node in nodes {
+        let instance = format!("127.0.0.1:{}", node.metrics);
+        let page = get(node.metrics, "/metrics").filter(|(status, _)| *status == 200);
+        all.extend(samples(&format!("up {}\n", u8::from(page.is_some())), &instance));
+        all.extend(page.iter().flat_map(|(_, page)| samples(page, &instance)));
+    }
+    all
+}
+
+/// Waits until everything says what the table expects. Returns a line if it doesn't.
+fn disagreement(state: &State, rules: &[Rule]) -> Option<String> {
+    let nodes = (state.make)();
+    let addresses: Vec<String> = nodes.iter().map(|node| node.process.address().to_string()).collect();
+    let dashboard = Dashboard::watch(&addresses);
+    let deadline = Instant::now() + 2 * TIMEOUT;
+    loop {
+        let ready: Vec<u16> =
+            nodes.iter().map(|node| get(node.metrics, "/ready").map_or(0, |(status, _)| status)).collect();
+        let series = scrape(&nodes);
+        let firing = rules.iter().filter(|rule| fires(&rule.expression, &series)).map(|rule| rule.name.as_str());
+        let (alerts, shown) = (firing.collect::<Vec<_>>(), dashboard.verdict());
+        let is_late = Instant::now() > deadline;
+        let rest_agrees = (&ready[..], &alerts[..], shown.as_str()) == (state.ready, state.alerts, state.verdict);
+        if rest_agrees || is_late {
+            let said = status(&addresses);
+            if rest_agrees && said == state.verdict {
+                return None;
+            }
+            if is_late {
+                let name = state.name;
+                return Some(format!("{name}: status {said}, dashboard {shown}, ready {ready:?}, alerts {alerts:?}"));
+            }
+        }
+        std::thread::park_timeout(Duration::from_millis(50));
+    }
+}
+
+#[test]
+fn status_dashboard_probes_and_alerts_agree_in_each_state() {
+    let text = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/prometheus/alerts.yml");
+    let rules = rules(&std::fs::read_to_string(text).unwrap());
+    for state in &STATES {
+        let is_healthy = state.verdict == "healthy";
+        assert_eq!(is_healthy, state.alerts.is_empty(), "{}: an alert fires unless all is well", state.name);
+        assert!(!is_healthy || state.ready.iter().all(|status| *status == 200), "{}", state.name);
+        let is_critical = |name: &&str| rules.iter().any(|rule| rule.name == **name && rule.is_critical);
+        assert!(state.verdict != "down" || state.alerts.iter().any(is_critical), "{}: nobody is woken", state.name);
+    }
+    let (next, found) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    std::thread::scope(|scope| {
+        for _ in 0..AT_ONCE {
+            scope.spawn(|| {
+                while let Some(state) = STATES.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    let disagreement = disagreement(state, &rules);
+                    found.lock().unwrap().extend(disagreement);
+                }
+            });
+        }
+    });
+    let found = found.into_inner().unwrap();
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}

@@ -1,0 +1,289 @@
+//! Tests `quorate status` and `quorate handover` with deployments of either make, healthy and not.
+
+use std::net::{SocketAddr, TcpListener};
+use std::process::{Command, Output, Stdio};
+
+use quorate_client::{Client, Reply};
+use quorate_interop::deployment::{Deployment, Make, Process};
+use quorate_interop::shards::{self, ask};
+use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port};
+use serde_json::Value;
+
+fn status(addresses: &[SocketAddr], options: &[&str]) -> (i32, String) {
+    let mut command = Command::new(binary());
+    // Nodes on a busy machine may answer late.
+    command.args(["status", "--timeout", "8000"]).args(options).args(addresses.iter().map(SocketAddr::to_string));
+    command.env_remove("REDISCLI_AUTH").stdin(Stdio::null());
+    let Output { status, stdout, stderr } = command.output().unwrap();
+    assert!(stderr.is_empty(), "{}", String::from_utf8_lossy(&stderr));
+    (status.code().unwrap(), String::from_utf8(stdout).unwrap())
+}
+
+fn facts(address: SocketAddr) -> (i32, Value) {
+    let (code, text) = status(&[address], &["--json"]);
+    (code, serde_json::from_str(&text).unwrap())
+}
+
+fn count(facts: &Value, state: &str) -> usize {
+    facts["nodes"].as_array().unwrap().iter().filter(|node| node["state"] == state).count()
+}
+
+fn has_problem(facts: &Value, node: &str, text: &str) -> bool {
+    let mut problems = facts["problems"].as_array().unwrap().iter();
+    problems.any(|problem| problem["node"] == node && problem["text"].as_str().unwrap().starts_with(text))
+}
+
+fn tell_the_truth_about_sentinels(make: Make) {
+    let options = format!("sentinel down-after-milliseconds {} 5000", quorate_interop::deployment::NAME);
+    let Some(mut all) = Deployment::start(&[make; 3], &[make; 3], &options) else { return };
+    let everybody: Vec<&Process> = all.servers.iter().chain(&all.sentinels).collect();
+    for process in &everybody {
+        await_that("every node reports a healthy deployment", || {
+            let (code, facts) = facts(process.address());
+            (code, count(&facts, "up")) == (0, 6) && facts["groups"][0]["name"] == quorate_interop::deployment::NAME
+        });
+    }
+    let replica = all.servers[2].address().to_string();
+    all.servers[2].kill();
+    await_that("the status names the dead replica", || {
+        let (code, seen) = facts(all.servers[0].address());
+        code == 1 && has_problem(&seen, &replica, "does not answer: connection refused")
+    });
+    // The exit status is 2 without a primary, and 1 after the failover, which may already be over.
+    let primary = all.servers[0].address().to_string();
+    all.servers[0].kill();
+    let (code, seen) = facts(all.sentinels[0].address());
+    let is_failed_over = seen["groups"][0]["branches"][0]["address"] == all.servers[1].address().to_string();
+    assert!(code == 2 || code == 1 && is_failed_over, "{code} {seen:#}");
+    all.await_successor(all.servers[0].port());
+    await_that("the status counts two dead nodes", || {
+        let (code, seen) = facts(all.sentinels[1].address());
+        code == 1 && count(&seen, "down") == 2 && has_problem(&seen, &primary, "does not answer: connection refused")
+    });
+    all.servers[0].start();
+    all.servers[2].start();
+    await_that("all nodes work again", || status(&[all.sentinels[2].address()], &["--quiet"]) == (0, String::new()));
+}
+
+#[test]
+fn real_sentinels_and_servers_are_told_as_they_are() {
+    tell_the_truth_about_sentinels(Make::Redis);
+}
+
+#[test]
+fn our_sentinels_and_servers_are_told_as_they_are() {
+    tell_the_truth_about_sentinels(Make::Ours);
+}
+
+fn tell_the_truth_about_a_cluster(make: Make) {
+    let Some(mut nodes) = shards::form(make, shards::EVEN) else { return };
+    for node in &nodes {
+        await_that("every node reports a healthy deployment", || {
+            let (code, facts) = facts(node.address());
+            (code, count(&facts, "up")) == (0, 6) && facts["groups"][0]["shards"].as_array().unwrap().len() == 3
+        });
+    }
+    let dead = nodes.remove(1);
+    let (address, id) = (dead.address().to_string(), ask(&dead, "CLUSTER MYID"));
+    drop(dead);
+    await_that("the status names the dead primary", || {
+        let (code, seen) = facts(nodes[0].address());
+        (code == 2 || code == 1) && has_problem(&seen, &address, "does not answer: connection refused")
+    });
+    await_that("its replica has taken over", || {
+        let (code, seen) = facts(nodes[4].address());
+        code == 1 && has_problem(&seen, &address, "has failed according to the cluster")
+    });
+    for node in &nodes {
+        // Our nodes pass a FORGET on, so this one may know no such node any more.
+        let said = ask(node, &format!("CLUSTER FORGET {id}"));
+        assert!(said == "OK" || said.starts_with("ERR Unknown node"), "{said}");
+    }
+    // The new primary has no replica now, and that is the only problem.
+    await_that("no node misses the dead one any more", || {
+        let (code, seen) = facts(nodes[2].address());
+        let successor = nodes[3].address().to_string();
+        let problems = seen["problems"].as_array().unwrap().len();
+        (code, problems) == (1, 1) && has_problem(&seen, &successor, "has no replica that could take over")
+    });
+    // A slot without an owner is worse than a missing node.
+    assert_eq!(ask(&nodes[0], "CLUSTER DELSLOTS 7"), "OK");
+    await_that("the status reports a slot without an owner", || {
+        let (code, seen) = facts(nodes[0].address());
+        code == 2 && seen["verdict"] == "down"
+    });
+}
+
+#[test]
+fn a_real_cluster_is_told_as_it_is() {
+    tell_the_truth_about_a_cluster(Make::Redis);
+}
+
+#[test]
+fn our_cluster_is_told_as_it_is() {
+    tell_the_truth_about_a_cluster(Make::Ours);
+}
+
+fn saying(words: &'static str) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let mut stream = stream.unwrap();
+            std::thread::spawn(move || {
+                let mut input = [0; 512];
+                while let Ok(read @ 1..) = std::io::Read::read(&mut stream, &mut input) {
+                    let requests = input[..read].iter().filter(|byte| **byte == b'*').count();
+                    // The client may have closed the connection.
+                    let _ = std::io::Write::write_all(&mut stream, words.repeat(requests).as_bytes());
+                }
+            });
+        }
+    });
+    address
+}
+
+#[test]
+fn what_is_no_server_is_called_so() {
+    let nothing = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    for (address, said) in [
+        (nothing, "connection refused"),
+        (saying("HTTP/1.1 400 Bad Request\r\n\r\n"), "no Redis there: it speaks HTTP"),
+        (saying("-ERR unknown command\r\n"), "no Redis there"),
+        (saying("$9\r\nrole:king\r\n"), "no Redis there"),
+        (saying("\x15\x03\x03\0\x02\x02\n"), "no Redis there: it speaks TLS"),
+    ] {
+        let (code, text) = status(&[address], &[]);
+        assert_eq!((code, text.contains(said)), (3, true), "{said}: {text}");
+    }
+    let server = Server::start(&[]);
+    await_that("one live node is enough", || {
+        let (code, text) = status(&[nothing, server.address()], &[]);
+        code == 1 && text.contains("1 of 2 nodes answer")
+    });
+}
+
+#[test]
+fn a_password_is_asked_for_and_used() {
+    let server = Server::start(&[]);
+    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
+    assert_eq!(client.call(&["CONFIG", "SET", "requirepass", "secret"]).unwrap(), Reply::Simple(b"OK".to_vec()));
+    let run = |password: Option<&str>| {
+        let mut command = Command::new(binary());
+        command.arg("status").arg(server.address().to_string()).env_remove("REDISCLI_AUTH");
+        let output = command.envs(password.map(|password| ("QUORATE_AUTH", password))).output().unwrap();
+        (output.status.code().unwrap(), String::from_utf8(output.stdout).unwrap())
+    };
+    for (password, code, said) in [
+        (None, 3, "access denied: NOAUTH"),
+        (None, 3, "Set the password in QUORATE_AUTH or REDISCLI_AUTH"),
+        (Some("wrong"), 3, "access denied: WRONGPASS"),
+        (Some("secret"), 0, "healthy"),
+    ] {
+        let (got, text) = run(password);
+        assert_eq!((got, text.contains(said)), (code, true), "{text}");
+    }
+}
+
+#[test]
+fn servers_for_majority_locks_are_told_as_what_they_are() {
+    let mut servers = [0; 3].map(|_| Process::server(Make::Ours, ""));
+    let addresses = servers.each_ref().map(Process::address);
+    let (code, said) = status(&addresses, &[]);
+    assert_eq!((code, said.contains("3 independent servers; 2 of them grant a lock")), (0, true), "{said}");
+    servers[0].kill();
+    assert_eq!(status(&addresses, &["--quiet"]).0, 1, "the status must report one dead server");
+    // With one server left, `status` can't tell that these servers grant locks, only that two are gone.
+    servers[1].kill();
+    let (code, said) = status(&addresses, &[]);
+    assert_eq!((code, said.contains("1 of 3 nodes answer")), (1, true), "{said}");
+}
+
+#[test]
+fn a_status_that_can_t_look_is_unknown_and_not_degraded() {
+    let server = Server::start(&[]);
+    let mut command = Command::new(binary());
+    command.args(["status", "--tls", "--cacert", "no-such-file.pem", &server.address().to_string()]);
+    let Output { status, stderr, .. } = command.output().unwrap();
+    let errors = String::from_utf8_lossy(&stderr);
+    assert_eq!((status.code(), errors.contains("no-such-file.pem")), (Some(3), true), "{errors}");
+}
+
+fn hand_over(address: SocketAddr) -> (i32, String) {
+    let mut command = Command::new(binary());
+    command.args(["handover", "--within", "60", "--timeout", "8000", &address.to_string()]).env_remove("REDISCLI_AUTH");
+    let Output { status, stdout, stderr } = command.stdin(Stdio::null()).output().unwrap();
+    (status.code().unwrap(), String::from_utf8([stdout, stderr].concat()).unwrap())
+}
+
+#[test]
+fn a_server_hands_its_place_over_before_it_is_stopped() {
+    let primary = Process::server(Make::Ours, "repl-diskless-sync-delay 0");
+    let (code, said) = hand_over(primary.address());
+    assert_eq!((code, said.contains("has no replica that could take its place")), (1, true), "{said}");
+    let replica =
+        Process::server(Make::Ours, &format!("repl-diskless-sync-delay 0\nreplicaof 127.0.0.1 {}", primary.port()));
+    await_that("the replica is linked", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
+    let (code, said) = hand_over(replica.address());
+    assert_eq!((code, said.contains("has nothing to hand over: it can be stopped")), (0, true), "{said}");
+    let (code, said) = hand_over(primary.address());
+    assert_eq!((code, said.contains("is no longer a primary: it can be stopped")), (0, true), "{said}");
+    assert_eq!(replica.info("replication", "role").as_deref(), Some("master"));
+    let Some(all) = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 3], "") else { return };
+    let (code, said) = hand_over(all.servers[0].address());
+    assert_eq!((code, said.contains("SENTINEL FAILOVER mymaster")), (0, true), "{said}");
+    assert_eq!(all.await_successor(all.servers[0].port()), 1);
+    let Some(nodes) = shards::form(Make::Ours, shards::EVEN) else { return };
+    let (code, said) = hand_over(nodes[0].address());
+    assert_eq!((code, said.contains("CLUSTER FAILOVER")), (0, true), "{said}");
+    assert!(ask(&nodes[0], "INFO replication").contains("role:slave"));
+    let nobody = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let (code, said) = hand_over(nobody);
+    assert_eq!((code, said.contains("connection refused")), (1, true), "{said}");
+}
+
+#[test]
+fn after_a_handover_the_other_replicas_follow_the_new_primary() {
+    let primary = Process::server(Make::Ours, "repl-diskless-sync-delay 0");
+    let follow = format!("repl-diskless-sync-delay 0\nreplicaof 127.0.0.1 {}", primary.port());
+    let replicas = [(); 2].map(|()| Process::server(Make::Ours, &follow));
+    for replica in &replicas {
+        await_that("it is linked", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
+    }
+    let (code, said) = hand_over(primary.address());
+    assert_eq!((code, said.contains("it can be stopped")), (0, true), "{said}");
+    drop(primary);
+    let is_new = |server: &&Process| server.info("replication", "role").as_deref() == Some("master");
+    let new = replicas.iter().find(is_new).unwrap();
+    let other = replicas.iter().find(|server| !is_new(server)).unwrap();
+    assert_eq!(other.info("replication", "master_port"), Some(new.port().to_string()), "{said}");
+    assert_eq!(other.info("replication", "master_link_status").as_deref(), Some("up"), "{said}");
+}
+
+#[test]
+fn a_server_that_can_t_save_and_refuses_writes_is_down() {
+    let server = Server::start(&["--dbfilename", "taken.rdb"]);
+    let mut client = server.connect();
+    assert_eq!(client.call(&["CONFIG", "SET", "save", "3600 1"]).unwrap(), Reply::Simple(b"OK".to_vec()));
+    // No file can replace a folder, so the snapshot fails, as on a full disk.
+    let folder = server.directory().join("taken.rdb");
+    std::fs::create_dir(&folder).unwrap();
+    client.call(&["BGSAVE"]).unwrap();
+    await_that("the status reports that the server takes no writes", || {
+        let (code, text) = status(&[server.address()], &[]);
+        code == 2 && text.contains("takes no writes: its primary can't save them to its disk")
+    });
+    std::fs::remove_dir(&folder).unwrap();
+    client.call(&["BGSAVE"]).unwrap();
+    await_that("the server takes writes again", || status(&[server.address()], &[]).0 == 0);
+}
+
+#[test]
+fn a_hostile_name_can_t_steer_the_terminal() {
+    let text = "role:master\r\nredis_mode:standalone\r\nredis_version:\x1b[2J<script>\r\n\
+        slave0:ip=\x1b]0;owned\x07,port=1,state=online,offset=1,lag=0\r\n";
+    let reply: &'static str = Box::leak(format!("${}\r\n{text}\r\n", text.len()).into_boxed_str());
+    let (code, text) = status(&[saying(reply)], &[]);
+    assert_eq!(code, 1, "{text}");
+    assert!(!text.contains(['\x1b', '\x07']), "{text:?}");
+}

@@ -1,0 +1,91 @@
+//! Measures the cost of `sync-replication`. Two primaries with two replicas each take turns, an asynchronous one and a
+//! durable one. docs/performance.md has the command for the full form.
+
+use std::net::SocketAddr;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use quorate_client::{Client, Reply};
+use quorate_interop::delay::distant;
+use quorate_interop::deployment::{Make, Process};
+use quorate_interop::{TIMEOUT, await_that, free_port, is_measurement, is_redis_installed};
+
+/// A primary and its replicas. The durable one never goes on without them.
+fn shard(is_durable: bool, delay: Duration) -> [Process; 3] {
+    let mode = if is_durable { "sync-replication yes\nmin-sync-replicas 2" } else { "" };
+    let lines = format!("network-threads 1\n{mode}");
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    // Members of a sync set follow the address that their primary announces.
+    let port = distant(address, delay).port();
+    let primary = Process::server_at(address, Make::Ours, &format!("{lines}\nreplica-announce-port {port}"));
+    let lines = format!("{lines}\nreplicaof 127.0.0.1 {port}");
+    let [first, second] = [(); 2].map(|()| Process::server(Make::Ours, &lines));
+    let (field, count) = if is_durable { ("sync_repl_members", "3") } else { ("connected_slaves", "2") };
+    await_that("both replicas follow", || primary.info("replication", field).as_deref() == Some(count));
+    [primary, first, second]
+}
+
+/// The p50 and p99 of each request, in milliseconds. The requests take turns.
+fn latencies<const N: usize>(requests: [(SocketAddr, &[&str]); N], rounds: usize) -> [[f64; 2]; N] {
+    let mut clients = requests.map(|(to, words)| (Client::connect(to, TIMEOUT).unwrap(), words, Vec::new()));
+    for _ in 0..rounds {
+        for (client, words, times) in &mut clients {
+            let begun = Instant::now();
+            assert!(matches!(client.call(words), Ok(Reply::Simple(_))));
+            times.push(begun.elapsed().as_secs_f64() * 1000.0);
+        }
+    }
+    clients.map(|(_, _, mut times)| {
+        times.sort_by(f64::total_cmp);
+        [times[rounds / 2], times[rounds * 99 / 100]]
+    })
+}
+
+#[test]
+fn a_durable_write_takes_one_round_trip_more() {
+    const SET: &[&str] = &["SET", "key", "value"];
+    for delay in [Duration::ZERO, Duration::from_millis(1)] {
+        let (plain, durable) = (shard(false, delay), shard(true, delay));
+        let requests = [
+            (distant(durable[1].address(), delay), &["PING"][..]),
+            (plain[0].address(), SET),
+            (durable[0].address(), SET),
+        ];
+        let [[trip, _], plain, durable] = latencies(requests, if is_measurement() { 2000 } else { 50 });
+        println!(
+            "delay {delay:?}: round trip {trip:.2} ms; p50 and p99: asynchronous {plain:.2?}, durable {durable:.2?}"
+        );
+        assert!(durable[0] >= 2000.0 * delay.as_secs_f64(), "the reply does not wait for the replicas");
+        assert!(!is_measurement() || (durable[0] <= trip + 0.3 && durable[1] <= trip + 2.0));
+    }
+}
+
+/// SETs per second, until the replicas have them all.
+fn throughput(primary: &Process, requests: u32) -> f64 {
+    let line = format!("-p {} -n {requests} -t set -c 50 -P 16 -r 100000 -d 64 -q", primary.port());
+    let mut client = Client::connect(primary.address(), TIMEOUT).unwrap();
+    let begun = Instant::now();
+    let output = Command::new("redis-benchmark").args(line.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    client.call(&["SET", "key", "last"]).unwrap();
+    assert_eq!(client.call(&["WAIT", "2", "0"]).unwrap(), Reply::Int(2));
+    f64::from(requests) / begun.elapsed().as_secs_f64()
+}
+
+#[test]
+fn pipelines_hide_most_of_the_wait() {
+    if !is_redis_installed() {
+        return println!("SKIPPED redis-benchmark: not installed (cargo xtask peers)");
+    }
+    let (rounds, requests, least) = if is_measurement() { (9, 500_000, 0.8) } else { (3, 20_000, 0.2) };
+    let shards = [false, true].map(|is_durable| shard(is_durable, Duration::ZERO));
+    let mut rates: Vec<[f64; 2]> =
+        (0..rounds).map(|_| shards.each_ref().map(|shard| throughput(&shard[0], requests))).collect();
+    rates.sort_by(|one, other| (one[1] / one[0]).total_cmp(&(other[1] / other[0])));
+    let [plain, durable] = rates[rounds / 2];
+    println!(
+        "SETs per second in the median round: asynchronous {plain:.0}, durable {durable:.0}, {:.0} %",
+        100.0 * durable / plain
+    );
+    assert!(durable / plain >= least);
+}

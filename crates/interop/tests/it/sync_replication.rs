@@ -1,0 +1,363 @@
+//! Tests durable writes (`sync-replication`): while one replica stands still, no client learns of a write. Each gets its
+//! reply when the replica goes on.
+
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::TcpStream;
+use std::process::Command;
+
+use quorate_client::{Client, Reply};
+use quorate_interop::cluster::call;
+use quorate_interop::deployment::{Make, Process};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port};
+
+/// A silent replica stays in the sync set, so nothing is settled meanwhile. The other one still lets the primary lead.
+/// With a single network thread, the reply to a PING shows that all earlier requests have been run. A PING in the
+/// replication log would let replies wait that show no write.
+const DURABLE: &str = "sync-replication yes\nmin-sync-replicas 9\nnetwork-threads 1\nrepl-diskless-sync-delay 0\n\
+    repl-ping-replica-period 3600\nnotify-keyspace-events K$";
+/// The notification of a SET.
+const SET: &str = "*3\r\n$7\r\nmessage\r\n$19\r\n__keyspace@0__:news\r\n$3\r\nset\r\n";
+
+/// A connection that can tell whether a reply has come. Requests are lines.
+struct Talk(TcpStream);
+
+impl Talk {
+    fn to(server: &Process) -> Talk {
+        let stream = TcpStream::connect(server.address()).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        Talk(stream)
+    }
+
+    fn say(&mut self, requests: &str) {
+        self.0.write_all(format!("{requests}\r\n").as_bytes()).unwrap();
+    }
+
+    /// Waits for these bytes.
+    fn hear(&mut self, expected: &str) {
+        let mut bytes = vec![0; expected.len()];
+        let result = self.0.read_exact(&mut bytes);
+        assert_eq!(String::from_utf8_lossy(&bytes), expected, "{result:?}");
+    }
+
+    fn ask(&mut self, requests: &str, expected: &str) {
+        self.say(requests);
+        self.hear(expected);
+    }
+
+    fn is_silent(&self) -> bool {
+        self.0.set_nonblocking(true).unwrap();
+        let heard = self.0.peek(&mut [0]);
+        self.0.set_nonblocking(false).unwrap();
+        matches!(heard, Err(error) if error.kind() == ErrorKind::WouldBlock)
+    }
+}
+
+/// Waits until the server has run all requests that were sent before. Messages and blocked clients are served one turn
+/// of its loop later.
+fn await_turns(server: &Process) {
+    let mut talk = Talk::to(server);
+    (0..3).for_each(|_| talk.ask("PING", "+PONG\r\n"));
+}
+
+fn info(server: &Process, field: &str) -> String {
+    server.info("replication", field).unwrap_or_default()
+}
+
+/// Stops a process. Its threads don't stop at the same instant, and each could still acknowledge a write.
+fn stop(server: &Process) {
+    let tasks = format!("/proc/{}/task", server.info("server", "process_id").unwrap());
+    let is_stopped = |task: std::fs::DirEntry| {
+        let state = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
+        state.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('T'))
+    };
+    server.signal("-STOP");
+    await_that("all threads stand still", || std::fs::read_dir(&tasks).unwrap().flatten().all(is_stopped));
+}
+
+/// Requests and replies, each with the number of its connection.
+type Talks = &'static [(usize, &'static str, &'static str)];
+
+struct Case {
+    name: &'static str,
+    /// While all replicas work.
+    before: Talks,
+    /// While one stands still. An empty request waits for one more reply.
+    held: Talks,
+}
+
+const CASES: &[Case] = &[
+    Case { name: "a write", before: &[], held: &[(0, "SET plain 1", "+OK\r\n"), (1, "GET plain", "$1\r\n1\r\n")] },
+    Case {
+        name: "FLUSHALL",
+        before: &[(0, "SET old 1", "+OK\r\n")],
+        held: &[(0, "FLUSHALL", "+OK\r\n"), (1, "EXISTS old", ":0\r\n")],
+    },
+    Case {
+        name: "a script",
+        before: &[],
+        held: &[
+            (0, "EVAL \"return redis.call('INCR', KEYS[1])\" 1 script", ":1\r\n"),
+            (1, "GET script", "$1\r\n1\r\n"),
+        ],
+    },
+    Case {
+        name: "a blocking pop",
+        before: &[(1, "BLPOP list 0", "")],
+        held: &[(0, "RPUSH list a", ":1\r\n"), (1, "", "*2\r\n$4\r\nlist\r\n$1\r\na\r\n")],
+    },
+    Case {
+        name: "MULTI",
+        before: &[],
+        held: &[(0, "MULTI\r\nINCR multi\r\nEXEC", "+OK\r\n+QUEUED\r\n*1\r\n:1\r\n"), (1, "GET multi", "$1\r\n1\r\n")],
+    },
+    Case {
+        name: "Pub/Sub",
+        before: &[(
+            1,
+            "SUBSCRIBE __keyspace@0__:news",
+            "*3\r\n$9\r\nsubscribe\r\n$19\r\n__keyspace@0__:news\r\n:1\r\n",
+        )],
+        held: &[(0, "SET news 1", "+OK\r\n"), (1, "", SET), (2, "SET news 2", "+OK\r\n"), (1, "", SET)],
+    },
+    Case {
+        name: "a client that no longer wants to wait",
+        before: &[],
+        held: &[(0, "SET last 1\r\nCLIENT SYNC-REPLICATION OFF", "+OK\r\n+OK\r\n")],
+    },
+];
+
+fn check(case: &Case, primary: &Process, replica: &Process) {
+    let mut talks = [(); 3].map(|()| Talk::to(primary));
+    for (number, request, reply) in case.before {
+        talks[*number].ask(request, reply);
+    }
+    await_turns(primary);
+    stop(replica);
+    for (number, request, _) in case.held.iter().filter(|(_, request, _)| !request.is_empty()) {
+        talks[*number].say(request);
+        await_turns(primary);
+    }
+    for (number, ..) in case.held {
+        assert!(talks[*number].is_silent(), "{}: client {number} learns of a write that can be lost", case.name);
+    }
+    replica.signal("-CONT");
+    for (number, _, reply) in case.held {
+        talks[*number].hear(reply);
+    }
+}
+
+/// A key that has expired is gone for clients only when the replicas know it.
+fn check_expiry(primary: &Process, replica: &Process) {
+    let mut talk = Talk::to(primary);
+    talk.ask("SET short 1 PX 300", "+OK\r\n");
+    stop(replica);
+    await_that("the reply shows that the key has expired, and waits", || {
+        talk.say("GET short");
+        await_turns(primary);
+        let is_held = talk.is_silent();
+        if !is_held {
+            talk.hear("$1\r\n1\r\n");
+        }
+        is_held
+    });
+    replica.signal("-CONT");
+    talk.hear("$-1\r\n");
+}
+
+/// `reader` has the write, but its clients don't learn of it before `replica` has it, too.
+fn check_replica(primary: &Process, reader: &Process, replica: &Process, key: &str) {
+    let (mut writer, mut talk) = (Talk::to(primary), Talk::to(reader));
+    stop(replica);
+    writer.say(&format!("SET {key} 1"));
+    await_turns(primary);
+    let end = info(primary, "master_repl_offset");
+    await_that("the other replica has the write", || info(reader, "slave_repl_offset") == end);
+    talk.say(&format!("GET {key}"));
+    await_turns(reader);
+    assert!(writer.is_silent() && talk.is_silent(), "{key}: a client learns of a write that can be lost");
+    replica.signal("-CONT");
+    writer.hear("+OK\r\n");
+    talk.hear("$1\r\n1\r\n");
+}
+
+/// A snapshot contains a write that is not settled.
+fn check_full_sync(primary: &Process, replica: &Process) {
+    let newcomer = Process::server(Make::Ours, DURABLE);
+    let mut writer = Talk::to(primary);
+    stop(replica);
+    writer.say("SET full 1");
+    await_turns(primary);
+    let port = primary.port().to_string();
+    assert_eq!(newcomer.call(&["REPLICAOF", "127.0.0.1", &port]), Some(Reply::Simple(b"OK".to_vec())));
+    await_that("the newcomer has the snapshot, and knows which writes are settled", || {
+        let settled = info(&newcomer, "sync_repl_committed_offset").parse::<u64>();
+        info(&newcomer, "master_link_status") == "up" && settled.is_ok_and(|settled| settled > 0)
+    });
+    let mut talk = Talk::to(&newcomer);
+    talk.say("GET full");
+    await_turns(&newcomer);
+    assert!(writer.is_silent() && talk.is_silent(), "a client learns of a write that can be lost");
+    replica.signal("-CONT");
+    writer.hear("+OK\r\n");
+    talk.hear("$1\r\n1\r\n");
+}
+
+/// A long string usually goes to its reader at once. `reader` must be a client whose replies wait.
+fn check_long_string(primary: &Process, replica: &Process, mut reader: Talk) {
+    let (mut writer, value) = (Talk::to(primary), "x".repeat(20_000));
+    stop(replica);
+    writer.say(&format!("SET long {value}"));
+    await_turns(primary);
+    reader.say("*2\r\n$3\r\nGET\r\n$4\r\nlong");
+    await_turns(primary);
+    assert!(reader.is_silent(), "a client learns of a write that can be lost");
+    replica.signal("-CONT");
+    reader.hear(&format!("$20000\r\n{value}\r\n"));
+    writer.hear("+OK\r\n");
+}
+
+/// One client doesn't wait, and the others still do. INFO names the replica's silence as the reason.
+fn check_choice(primary: &Process, replica: &Process) {
+    let [mut cache, mut other] = [(); 2].map(|()| Talk::to(primary));
+    cache.ask("CLIENT SYNC-REPLICATION OFF", "+OK\r\n");
+    stop(replica);
+    cache.ask("SET cache 1", "+OK\r\n");
+    cache.ask("GET cache", "$1\r\n1\r\n");
+    other.say("GET cache");
+    await_turns(primary);
+    assert!(other.is_silent(), "a client learns of a write that can be lost");
+    await_that("INFO says why writes wait", || info(primary, "sync_repl_wait_reason") == "lagging_member");
+    let figures = ["sync_repl_lagging_members", "sync_repl_waiting_clients"].map(|field| info(primary, field));
+    assert_eq!(figures, ["1", "1"]);
+    replica.signal("-CONT");
+    other.hear("$1\r\n1\r\n");
+    await_that("nothing waits any more", || info(primary, "sync_repl_wait_reason") == "none");
+    cache.ask("RESET", "+RESET\r\n");
+    assert!(info(primary, "sync_repl_waits").parse::<u64>().unwrap() > 0);
+}
+
+#[test]
+fn no_client_learns_of_a_write_before_all_replicas_have_it() {
+    let follow = |of: &Process| Process::server(Make::Ours, &format!("{DURABLE}\nreplicaof 127.0.0.1 {}", of.port()));
+    let primary = Process::server(Make::Ours, DURABLE);
+    let replica = follow(&primary);
+    await_that("the replica is linked", || info(&replica, "master_link_status") == "up");
+    let chained = follow(&replica);
+    await_that("all servers are in the sync set", || info(&primary, "sync_repl_members") == "3");
+    assert_eq!(info(&chained, "master_port"), primary.port().to_string(), "only replicas of the primary are members");
+    let status = Command::new(binary()).args(["status", &primary.address().to_string()]).output().unwrap();
+    let status = String::from_utf8_lossy(&status.stdout).into_owned();
+    assert!(status.contains("sync set of 3"), "{status}");
+
+    CASES.iter().for_each(|case| check(case, &primary, &replica));
+    check_expiry(&primary, &replica);
+    check_replica(&primary, &replica, &chained, "replica");
+    check_replica(&primary, &chained, &replica, "chained");
+    check_long_string(&primary, &replica, Talk::to(&primary));
+    check_choice(&primary, &replica);
+    check_full_sync(&primary, &replica);
+}
+
+#[test]
+fn a_reply_whose_write_is_on_disk_goes_on_waiting_for_the_replica() {
+    let lines = format!("{DURABLE}\nappendonly yes\nappendfsync always");
+    let primary = Process::server(Make::Ours, &lines);
+    let _replica = Process::server(Make::Ours, &format!("{lines}\nreplicaof 127.0.0.1 {}", primary.port()));
+    await_that("writes are accepted", || matches!(primary.call(&["SET", "key", "value"]), Some(Reply::Simple(_))));
+    let mut talk = Talk::to(&primary);
+    (1..=50).for_each(|number| talk.ask("INCR counter", &format!(":{number}\r\n")));
+}
+
+#[test]
+fn without_the_directive_a_client_can_ask_for_replies_that_wait() {
+    const ASYNCHRONOUS: &str = "network-threads 1\nrepl-diskless-sync-delay 0\nrepl-ping-replica-period 3600";
+    let primary = Process::server(Make::Ours, ASYNCHRONOUS);
+    let replica = Process::server(Make::Ours, &format!("{ASYNCHRONOUS}\nreplicaof 127.0.0.1 {}", primary.port()));
+    await_that("the replica is linked", || info(&replica, "master_link_status") == "up");
+    let [mut careful, mut other] = [(); 2].map(|()| Talk::to(&primary));
+    careful.ask("CLIENT SYNC-REPLICATION ON", "+OK\r\n");
+    careful.ask("SET key 1", "+OK\r\n");
+    stop(&replica);
+    careful.say("SET key 2");
+    await_turns(&primary);
+    other.ask("GET key", "$1\r\n2\r\n");
+    assert!(careful.is_silent(), "the reply must wait for the replica");
+    replica.signal("-CONT");
+    careful.hear("+OK\r\n");
+
+    let mut reader = Talk::to(&primary);
+    reader.ask("CLIENT SYNC-REPLICATION ON", "+OK\r\n");
+    check_long_string(&primary, &replica, reader);
+
+    stop(&replica);
+    careful.ask("SET key 3", "-UNCOMMITTED ");
+    other.ask("GET key", "$1\r\n3\r\n");
+}
+
+/// The source's bus hears nothing, so it doesn't learn that the target has taken the slot.
+#[test]
+fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
+    let node = |_| {
+        Process::server(
+            Make::Ours,
+            &format!("{DURABLE}\ncluster-enabled yes\ncluster-port {}\nenable-debug-command yes", free_port()),
+        )
+    };
+    let nodes: Vec<Process> = (0..6).map(node).collect();
+    let addresses = nodes.iter().map(|node| node.address().to_string());
+    let created = Command::new(binary())
+        .args(["cluster", "create", "--yes", "--replicas", "1"])
+        .args(addresses)
+        .output()
+        .unwrap();
+    assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
+    let (source, target) = (&nodes[0], &nodes[1]);
+    let is_whole = |node| info(node, "sync_repl_members") == "2" && info(node, "sync_repl_wait_reason") == "none";
+    await_that("both shards are whole", || is_whole(source) && is_whole(target));
+    let replica = nodes.iter().find(|node| info(node, "master_port") == target.port().to_string()).unwrap();
+    let Some(Reply::Bulk(id)) = target.call(&["CLUSTER", "MYID"]) else { panic!("the node has no ID") };
+    let has_slot =
+        || call(&mut Client::connect(target.address(), TIMEOUT).unwrap(), "CLUSTER NODES").contains(" 3300 ");
+    let [mut operator, mut reader] = [(); 2].map(|()| Talk::to(source));
+    operator.ask("SET b old\r\nDEBUG DROP-CLUSTER-PACKET-FILTER -2", "+OK\r\n+OK\r\n");
+
+    stop(replica);
+    operator.ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id.escape_ascii()), "+OK\r\n");
+    await_that("the target waits for its replica", || info(target, "sync_repl_wait_reason") != "none");
+    assert!(!has_slot(), "the only copy of the key can be lost");
+    replica.signal("-CONT");
+
+    await_that("the target has the slot", has_slot);
+    let mut writer = Talk::to(target);
+    // The target redirects until its claim is on disk.
+    await_that("the write waits", || {
+        writer = Talk::to(target);
+        writer.say("SET b new");
+        await_turns(target);
+        let waits = writer.is_silent();
+        if !waits {
+            writer.hear("-MOVED 3300 ");
+        }
+        waits
+    });
+    let has_waited = target.info("everything", "planned_waiting_requests").unwrap() != "0";
+    reader.say("GET b");
+    await_turns(source);
+    assert!(reader.is_silent(), "the source answers for a slot that another node has");
+    assert!(writer.is_silent() && has_waited, "the source could still take the slot back");
+    operator.ask("DEBUG DROP-CLUSTER-PACKET-FILTER -1", "+OK\r\n");
+    operator.ask(&format!("DEBUG CLUSTERLINK KILL TO {}", id.escape_ascii()), "+OK\r\n");
+    reader.hear("-MOVED 3300 ");
+    writer.hear("+OK\r\n");
+}
+
+#[test]
+fn a_leader_that_is_told_to_follow_its_own_replica_leads_again() {
+    let primary = Process::server(Make::Ours, "sync-replication yes");
+    let replica = Process::server(Make::Ours, &format!("sync-replication yes\nreplicaof 127.0.0.1 {}", primary.port()));
+    let writes = |value: &str| primary.call(&["SET", "key", value]) == Some(Reply::Simple(b"OK".to_vec()));
+    await_that("the shard accepts writes", || writes("before"));
+    Talk::to(&primary).ask(&format!("REPLICAOF 127.0.0.1 {}", replica.port()), "+OK\r\n");
+    await_that("the primary leads again", || info(&primary, "role") == "master" && writes("after"));
+    await_that("the replica has the write", || replica.call(&["GET", "key"]) == Some(Reply::Bulk(b"after".to_vec())));
+}

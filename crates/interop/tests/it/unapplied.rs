@@ -1,0 +1,308 @@
+//! Tests a primary that sends a command which its replica can't apply. The replica acknowledges neither that command
+//! nor any later one, reports the error, and asks for the whole dataset. If that does not help, it asks less and less
+//! often.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::sync::mpsc::{Receiver, Sender, channel};
+
+use quorate_client::{Client, Reply};
+use quorate_interop::{Server, TIMEOUT, await_that};
+
+const NOTHING: &[u8] = b"REDIS0009\xff\0\0\0\0\0\0\0\0";
+const START: usize = 100;
+
+#[derive(Debug, PartialEq, Eq)]
+enum Said {
+    Asks(String),
+    Acks(usize),
+}
+
+struct Primary {
+    port: u16,
+    hears: Receiver<Said>,
+    acked: usize,
+}
+
+impl Primary {
+    fn play(answers: Vec<(&'static [u8], Vec<u8>)>) -> Primary {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let (told, hears) = channel();
+        std::thread::spawn(move || {
+            let mut answers = answers.into_iter();
+            let mut answer = answers.next().unwrap();
+            while let Ok((stream, _)) = listener.accept() {
+                // The replica may close the connection during the answer.
+                if serve(stream, &answer, &told).is_ok_and(|asked| asked) {
+                    answer = answers.next().unwrap_or(answer);
+                }
+            }
+        });
+        Primary { port, hears, acked: 0 }
+    }
+
+    fn await_question(&mut self) -> String {
+        loop {
+            match self.hears.recv_timeout(TIMEOUT).expect("the replica asks") {
+                Said::Asks(history) => return history,
+                Said::Acks(upto) => self.acked = upto.max(self.acked),
+            }
+        }
+    }
+
+    fn count_questions(&mut self) -> usize {
+        self.hears.try_iter().filter(|said| matches!(said, Said::Asks(_))).count()
+    }
+
+    fn await_ack(&mut self, upto: usize) {
+        while self.acked < upto {
+            match self.hears.recv_timeout(TIMEOUT).expect("the replica acknowledges") {
+                Said::Acks(upto) => self.acked = upto.max(self.acked),
+                Said::Asks(history) => panic!("the replica asks again, for {history}"),
+            }
+        }
+    }
+}
+
+fn serve(stream: TcpStream, (snapshot, requests): &(&[u8], Vec<u8>), told: &Sender<Said>) -> std::io::Result<bool> {
+    let mut input = BufReader::new(stream.try_clone()?);
+    let (mut output, mut asked) = (stream, false);
+    while let Ok(Some(words)) = request(&mut input) {
+        match words[0].to_ascii_uppercase().as_str() {
+            "PING" => output.write_all(b"+PONG\r\n")?,
+            "INFO" => output.write_all(b"$0\r\n\r\n")?,
+            "PSYNC" => {
+                let header = format!("+FULLRESYNC {} {START}\r\n${}\r\n", "a".repeat(40), snapshot.len());
+                asked = true;
+                let _ = told.send(Said::Asks(words[1].clone()));
+                output.write_all(&[header.as_bytes(), snapshot, requests].concat())?;
+            }
+            "REPLCONF" if words[1] == "ACK" => {
+                let _ = told.send(Said::Acks(words[2].parse().unwrap()));
+            }
+            "" => {}
+            _ => output.write_all(b"+OK\r\n")?,
+        }
+    }
+    Ok(asked)
+}
+
+fn request(input: &mut impl BufRead) -> std::io::Result<Option<Vec<String>>> {
+    let mut line = String::new();
+    if input.read_line(&mut line)? == 0 {
+        return Ok(None);
+    }
+    let Some(count) = line.trim().strip_prefix('*').and_then(|count| count.parse::<usize>().ok()) else {
+        return Ok(Some(vec![line.trim().to_owned()]));
+    };
+    let mut words = Vec::new();
+    for _ in 0..count {
+        line.clear();
+        input.read_line(&mut line)?;
+        let mut word = vec![0; line.trim()[1..].parse::<usize>().unwrap_or(0) + 2];
+        input.read_exact(&mut word)?;
+        words.push(String::from_utf8_lossy(&word[..word.len() - 2]).into_owned());
+    }
+    Ok(Some(words))
+}
+
+fn stream(requests: &[&str]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    for line in requests {
+        let words: Vec<&str> = line.split(' ').collect();
+        write!(bytes, "*{}\r\n", words.len()).unwrap();
+        words.iter().for_each(|word| write!(bytes, "${}\r\n{word}\r\n", word.len()).unwrap());
+    }
+    bytes
+}
+
+fn follow(server: &Server, primary: &Primary) -> Client {
+    let mut client = server.connect();
+    client.call(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()]).unwrap();
+    client
+}
+
+fn info(client: &mut Client, field: &str) -> Option<String> {
+    let Reply::Bulk(text) = client.call(&["INFO", "replication"]).unwrap() else { panic!("INFO returns no text") };
+    let text = String::from_utf8(text).unwrap();
+    text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':').map(str::to_owned))
+}
+
+fn get(client: &mut Client, key: &str) -> Option<String> {
+    match client.call(&["GET", key]).unwrap() {
+        Reply::Bulk(text) => Some(String::from_utf8(text).unwrap()),
+        Reply::Null => None,
+        other => panic!("GET {key}: {other:?}"),
+    }
+}
+
+fn await_error(client: &mut Client, part: &str) {
+    await_that(&format!("INFO mentions {part}"), || {
+        info(client, "master_link_error").is_some_and(|error| error.contains(part))
+    });
+}
+
+fn stops_behind(options: &[&str], good: &[&str], bad: &[&str], part: &str) -> (Server, Client) {
+    let whole = stream(&[good, bad].concat());
+    let mut primary = Primary::play(vec![(NOTHING, whole)]);
+    let server = Server::start(options);
+    let mut client = follow(&server, &primary);
+    assert_eq!(primary.await_question(), "?");
+    await_error(&mut client, part);
+    assert_eq!(info(&mut client, "master_link_status").as_deref(), Some("down"));
+    // The same stream would fail again, so the replica must ask for the whole dataset.
+    assert_eq!(primary.await_question(), "?", "{part}");
+    assert!(primary.acked <= START + stream(good).len(), "{part}: {} is acknowledged", primary.acked);
+    await_that("the second attempt has failed, too", || server.log().matches("can't apply").count() >= 2);
+    await_error(&mut client, part);
+    (server, client)
+}
+
+#[test]
+fn a_command_that_is_unknown_is_not_acknowledged_and_nothing_behind_it_is_applied() {
+    let (_server, mut client) =
+        stops_behind(&[], &["SELECT 0", "SET a 1"], &["HNEW h f 1", "SET a 2", "SET b 1"], "'hnew' fails");
+    assert_eq!((get(&mut client, "a").as_deref(), get(&mut client, "b")), (Some("1"), None));
+    let end = START + stream(&["SELECT 0", "SET a 1"]).len();
+    assert_eq!(info(&mut client, "master_repl_offset"), Some(end.to_string()));
+}
+
+#[test]
+fn a_database_that_is_not_there_overwrites_no_other() {
+    let (_server, mut client) =
+        stops_behind(&["--databases", "2"], &["SELECT 0", "SET a 1"], &["SELECT 5", "SET a 2"], "see 'databases'");
+    assert_eq!(get(&mut client, "a").as_deref(), Some("1"));
+}
+
+#[test]
+fn a_payload_that_is_refused_and_data_that_differ_end_the_link() {
+    stops_behind(&[], &["SELECT 0", "SET a 1"], &["RESTORE k 0 nonsense", "SET a 2"], "'restore' fails");
+    stops_behind(&[], &["SELECT 0", "SET a 1"], &["LPUSH a x", "SET a 2"], "'lpush' fails with 'WRONGTYPE");
+    stops_behind(&[], &["SELECT 0", "SET a 1"], &["EVALSHA 0123456789012345678901234567890123456789 0"], "NOSCRIPT");
+}
+
+#[test]
+fn a_transaction_is_applied_as_a_whole_or_not_at_all() {
+    let bad = ["MULTI", "SET a 2", "HNEW h f 1", "SET b 1", "EXEC"];
+    let (_server, mut client) = stops_behind(&[], &["SELECT 0", "SET a 1"], &bad, "'hnew' fails");
+    assert_eq!((get(&mut client, "a").as_deref(), get(&mut client, "b")), (Some("1"), None));
+}
+
+/// A command that fails only when it runs leaves half of its transaction applied. No offset describes that dataset.
+#[test]
+fn half_a_transaction_is_no_state_to_go_on_from() {
+    let good = ["SELECT 0", "SET a 1", "SET n 1"];
+    let bad = ["MULTI", "INCR n", "LPUSH a x", "EXEC", "INCR n"];
+    let one_key: &[u8] = b"REDIS0009\xfe\x00\x00\x01a\x011\xff\0\0\0\0\0\0\0\0";
+    let mut primary = Primary::play(vec![(NOTHING, stream(&[&good[..], &bad].concat())), (one_key, stream(&good))]);
+    let server = Server::start(&[]);
+    let mut client = follow(&server, &primary);
+    assert_eq!(primary.await_question(), "?");
+    assert_eq!(primary.await_question(), "?");
+    assert!(primary.acked <= START + stream(&good).len());
+    primary.await_ack(START + stream(&good).len());
+    assert_eq!(get(&mut client, "n").as_deref(), Some("1"));
+    assert_eq!(
+        (info(&mut client, "master_link_error"), info(&mut client, "master_link_status")),
+        (None, Some("up".into()))
+    );
+}
+
+#[test]
+fn what_fails_without_a_change_of_data_ends_no_link() {
+    let good = stream(&[
+        "SELECT 0",
+        "SET a 1",
+        // Valkey 8 and later replicate these.
+        "CLUSTER SETSLOT 7 NODE 0123456789012345678901234567890123456789",
+        "CLUSTER SYNCSLOTS NEW x",
+        // Before Redis 5, primaries also replicated scripts that failed after a change.
+        "EVAL redis.call('INCR','a')redis.call('LPUSH','a','x') 0",
+        "PUBLISH channel text",
+        "SPUBLISH channel text",
+        "REPLCONF GETACK *",
+    ]);
+    let mut primary = Primary::play(vec![(NOTHING, good.clone())]);
+    let server = Server::start(&[]);
+    let mut client = follow(&server, &primary);
+    primary.await_question();
+    primary.await_ack(START + good.len());
+    assert_eq!((get(&mut client, "a").as_deref(), info(&mut client, "master_link_error")), (Some("2"), None));
+}
+
+/// Valkey 9 replicates this command when it removes a slot's keys.
+#[test]
+fn a_flushed_slot_is_flushed_here_too() {
+    let good =
+        stream(&["SELECT 0", "MSET a 1 {a}b 1 b 1", "SELECT 1", "SET a 1", "CLUSTER FLUSHSLOT 15495", "SET c 1"]);
+    let mut primary = Primary::play(vec![(NOTHING, good.clone())]);
+    let server = Server::start(&[]);
+    let mut client = follow(&server, &primary);
+    primary.await_question();
+    primary.await_ack(START + good.len());
+    let there = ["a", "{a}b", "b"].map(|key| get(&mut client, key));
+    assert_eq!(there, [None, None, Some("1".to_owned())]);
+    client.call(&["SELECT", "1"]).unwrap();
+    assert_eq!(["a", "c"].map(|key| get(&mut client, key)), [None, Some("1".to_owned())]);
+    assert_eq!(info(&mut client, "master_link_error"), None);
+}
+
+#[test]
+fn a_primary_is_asked_ever_more_rarely_for_what_does_not_help_until_an_operator_says_so() {
+    let mut primary = Primary::play(vec![(NOTHING, stream(&["SELECT 0", "HNEW h f 1"]))]);
+    let server = Server::start(&[]);
+    let mut client = follow(&server, &primary);
+    await_that("the second pause is longer", || server.log().contains("whole dataset in 10 s"));
+    assert_eq!(primary.count_questions(), 2);
+    client.call(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()]).unwrap();
+    await_that("the replica tries again at once", || server.log().matches("whole dataset in 1 s").count() == 2);
+    assert_eq!(primary.count_questions(), 1);
+}
+
+#[test]
+fn a_snapshot_that_can_not_be_read_either_costs_no_data() {
+    let good = stream(&["SELECT 0", "SET a 1", "HNEW h f 1"]);
+    let unreadable: &[u8] = b"REDIS0009\xfe\x00\x00\x01k\x01v\xc9\xc9\xff\0\0\0\0\0\0\0\0";
+    let mut primary = Primary::play(vec![(NOTHING, good), (unreadable, Vec::new())]);
+    let server = Server::start(&[]);
+    let mut client = follow(&server, &primary);
+    assert_eq!((primary.await_question(), primary.await_question()), ("?".to_owned(), "?".to_owned()));
+    await_error(&mut client, "this replica keeps its data");
+    assert_eq!(get(&mut client, "a").as_deref(), Some("1"));
+}
+
+#[test]
+fn a_replica_that_takes_over_stops_before_what_it_can_not_apply() {
+    let requests = ["SELECT 0", "SET a 1", "HNEW h f 1", "SET b 1"];
+    let mut primary = Primary::play(vec![(NOTHING, stream(&requests))]);
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    // While clients are paused, the replica reads the stream but does not apply it.
+    client.call(&["CLIENT", "PAUSE", "100000", "WRITE"]).unwrap();
+    client.call(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()]).unwrap();
+    primary.await_question();
+    let applied = |client: &mut Client, field| info(client, field).unwrap().parse::<usize>().unwrap();
+    await_that("the replica has read the stream", || {
+        applied(&mut client, "slave_read_repl_offset") == START + stream(&requests).len()
+    });
+    client.call(&["REPLICAOF", "NO", "ONE"]).unwrap();
+    assert_eq!((get(&mut client, "a").as_deref(), get(&mut client, "b")), (Some("1"), None));
+    assert!(server.log().contains("'hnew' fails"));
+}
+
+#[test]
+fn a_replica_with_fewer_databases_than_a_real_primary_keeps_what_it_holds() {
+    let Some(primary) = Server::start_redis(&["--repl-diskless-sync-delay", "0"], None) else { return };
+    let replica = Server::start(&["--databases", "2"]);
+    let (mut above, mut client) = (primary.connect(), replica.connect());
+    above.call(&["SET", "a", "1"]).unwrap();
+    client.call(&["REPLICAOF", "127.0.0.1", &primary.port().to_string()]).unwrap();
+    await_that("the replica has the key", || get(&mut client, "a").as_deref() == Some("1"));
+    above.call(&["SELECT", "5"]).unwrap();
+    above.call(&["SET", "a", "2"]).unwrap();
+    await_error(&mut client, "'select' fails");
+    // The snapshot contains that database too.
+    await_error(&mut client, "database 5");
+    assert_eq!(get(&mut client, "a").as_deref(), Some("1"));
+}
