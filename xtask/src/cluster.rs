@@ -86,7 +86,7 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
             let mut command = cargo();
             command.env("MIGRATION_KEYS", keys.to_string()).env("MIGRATION_RATE", rate.to_string());
             command.args(["test", "--quiet", "--profile", TUNED, "--package", "quorate-interop"]);
-            command.args(["--test", "cluster_migration_speed", "--", "--nocapture", "--test-threads", "1"]);
+            command.args(["--test", "it", "cluster_migration_speed::", "--", "--nocapture", "--test-threads", "1"]);
             with_server(command)?
         }
     };

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use crate::assert_in_time;
+use crate::peers::has_program;
 use crate::server::{TIMEOUT, free_port, pause};
 
 /// A browser with one window. It ends with the test.
@@ -56,10 +58,7 @@ impl Browser {
     /// # Panics
     /// If it does not start.
     pub fn start(width: u32, height: u32) -> Option<Browser> {
-        let is_there =
-            |name| Command::new(name).arg("--version").stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok();
-        if !is_there("chromedriver") || !is_there("chromium") {
-            println!("SKIPPED chromium: not installed (cargo xtask peers)");
+        if !has_program("chromedriver") || !has_program("chromium") {
             return None;
         }
         let port = free_port();
@@ -69,7 +68,7 @@ impl Browser {
         let mut browser = Browser { driver, port, session: String::new() };
         let deadline = Instant::now() + 2 * TIMEOUT;
         while !browser.try_ask("GET", "/status", &Value::Null).is_ok_and(|status| status["ready"] == true) {
-            assert!(Instant::now() < deadline, "chromedriver does not answer");
+            assert_in_time!(Instant::now() < deadline, "chromedriver does not answer");
             pause();
         }
         let window = format!("--window-size={width},{height}");
@@ -124,7 +123,7 @@ impl Browser {
             if value != Value::Null && value != false && value != "" && value != 0 {
                 return start.elapsed();
             }
-            assert!(
+            assert_in_time!(
                 start.elapsed() < 3 * TIMEOUT,
                 "timed out after 90 s waiting for {script}\n{}",
                 self.run("return document.body.innerText")

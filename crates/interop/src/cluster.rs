@@ -134,7 +134,11 @@ impl Router {
         let deadline = Instant::now() + TIMEOUT;
         let mut to = self.owners.get(key).copied().unwrap_or(self.start);
         loop {
-            assert!(Instant::now() < deadline, "no node answers {:?}", words.first().map(|word| word.escape_ascii()));
+            crate::assert_in_time!(
+                Instant::now() < deadline,
+                "no node answers {:?}",
+                words.first().map(|word| word.escape_ascii())
+            );
             let reply = self.ask(to, words);
             let text = match &reply {
                 Ok(Reply::Error(text)) => String::from_utf8_lossy(text).into_owned(),

@@ -117,9 +117,7 @@ impl Dashboard {
 
 impl Drop for Dashboard {
     fn drop(&mut self) {
-        // The dashboard may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        crate::crash::stop(&mut self.child, "the dashboard", String::new);
     }
 }
 
@@ -139,10 +137,9 @@ pub fn picture(name: &str) -> PathBuf {
 /// # Panics
 /// If axe-core does not run in the page.
 pub fn barriers(browser: &Browser) -> Option<Vec<String>> {
-    let file =
-        PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../target/peers/node/node_modules/axe-core/axe.min.js");
+    let file = crate::peers::installed("node/node_modules/axe-core/axe.min.js");
     let Ok(axe) = std::fs::read_to_string(file) else {
-        println!("SKIPPED axe-core: not installed (cargo xtask peers)");
+        quorate_stdx::skip_without("axe-core");
         return None;
     };
     browser.run(&axe);

@@ -96,8 +96,10 @@ impl Process {
         let deadline = Instant::now() + TIMEOUT;
         while self.call(&["PING"]) != Some(Reply::Simple(b"PONG".to_vec())) {
             let ended = self.child.as_mut().is_none_or(|child| !matches!(child.try_wait(), Ok(None)));
-            assert!(!ended, "the process on port {} has ended:\n{}", self.port(), self.log());
-            assert!(Instant::now() < deadline, "the process on port {} does not answer:\n{}", self.port(), self.log());
+            if ended {
+                crate::deadline::ended_at_start(self.port(), &self.log());
+            }
+            crate::assert_in_time!(Instant::now() < deadline, "the process on port {} does not answer", self.port());
             pause();
         }
     }
@@ -118,9 +120,7 @@ impl Process {
     /// Kills the process, as `kill -9` does.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // The process may have ended already.
-            let _ = child.kill();
-            let _ = child.wait();
+            crate::crash::stop(&mut child, &format!("port {}", self.port()), || self.log());
         }
     }
 
@@ -195,13 +195,10 @@ impl Drop for Process {
             // A test may have stopped the process: it continues before it is killed.
             self.signal("-CONT");
         }
-        self.kill();
-        if std::thread::panicking() {
-            let log = self.log();
-            let lines: Vec<&str> = log.lines().collect();
-            let end = lines[lines.len().saturating_sub(60)..].join("\n");
-            println!("---- the end of the log of port {}\n{end}", self.port());
+        if self.child.is_none() && std::thread::panicking() {
+            crate::crash::show_log(&format!("port {}", self.port()), &self.log());
         }
+        self.kill();
     }
 }
 
@@ -228,7 +225,6 @@ impl Deployment {
     /// If the processes do not find each other.
     pub fn start_with(servers: &[Make], server_lines: &str, sentinels: &[Make], lines: &str) -> Option<Deployment> {
         if servers.iter().chain(sentinels).any(|make| *make == Make::Redis) && !is_redis_installed() {
-            println!("SKIPPED redis-server: not installed (cargo xtask peers)");
             return None;
         }
         let options = format!("repl-diskless-sync-delay 0\nenable-debug-command yes\n{server_lines}");

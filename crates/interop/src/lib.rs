@@ -2,15 +2,18 @@
 //! the client libraries that people use. Only tests and the tools in `bin/` use this crate.
 //!
 //! The tests start the binary that was last built in the same profile, so run `cargo build -p quorate` first.
-//! `QUORATE_BINARY` selects another one.
+//! They refuse one that is older than its sources. `QUORATE_BINARY` selects another one.
 
 pub mod alerts;
+mod binary;
 pub mod browser;
 pub mod certificates;
 mod checker;
 pub mod cluster;
+pub mod crash;
 pub mod dashboard;
 pub mod dataset;
+pub mod deadline;
 pub mod delay;
 pub mod deployment;
 pub mod differential;
@@ -27,5 +30,7 @@ pub mod shards;
 pub mod soak;
 pub mod steady;
 
+pub use binary::binary;
 pub use checker::{Model, Record, linearize};
-pub use server::{Server, TIMEOUT, await_that, binary, free_port, is_measurement, is_redis_installed, pause};
+pub use deadline::{TIMEOUT, await_data, await_that, pause};
+pub use server::{Server, free_port, is_measurement, is_redis_installed};

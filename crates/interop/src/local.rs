@@ -97,7 +97,13 @@ impl Local {
 
 impl Drop for Local {
     fn drop(&mut self) {
+        let homes = std::fs::read_dir(self.place().join("quorate-local")).into_iter().flatten().flatten();
+        let logs: Vec<_> =
+            homes.map(|home| (home.file_name(), std::fs::read_to_string(home.path().join("log")))).collect();
         // This fails if nothing runs there.
         let _ = self.run(&["down", "--delete"]);
+        for (name, log) in logs {
+            crate::crash::check_log(&name.to_string_lossy(), &log.unwrap_or_default());
+        }
     }
 }

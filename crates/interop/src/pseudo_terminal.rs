@@ -70,7 +70,8 @@ impl PseudoTerminal {
         let deadline = Instant::now() + 2 * TIMEOUT;
         while !self.text().contains(text) {
             let ended = self.child.try_wait().expect("it is a child process");
-            assert!(ended.is_none() && Instant::now() < deadline, "screen lacks {text}; {ended:?}\n{}", self.text());
+            assert!(ended.is_none(), "screen lacks {text}; {ended:?}\n{}", self.text());
+            crate::assert_in_time!(Instant::now() < deadline, "screen lacks {text}\n{}", self.text());
             pause();
         }
     }
@@ -111,7 +112,7 @@ impl PseudoTerminal {
             if let Some(status) = self.child.try_wait().expect("it is a child process") {
                 break status;
             }
-            assert!(Instant::now() < deadline, "the program does not end:\n{}", self.text());
+            crate::assert_in_time!(Instant::now() < deadline, "the program does not end:\n{}", self.text());
             pause();
         };
         let modes = tcgetattr(&self.line).expect("a terminal has settings").local_modes;

@@ -1,41 +1,25 @@
 //! Runs a server under test as a process on a free port. It ends with the test.
 
+use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::hash::BuildHasher as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use quorate_client::{Client, Reply};
 
-use crate::peers::{Newer, newer_server};
-
-/// Time limit for an operation that normally ends at once.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
+use crate::deadline::ended_at_start;
+use crate::peers::{Newer, has_program, newer_server};
+pub(crate) use crate::{TIMEOUT, await_that, binary, pause};
+use crate::{assert_in_time, crash};
 
 /// Whether `QUORATE_MEASURE` is set. Tests then use their full load, and require limits of time that only an idle machine
 /// can keep.
 pub fn is_measurement() -> bool {
     std::env::var_os("QUORATE_MEASURE").is_some()
-}
-
-/// Waits 2 ms between two polls. A test that polls without a pause takes the processor from the servers.
-pub fn pause() {
-    std::thread::park_timeout(Duration::from_millis(2));
-}
-
-/// Waits until `holds` returns true.
-///
-/// # Panics
-/// If that takes more than 60 s.
-pub fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
-    let deadline = Instant::now() + 2 * TIMEOUT;
-    while !holds() {
-        assert!(Instant::now() < deadline, "timed out after 60 s waiting until {what}");
-        pause();
-    }
 }
 
 /// Finds a free port that no other test gets while this one runs. All ports are between 12000 and 31999, below those of
@@ -44,9 +28,10 @@ pub fn await_that(what: &str, mut holds: impl FnMut() -> bool) {
 /// # Panics
 /// If 1000 tries find none.
 pub fn free_port() -> u16 {
-    /// Each test is a process of its own. A port belongs to the process that has bound it for UDP, which no server
-    /// uses.
-    static GIVEN: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
+    /// A port belongs to the process that has bound it for UDP, which no server uses.
+    static GIVEN: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
+    /// `cargo test` runs all tests in one process, which may have only 1024 descriptors. So it returns its oldest ports.
+    const MOST: usize = 400;
     let dice = std::hash::RandomState::new();
     let tries = (0_u64..1000).map(|number| 12_000 + (dice.hash_one(number) % 20_000) as u16);
     let free = tries.into_iter().find_map(|port| {
@@ -54,7 +39,9 @@ pub fn free_port() -> u16 {
         TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok().then_some((port, given))
     });
     let (port, given) = free.expect("one of many ports is free");
-    GIVEN.lock().expect("no thread panics here").push(given);
+    let mut all = GIVEN.lock().expect("no thread panics here");
+    all.truncate(MOST);
+    all.push_front(given);
     port
 }
 
@@ -65,23 +52,9 @@ pub struct Server {
     directory: tempfile::TempDir,
 }
 
-/// The binary under test: `QUORATE_BINARY`, or the last build in the same profile.
-///
-/// # Panics
-/// If it was not built.
-pub fn binary() -> OsString {
-    std::env::var_os("QUORATE_BINARY").unwrap_or_else(|| {
-        // The test's own program is in `deps/`, one folder below the binaries.
-        let test = std::env::current_exe().expect("a test program has a path");
-        let built = test.ancestors().nth(2).map(|profile| profile.join("quorate")).unwrap_or_default();
-        assert!(built.is_file(), "{} is missing; run cargo build -p quorate", built.display());
-        built.into()
-    })
-}
-
+/// Whether Debian's Redis is installed. If not, the test is skipped.
 pub fn is_redis_installed() -> bool {
-    let is_there = Command::new("redis-server").arg("--version").stdout(Stdio::null()).status();
-    is_there.is_ok_and(|status| status.success())
+    has_program("redis-server")
 }
 
 fn spawn(program: &[OsString], port: u16, options: &[&str], directory: &Path) -> Child {
@@ -95,6 +68,10 @@ fn spawn(program: &[OsString], port: u16, options: &[&str], directory: &Path) ->
         .stdout(log.expect("the log can be opened"))
         .spawn()
         .expect("the binary can be started")
+}
+
+fn read_log(directory: &Path) -> String {
+    std::fs::read_to_string(directory.join("log")).unwrap_or_default()
 }
 
 impl Server {
@@ -131,7 +108,6 @@ impl Server {
     /// If it does not answer.
     pub fn start_redis(options: &[&str], snapshot: Option<&Path>) -> Option<Server> {
         if !is_redis_installed() {
-            println!("SKIPPED redis-server: not installed (cargo xtask peers)");
             return None;
         }
         Some(Server::launch(&["redis-server".into()], options, snapshot))
@@ -161,9 +137,7 @@ impl Server {
     /// # Panics
     /// If the new process does not answer.
     pub fn kill_and_start(&mut self, program: &[OsString], options: &[&str]) {
-        // The server may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.stop();
         self.child = spawn(program, self.port, options, self.directory.path());
         self.await_ready();
     }
@@ -179,7 +153,11 @@ impl Server {
 
     /// Everything that the server has printed.
     pub fn log(&self) -> String {
-        std::fs::read_to_string(self.directory.path().join("log")).unwrap_or_default()
+        read_log(self.directory.path())
+    }
+
+    fn stop(&mut self) {
+        crash::stop(&mut self.child, &format!("port {}", self.port), || read_log(self.directory.path()));
     }
 
     fn launch(program: &[OsString], options: &[&str], snapshot: Option<&Path>) -> Server {
@@ -204,8 +182,10 @@ impl Server {
             client.call(&["PING"]).ok().filter(|reply| *reply == Reply::Simple(b"PONG".to_vec()))
         };
         while is_ready(self.address()).is_none() {
-            assert!(matches!(self.child.try_wait(), Ok(None)), "the server has ended");
-            assert!(Instant::now() < deadline, "the server does not answer");
+            if !matches!(self.child.try_wait(), Ok(None)) {
+                ended_at_start(self.port, &self.log());
+            }
+            assert_in_time!(Instant::now() < deadline, "the server does not answer");
             pause();
         }
     }
@@ -236,17 +216,6 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // The server may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-        if std::thread::panicking() {
-            let log = self.log();
-            let lines: Vec<&str> = log.lines().collect();
-            println!(
-                "---- the end of the log of port {}\n{}",
-                self.port,
-                lines[lines.len().saturating_sub(40)..].join("\n")
-            );
-        }
+        self.stop();
     }
 }

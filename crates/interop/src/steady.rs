@@ -127,7 +127,7 @@ impl Writer {
             let requests = (next..next + KEYS).map(|number| (number % KEYS, begun + interval * number as u32));
             let mut open: Vec<Request> = requests.take_while(|(_, due)| *due <= now).collect();
             while let Some((first, _)) = open.first() {
-                assert!(now.elapsed() < TIMEOUT, "no node takes a write: {:?}", self.report.errors);
+                crate::assert_in_time!(now.elapsed() < TIMEOUT, "no node takes a write: {:?}", self.report.errors);
                 let to = self.counters[*first].owner;
                 let batch: Vec<Request> = open.extract_if(.., |(key, _)| self.counters[*key].owner == to).collect();
                 open.extend(self.send(to, batch));

@@ -189,8 +189,7 @@ fn shown(reply: &[u8], source: &str) -> String {
 #[test]
 fn scripts_answer_as_they_do_on_redis() {
     let Some(server) = Server::start() else {
-        eprintln!("SKIPPED: no redis-server here, nothing was compared");
-        return;
+        return quorate_stdx::skip_without("redis-server");
     };
     let mut redis = server.connect();
     redis.run(&[b"DEBUG", b"SET-DISABLE-DENY-SCRIPTS", b"1"]);
@@ -229,8 +228,7 @@ fn scripts_answer_as_they_do_on_redis() {
 #[test]
 fn the_globals_are_those_of_redis() {
     let Some(server) = Server::start() else {
-        eprintln!("SKIPPED: no redis-server here, nothing was compared");
-        return;
+        return quorate_stdx::skip_without("redis-server");
     };
     let walk = r#"
         local names = {}

@@ -8,12 +8,14 @@ mod id;
 mod machine;
 mod rng;
 mod seeds;
+mod skip;
 mod time;
 
 pub use id::ReplId;
 pub use machine::Machine;
 pub use rng::Rng;
 pub use seeds::seeds;
+pub use skip::skip_without;
 pub use time::{Mono, Now, UnixMs};
 
 /// A position in a replication stream: the number of bytes before it, since the history began.

@@ -30,7 +30,7 @@ impl Oracle {
             .stdout(Stdio::piped())
             .spawn();
         let Ok(mut process) = process else {
-            eprintln!("SKIPPED: there is no redis-server to compare with");
+            quorate_stdx::skip_without("redis-server");
             return None;
         };
         let log = BufReader::new(process.stdout.take().expect("it is piped"));

@@ -42,7 +42,7 @@ fn rewritten(rdb: &[u8], options: WriteOptions) -> Vec<u8> {
 
 #[test]
 fn a_file_that_is_read_and_written_again_holds_the_same_for_redis() {
-    let Some(()) = installed("a_file_that_is_read_and_written_again_holds_the_same_for_redis") else { return };
+    let Some(()) = installed() else { return };
     let mut original = Server::start();
     dataset::fill(&mut original);
     let (file, digest) = (original.save(), original.bytes("DEBUG DIGEST"));
@@ -57,7 +57,7 @@ fn a_file_that_is_read_and_written_again_holds_the_same_for_redis() {
 
 #[test]
 fn payloads_go_both_ways() {
-    let Some(()) = installed("payloads_go_both_ways") else { return };
+    let Some(()) = installed() else { return };
     let mut server = Server::start();
     dataset::fill(&mut server);
     let Reply::Array(keys) = server.run("KEYS *") else { panic!("KEYS answers with an array") };

@@ -26,12 +26,11 @@ pub(crate) enum Reply {
     Array(Vec<Reply>),
 }
 
-/// Whether redis-server is installed; if not, prints that `test` is skipped and returns `None`.
-pub(crate) fn installed(test: &str) -> Option<()> {
+/// Whether redis-server is installed; if not, the test is skipped.
+pub(crate) fn installed() -> Option<()> {
     let found = Command::new("redis-server").arg("--version").stdout(Stdio::null()).status().is_ok();
     if !found {
-        println!("SKIPPED {test}: redis-server is not installed");
-        eprintln!("SKIPPED {test}: redis-server is not installed");
+        quorate_stdx::skip_without("redis-server");
     }
     found.then_some(())
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use quorate_client::{Client, Reply};
 use quorate_interop::deployment::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, NAME, Process};
-use quorate_interop::{Server, TIMEOUT, await_that};
+use quorate_interop::{Server, TIMEOUT, await_data, await_that};
 
 fn text(reply: &Reply) -> String {
     match reply {
@@ -337,14 +337,13 @@ const REPLICA_USER: &str = "user rep on >sync resetchannels -@all +psync +replco
 fn replicas_follow_as_a_user_that_may_do_no_more() {
     for (primary, replica) in [(Ours, Redis), (Redis, Ours), (Ours, Ours)] {
         if !quorate_interop::is_redis_installed() {
-            println!("SKIPPED redis-server: not installed (cargo xtask peers)");
             return;
         }
         let leader = Process::server(primary, &format!("repl-diskless-sync-delay 0\n{REPLICA_USER}"));
         assert_eq!(text(&leader.call(&["SET", "k", "v"]).unwrap()), "OK");
         let lines = format!("replicaof 127.0.0.1 {}\nmasteruser rep\nmasterauth sync", leader.port());
         let follower = Process::server(replica, &lines);
-        await_that("the replica has the data", || {
+        await_data("the replica has the data", || {
             follower.call(&["GET", "k"]).is_some_and(|reply| text(&reply) == "v")
         });
         // The stream must work too, not only the snapshot.
@@ -483,7 +482,7 @@ fn redis_cli_logs_in_as_a_user() {
         output.map(|output| String::from_utf8_lossy(&output.stdout).trim_end().to_owned())
     };
     let Ok(who) = cli(&["ACL", "WHOAMI"]) else {
-        println!("SKIPPED redis-cli: not installed (cargo xtask peers)");
+        quorate_stdx::skip_without("redis-cli");
         return;
     };
     assert_eq!(who, "u");

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Server, TIMEOUT, await_that};
+use quorate_interop::{Server, TIMEOUT, assert_in_time, await_that};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Maker {
@@ -28,7 +28,7 @@ impl Nodes {
         let mut command = Command::new("redis-cli");
         command.args(["--cluster", "create"]).args(nodes.running().map(|node| node.address().to_string()));
         let Ok(output) = command.args(["--cluster-replicas", &replicas, "--cluster-yes"]).output() else {
-            println!("SKIPPED redis-cli: not installed (cargo xtask peers)");
+            quorate_stdx::skip_without("redis-cli");
             return None;
         };
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
@@ -56,7 +56,7 @@ impl Nodes {
     fn await_all(&self, what: &str, is_so: impl Fn(&Server) -> bool) {
         let deadline = Instant::now() + TIMEOUT;
         while !self.running().all(&is_so) {
-            assert!(
+            assert_in_time!(
                 Instant::now() < deadline,
                 "timed out waiting until {what}\n{}",
                 call(&mut self.node_alive().connect(), "CLUSTER NODES")
@@ -143,9 +143,9 @@ fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
     let killed = Instant::now();
     let deadline = killed + TIMEOUT;
     while !keys.iter().all(|key| nodes.set(key, "2")) {
-        assert!(Instant::now() < deadline, "{}", nodes.node(0).log());
+        assert_in_time!(Instant::now() < deadline, "{}", nodes.node(0).log());
     }
-    assert!(killed.elapsed() < Duration::from_secs(10), "took over after {:?}", killed.elapsed());
+    assert_in_time!(killed.elapsed() < Duration::from_secs(10), "took over after {:?}", killed.elapsed());
     assert!(keys.iter().all(|key| nodes.get(key).as_deref() == Some("2")));
     let leads = |node: &&Server| call(&mut node.connect(), "INFO replication").contains("role:master");
     assert_eq!(nodes.running().filter(leads).count(), 3);
@@ -168,16 +168,16 @@ fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
     });
     let deadline = Instant::now() + TIMEOUT;
     while call(&mut client, &format!("CLUSTER REPLICATE {primary}")) != "OK" {
-        assert!(Instant::now() < deadline, "{}", nodes.node(3).log());
+        assert_in_time!(Instant::now() < deadline, "{}", nodes.node(3).log());
         quorate_interop::pause();
     }
     while !call(&mut client, "INFO replication").contains("master_link_status:up") {
-        assert!(Instant::now() < deadline, "{}", nodes.node(3).log());
+        assert_in_time!(Instant::now() < deadline, "{}", nodes.node(3).log());
     }
     nodes.0[0] = None;
     let deadline = Instant::now() + TIMEOUT;
     while !keys.iter().all(|key| nodes.get(key).as_deref() == Some("1")) {
-        assert!(Instant::now() < deadline, "{}", nodes.node(3).log());
+        assert!(Instant::now() < deadline, "keys are lost\n{}", nodes.node(3).log());
         quorate_interop::pause();
     }
 }
@@ -202,7 +202,7 @@ fn a_primary_that_is_back_at_once_with_nothing_yields_to_a_replica_that_has_ever
     assert!(matches!(first.call(&["SET", "key:0", "2"]).unwrap(), Reply::Error(_)), "the node must refuse writes");
     let deadline = Instant::now() + TIMEOUT;
     while !keys.iter().all(|key| nodes.get(key).as_deref() == Some("1")) {
-        assert!(Instant::now() < deadline, "{}", nodes.node(0).log());
+        assert!(Instant::now() < deadline, "keys are lost\n{}", nodes.node(0).log());
         quorate_interop::pause();
     }
     let follows = |node: &Server| {
@@ -210,7 +210,7 @@ fn a_primary_that_is_back_at_once_with_nothing_yields_to_a_replica_that_has_ever
         text.contains("role:slave") && text.contains("master_link_status:up")
     };
     while !follows(nodes.node(0)) {
-        assert!(Instant::now() < deadline, "{}", nodes.node(0).log());
+        assert_in_time!(Instant::now() < deadline, "{}", nodes.node(0).log());
         quorate_interop::pause();
     }
     nodes.await_agreement();
@@ -232,7 +232,7 @@ fn a_manual_failover_swaps_our_node_and_a_real_one_and_loses_nothing() {
         assert_eq!(call(&mut nodes.node(replica).connect(), "CLUSTER FAILOVER"), "OK");
         let deadline = Instant::now() + TIMEOUT;
         while !call(&mut nodes.node(replica).connect(), "INFO replication").contains("role:master") {
-            assert!(Instant::now() < deadline, "{}", nodes.node(replica).log());
+            assert_in_time!(Instant::now() < deadline, "{}", nodes.node(replica).log());
             quorate_interop::pause();
         }
         nodes.await_agreement();

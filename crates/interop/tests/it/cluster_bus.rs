@@ -9,7 +9,7 @@ use std::time::Instant;
 use quorate_client::{Client, Reply};
 use quorate_cluster::packet::{self, Body, Header, Heartbeat, Packet};
 use quorate_cluster::{Epoch, NodeFlags, NodeId, Slots};
-use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port};
+use quorate_interop::{Server, TIMEOUT, assert_in_time, await_that, binary, free_port};
 use quorate_stdx::Rng;
 
 struct Link(TcpStream);
@@ -43,7 +43,7 @@ impl Link {
     fn await_packet(&mut self, header: &Header, mut is_wanted: impl FnMut(&Packet) -> bool) -> Packet {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            assert!(Instant::now() < deadline, "the expected packet does not arrive");
+            assert_in_time!(Instant::now() < deadline, "the expected packet does not arrive");
             let packet = self.receive();
             if is_wanted(&packet) {
                 return packet;

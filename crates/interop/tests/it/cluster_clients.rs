@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Server, TIMEOUT};
+use quorate_interop::{Server, TIMEOUT, assert_in_time};
 use redis::cluster::ClusterClient;
 use redis::{Commands, RedisResult};
 
@@ -26,7 +26,7 @@ fn form() -> Option<Vec<Option<Server>>> {
     let mut command = Command::new("redis-cli");
     command.args(["--cluster", "create"]).args(nodes.iter().map(|node| node.address().to_string()));
     let Ok(output) = command.args(["--cluster-replicas", "1", "--cluster-yes"]).output() else {
-        println!("SKIPPED redis-cli: not installed (cargo xtask peers)");
+        quorate_stdx::skip_without("redis-cli");
         return None;
     };
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
@@ -37,7 +37,7 @@ fn form() -> Option<Vec<Option<Server>>> {
         follows && call(node, "CLUSTER INFO").contains("cluster_state:ok")
     };
     while !nodes.iter().all(is_well) {
-        assert!(Instant::now() < deadline, "{}", call(&nodes[0], "CLUSTER NODES"));
+        assert_in_time!(Instant::now() < deadline, "{}", call(&nodes[0], "CLUSTER NODES"));
         quorate_interop::pause();
     }
     Some(nodes.into_iter().map(Some).collect())
@@ -96,7 +96,7 @@ fn redis_rs_rides_through_a_failover_and_through_slots_that_move() {
                     break;
                 }
                 Err(error) => {
-                    assert!(killed.elapsed() < TIMEOUT, "{error}");
+                    assert_in_time!(killed.elapsed() < TIMEOUT, "{error}");
                     // A connection of redis-rs keeps trying the node that it knows, so its user has to open a new one.
                     if let Ok(fresh) = client.get_connection() {
                         connection = fresh;

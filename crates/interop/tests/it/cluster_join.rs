@@ -9,7 +9,7 @@ use quorate_interop::cluster::{Cluster, call, slot};
 use quorate_interop::deployment::Make;
 use quorate_interop::shards::{ask, form, node};
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{Server, await_that, binary, free_port, is_measurement};
+use quorate_interop::{Server, assert_in_time, await_data, await_that, binary, free_port, is_measurement};
 use quorate_stdx::Rng;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -89,7 +89,8 @@ fn six_nodes_form_one_cluster_whatever_the_order_of_their_starts() {
         await_cluster(&nodes);
         let (nodes, replies) = for_all_keys(nodes, "SET");
         println!("order {seed}: all slots accept writes after {:.1?}", begun.elapsed());
-        assert!(begun.elapsed() < Duration::from_secs(if is_measurement() { 5 } else { 10 }));
+        let limit = Duration::from_secs(if is_measurement() { 5 } else { 10 });
+        assert_in_time!(begun.elapsed() < limit, "the cluster has formed after {:?}", begun.elapsed());
         assert!(replies.iter().all(|reply| *reply == Reply::Simple(b"OK".to_vec())), "{replies:?}");
         let count_replicas = || ask(&nodes[0], "CLUSTER NODES").lines().filter(|line| line.contains("slave")).count();
         await_that("each primary has a replica", || count_replicas() == 3);
@@ -106,7 +107,7 @@ fn nodes_find_each_other_again_when_all_have_new_addresses() {
     assert_eq!(await_cluster(&nodes), id, "a later node joins the cluster");
     let (mut nodes, _) = for_all_keys(nodes, "SET");
     for node in &nodes[..6] {
-        await_that("each replica has the keys of its primary", || {
+        await_data("each replica has the keys of its primary", || {
             let role = ask(node, "INFO replication");
             role.contains("role:master") || role.contains("master_link_status:up")
         });
@@ -157,7 +158,7 @@ fn a_replica_copies_nothing_from_another_node_at_the_address_of_its_primary() {
     assert_eq!(ask(&replica, "CONFIG SET replica-refuse-empty-primary no"), "OK");
     assert_eq!(ask(&primary, "SET ours 1"), "OK");
     let count_keys = || call(&mut replica.connect(), "DBSIZE");
-    await_that("the replica has the key", || count_keys() == "1");
+    await_data("the replica has the key", || count_keys() == "1");
 
     let bus = free_port().to_string();
     let other = primary.replace(&["--cluster-enabled", "yes", "--cluster-port", &bus]);
@@ -206,7 +207,7 @@ fn one_command_recovers_a_cluster_that_has_lost_its_majority() {
     let cluster = Cluster::form(3, 1, &options.split(' ').collect::<Vec<_>>());
     let (mut nodes, _) = for_all_keys(cluster.nodes.into_iter().flatten().collect(), "SET");
     let count_keys = |index: usize| nodes[index].connect().call(&["DBSIZE"]).unwrap();
-    await_that("the replicas have all keys", || (0..3).all(|index| count_keys(index) == count_keys(index + 3)));
+    await_data("the replicas have all keys", || (0..3).all(|index| count_keys(index) == count_keys(index + 3)));
 
     // The first shard loses its replica, too.
     drop((nodes.remove(3), nodes.drain(..2)));

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::await_that;
 use quorate_interop::cluster::{Cluster, Router, call};
+use quorate_interop::{await_data, await_that};
 
 fn states(client: &mut Client) -> Vec<String> {
     let Reply::Array(migrations) = client.call(&["CLUSTER", "GETSLOTMIGRATIONS"]).unwrap() else { panic!("no list") };
@@ -113,10 +113,10 @@ fn what_slots_hold_goes_with_them_and_nothing_stays() {
     let ttl: i64 = text(router.call(b"{0}volatile", &[b"TTL", b"{0}volatile"])).parse().unwrap();
     assert!((9000..=10000).contains(&ttl), "{ttl}");
     for index in [0, 3] {
-        await_that("the source has deleted the keys", || is_empty(&mut cluster.node(index).connect(), 0, 5000));
+        await_data("the source has deleted the keys", || is_empty(&mut cluster.node(index).connect(), 0, 5000));
     }
     let size = |index: usize| call(&mut cluster.node(index).connect(), "DBSIZE");
-    await_that("the replica has the keys", || size(1) == size(4) && size(1) != "0");
+    await_data("the replica has the keys", || size(1) == size(4) && size(1) != "0");
     let (to, order) = (cluster.id(0), "CLUSTER MIGRATESLOTS SLOTSRANGE 0 100 200 2000 NODE");
     let order = format!("{order} {to} SLOTSRANGE 101 199 2001 5000 NODE {to}");
     assert_eq!(call(&mut cluster.node(1).connect(), &order), "OK");
@@ -236,7 +236,7 @@ fn dies(victim: usize, at: &str) {
     let before = digests(&mut cluster.router(0), &keys);
     let size =
         |cluster: &Cluster, index: usize| call(&mut cluster.node(index).connect(), "DBSIZE").parse::<usize>().unwrap();
-    await_that("the replicas have the keys", || (0..3).all(|index| size(&cluster, index) == size(&cluster, index + 3)));
+    await_data("the replicas have the keys", || (0..3).all(|index| size(&cluster, index) == size(&cluster, index + 3)));
     migrate(&cluster, 0, 1, "0 5000");
     await_that("the migration has reached this state", || {
         let states = states(&mut cluster.node(0).connect());
@@ -250,7 +250,7 @@ fn dies(victim: usize, at: &str) {
         leading == 3 && call(&mut client, "CLUSTER INFO").contains("cluster_state:ok")
     });
     assert_eq!(digests(&mut cluster.router(2), &keys), before, "{victim} died when {at}");
-    await_that("each key exists once", || {
+    await_data("each key exists once", || {
         let leads =
             |node: &&quorate_interop::Server| call(&mut node.connect(), "INFO replication").contains("role:master");
         let sizes = cluster.running().filter(leads).map(|node| call(&mut node.connect(), "DBSIZE"));
@@ -286,7 +286,7 @@ fn what_is_called_off_leaves_nothing_behind() {
     if answer == "OK" {
         await_state(&cluster, 0, "cancelled");
         await_state(&cluster, 1, "failed");
-        await_that("the target deleted the keys", || call(&mut cluster.node(1).connect(), "DBSIZE") == own.to_string());
+        await_data("the target deleted the keys", || call(&mut cluster.node(1).connect(), "DBSIZE") == own.to_string());
     }
     assert_eq!(digests(&mut router, &keys), before);
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{Cluster, call, slot};
-use quorate_interop::{Server, TIMEOUT, await_that, free_port};
+use quorate_interop::{Server, TIMEOUT, assert_in_time, await_data, await_that, free_port};
 
 const SLOTS: u16 = 1000;
 const WRITERS: usize = 4;
@@ -153,7 +153,7 @@ fn slots_move_under_load_and_no_write_is_lost() {
     for (key, count) in keys.iter().zip(counts) {
         assert_eq!(call(&mut client, &format!("GET {key}")), count.to_string(), "{key}");
     }
-    await_that("the source has deleted the keys", || call(&mut cluster.node(0).connect(), "DBSIZE") == "0");
+    await_data("the source has deleted the keys", || call(&mut cluster.node(0).connect(), "DBSIZE") == "0");
     let sorted = |seen: &[Seen]| {
         let mut waits: Vec<Duration> = seen.iter().flat_map(|seen| seen.waits.iter().copied()).collect();
         waits.sort_unstable();
@@ -254,7 +254,7 @@ fn a_huge_value_moves_and_nobody_waits_for_it() {
         if round.is_multiple_of(50) && has_succeeded(&mut ask) {
             break;
         }
-        assert!(begun.elapsed() < 3 * TIMEOUT);
+        assert_in_time!(begun.elapsed() < 3 * TIMEOUT, "the migration does not end");
     }
     let took = begun.elapsed();
     assert_eq!(call(&mut cluster.node(to).connect(), &format!("HLEN {huge}")), fields.to_string());

@@ -4,7 +4,7 @@ use std::process::{Command, Output};
 
 use quorate_client::Reply;
 use quorate_interop::cluster::call;
-use quorate_interop::{Server, await_that, binary, free_port};
+use quorate_interop::{Server, await_data, await_that, binary, free_port};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Maker {
@@ -131,7 +131,7 @@ fn what_slots_weigh_is_shared_out_as_their_number_is() {
     let told = succeed(&["rebalance", &places[0], "--by", "keys", "--dry-run"]);
     assert!(told.contains(">>> Shares of the keys:") && counts(&nodes).iter().max() > Some(&400), "{told}");
     succeed(&["rebalance", &places[0], "--by", "keys", "--yes"]);
-    await_that("each has a third of the keys", || {
+    await_data("each has a third of the keys", || {
         let counts = counts(&nodes);
         counts.iter().sum::<i64>() == 800 && counts.iter().all(|count| (*count - 266).abs() <= 8)
     });

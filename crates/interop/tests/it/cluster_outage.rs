@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Server, TIMEOUT};
+use quorate_interop::{Server, TIMEOUT, assert_in_time};
 
 const PRIMARIES: usize = 3;
 const SLOTS: usize = 16384;
@@ -33,7 +33,11 @@ fn ask(node: &Server, line: &str) -> String {
 fn await_all(nodes: &[Server], what: &str, is_so: impl Fn(&Server) -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !nodes.iter().all(&is_so) {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}\n{}", ask(&nodes[0], "CLUSTER NODES"));
+        assert_in_time!(
+            Instant::now() < deadline,
+            "timed out waiting until {what}\n{}",
+            ask(&nodes[0], "CLUSTER NODES")
+        );
         quorate_interop::pause();
     }
 }
@@ -156,7 +160,7 @@ fn kill_once() -> Outcome {
     drop(nodes.remove(1));
     let settled = || nodes.iter().all(|node| ask(node, "CLUSTER INFO").contains("cluster_slots_ok:16384"));
     while !settled() {
-        assert!(killed.elapsed() < TIMEOUT, "{}", ask(&nodes[0], "CLUSTER NODES"));
+        assert_in_time!(killed.elapsed() < TIMEOUT, "{}", ask(&nodes[0], "CLUSTER NODES"));
     }
     let rest = Instant::now();
     while rest.elapsed() < AROUND {

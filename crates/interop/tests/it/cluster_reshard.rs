@@ -5,7 +5,7 @@ use quorate_client::Reply;
 use quorate_interop::cluster::{self, Cluster};
 use quorate_interop::deployment::Make;
 use quorate_interop::shards::form;
-use quorate_interop::{Server, await_that};
+use quorate_interop::{Server, await_data, await_that};
 
 /// The slot of `{b}`, which the first of three primaries owns.
 const SLOT: u16 = 3300;
@@ -62,7 +62,7 @@ fn find_all(cluster: &Cluster) {
         let mut way = nodes.clone();
         way.swap(0, start);
         for key in KEYS {
-            await_that(&format!("{key} is found by way of node {start}"), || get(&way, key) == key);
+            await_data(&format!("{key} is found by way of node {start}"), || get(&way, key) == key);
         }
     }
 }
@@ -84,7 +84,7 @@ fn keys_that_have_moved_survive_a_failover_of_their_new_primary() {
     for dies in [false, true] {
         let mut cluster = Cluster::form(3, 1, &["--cluster-node-timeout", "2000"]);
         begin_to_move(&cluster, 0, 1);
-        await_that("the replica has the keys", || ask(cluster.node(4), "DBSIZE") == "2");
+        await_data("the replica has the keys", || ask(cluster.node(4), "DBSIZE") == "2");
         match dies {
             true => drop(cluster.nodes[1].take()),
             false => expect_ok(cluster.node(4), "CLUSTER FAILOVER"),
@@ -99,7 +99,7 @@ fn keys_that_have_moved_survive_a_failover_of_their_new_primary() {
 fn clients_find_keys_that_have_moved_after_a_failover_of_their_old_primary() {
     let mut cluster = Cluster::form(3, 1, &["--cluster-node-timeout", "2000"]);
     begin_to_move(&cluster, 0, 1);
-    await_that("the replica has deleted the same keys", || ask(cluster.node(3), "DBSIZE") == "2");
+    await_data("the replica has deleted the same keys", || ask(cluster.node(3), "DBSIZE") == "2");
     drop(cluster.nodes[0].take());
     await_failover(&cluster, 3);
     find_all(&cluster);
@@ -188,7 +188,7 @@ fn merge_and_fail(fail: impl Fn(&mut Vec<Option<Server>>)) {
     await_that("the last shard follows the first", || {
         [3, 7].iter().all(|node: &usize| ask(&nodes[*node], "INFO replication").contains(&port))
     });
-    await_that("the replica has the key", || ask(&nodes[4], "DBSIZE") == "2");
+    await_data("the replica has the key", || ask(&nodes[4], "DBSIZE") == "2");
     let mut nodes: Vec<Option<Server>> = nodes.into_iter().map(Some).collect();
     fail(&mut nodes);
     let running = || nodes.iter().enumerate().filter(|(index, _)| *index != 0).filter_map(|(_, node)| node.as_ref());

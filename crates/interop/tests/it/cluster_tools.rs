@@ -12,7 +12,7 @@ fn manage(words: &[&str]) -> Option<(bool, String)> {
     let mut command = Command::new("redis-cli");
     command.arg("--cluster").args(words).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let Ok(mut child) = command.spawn() else {
-        println!("SKIPPED redis-cli: not installed (cargo xtask peers)");
+        quorate_stdx::skip_without("redis-cli");
         return None;
     };
     // redis-cli may end without a question.

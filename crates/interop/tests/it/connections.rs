@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Instant;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Server, TIMEOUT};
+use quorate_interop::{Server, TIMEOUT, assert_in_time};
 
 #[test]
 fn an_end_right_behind_the_last_request_is_noticed_at_once() {
@@ -59,7 +59,7 @@ fn the_largest_clients_go_when_all_hold_too_much_and_no_others() {
     let held = |observer: &mut Client, megabytes: u64| {
         let deadline = Instant::now() + TIMEOUT;
         while info(observer, "mem_clients_normal") < megabytes << 20 {
-            assert!(Instant::now() < deadline, "the server does not read what was sent");
+            assert_in_time!(Instant::now() < deadline, "the server does not read what was sent");
         }
     };
     let mut small: Vec<TcpStream> = (0..4).map(|_| begin(1)).collect();

@@ -17,7 +17,7 @@ use quorate_interop::cluster::slot;
 use quorate_interop::dashboard::{Dashboard, TOKEN, barriers, picture};
 use quorate_interop::deployment::Make;
 use quorate_interop::shards::{self, EVEN};
-use quorate_interop::{Server, await_that, binary, pause};
+use quorate_interop::{Server, assert_in_time, await_that, binary, pause};
 use quorate_stdx::Rng;
 use serde_json::{Value, json};
 
@@ -306,7 +306,7 @@ fn the_readme_shows_a_cluster_at_work() {
             figures["p99"].as_array().unwrap().iter().filter(|latency| latency.is_number()).count()
         };
         while known() < samples {
-            assert!(Instant::now() < deadline, "the figures have no latency");
+            assert_in_time!(Instant::now() < deadline, "the figures have no latency");
             pause();
         }
         browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Server, TIMEOUT, binary, dataset};
+use quorate_interop::{Server, TIMEOUT, assert_in_time, await_data, binary, dataset};
 use quorate_stdx::Rng;
 
 const WRITERS: u64 = 4;
@@ -50,7 +50,7 @@ fn info(server: &Server, section: &str, field: &str) -> String {
 fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let deadline = Instant::now() + TIMEOUT;
     while !holds() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
+        assert_in_time!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::yield_now();
     }
 }
@@ -216,9 +216,9 @@ fn after_a_crash_both_sides_go_on_where_they_were() {
     for number in 0..200 {
         ask(&primary, &["SET", &format!("key:{number}"), "value"]);
     }
-    wait_until("the replica has all writes", || offset(&replica) >= offset(&primary));
+    await_data("the replica has all writes", || offset(&replica) >= offset(&primary));
     let full = info(&primary, "stats", "sync_full");
-    wait_until("the replica's disk has all writes", || {
+    await_data("the replica's disk has all writes", || {
         text(ask(&primary, &["SET", "mark", "1"])) == "OK"
             && matches!(&ask(&primary, &["WAITAOF", "1", "1", "1000"]), Reply::Array(both) if both[1] == Reply::Int(1))
     });
@@ -226,7 +226,7 @@ fn after_a_crash_both_sides_go_on_where_they_were() {
     wait_until("the replica is up again", || is_up(&replica));
     assert_eq!(info(&primary, "stats", "sync_full"), full, "a replica must need no snapshot after a crash");
     assert_eq!(number(ask(&replica, &["DBSIZE"])), 201);
-    wait_until("the replica has all writes", || offset(&replica) >= offset(&primary));
+    await_data("the replica has all writes", || offset(&replica) >= offset(&primary));
     primary.kill_and_start(&ours(), &options);
     wait_until("the replica is up with the new primary", || {
         is_up(&replica) && info(&primary, "replication", "connected_slaves") == "1"
@@ -234,5 +234,5 @@ fn after_a_crash_both_sides_go_on_where_they_were() {
     assert_eq!(info(&primary, "stats", "sync_full"), "0", "a primary must send no snapshot after a crash");
     assert_eq!(info(&primary, "stats", "sync_partial_ok"), "1");
     ask(&primary, &["SET", "after", "1"]);
-    wait_until("the replica gets new writes", || number(ask(&replica, &["EXISTS", "after"])) == 1);
+    await_data("the replica gets new writes", || number(ask(&replica, &["EXISTS", "after"])) == 1);
 }

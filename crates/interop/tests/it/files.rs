@@ -77,7 +77,7 @@ fn can_mount() -> bool {
     let tried = Command::new("unshare").args(["-rm", "sh", "-c", MOUNT, "sh"]).arg(file).args(["--", "true"]).status();
     let can = tried.is_ok_and(|status| status.success());
     if !can {
-        println!("SKIPPED: this system does not allow a test to mount a file");
+        println!("SKIPPED mount: this system does not allow a test to mount a file");
     }
     can
 }

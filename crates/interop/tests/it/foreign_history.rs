@@ -2,9 +2,9 @@
 //! there. It must not replace that primary while another replica has the data.
 
 use quorate_client::Reply;
-use quorate_interop::await_that;
 use quorate_interop::deployment::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, Make, Process};
+use quorate_interop::{await_data, await_that};
 
 /// With these settings, Redis' Sentinels fail over within seconds.
 const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
@@ -26,7 +26,7 @@ fn a_replica_reports_an_offset_only_in_the_history_of_its_primary() {
     replica.call(&["REPLICAOF", "127.0.0.1", &port]);
     await_that("the replica is linked", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
     primary.call(&["SET", "key", "value"]);
-    await_that("the replica has the key", || replica.call(&["GET", "key"]) == Some(Reply::Bulk(b"value".to_vec())));
+    await_data("the replica has the key", || replica.call(&["GET", "key"]) == Some(Reply::Bulk(b"value".to_vec())));
     let offset = number(&replica, "slave_repl_offset");
     assert!(offset > 0);
 
@@ -62,13 +62,13 @@ fn the_replica_with_the_data_is_promoted(servers: Make, sentinels: Make) {
     for key in 0..100 {
         primary.call(&["SET", &format!("key:{key}"), "value"]);
     }
-    await_that("the good replica has all keys", || good.call(&["DBSIZE"]) == Some(Reply::Int(100)));
+    await_data("the good replica has all keys", || good.call(&["DBSIZE"]) == Some(Reply::Int(100)));
     assert!(number(foreign, "master_repl_offset") > number(good, "slave_repl_offset"));
 
     deployment.servers[0].kill();
     assert_eq!(deployment.await_successor(port), 1, "the replica with other data must not lead");
     assert_eq!(deployment.servers[1].call(&["DBSIZE"]), Some(Reply::Int(100)));
-    await_that("the other replica has all keys", || deployment.servers[2].call(&["DBSIZE"]) == Some(Reply::Int(100)));
+    await_data("the other replica has all keys", || deployment.servers[2].call(&["DBSIZE"]) == Some(Reply::Int(100)));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use quorate_interop::cluster::Router;
 use quorate_interop::faults::{Lan, are_possible};
 use quorate_interop::pods::{Pods, render};
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{TIMEOUT, await_that, is_measurement};
+use quorate_interop::{TIMEOUT, await_data, await_that, is_measurement};
 use serde_json::{Value, json};
 
 /// The manifests of a release. `None` if Helm is not installed.
@@ -126,7 +126,7 @@ fn for_all_keys(pods: &Pods, command: &str) -> Vec<Reply> {
 fn write_all_keys(pods: &Pods) {
     let replies = for_all_keys(pods, "SET");
     assert!(replies.iter().all(|reply| *reply == Reply::Simple(b"OK".to_vec())), "{replies:?}");
-    await_that("each replica has all keys of its primary", || {
+    await_data("each replica has all keys of its primary", || {
         names(0..6).iter().all(|pod| {
             let info = pods.text(pod, &["INFO", "replication"]);
             let offset = info.lines().find_map(|line| line.strip_prefix("master_repl_offset:"));
@@ -265,7 +265,7 @@ fn clients_find_the_primary_that_sentinels_promote_over_tls() {
     let options = ["--set", "mode=sentinel,replicas=2,tls.secret=quorate-tls"];
     let Some(mut documents) = manifests("quorate", &options) else { return };
     if Command::new("haproxy").arg("-v").stdout(Stdio::null()).status().is_err() {
-        return println!("SKIPPED haproxy: not installed (cargo xtask peers)");
+        return quorate_stdx::skip_without("haproxy");
     }
     if !are_possible() {
         return;

@@ -159,7 +159,7 @@ fn pods_log_in_to_each_other_and_the_primary_is_found_after_a_handover() {
 /// installed, prints a line and returns `None`.
 fn route(config: &str, place: &Path, pods: [&Pod; 2]) -> Option<(Running, u16)> {
     if Command::new("haproxy").arg("-v").stdout(Stdio::null()).status().is_err() {
-        println!("SKIPPED haproxy: not installed (cargo xtask peers)");
+        quorate_stdx::skip_without("haproxy");
         return None;
     }
     let file = place.join("haproxy.cfg");

@@ -10,7 +10,7 @@ use quorate_client::{Client, Reply};
 use quorate_interop::browser::http;
 use quorate_interop::deployment::{Deployment, Make, NAME, Process};
 use quorate_interop::local::Local;
-use quorate_interop::{TIMEOUT, await_that, binary, free_port, is_redis_installed};
+use quorate_interop::{TIMEOUT, await_data, await_that, binary, free_port, is_redis_installed};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -125,7 +125,7 @@ fn a_node_that_is_cut_off_hears_nothing_and_catches_up_when_it_is_joined() {
     assert!(said.starts_with("server-2 is cut off"), "{said}");
     assert!(local.must(&["chaos", "list"]).contains("is cut off"));
     assert_eq!(call(primary, &["SET", "a", "1"]), Reply::Simple(b"OK".to_vec()));
-    await_that("the other replica has the key", || get(other) == value("1"));
+    await_data("the other replica has the key", || get(other) == value("1"));
     await_that("the primary hears from only one replica", || {
         // WAIT only covers writes of its own connection, so the client must write first.
         let mut client = Client::connect(([127, 0, 0, 1], primary).into(), TIMEOUT).unwrap();
@@ -138,7 +138,7 @@ fn a_node_that_is_cut_off_hears_nothing_and_catches_up_when_it_is_joined() {
     local.must(&["chaos", "heal", "server-3"]);
     assert_eq!(get(cut), Reply::Null);
     local.must(&["chaos", "heal", "server-2"]);
-    await_that("the replica has caught up", || get(cut) == value("1"));
+    await_data("the replica has caught up", || get(cut) == value("1"));
     assert!(!local.must(&["chaos", "list"]).contains("is cut off"));
 }
 
@@ -160,7 +160,7 @@ fn a_paused_node_learns_of_partitions_when_it_is_healed() {
     local.must(&["chaos", "heal", "server-1"]);
     local.must(&["chaos", "heal", "server-3"]);
     assert_eq!(call(primary, &["SET", "a", "1"]), Reply::Simple(b"OK".to_vec()));
-    await_that("the replica has caught up", || call(paused, &["GET", "a"]) == Reply::Bulk(b"1".to_vec()));
+    await_data("the replica has caught up", || call(paused, &["GET", "a"]) == Reply::Bulk(b"1".to_vec()));
 }
 
 #[test]
@@ -173,7 +173,6 @@ fn what_is_no_node_or_none_of_ours_is_not_cut_off() {
     };
     refused(&local, &["chaos", "partition", "server-1"], "there is no deployment in quorate-local");
     if !is_redis_installed() {
-        println!("SKIPPED redis-server: not installed (cargo xtask peers)");
         return;
     }
     let local = Local::up(&["replication", "--nodes", "2", "--binary", "redis-server"]);

@@ -5,7 +5,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{Server, await_that, binary};
+use quorate_interop::{Server, assert_in_time, await_that, binary};
 
 fn nodes(servers: &[Server]) -> String {
     servers.iter().map(|server| server.address().to_string()).collect::<Vec<_>>().join(",")
@@ -47,7 +47,7 @@ fn each_reason_to_run_nothing_has_its_status() {
     let mut holder = lock(&servers).args(["r", "--", "sleep", "60"]).spawn().unwrap();
     let deadline = Instant::now() + Duration::from_secs(30);
     while run(lock(&servers).args(["status", "r"])).0 != Some(0) {
-        assert!(Instant::now() < deadline, "no client holds the lock");
+        assert_in_time!(Instant::now() < deadline, "no client holds the lock");
     }
     let (code, _, errors) = run(lock(&servers).args(["r", "--wait", "0", "--", "true"]));
     assert_eq!(code, Some(120));

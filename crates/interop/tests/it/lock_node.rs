@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Server, TIMEOUT, binary};
+use quorate_interop::{Server, TIMEOUT, assert_in_time, binary};
 
 fn ask(client: &mut Client, line: &str) -> Reply {
     client.call(&line.split(' ').collect::<Vec<_>>()).unwrap()
@@ -32,7 +32,7 @@ fn after_a_start_without_proof_locks_are_refused_until_the_longest_is_over() {
         text.windows(10).any(|part| part == b"QUARANTINE")));
     assert_eq!(ask(&mut client, "SET other value"), ok());
     while ask(&mut client, "SET r token NX PX 60000") != ok() {
-        assert!(started.elapsed() < TIMEOUT, "the quarantine does not end");
+        assert_in_time!(started.elapsed() < TIMEOUT, "the quarantine does not end");
     }
     assert!(started.elapsed() >= Duration::from_millis(1500));
     let server = Server::start(&["--lock-quarantine", "600000"]);
@@ -40,7 +40,7 @@ fn after_a_start_without_proof_locks_are_refused_until_the_longest_is_over() {
     assert!(is_refused(&ask(&mut client, "SET r token NX PX 100")));
     assert_eq!(ask(&mut client, "CONFIG SET lock-quarantine 0"), ok());
     while ask(&mut client, "SET r token NX PX 60000") != ok() {
-        assert!(started.elapsed() < TIMEOUT, "CONFIG SET does not end the quarantine");
+        assert_in_time!(started.elapsed() < TIMEOUT, "CONFIG SET does not end the quarantine");
     }
 }
 
@@ -63,7 +63,7 @@ impl Stay {
             {
                 break client;
             }
-            assert!(Instant::now() < deadline, "the server does not start");
+            assert_in_time!(Instant::now() < deadline, "the server does not start");
             quorate_interop::pause();
         };
         Stay { child, client }
@@ -109,7 +109,7 @@ fn a_jump_of_the_wall_clock_frees_no_lock_with_the_steady_clock() {
         let exists = Reply::Int(i64::from(is_kept));
         let deadline = Instant::now() + TIMEOUT;
         while !is_kept && ask(&mut client, "EXISTS r") != exists {
-            assert!(Instant::now() < deadline, "the server does not notice the jump");
+            assert_in_time!(Instant::now() < deadline, "the server does not notice the jump");
         }
         assert_eq!(ask(&mut client, "EXISTS r"), exists, "{clock}");
         // A jump back must not keep a lock for longer either.
@@ -118,7 +118,7 @@ fn a_jump_of_the_wall_clock_frees_no_lock_with_the_steady_clock() {
         assert_eq!(ask(&mut client, "SET r token NX PX 300"), ok());
         let begun = Instant::now();
         while ask(&mut client, "EXISTS r") != Reply::Int(0) {
-            assert!(begun.elapsed() < TIMEOUT, "the lock does not expire");
+            assert_in_time!(begun.elapsed() < TIMEOUT, "the lock does not expire");
         }
         assert!(begun.elapsed() >= Duration::from_millis(290), "{clock}: {:?}", begun.elapsed());
     }

@@ -9,7 +9,7 @@ use quorate_client::Reply;
 use quorate_interop::cluster::{call, slot};
 use quorate_interop::peers::Newer;
 use quorate_interop::shards::EVEN;
-use quorate_interop::{Server, await_that, binary, free_port, is_redis_installed};
+use quorate_interop::{Server, await_data, await_that, binary, free_port, is_redis_installed};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -97,7 +97,7 @@ fn replicas_of_each_kind_take_over_from_primaries_of_the_other() {
             let order = format!("CLUSTER REPLICATE {}", ask(&nodes[index], "CLUSTER MYID"));
             assert_eq!(ask(&nodes[index + 3], &order), "OK");
         }
-        await_that("the replicas have the keys", || {
+        await_data("the replicas have the keys", || {
             let follows = |node: &Server| ask(node, "INFO replication").contains("master_link_status:up");
             nodes[3..].iter().all(|node| follows(node) && ask(node, "DBSIZE") == "1")
         });
@@ -180,19 +180,18 @@ fn slots_move_to_newer_nodes_and_back_with_all_their_keys() {
         let how = if newer == Newer::Valkey9 { "as a whole" } else { "key by key" };
         assert!(told.lines().any(|line| line.starts_with("[1/1]") && line.ends_with(how)), "{newer:?}: {told}");
         assert_eq!(contents(&nodes, &tags), before, "{newer:?}");
-        await_that("the keys are only there", || ask(&nodes[0], "DBSIZE") == "0");
+        await_data("the keys are only there", || ask(&nodes[0], "DBSIZE") == "0");
         reshard(&nodes[1], &nodes[0], 50);
         assert_eq!(contents(&nodes, &tags), before, "{newer:?}, and back");
         let ttl = |tag: &String| route(&nodes, &format!("TTL {{{tag}}}string"));
         assert!(tags.iter().all(|tag| matches!(ttl(tag), Reply::Int(9000..=10000))), "{newer:?}");
-        await_that("the keys are only here", || ask(&nodes[1], "DBSIZE") == "0");
+        await_data("the keys are only here", || ask(&nodes[1], "DBSIZE") == "0");
     }
 }
 
 #[test]
 fn redis_7_0_reads_our_nodes_conf() {
     if !is_redis_installed() {
-        println!("SKIPPED redis-server: not installed (cargo xtask peers)");
         return;
     }
     let host = vec!["--cluster-announce-hostname", "a.example"];

@@ -3,7 +3,7 @@
 
 use quorate_client::{Client, Reply};
 use quorate_interop::peers::Newer;
-use quorate_interop::{Server, await_that};
+use quorate_interop::{Server, await_data, await_that};
 
 const OPTIONS: &[&str] = &["--repl-diskless-sync-delay", "0"];
 
@@ -108,7 +108,7 @@ fn compare(primary: &Server, replica: &Server, examples: [Example; 2]) {
         must(&mut above, line);
     }
     must(&mut above, "SET last 1");
-    await_that("the last write has arrived", || ask(&mut below, "GET last") == Reply::Bulk(b"1".to_vec()));
+    await_data("the last write has arrived", || ask(&mut below, "GET last") == Reply::Bulk(b"1".to_vec()));
     for line in examples.iter().flat_map(|example| example.reads) {
         assert_eq!(ask(&mut below, line), must(&mut above, line), "{line}\n{}", replica.log());
     }

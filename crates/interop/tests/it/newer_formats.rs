@@ -3,7 +3,7 @@
 
 use quorate_client::{Client, Reply};
 use quorate_interop::peers::Newer;
-use quorate_interop::{Server, await_that, binary, dataset};
+use quorate_interop::{Server, await_data, await_that, binary, dataset};
 use quorate_stdx::Rng;
 
 const NEWER: [Newer; 2] = [Newer::Valkey9, Newer::Redis8];
@@ -99,7 +99,7 @@ fn todays_primaries_send_our_replica_everything() {
         fill_hashes(&mut primary.connect(), 2);
         must(&mut primary.connect(), &["SET", "last", "1"]);
         let mut client = replica.connect();
-        await_that("the last write has arrived", || client.call(&["GET", "last"]).unwrap() != Reply::Null);
+        await_data("the last write has arrived", || client.call(&["GET", "last"]).unwrap() != Reply::Null);
         assert_same(&state(&replica), &state(&primary), &format!("the stream of {version:?}"));
     }
 }
@@ -128,7 +128,7 @@ fn files_of_todays_servers_are_loaded() {
             let mut client = server.connect();
             if append_only == "yes" {
                 must(&mut client, &["BGREWRITEAOF"]);
-                await_that("the data are in the base file", || {
+                await_data("the data are in the base file", || {
                     let Reply::Bulk(info) = must(&mut client, &["INFO", "persistence"]) else { return false };
                     let info = String::from_utf8_lossy(&info).into_owned();
                     info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")

@@ -12,7 +12,7 @@ use std::time::Instant;
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{call, slot};
 use quorate_interop::peers::Newer;
-use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port, pause};
+use quorate_interop::{Server, TIMEOUT, assert_in_time, await_data, await_that, binary, free_port, pause};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Make {
@@ -91,7 +91,7 @@ impl Finder {
                 return reply;
             };
             let error = String::from_utf8_lossy(error);
-            assert!(Instant::now() < deadline, "{line:.100}: {error}");
+            assert_in_time!(Instant::now() < deadline, "{line:.100}: {error}");
             let mut parts = error.split(' ');
             let kind = parts.next().unwrap_or_default();
             asks = kind == "ASK";
@@ -334,7 +334,7 @@ fn assert_whole(primaries: &[Server], before: &BTreeMap<String, String>, rounds:
     assert_written(&mut client, rounds);
     let wanted = before.len() + (WRITERS * TAGS * KINDS) as usize;
     // The old owner of a slot may still delete its copies.
-    await_that("each key exists once", || {
+    await_data("each key exists once", || {
         primaries.iter().map(|node| ask(node, "DBSIZE").parse::<usize>().unwrap()).sum::<usize>() == wanted
     });
 }
@@ -349,7 +349,7 @@ fn migrate_cluster(make: Make) {
     let keys = fill(&mut client, make);
     let before = contents(&mut client, &keys);
     let take_over = |from: &Server, to: &Server| {
-        await_that("the replica has the data", || is_linked(to));
+        await_data("the replica has the data", || is_linked(to));
         cluster(&["failover", &first, &to.address().to_string()]);
         await_that("the old primary follows the new one", || is_linked(from));
     };
@@ -368,7 +368,7 @@ fn migrate_cluster(make: Make) {
     });
     assert_whole(&old, &before, &rounds);
     for (old, new) in old.iter().zip(&new) {
-        await_that("the replica has all keys", || ask(old, "DBSIZE") == ask(new, "DBSIZE"));
+        await_data("the replica has all keys", || ask(old, "DBSIZE") == ask(new, "DBSIZE"));
     }
 }
 

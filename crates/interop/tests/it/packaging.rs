@@ -23,7 +23,7 @@ fn must(command: &mut Command) -> String {
 fn is_there(program: &str, option: &str) -> bool {
     let there = Command::new(program).arg(option).stdout(Stdio::null()).stderr(Stdio::null()).status().is_ok();
     if !there {
-        println!("SKIPPED {program}: not installed");
+        quorate_stdx::skip_without(program);
     }
     there
 }

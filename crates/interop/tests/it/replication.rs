@@ -61,6 +61,7 @@ fn wait_until<T: PartialEq + std::fmt::Debug>(what: &str, expected: &T, mut see:
         if seen == *expected {
             return;
         }
+        // Most conditions here are about data, so CI must not repeat the test.
         assert!(Instant::now() < deadline, "timed out waiting until {what}: {seen:?}, not {expected:?}");
         quorate_interop::pause();
     }

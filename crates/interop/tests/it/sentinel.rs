@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::deployment::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, Make, NAME, Process};
-use quorate_interop::{TIMEOUT, await_that};
+use quorate_interop::{TIMEOUT, await_data, await_that};
 
 /// With their default settings, Redis' Sentinels would take half a minute.
 const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
@@ -222,13 +222,13 @@ fn a_primary_that_restarts_at_once_with_nothing_takes_nobodys_data_with_it() {
     let sizes = |deployment: &Deployment| -> Vec<Option<Reply>> {
         deployment.servers.iter().map(|server| server.call(&["DBSIZE"])).collect()
     };
-    await_that("the replicas have all keys", || sizes(&deployment).iter().all(|size| *size == Some(Reply::Int(100))));
+    await_data("the replicas have all keys", || sizes(&deployment).iter().all(|size| *size == Some(Reply::Int(100))));
     let old = deployment.servers[0].port();
     deployment.servers[0].kill();
     deployment.servers[0].start();
     deployment.await_successor(old);
     deployment.await_links();
-    await_that("all servers have all keys", || sizes(&deployment).iter().all(|size| *size == Some(Reply::Int(100))));
+    await_data("all servers have all keys", || sizes(&deployment).iter().all(|size| *size == Some(Reply::Int(100))));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use quorate_client::Reply;
 use quorate_interop::deployment::Make::Ours;
 use quorate_interop::deployment::{Deployment, NAME, Process};
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{TIMEOUT, await_that};
+use quorate_interop::{TIMEOUT, assert_in_time, await_that};
 use redis::Commands as _;
 use redis::sentinel::{Sentinel, SentinelNodeConnectionInfo};
 
@@ -54,7 +54,7 @@ fn redis_rs_rides_through_a_failover() {
     let old = deployment.servers[0].port();
     let (mut last, mut killed_at, mut errors) = (0_u64, None, 0);
     while killed_at.is_none_or(|killed| last < killed + 50) {
-        assert!(Instant::now() < deadline, "{last} writes, {errors} errors");
+        assert_in_time!(Instant::now() < deadline, "{last} writes, {errors} errors");
         let found = sentinel.master_for(NAME, None::<&SentinelNodeConnectionInfo>);
         let Some(mut connection) = found.ok().and_then(|client| client.get_connection_with_timeout(TIMEOUT).ok())
         else {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Reply;
 use quorate_interop::alerts::{Rule, Sample, fires, rules, samples};
 use quorate_interop::deployment::{Make, NAME, Process};
-use quorate_interop::{TIMEOUT, await_that, binary, free_port};
+use quorate_interop::{TIMEOUT, await_data, await_that, binary, free_port};
 use serde_json::Value;
 
 /// A state, and what everything must say about it.
@@ -184,7 +184,7 @@ fn copying() -> Vec<Node> {
 fn emptied() -> Vec<Node> {
     let mut nodes = pair("", "");
     nodes[0].ask("SET key value");
-    await_that("the replica has the key", || nodes[1].process.call(&["EXISTS", "key"]) == Some(Reply::Int(1)));
+    await_data("the replica has the key", || nodes[1].process.call(&["EXISTS", "key"]) == Some(Reply::Int(1)));
     nodes[0].process.kill();
     nodes[0].process.start();
     await_that("the replica refuses the empty dataset", || nodes[1].process.log().contains("Full resync refused"));

@@ -75,7 +75,7 @@ fn throughput(primary: &Process, requests: u32) -> f64 {
 #[test]
 fn pipelines_hide_most_of_the_wait() {
     if !is_redis_installed() {
-        return println!("SKIPPED redis-benchmark: not installed (cargo xtask peers)");
+        return;
     }
     let (rounds, requests, least) = if is_measurement() { (9, 500_000, 0.8) } else { (3, 20_000, 0.2) };
     let shards = [false, true].map(|is_durable| shard(is_durable, Duration::ZERO));

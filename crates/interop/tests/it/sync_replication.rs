@@ -8,7 +8,7 @@ use std::process::Command;
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::call;
 use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{TIMEOUT, await_that, binary, free_port};
+use quorate_interop::{TIMEOUT, await_data, await_that, binary, free_port};
 
 /// A silent replica stays in the sync set, so nothing is settled meanwhile. The other one still lets the primary lead.
 /// With a single network thread, the reply to a PING shows that all earlier requests have been run. A PING in the
@@ -171,7 +171,7 @@ fn check_replica(primary: &Process, reader: &Process, replica: &Process, key: &s
     writer.say(&format!("SET {key} 1"));
     await_turns(primary);
     let end = info(primary, "master_repl_offset");
-    await_that("the other replica has the write", || info(reader, "slave_repl_offset") == end);
+    await_data("the other replica has the write", || info(reader, "slave_repl_offset") == end);
     talk.say(&format!("GET {key}"));
     await_turns(reader);
     assert!(writer.is_silent() && talk.is_silent(), "{key}: a client learns of a write that can be lost");
@@ -359,5 +359,5 @@ fn a_leader_that_is_told_to_follow_its_own_replica_leads_again() {
     await_that("the shard accepts writes", || writes("before"));
     Talk::to(&primary).ask(&format!("REPLICAOF 127.0.0.1 {}", replica.port()), "+OK\r\n");
     await_that("the primary leads again", || info(&primary, "role") == "master" && writes("after"));
-    await_that("the replica has the write", || replica.call(&["GET", "key"]) == Some(Reply::Bulk(b"after".to_vec())));
+    await_data("the replica has the write", || replica.call(&["GET", "key"]) == Some(Reply::Bulk(b"after".to_vec())));
 }

@@ -12,7 +12,7 @@ use quorate_interop::cluster::{Cluster, call};
 use quorate_interop::deployment::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, Process};
 use quorate_interop::shards::ask;
-use quorate_interop::{TIMEOUT, await_that};
+use quorate_interop::{TIMEOUT, await_data, await_that};
 
 const SYNC: &str = "sync-replication yes\nrepl-diskless-sync-delay 0";
 
@@ -47,7 +47,7 @@ fn count(server: &Process, name: &str) -> usize {
 fn await_witness(primary: &Process, replica: &Process) {
     await_that("two servers and a witness vote", || (count(primary, "sync-set"), count(primary, "voters")) == (2, 3));
     let ask = format!("ask {}", text(field(primary, "shard")));
-    await_that("the replica has everything", || text(replica.call(&["SYNCSET", "VOTE", &ask])).contains(" complete "));
+    await_data("the replica has everything", || text(replica.call(&["SYNCSET", "VOTE", &ask])).contains(" complete "));
 }
 
 /// Two servers without Sentinels. The primary looks for a witness at this port.
@@ -306,7 +306,7 @@ fn a_node_of_a_cluster_that_takes_over_without_all_writes_gives_the_slots_back()
     await_that("the primary goes on alone", || ask(primary, "SET b new") == "OK");
     assert_eq!(ask(replica, "CLUSTER FAILOVER TAKEOVER"), "OK");
     await_that("the primary is elected again", || primary.log().contains("Failover election won"));
-    await_that("it has the write", || ask(primary, "GET b") == "new");
+    await_data("it has the write", || ask(primary, "GET b") == "new");
 }
 
 /// Neither case makes the member silent: the first has no writes, and the second may not go on without it.
@@ -321,7 +321,7 @@ fn a_member_that_restarts_without_data_gets_them_from_an_idle_or_waiting_primary
         replica.kill();
         let _ = std::fs::remove_file(replica.file().with_file_name("dump.rdb"));
         replica.start();
-        await_that("it has the data again", || text(replica.call(&["GET", "key"])) == "old");
+        await_data("it has the data again", || text(replica.call(&["GET", "key"])) == "old");
         await_that("it is a member", || count(&primary, "sync-set") == 2);
         await_that("writes go on", || primary.call(&["SET", "key", "new"]) == Some(ok()));
     }

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::certificates::Authority;
-use quorate_interop::{Server, TIMEOUT, await_that, free_port, is_redis_installed};
+use quorate_interop::{Server, TIMEOUT, assert_in_time, await_data, await_that, free_port, is_redis_installed};
 use quorate_stdx::Rng;
 use quorate_tls::Outgoing;
 
@@ -93,7 +93,7 @@ fn redis_cli(port: u16, authority: &Authority, certificate: Option<&str>, words:
 #[test]
 fn redis_cli_is_served_with_a_certificate_and_refused_without() {
     if !is_redis_installed() {
-        return println!("SKIPPED redis-cli: not installed (cargo xtask peers)");
+        return;
     }
     let authority = authority();
     let ours = Encrypted::start(&authority, &[]);
@@ -239,7 +239,7 @@ fn who_does_not_get_through_the_handshake_is_let_go_and_keeps_nobody_waiting() {
     }
     let begun = Instant::now();
     assert!(ours.serves(&known));
-    assert!(begun.elapsed() < TIMEOUT, "the server must serve other clients meanwhile");
+    assert_in_time!(begun.elapsed() < TIMEOUT, "the server must serve other clients meanwhile");
     for socket in &mut slow {
         socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         let mut end = Vec::new();
@@ -270,7 +270,7 @@ fn follows(primary: &Encrypted, replica: &Encrypted, known: &Outgoing) {
     await_that("the link is up", || info(&replica.server, "replication", "master_link_status") == "up");
     write(4000, 6000);
     let offset = |server: &Server, field: &str| info(server, "replication", field);
-    await_that("the replica has all writes", || {
+    await_data("the replica has all writes", || {
         offset(&primary.server, "master_repl_offset") == offset(&replica.server, "slave_repl_offset")
     });
     let digest = |server: &Server| text(ask(server, &["DEBUG", "DIGEST"]));

@@ -32,7 +32,7 @@ fn server(authority: &Authority, make: Make, lines: &str) -> Encrypted {
 
 fn fail_over(last: Make) {
     if last == Redis && !is_redis_installed() {
-        return println!("SKIPPED redis-server: not installed (cargo xtask peers)");
+        return;
     }
     let authority = authority();
     let mut servers = vec![server(&authority, Ours, "")];

@@ -14,7 +14,6 @@ const FIRST: u16 = 7000;
 /// The text of a page, unless the tests can't follow it here.
 fn read(page: &str) -> Option<String> {
     if !is_redis_installed() {
-        println!("SKIPPED redis-cli: not installed (cargo xtask peers)");
         return None;
     }
     Some(std::fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(page)).unwrap())

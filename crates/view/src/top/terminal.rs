@@ -107,8 +107,7 @@ mod tests {
         let mut script = Command::new("script");
         script.args(["-qec", &play, "/dev/null"]).env(CHILD, "1").stdin(Stdio::null());
         let Ok(output) = script.output() else {
-            println!("SKIPPED script: not installed");
-            return;
+            return quorate_stdx::skip_without("script");
         };
         let text = String::from_utf8_lossy(&output.stdout);
         let find = |what: &str| text.find(what).unwrap_or_else(|| panic!("{what:?} is not in {text:?}"));
