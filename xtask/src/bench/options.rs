@@ -83,10 +83,10 @@ pub(super) struct Binaries {
     /// Path of Quorate (default: a new build with the profile dist)
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
-    /// Path of Redis, or of another server with its directives (default: Redis 8.2.3, or else redis-server)
+    /// Path of Redis, or of another server with its directives (default: Redis 8.8, or else redis-server)
     #[arg(long, value_name = "PATH")]
     redis: Option<PathBuf>,
-    /// Path of Valkey (default: Valkey 9.1.2)
+    /// Path of Valkey (default: Valkey 9.1)
     #[arg(long, value_name = "PATH")]
     valkey: Option<PathBuf>,
     /// Path of kevy (default: version 3.17.3, which the first run builds)
