@@ -1,16 +1,14 @@
 //! Drives a headless Chromium, by Debian's chromedriver and the WebDriver protocol.
 
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::assert_in_time;
 use crate::peers::has_program;
 use crate::server::{TIMEOUT, free_port, pause};
+use crate::{assert_in_time, http};
 
 /// A browser with one window. It ends with the test.
 #[derive(Debug)]
@@ -18,38 +16,6 @@ pub struct Browser {
     driver: Child,
     port: u16,
     session: String,
-}
-
-/// Sends a request to a local HTTP server. Returns the status, the header as text, and the body.
-///
-/// # Errors
-/// The server does not answer, or not in HTTP.
-pub fn http(port: u16, request: &str) -> std::io::Result<(u16, String, Vec<u8>)> {
-    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port))?;
-    stream.set_read_timeout(Some(2 * TIMEOUT))?;
-    stream.write_all(request.as_bytes())?;
-    let nonsense = || std::io::Error::from(std::io::ErrorKind::InvalidData);
-    let mut answer = Vec::new();
-    let (mut head, mut length) = (0, None);
-    while length.is_none_or(|length| answer.len() < head + length) {
-        let mut chunk = [0; 64 * 1024];
-        let read = stream.read(&mut chunk)?;
-        answer.extend_from_slice(&chunk[..read]);
-        if head == 0
-            && let Some(end) = answer.windows(4).position(|bytes| bytes == b"\r\n\r\n")
-        {
-            head = end + 4;
-            let text = String::from_utf8_lossy(&answer[..head]).to_ascii_lowercase();
-            let field = text.lines().find_map(|line| line.strip_prefix("content-length:"));
-            length = field.and_then(|value| value.trim().parse::<usize>().ok());
-        }
-        if read == 0 {
-            break;
-        }
-    }
-    let text = String::from_utf8_lossy(answer.get(..head).ok_or_else(nonsense)?).into_owned();
-    let status = text.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or_else(nonsense)?;
-    Ok((status, text, answer.split_off(head)))
 }
 
 impl Browser {
@@ -83,20 +49,23 @@ impl Browser {
         Some(browser)
     }
 
-    fn try_ask(&self, method: &str, path: &str, body: &Value) -> std::io::Result<Value> {
-        let body = if body.is_null() { String::new() } else { body.to_string() };
-        let head = format!("{method} {path} HTTP/1.1\r\nHost: 127.0.0.1:{}\r\nConnection: close", self.port);
-        let kind = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
-        let (status, _, text) = http(self.port, &format!("{head}\r\n{kind}\r\n\r\n{body}"))?;
-        let answer: Value = serde_json::from_slice(&text)?;
+    fn try_ask(&self, method: &str, path: &str, body: &Value) -> Result<Value, ureq::Error> {
+        let answer =
+            http::send(self.port, &format!("{method} {path}"), "Content-Type: application/json", &body.to_string());
+        let (status, text) = http::read(answer?)?;
+        let answer: Value = serde_json::from_str(&text).unwrap_or_default();
         match status {
             200 => Ok(answer["value"].clone()),
-            _ => Err(std::io::Error::other(answer["value"]["message"].to_string())),
+            _ => Err(std::io::Error::other(answer["value"]["message"].to_string()).into()),
         }
     }
 
     fn ask(&self, method: &str, path: &str, body: &Value) -> Value {
-        self.try_ask(method, path, body).unwrap_or_else(|error| panic!("{method} {path}: {error}"))
+        self.try_ask(method, path, body).unwrap_or_else(|error| {
+            let is_late = matches!(error, ureq::Error::Timeout(_)) || error.to_string().contains("timeout");
+            assert_in_time!(!is_late, "{method} {path}: {error}");
+            panic!("{method} {path}: {error}")
+        })
     }
 
     fn tell(&self, what: &str, body: &Value) -> Value {

@@ -6,7 +6,8 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::{Value, json};
 
-use crate::browser::{Browser, http};
+use crate::browser::Browser;
+use crate::http;
 use crate::server::{await_that, binary, free_port};
 
 /// The token of each dashboard with `--actions`.
@@ -51,9 +52,11 @@ impl Dashboard {
     /// # Panics
     /// If the dashboard does not answer with text.
     pub fn get(&self, path: &str, host: &str) -> (u16, String, String) {
-        let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-        let (status, head, body) = http(self.port, &request).expect("the dashboard answers");
-        (status, head, String::from_utf8(body).expect("the answer is text"))
+        let answer = http::send(self.port, &format!("GET {path}"), &format!("Host: {host}"), "");
+        let answer = answer.expect("the dashboard answers");
+        let head = format!("{:?}", answer.headers());
+        let (status, text) = http::read(answer).expect("the answer is text");
+        (status, head, text)
     }
 
     /// Sends a POST request with these header lines.
@@ -61,11 +64,9 @@ impl Dashboard {
     /// # Panics
     /// If the dashboard does not answer.
     pub fn post(&self, path: &str, body: &Value, headers: &str) -> (u16, Value) {
-        let body = body.to_string();
-        let own = format!("Host: 127.0.0.1:{}\r\nConnection: close\r\nContent-Length: {}\r\n", self.port, body.len());
-        let request = format!("POST {path} HTTP/1.1\r\n{own}{headers}\r\n{body}");
-        let (status, _, answer) = http(self.port, &request).expect("the dashboard answers");
-        (status, serde_json::from_slice(&answer).unwrap_or_default())
+        let answer = http::send(self.port, &format!("POST {path}"), headers, &body.to_string());
+        let (status, text) = answer.and_then(http::read).expect("the dashboard answers");
+        (status, serde_json::from_str(&text).unwrap_or_default())
     }
 
     /// Sends a POST request as the dashboard's own page does, with the token.
@@ -80,8 +81,7 @@ impl Dashboard {
 
     /// The answer to a GET request as JSON; `None` if there is none.
     pub fn json(&self, path: &str) -> Option<Value> {
-        let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        serde_json::from_slice(&http(self.port, &request).ok()?.2).ok()
+        serde_json::from_str(&http::get(self.port, path)?.1).ok()
     }
 
     pub fn state(&self) -> Option<Value> {

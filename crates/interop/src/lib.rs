@@ -18,6 +18,7 @@ pub mod delay;
 pub mod deployment;
 pub mod differential;
 pub mod faults;
+pub mod http;
 pub mod idle;
 pub mod jepsen;
 pub mod jobs;

@@ -16,8 +16,8 @@ use quorate_tls::Outgoing;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::browser::http;
 use crate::faults::Lan;
+use crate::http;
 use crate::server::{TIMEOUT, await_that, binary};
 
 /// Makes the file system of a container, which only this process sees, and runs the command there. Arguments: an empty folder, the
@@ -221,9 +221,8 @@ impl Pods {
         let port = list(&container["ports"]).iter().find(|port| port["name"] == get["port"]);
         let port = port.unwrap_or_else(|| panic!("{pod}: the port of {probe} is missing"))["containerPort"].as_u64();
         let port = port.and_then(|port| u16::try_from(port).ok()).expect("a port is a small number");
-        let request = format!("GET {} HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n", text(&get["path"]));
-        let answer = self.lan.within(self.hosts[pod], || http(port, &request));
-        matches!(answer, Ok(Ok((200, ..))))
+        let answer = self.lan.within(self.hosts[pod], || http::get(port, text(&get["path"])));
+        matches!(answer, Ok(Some((200, _))))
     }
 
     /// Sends a request to the first port of a pod, and logs in before. `None` if there is no answer.

@@ -5,13 +5,12 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
-use quorate_interop::browser::http;
 use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::Router;
 use quorate_interop::faults::{Lan, are_possible};
 use quorate_interop::pods::{Pods, render};
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{TIMEOUT, await_data, await_that, is_measurement};
+use quorate_interop::{TIMEOUT, await_data, await_that, http, is_measurement};
 use serde_json::{Value, json};
 
 /// The manifests of a release. `None` if Helm is not installed.
@@ -202,9 +201,10 @@ fn a_cluster_forms_moves_grows_and_shrinks() {
 
     pods.start("quorate-dashboard", 7);
     await_that("the dashboard shows all nodes", || {
-        let request = "GET /api/state HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: close\r\n\r\n";
-        let Ok((200, _, body)) = pods.within("quorate-dashboard", || http(7379, request)) else { return false };
-        let state: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let Some((200, text)) = pods.within("quorate-dashboard", || http::get(7379, "/api/state")) else {
+            return false;
+        };
+        let state: Value = serde_json::from_str(&text).unwrap_or_default();
         state["nodes"].as_array().is_some_and(|nodes| nodes.len() == 6)
     });
     assert!(pods.is_fine("quorate-dashboard", "readinessProbe"));

@@ -5,9 +5,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::browser::http;
 use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{TIMEOUT, await_that, binary, free_port, peers};
+use quorate_interop::{TIMEOUT, await_that, binary, free_port, http, peers};
 use serde_json::Value;
 
 /// The configuration has to quote these characters.
@@ -33,9 +32,7 @@ fn pods_are_probed_and_found_by_their_services() {
         for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
             let get = &container[probe]["httpGet"];
             assert!(ports.iter().any(|port| port["name"] == get["port"]), "{probe}: {get}");
-            let request =
-                format!("GET {} HTTP/1.1\r\nHost: here\r\nConnection: close\r\n\r\n", get["path"].as_str().unwrap());
-            assert_eq!(http(port, &request).unwrap().0, 200, "{request}");
+            assert_eq!(http::get(port, get["path"].as_str().unwrap()).unwrap().0, 200, "{get}");
             probes += 1;
         }
         assert!(container["resources"]["limits"]["memory"].is_string(), "{container}");

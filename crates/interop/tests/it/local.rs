@@ -7,17 +7,14 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::browser::http;
 use quorate_interop::deployment::{Deployment, Make, NAME, Process};
 use quorate_interop::local::Local;
-use quorate_interop::{TIMEOUT, await_data, await_that, binary, free_port, is_redis_installed};
+use quorate_interop::{TIMEOUT, await_data, await_that, binary, free_port, http, is_redis_installed};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 fn get(port: u16, path: &str) -> Option<String> {
-    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    let (status, _, body) = http(port, &request).ok()?;
-    (status == 200).then(|| String::from_utf8(body).unwrap())
+    http::get(port, path).filter(|(status, _)| *status == 200).map(|(_, text)| text)
 }
 
 fn state(port: u16) -> Value {

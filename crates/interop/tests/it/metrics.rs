@@ -5,15 +5,14 @@ use std::path::Path;
 use std::process::Stdio;
 
 use quorate_client::Reply;
-use quorate_interop::browser::http;
 use quorate_interop::deployment::{Deployment, Make, Process};
-use quorate_interop::{Server, await_that, free_port, peers};
+use quorate_interop::{Server, await_that, free_port, http, peers};
 use serde_json::Value;
 
 fn fetch(port: u16, accept: &str) -> Option<(u16, String, String)> {
-    let request = format!("GET /metrics HTTP/1.1\r\nHost: here\r\nAccept: {accept}\r\nConnection: close\r\n\r\n");
-    let (status, head, body) = http(port, &request).ok()?;
-    Some((status, head, String::from_utf8(body).ok()?))
+    let answer = http::send(port, "GET /metrics", &format!("Accept: {accept}"), "").ok()?;
+    let head = format!("{:?}", answer.headers());
+    http::read(answer).ok().map(|(status, text)| (status, head, text))
 }
 
 fn value(text: &str, series: &str) -> Option<f64> {
@@ -49,7 +48,7 @@ fn a_server_tells_its_figures_in_both_formats() {
     let (_, head, text) = fetch(port, "application/openmetrics-text; version=1.0.0").unwrap();
     assert!(head.contains("application/openmetrics-text; version=1.0.0") && text.ends_with("# EOF\n"), "{head}");
     assert_eq!(fetch(port, "*/*").map(|(status, ..)| status), Some(200));
-    assert_eq!(http(port, "GET /elsewhere HTTP/1.1\r\nHost: here\r\nConnection: close\r\n\r\n").unwrap().0, 404);
+    assert_eq!(http::get(port, "/elsewhere").unwrap().0, 404);
 }
 
 #[test]

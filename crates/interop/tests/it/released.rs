@@ -21,15 +21,12 @@
 //! webhooks to `server/src/sentinel/webhook.rs`.
 
 use std::collections::{HashMap, HashSet};
-use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 
 use quorate_client::Reply;
-use quorate_interop::browser::http;
 use quorate_interop::deployment::{Make, NAME, Process};
-use quorate_interop::{TIMEOUT, await_that, binary, free_port};
+use quorate_interop::{await_that, binary, free_port, http};
 use serde_json::Value;
 
 const DIRECTIVES: &str = include_str!("released/directives.txt");
@@ -105,8 +102,7 @@ fn commands(server: &Process) -> HashSet<String> {
 }
 
 fn get(port: u16, path: &str) -> String {
-    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-    http(port, &request).map_or_else(|_| String::new(), |(_, _, body)| String::from_utf8_lossy(&body).into_owned())
+    http::get(port, path).unwrap_or_default().1
 }
 
 /// The names at the beginning of the lines of INFO or of metrics.
@@ -117,13 +113,9 @@ fn names(text: &str) -> HashSet<String> {
 
 /// Whether the server knows a route such as `GET /live`. The body isn't read, because a stream has no end.
 fn is_served(port: u16, route: &str) -> bool {
-    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let own = "Host: localhost\r\nOrigin: http://localhost\r\nContent-Type: application/json\r\nContent-Length: 0";
-    write!(stream, "{route} HTTP/1.1\r\n{own}\r\nAuthorization: Bearer {TOKEN}\r\n\r\n").unwrap();
-    let mut start = [0; 12];
-    stream.read_exact(&mut start).unwrap();
-    !matches!(&start[9..], b"404" | b"405")
+    let own = "Host: localhost\nOrigin: http://localhost\nContent-Type: application/json";
+    let answer = http::send(port, route, &format!("{own}\nAuthorization: Bearer {TOKEN}"), "").unwrap();
+    !matches!(answer.status().as_u16(), 404 | 405)
 }
 
 fn parse(json: &str) -> Value {

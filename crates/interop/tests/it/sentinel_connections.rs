@@ -3,10 +3,9 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 
-use quorate_interop::browser::http;
 use quorate_interop::certificates::Authority;
 use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{await_that, free_port};
+use quorate_interop::{await_that, free_port, http};
 
 #[test]
 fn a_sentinel_that_listens_only_for_tls_has_metrics() {
@@ -22,11 +21,10 @@ fn a_sentinel_that_listens_only_for_tls_has_metrics() {
     assert_ne!(without, text);
     std::fs::write(sentinel.file(), without).unwrap();
     sentinel.spawn();
-    await_that("the metrics count the primary", || {
-        let answer = http(metrics, "GET /metrics HTTP/1.1\r\nHost: here\r\nConnection: close\r\n\r\n");
-        let Ok((200, _, body)) = answer else { return false };
-        String::from_utf8_lossy(&body).contains("redis_sentinel_masters 1")
-    });
+    await_that(
+        "the metrics count the primary",
+        || matches!(http::get(metrics, "/metrics"), Some((200, text)) if text.contains("redis_sentinel_masters 1")),
+    );
 }
 
 #[test]

@@ -1,8 +1,6 @@
 //! Puts deployments into states that operators meet. In each of them, `quorate status`, the dashboard, the probe `/ready` and the
 //! alerts must agree.
 
-use std::io::{Read as _, Write as _};
-use std::net::{Ipv4Addr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
@@ -12,7 +10,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Reply;
 use quorate_interop::alerts::{Rule, Sample, fires, rules, samples};
 use quorate_interop::deployment::{Make, NAME, Process};
-use quorate_interop::{TIMEOUT, await_data, await_that, binary, free_port};
+use quorate_interop::{TIMEOUT, await_data, await_that, binary, free_port, http};
 use serde_json::Value;
 
 /// A state, and what everything must say about it.
@@ -299,13 +297,7 @@ fn alone() -> Vec<Node> {
 
 /// The status and the body of an answer, unless it takes more than a second.
 fn get(port: u16, path: &str) -> Option<(u16, String)> {
-    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok()?;
-    stream.set_read_timeout(Some(Duration::from_secs(1))).ok()?;
-    write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").ok()?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).ok()?;
-    let (head, body) = answer.split_once("\r\n\r\n")?;
-    Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
+    http::get_within(Duration::from_secs(1), port, path)
 }
 
 /// A command about all nodes.

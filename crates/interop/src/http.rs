@@ -1,0 +1,50 @@
+//! Sends HTTP requests to servers on the loopback interface.
+
+use std::time::Duration;
+
+use ureq::http::{Request, Response};
+use ureq::{Agent, Body};
+
+use crate::TIMEOUT;
+
+/// Sends a request such as `GET /live`, with header lines such as `Accept: */*`. The answer may have any status.
+///
+/// # Errors
+/// The server does not answer within 60 s, or not in HTTP.
+pub fn send(port: u16, route: &str, headers: &str, body: &str) -> Result<Response<Body>, ureq::Error> {
+    send_within(2 * TIMEOUT, port, route, headers, body)
+}
+
+/// The status and the text of the answer to a GET request; `None` if there is none within 60 s.
+pub fn get(port: u16, path: &str) -> Option<(u16, String)> {
+    get_within(2 * TIMEOUT, port, path)
+}
+
+/// Like [`get`], with another time limit.
+pub fn get_within(limit: Duration, port: u16, path: &str) -> Option<(u16, String)> {
+    read(send_within(limit, port, &format!("GET {path}"), "", "").ok()?).ok()
+}
+
+/// The status and the text of an answer.
+///
+/// # Errors
+/// The text does not arrive in time.
+pub fn read(answer: Response<Body>) -> Result<(u16, String), ureq::Error> {
+    Ok((answer.status().as_u16(), answer.into_body().with_config().read_to_string()?))
+}
+
+fn send_within(
+    limit: Duration,
+    port: u16,
+    route: &str,
+    headers: &str,
+    body: &str,
+) -> Result<Response<Body>, ureq::Error> {
+    let (method, path) = route.split_once(' ').expect("a route has a method and a path");
+    let request = Request::builder().method(method).uri(format!("http://127.0.0.1:{port}{path}"));
+    let headers = headers.lines().filter_map(|line| line.split_once(": "));
+    let request = headers.fold(request, |request, (name, value)| request.header(name, value));
+    let config = Agent::config_builder().proxy(None).http_status_as_error(false).timeout_global(Some(limit));
+    let agent = config.max_redirects(0).build().new_agent();
+    if method == "GET" { agent.run(request.body(())?) } else { agent.run(request.body(body)?) }
+}
