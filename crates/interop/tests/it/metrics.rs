@@ -163,8 +163,9 @@ fn the_dashboard_and_the_alerts_ask_for_names_that_there_are() {
     let panels = board["panels"].as_array().unwrap();
     let targets = panels.iter().flat_map(|panel| panel["targets"].as_array().unwrap());
     let mut expressions: Vec<String> = targets.map(|target| target["expr"].as_str().unwrap().to_owned()).collect();
-    let alerts = std::fs::read_to_string(deploy.join("prometheus/alerts.yml")).unwrap();
-    expressions.extend(quorate_interop::alerts::rules(&alerts).into_iter().map(|rule| rule.expression));
+    let Some(manifests) = peers::manifests() else { return };
+    let rules = manifests["prometheus/alerts.yml"][0]["groups"][0]["rules"].as_array().unwrap();
+    expressions.extend(rules.iter().map(|rule| rule["expr"].as_str().unwrap().to_owned()));
     assert!(expressions.len() > 30, "{expressions:?}");
     // The source contains every name that the endpoint can report.
     let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../view/src/metrics");

@@ -1,16 +1,14 @@
 //! Puts deployments into states that operators meet. In each of them, `quorate status`, the dashboard, the probe `/ready` and the
 //! alerts must agree.
 
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
-use quorate_interop::alerts::{Rule, Sample, fires, rules, samples};
 use quorate_interop::deployment::{Make, NAME, Process};
-use quorate_interop::{TIMEOUT, await_data, await_that, binary, free_port, http};
+use quorate_interop::{TIMEOUT, alerts, await_data, await_that, binary, free_port, http, peers};
 use serde_json::Value;
 
 /// A state, and what everything must say about it.
@@ -21,7 +19,7 @@ struct State {
     verdict: &'static str,
     /// The status of `/ready` for each node; 0 for no answer.
     ready: &'static [u16],
-    /// The alerts that fire, in the order of the rules.
+    /// The alerts that fire.
     alerts: &'static [&'static str],
 }
 
@@ -342,20 +340,15 @@ fn status(addresses: &[String]) -> String {
     verdict.to_owned()
 }
 
-/// The metrics of all nodes, as Prometheus has them after a scrape.
-fn scrape(nodes: &[Node]) -> Vec<Sample> {
-    let mut all = Vec::new();
-    for node in nodes {
-        let instance = format!("127.0.0.1:{}", node.metrics);
-        let page = get(node.metrics, "/metrics").filter(|(status, _)| *status == 200);
-        all.extend(samples(&format!("up {}\n", u8::from(page.is_some())), &instance));
-        all.extend(page.iter().flat_map(|(_, page)| samples(page, &instance)));
-    }
-    all
+/// Checks the alerts on the present metrics of all nodes.
+fn check_alerts(state: &State, nodes: &[Node]) -> Result<(), String> {
+    let page = |node: &Node| get(node.metrics, "/metrics").filter(|(status, _)| *status == 200).map(|(_, page)| page);
+    let scrapes: Vec<_> = nodes.iter().map(|node| (format!("127.0.0.1:{}", node.metrics), page(node))).collect();
+    alerts::check(&scrapes, state.alerts, state.verdict == "down")
 }
 
 /// Waits until everything says what the table expects. Returns a line if it doesn't.
-fn disagreement(state: &State, rules: &[Rule]) -> Option<String> {
+fn disagreement(state: &State) -> Option<String> {
     let nodes = (state.make)();
     let addresses: Vec<String> = nodes.iter().map(|node| node.process.address().to_string()).collect();
     let dashboard = Dashboard::watch(&addresses);
@@ -363,14 +356,11 @@ fn disagreement(state: &State, rules: &[Rule]) -> Option<String> {
     loop {
         let ready: Vec<u16> =
             nodes.iter().map(|node| get(node.metrics, "/ready").map_or(0, |(status, _)| status)).collect();
-        let series = scrape(&nodes);
-        let firing = rules.iter().filter(|rule| fires(&rule.expression, &series)).map(|rule| rule.name.as_str());
-        let (alerts, shown) = (firing.collect::<Vec<_>>(), dashboard.verdict());
-        let is_late = Instant::now() > deadline;
-        let rest_agrees = (&ready[..], &alerts[..], shown.as_str()) == (state.ready, state.alerts, state.verdict);
+        let (shown, is_late) = (dashboard.verdict(), Instant::now() > deadline);
+        let rest_agrees = (&ready[..], shown.as_str()) == (state.ready, state.verdict);
         if rest_agrees || is_late {
-            let said = status(&addresses);
-            if rest_agrees && said == state.verdict {
+            let (said, alerts) = (status(&addresses), check_alerts(state, &nodes));
+            if rest_agrees && said == state.verdict && alerts.is_ok() {
                 return None;
             }
             if is_late {
@@ -384,21 +374,20 @@ fn disagreement(state: &State, rules: &[Rule]) -> Option<String> {
 
 #[test]
 fn status_dashboard_probes_and_alerts_agree_in_each_state() {
-    let text = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/prometheus/alerts.yml");
-    let rules = rules(&std::fs::read_to_string(text).unwrap());
+    if !peers::has_program("promtool") {
+        return;
+    }
     for state in &STATES {
         let is_healthy = state.verdict == "healthy";
         assert_eq!(is_healthy, state.alerts.is_empty(), "{}: an alert fires unless all is well", state.name);
         assert!(!is_healthy || state.ready.iter().all(|status| *status == 200), "{}", state.name);
-        let is_critical = |name: &&str| rules.iter().any(|rule| rule.name == **name && rule.is_critical);
-        assert!(state.verdict != "down" || state.alerts.iter().any(is_critical), "{}: nobody is woken", state.name);
     }
     let (next, found) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     std::thread::scope(|scope| {
         for _ in 0..AT_ONCE {
             scope.spawn(|| {
                 while let Some(state) = STATES.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let disagreement = disagreement(state, &rules);
+                    let disagreement = disagreement(state);
                     found.lock().unwrap().extend(disagreement);
                 }
             });
