@@ -91,7 +91,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::Pgo(options) => pgo::run(&options),
         Command::Sbom(options) => sbom::run(&options),
         Command::Soak(options) => soak::run(&options),
-        Command::Bench(rest) => bench::run(&rest.words).map(|()| ExitCode::SUCCESS),
-        Command::Profile(rest) => bench::profile(&rest.words).map(|()| ExitCode::SUCCESS),
+        Command::Bench(rest) => bench::run(&rest.words),
+        Command::Profile(rest) => bench::run(&[&["profile".to_owned()], &rest.words[..]].concat()),
     }
 }

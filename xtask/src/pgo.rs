@@ -2,7 +2,7 @@
 //!
 //! Without a profile, the compiler does not know which branches are taken and which functions are called often. So it places rare
 //! code between frequent code, and guesses what to inline. This command builds a server that counts, runs every case of the
-//! benchmark against it (`bench/training.rs`), and builds again with the counts. See the rustc book, "Profile-guided Optimization".
+//! benchmark against it (`bench/src/training.rs`), and builds again with the counts. See the rustc book, "Profile-guided Optimization".
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -38,7 +38,7 @@ pub(crate) fn build(trained: bool) -> Result<PathBuf> {
         let raw = workspace::scratch("pgo/raw")?;
         std::fs::remove_dir_all(&raw)?;
         let counting = compile(&place.join("counting"), host, &format!("-Cprofile-generate={}", raw.display()))?;
-        bench::train(&counting)?;
+        ensure!(bench::optimized()?.arg("train").arg(counting).status()?.success(), "the training load failed");
         let merged = Command::new(&merge).args(["merge", "--output"]).arg(&profile).arg(&raw).status();
         ensure!(
             merged.with_context(|| format!("can't start {}", merge.display()))?.success(),
@@ -73,4 +73,21 @@ fn profdata(host: &str, llvm: &str) -> Result<PathBuf> {
             "llvm-profdata {major} is missing; run rustup component add llvm-tools, or install the package llvm-{major}"
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packages_that_a_first_start_compiles_quickly_are_optimized_in_the_tuned_profile() {
+        let manifest: toml::Table =
+            std::fs::read_to_string(workspace::root().join("Cargo.toml")).unwrap().parse().unwrap();
+        let packages = |profile: &str| manifest["profile"][profile]["package"].as_table().unwrap();
+        let level = |settings: &toml::Value| settings["opt-level"].as_integer().unwrap();
+        for (name, settings) in packages("release") {
+            let tuned = packages(TUNED).get(name).unwrap_or(settings);
+            assert_eq!(level(tuned), 3, "{name} inherits its level from the profile release");
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! Paths and commands of the workspace: its root, and the directories below `target/` for files that these tools fetch or write.
 //!
-//! These directories do not follow `CARGO_TARGET_DIR`, so that tests always find the peers at the same path.
+//! These directories do not follow `CARGO_TARGET_DIR`, so that tests always find the peers at the same path. The benchmark includes
+//! this file, too.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -64,20 +65,4 @@ pub(crate) fn output(command: &mut Command) -> Result<String> {
 pub(crate) fn program(name: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path).map(|directory| directory.join(name)).find(|candidate| candidate.is_file())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn packages_that_a_first_start_compiles_quickly_are_optimized_in_the_tuned_profile() {
-        let manifest: toml::Table = fs::read_to_string(root().join("Cargo.toml")).unwrap().parse().unwrap();
-        let packages = |profile: &str| manifest["profile"][profile]["package"].as_table().unwrap();
-        let level = |settings: &toml::Value| settings["opt-level"].as_integer().unwrap();
-        for (name, settings) in packages("release") {
-            let tuned = packages(TUNED).get(name).unwrap_or(settings);
-            assert_eq!(level(tuned), 3, "{name} inherits its level from the profile release");
-        }
-    }
 }

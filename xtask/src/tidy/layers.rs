@@ -82,11 +82,12 @@ pub(super) const LAYERS: &[Layer] = &[
     ),
     layer("quorate-replog", Only(&["quorate-keyspace", "quorate-stdx"])),
     layer("quorate", All),
+    layer("quorate-bench", Only(&[])),
     layer("xtask", Only(&[])),
 ];
 
 /// No crate may import these.
-const TOPS: &[&str] = &["quorate", "quorate-interop", "xtask"];
+const TOPS: &[&str] = &["quorate", "quorate-bench", "quorate-interop", "xtask"];
 
 /// External crates that machines, and the tests of machines, may use.
 const MACHINES_MAY_USE: &[&str] = &["thiserror", "smallvec", "memchr", "itoa"];

@@ -21,12 +21,12 @@ use super::progress;
 use super::recording::Recorder;
 use super::server::Kind;
 use super::surroundings::{self, Surroundings};
-use crate::{ci, workspace};
+use crate::workspace;
 
 /// The file with the counts, from the repository's root.
-const FILE: &str = "xtask/src/bench/counts.toml";
+const FILE: &str = "bench/counts.toml";
 /// Writes the file anew, with a build like that of `.ci/run`.
-pub(crate) const COMMAND: &str = "CARGO_INCREMENTAL=0 cargo xtask bench counts --write";
+const COMMAND: &str = "CARGO_INCREMENTAL=0 cargo xtask bench counts --write";
 
 /// Growth of the instructions per request that is reported, as a share.
 const TOLERANCE: f64 = 0.02;
@@ -64,19 +64,20 @@ struct Stored {
 
 /// The result of a comparison.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Comparison {
+struct Comparison {
     /// Number of cases that have not grown.
-    pub(crate) steady: usize,
+    steady: usize,
     /// A line for each case that has grown.
-    pub(crate) grown: Vec<String>,
+    grown: Vec<String>,
     /// Why cases were not compared.
-    pub(crate) skipped: Vec<String>,
+    skipped: Vec<String>,
 }
 
 /// Runs `bench counts ARGS`.
 pub(super) fn run(args: &[String]) -> Result<()> {
     let options = Options::parse_from(args);
-    let server = ci::build_server()?;
+    // xtask has built the server beside this program.
+    let server = std::env::current_exe()?.with_file_name("quorate");
     if options.write {
         return write(&server);
     }
@@ -87,8 +88,8 @@ pub(super) fn run(args: &[String]) -> Result<()> {
     if grown.is_empty() { Ok(()) } else { bail!("requests execute more instructions; accept that with {COMMAND}") }
 }
 
-/// Compares a server with the counts in the repository. This process must have built the server.
-pub(crate) fn compare(server: &Path) -> Result<Comparison> {
+/// Compares a server with the counts in the repository. The server must have been built with the environment of this process.
+fn compare(server: &Path) -> Result<Comparison> {
     let skipped = |reason| Ok(Comparison { skipped: vec![reason], ..Comparison::default() });
     let Ok(text) = fs::read_to_string(workspace::root().join(FILE)) else {
         return skipped(format!("instructions: {FILE} is missing; write it with {COMMAND}"));

@@ -181,7 +181,7 @@ impl Launcher {
         words.push(self.program(launch.kind)?.into());
         match launch.kind {
             Kind::Floor => {
-                words.extend(["bench", "floor"].map(OsString::from));
+                words.push("floor".into());
                 words.extend([port.to_string().into(), launch.reply.to_string().into()]);
             }
             Kind::Kevy => {
