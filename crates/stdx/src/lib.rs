@@ -14,7 +14,7 @@ mod time;
 pub use id::ReplId;
 pub use machine::Machine;
 pub use rng::Rng;
-pub use seeds::seeds;
+pub use seeds::{print_trace, seeds};
 pub use skip::skip_without;
 pub use time::{Mono, Now, UnixMs};
 

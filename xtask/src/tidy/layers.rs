@@ -30,6 +30,7 @@ enum Imports {
 use Imports::{All, Only};
 
 pub(super) const LAYERS: &[Layer] = &[
+    layer(FEATURES, Only(&[])),
     layer("quorate-stdx", Only(&[])),
     layer("quorate-resp", Only(&["quorate-stdx"])),
     layer("quorate-values", Only(&["quorate-resp", "quorate-stdx"])),
@@ -86,6 +87,9 @@ pub(super) const LAYERS: &[Layer] = &[
     layer("xtask", Only(&[])),
 ];
 
+/// It has no code, so every crate may depend on it.
+pub(super) const FEATURES: &str = "quorate-features";
+
 /// No crate may import these.
 const TOPS: &[&str] = &["quorate", "quorate-bench", "quorate-interop", "xtask"];
 
@@ -138,7 +142,7 @@ fn refused(layer: &Layer, target: &str, is_ours: bool, is_dev: bool) -> Option<S
         }
         let allowed = match layer.imports {
             All => true,
-            Only(allowed) => allowed.contains(&target),
+            Only(allowed) => allowed.contains(&target) || target == FEATURES,
         };
         return (!allowed).then(|| format!("{name} must not import {target} (xtask/src/tidy/layers.rs)"));
     }

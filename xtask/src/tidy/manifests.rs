@@ -3,6 +3,7 @@
 use toml::{Table, Value};
 
 use super::Findings;
+use super::layers::FEATURES;
 use super::source::Sources;
 use super::tree::Tree;
 
@@ -20,7 +21,8 @@ pub(super) fn check(tree: &Tree, sources: &Sources<'_>, found: &mut Findings) {
             if dependency.get("workspace") != Some(&Value::Boolean(true)) {
                 found.push(path, line, format!("{name} must be inherited from the workspace (workspace = true)"));
             }
-            if !is_named(sources, directory, &name.replace('-', "_")) {
+            let is_for_features = name == FEATURES || directory == "crates/features/";
+            if !is_for_features && !is_named(sources, directory, &name.replace('-', "_")) {
                 found.push(path, line, format!("{name} is not used below {directory}"));
             }
             used.push(name.clone());

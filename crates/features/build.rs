@@ -1,0 +1,3 @@
+//! Does nothing. Cargo only applies the features of build dependencies if a package has a build script.
+
+fn main() {}
