@@ -12,8 +12,8 @@ use std::sync::OnceLock;
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use quick_junit::{Report, TestCaseStatus};
 
-use crate::bench::counts::{self, Comparison};
 use crate::workspace::{self, cargo};
 use crate::{compat, peers, tidy};
 
@@ -232,35 +232,13 @@ fn read_libtest(line: &str, tally: &mut Tally) {
 
 /// Counts the tests in nextest's report, which includes the output of tests that passed.
 fn read_junit(text: &str) -> Result<Tally> {
-    let head =
-        text.split_once("<testsuites ").and_then(|(_, rest)| rest.split_once('>')).context("found no <testsuites>")?.0;
-    let number = |name: &str| -> Result<usize> {
-        let value = head.split_once(&format!(" {name}=\"")).and_then(|(_, rest)| rest.split_once('"'));
-        value.and_then(|(value, _)| value.parse().ok()).with_context(|| format!("found no number {name} in {head}"))
-    };
-    let failed = number("failures")? + number("errors")?;
-    let mut skipped: Vec<String> =
-        text.lines().filter_map(|line| Some(unescaped(&line[line.find("SKIPPED ")?..]))).collect();
-    skipped.extend(flaky(text));
-    skipped.sort();
-    skipped.dedup();
-    Ok(Tally { passed: number("tests")? - failed, failed, skipped })
-}
-
-/// A line for each test that failed first and passed at a later try.
-fn flaky(text: &str) -> Vec<String> {
-    let cases = text.split("<testcase ").skip(1).filter(|case| case.contains("<flakyFailure"));
-    let name = |case: &str| {
-        case.split_once("name=\"").and_then(|(_, rest)| rest.split_once('"')).map(|(name, _)| unescaped(name))
-    };
-    cases.filter_map(name).map(|name| format!("FLAKY {name}: failed first, and passed on a retry")).collect()
-}
-
-/// Text from XML, up to the next tag.
-fn unescaped(text: &str) -> String {
-    let text = text.split_once('<').map_or(text, |(text, _)| text);
-    let entities = [("&lt;", "<"), ("&gt;", ">"), ("&quot;", "\""), ("&apos;", "'"), ("&#39;", "'"), ("&amp;", "&")];
-    entities.iter().fold(text.to_owned(), |text, (entity, character)| text.replace(entity, character))
+    let mut tally = Tally::default();
+    for case in Report::deserialize_from_str(text)?.test_suites.iter().flat_map(|suite| &suite.test_cases) {
+        tally.add(Tally::of(matches!(case.status, TestCaseStatus::Success { .. })));
+        let lines = case.system_out.iter().flat_map(|text| text.lines());
+        tally.skipped.extend(lines.filter(|line| line.starts_with("SKIPPED ")).map(str::to_owned));
+    }
+    Ok(tally)
 }
 
 fn check_licences() -> Result<Tally> {
@@ -290,13 +268,13 @@ fn run_suite() -> Result<Tally> {
 
 /// Builds the server as the tests need it, and returns its path. Clippy's compiler makes slower code than rustc, so only its builds
 /// can be compared with each other.
-pub(crate) fn build_server() -> Result<PathBuf> {
+pub(crate) fn build() -> Result<PathBuf> {
     if CLIPPY_DRIVER.get().is_none() {
         run_clippy()?;
     }
     ensure!(CLIPPY_DRIVER.get().is_some(), "clippy has not built the server");
     ensure!(builder().args(EVERYTHING).status()?.success(), "the build of the server failed");
-    Ok(workspace::built(&workspace::metadata()?)?.join("debug/quorate"))
+    Ok(workspace::built(&workspace::metadata()?)?.join("debug"))
 }
 
 /// Compares the instructions per request with those in the repository.
@@ -304,15 +282,7 @@ fn compare_instructions() -> Result<Tally> {
     if CLIPPY_DRIVER.get().is_none() {
         return Ok(Tally::skipped("SKIPPED instructions: clippy has not built the server".to_owned()));
     }
-    let Comparison { steady, grown, skipped } = counts::compare(&build_server()?)?;
-    let skipped: Vec<String> = skipped.into_iter().map(|reason| format!("SKIPPED {reason}")).collect();
-    for line in skipped.iter().chain(&grown) {
-        println!("{line}");
-    }
-    if !grown.is_empty() {
-        println!("If requests have to cost more, accept that with {}", counts::COMMAND);
-    }
-    Ok(Tally { passed: steady, failed: grown.len(), skipped })
+    checked(Command::new(build()?.join("quorate-bench")).arg("counts"))
 }
 
 #[cfg(test)]
@@ -332,18 +302,5 @@ mod tests {
         }
         let skipped = vec!["SKIPPED interop: no redis-server".to_owned()];
         assert_eq!(tally, Tally { passed: 5, failed: 1, skipped });
-    }
-
-    #[test]
-    fn the_report_of_nextest_is_counted() {
-        let text = "<?xml version=\"1.0\"?>\n<testsuites name=\"run\" tests=\"7\" failures=\"1\" errors=\"1\" uuid=\"x\">\n\
-            <system-out>running\nSKIPPED interop: it&apos;s &lt;old&gt;</system-out>\n\
-            SKIPPED interop: it&apos;s &lt;old&gt;\n\
-            <testcase name=\"good\" classname=\"a\"></testcase>\n\
-            <testcase name=\"moody\" classname=\"a\"><flakyFailure></flakyFailure></testcase>\n</testsuites>";
-        let flaky = "FLAKY moody: failed first, and passed on a retry".to_owned();
-        let skipped = vec![flaky, "SKIPPED interop: it's <old>".to_owned()];
-        assert_eq!(read_junit(text).unwrap(), Tally { passed: 5, failed: 2, skipped });
-        assert!(read_junit("<testsuites>").is_err());
     }
 }
