@@ -55,11 +55,16 @@ impl Client {
 
     /// Waits for the next reply or out-of-band message.
     pub fn receive(&mut self) -> io::Result<Reply> {
+        self.receive_with_bytes().map(|(reply, _)| reply)
+    }
+
+    /// Like [`Client::receive`], and also returns the reply as it was sent.
+    pub fn receive_with_bytes(&mut self) -> io::Result<(Reply, &[u8])> {
         loop {
             let parsed = parse_reply(&self.input[self.at..]);
             if let Some((reply, length)) = parsed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
                 self.at += length;
-                return Ok(reply);
+                return Ok((reply, &self.input[self.at - length..self.at]));
             }
             self.input.drain(..self.at);
             self.at = 0;
