@@ -11,25 +11,25 @@ use std::time::Duration;
 use quorate_stdx::{Machine, Mono, Now, Rng};
 
 use crate::balance::Balance;
+use crate::bus::links::Inbound;
 use crate::config::Config;
-use crate::election::Election;
 use crate::event::Event;
-use crate::export::SlotExport;
-use crate::fitness::Fitness;
-use crate::identity::Membership;
-use crate::import::{Claimed, SlotImport};
+use crate::failover::election::Election;
+use crate::failover::fitness::Fitness;
+use crate::failover::isolation::Isolation;
+use crate::failover::manual::Manual;
 use crate::interface::{Input, LinkId, Output, ReplicaStatus, Timer};
-use crate::isolation::Isolation;
-use crate::joining::Joining;
-use crate::links::Inbound;
-use crate::manual::Manual;
-use crate::map::Map;
+use crate::membership::identity::Membership;
+use crate::membership::joining::Joining;
 use crate::node::{Address, Node, Role};
 use crate::nodes::{Count, Nodes};
 use crate::nodes_conf::NodesConf;
-use crate::reshard::Reshard;
+use crate::slots::export::SlotExport;
+use crate::slots::import::{Claimed, SlotImport};
+use crate::slots::map::Map;
+use crate::slots::reshard::Reshard;
+use crate::slots::transfer::{Ended, TransferId};
 use crate::state::State;
-use crate::transfer::{Ended, TransferId};
 use crate::{DataOrigin, Epoch, NodeId, SavedNode, ShardId, Slots, text};
 
 /// Tick interval while anything is under way.
@@ -151,7 +151,7 @@ impl Cluster {
             isolation: Isolation::default(),
             balance: Balance::new(saved.balance, now.mono),
             next_tick: now.mono + TICK,
-            next_question: now.mono + crate::links::QUESTION_PERIOD,
+            next_question: now.mono + crate::bus::links::QUESTION_PERIOD,
             counts: crate::view::Counts::default(),
             is_conf_dirty: true,
             has_news: false,

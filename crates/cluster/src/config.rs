@@ -31,7 +31,7 @@ pub struct Config {
     /// `tls-cluster`: the nodes use TLS among themselves, so the first port of each is the one for TLS.
     pub encrypted: bool,
     /// `cluster-secret` is set. The driver seals packets with it, and reports by
-    /// [`proof`](crate::packet::Identity::proof) whether a sender knows it.
+    /// [`proof`](crate::bus::packet::Identity::proof) whether a sender knows it.
     pub has_secret: bool,
     /// Number of words in `cluster-join`. The driver resolves them for [`crate::Output::FindSeeds`]. With 0, this node
     /// waits for an operator to join it to others.

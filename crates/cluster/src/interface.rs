@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use quorate_stdx::Mono;
 
+use crate::bus::packet::{Packet, Published};
 use crate::config::Config;
 use crate::event::Event;
-use crate::export::ExportNews;
-use crate::map::Map;
 use crate::nodes_conf::NodesConf;
 use crate::orders::{Answer, Order, OrderId};
-use crate::packet::{Packet, Published};
-use crate::transfer::TransferId;
+use crate::slots::export::ExportNews;
+use crate::slots::map::Map;
+use crate::slots::transfer::TransferId;
 use crate::{Address, Epoch, Measure, NodeId, NodeLoad, SlotStates, Slots};
 
 /// A link of the cluster bus.

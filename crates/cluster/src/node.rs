@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Now};
 
-use crate::founding::Pledge;
-use crate::packet::{Extension, Gossip, Identity};
+use crate::bus::packet::{Extension, Gossip, Identity};
+use crate::membership::founding::Pledge;
 use crate::{Epoch, LinkId, NodeFlags, NodeId, SavedNode, ShardId, Slots};
 
 /// The address and the ports of a node.

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use quorate_stdx::Mono;
 
-use crate::map::NodeEndpoint;
 use crate::node::{Health, Node};
+use crate::slots::map::NodeEndpoint;
 use crate::{NodeId, SLOTS, Slots};
 
 /// Stands for the index of an owner if no node has the slot.

@@ -20,7 +20,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use crate::balance::SavedBalance;
-use crate::founding::Pledge;
+use crate::membership::founding::Pledge;
 use crate::{ClientAddress, ClusterId, Epoch, NodeFlags, NodeId, Reach, SLOTS, ShardId, Slots, TransferId, text};
 
 /// The content of nodes.conf.

@@ -4,10 +4,10 @@ mod slots;
 
 use std::time::Duration;
 
+use crate::bus::packet::Heartbeat;
 use crate::cluster::Cluster;
 use crate::interface::Output;
 use crate::node::{Address, Contact, Role};
-use crate::packet::Heartbeat;
 use crate::{Epoch, NodeId, ShardId, Slots, Steering, TransferId};
 
 /// How long a forgotten node may not come back.
@@ -231,16 +231,16 @@ impl Cluster {
         }
         self.assign_slots(&Slots::all(), None);
         self.end_manual();
-        self.election = crate::election::Election::default();
+        self.election = crate::failover::election::Election::default();
         let others: Vec<NodeId> = self.nodes.iter().map(|node| node.id).filter(|id| *id != self.me).collect();
         for id in others {
             self.remove_node(id);
         }
         self.migrating.clear();
         self.importing.clear();
-        self.membership = crate::identity::Membership::default();
+        self.membership = crate::membership::identity::Membership::default();
         self.myself_mut().has_seat = false;
-        self.joining = crate::joining::Joining::dismissed();
+        self.joining = crate::membership::joining::Joining::dismissed();
         self.balance = crate::balance::Balance::new(crate::balance::SavedBalance::default(), self.now.mono);
         let shard = ShardId::random(&mut self.rng);
         self.myself_mut().shard = Some(shard);

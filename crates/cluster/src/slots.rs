@@ -1,5 +1,13 @@
 //! Sets of hash slots: one bit for each of the 16384 slots, as the bus carries them.
 
+pub(crate) mod claims;
+pub(crate) mod export;
+pub(crate) mod import;
+pub(crate) mod map;
+pub(crate) mod reshard;
+pub(crate) mod slot_states;
+pub(crate) mod transfer;
+
 use std::sync::Arc;
 
 /// Number of hash slots.

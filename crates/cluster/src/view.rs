@@ -2,10 +2,10 @@
 
 use quorate_stdx::Now;
 
+use crate::bus::packet::Body;
 use crate::cluster::Cluster;
 use crate::interface::LinkId;
 use crate::node::{Address, ClientAddress, Health, Node};
-use crate::packet::Body;
 use crate::{ClusterId, Epoch, NodeFlags, NodeId, NodesConf, SavedNode, ShardId, Slots};
 
 /// Numbers of packets by type.

@@ -26,8 +26,8 @@ pub mod slowlog;
 pub mod sync_set;
 pub mod transactions;
 
-use crate::data::call::Cx;
-pub use crate::data::table::Entry;
+use crate::data::request::call::Cx;
+pub use crate::data::request::table::Entry;
 
 /// All commands that need the server.
 pub fn table() -> Vec<Entry> {

@@ -3,9 +3,12 @@
 use std::any::Any;
 use std::process::ExitCode;
 
-use quorate_server::command_line::{self, Invocation};
-use quorate_server::data::allocator::Jemalloc;
-use quorate_server::{log, persist, server::unix_now, start};
+use quorate_server::control::server::unix_now;
+use quorate_server::os::allocator::Jemalloc;
+use quorate_server::os::log;
+use quorate_server::persist;
+use quorate_server::program::command_line::{self, Invocation};
+use quorate_server::program::start;
 
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
@@ -29,7 +32,7 @@ static ALLOCATOR_SETTINGS: &[u8; 135] = b"thp:always,metadata_thp:auto,dirty_dec
 const OUTPUT_CLOSED: u8 = 141;
 
 fn main() -> ExitCode {
-    quorate_server::data::table::set_server_commands(quorate_server::admin::table());
+    quorate_server::data::request::table::set_server_commands(quorate_server::admin::table());
     let arguments: Vec<Vec<u8>> = std::env::args_os().map(std::os::unix::ffi::OsStringExt::into_vec).collect();
     let invocation = command_line::read(&arguments);
     match invocation {
@@ -60,7 +63,7 @@ fn run(invocation: Invocation) -> ExitCode {
         Invocation::Lock(words) => quorate_lock::run(&words),
         Invocation::Cluster(words) => quorate_operator::run(&words),
         Invocation::View(command, words) => quorate_view::run(&command, &words),
-        Invocation::Manual(folder) => match quorate_server::manual::write_pages(&folder) {
+        Invocation::Manual(folder) => match quorate_server::program::manual::write_pages(&folder) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 eprintln!("quorate manual: can't write to {}: {error}", folder.display());

@@ -39,7 +39,7 @@ use quorate_stdx::UnixMs;
 pub use load::{LoadError, Loaded, load};
 pub use save::Snapshot;
 
-use crate::server::{Server, unix_now};
+use crate::control::server::{Server, unix_now};
 
 /// The path of the RDB file. It is relative to `dir`, the process's working directory.
 pub(crate) fn path(config: &Config) -> PathBuf {

@@ -51,19 +51,19 @@ mod tests {
     fn an_import_of_the_commands_from_below_is_found() {
         let text = "//! x\nuse crate::{admin::slowlog, data};\nfn f() {\n    crate::sentinel::run();\n}\n";
         assert_eq!(
-            places("crates/server/src/data/call.rs", text),
-            ["crates/server/src/data/call.rs:2", "crates/server/src/data/call.rs:4"]
+            places("crates/server/src/data/request/call.rs", text),
+            ["crates/server/src/data/request/call.rs:2", "crates/server/src/data/request/call.rs:4"]
         );
-        assert_eq!(places("crates/server/src/users.rs", text).len(), 2);
+        assert_eq!(places("crates/server/src/data/clients/users.rs", text).len(), 2);
     }
 
     #[test]
     fn commands_programs_and_tests_may_import_them() {
         let text = "//! x\nuse crate::admin::slowlog;\n";
         assert!(places("crates/server/src/admin/info.rs", text).is_empty());
-        assert!(places("crates/server/src/start.rs", text).is_empty());
+        assert!(places("crates/server/src/program/start.rs", text).is_empty());
         assert!(places("crates/cluster/src/a.rs", text).is_empty());
         let text = "//! x\n#[cfg(test)]\nfn commands() {\n    crate::admin::table();\n}\n";
-        assert!(places("crates/server/src/data/table.rs", text).is_empty());
+        assert!(places("crates/server/src/data/request/table.rs", text).is_empty());
     }
 }

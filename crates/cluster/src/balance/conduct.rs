@@ -9,11 +9,11 @@ use super::change::{Change, ChangeKind, Measure, SavedBalance, Steering};
 use super::message::{Message, Report};
 use super::plan::{self, Table};
 use super::{BalanceSettings, Known, NodeLoad, Own, Scene, choice};
+use crate::bus::packet::Body;
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::interface::Output;
 use crate::node::Node;
-use crate::packet::Body;
 use crate::{Answer, NodeId, Order, SLOTS, Slots};
 
 /// A new replica may take this long for its data before other changes go on.

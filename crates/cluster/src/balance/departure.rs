@@ -48,7 +48,7 @@ mod tests {
     use quorate_stdx::{Mono, Now, Rng, UnixMs};
 
     use super::*;
-    use crate::packet::Identity;
+    use crate::bus::packet::Identity;
     use crate::{Config, NodeFlags, NodesConf, SavedNode, Slots};
 
     const NOW: Now = Now { mono: Mono(10_000_000), unix: UnixMs(1_700_000_000_000) };

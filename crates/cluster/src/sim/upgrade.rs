@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::swarm::Swarm;
 use super::world::{Fault, World};
-use crate::packet::Packet;
+use crate::bus::packet::Packet;
 
 /// Duration of a partition during the upgrade.
 const CUT_OFF: Duration = Duration::from_secs(5);

@@ -17,8 +17,8 @@ use super::isolation::Ledger;
 use super::joining::Sites;
 use super::keys::{Keys, Sync};
 use super::transfers::{Export, Parcel, Party};
-use crate::export::TAKEN_BACK;
-use crate::packet::{Body, Packet};
+use crate::bus::packet::{Body, Packet};
+use crate::slots::export::TAKEN_BACK;
 use crate::{
     Announce, Answer, CloseReason, Cluster, Config, Epoch, Event, Input, LinkId, Map, MemberEvent, NodeId, NodeLoad,
     NodesConf, Order, OrderId, Output, TransferId,

@@ -5,8 +5,8 @@
 //!
 //! | list | source |
 //! | --- | --- |
-//! | `flags.txt` | the clap definitions in `demo`, `lock`, `operator`, `tls`, `view` and `server/src/manual.rs` |
-//! | `programs.txt` | `server/src/command_line.rs` |
+//! | `flags.txt` | the clap definitions in `demo`, `lock`, `operator`, `tls`, `view` and `server/src/program/manual.rs` |
+//! | `programs.txt` | `server/src/program/command_line.rs` |
 //! | `directives.txt` | the names and aliases in the tables of `config/src/directives/` |
 //! | `server.conf`, `sentinel.conf` | other directives, with harmless values: `config/src/parse.rs`, `sentinel/src/saved.rs` |
 //! | `commands.txt` | `commands/src/table.rs`, `RUNS` in `server/src/admin/`, and the help of DEBUG |
@@ -14,7 +14,7 @@
 //! | `info.txt` | `server/src/admin/info/` and `server/src/sentinel/commands/info.rs` |
 //! | `metrics.txt` | `view/src/metrics.rs` and `view/src/metrics/table.rs` |
 //! | `routes.txt` | `view/src/metrics/endpoint.rs`, `view/src/dashboard/http.rs`, and the files that `index.html` loads |
-//! | `json.txt` | `view/src/json.rs`, `view/src/dashboard/`, `operator/src/report.rs` and `server/src/log.rs` |
+//! | `json.txt` | `view/src/json.rs`, `view/src/dashboard/`, `operator/src/report.rs` and `server/src/os/log.rs` |
 //!
 //! Names that need another setup are left to other tests: the TLS listener in INFO to `tls.rs`, the INFO of a shutdown
 //! to Redis' own suite, the option `--sentinel` to `demo.rs`, plans and jobs of the dashboard to `dashboard.rs`, and

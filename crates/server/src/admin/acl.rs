@@ -6,9 +6,9 @@ pub(crate) mod show;
 use quorate_acl::Catalog;
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
-use crate::data::call::Cx;
-use crate::data::dispatch::bad_subcommand;
-use crate::data::table::{ServerRun, table};
+use crate::data::request::call::Cx;
+use crate::data::request::dispatch::bad_subcommand;
+use crate::data::request::table::{ServerRun, table};
 
 const TELLS: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE);
 const HELPS: Flags = Flags::LOADING.and(Flags::STALE);

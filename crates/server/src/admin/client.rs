@@ -9,10 +9,10 @@ pub mod tracking;
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
 use crate::control::observers;
-use crate::data::call::Cx;
-use crate::data::client::{ReplyMode, Session};
-use crate::data::client_list::{describe, is_printable};
-use crate::data::table::ServerRun;
+use crate::data::clients::client::{ReplyMode, Session};
+use crate::data::clients::client_list::{describe, is_printable};
+use crate::data::request::call::Cx;
+use crate::data::request::table::ServerRun;
 
 const OWN: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE);
 const OTHERS: Flags = OWN.and(Flags::ADMIN).and(Flags::EXCLUSIVE);

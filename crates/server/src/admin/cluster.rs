@@ -14,8 +14,8 @@ mod stats;
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
 use crate::control::cluster::Node;
-use crate::data::call::Cx;
-use crate::server::Server;
+use crate::control::server::Server;
+use crate::data::request::call::Cx;
 
 const LOOK: Flags = Flags::LOADING.and(Flags::STALE);
 const ORDER: Flags = Flags::ADMIN.and(Flags::STALE).and(Flags::NO_ASYNC_LOADING).and(Flags::EXCLUSIVE);

@@ -7,8 +7,8 @@ mod modules;
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Indices, Keys, Outcome, Run, Spec, categories};
 use quorate_values::{Case, glob_matches};
 
-use crate::data::call::Cx;
-use crate::data::table::{Command, ServerRun, table};
+use crate::data::request::call::Cx;
+use crate::data::request::table::{Command, ServerRun, table};
 
 const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE).and(Flags::SENTINEL);
 

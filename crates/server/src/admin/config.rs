@@ -3,15 +3,15 @@
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 use quorate_config::{Change, Conditions, Mode, Scope, Source};
 
-use crate::apply;
-use crate::data::call::Cx;
-use crate::data::client_memory;
-use crate::data::table::ServerRun;
-use crate::data::tracking;
-use crate::log;
-use crate::process::plain;
-use crate::server::{Loading, Server};
-use crate::users;
+use crate::control::apply;
+use crate::control::server::{Loading, Server};
+use crate::data::clients::client_memory;
+use crate::data::clients::users;
+use crate::data::push::tracking;
+use crate::data::request::call::Cx;
+use crate::data::request::table::ServerRun;
+use crate::os::log;
+use crate::os::process::plain;
 
 const ANYTIME: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE);
 const HELPS: Flags = Flags::LOADING.and(Flags::STALE);

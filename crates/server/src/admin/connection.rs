@@ -6,11 +6,11 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome,
 use quorate_keyspace::Db;
 use quorate_resp::Protocol;
 
-use crate::data::call::Cx;
-use crate::data::client::{Closing, Kind, ReplyMode};
-use crate::data::client_list::is_printable;
-use crate::data::guard;
-use crate::data::pubsub;
+use crate::data::clients::client::{Closing, Kind, ReplyMode};
+use crate::data::clients::client_list::is_printable;
+use crate::data::push::pubsub;
+use crate::data::request::call::Cx;
+use crate::data::request::guard;
 
 const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE).and(Flags::FAST);
 const FIRST: Flags = ANYTIME.and(Flags::NO_SCRIPT).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
@@ -170,7 +170,7 @@ fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Writes the reply of HELLO.
 fn greet(cx: &mut Cx<'_, '_>) {
-    let is_replica = matches!(cx.local.published.role, crate::server::Role::Replica(_));
+    let is_replica = matches!(cx.local.published.role, crate::control::server::Role::Replica(_));
     let (id, protocol) = (cx.client.id.0, cx.session.protocol);
     let mode: &[u8] = if cx.server.node().is_some() { b"cluster" } else { b"standalone" };
     let config = cx.server.config.load();

@@ -15,13 +15,13 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 use quorate_replication::Order;
 use quorate_values::{Case, glob_matches, parse_double, parse_i64};
 
-use crate::data::allocator;
-use crate::data::call::Cx;
-use crate::data::dispatch::bad_subcommand;
-use crate::data::gates;
-pub use crate::data::gates::DEBUG_NOT_ALLOWED as NOT_ALLOWED;
-use crate::log;
-use crate::partition::{self, Peer};
+use crate::data::request::call::Cx;
+use crate::data::request::dispatch::bad_subcommand;
+use crate::data::request::gates;
+pub use crate::data::request::gates::DEBUG_NOT_ALLOWED as NOT_ALLOWED;
+use crate::os::allocator;
+use crate::os::log;
+use crate::os::partition::{self, Peer};
 
 pub static DEBUG: Spec = Spec {
     name: "debug",
@@ -123,7 +123,7 @@ fn drop_from(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let peers: Option<Vec<Peer>> = (2..args.len()).map(|index| Peer::parse(args.at(index))).collect();
     let peers = peers.ok_or(CommandError::text("ERR invalid peer: use <IPv4 address> or <IPv4 address>:<port>"))?;
     partition::drop_from(&peers)
-        .map_err(|error| CommandError::Bytes(format!("ERR {}", crate::process::plain(&error)).into_bytes()))?;
+        .map_err(|error| CommandError::Bytes(format!("ERR {}", crate::os::process::plain(&error)).into_bytes()))?;
     log::warning(&format!("DEBUG DROP-FROM: dropping all data from {} peers", peers.len()));
     cx.reply().ok();
     Ok(())

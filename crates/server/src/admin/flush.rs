@@ -6,7 +6,7 @@
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
 use quorate_keyspace::{Db, Flushed, SlotSet};
 
-use crate::data::call::{Cx, log_notices};
+use crate::data::request::call::{Cx, log_notices};
 
 const FLUSHING: Spec = Spec {
     group: Group::Server,

@@ -10,11 +10,11 @@ use quorate_scripting::Library;
 use quorate_values::{Case, glob_matches};
 
 use crate::admin::script::{self, Program};
-use crate::data::call::Cx;
-use crate::data::dispatch::bad_subcommand;
-use crate::data::functions::{Reader, Shelf, Taken, options};
+use crate::data::request::call::Cx;
+use crate::data::request::dispatch::bad_subcommand;
+use crate::data::request::table::ServerRun;
 use crate::data::scripts::Kind;
-use crate::data::table::ServerRun;
+use crate::data::scripts::functions::{Reader, Shelf, Taken, options};
 
 const fn calling(name: &'static str, reads_only: bool, summary: &'static str) -> Spec {
     Spec { name, since: "7.0.0", summary, ..script::running(reads_only) }

@@ -20,9 +20,9 @@ pub use replication::replication;
 pub(crate) use server::{Identity, identity, listeners};
 pub(crate) use stats::{denials, kilobytes};
 
-use crate::data::call::Cx;
-use crate::process;
-use crate::server::Server;
+use crate::control::server::Server;
+use crate::data::request::call::Cx;
+use crate::os::process;
 
 /// INFO [section ...]
 pub static INFO: Spec = Spec {

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
-use crate::data::call::Cx;
-use crate::data::histogram::Sum;
-use crate::data::latency::{Sample, Series};
-use crate::data::table::{Command, table};
-use crate::server::{Server, unix_now};
+use crate::control::server::{Server, unix_now};
+use crate::data::request::call::Cx;
+use crate::data::request::table::{Command, table};
+use crate::data::stats::histogram::Sum;
+use crate::data::stats::latency::{Sample, Series};
 
 const ASKING: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE);
 
@@ -268,7 +268,7 @@ fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::latency::MOST_SAMPLES;
+    use crate::data::stats::latency::MOST_SAMPLES;
 
     #[test]
     fn samples_of_one_second_become_their_worst_and_old_ones_go() {

@@ -9,9 +9,9 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 use quorate_replication::lease::{Confirmation, Input};
 use quorate_stdx::{Mono, ReplId};
 
-use crate::data::call::Cx;
-use crate::data::table::ServerRun;
-use crate::server::Server;
+use crate::control::server::Server;
+use crate::data::request::call::Cx;
+use crate::data::request::table::ServerRun;
 
 const ANYTIME: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST);
 

@@ -2,7 +2,7 @@
 
 use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec};
 
-use crate::data::call::Cx;
+use crate::data::request::call::Cx;
 
 /// LOLWUT [VERSION version] [voters]
 pub static LOLWUT: Spec = Spec {

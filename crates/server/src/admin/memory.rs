@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use quorate_commands::{Access, Args, Arity, CommandError, Flags, Group, Keys, Outcome, Run, Spec};
 use quorate_keyspace::Db;
 
-use crate::data::allocator::{self, Allocator};
-use crate::data::call::Cx;
+use crate::data::request::call::Cx;
+use crate::os::allocator::{self, Allocator};
 
 const fn sub(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
     Spec { name, group: Group::Server, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK }
@@ -127,7 +127,7 @@ fn report(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let memory = Allocator::sample();
     let process = resident_set();
     let server = cx.server;
-    let clients = server.clients.lock().len() as u64 * size_of::<crate::data::client::Session>() as u64;
+    let clients = server.clients.lock().len() as u64 * size_of::<crate::data::clients::client::Session>() as u64;
     let scripts = server.scripts.bytes() + server.scripts.vm_bytes();
     let functions = server.libraries.shelf().bytes() + server.scripts.function_vm_bytes();
     let backlog = server.replog.heap_bytes() as u64;

@@ -19,9 +19,9 @@ use quorate_formats::rdb::{Version, WriteOptions};
 use quorate_keyspace::{Db, KeyView, SlotSet};
 use quorate_stdx::UnixMs;
 
-use crate::data::call::{self, Cx, Local};
-use crate::data::own_expiries;
-use crate::data::secrets::{FIRST_MIGRATE_OPTION, credentials_len};
+use crate::data::memory::own_expiries;
+use crate::data::request::call::{self, Cx, Local};
+use crate::data::stats::secrets::{FIRST_MIGRATE_OPTION, credentials_len};
 use link::{Broken, Link};
 
 /// MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password]

@@ -2,9 +2,9 @@
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
 
-use crate::data::call::Cx;
-use crate::data::client::Kind;
-use crate::data::pubsub::Listener;
+use crate::data::clients::client::Kind;
+use crate::data::push::pubsub::Listener;
+use crate::data::request::call::Cx;
 
 pub static MONITOR: Spec = Spec {
     name: "monitor",

@@ -10,14 +10,14 @@ use quorate_sentinel::hello::{self, CHANNEL, Hello};
 
 use crate::admin::{info, lease, replication, script};
 use crate::control::observers::{Asked, refuse};
-use crate::data::dispatch::resolve;
-use crate::data::gates::refuse_write;
-use crate::data::guard;
+use crate::control::server::{Loading, Role, Server};
+use crate::data::request::dispatch::resolve;
+use crate::data::request::gates::refuse_write;
+use crate::data::request::guard;
+use crate::data::request::table::Command;
 use crate::data::scripts::Kind;
 use crate::data::stats::Verdict;
-use crate::data::table::Command;
-use crate::data::ticks::nanos;
-use crate::server::{Loading, Role, Server};
+use crate::os::ticks::nanos;
 
 /// Answers a request. Returns false, and does nothing, if a network thread has to run it.
 pub fn answer(asked: &Asked<'_>, args: Args<'_>, out: &mut Vec<u8>) -> bool {

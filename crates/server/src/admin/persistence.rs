@@ -2,7 +2,7 @@
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
 
-use crate::data::call::Cx;
+use crate::data::request::call::Cx;
 use crate::persist::aof::rewriter::Asked;
 
 const SAVING: Spec = Spec {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
 use quorate_config::{Saving, ShutdownOptions};
 
-use crate::data::call::Cx;
-use crate::data::client::Blocked;
-use crate::shutdown;
+use crate::control::shutdown;
+use crate::data::clients::client::Blocked;
+use crate::data::request::call::Cx;
 
 /// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [FAILOVER] [ABORT]
 pub static SHUTDOWN: Spec = Spec {

@@ -5,10 +5,10 @@ use quorate_sentinel::hello::CHANNEL;
 use quorate_values::{Case, glob_matches};
 
 use crate::admin::observed;
-use crate::data::call::Cx;
-use crate::data::client::Session;
-use crate::data::dispatch::bad_subcommand;
-use crate::data::pubsub::{Kind, Listener, names};
+use crate::data::clients::client::Session;
+use crate::data::push::pubsub::{Kind, Listener, names};
+use crate::data::request::call::Cx;
+use crate::data::request::dispatch::bad_subcommand;
 
 const SUBSCRIBING: Flags = Flags::PUBSUB.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE);
 const PUBLISHING: Flags =

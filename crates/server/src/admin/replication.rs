@@ -15,11 +15,11 @@ use quorate_replication::{
 };
 use quorate_resp::ReplyWriter;
 
-use crate::data::call::Cx;
-use crate::data::client::{Blocked, Kind, Peer};
-use crate::data::replicas::Link;
+use crate::control::server::{Role, Server};
+use crate::data::clients::client::{Blocked, Kind, Peer};
+use crate::data::replication::replicas::Link;
+use crate::data::request::call::Cx;
 use crate::persist::aof::Phase;
-use crate::server::{Role, Server};
 
 const ORDER: Flags =
     Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::STALE).and(Flags::EXCLUSIVE).and(Flags::NO_ASYNC_LOADING);
@@ -181,7 +181,7 @@ fn psync(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let words = args.words();
     let Some(psync) = Psync::parse(words[1], words[2], &words[3..]) else {
         let addr = cx.session.peer.remote();
-        crate::log::warning(&format!("Replica {addr} asks for synchronization but with a wrong offset"));
+        crate::os::log::warning(&format!("Replica {addr} asks for synchronization but with a wrong offset"));
         return Err(CommandError::text("ERR value is not an integer or out of range"));
     };
     synchronise(cx, Asks::Psync(psync))

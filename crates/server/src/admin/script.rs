@@ -8,14 +8,14 @@ use quorate_commands::{
 use quorate_keyspace::SlotSet;
 use quorate_scripting::{Call, Flags as Declared, Outcome as End, ScriptId};
 
-use crate::data::blocked;
-use crate::data::call::{Access, After, Cx, log_total};
-use crate::data::functions::options;
-use crate::data::script_host::{Keys, Own, Rules, ScriptHost};
+use crate::control::server::{Role, Server};
+use crate::data::request::blocked;
+use crate::data::request::call::{Access, After, Cx, log_total};
+use crate::data::request::table::ServerRun;
 pub(super) use crate::data::scripts::Program;
+use crate::data::scripts::functions::options;
+use crate::data::scripts::script_host::{Keys, Own, Rules, ScriptHost};
 use crate::data::scripts::{Interpreter, Kill, Kind};
-use crate::data::table::ServerRun;
-use crate::server::{Role, Server};
 
 const RUNNING: Flags = Flags::NO_SCRIPT.and(Flags::STALE).and(Flags::SKIP_MONITOR).and(Flags::MOVABLE_KEYS);
 
@@ -346,7 +346,7 @@ pub fn end(server: &Server, kind: Kind) -> Outcome {
 
 fn debug(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.is(2, "YES") || args.is(2, "SYNC") {
-        crate::log::warning("SCRIPT DEBUG has no effect: there is no debugger, so scripts run without stops");
+        crate::os::log::warning("SCRIPT DEBUG has no effect: there is no debugger, so scripts run without stops");
     } else if !args.is(2, "NO") {
         return Err(CommandError::text("ERR Use SCRIPT DEBUG YES/SYNC/NO"));
     }

@@ -2,9 +2,9 @@
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
-use crate::data::call::Cx;
-use crate::data::dispatch::bad_subcommand;
-use crate::data::slowlog::Entry;
+use crate::data::request::call::Cx;
+use crate::data::request::dispatch::bad_subcommand;
+use crate::data::stats::slowlog::Entry;
 
 const ASKING: Flags = Flags::ADMIN.and(Flags::LOADING).and(Flags::STALE);
 

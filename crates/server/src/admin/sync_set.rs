@@ -8,10 +8,10 @@ use quorate_resp::{Protocol, ReplyWriter};
 use quorate_syncset::Request;
 
 use crate::control::sync_set::{SyncSetThread, UNKNOWN_HOST, reason};
-use crate::data::call::Cx;
-use crate::data::client::Blocked;
-use crate::data::table::ServerRun;
-use crate::data::worker::Mail;
+use crate::data::clients::client::Blocked;
+use crate::data::clients::mail::Mail;
+use crate::data::request::call::Cx;
+use crate::data::request::table::ServerRun;
 
 const ANYTIME: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE).and(Flags::NO_MULTI);
 

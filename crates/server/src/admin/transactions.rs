@@ -9,18 +9,18 @@ use quorate_commands::{
 };
 use quorate_keyspace::SlotSet;
 
-use crate::data::blocked;
-use crate::data::call::{After, Cx, End, Job, gather_effects, log_notices, log_total, run_data, write_error};
-use crate::data::client::{Client, Queued, Session, Transaction};
-use crate::data::guard;
-use crate::data::monitors;
-use crate::data::nested::run_nested;
-use crate::data::slowlog;
+use crate::control::server::Server;
+use crate::data::clients::client::{Client, Queued, Session, Transaction};
+use crate::data::push::monitors;
+use crate::data::push::tracking;
+use crate::data::request::blocked;
+use crate::data::request::call::{After, Cx, End, Job, gather_effects, log_notices, log_total, run_data, write_error};
+use crate::data::request::guard;
+use crate::data::request::nested::run_nested;
+use crate::data::request::table::{Command, Runner};
 use crate::data::stats::Verdict;
-use crate::data::table::{Command, Runner};
-use crate::data::ticks::nanos;
-use crate::data::tracking;
-use crate::server::Server;
+use crate::data::stats::slowlog;
+use crate::os::ticks::nanos;
 
 const BASE: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST).and(Flags::ALLOW_BUSY);
 
@@ -149,7 +149,7 @@ fn unwatch(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 /// Ends the watching of all keys by this client.
 pub fn forget_watched(cx: &mut Cx<'_, '_>) {
     if let Some(watch) = cx.session.watch.take() {
-        crate::data::dispatch::unwatch(&watch, &mut cx.access, cx.scope);
+        crate::data::request::dispatch::unwatch(&watch, &mut cx.access, cx.scope);
     }
 }
 
@@ -283,7 +283,7 @@ fn denied(
 }
 
 /// Whether a watched key has changed, or expired since it was watched.
-fn has_changed(watch: &crate::data::client::Watch, view: &quorate_keyspace::KeyView<'_>) -> bool {
+fn has_changed(watch: &crate::data::clients::client::Watch, view: &quorate_keyspace::KeyView<'_>) -> bool {
     watch.flag.load(std::sync::atomic::Ordering::Acquire)
         || watch.keys.iter().any(|(db, key, was_expired)| {
             !was_expired && view.peek_raw(*db, key).is_some() && view.peek(*db, key).is_none()

@@ -42,13 +42,13 @@ use quorate_keyspace::{Db, Slot};
 use quorate_replication as replication;
 use quorate_stdx::{Machine as _, Mono, ReplId};
 
-use crate::data::maintenance::Event;
-use crate::data::redirect::Routing;
-use crate::data::sessions::Everyone;
-use crate::data::worker::Mail;
-use crate::log;
-use crate::published::Loading;
-use crate::server::{Role, Server};
+use crate::control::server::{Role, Server};
+use crate::data::clients::mail::Mail;
+use crate::data::clients::sessions::Everyone;
+use crate::data::published::Loading;
+use crate::data::push::maintenance::Event;
+use crate::data::request::route::Routing;
+use crate::os::log;
 
 pub use bus::start;
 pub use file::Saved;
@@ -248,7 +248,7 @@ impl Node {
             && let Some(routing) = &server.published().cluster
         {
             let is_elsewhere = |channel: &[u8]| !routing.map.is_held_here(Slot::of(channel).index() as u16);
-            crate::data::pubsub::end_shard_channels(server, everyone, is_elsewhere);
+            crate::data::push::pubsub::end_shard_channels(server, everyone, is_elsewhere);
         }
     }
 
@@ -292,7 +292,7 @@ impl Node {
                     server.maintenance.compare(server, before, &routing);
                 }
                 server.publish(|next| next.cluster = Some(routing));
-                crate::data::redirect::after_change(server);
+                crate::data::request::route::after_change(server);
                 if held_some {
                     server.mail_all(|| Mail::Resume);
                 }

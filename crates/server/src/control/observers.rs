@@ -14,7 +14,7 @@
 //! and the few parts of the session that the answers depend on. For any other request, the connection goes back to its
 //! network thread, which runs the request as usual. Afterwards the connection is set aside again.
 //!
-//! This thread also watches the data plane ([`super::progress`]). While the data plane hangs, PING returns an error.
+//! This thread also watches the data plane ([`crate::data::network::progress`]). While the data plane hangs, PING returns an error.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -32,12 +32,13 @@ use quorate_resp::{Limits, Parsed, Protocol, ReplyWriter, RequestParser};
 use quorate_stdx::ReplId;
 use smallvec::SmallVec;
 
-use crate::control::progress::{Pace, Progress};
-use crate::data::client::{Client, ClientId, Session, Socket};
-use crate::data::pubsub::Message;
+use crate::control::server::{Server, WorkerHandle};
+use crate::data::clients::client::{Client, ClientId, Session, Socket};
+use crate::data::clients::mail::Mail;
+use crate::data::network::progress::{Pace, Progress};
+use crate::data::network::worker::Worker;
+use crate::data::push::pubsub::Message;
 use crate::data::stats::Statistics;
-use crate::data::worker::{Mail, Worker};
-use crate::server::{Server, WorkerHandle};
 
 /// Identifies this thread where the number of a network thread is expected.
 pub const OBSERVERS: usize = usize::MAX;

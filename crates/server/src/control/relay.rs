@@ -1,4 +1,4 @@
-//! The relay connects clients of a former primary to the new one. `data/relay.rs` decides which clients.
+//! The relay connects clients of a former primary to the new one. `data/request/route/relay.rs` decides which clients.
 //!
 //! ```text
 //!   client ◄─── near ───► relay ◄─── far ───► new primary
@@ -32,11 +32,11 @@ use quorate_resp::{Protocol, Reply, encode_request, parse_reply};
 
 use self::exchange::Exchange;
 use crate::control::observers::Back;
-use crate::data::client::{Client, Session, Socket};
-use crate::data::worker::Mail;
-use crate::listen;
-use crate::log;
-use crate::server::Server;
+use crate::control::server::Server;
+use crate::data::clients::client::{Client, Session, Socket};
+use crate::data::clients::mail::Mail;
+use crate::data::network::listen;
+use crate::os::log;
 
 const WAKE: Token = Token(usize::MAX);
 /// Bytes to read at once.
@@ -533,8 +533,8 @@ mod tests {
     use std::os::unix::net::UnixStream;
 
     use super::*;
-    use crate::data::client::Peer;
-    use crate::data::sessions::Private;
+    use crate::data::clients::client::Peer;
+    use crate::data::clients::sessions::Private;
     use quorate_stdx::Mono;
 
     /// A socket of the relay, and its other end.

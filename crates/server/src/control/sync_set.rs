@@ -3,7 +3,7 @@
 //! ```text
 //!   our role, SYNCSET VOTE ───────────┐   inputs    ┌─────────┐  outputs  ┌─► sync-set.conf
 //!   replies of the voters (voters.rs) ┼────────────►│ machine │──────────►│   requests to voters
-//!   timers, the state of the data ────┘             └─────────┘           └─► data/settlement.rs
+//!   timers, the state of the data ────┘             └─────────┘           └─► data/replication/settlement.rs
 //! ```
 //!
 //! The machine asks for durable state before some outputs. If sync-set.conf can't be written, these outputs wait. So
@@ -33,11 +33,11 @@ use quorate_syncset::{
     Verdict, View,
 };
 
-use crate::data::client::ClientId;
-use crate::data::sessions::Everyone;
-use crate::data::worker::Mail;
-use crate::log;
-use crate::server::{Following, Loading, Role, Server};
+use crate::control::server::{Following, Loading, Role, Server};
+use crate::data::clients::client::ClientId;
+use crate::data::clients::mail::Mail;
+use crate::data::clients::sessions::Everyone;
+use crate::os::log;
 use voters::Voters;
 
 /// File in `dir`: our id, our votes and the newest membership.
@@ -142,7 +142,7 @@ fn read(path: &Path, seed: u64) -> (ReplId, Saved) {
     let known = match &text {
         Ok(text) => parse(&String::from_utf8_lossy(text)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(crate::process::plain(error)),
+        Err(error) => Err(crate::os::process::plain(error)),
     };
     let known = known.unwrap_or_else(|error| {
         log::warning(&format!("Can't read {}: {error}. This process votes as a new member", path.display()));
@@ -285,7 +285,7 @@ impl<'a> Driver<'a> {
             {
                 log::warning(&format!(
                     "Can't write {FILE}: {}. This server can't vote or lead until that works",
-                    crate::process::plain(&error)
+                    crate::os::process::plain(&error)
                 ));
                 self.blocked.push_front(output);
                 std::thread::sleep(RETRY);
@@ -345,7 +345,7 @@ impl<'a> Driver<'a> {
         let has_moved = |worker: usize| idles[worker] || self.steps.get(worker) != steps.get(worker);
         let view = server.control.view(server);
         let links = server.replicas.all();
-        let replica = |link: &Arc<crate::data::replicas::Link>| {
+        let replica = |link: &Arc<crate::data::replication::replicas::Link>| {
             let peer = view.replicas.iter().find(|peer| peer.id.0 == link.client.0)?;
             Some(Replica {
                 id: link.member?,
@@ -410,7 +410,7 @@ impl<'a> Driver<'a> {
         let view = self.machine.view();
         if self.server.settlement.set_shard(view.shard) {
             let config = self.server.config.load();
-            let settings = super::settings::of(&config, self.server.settlement.identity());
+            let settings = super::replication::settings::of(&config, self.server.settlement.identity());
             self.server.control.submit(self.server, replication::Input::Configure(Box::new(settings)));
         }
         self.thread.view.store(Some(Arc::new(view)));
@@ -441,7 +441,7 @@ fn witnesses_of(machine: &quorate_cluster::Cluster, uses_second_port: bool) -> V
 
 fn settings(server: &Server, id: ReplId) -> quorate_syncset::Config {
     let config = server.config.load();
-    let replication = super::settings::of(&config, None);
+    let replication = super::replication::settings::of(&config, None);
     let host = replication.announce_ip.unwrap_or_else(|| UNKNOWN_HOST.to_owned());
     let min_replicas = config.replication.min_sync_replicas as usize;
     quorate_syncset::Config { id, addr: Addr { host, port: replication.port }, min_replicas }

@@ -5,13 +5,19 @@
 //! memory is missing there: that of threads which don't report, and some that only the allocator's own statistics
 //! count. The upkeep thread samples this rest.
 
+pub mod defrag;
+pub mod evict;
+pub mod own_expiries;
+pub mod ttl_clock;
+pub mod upkeep;
+
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use tikv_jemalloc_ctl::thread;
 use tikv_jemalloc_ctl::thread::ThreadLocal;
 
-use crate::data::allocator::Allocator;
-use crate::data::tracking::Trackers;
+use crate::data::push::tracking::Trackers;
+use crate::os::allocator::Allocator;
 
 /// Change in a thread's memory after which it reports, bytes.
 const STEP: i64 = 1024;

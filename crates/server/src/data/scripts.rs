@@ -23,6 +23,10 @@
 //! empties the shared cache and increments its epoch. A thread whose interpreter has an older epoch drops everything it
 //! has compiled before it looks a script up.
 
+pub mod functions;
+pub mod script_flags;
+pub mod script_host;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
@@ -34,10 +38,10 @@ use quorate_scripting::{
     Call, Engine, Flags, Functions, Held, Host, LibraryError, LoadError, Options, Outcome, ScriptId,
 };
 
-use crate::data::functions::{Found, Libraries, LoadDeadline, Shelf};
+use crate::control::server::Server;
 use crate::data::memory::{Memory, Meter};
-use crate::data::tracking::Trackers;
-use crate::server::Server;
+use crate::data::push::tracking::Trackers;
+use crate::data::scripts::functions::{Found, Libraries, LoadDeadline, Shelf};
 
 /// Most old values to keep for a script, roughly, in bytes.
 pub const MOST_UNDO: usize = 32 << 10;

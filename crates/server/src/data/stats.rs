@@ -1,6 +1,12 @@
 //! The statistics of a thread: commands, their durations, errors. Only that thread writes them; INFO adds up those of
 //! all threads.
 
+pub mod histogram;
+pub mod latency;
+pub mod secrets;
+pub mod slot_load;
+pub mod slowlog;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,8 +14,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_keyspace::Tally;
 
-use crate::data::histogram::Histogram;
-use crate::data::table::{Command, table};
+use crate::data::request::table::{Command, table};
+use crate::data::stats::histogram::Histogram;
 
 /// The outcome of a command, for the statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +45,7 @@ pub struct Statistics {
     commands: Box<[CommandStats]>,
     /// Number of error replies by error code.
     errors: Mutex<BTreeMap<String, u64>>,
-    /// Shows that the thread makes progress; see `control/progress.rs`.
+    /// Shows that the thread makes progress; see `data/network/progress.rs`.
     pub steps: Tally,
     /// 1 while the thread waits for its clients, else 0.
     pub idles: Tally,

@@ -51,9 +51,9 @@ use quorate_stdx::{Mono, Offset};
 
 use self::folder::Folder;
 use self::writer::Writer;
-use crate::data::worker::Mail;
-use crate::log;
-use crate::server::{Role, Server};
+use crate::control::server::{Role, Server};
+use crate::data::clients::mail::Mail;
+use crate::os::log;
 use quorate_formats::aof::Manifest;
 
 /// How long writes are postponed because of an fsync that is under way.
@@ -239,14 +239,14 @@ impl Aof {
             std::thread::sleep(Duration::from_micros(sleep));
         }
         let timestamps = server.config.load().append_only.timestamps;
-        let result = writer.write(&server.replog, timestamps.then(crate::server::unix_now));
+        let result = writer.write(&server.replog, timestamps.then(crate::control::server::unix_now));
         let shift = self.shift.load(Ordering::Relaxed);
         self.written.store(writer.upto().0.wrapping_add(shift), Ordering::Release);
         self.size.store(writer.total_size(), Ordering::Relaxed);
         match result {
             Ok(()) => true,
             Err(error) => {
-                self.fail(&format!("Error writing to the AOF file: {}", crate::process::plain(&error)), &error);
+                self.fail(&format!("Error writing to the AOF file: {}", crate::os::process::plain(&error)), &error);
                 false
             }
         }
@@ -257,7 +257,7 @@ impl Aof {
         let mut failure = self.failure.lock();
         if failure.is_none() {
             log::warning(line);
-            *failure = Some(crate::process::plain(error));
+            *failure = Some(crate::os::process::plain(error));
             self.wake_syncer();
         }
     }

@@ -16,8 +16,8 @@ use super::aof::replay::Standing;
 use super::aof::start::Files;
 use super::load::{LoadError, Loaded, load};
 use super::{aof, path};
-use crate::log;
-use crate::server::{Loading, Role, Server, unix_now};
+use crate::control::server::{Loading, Role, Server, unix_now};
+use crate::os::log;
 
 /// The files that hold the dataset.
 pub enum Source {

@@ -12,9 +12,9 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::log;
+use crate::control::server::Server;
+use crate::os::log;
 use crate::persist::aof::folder::Folder;
-use crate::server::Server;
 
 /// Length in bytes of a complete snapshot's end: the opcode EOF and the checksum.
 const END: u64 = 9;

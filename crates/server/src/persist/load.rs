@@ -14,10 +14,10 @@ use quorate_keyspace::{
 use quorate_stdx::{Offset, ReplId, Rng, UnixMs};
 
 use super::delay;
-use crate::data::functions::{self, Shelf};
-use crate::log;
-use crate::process::Breather;
-use crate::server::{Server, unix_now};
+use crate::control::server::{Server, unix_now};
+use crate::data::scripts::functions::{self, Shelf};
+use crate::os::log;
+use crate::os::process::Breather;
 
 /// Entries that are inserted together.
 const BATCH: usize = 256;

@@ -2,7 +2,7 @@
 
 use quorate_formats::rdb::ReplicationPoint;
 
-use crate::server::{Role, Server};
+use crate::control::server::{Role, Server};
 
 /// The dataset's current position in the replication history; call it with exclusive access. `None` without a history
 /// that a replica could continue.

@@ -33,8 +33,8 @@ use quorate_keyspace::{AccessPolicy, Db, Exclusive, Member, Record, Sink, Step, 
 use quorate_stdx::{Rng, UnixMs};
 
 use super::{delay, replication, write_options};
-use crate::process::Breather;
-use crate::server::{Published, Server, unix_now};
+use crate::control::server::{Published, Server, unix_now};
+use crate::os::process::Breather;
 
 /// Entries in a step of the walk: few enough that a slot is never locked for long.
 const BITE: usize = 64;

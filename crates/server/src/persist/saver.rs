@@ -19,9 +19,9 @@ use quorate_keyspace::{Exclusive, Member, Walk};
 use super::file::Pending;
 use super::save::{Progress, write_exclusively};
 use super::{Persistence, Snapshot, path};
-use crate::log;
-use crate::process;
-use crate::server::{Loading, Server, unix_now};
+use crate::control::server::{Loading, Server, unix_now};
+use crate::os::log;
+use crate::os::process;
 
 /// How often to check the rules while keys change.
 const TICK: Duration = Duration::from_millis(100);

@@ -13,7 +13,7 @@ use quorate_values::{Case, glob_matches};
 
 use super::shell::token_of_client;
 use crate::data::stats::Rate;
-use crate::socket::Socket;
+use crate::os::socket::Socket;
 
 /// A client that doesn't read its replies is closed when more than this number of bytes waits for it.
 const OUTPUT_MAX: usize = 32 << 20;

@@ -20,8 +20,8 @@ pub(super) use self::sentinel_set::is_executable;
 use super::clients::Client;
 use super::shell::Shell;
 use super::users::catalog;
-use crate::data::gates;
-use crate::data::table::table;
+use crate::data::request::gates;
+use crate::data::request::table::table;
 
 /// A request, and the state that it can access.
 struct Cx<'a> {

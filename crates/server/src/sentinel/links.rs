@@ -11,9 +11,9 @@ use quorate_sentinel::wire::{self, Tag};
 use quorate_sentinel::{ConnId, Input, LostReason, hello};
 use quorate_tls::Contexts;
 
-use crate::listen::begin_to_connect;
-use crate::log;
-use crate::socket::{self, Socket};
+use crate::data::network::listen::begin_to_connect;
+use crate::os::log;
+use crate::os::socket::{self, Socket};
 
 /// Maximum number of bytes of a reply. No correct server sends more.
 const INPUT_MAX: usize = 16 << 20;

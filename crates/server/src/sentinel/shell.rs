@@ -24,11 +24,11 @@ use super::scripts::Scripts;
 use super::users::Doors;
 use super::votes::Votes;
 use super::webhook::Webhooks;
+use crate::control::server::unix_now;
 use crate::control::sync_set::witness::Answer;
-use crate::log;
-use crate::process::plain;
-use crate::server::unix_now;
-use crate::socket;
+use crate::os::log;
+use crate::os::process::plain;
+use crate::os::socket;
 
 /// The lowest two bits of a token say what kind of source it has.
 const KINDS: usize = 4;
@@ -119,7 +119,7 @@ impl Shell {
         for (index, listener) in listeners.iter_mut().enumerate() {
             poll.registry().register(&mut listener.socket, Token(index * KINDS + LISTENER), Interest::READABLE)?;
         }
-        let hear = |signal, token| crate::process::hear(signal, poll.registry(), token);
+        let hear = |signal, token| crate::os::process::hear(signal, poll.registry(), token);
         let signals = [hear(SIGTERM, TERM)?, hear(SIGINT, INT)?];
         // The end of the terminal must not end a Sentinel.
         signal_hook::flag::register(SIGHUP, Arc::default())?;

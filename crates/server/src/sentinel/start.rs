@@ -14,10 +14,10 @@ use quorate_stdx::Rng;
 use super::commands::is_executable;
 use super::shell::{Context, Listener, Shell, now};
 use super::users::{self, Doors};
-use crate::command_line::Options;
-use crate::listen::bind_name;
-use crate::log;
-use crate::process::{self, Supervisor, plain};
+use crate::data::network::listen::bind_name;
+use crate::os::log;
+use crate::os::process::{self, Supervisor, plain};
+use crate::program::command_line::Options;
 
 /// Runs a Sentinel until it shuts down.
 pub fn run(options: &Options) -> ExitCode {
@@ -88,7 +88,7 @@ fn serve(options: &Options, loaded: Loaded, saved: Saved) -> anyhow::Result<()> 
     log::set_role(b'X');
     process::greet();
     log::warning("Configuration loaded");
-    crate::start::clean_texts(options, &config);
+    crate::program::start::clean_texts(options, &config);
     let supervisor = Supervisor::find(config.general.supervised);
     if config.general.daemonize && supervisor == Supervisor::None {
         process::daemonize().context("can't daemonize the process")?;
@@ -109,9 +109,9 @@ fn serve_in_place(
     lines: &[Kept],
     saved: Saved,
 ) -> anyhow::Result<()> {
-    let users = crate::start::users_of(&config, lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
+    let users = crate::program::start::users_of(&config, lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
     let file = options.file.clone().context("a Sentinel needs a configuration file")?;
-    let tls = crate::start::contexts(&config)?;
+    let tls = crate::program::start::contexts(&config)?;
     // Other Sentinels connect as we do, so announce the TLS port with `tls-replication`.
     let announced = if config.tls.replication && config.tls.port > 0 { config.tls.port } else { config.network.port };
     let mut listeners = Vec::new();
@@ -132,8 +132,8 @@ fn serve_in_place(
     log::warning(&format!("Sentinel ID is {}", machine.id()));
     let run_id = RunId::random(&mut Rng::new(!seed)).to_string();
     let key: [u8; 32] = rand::random();
-    crate::metrics::of_sentinel(&config, tls.as_ref(), key)?;
-    crate::dashboard::start(&config)?;
+    crate::program::metrics::of_sentinel(&config, tls.as_ref(), key)?;
+    crate::program::dashboard::start(&config)?;
     let doors = Doors::new(users, &key, users::terms(&config));
     let context = Context { config, tls, doors, file, started, run_id, is_ending: false };
     let mut shell = Shell::new(machine, context, listeners).context("can't start the event loop")?;

@@ -9,8 +9,8 @@ use quorate_config::{Config, DefaultChannels};
 use super::clients::{Client, Clients};
 use super::commands;
 use crate::control::sync_set::SERVER_USER;
-use crate::metrics::OWN_USER;
-use crate::users::KeptLines;
+use crate::data::clients::users::KeptLines;
+use crate::program::metrics::OWN_USER;
 
 /// The users, and the log of denied requests.
 pub(super) struct Doors {

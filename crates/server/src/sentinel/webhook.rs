@@ -17,7 +17,7 @@ use ureq::Agent;
 use ureq::http::Uri;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
-use crate::log;
+use crate::os::log;
 
 /// Maximum number of waiting events.
 const QUEUE_MAX: usize = 256;

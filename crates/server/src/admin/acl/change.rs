@@ -6,10 +6,10 @@ use quorate_acl::{DEFAULT, Terms, User, Users};
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_config::Config;
 
-use crate::data::call::Cx;
-use crate::log;
-use crate::process::plain;
-use crate::users;
+use crate::data::clients::users;
+use crate::data::request::call::Cx;
+use crate::os::log;
+use crate::os::process::plain;
 
 const NO_FILE: CommandError = CommandError::text(
     "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL SETUSER command \

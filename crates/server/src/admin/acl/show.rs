@@ -4,11 +4,11 @@ use quorate_acl::{CommandId, Denied, Entry, Log, Selector, User, Users};
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_resp::ReplyWriter;
 
-use crate::data::call::Cx;
-use crate::data::dispatch::{bad_subcommand, resolve};
-use crate::data::guard;
-use crate::data::table::table;
-use crate::server::unix_now;
+use crate::control::server::unix_now;
+use crate::data::request::call::Cx;
+use crate::data::request::dispatch::{bad_subcommand, resolve};
+use crate::data::request::guard;
+use crate::data::request::table::table;
 
 /// Number of entries that ACL LOG returns by default.
 const ENTRIES: usize = 10;

@@ -7,9 +7,9 @@ use quorate_keyspace::Db;
 use quorate_stdx::Now;
 use quorate_values::parse_i64;
 
-use crate::data::client::{Client, Kind, Peer, Session};
-use crate::data::client_list::describe;
-use crate::server::Server;
+use crate::control::server::Server;
+use crate::data::clients::client::{Client, Kind, Peer, Session};
+use crate::data::clients::client_list::describe;
 
 /// The letters of the field `flags` in CLIENT LIST, here or in Valkey.
 const FLAGS: &[u8] = b"AbBcdeEiIMNoOPrRStTuUx";

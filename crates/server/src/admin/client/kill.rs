@@ -5,10 +5,10 @@ use std::sync::Arc;
 use quorate_commands::{Args, CommandError, Outcome};
 
 use super::filter::{Filter, INVALID_ID};
-use crate::data::call::Cx;
-use crate::data::client::{Client, ClientId, Closing, Session};
-use crate::data::client_list::describe;
-use crate::users;
+use crate::data::clients::client::{Client, ClientId, Closing, Session};
+use crate::data::clients::client_list::describe;
+use crate::data::clients::users;
+use crate::data::request::call::Cx;
 
 /// Calls `work` for each connection to which `filter` applies, in the order of their IDs. The calling thread has
 /// exclusive access.

@@ -3,8 +3,8 @@
 use quorate_commands::{Args, Arity, CommandError, Outcome, Spec};
 use quorate_resp::Protocol;
 
-use crate::data::call::Cx;
-use crate::data::maintenance::Endpoint;
+use crate::data::push::maintenance::Endpoint;
+use crate::data::request::call::Cx;
 
 pub(super) static MAINT_NOTIFICATIONS: Spec =
     super::sub("maint_notifications", Arity::AtLeast(3), super::OWN, "7.2.0", "Announces planned operations.");

@@ -3,10 +3,10 @@
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_stdx::UnixMs;
 
-use crate::data::call::Cx;
-use crate::data::client::ClientId;
-use crate::data::worker::Mail;
-use crate::server::Pause;
+use crate::control::server::Pause;
+use crate::data::clients::client::ClientId;
+use crate::data::clients::mail::Mail;
+use crate::data::request::call::Cx;
 
 pub(super) fn pause(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() > 4 {

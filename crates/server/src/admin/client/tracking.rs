@@ -1,10 +1,10 @@
-//! CLIENT TRACKING, TRACKINGINFO, CACHING and GETREDIR: see `data/tracking.rs`.
+//! CLIENT TRACKING, TRACKINGINFO, CACHING and GETREDIR: see `data/push/tracking.rs`.
 
 use quorate_commands::{Args, CommandError, Outcome};
 
-use crate::data::call::{Access, After, Cx};
-use crate::data::client::ClientId;
-use crate::data::tracking::{Mode, Tracking, redirect};
+use crate::data::clients::client::ClientId;
+use crate::data::push::tracking::{Mode, Tracking, redirect};
+use crate::data::request::call::{Access, After, Cx};
 
 /// The options of CLIENT TRACKING.
 #[derive(Default)]

@@ -6,7 +6,7 @@ use quorate_commands::{Args, CommandError, Outcome};
 use quorate_resp::ReplyWriter;
 
 use super::{error, node};
-use crate::data::call::Cx;
+use crate::data::request::call::Cx;
 
 /// Longest pause with an end, in seconds: about a hundred years.
 const LONGEST_PAUSE: i64 = 3_000_000_000;

@@ -5,8 +5,8 @@ use quorate_commands::{Args, Class, CommandError, Origin, Outcome};
 use quorate_keyspace::{Db, Slot};
 
 use super::{error, node, slot};
-use crate::data::call::Cx;
-use crate::data::dispatch::bad_subcommand;
+use crate::data::request::call::Cx;
+use crate::data::request::dispatch::bad_subcommand;
 
 /// Most keys in one DEL of the replication log.
 const BITE: usize = 1024;

@@ -11,10 +11,10 @@ use quorate_resp::ReplyWriter;
 
 use super::{error, node};
 use crate::control::cluster::Node;
-use crate::data::call::Cx;
-use crate::data::client::{Peer, Session};
-use crate::data::redirect::Routing;
-use crate::server::Server;
+use crate::control::server::Server;
+use crate::data::clients::client::{Peer, Session};
+use crate::data::request::call::Cx;
+use crate::data::request::route::Routing;
 
 pub(super) fn my_id(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let id = node(cx.server)?.look(|machine| machine.id());

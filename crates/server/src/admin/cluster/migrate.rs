@@ -7,8 +7,8 @@ use quorate_keyspace::{Db, Slot};
 
 use super::{error, node, order::give, slot};
 use crate::control::cluster::import;
-use crate::data::call::Cx;
-use crate::data::client::{Kind, ReplyMode};
+use crate::data::clients::client::{Kind, ReplyMode};
+use crate::data::request::call::Cx;
 
 /// SLOTSRANGE start end [start end ...] NODE id [SLOTSRANGE ... NODE id ...]
 pub(super) fn begin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {

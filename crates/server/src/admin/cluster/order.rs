@@ -5,7 +5,7 @@ use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::{Db, Slot};
 
 use super::{error, node, slot};
-use crate::data::call::Cx;
+use crate::data::request::call::Cx;
 
 pub(super) fn give(cx: &mut Cx<'_, '_>, order: Order) -> Outcome {
     let answer = node(cx.server)?.order(cx.server, &mut cx.everyone(), order);

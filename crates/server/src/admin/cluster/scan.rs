@@ -11,7 +11,7 @@ use quorate_keyspace::{Expiry, SLOTS, Slot, SlotSet, place_in_walk};
 use quorate_values::{Case, glob_matches, parse_u64};
 
 use super::{error, node, slot};
-use crate::data::call::Cx;
+use crate::data::request::call::Cx;
 
 /// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
 pub(super) static CLUSTERSCAN: Spec = Spec {

@@ -5,7 +5,7 @@ use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::{Db, Slot};
 
 use super::{error, node, slot};
-use crate::data::call::Cx;
+use crate::data::request::call::Cx;
 
 /// The names of the metrics. Only the first is always available.
 const METRICS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];

@@ -152,7 +152,7 @@ impl Argument {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::table::{Command, table};
+    use crate::data::request::table::{Command, table};
     use quorate_commands::{Arity, Run};
 
     #[test]

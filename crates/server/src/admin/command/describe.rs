@@ -4,8 +4,8 @@ use quorate_commands::{Access, Flags, Keys, Spec, categories};
 use quorate_resp::ReplyWriter;
 
 use super::arguments;
-use crate::data::redirect;
-use crate::data::table::Command;
+use crate::data::request::route;
+use crate::data::request::table::Command;
 
 /// The names of flags in COMMAND's replies.
 static WORDS: [(Flags, &str); 19] = [
@@ -252,7 +252,7 @@ pub(crate) fn documentation(reply: &mut ReplyWriter<'_>, name: &str, spec: &Spec
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data::table::table;
+    use crate::data::request::table::table;
 
     #[test]
     fn clients_learn_where_shard_channels_and_the_keys_of_migrate_are() {

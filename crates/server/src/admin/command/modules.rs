@@ -2,8 +2,8 @@
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
-use crate::data::call::Cx;
-use crate::data::table::ServerRun;
+use crate::data::request::call::Cx;
+use crate::data::request::table::ServerRun;
 
 const LISTING: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT);
 const CHANGING: Flags = LISTING.and(Flags::NO_ASYNC_LOADING);
@@ -41,7 +41,7 @@ fn list(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 
 fn load(_: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let path = String::from_utf8_lossy(args.at(2));
-    crate::log::warning(&format!("Module {path} failed to load: modules are not supported"));
+    crate::os::log::warning(&format!("Module {path} failed to load: modules are not supported"));
     Err(CommandError::text("ERR Error loading the extension. Please check the server logs."))
 }
 

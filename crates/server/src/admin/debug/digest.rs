@@ -10,7 +10,7 @@ use quorate_values::listpack::Item;
 use quorate_values::{StreamId, ValueRef, write_double_17g};
 use sha1::{Digest as _, Sha1};
 
-use crate::data::call::Cx;
+use crate::data::request::call::Cx;
 
 /// A fingerprint that is being calculated.
 #[derive(Clone, Copy, Default)]

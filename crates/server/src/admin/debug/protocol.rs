@@ -3,7 +3,7 @@
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_resp::Protocol;
 
-use crate::data::call::Cx;
+use crate::data::request::call::Cx;
 
 /// Replies with a sample of the type that the argument names.
 pub(super) fn sample(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {

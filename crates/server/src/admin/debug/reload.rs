@@ -3,9 +3,9 @@
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::Db;
 
-use crate::data::call::Cx;
-use crate::data::functions::Shelf;
-use crate::log;
+use crate::data::request::call::Cx;
+use crate::data::scripts::functions::Shelf;
+use crate::os::log;
 use crate::persist::load::{Conflict, load_beside};
 use crate::persist::{aof, boot};
 
@@ -39,7 +39,7 @@ pub(super) fn reload(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             server.space.reclaim().tables(exclusive.flush(Db(number)));
         }
     }
-    let drop_expired = cx.local.published.role == crate::server::Role::Primary;
+    let drop_expired = cx.local.published.role == crate::control::server::Role::Primary;
     let libraries = if flush { Shelf::default() } else { Shelf::clone(&server.libraries.shelf()) };
     let loaded = load_beside(server, exclusive, input, drop_expired, conflict, libraries);
     let loaded = loaded.map_err(|error| failed(error.to_string()))?;

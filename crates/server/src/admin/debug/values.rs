@@ -6,9 +6,9 @@ use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::{Db, Record, idle_seconds};
 use quorate_values::{HashView, Listpack, NodeRef, SetView, ValueRef, ZSetView, size_class};
 
-use crate::data::call::Cx;
-use crate::data::dispatch::bad_subcommand;
-use crate::log;
+use crate::data::request::call::Cx;
+use crate::data::request::dispatch::bad_subcommand;
+use crate::os::log;
 
 /// Calls `work` with the entry of a key.
 fn look<R>(

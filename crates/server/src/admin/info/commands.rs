@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Lines;
-use crate::data::histogram::Sum;
+use crate::control::server::Server;
+use crate::data::request::table::{Command, table};
 use crate::data::stats::CommandStats;
-use crate::data::table::{Command, table};
-use crate::server::Server;
+use crate::data::stats::histogram::Sum;
 
 /// Every command and subcommand that can be run.
 fn all_commands() -> impl Iterator<Item = &'static Command> {

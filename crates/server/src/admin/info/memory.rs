@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 
 use super::{Lines, human};
 use crate::control::cluster::Node;
-use crate::data::allocator::{Allocator, control};
-use crate::process;
-use crate::server::Server;
+use crate::control::server::Server;
+use crate::os::allocator::{Allocator, control};
+use crate::os::process;
 
 pub(super) fn memory(lines: &mut Lines, server: &Arc<Server>) {
     let config = server.config.load();

@@ -10,8 +10,8 @@ use rustix::system::uname;
 
 use super::Lines;
 use crate::control::cluster::Node;
-use crate::process::Supervisor;
-use crate::server::{Published, Server, unix_now};
+use crate::control::server::{Published, Server, unix_now};
+use crate::os::process::Supervisor;
 
 /// A process, as INFO server describes it.
 pub(crate) struct Identity<'a> {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Lines;
-use crate::data::pubsub::Kind;
+use crate::control::server::Server;
+use crate::data::push::pubsub::Kind;
 use crate::data::stats::Statistics;
-use crate::server::Server;
 
 pub(super) fn stats(lines: &mut Lines, server: &Arc<Server>) {
     lines.section("Stats");

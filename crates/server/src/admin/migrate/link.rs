@@ -13,7 +13,7 @@ use quorate_formats::rdb::Version;
 use quorate_tls::Outgoing;
 
 use super::{Parcel, Request};
-use crate::data::migrations::{Connection, Migrations};
+use crate::data::request::migrations::{Connection, Migrations};
 
 /// A connection to another server.
 pub(super) struct Link {

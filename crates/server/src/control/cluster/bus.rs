@@ -17,11 +17,11 @@ use quorate_cluster::{CloseReason, ExportNews, Input, Level, LinkId, NodeId, Nod
 use quorate_stdx::Machine as _;
 
 use super::{Node, Waiting, export, import, isolation, load, lock, seeds, settings};
-use crate::listen;
-use crate::log;
-use crate::process::plain;
-use crate::server::Server;
-use crate::socket::Socket;
+use crate::control::server::Server;
+use crate::data::network::listen;
+use crate::os::log;
+use crate::os::process::plain;
+use crate::os::socket::Socket;
 
 const WAKE: Token = Token(0);
 const FIRST_LISTENER: usize = 1;
@@ -284,7 +284,8 @@ impl Bus {
 
     fn connect(&mut self, link: LinkId, address: io::Result<SocketAddr>) {
         let source = self.server.config.load().network.source_address.clone();
-        let connected = address.and_then(|address| crate::listen::begin_to_connect(address, source.as_ref()));
+        let connected =
+            address.and_then(|address| crate::data::network::listen::begin_to_connect(address, source.as_ref()));
         let is_encrypted = self.server.config.load().tls.cluster;
         let connected = connected.and_then(|stream| self.server.outgoing(stream, is_encrypted));
         match connected.and_then(|stream| self.add(link, stream, false)) {

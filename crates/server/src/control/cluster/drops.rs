@@ -10,9 +10,9 @@ use quorate_cluster::Slots;
 use quorate_keyspace::{Db, Member, Scope, Slot, SlotSet};
 use quorate_stdx::Rng;
 
-use crate::log;
-use crate::process::{self, Breather};
-use crate::server::{Role, Server, unix_now};
+use crate::control::server::{Role, Server, unix_now};
+use crate::os::log;
+use crate::os::process::{self, Breather};
 
 /// Most keys to delete before other threads have their turn.
 const BITE: usize = 64;

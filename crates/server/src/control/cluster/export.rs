@@ -39,9 +39,9 @@ use copy::{Pace, Partial};
 use tail::{Progress, Unmovable};
 use valkey::Stage;
 
-use crate::log;
-use crate::process::{self, Breather};
-use crate::server::{Server, unix_now};
+use crate::control::server::{Server, unix_now};
+use crate::os::log;
+use crate::os::process::{self, Breather};
 
 /// Most steps of a batch's scan, and bytes after which the batch ends.
 const BITE: usize = 64;
@@ -223,7 +223,7 @@ impl Pipe {
     fn open(server: &Server, job: &Job) -> io::Result<Pipe> {
         let config = server.config.load();
         let address = (&*job.ip, job.port).to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
-        let socket = crate::listen::connect(address, config.network.source_address.as_ref(), TIMEOUT)?;
+        let socket = crate::data::network::listen::connect(address, config.network.source_address.as_ref(), TIMEOUT)?;
         socket.set_nodelay(true)?;
         let tls = server.tls.load();
         let tls = tls.as_ref().filter(|_| config.tls.cluster).map(|contexts| contexts.outgoing());

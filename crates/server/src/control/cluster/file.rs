@@ -9,8 +9,8 @@ use quorate_cluster::NodesConf;
 use quorate_config::{Config, replace};
 use rustix::fs::{FlockOperation, flock};
 
+use crate::os::process::plain;
 use crate::persist::leftovers;
-use crate::process::plain;
 
 /// nodes.conf of a running node.
 pub struct Saved {

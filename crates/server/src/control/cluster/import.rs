@@ -13,10 +13,10 @@ use quorate_resp::encode_request;
 use quorate_stdx::Mono;
 
 use super::Node;
-use crate::data::call::Cx;
-use crate::data::client::{ClientId, Closing, Kind, ReplyMode};
-use crate::data::worker::Mail;
-use crate::server::Server;
+use crate::control::server::Server;
+use crate::data::clients::client::{ClientId, Closing, Kind, ReplyMode};
+use crate::data::clients::mail::Mail;
+use crate::data::request::call::Cx;
 
 /// How often the source hears from us. It gives up after its `repl-timeout`.
 const PERIOD: Duration = Duration::from_secs(1);

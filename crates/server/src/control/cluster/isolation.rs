@@ -1,6 +1,6 @@
-//! Holds writes back while this primary may be cut off. The machine decides that (`cluster/isolation.rs`).
+//! Holds writes back while this primary may be cut off. The machine decides that (`cluster/failover/isolation.rs`).
 //!
-//! As for the leader lease (`control/lease.rs`), each network thread checks this at the start of its turn, which costs
+//! As for the leader lease (`control/replication/lease.rs`), each network thread checks this at the start of its turn, which costs
 //! two loads. If the last decision has expired, the thread lets the machine decide again. So after the process stood
 //! still, the first thread that wakes up already holds writes back.
 //!
@@ -16,8 +16,8 @@ use quorate_replication::{Input, primary};
 use quorate_stdx::Mono;
 
 use super::Node;
-use crate::data::worker::Mail;
-use crate::server::Server;
+use crate::control::server::Server;
+use crate::data::clients::mail::Mail;
 
 /// The machine's last decision, for network threads.
 pub(super) struct WriteGuard {

@@ -7,10 +7,10 @@ use quorate_cluster::{Input, Measure, NodeLoad, SLOTS};
 use quorate_keyspace::{Db, Scope, Slot, SlotSet};
 use quorate_stdx::{Mono, Rng};
 
-use crate::data::slot_load::{Load, SlotLoad};
-use crate::log;
-use crate::process;
-use crate::server::{Server, unix_now};
+use crate::control::server::{Server, unix_now};
+use crate::data::stats::slot_load::{Load, SlotLoad};
+use crate::os::log;
+use crate::os::process;
 
 /// Slots to count before other threads may have exclusive access.
 const BITE: usize = 256;

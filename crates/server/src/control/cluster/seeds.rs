@@ -10,9 +10,9 @@ use quorate_cluster::{Address, Input, Seed};
 use quorate_config::{Config, JoinAddress};
 
 use super::{Node, settings};
-use crate::log;
-use crate::process::plain;
-use crate::server::Server;
+use crate::control::server::Server;
+use crate::os::log;
+use crate::os::process::plain;
 
 /// Most addresses of one name that are used.
 const ADDRESSES_MAX: usize = 4096;

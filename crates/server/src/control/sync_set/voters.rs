@@ -18,8 +18,8 @@ use quorate_stdx::Mono;
 use quorate_syncset::{Addr, Input, Reply, Request};
 
 use super::{SERVER_USER, UNKNOWN_HOST};
-use crate::log;
-use crate::server::Server;
+use crate::control::server::Server;
+use crate::os::log;
 
 /// Time for a connection attempt or a reply. The machine repeats its requests.
 const TIMEOUT: Duration = Duration::from_millis(500);

@@ -12,8 +12,8 @@ use quorate_stdx::{Mono, ReplId};
 use quorate_syncset::{Request, Voter};
 
 use super::{QUEUE_MAX, read, write};
-use crate::log;
-use crate::process::plain;
+use crate::os::log;
+use crate::os::process::plain;
 
 /// The text of the reply, or the error for the client.
 pub type Answer = Result<String, String>;

@@ -11,8 +11,8 @@ use quorate_formats::rdb;
 use quorate_stdx::UnixMs;
 
 use super::folder::Folder;
+use crate::os::process::plain;
 use crate::persist::check::check_snapshot;
-use crate::process::plain;
 
 /// The action that the command line selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

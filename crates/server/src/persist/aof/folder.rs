@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use quorate_config::{Config, replace};
 use quorate_formats::aof::{Manifest, ManifestError, Part};
 
-use crate::log;
+use crate::os::log;
 
 /// The directory, and the prefix of the files' names.
 #[derive(Debug, Clone)]

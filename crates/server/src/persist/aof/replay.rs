@@ -17,16 +17,16 @@ use quorate_formats::rdb;
 use quorate_keyspace::{Exclusive, Member, Scope};
 use quorate_stdx::{Offset, ReplId, Rng};
 
-use crate::data::call::{Access, After, Cx, Local};
-use crate::data::client::{Kind, Peer, ReplyMode, Session, Socket};
-use crate::data::dispatch;
-use crate::data::sessions::Private;
+use crate::control::server::{Server, unix_now};
+use crate::data::clients::client::{Kind, Peer, ReplyMode, Session, Socket};
+use crate::data::clients::sessions::Private;
+use crate::data::replication::stream;
+use crate::data::request::call::{Access, After, Cx, Local};
+use crate::data::request::dispatch;
 use crate::data::stats::Statistics;
-use crate::data::stream;
-use crate::log;
+use crate::os::log;
 use crate::persist::delay;
 use crate::persist::load::{Conflict, LoadError, Loaded, load, load_exclusively};
-use crate::server::{Server, unix_now};
 
 /// Requests between two checks for other work.
 const BITE: u64 = 512;

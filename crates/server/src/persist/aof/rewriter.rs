@@ -20,12 +20,12 @@ use quorate_keyspace::{Exclusive, Member, Walk};
 use super::folder::{Folder, Trouble};
 use super::writer::Writer;
 use super::{Aof, Phase, State};
-use crate::log;
+use crate::control::server::{Loading, Role, Server};
+use crate::os::log;
+use crate::os::process;
 use crate::persist::Snapshot;
 use crate::persist::file::Pending;
 use crate::persist::save::{Base, Progress};
-use crate::process;
-use crate::server::{Loading, Role, Server};
 
 /// How often to check whether a rewrite is due, or can begin.
 const TICK: Duration = Duration::from_millis(100);

@@ -7,7 +7,7 @@ use quorate_keyspace::{Db, Record};
 use quorate_resp::encode_request;
 use quorate_values::{ValueRef, write_double_17g};
 
-use crate::server::{Server, unix_now};
+use crate::control::server::{Server, unix_now};
 
 /// Most elements of a collection in one request.
 const TOGETHER: usize = 64;

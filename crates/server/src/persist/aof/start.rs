@@ -15,13 +15,13 @@ use super::folder::{self, Folder};
 use super::replay::{Place, Player, Standing, Trouble};
 use super::writer::Writer;
 use super::{Aof, Phase};
-use crate::log;
+use crate::control::server::{Role, Server};
+use crate::os::log;
+use crate::os::process::plain;
 use crate::persist::file::Pending;
 use crate::persist::leftovers;
 use crate::persist::load::LoadError;
 use crate::persist::save::{Base, write_exclusively_as};
-use crate::process::plain;
-use crate::server::{Role, Server};
 
 /// The files to load.
 pub struct Files {

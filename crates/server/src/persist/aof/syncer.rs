@@ -11,8 +11,8 @@ use quorate_config::Fsync;
 use quorate_keyspace::Member;
 
 use super::Aof;
-use crate::log;
-use crate::server::Server;
+use crate::control::server::Server;
+use crate::os::log;
 
 /// How often to check for unwritten parts of the log.
 const TICK: Duration = Duration::from_millis(100);
@@ -120,7 +120,7 @@ impl Aof {
                 true
             }
             Err(error) => {
-                let why = crate::process::plain(&error);
+                let why = crate::os::process::plain(&error);
                 self.fail(&format!("Fail to fsync the AOF file: {why}"), &error);
                 false
             }

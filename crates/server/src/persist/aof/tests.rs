@@ -11,8 +11,8 @@ use quorate_stdx::Offset;
 
 use super::start;
 use super::{Aof, Phase};
+use crate::control::server::Server;
 use crate::persist::save::write_exclusively;
-use crate::server::Server;
 
 /// A server whose append-only file is in `folder`.
 fn server(folder: &Path, change: impl FnOnce(&mut Config)) -> Arc<Server> {

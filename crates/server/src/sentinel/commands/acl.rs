@@ -6,9 +6,9 @@ use quorate_resp::ReplyWriter;
 
 use super::{Command, Cx, Outcome, client, unknown_subcommand, wrong_number};
 use crate::admin::acl::{HELP_LINES, change, names, password, show};
-use crate::data::guard;
+use crate::control::server::unix_now;
+use crate::data::request::guard;
 use crate::sentinel::users::{self, catalog, terms};
-use crate::server::unix_now;
 
 /// The subcommands, each with its minimum and maximum number of words; `None` for no maximum.
 const SUBCOMMANDS: [(&str, usize, Option<usize>); 13] = [

@@ -1,7 +1,7 @@
 //! CLIENT: shows, names and closes connections.
 
 use super::{Cx, Outcome, unknown_subcommand, wrong_number};
-use crate::data::client_list::is_printable;
+use crate::data::clients::client_list::is_printable;
 use crate::sentinel::clients::Client;
 
 const HELP: [&str; 15] = [

@@ -4,9 +4,9 @@ use quorate_acl::{DEFAULT, Reason};
 use quorate_resp::Protocol;
 
 use super::{Cx, Outcome, acl, unknown_subcommand, wrong_number};
-use crate::data::client_list::is_printable;
-use crate::log;
-use crate::partition::{self, Peer};
+use crate::data::clients::client_list::is_printable;
+use crate::os::log;
+use crate::os::partition::{self, Peer};
 
 pub(super) fn ping(cx: &mut Cx<'_>) -> Outcome {
     if cx.words.len() > 2 {
@@ -39,7 +39,7 @@ pub(super) fn debug(cx: &mut Cx<'_>) -> Outcome {
     }
     let peers: Option<Vec<Peer>> = cx.words[2..].iter().map(|word| Peer::parse(word)).collect();
     let peers = peers.ok_or("ERR Invalid peer: expected an IPv4 address, optionally with a port")?;
-    partition::drop_from(&peers).map_err(|error| format!("ERR {}", crate::process::plain(&error)))?;
+    partition::drop_from(&peers).map_err(|error| format!("ERR {}", crate::os::process::plain(&error)))?;
     log::warning(&format!("DEBUG DROP-FROM: segments from {} peers are dropped", peers.len()));
     cx.ok()
 }

@@ -5,7 +5,7 @@ use quorate_sentinel::{Addr, Failpoints, Input, Order, RunId, is_host, period};
 use quorate_values::{Case, glob_matches};
 
 use super::{Cx, Outcome, sentinel_set as set, sentinel_show as show, unknown_subcommand, wrong_number};
-use crate::log;
+use crate::os::log;
 
 type Subcommand = (&'static str, usize, Option<usize>, fn(&mut Cx<'_>) -> Outcome);
 

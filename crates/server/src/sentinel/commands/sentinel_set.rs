@@ -10,7 +10,7 @@ use quorate_values::{Case, glob_matches};
 
 use super::sentinel::{known, order};
 use super::{Cx, Outcome};
-use crate::log;
+use crate::os::log;
 
 /// Whether a script exists and is executable.
 pub(in crate::sentinel) fn is_executable(path: &str) -> bool {

@@ -17,7 +17,7 @@ use quorate_commands::Args;
 use quorate_keyspace::{Slot, place_in_walk};
 
 use super::copy::Partial;
-use crate::data::dispatch;
+use crate::data::request::dispatch;
 
 /// Requests on single elements of the one collection that they name, or on its expiry. Their effect does not depend on
 /// elements that they don't name.

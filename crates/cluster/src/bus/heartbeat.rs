@@ -1,0 +1,684 @@
+//! Heartbeats (PING, PONG and MEET): the state that this node sends, and the state that it learns from others.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_stdx::{Mono, Now, UnixMs};
+
+use crate::bus::packet::{Body, Extension, Gossip, Header, Heartbeat, Packet};
+use crate::cluster::Cluster;
+use crate::event::Event;
+use crate::interface::LinkId;
+use crate::node::{Address, ClientAddress, Contact, Health, Node, Role};
+use crate::nodes::Count;
+use crate::slots::claims::Claim;
+use crate::{NodeFlags, NodeId};
+
+/// Smallest number of gossip entries in a heartbeat, if the cluster has enough nodes.
+const FEWEST_ENTRIES: usize = 3;
+/// A gossiped pong may be this far ahead of this node's clock, in milliseconds.
+const CLOCK_TOLERANCE: i64 = 500;
+
+impl Cluster {
+    // ---- sending ----------------------------------------------------------------------------------------
+
+    pub(crate) fn header(&self) -> Header {
+        let me = self.myself();
+        let lead = self.lead();
+        let Address { port, second_port, bus_port, .. } = me.address;
+        Header {
+            sender: self.me,
+            current_epoch: self.current_epoch,
+            config_epoch: lead.config_epoch,
+            offset: self.status.offset,
+            slots: lead.slots.clone(),
+            primary: me.primary(),
+            ip: self.config.announce.ip.clone(),
+            port,
+            second_port,
+            bus_port,
+            flags: me.flags(self.me),
+            state_ok: self.state.is_ok,
+            paused: me.is_primary() && self.has_paused(),
+            force_ack: false,
+            knows_extensions: true,
+            identity: Some(self.identity()),
+        }
+    }
+
+    pub(crate) fn send_heartbeat(&mut self, to: NodeId, kind: Heartbeat) {
+        let body = self.heartbeat(kind, Some(to));
+        if kind != Heartbeat::Pong {
+            let now = self.now;
+            self.node_mut(to).ping_sent = Some(now);
+        }
+        self.send(to, body);
+    }
+
+    /// `to` is `None` if the receiver is not a known node.
+    pub(crate) fn heartbeat(&mut self, kind: Heartbeat, to: Option<NodeId>) -> Body {
+        let extensions = self.extensions(to.map(|to| &self.nodes[to]));
+        Body::Heartbeat { kind, entries: self.entries(to), extensions }
+    }
+
+    /// Sends a heartbeat at once to the nodes that `wanted` selects, to announce a change of this node.
+    pub(crate) fn tell(&mut self, wanted: impl Fn(&Node) -> bool) {
+        let entries = self.entries(None);
+        self.tell_of(entries, wanted);
+    }
+
+    /// Like [`Cluster::tell`], with these gossip entries.
+    pub(crate) fn tell_of(&mut self, entries: Vec<Gossip>, wanted: impl Fn(&Node) -> bool) {
+        let header = self.header();
+        let packet = |extensions: Vec<Extension>| {
+            let body = Body::Heartbeat { kind: Heartbeat::Pong, entries: entries.clone(), extensions };
+            Arc::new(Packet { header: Some(Box::new(header.clone())), body })
+        };
+        // Most nodes understand the same extensions, so a few packets serve all of them.
+        let mut packets: Vec<(Vec<Extension>, Arc<Packet>)> = Vec::new();
+        for id in self.linked(wanted) {
+            let names = self.names(&self.nodes[id]);
+            let place = packets.iter().position(|(told, _)| *told == names).unwrap_or_else(|| {
+                packets.push((names.clone(), packet(names)));
+                packets.len() - 1
+            });
+            self.send_packet(id, &packets[place].1);
+        }
+    }
+
+    /// The names and the client address of this node, as far as `to` understands them. Each heartbeat repeats them, because nodes take
+    /// a missing one for a removed one.
+    fn names(&self, to: &Node) -> Vec<Extension> {
+        let mut names = Vec::new();
+        if to.knows_extensions() {
+            names.extend(self.hostname_extension());
+        }
+        let me = self.myself();
+        // Redis 7.0 logs each extension that it does not know.
+        if to.knows_shards() && !me.human_name.is_empty() {
+            names.push(Extension::HumanName(me.human_name.clone()));
+        }
+        if to.knows_client_addresses() {
+            names.extend(me.client.extensions());
+        }
+        names
+    }
+
+    pub(crate) fn hostname_extension(&self) -> Option<Extension> {
+        let hostname = &self.myself().hostname;
+        (!hostname.is_empty()).then(|| Extension::Hostname(hostname.clone()))
+    }
+
+    fn extensions(&self, to: Option<&Node>) -> Vec<Extension> {
+        let Some(to) = to else { return Vec::new() };
+        let mut extensions = self.names(to);
+        if to.knows_shards() {
+            extensions.extend(
+                self.banned
+                    .iter()
+                    .map(|(&node, until)| Extension::Forgotten { node, seconds: until.since(self.now.mono).as_secs() }),
+            );
+            extensions.push(Extension::Shard(self.myself().shard()));
+        }
+        if to.identity.is_some() {
+            extensions.push(Extension::Zone(self.myself().zone.clone()));
+            extensions.extend(self.pledge_for(to));
+        }
+        extensions
+    }
+
+    /// Selects the gossip entries: late nodes, a few random nodes, some that have just answered, and all suspected nodes. Most
+    /// nodes already know of older answers. News of suspected nodes must travel fast. The receiver is among the entries
+    /// only if it is suspected or has failed.
+    fn entries(&mut self, to: Option<NodeId>) -> Vec<Gossip> {
+        let (now, fresh) = (self.now.mono, self.config.freshness());
+        let Cluster { nodes, rng, me, .. } = self;
+        let is_news = |node: &Node| !node.is_in_handshake() && node.id != *me && Some(node.id) != to;
+        let is_worth_it = |node: &Node| {
+            let is_reachable = node.address.ip.is_some() && (node.is_linked() || !node.slots.is_empty());
+            node.health != Health::Suspected && is_reachable
+        };
+        let wanted = FEWEST_ENTRIES.max(nodes.len() / 10);
+        let mut entries = Vec::with_capacity(wanted + nodes.count(Count::Suspected));
+        if nodes.count(Count::Late) > 0 {
+            let start = nodes.at(rng.below(nodes.len() as u64) as usize).id;
+            let late = nodes.iter_after(start).filter(|node| node.is_late && node.is_fine() && is_news(node));
+            entries.extend(late.take(FEWEST_ENTRIES).map(|node| node.gossip(*me)));
+        }
+        let mut places: Vec<usize> = (0..nodes.len()).collect();
+        for (wanted, fresh) in [(FEWEST_ENTRIES, Duration::MAX), (wanted, fresh)] {
+            places.retain(|place| now.since(nodes.answered(*place)) <= fresh);
+            while entries.len() < wanted && !places.is_empty() {
+                let node = nodes.at(places.swap_remove(rng.below(places.len() as u64) as usize));
+                if is_news(node) && is_worth_it(node) && !node.is_late {
+                    entries.push(node.gossip(*me));
+                }
+            }
+        }
+        if nodes.count(Count::Suspected) > 0 {
+            let suspected = nodes.iter().filter(|node| node.health == Health::Suspected && is_news(node));
+            entries.extend(suspected.map(|node| node.gossip(*me)));
+        }
+        // A node must know that others consider it down: see `isolation`. DIFFERS: Redis tells it only of a suspicion.
+        let receiver = to.and_then(|to| nodes.get(to)).filter(|node| !node.is_fine() && !node.is_in_handshake());
+        entries.extend(receiver.map(|node| node.gossip(*me)));
+        entries
+    }
+
+    // ---- receiving --------------------------------------------------------------------------------------
+
+    pub(crate) fn on_received(&mut self, link: LinkId, packet: Packet) {
+        self.counts.received(&packet.body);
+        let Packet { header, body } = packet;
+        let Some(header) = header else {
+            // A light header proves nothing. But the sender has introduced itself on this link before.
+            if let Body::Publish(published) = body
+                && (!self.config.has_secret || self.is_trusted(link))
+            {
+                self.push(crate::Output::Deliver(published));
+            }
+            return;
+        };
+        if let Err(why) = self.judge(link, &header) {
+            return self.refuse(link, &header, &body, why);
+        }
+        let sender = self.known(header.sender);
+        if let Some(sender) = sender {
+            self.note_header(link, sender, &header);
+        }
+        match body {
+            Body::Heartbeat { kind, entries, extensions } => {
+                self.on_heartbeat(link, &header, kind, &entries, &extensions);
+            }
+            _ if sender.is_none() => {}
+            Body::Fail(node) => self.on_fail(header.sender, node),
+            Body::Publish(published) => self.push(crate::Output::Deliver(published)),
+            Body::AuthRequest => self.on_auth_request(link, &header),
+            Body::AuthAck => self.on_auth_ack(&header),
+            Body::Update { config_epoch, node, slots } => self.on_update(Claim { node, config_epoch, slots: &slots }),
+            Body::ManualStart => self.on_manual_start(header.sender),
+            Body::Module(data) => self.on_module(header.sender, &data),
+        }
+    }
+
+    /// The ID, if it belongs to another known node that is not in handshake.
+    pub(crate) fn known(&self, id: NodeId) -> Option<NodeId> {
+        self.nodes.get(id).filter(|node| !node.is_in_handshake() && id != self.me).map(|node| node.id)
+    }
+
+    /// Processes the header of a packet from a known node.
+    fn note_header(&mut self, link: LinkId, sender: NodeId, header: &Header) {
+        if header.current_epoch > self.current_epoch {
+            self.current_epoch = header.current_epoch;
+            self.has_news = true;
+        }
+        let now = self.now.mono;
+        if let Some(inbound) = self.inbound.get_mut(&link) {
+            inbound.node = Some(sender);
+        }
+        let node = self.node_mut(sender);
+        node.heard = now;
+        node.offset = header.offset;
+        // This comes before the answer to the packet, so that the answer can contain all extensions that the node understands.
+        let is_news = header.knows_extensions && !node.knows_extensions();
+        node.told = node.told.and_if(header.knows_extensions, NodeFlags::EXTENSIONS);
+        // The header has the epoch of the slots. Only a primary's slots are its own.
+        if header.primary.is_none() && header.config_epoch > node.config_epoch {
+            node.raise_epoch(header.config_epoch);
+            self.has_news = true;
+        }
+        if header.paused && self.myself().primary() == Some(sender) {
+            self.on_primary_paused(header.offset);
+        }
+        if is_news && !self.myself().hostname.is_empty() {
+            // Earlier heartbeats to the node lacked our hostname, and it may have passed that on to clients.
+            self.send_heartbeat(sender, Heartbeat::Pong);
+        }
+    }
+
+    fn on_heartbeat(
+        &mut self,
+        link: LinkId,
+        header: &Header,
+        kind: Heartbeat,
+        entries: &[Gossip],
+        extensions: &[Extension],
+    ) {
+        if (kind == Heartbeat::Meet || self.myself().address.ip.is_none())
+            && let Some(local) = self.inbound.get(&link).map(|inbound| inbound.local.clone())
+        {
+            self.set_own_address(local);
+        }
+        if kind == Heartbeat::Meet && self.known(header.sender).is_none() && header.sender != self.me {
+            self.on_meet(link, header);
+        }
+        if kind != Heartbeat::Pong {
+            let from = self.known(header.sender);
+            // To a primary, our answer is a sign that no other node has replaced it. So such news must come first.
+            if let Some(update) = from.and_then(|from| self.correction(from, header)) {
+                self.answer(link, update);
+            }
+            self.answer_heartbeat(link, from, header.knows_extensions);
+        }
+        if self.node_of(link).is_some_and(|node| !self.is_who_we_thought(node, header)) {
+            return;
+        }
+        let Some(sender) = self.known(header.sender) else { return };
+        self.note_identity(sender, header);
+        self.note_introduction(sender, header, extensions);
+        self.note_newcomer(sender, extensions);
+        if kind == Heartbeat::Ping {
+            self.note_address(link, sender, header);
+        }
+        if kind == Heartbeat::Pong && self.node_of(link) == Some(sender) {
+            self.note_backing(sender, entries);
+            self.on_pong(sender);
+            self.confirm(sender);
+        }
+        // After a partition, an old link delivers packets from before the sender's promotion. They must not undo it.
+        let is_outdated = header.primary.is_some() && header.current_epoch < self.nodes[sender].config_epoch;
+        if !is_outdated {
+            self.note_role(sender, header);
+            self.note_claims(sender, header);
+        }
+        self.note_gossip(sender, entries);
+        self.note_forgotten(sender, extensions);
+    }
+
+    /// An unknown node wants to join: greets it in turn, at the address that it announces or connects from.
+    fn on_meet(&mut self, link: LinkId, header: &Header) {
+        let Some(address) = self.address_of(link, header) else { return };
+        self.greet(address, Contact::Meet);
+    }
+
+    /// The address that the sender announces, or else the one that it connects from.
+    fn address_of(&self, link: LinkId, header: &Header) -> Option<Address> {
+        let ip = header.ip.clone().or_else(|| self.inbound.get(&link).map(|inbound| inbound.from.clone()))?;
+        let bus_port = if header.bus_port == 0 { header.port.wrapping_add(10000) } else { header.bus_port };
+        Some(Address { ip: Some(ip), port: header.port, second_port: header.second_port, bus_port })
+    }
+
+    /// Whether the expected node answers on our link. A node in handshake gets its real ID here.
+    fn is_who_we_thought(&mut self, node: NodeId, header: &Header) -> bool {
+        if self.nodes[node].is_in_handshake() {
+            return self.end_handshake(node, header);
+        }
+        if node == header.sender {
+            return true;
+        }
+        self.announce(Event::Impostor { expected: node, found: header.sender });
+        self.forget_address(node);
+        false
+    }
+
+    /// A node in handshake has told its ID. Returns whether the node is new.
+    fn end_handshake(&mut self, temporary: NodeId, header: &Header) -> bool {
+        let node = &self.nodes[temporary];
+        let (address, is_seed) = (node.address.clone(), node.contact == Contact::Seed);
+        if is_seed && !self.note_seed(&address, header) {
+            self.remove_node(temporary);
+            return false;
+        }
+        if header.sender == self.me {
+            self.announce(Event::MetOurselves);
+            self.remove_node(temporary);
+            return false;
+        }
+        if let Some(known) = self.known(header.sender) {
+            // We know this node already. Now we also know its address.
+            self.remove_node(temporary);
+            self.move_to(known, Address { port: header.port, second_port: header.second_port, ..address });
+            return false;
+        }
+        let mut node = self.nodes.remove(temporary).expect("the caller has looked it up");
+        node.id = header.sender;
+        node.handshake_since = None;
+        node.address.port = header.port;
+        node.address.second_port = header.second_port;
+        node.config_epoch = if header.primary.is_none() { header.config_epoch } else { crate::Epoch(0) };
+        node.offset = header.offset;
+        node.heard = self.now.mono;
+        self.banned.remove(&header.sender);
+        self.current_epoch = self.current_epoch.max(header.current_epoch);
+        if let Some(link) = node.link {
+            self.links.insert(link.id, node.id);
+        }
+        self.nodes.insert(node);
+        self.announce(Event::HandshakeDone(header.sender));
+        self.note_moved();
+        true
+    }
+
+    /// Processes the flags, names, client address and shard of the sender.
+    fn note_introduction(&mut self, sender: NodeId, header: &Header, extensions: &[Extension]) {
+        let lasting = NodeFlags::NO_FAILOVER.and(NodeFlags::LIGHT_PUBLISH);
+        let told = NodeFlags(header.flags.0 & lasting.0).and_if(header.knows_extensions, NodeFlags::EXTENSIONS);
+        let (mut hostname, mut human_name, mut shard) = (None, None, None);
+        let mut client = ClientAddress::default();
+        for extension in extensions {
+            match extension {
+                Extension::Hostname(name) => hostname = Some(name),
+                Extension::HumanName(name) => human_name = Some(name),
+                Extension::Shard(id) => shard = Some(*id),
+                Extension::ClientIpv4(ip) => client.ipv4 = Some(*ip),
+                Extension::ClientIpv6(ip) => client.ipv6 = Some(*ip),
+                Extension::ClientPort(port) => client.port = *port,
+                Extension::ClientTlsPort(port) => client.tls_port = *port,
+                Extension::Forgotten { .. } | Extension::Unknown(..) => {}
+                Extension::Zone(_) | Extension::Pledge(_) => {}
+            }
+        }
+        let node = self.node_mut(sender);
+        node.told = told;
+        if !header.knows_extensions {
+            return;
+        }
+        let (mut is_renamed, mut has_news) = (false, false);
+        // A missing name was removed. But the sender omits all extensions until it knows that we understand them.
+        if hostname.is_some() || !extensions.is_empty() {
+            is_renamed = change_text(&mut node.hostname, hostname);
+        }
+        if shard.is_some() {
+            node.tells_shard = true;
+            is_renamed |= std::mem::replace(&mut node.client, client) != client;
+            has_news |= change_text(&mut node.human_name, human_name);
+            has_news |= std::mem::replace(&mut node.shard, shard) != shard;
+            // This node may have followed it before it announced its shard.
+            if self.myself().primary() == Some(sender) {
+                has_news |= std::mem::replace(&mut self.myself_mut().shard, shard) != shard;
+            }
+        }
+        self.has_news |= has_news;
+        if is_renamed {
+            self.note_moved();
+        }
+    }
+
+    /// A node that pings us from a new address has moved there.
+    fn note_address(&mut self, link: LinkId, sender: NodeId, header: &Header) {
+        if self.node_of(link).is_some() {
+            return; // This node connected to it at its known address.
+        }
+        if let Some(address) = self.address_of(link, header) {
+            self.move_to(sender, address);
+        }
+    }
+
+    fn move_to(&mut self, id: NodeId, address: Address) {
+        if self.nodes[id].address == address {
+            return;
+        }
+        let place = format!("{}:{}", address.ip.as_deref().unwrap_or_default(), address.port);
+        self.announce(Event::AddressUpdated { node: id, place });
+        self.drop_link(id);
+        let node = self.node_mut(id);
+        node.address = address;
+        node.is_gone = false;
+        self.note_moved();
+    }
+
+    fn on_pong(&mut self, sender: NodeId) {
+        let now = self.now;
+        let node = self.node_mut(sender);
+        node.pong_received = Some(now);
+        node.ping_sent = None;
+        node.is_late = false;
+        node.is_doubted = false;
+        node.is_gone = false;
+        self.note_alive(sender);
+    }
+
+    pub(crate) fn note_role(&mut self, sender: NodeId, header: &Header) {
+        let role = match header.primary {
+            None => Role::Primary,
+            Some(primary) => Role::Replica { of: Some(primary) },
+        };
+        if self.nodes[sender].role == role {
+            return;
+        }
+        if role != Role::Primary {
+            self.assign_slots(&self.nodes[sender].slots.clone(), None);
+        }
+        let joined = header.primary.and_then(|primary| self.nodes.get(primary)?.shard);
+        if role == Role::Primary {
+            // The sender is a primary again, so it no longer counts as replaced.
+            self.nodes.change_all(|node| _ = node.replaces.take_if(|replaced| *replaced == sender));
+        }
+        let node = self.node_mut(sender);
+        // A replica that becomes a primary without slots has not replaced its primary.
+        node.replaces = node.primary().filter(|_| role == Role::Primary && !header.slots.is_empty());
+        if !node.tells_shard {
+            node.shard = None;
+        } else if joined.is_some() {
+            // The node announces its new shard itself, but later. It may have to take over before.
+            node.shard = joined;
+        }
+        node.role = role;
+        self.has_news = true;
+        self.is_map_dirty = true;
+        self.state.is_stale = true;
+        // Clusters have no chained replicas: if our primary becomes a replica, this node follows that one's primary.
+        if let Some(primary) = header.primary
+            && self.myself().primary() == Some(sender)
+            && primary != self.me
+            && self.known(primary).is_some()
+        {
+            self.announce(Event::Reconfigured { primary });
+            self.follow(primary);
+        }
+    }
+
+    /// Processes the gossip entries of a heartbeat.
+    fn note_gossip(&mut self, sender: NodeId, entries: &[Gossip]) {
+        let is_report = self.nodes[sender].is_primary() || self.nodes[sender].has_seat;
+        for entry in entries {
+            if entry.node == self.me {
+                continue;
+            }
+            let Some(place) = self.nodes.place(entry.node) else {
+                self.learn_of(entry);
+                continue;
+            };
+            let is_down = entry.flags.any(NodeFlags::FAILED.and(NodeFlags::SUSPECTED));
+            let node = self.nodes.at(place);
+            if node.is_in_handshake() {
+                continue;
+            }
+            if is_report && entry.node != sender && (is_down || !node.reports.is_empty()) {
+                self.note_report(entry.node, sender, is_down);
+            }
+            if !is_down {
+                self.note_reached(place, entry);
+            }
+        }
+    }
+
+    /// The sender of a gossip entry can reach a known node.
+    fn note_reached(&mut self, place: usize, entry: &Gossip) {
+        let now = self.now;
+        let node = self.nodes.at(place);
+        if (!node.is_fine() || node.address.ip.is_none())
+            && entry.ip.is_some()
+            && !entry.flags.any(NodeFlags::NO_ADDRESS)
+            && (node.address.ip != entry.ip || node.address.bus_port != entry.bus_port)
+        {
+            return self.move_to(entry.node, address_in(entry));
+        }
+        if entry.ping_sent != 0 && !node.is_doubted {
+            self.node_mut(entry.node).is_doubted = true;
+            return;
+        }
+        // An answer to another node proves that this one is alive, so we needn't ping it. A later failure report cancels that.
+        let pong = i64::from(entry.pong_received) * 1000;
+        let is_later = node.pong_received.is_none_or(|known| pong > known.unix.0);
+        if node.ping_sent.is_none() && is_later && pong <= now.unix.0 + CLOCK_TOLERANCE {
+            let pong = at_unix(now, pong);
+            if pong.mono >= node.reported {
+                self.nodes.note_answer(place, pong);
+            }
+        }
+    }
+
+    /// Adds a node that is only known from gossip.
+    fn learn_of(&mut self, entry: &Gossip) {
+        let is_nowhere = entry.flags.any(NodeFlags::NO_ADDRESS) || entry.ip.is_none();
+        if is_nowhere || self.banned.contains_key(&entry.node) || entry.flags.any(NodeFlags::HANDSHAKE) {
+            return;
+        }
+        let mut node = Node::new(entry.node, address_in(entry), self.now.mono);
+        node.role = if entry.flags.any(NodeFlags::REPLICA) {
+            Role::Replica { of: None }
+        } else if entry.flags.any(NodeFlags::PRIMARY) {
+            Role::Primary
+        } else {
+            Role::Unknown
+        };
+        self.nodes.insert(node);
+        self.note_moved();
+    }
+
+    /// The sender was told to forget a node (CLUSTER FORGET), and all other nodes should forget it, too.
+    fn note_forgotten(&mut self, sender: NodeId, extensions: &[Extension]) {
+        for extension in extensions {
+            let Extension::Forgotten { node, seconds } = *extension else { continue };
+            let is_needed = node == self.me || self.myself().primary() == Some(node) || node == sender;
+            let Some(known) = self.known(node).filter(|_| !is_needed) else { continue };
+            self.banned.insert(known, self.now.mono + std::time::Duration::from_secs(seconds.min(3600)));
+            self.announce(Event::Forgotten { node, by: sender });
+            self.remove_node(known);
+        }
+    }
+}
+
+/// Sets `text` to `told`, or clears it. Returns whether it has changed.
+fn change_text(text: &mut String, told: Option<&String>) -> bool {
+    let told = told.map_or("", String::as_str);
+    let changes = text != told;
+    if changes {
+        *text = told.to_owned();
+    }
+    changes
+}
+
+fn address_in(entry: &Gossip) -> Address {
+    Address { ip: entry.ip.clone(), port: entry.port, second_port: entry.second_port, bus_port: entry.bus_port }
+}
+
+/// The instant at which the wall clock showed `unix` milliseconds, as far as both clocks agree.
+fn at_unix(now: Now, unix: i64) -> Now {
+    let ago = u64::try_from(now.unix.0.saturating_sub(unix)).unwrap_or(0);
+    Now { mono: Mono(now.mono.0.saturating_sub(ago.saturating_mul(1000))), unix: UnixMs(unix) }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::{Machine as _, Rng};
+
+    use super::*;
+    use crate::{Announce, Config, Epoch, Input, NodesConf, Output, SavedNode, Slots};
+
+    const NOW: Now = Now { mono: Mono(1_000_000), unix: UnixMs(1_700_000_000_000) };
+    const LINK: LinkId = LinkId::From(1);
+
+    fn id(seed: u64) -> NodeId {
+        NodeId::random(&mut Rng::new(seed))
+    }
+
+    /// A node that announces a client address, and knows one other node.
+    fn machine() -> Cluster {
+        let me = SavedNode { flags: NodeFlags::MYSELF.and(NodeFlags::PRIMARY), ..SavedNode::new(id(1)) };
+        let other = SavedNode { flags: NodeFlags::PRIMARY, ..SavedNode::new(id(2)) };
+        let client = ClientAddress { ipv4: Some([10, 1, 2, 3].into()), ..ClientAddress::default() };
+        let announce = Announce { client, ..Config::default().announce };
+        let conf = NodesConf { nodes: vec![me, other], ..NodesConf::default() };
+        let mut machine = Cluster::new(Config { announce, ..Config::default() }, Some(conf), 1, NOW);
+        machine.handle(NOW, Input::Accepted { link: LINK, from: "10.0.0.2".into(), local: "10.0.0.1".into() });
+        machine
+    }
+
+    /// The header of the other node, as a primary without slots.
+    fn header(flags: NodeFlags) -> Header {
+        Header {
+            sender: id(2),
+            current_epoch: Epoch(0),
+            config_epoch: Epoch(0),
+            offset: 0,
+            slots: Slots::none(),
+            primary: None,
+            ip: None,
+            port: 7000,
+            second_port: 0,
+            bus_port: 17000,
+            flags: flags.and(NodeFlags::PRIMARY),
+            state_ok: true,
+            paused: false,
+            force_ack: false,
+            knows_extensions: true,
+            identity: None,
+        }
+    }
+
+    fn receive(machine: &mut Cluster, header: Header, body: Body) {
+        machine.handle(NOW, Input::Received { link: LINK, packet: Packet { header: Some(Box::new(header)), body } });
+    }
+
+    /// Lets the other node send a ping, and returns the extensions of the answer.
+    fn ping(machine: &mut Cluster, flags: NodeFlags, extensions: Vec<Extension>) -> Vec<Extension> {
+        receive(machine, header(flags), Body::Heartbeat { kind: Heartbeat::Ping, entries: Vec::new(), extensions });
+        let answers = std::iter::from_fn(|| machine.poll_output()).filter_map(|output| match output {
+            Output::Send { link: LINK, packet } => Some(packet),
+            _ => None,
+        });
+        let answer = answers.last().expect("a ping is answered");
+        let Body::Heartbeat { extensions, .. } = &answer.body else { panic!("{answer:?}") };
+        extensions.clone()
+    }
+
+    #[test]
+    fn a_late_packet_from_before_a_promotion_does_not_undo_it() {
+        let ping = || Body::Heartbeat { kind: Heartbeat::Ping, entries: Vec::new(), extensions: Vec::new() };
+        let slots = Slots::of_range(0, 99);
+        let base = || Header { slots: slots.clone(), ..header(NodeFlags::default()) };
+        for (body, epoch, is_late) in
+            [(ping(), 6, true), (Body::AuthRequest, 7, true), (ping(), 7, false), (Body::AuthRequest, 8, false)]
+        {
+            let mut machine = machine();
+            // Only voters look at requests for votes.
+            machine.assign_slots(&Slots::of_range(100, 199), Some(id(1)));
+            receive(&mut machine, Header { current_epoch: Epoch(7), config_epoch: Epoch(7), ..base() }, ping());
+            assert_eq!(machine.nodes[id(2)].slots, slots);
+            let of_replica = Header { current_epoch: Epoch(epoch), primary: Some(id(1)), ..base() };
+            receive(&mut machine, of_replica, body.clone());
+            assert_eq!(machine.nodes[id(2)].leads_shard(), is_late, "{body:?} in epoch {epoch}");
+        }
+    }
+
+    #[test]
+    fn clients_get_the_address_that_a_node_announces_for_them() {
+        let mut machine = machine();
+        let place = |machine: &mut Cluster| {
+            let endpoints = machine.nodes.endpoints(false);
+            let other = endpoints.iter().find(|node| node.id == id(2)).expect("it is known");
+            format!("{}:{}", other.ip, other.port)
+        };
+        let shard = Extension::Shard(id(3));
+        let announced = vec![Extension::ClientIpv4([10, 9, 9, 9].into()), Extension::ClientPort(7777), shard.clone()];
+        ping(&mut machine, NodeFlags::LIGHT_PUBLISH, announced);
+        assert_eq!(place(&mut machine), "10.9.9.9:7777");
+        ping(&mut machine, NodeFlags::LIGHT_PUBLISH, vec![shard]);
+        assert_eq!(place(&mut machine), "10.0.0.2:7000");
+    }
+
+    /// A Redis 8 node would take the address for its cluster's secret.
+    #[test]
+    fn only_valkey_nodes_are_told_an_address_for_clients() {
+        let ours = Extension::ClientIpv4([10, 1, 2, 3].into());
+        for (flags, is_told) in [(NodeFlags::LIGHT_PUBLISH, true), (NodeFlags::default(), false)] {
+            let mut machine = machine();
+            ping(&mut machine, flags, vec![Extension::Shard(id(3))]);
+            let told = ping(&mut machine, flags, vec![Extension::Shard(id(3))]);
+            assert_eq!(told.contains(&ours), is_told, "{flags:?}: {told:?}");
+            assert!(told.iter().any(|extension| matches!(extension, Extension::Shard(_))), "{flags:?}: {told:?}");
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Detects failed nodes, and decides which replica takes over.
+
+pub(crate) mod election;
+pub(crate) mod failure;
+pub(crate) mod fitness;
+pub(crate) mod franchise;
+pub(crate) mod isolation;
+pub(crate) mod manual;
+pub(crate) mod replica_migration;

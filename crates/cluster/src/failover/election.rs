@@ -1,0 +1,462 @@
+//! Automatic failover: a replica of a failed primary asks all voters for their votes. With the votes of a majority it becomes
+//! the primary, with an epoch that no node had before.
+//!
+//! ```text
+//!            our primary has failed            its time has come               a majority has voted
+//!   Idle ─────────────────────────────► Waiting ─────────────────► Asking ───────────────────────► we lead
+//!     ▲                                                              │
+//!     └───────────────────────── not enough votes in time ◄──────────┘
+//! ```
+//!
+//! A primary votes once in an epoch, and its vote is on disk before it is sent. A replica with fresher data asks earlier, and so it
+//! wins. Votes depend on a candidate's data in one case only: a replica without any of the primary's data gets no vote while a
+//! replica with such data is reachable. A replica that still holds the data of another shard never starts an election by itself: it
+//! would replace the data of the whole shard.
+//!
+//! **When a replica asks.** Redis waits for half a second and a random time, so that all nodes can hear of the failure. It adds a
+//! second for each replica with more data. Our replicas report the failure themselves, on each link just before the request for a
+//! vote, so no voter can get the request first. The remaining wait serves to compare the replicas. They tell each other their
+//! offsets when they hear of the failure. The best one asks when all have reported, after a short moment, or at once if it is
+//! alone. The replicas wait as long as Redis does only for one that does not report. DIFFERS: from Redis. In a shard with Redis
+//! replicas, those ask later and find ours elected, unless they have more data.
+//!
+//! **When many primaries fail at once,** as with a rack, their replicas would compete for the votes of one epoch, and none would
+//! win. So they take turns, in the order of their primaries' IDs. A replica that does not win soon asks again, in a new epoch.
+//! DIFFERS: from Redis, where such a replica starts its next election after four node timeouts. Redis primaries vote for a second
+//! replica of the same primary only after two node timeouts.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_stdx::Mono;
+
+use crate::bus::packet::{Body, Header};
+use crate::cluster::Cluster;
+use crate::config::Config;
+use crate::event::Event;
+use crate::node::{Node, Role};
+use crate::{Epoch, LinkId, NodeId};
+
+/// How long the others wait for a replica that does not report its offset. They add a random time of at most the same length.
+const FIXED_DELAY: Duration = Duration::from_millis(500);
+/// Additional wait for each replica with more data.
+const DELAY_A_RANK: Duration = Duration::from_secs(1);
+/// Additional wait for each other failed primary whose replica asks before.
+const TURN: Duration = Duration::from_millis(20);
+/// How long a candidate waits for votes before it asks again. The time doubles with each attempt.
+const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a candidate asks again before that, because of another shard's candidate. The pause doubles, too.
+const RETRIES: u32 = 4;
+/// Shortest time for the comparison of offsets, and interval at which a replica checks whether all have reported.
+const COMPARISON: Duration = Duration::from_millis(40);
+
+/// The state of this node's election.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Election {
+    Idle {
+        /// No election begins earlier, because the last one has failed.
+        not_before: Mono,
+    },
+    /// The replicas tell each other their offsets.
+    Comparing {
+        /// Earlier reports do not count.
+        since: Mono,
+        /// The next check.
+        at: Mono,
+        /// When this node stops waiting for missing reports.
+        until: Mono,
+    },
+    /// Replicas with more data ask first.
+    Waiting {
+        /// When this node asks.
+        at: Mono,
+        /// Number of replicas with more data when `at` was chosen.
+        rank: usize,
+    },
+    /// This node has asked for votes.
+    Asking {
+        epoch: Epoch,
+        /// The nodes that have voted for this one.
+        votes: BTreeSet<NodeId>,
+        /// When this node asked.
+        since: Mono,
+        /// How long it waits for the votes.
+        timeout: Duration,
+        /// When it asks again, because another shard's candidate has taken votes away.
+        retry_at: Option<Mono>,
+        /// Number of such repetitions so far.
+        retries: u32,
+    },
+}
+
+impl Default for Election {
+    fn default() -> Election {
+        Election::Idle { not_before: Mono(0) }
+    }
+}
+
+impl Election {
+    pub(crate) fn wakes_at(&self) -> Option<Mono> {
+        match self {
+            Election::Comparing { at, .. } | Election::Waiting { at, .. } => Some(*at),
+            Election::Asking { retry_at, .. } => *retry_at,
+            Election::Idle { .. } => None,
+        }
+    }
+}
+
+impl Cluster {
+    /// Continues this node's election, or starts one if it is needed.
+    pub(crate) fn tend_election(&mut self) {
+        let wanted = self.is_election_wanted();
+        let now = self.now.mono;
+        match self.election.clone() {
+            // If the primary is back, the wait ends. But votes that were asked for may still come.
+            Election::Comparing { .. } | Election::Waiting { .. } if !wanted => self.election = Election::default(),
+            Election::Idle { not_before } if wanted && now >= not_before => self.schedule_election(),
+            Election::Comparing { since, at, until } if now >= at => self.compare(since, until),
+            Election::Waiting { at, .. } if now >= at => self.ask_for_votes(FIRST_TIMEOUT, 0),
+            Election::Waiting { at, rank } => self.wait_longer(at, rank),
+            Election::Asking { retry_at: Some(at), timeout, retries, .. } if now >= at => match wanted {
+                true => self.ask_for_votes(timeout, retries + 1),
+                false => self.election = Election::default(),
+            },
+            Election::Asking { since, timeout, .. } if now.since(since) > timeout => {
+                if wanted && timeout * 2 <= self.config.election_timeout() {
+                    return self.ask_for_votes(timeout * 2, 0);
+                }
+                self.announce(Event::ElectionExpired);
+                self.election = Election::Idle { not_before: now + self.config.election_timeout() };
+            }
+            _ => {}
+        }
+    }
+
+    fn is_election_wanted(&self) -> bool {
+        let Some(primary) = self.myself().primary().and_then(|primary| self.nodes.get(primary)) else { return false };
+        let by_hand = self.may_start_by_hand();
+        let may = by_hand || (primary.is_failed() && !self.config.no_failover && self.are_our_data_fresh());
+        may && !primary.slots.is_empty()
+    }
+
+    /// Whether this node's data are fresh enough to lead with. A node that has started empty, and has reached no primary since,
+    /// must not be elected.
+    fn are_our_data_fresh(&self) -> bool {
+        if self.has_all_writes() {
+            return true;
+        }
+        if !self.status.has_data || self.has_foreign_data() {
+            return false;
+        }
+        let Config { validity_factor: factor, node_timeout, replica_ping_period, .. } = &self.config;
+        if *factor == 0 || self.status.is_linked {
+            return true;
+        }
+        let Some(linked_at) = self.status.linked_at else { return false };
+        // The time that it took to detect the failure does not count.
+        let age = self.now.mono.since(linked_at).saturating_sub(*node_timeout);
+        age <= *replica_ping_period + *node_timeout * *factor
+    }
+
+    fn schedule_election(&mut self) {
+        let primary = self.myself().primary().expect("only a replica wants an election");
+        let now = self.now.mono;
+        let by_hand = self.may_start_by_hand();
+        let rank = if by_hand { 0 } else { self.rank(primary) };
+        let is_alone = self.rivals(primary).next().is_none();
+        let turn = if by_hand { Duration::ZERO } else { TURN * self.count_failed_before(primary) };
+        let delay = turn + if by_hand || is_alone { Duration::ZERO } else { COMPARISON };
+        let random = Duration::from_micros(self.rng.below(FIXED_DELAY.as_micros() as u64));
+        let offset = self.status.offset;
+        self.announce(Event::ElectionDelayed { delay, rank, offset });
+        // The stream has ended by then, so an offset that a rival reports later is final.
+        let since = self.nodes[primary].missed_at.unwrap_or(now);
+        self.election = Election::Comparing { since, at: now + delay, until: now + turn + FIXED_DELAY + random };
+        // The rivals need this node's offset for their comparison.
+        self.tell(|node| node.primary() == Some(primary));
+        if delay.is_zero() {
+            self.ask_for_votes(FIRST_TIMEOUT, 0);
+        }
+    }
+
+    /// Number of failed primaries whose IDs precede that of ours.
+    fn count_failed_before(&self, primary: NodeId) -> u32 {
+        let have_failed = |node: &&Node| node.leads_shard() && node.is_failed();
+        self.nodes.iter().take_while(|node| node.id < primary).filter(have_failed).count() as u32
+    }
+
+    /// The other replicas that could replace our primary.
+    fn rivals(&self, primary: NodeId) -> impl Iterator<Item = &Node> {
+        self.able_replicas(primary).filter(|node| node.id != self.me)
+    }
+
+    /// The replicas of `primary` that could take over.
+    pub(crate) fn able_replicas(&self, primary: NodeId) -> impl Iterator<Item = &Node> {
+        let is_able = |node: &&Node| !node.is_failed() && !node.told.any(crate::NodeFlags::NO_FAILOVER);
+        self.replicas(primary).filter(is_able)
+    }
+
+    /// Asks for votes if this node has the most data of all replicas that have reported. Before that, it waits for missing reports
+    /// until `until`.
+    fn compare(&mut self, since: Mono, until: Mono) {
+        let primary = self.myself().primary().expect("only a replica wants an election");
+        let now = self.now.mono;
+        // A rival that we suspect has most likely failed together with the primary.
+        let have_all_told = self.rivals(primary).all(|node| node.heard >= since || !node.is_fine());
+        if !have_all_told && now < until {
+            self.election = Election::Comparing { since, at: (now + COMPARISON).min(until), until };
+            return;
+        }
+        let rank = self.rank(primary);
+        if rank == 0 {
+            return self.ask_for_votes(FIRST_TIMEOUT, 0);
+        }
+        let delay = FIXED_DELAY + DELAY_A_RANK * rank as u32;
+        self.election = Election::Waiting { at: now + delay, rank };
+        self.announce(Event::RankChanged { rank, delay });
+    }
+
+    /// Number of replicas of our primary with more data than this node. With equal data, smaller IDs come first.
+    fn rank(&self, primary: NodeId) -> usize {
+        let ours = (self.status.offset, std::cmp::Reverse(self.me));
+        self.rivals(primary).filter(|node| (node.offset, std::cmp::Reverse(node.id)) > ours).count()
+    }
+
+    /// Other replicas may have reported more data meanwhile: then this node waits longer.
+    fn wait_longer(&mut self, at: Mono, rank: usize) {
+        let Some(primary) = self.myself().primary() else { return };
+        let new = self.rank(primary);
+        if new > rank {
+            let delay = DELAY_A_RANK * (new - rank) as u32;
+            self.election = Election::Waiting { at: at + delay, rank: new };
+            self.announce(Event::RankChanged { rank: new, delay });
+        }
+    }
+
+    fn ask_for_votes(&mut self, timeout: Duration, retries: u32) {
+        let primary = self.myself().primary().expect("only a replica wants an election");
+        let epoch = self.current_epoch.next();
+        self.current_epoch = epoch;
+        self.announce(Event::ElectionStarted(epoch));
+        let votes = self.vote_for_itself().then_some(self.me).into_iter().collect();
+        self.election = Election::Asking { epoch, votes, since: self.now.mono, timeout, retry_at: None, retries };
+        // After a crash, this epoch must not be used again.
+        self.persist();
+        // A voter refuses a replica of which it does not know yet that it follows this primary, and gossip takes time.
+        self.tell(|node| node.primary() != Some(primary));
+        if self.nodes[primary].is_failed() {
+            self.broadcast(Body::Fail(primary), |_| true);
+        }
+        let force_ack = self.is_by_hand();
+        let packet = crate::bus::packet::Packet {
+            header: Some(Box::new(Header { force_ack, ..self.header() })),
+            body: Body::AuthRequest,
+        };
+        let packet = std::sync::Arc::new(packet);
+        for id in self.linked(|_| true) {
+            self.send_packet(id, &packet);
+        }
+        self.count_votes();
+    }
+
+    /// A candidate with a seat judges itself like any other.
+    fn vote_for_itself(&mut self) -> bool {
+        let header = Header { force_ack: self.is_by_hand(), ..self.header() };
+        let primary = self.may_vote(&header).ok().filter(|_| self.myself().has_seat);
+        primary.inspect(|primary| self.note_vote(self.me, *primary)).is_some()
+    }
+
+    /// Candidates with seats may need each other's votes, which they can't get in the same epoch. So they ask again
+    /// soon, in the order of their primaries.
+    fn note_contender(&mut self, header: &Header) {
+        let me = self.myself();
+        let Some(primary) = me.primary().filter(|primary| me.has_seat && header.primary != Some(*primary)) else {
+            return;
+        };
+        let (now, turns) = (self.now.mono, 1 + self.count_failed_before(primary));
+        if let Election::Asking { epoch, retry_at, retries, .. } = &mut self.election
+            && header.current_epoch >= *epoch
+            && *retries < RETRIES
+        {
+            retry_at.get_or_insert(now + TURN * turns * (2 << *retries));
+        }
+    }
+
+    pub(crate) fn on_auth_ack(&mut self, header: &Header) {
+        let is_voter = self.nodes[header.sender].is_voter();
+        if let Election::Asking { epoch, votes, .. } = &mut self.election
+            && is_voter
+            && header.current_epoch >= *epoch
+        {
+            votes.insert(header.sender);
+            self.count_votes();
+        }
+    }
+
+    fn count_votes(&mut self) {
+        let Election::Asking { epoch, votes, .. } = &self.election else { return };
+        let (epoch, count) = (*epoch, votes.len());
+        let needed = self.majority();
+        #[cfg(test)]
+        let needed = match self.config.planted {
+            Some(crate::config::Planted::WinsWithOneVote) => 1,
+            _ => needed,
+        };
+        if count >= needed {
+            self.announce(Event::ElectionWon(epoch));
+            let me = self.myself_mut();
+            me.config_epoch = me.config_epoch.max(epoch);
+            self.replace_primary();
+        }
+    }
+
+    /// Replaces our primary, and tells all nodes.
+    pub(crate) fn replace_primary(&mut self) {
+        let Some(primary) = self.myself().primary() else { return };
+        self.myself_mut().role = Role::Primary;
+        self.data = crate::DataOrigin::Primary;
+        let slots = self.nodes[primary].slots.clone();
+        // Kept aside, because `assign_slots` makes these slots clean.
+        let dirty = self.dirty.common(&slots);
+        self.assign_slots(&slots, Some(self.me));
+        self.dirty = self.dirty.and(&dirty);
+        self.own_inherited();
+        self.reshard.inherits = true;
+        self.reshard.wants_occupied = true;
+        self.election = Election::default();
+        self.has_all = self.has_reached_goal();
+        self.end_manual();
+        self.state.is_stale = true;
+        self.update_state();
+        // The new claim must survive a crash, too.
+        self.persist();
+        self.is_map_dirty = true;
+        self.tell(|_| true);
+    }
+
+    // ---- voting -----------------------------------------------------------------------------------------
+
+    /// A replica asks for our vote. The answer goes back on the same link, because our own link to a new or returning node may not
+    /// be up. A lost vote is lost for a whole election.
+    pub(crate) fn on_auth_request(&mut self, link: LinkId, header: &Header) {
+        if !self.myself().is_voter() {
+            return;
+        }
+        // An old link may deliver the request after the sender has won with it.
+        let has_won = header.current_epoch <= self.nodes[header.sender].config_epoch;
+        if header.primary.is_some() && header.current_epoch >= self.current_epoch && !has_won {
+            // A node that has just become a replica may ask before its heartbeats have told all nodes.
+            self.note_role(header.sender, header);
+        }
+        self.note_contender(header);
+        match self.may_vote(header) {
+            Ok(primary) => self.vote(link, header, primary),
+            Err(why) => self.announce(Event::VoteDenied { to: header.sender, why }),
+        }
+    }
+
+    /// Returns the primary that the sender may replace, or the reason for no vote.
+    fn may_vote(&self, header: &Header) -> Result<NodeId, &'static str> {
+        let now = self.now.mono;
+        if header.current_epoch < self.current_epoch {
+            return Err("its epoch is outdated");
+        }
+        #[cfg(test)]
+        let votes_twice = self.config.planted == Some(crate::config::Planted::VotesTwice);
+        #[cfg(not(test))]
+        let votes_twice = false;
+        if self.last_vote_epoch == self.current_epoch && !votes_twice {
+            return Err("already voted in this epoch");
+        }
+        let primary = self.nodes[header.sender].primary().ok_or("it is a master")?;
+        let node = self.nodes.get(primary).ok_or("I don't know its master")?;
+        if !node.is_failed() && !header.force_ack {
+            return Err("its master is up");
+        }
+        // So the replicas of this primary hear of the winner before another one asks.
+        let is_soon = |at: Mono| now.since(at) < self.config.node_timeout * 2;
+        if node.voted.is_some_and(|(at, for_whom)| for_whom != header.sender && is_soon(at)) && !votes_twice {
+            return Err("can't vote about this master so soon again");
+        }
+        let has_more = |node: &Node| node.id != header.sender && node.offset > 0;
+        if header.offset == 0 && !header.force_ack && self.able_replicas(primary).any(has_more) {
+            return Err("it has no data of its master, and another replica has");
+        }
+        let owners = self.nodes.owners_of(&header.slots.without(&self.unclaimed));
+        if owners.into_iter().any(|owner| owner.config_epoch > header.config_epoch) {
+            return Err("a slot that it claims has an owner with a greater epoch");
+        }
+        Ok(primary)
+    }
+
+    fn note_vote(&mut self, to: NodeId, primary: NodeId) {
+        let now = self.now.mono;
+        let epoch = self.current_epoch;
+        self.node_mut(primary).voted = Some((now, to));
+        self.last_vote_epoch = epoch;
+        self.announce(Event::VoteGranted { to, epoch });
+    }
+
+    fn vote(&mut self, link: LinkId, header: &Header, primary: NodeId) {
+        self.note_vote(header.sender, primary);
+        self.persist();
+        // The primary may have got a slot just before its failure, and its replica may not know that yet. The slot would stay with
+        // the failed node.
+        let primary = &self.nodes[primary];
+        if primary.slots != header.slots {
+            let (config_epoch, slots) = (primary.config_epoch, primary.slots.without(&self.unclaimed));
+            self.answer(link, Body::Update { config_epoch, node: primary.id, slots });
+        }
+        self.answer(link, Body::AuthAck);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::{Machine as _, Mono, Now, UnixMs};
+
+    use crate::bus::packet::{Body, Header, Packet};
+    use crate::{Cluster, Config, Epoch, Input, LinkId, NodeFlags, NodeId, NodesConf, Output, Slots};
+
+    const OURS: &str = "07c37dfeb235213a872192d90877d0cd55635b91";
+    const PRIMARY: &str = "e7d1eecce10fd6bb5eb35b9f99a514335d9ba9ca";
+    const REPLICA: &str = "67ed2db8d677e59ec4a4cefb06858cf2a1a89fa1";
+
+    #[test]
+    fn a_node_that_became_a_replica_just_now_gets_a_vote() {
+        let conf = format!(
+            "{OURS} 127.0.0.1:7000@17000 myself,master - 0 0 1 connected 0-8000\n\
+             {PRIMARY} 127.0.0.1:7001@17001 master - 0 0 2 connected 8001-16383\n\
+             {REPLICA} 127.0.0.1:7002@17002 master - 0 0 3 connected\n\
+             vars currentEpoch 3 lastVoteEpoch 0\n"
+        );
+        let saved = NodesConf::parse(conf.as_bytes()).expect("a file like ours");
+        let now = Now { mono: Mono(1_000_000), unix: UnixMs(1_700_000_000_000) };
+        let mut cluster = Cluster::new(Config::default(), saved, 1, now);
+        let link = LinkId::From(1);
+        cluster.handle(now, Input::Accepted { link, from: "127.0.0.1".into(), local: "127.0.0.1".into() });
+        let request = Header {
+            sender: NodeId::parse(REPLICA.as_bytes()).expect("an id"),
+            current_epoch: Epoch(4),
+            config_epoch: Epoch(2),
+            offset: 0,
+            slots: (8001..16384).collect::<Slots>(),
+            primary: Some(NodeId::parse(PRIMARY.as_bytes()).expect("an id")),
+            ip: None,
+            port: 7002,
+            second_port: 0,
+            bus_port: 17002,
+            flags: NodeFlags::REPLICA,
+            state_ok: true,
+            paused: false,
+            force_ack: true,
+            knows_extensions: false,
+            identity: None,
+        };
+        let packet = Packet { header: Some(Box::new(request)), body: Body::AuthRequest };
+        cluster.handle(now, Input::Received { link, packet });
+        let outputs: Vec<Output> = std::iter::from_fn(|| cluster.poll_output()).collect();
+        let votes = |output: &Output| matches!(output, Output::Send { packet, .. } if packet.body == Body::AuthAck);
+        assert!(outputs.iter().any(votes), "{outputs:?}");
+    }
+}

@@ -1,0 +1,198 @@
+//! Failure detection: a single node can suspect another one (PFAIL), but only a majority of the voters marks it as failed
+//! (FAIL).
+//!
+//! ```text
+//!           silent for the node timeout, or gone        a majority of voters agrees, or a FAIL message
+//!   Fine ─────────────────────────────────► Suspected ──────────────────────────────────────────► Failed
+//!     ▲                answers                  │                                                    │
+//!     └─────────────────────────────────────────┴───────── answers, and has no slots to lose ◄───────┘
+//! ```
+//!
+//! **A crash differs from silence.** When a process dies, its machine closes its links at once and refuses new ones. A node that
+//! sees this suspects the process at once. When a majority of the primaries has seen it, the node has failed, without a wait for
+//! the node timeout. Silence still takes the full timeout. A primary reports a suspected node to other primaries at once, in an
+//! ordinary heartbeat. DIFFERS: from Redis, which waits for the timeout in either case. A Redis node counts the report, and decides
+//! by its own clock.
+
+use std::collections::BTreeSet;
+
+use crate::NodeId;
+use crate::bus::packet::Body;
+use crate::cluster::Cluster;
+use crate::event::Event;
+use crate::node::{Contact, Health, Node};
+use crate::nodes::Count;
+
+/// A primary with slots that has come back still counts as failed for this many node timeouts. A replica that was elected meanwhile
+/// can announce itself in this time.
+const RETURN_TIMEOUTS: u32 = 2;
+
+/// If more nodes than this are suspected or late, only the periodic heartbeats report them.
+const SPREAD_AT_ONCE: usize = 4;
+/// Number of primaries that get each report. In a large cluster, reports from every node to every node would be too much traffic.
+const COLLECTORS: usize = 8;
+
+impl Cluster {
+    /// The node's port refuses connections. This only counts if the node has answered before: otherwise it may not have started
+    /// yet.
+    pub(crate) fn on_refused(&mut self, id: NodeId) {
+        let now = self.now.mono;
+        let node = self.node_mut(id);
+        if node.is_in_handshake() && node.contact == Contact::Seed {
+            return self.remove_node(id); // The search for seeds goes on without it.
+        }
+        if node.is_in_handshake() || node.pong_received.is_none() || node.is_gone {
+            return;
+        }
+        node.is_gone = true;
+        node.missed_at.get_or_insert(now);
+        if !node.is_fine() {
+            return; // Other nodes were faster.
+        }
+        node.health = Health::Suspected;
+        self.announce(Event::ProcessGone(id));
+        self.note_changed();
+        self.spread_suspicion();
+        self.fail_if_agreed(id);
+    }
+
+    /// If this node has a vote, reports the suspected nodes at once to the primaries that collect such reports. If a large part of
+    /// the cluster is cut off, the periodic heartbeats do this.
+    fn spread_suspicion(&mut self) {
+        if !self.myself().is_voter() || self.nodes.count(Count::Suspected) > SPREAD_AT_ONCE {
+            return;
+        }
+        let suspected = self.nodes.iter().filter(|node| node.health == Health::Suspected);
+        let collectors: BTreeSet<NodeId> = suspected.clone().flat_map(|node| self.collectors(node.id)).collect();
+        let suspected = suspected.map(|node| node.gossip(self.me)).collect();
+        self.tell_of(suspected, |node| collectors.contains(&node.id));
+    }
+
+    /// The primaries that collect the reports about a node, and tell all nodes when a majority agrees. Their IDs follow that of the
+    /// node, so that all reporting nodes choose the same ones.
+    fn collectors(&self, node: NodeId) -> impl Iterator<Item = NodeId> {
+        let can_gather = |node: &&Node| node.is_voter() && node.is_fine();
+        self.nodes.iter_after(node).filter(can_gather).map(|node| node.id).take(COLLECTORS)
+    }
+
+    /// Runs at each tick. Marks nodes that have owed an answer for long. The first node to see this tells the primaries, so that
+    /// all of them ask in time.
+    pub(crate) fn look_for_late(&mut self, places: &[usize]) {
+        let (now, lateness) = (self.now.mono, self.config.lateness());
+        let is_late = |node: &Node| node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= lateness);
+        let late = places.iter().map(|place| self.nodes.at(*place)).filter(|node| !node.is_late && is_late(node));
+        let late: Vec<NodeId> = late.map(|node| node.id).collect();
+        late.iter().for_each(|id| self.node_mut(*id).is_late = true);
+        let news = late.iter().map(|id| &self.nodes[*id]).filter(|node| !node.is_doubted);
+        let news: Vec<_> = news.map(|node| node.gossip(self.me)).collect();
+        if !news.is_empty() && self.nodes.count(Count::Late) <= SPREAD_AT_ONCE {
+            self.tell_of(news, Node::is_voter);
+        }
+    }
+
+    /// Runs at each tick. Suspects nodes that have been silent for the node timeout.
+    pub(crate) fn look_for_failures(&mut self, places: &[usize]) {
+        let (now, timeout) = (self.now.mono, self.config.node_timeout);
+        let is_silent = |node: &Node| node.is_fine() && !node.is_in_handshake() && node.silence(now) > timeout;
+        let silent = places.iter().map(|place| self.nodes.at(*place)).filter(|node| is_silent(node));
+        let silent: Vec<NodeId> = silent.map(|node| node.id).collect();
+        for &id in &silent {
+            let node = self.node_mut(id);
+            node.health = Health::Suspected;
+            node.missed_at = Some(now);
+            self.announce(Event::Suspected(id));
+            self.note_changed();
+        }
+        if !silent.is_empty() {
+            self.spread_suspicion();
+        }
+        for id in silent {
+            self.fail_if_agreed(id);
+        }
+    }
+
+    /// Processes a primary's report that it can't reach a node, or that it can.
+    pub(crate) fn note_report(&mut self, id: NodeId, by: NodeId, is_down: bool) {
+        let now = self.now.mono;
+        let node = self.node_mut(id);
+        if is_down {
+            node.reported = now;
+            if node.reports.insert(by, now).is_none() {
+                self.announce(Event::Reported { node: id, by });
+            }
+            self.fail_if_agreed(id);
+        } else if node.reports.remove(&by).is_some() {
+            self.announce(Event::ReportWithdrawn { node: id, by });
+        }
+    }
+
+    /// Number of primaries with a valid failure report about a node.
+    pub(crate) fn count_reports(&mut self, id: NodeId) -> usize {
+        let (now, validity) = (self.now.mono, self.config.report_validity());
+        let reports = &mut self.node_mut(id).reports;
+        reports.retain(|_, at| now.since(*at) <= validity);
+        let voters: Vec<NodeId> = reports.keys().copied().collect();
+        voters.into_iter().filter(|by| self.nodes.get(*by).is_some_and(|node| node.is_voter())).count()
+    }
+
+    /// Marks a suspected node as failed if a majority agrees.
+    fn fail_if_agreed(&mut self, id: NodeId) {
+        if self.nodes[id].health != Health::Suspected {
+            return;
+        }
+        let ours = usize::from(self.myself().is_voter());
+        // Most reports come long before there are enough: avoid the exact count.
+        let needed = self.majority();
+        if self.nodes[id].reports.len() + ours < needed || self.count_reports(id) + ours < needed {
+            return;
+        }
+        self.announce(Event::Failed(id));
+        self.set_failed(id);
+        self.broadcast(Body::Fail(id), |_| true);
+        self.tend_election();
+    }
+
+    /// Another node knows that a majority agrees (FAIL).
+    pub(crate) fn on_fail(&mut self, by: NodeId, id: NodeId) {
+        let Some(node) = self.nodes.get(id).filter(|node| id != self.me && !node.is_failed()) else { return };
+        let id = node.id;
+        self.announce(Event::FailedSays { node: id, by });
+        self.set_failed(id);
+        self.tend_election();
+    }
+
+    fn set_failed(&mut self, id: NodeId) {
+        let since = self.now.mono;
+        self.node_mut(id).health = Health::Failed { since };
+        self.note_changed();
+        self.has_news = true;
+    }
+
+    /// A node has answered: ends its suspicion or failure.
+    pub(crate) fn note_alive(&mut self, id: NodeId) {
+        let (now, limit) = (self.now.mono, self.config.node_timeout * RETURN_TIMEOUTS);
+        let node = &self.nodes[id];
+        match node.health {
+            Health::Fine => return,
+            Health::Suspected => self.announce(Event::NoLongerSuspected(id)),
+            // It still has its slots: no replica has replaced it.
+            Health::Failed { since } if node.leads_shard() => {
+                if now.since(since) <= limit {
+                    return;
+                }
+                self.announce(Event::ClearedReturned(id));
+            }
+            Health::Failed { .. } => self.announce(Event::ClearedReplica(id)),
+        }
+        let was_failed = self.nodes[id].is_failed();
+        let node = self.node_mut(id);
+        node.health = Health::Fine;
+        node.missed_at = None;
+        self.note_changed();
+        self.has_news |= was_failed;
+    }
+
+    fn note_changed(&mut self) {
+        self.state.is_stale = true;
+    }
+}

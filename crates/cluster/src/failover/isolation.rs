@@ -1,0 +1,458 @@
+//! Limits what a primary loses if it is cut off together with clients. Other nodes replace it only after the node
+//! timeout. It must stop far earlier, because the new primary lacks all writes that the old one accepts until then.
+//!
+//! ```text
+//!         a replica lacks a write      silent for half the limit      no answer until the limit
+//!  writes ──────────────────────► ask ─────────────────────────► ask ─────────────────────────► writes wait
+//!                             the replicas                  the primaries
+//! ```
+//!
+//! The limit is `max-unreplicated-age`. Each acknowledgement and each answer extends the time for writes.
+//!
+//! **Silence is only a suspicion.** The host of the replica may have died, and then writes must go on. A replica needs
+//! the votes of a majority to lead. So this node is safe as long as the silent primaries are no majority. It repeats
+//! the question while the replica is silent, and notices a later partition within the same limit. In a cluster with
+//! one or two primaries, no majority can do without this node, so its writes never wait.
+//!
+//! **Each replica counts.** One that is cut off together with this node acknowledges everything, but another one may be
+//! elected. One that has disconnected may lead already, so it is missed for the node timeout.
+//!
+//! **An answer counts only without a doubt.** A primary that considers this node down may vote for its replica. It says
+//! so in the gossip entries of its answer. If it knows a new owner of this node's slots, it sends that news before the
+//! answer. The answers that this node needs always include one of each majority that could replace it. DIFFERS: Redis
+//! nodes tell only of a suspicion (PFAIL). Among them, a primary that returns relies on the delay in `state`.
+//!
+//! **After a standstill** of this process (SIGSTOP, a frozen virtual machine), old acknowledgements may be in its
+//! sockets although a replica leads. The same is true after a long partition. So this node is *unsure*: writes wait for
+//! new answers of the primaries, or for the delay after a partition.
+//!
+//! This limits the loss in a partition. A replica that only the other nodes can reach stays behind like a slow one.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use quorate_stdx::Mono;
+
+use crate::bus::packet::{Gossip, Heartbeat};
+use crate::cluster::{Cluster, TICK};
+use crate::event::Event;
+use crate::interface::{Followers, Output};
+use crate::node::Node;
+use crate::{NodeFlags, NodeId};
+
+/// The shortest and the longest interval between two requests for acknowledgements.
+const PERIODS: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(250));
+/// Interval between two checks while writes wait.
+const SOON: Duration = Duration::from_millis(5);
+/// While writes wait, a link without an answer is replaced after this time. The kernel sends lost packets again, but at
+/// growing intervals.
+const RENEWAL: Duration = Duration::from_secs(1);
+/// The log mentions only waits that take at least this long.
+const NOTABLE: Duration = Duration::from_millis(100);
+/// The age of a write may be wrong by this fraction. So the number of marks grows only with the logarithm of the time.
+const PRECISION: u32 = 16;
+
+/// Whether this primary may be cut off.
+#[derive(Debug, Default)]
+pub(crate) struct Isolation {
+    /// Times with the offset at which the last write ended then, for all offsets that some replica lacks.
+    marks: VecDeque<(Mono, u64)>,
+    /// Since when some replica has been gone, or has lacked a write and acknowledged nothing new; `None` if each has all
+    /// writes.
+    silent_since: Option<Mono>,
+    /// When all replicas last had all writes.
+    complete_at: Mono,
+    /// Number of replicas that must be connected; 0 if none could take over.
+    expected: usize,
+    /// When all of them were last connected.
+    followed_at: Mono,
+    /// The last sign that this node may have been replaced, until enough primaries back it.
+    unsure_at: Option<Mono>,
+    /// Round trip to the most distant replica. It is measured only while a replica is silent.
+    distance: Duration,
+    /// Keys change, or a replica lacks a write.
+    is_restless: bool,
+    /// Since when writes wait.
+    held_at: Option<Mono>,
+    /// The log says that writes wait.
+    is_told: bool,
+    /// The last check of the silent nodes.
+    looked_at: Mono,
+    asked_replicas_at: Mono,
+    asked_primaries_at: Mono,
+}
+
+impl Isolation {
+    /// Remembers where the last write ends now, and forgets the offsets that all replicas have.
+    fn mark(&mut self, now: Mono, written: u64, acked: u64) {
+        while self.marks.pop_front_if(|(_, end)| *end <= acked).is_some() {}
+        let is_due = match (self.marks.front(), self.marks.back()) {
+            (Some((first, _)), Some((last, end))) => {
+                *end < written && now.since(*last) >= now.since(*first) / PRECISION
+            }
+            _ => acked < written,
+        };
+        if is_due {
+            self.marks.push_back((now, written));
+        }
+    }
+}
+
+impl Cluster {
+    /// Whether new writes must wait, because this primary may be cut off.
+    pub fn holds_writes(&self) -> bool {
+        self.isolation.held_at.is_some()
+    }
+
+    /// Until when the driver may accept writes without a further input; `None` if there is no limit. Afterwards, it
+    /// must hand in [`crate::Input::Replication`] first.
+    pub fn writable_until(&self) -> Option<Mono> {
+        let now = self.now.mono;
+        let Isolation { silent_since, expected, held_at, .. } = self.isolation;
+        if held_at.is_some() || expected == 0 || !self.state.is_ok {
+            return None;
+        }
+        // The first thread that wakes up after a standstill must ask.
+        let awake_until = now + self.standstill();
+        let Some(since) = silent_since else { return Some(awake_until) };
+        let waits_until = since + self.timeout();
+        let until = if waits_until > now { waits_until } else { self.backed_until().max(now + SOON) };
+        Some(until.min(awake_until))
+    }
+
+    /// Age of the oldest write that some replica lacks; zero if there is none.
+    pub fn unreplicated_age(&self, now: Mono) -> Duration {
+        self.isolation.marks.front().map_or(Duration::ZERO, |(since, _)| now.since(*since))
+    }
+
+    /// For how long a replica may be silent. The acknowledgement of a distant one takes longer.
+    fn timeout(&self) -> Duration {
+        self.config.unreplicated_max + self.isolation.distance
+    }
+
+    /// The longest round trip that is taken into account.
+    fn farthest(&self) -> Duration {
+        self.config.node_timeout / 4
+    }
+
+    /// Without an input for this long, this process stood still. To replace it, the others need the node timeout.
+    fn standstill(&self) -> Duration {
+        (self.config.node_timeout / 2).max(TICK * 3)
+    }
+
+    /// Interval between two requests for acknowledgements.
+    fn ask_period(&self) -> Duration {
+        (self.config.unreplicated_max / 4).clamp(PERIODS.0, PERIODS.1)
+    }
+
+    /// Until when so many primaries back this node that the others are no majority.
+    fn backed_until(&self) -> Mono {
+        let needed = self.voters().saturating_sub(self.majority());
+        let voters = self.nodes.iter().filter(|node| node.is_voter());
+        let mut backing: Vec<Mono> = voters.map(|node| node.backs_until).collect();
+        backing.sort_unstable_by(|one, other| other.cmp(one));
+        needed.checked_sub(1).map_or(Mono(u64::MAX), |last| backing.get(last).copied().unwrap_or_default())
+    }
+
+    fn must_hold(&self) -> bool {
+        #[cfg(test)]
+        if self.config.planted == Some(crate::config::Planted::IgnoresSilence) {
+            return false;
+        }
+        let now = self.now.mono;
+        let is_silent = self.isolation.silent_since.is_some_and(|since| now >= since + self.timeout());
+        (is_silent || self.isolation.unsure_at.is_some()) && self.state.is_ok && self.backed_until() <= now
+    }
+
+    // ---- inputs -----------------------------------------------------------------------------------------
+
+    /// Runs before each input. `now` is the time of the input.
+    pub(crate) fn note_standstill(&mut self, now: Mono) {
+        #[cfg(test)]
+        if self.config.planted == Some(crate::config::Planted::IgnoresStandstill) {
+            return;
+        }
+        if self.isolation.expected > 0 && now.since(self.now.mono) >= self.standstill() {
+            // A replica may have left a moment ago, as far as this process knows.
+            self.isolation.followed_at = now;
+            self.isolation.unsure_at = Some(now);
+        }
+    }
+
+    /// Processes the state of the replicas, which the driver has just reported. This may hold writes back, but never
+    /// releases them.
+    pub(crate) fn note_followers(&mut self) {
+        let now = self.now.mono;
+        let is_limited = !self.config.unreplicated_max.is_zero() && self.myself().leads_shard();
+        let (node_timeout, period) = (self.config.node_timeout, self.ask_period());
+        let followers = if is_limited { self.status.followers } else { Followers::default() };
+        let Followers { count, written, acked, heard, is_idle } = followers;
+        let isolation = &mut self.isolation;
+        if !is_limited || count >= isolation.expected || now.since(isolation.followed_at) >= node_timeout {
+            (isolation.expected, isolation.followed_at) = (count, now);
+        }
+        let is_one_gone = count < isolation.expected;
+        let lacks_some = count > 0 && acked < written;
+        if is_one_gone || lacks_some {
+            // This began after the last report. If that was long ago, the driver has reported it at once.
+            let first = Some(isolation.complete_at).filter(|at| now.since(*at) < period * 2).unwrap_or(now);
+            let heard = if is_one_gone { Mono(0) } else { heard };
+            isolation.silent_since = Some(isolation.silent_since.map_or(first, |since| since.max(heard)));
+        } else {
+            (isolation.silent_since, isolation.complete_at) = (None, now);
+        }
+        isolation.is_restless = is_one_gone || lacks_some || (count > 0 && !is_idle);
+        if count > 0 {
+            isolation.mark(now, written, acked);
+        } else if isolation.expected == 0 {
+            isolation.marks.clear();
+            isolation.unsure_at = None;
+        }
+        if self.isolation.held_at.is_none() && self.must_hold() {
+            self.isolation.held_at = Some(now);
+        }
+    }
+
+    /// A node has answered our ping. `entries` are the gossip entries of its answer.
+    pub(crate) fn note_backing(&mut self, sender: NodeId, entries: &[Gossip]) {
+        let now = self.now.mono;
+        let Some(asked) = self.nodes[sender].ping_sent else { return };
+        let round_trip = now.since(asked.mono);
+        let down = NodeFlags::FAILED.and(NodeFlags::SUSPECTED);
+        let is_doubted = entries.iter().any(|entry| entry.node == self.me && entry.flags.any(down));
+        // An older answer may have been in the socket while the others replaced this node.
+        let counts = !is_doubted && round_trip < self.standstill();
+        let (limit, farthest) = (self.config.unreplicated_max, self.farthest());
+        let node = self.node_mut(sender);
+        node.round_trips = [round_trip, node.round_trips[0]];
+        // The next answer will take as long as this one.
+        node.backs_until = if counts { now + limit + node.round_trip().min(farthest) } else { Mono(0) };
+        if is_doubted {
+            self.isolation.unsure_at = self.isolation.unsure_at.map(|_| now);
+        }
+        if self.holds_writes() {
+            self.isolation.looked_at = Mono(0);
+        }
+    }
+
+    // ---- at each timeout --------------------------------------------------------------------------------
+
+    pub(crate) fn isolation_wakes_at(&self) -> Option<Mono> {
+        let Isolation { held_at, is_restless, unsure_at, looked_at, .. } = self.isolation;
+        if held_at.is_some() {
+            return Some(looked_at + SOON);
+        }
+        (is_restless || unsure_at.is_some()).then(|| looked_at + self.ask_period())
+    }
+
+    /// Asks the silent nodes, and accepts writes again once enough have answered. Writes are released only here: packets
+    /// that have arrived together with an answer may tell of a new primary.
+    pub(crate) fn tend_isolation(&mut self) {
+        let now = self.now.mono;
+        if self.isolation_wakes_at().is_none_or(|at| now < at) {
+            return;
+        }
+        self.isolation.looked_at = now;
+        self.tend_doubts();
+        let lacks_acks = self.isolation.silent_since.is_some() && self.status.followers.count > 0;
+        if lacks_acks && now.since(self.isolation.asked_replicas_at) >= self.ask_period() {
+            self.isolation.asked_replicas_at = now;
+            self.push(Output::AskReplicas);
+        }
+        let Some(held_at) = self.isolation.held_at else { return };
+        if !self.must_hold() {
+            self.isolation.held_at = None;
+            self.push(Output::ReleaseWrites);
+            if std::mem::take(&mut self.isolation.is_told) {
+                self.announce(Event::WritesGoOn);
+            }
+        } else if !self.isolation.is_told && now.since(held_at) >= NOTABLE {
+            self.isolation.is_told = true;
+            self.announce(Event::WritesWait);
+        }
+    }
+
+    /// Asks the primaries while a replica is silent, or while this node is unsure.
+    fn tend_doubts(&mut self) {
+        let now = self.now.mono;
+        let silent_for = self.isolation.silent_since.map(|since| now.since(since));
+        let is_silent_for = |time: Duration| silent_for.is_some_and(|silence| silence >= time);
+        if is_silent_for(self.standstill().max(self.timeout())) && self.backed_until() <= now {
+            self.isolation.unsure_at = Some(now);
+        } else if let Some(at) = self.isolation.unsure_at
+            && (now.since(at) >= self.rejoin_delay() || self.backed_until() > now)
+        {
+            self.isolation.unsure_at = None;
+        }
+        if is_silent_for(self.config.unreplicated_max / 2) || self.isolation.unsure_at.is_some() {
+            self.ask_primaries();
+        }
+    }
+
+    /// Asks the primaries whether they back this node, unless no replica could take over.
+    fn ask_primaries(&mut self) {
+        let now = self.now.mono;
+        let Some(distance) = self.able_replicas(self.me).map(Node::round_trip).max() else {
+            let isolation = &mut self.isolation;
+            (isolation.expected, isolation.unsure_at) = (0, None);
+            isolation.silent_since = isolation.silent_since.map(|_| now);
+            return;
+        };
+        self.isolation.distance = distance.min(self.farthest());
+        let period = if self.holds_writes() { self.ask_period() } else { self.config.unreplicated_max / 2 };
+        let needs_some = self.voters() > self.majority();
+        if !needs_some || self.fitness.hangs || now.since(self.isolation.asked_primaries_at) < period {
+            return;
+        }
+        self.isolation.asked_primaries_at = now;
+        if self.holds_writes() {
+            self.renew_links();
+        }
+        for id in self.linked(|node| node.is_voter() && node.ping_sent.is_none()) {
+            self.send_heartbeat(id, Heartbeat::Ping);
+        }
+    }
+
+    /// Drops the links to primaries that have owed an answer for long. The next tick makes new ones.
+    fn renew_links(&mut self) {
+        let now = self.now.mono;
+        let is_stuck = |node: &&Node| {
+            let has_old_link = node.link.is_some_and(|link| now.since(link.since) >= RENEWAL);
+            node.is_voter() && has_old_link && node.ping_sent.is_some_and(|ping| now.since(ping.mono) >= RENEWAL)
+        };
+        let stuck: Vec<NodeId> = self.nodes.iter().filter(is_stuck).map(|node| node.id).collect();
+        stuck.into_iter().for_each(|id| self.drop_link(id));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::{Now, UnixMs};
+
+    use super::*;
+    use crate::{Config, NodesConf};
+
+    const IDS: [&str; 4] = [
+        "07c37dfeb235213a872192d90877d0cd55635b91",
+        "e7d1eecce10fd6bb5eb35b9f99a514335d9ba9ca",
+        "67ed2db8d677e59ec4a4cefb06858cf2a1a89fa1",
+        "6ec23923021cf3ffec47632106199cb7f496ce01",
+    ];
+
+    fn id(index: usize) -> NodeId {
+        NodeId::parse(IDS[index].as_bytes()).expect("an ID")
+    }
+
+    fn at(millis: u64) -> Mono {
+        Mono(millis * 1000)
+    }
+
+    /// The first of three primaries, with a replica. With `is_alone`, it has all slots.
+    fn primary(is_alone: bool) -> Cluster {
+        let slots = if is_alone { ["0-16383", "", ""] } else { ["0-5000", "5001-10000", "10001-16383"] };
+        let [ours, second, third, replica] = IDS;
+        let conf = format!(
+            "{ours} 127.0.0.1:7000@17000 myself,master - 0 0 1 connected {}\n\
+             {second} 127.0.0.1:7001@17001 master - 0 0 2 connected {}\n\
+             {third} 127.0.0.1:7002@17002 master - 0 0 3 connected {}\n\
+             {replica} 127.0.0.1:7003@17003 slave {ours} 0 0 1 connected\n\
+             vars currentEpoch 3 lastVoteEpoch 0\n",
+            slots[0], slots[1], slots[2]
+        );
+        let saved = NodesConf::parse(conf.as_bytes()).expect("a file like ours");
+        let mut cluster = Cluster::new(Config::default(), saved, 1, Now { mono: at(1), unix: UnixMs(0) });
+        cluster.state.is_ok = true;
+        cluster
+    }
+
+    /// Reports the state of the replica at a time in milliseconds. Returns whether writes wait.
+    fn report(cluster: &mut Cluster, millis: u64, written: u64, acked: u64) -> bool {
+        cluster.note_standstill(at(millis));
+        cluster.now.mono = at(millis);
+        cluster.status.followers = Followers { count: 1, written, acked, heard: Mono(0), is_idle: false };
+        cluster.note_followers();
+        cluster.tend_isolation();
+        cluster.holds_writes()
+    }
+
+    /// The second primary answers a ping after 1 ms.
+    fn answer(cluster: &mut Cluster, millis: u64, entries: &[Gossip]) {
+        cluster.now.mono = at(millis);
+        cluster.node_mut(id(1)).ping_sent = Some(Now { mono: at(millis - 1), unix: UnixMs(0) });
+        cluster.note_backing(id(1), entries);
+        cluster.node_mut(id(1)).ping_sent = None;
+    }
+
+    #[test]
+    fn writes_wait_for_a_silent_replica_until_a_primary_answers() {
+        let cluster = &mut primary(false);
+        assert!(!report(cluster, 1000, 10, 10) && !report(cluster, 1001, 20, 10));
+        assert_eq!(cluster.writable_until(), Some(at(1100)));
+        assert!(!report(cluster, 1099, 20, 10) && report(cluster, 1100, 20, 10));
+        assert_eq!(cluster.unreplicated_age(at(1100)), Duration::from_millis(99));
+        answer(cluster, 1101, &[]);
+        assert!(!report(cluster, 1101, 20, 10) && !report(cluster, 1200, 30, 10));
+        assert!(report(cluster, 1201, 30, 10), "the answer is as old as the limit");
+        assert!(!report(cluster, 1210, 30, 30));
+        assert_eq!(cluster.unreplicated_age(at(1210)), Duration::ZERO);
+    }
+
+    #[test]
+    fn the_answer_of_a_primary_that_considers_this_node_down_does_not_count() {
+        let cluster = &mut primary(false);
+        assert!(!report(cluster, 1000, 20, 10) && report(cluster, 1100, 20, 10));
+        let doubt = Gossip { flags: NodeFlags::FAILED, ..cluster.myself().gossip(id(1)) };
+        answer(cluster, 1101, &[doubt]);
+        assert!(report(cluster, 1101, 20, 10));
+        answer(cluster, 1102, &[]);
+        assert!(!report(cluster, 1102, 20, 10));
+    }
+
+    #[test]
+    fn after_a_standstill_writes_wait_although_every_replica_has_everything() {
+        let cluster = &mut primary(false);
+        assert!(!report(cluster, 1000, 10, 10));
+        let frozen_until = 1000 + cluster.standstill().as_millis() as u64;
+        assert_eq!(cluster.writable_until(), Some(at(frozen_until)));
+        assert!(report(cluster, frozen_until, 10, 10) && report(cluster, frozen_until + 10, 10, 10));
+        answer(cluster, frozen_until + 11, &[]);
+        assert!(!report(cluster, frozen_until + 11, 10, 10));
+    }
+
+    #[test]
+    fn a_replica_that_has_disconnected_is_missed_for_the_node_timeout() {
+        let cluster = &mut primary(false);
+        assert!(!report(cluster, 1000, 10, 10));
+        let mut has_left = |millis| {
+            cluster.now.mono = at(millis);
+            cluster.status.followers = Followers { written: 10, ..Followers::default() };
+            cluster.note_followers();
+            cluster.tend_isolation();
+            cluster.holds_writes()
+        };
+        assert!(!has_left(1001) && !has_left(1099) && has_left(1100) && has_left(15_999));
+        assert!(!has_left(16_010) && !has_left(17_000));
+    }
+
+    #[test]
+    fn a_primary_that_no_majority_can_replace_never_waits() {
+        let cluster = &mut primary(true);
+        assert!((1..200).all(|tick| !report(cluster, tick * 100, 20, 10)));
+        // The same is true if its only replica has failed.
+        let cluster = &mut primary(false);
+        cluster.node_mut(id(3)).health = crate::Health::Failed { since: at(1) };
+        assert!((1..200).all(|tick| !report(cluster, tick * 50, 20, 10)));
+    }
+
+    #[test]
+    fn the_age_of_the_oldest_write_is_known_however_long_a_replica_is_silent() {
+        let mut isolation = Isolation::default();
+        (1..=10_000).for_each(|millis| isolation.mark(at(millis), millis, 0));
+        assert!(isolation.marks.len() < 150 && isolation.marks[0] == (at(1), 1));
+        isolation.mark(at(10_000), 10_000, 5000);
+        let (since, end) = isolation.marks[0];
+        assert!(end > 5000 && end < 6000 && since == at(end));
+        isolation.mark(at(10_000), 10_000, 10_000);
+        assert!(isolation.marks.is_empty());
+    }
+}

@@ -1,0 +1,206 @@
+//! Manual failover (CLUSTER FAILOVER): a replica replaces a working primary because an operator wants it.
+//!
+//! ```text
+//!  replica                                    primary
+//!    │  MFSTART ───────────────────────────────► │ holds writes back
+//!    │ ◄─────────── PING with PAUSED, its offset │
+//!    │ (reads the stream up to there)            │
+//!    │  AUTH_REQUEST with FORCEACK ────────────► all primaries
+//! ```
+//!
+//! With FORCE, the replica skips the first three steps, because its primary can't answer. With TAKEOVER, it asks for no votes at
+//! all. Both nodes give up after a while, and the primary allows writes again.
+
+use std::time::Duration;
+
+use quorate_stdx::Mono;
+
+use crate::NodeId;
+use crate::bus::packet::{Body, Heartbeat};
+use crate::cluster::Cluster;
+use crate::event::Event;
+use crate::interface::Output;
+use crate::node::Health;
+
+/// Time that the replica has to win.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest pause of writes at the primary. It is longer than the replica's time, because the election may begin at the end of that.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// How often the replica checks whether it has the whole stream. Clients of the shard wait for this.
+const LOOK_PERIOD: Duration = Duration::from_millis(1);
+
+/// The state of a manual failover.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Manual {
+    None,
+    /// This primary holds writes back for one of its replicas.
+    Yielding {
+        to: NodeId,
+        /// No write runs any more, so this node's offset is final.
+        is_quiet: bool,
+        /// When this node gives up.
+        until: Mono,
+    },
+    /// This replica wants to replace its primary.
+    Taking {
+        /// Where the primary's stream ends, in bytes; `None` until the primary has told.
+        goal: Option<u64>,
+        /// This node may ask for votes.
+        may_start: bool,
+        /// When this node gives up.
+        until: Mono,
+    },
+}
+
+impl Manual {
+    /// When to check the stream again, if it is still incomplete at `now`.
+    pub(crate) fn wakes_at(&self, now: Mono) -> Option<Mono> {
+        matches!(self, Manual::Taking { goal: Some(_), may_start: false, .. }).then(|| now + LOOK_PERIOD)
+    }
+}
+
+impl Cluster {
+    /// Whether the headers of our packets say that writes are paused.
+    pub(crate) fn has_paused(&self) -> bool {
+        matches!(self.manual, Manual::Yielding { is_quiet: true, .. })
+    }
+
+    /// Whether this node holds writes back for one of its replicas.
+    pub(crate) fn is_yielding(&self) -> bool {
+        matches!(self.manual, Manual::Yielding { .. })
+    }
+
+    /// Whether this node holds writes back for `node`, which needs frequent heartbeats then.
+    pub(crate) fn hands_over_to(&self, node: NodeId) -> bool {
+        matches!(self.manual, Manual::Yielding { to, .. } if to == node)
+    }
+
+    /// Whether an operator has told this node to replace its primary.
+    pub(crate) fn is_by_hand(&self) -> bool {
+        matches!(self.manual, Manual::Taking { .. })
+    }
+
+    /// Whether this node may ask for votes because an operator wants it.
+    pub(crate) fn may_start_by_hand(&self) -> bool {
+        matches!(self.manual, Manual::Taking { may_start: true, .. })
+    }
+
+    /// Whether the primary holds its writes back for this node, which has the whole stream.
+    pub(crate) fn has_reached_goal(&self) -> bool {
+        self.has_history()
+            && matches!(self.manual, Manual::Taking { goal: Some(goal), .. } if self.status.offset >= goal)
+    }
+
+    /// CLUSTER FAILOVER [FORCE] at a replica whose primary is known.
+    pub(crate) fn begin_manual(&mut self, primary: NodeId, force: bool) {
+        self.end_manual();
+        let until = self.now.mono + TIMEOUT;
+        self.manual = Manual::Taking { goal: None, may_start: force, until };
+        // The operator's command does not wait for the delay after a failed election.
+        self.election = crate::failover::election::Election::default();
+        if force {
+            self.announce(Event::ManualAccepted("Forced failover user request accepted."));
+            self.tend_election();
+        } else {
+            self.announce(Event::ManualAccepted("Manual failover user request accepted."));
+            self.send(primary, Body::ManualStart);
+        }
+    }
+
+    /// A replica wants to replace this primary.
+    pub(crate) fn on_manual_start(&mut self, replica: NodeId) {
+        // Another primary may already own slots that were granted to it. This has to be settled first.
+        if self.nodes[replica].primary() != Some(self.me) || self.is_in_doubt() {
+            return;
+        }
+        self.abort_exports("A replica takes over in a manual failover");
+        self.end_manual();
+        self.announce(Event::ManualAsked(replica));
+        self.manual = Manual::Yielding { to: replica, is_quiet: false, until: self.now.mono + PAUSE };
+        self.push(Output::PauseWrites);
+    }
+
+    pub(crate) fn on_writes_paused(&mut self, offset: u64) {
+        self.status.offset = offset;
+        self.myself_mut().offset = offset;
+        if let Manual::Yielding { to, is_quiet, .. } = &mut self.manual {
+            *is_quiet = true;
+            let to = *to;
+            self.send_heartbeat(to, Heartbeat::Ping);
+        }
+    }
+
+    /// The primary holds its writes back: its stream ends at `offset`.
+    pub(crate) fn on_primary_paused(&mut self, offset: u64) {
+        if let Manual::Taking { goal: goal @ None, may_start: false, .. } = &mut self.manual {
+            *goal = Some(offset);
+            self.announce(Event::ManualOffset(offset));
+            self.tend_manual();
+        }
+    }
+
+    /// Continues a manual failover, or gives it up.
+    pub(crate) fn tend_manual(&mut self) {
+        let now = self.now.mono;
+        let has_history = self.has_history();
+        match &mut self.manual {
+            Manual::None => {}
+            Manual::Yielding { until, .. } | Manual::Taking { until, .. } if now >= *until => {
+                self.announce(Event::ManualTimedOut);
+                self.end_manual();
+            }
+            Manual::Taking { goal: Some(goal), may_start: may_start @ false, .. }
+                if has_history && self.status.offset >= *goal =>
+            {
+                *may_start = true;
+                self.announce(Event::ManualCanStart);
+                self.tend_election();
+            }
+            Manual::Yielding { .. } | Manual::Taking { .. } => {}
+        }
+    }
+
+    /// Ends a manual failover, successful or not.
+    pub(crate) fn end_manual(&mut self) {
+        if let Manual::Yielding { .. } = std::mem::replace(&mut self.manual, Manual::None) {
+            // Writes must wait for the map with the new owners.
+            self.resumes_writes = true;
+            // The slot states for our replicas were held back meanwhile.
+            self.is_map_dirty = true;
+        }
+    }
+
+    /// CLUSTER FAILOVER TAKEOVER.
+    pub(crate) fn take_over_by_force(&mut self) {
+        self.announce(Event::ManualAccepted("Taking over the master (user request)."));
+        self.bump_epoch();
+        self.replace_primary();
+    }
+
+    /// Returns our primary, or the reason why CLUSTER FAILOVER is impossible here.
+    pub(crate) fn may_take_over(&self, needs_primary: bool) -> Result<NodeId, &'static str> {
+        const NO_PRIMARY: &str = "I'm a replica but my master is unknown to me";
+        if !self.myself().is_replica() {
+            return Err("You should send CLUSTER FAILOVER to a replica");
+        }
+        let primary = self.myself().primary().and_then(|primary| self.nodes.get(primary)).ok_or(NO_PRIMARY)?;
+        let is_down = matches!(primary.health, Health::Failed { .. }) || !primary.is_linked();
+        if needs_primary && is_down {
+            return Err("Master is down or failed, please use CLUSTER FAILOVER FORCE");
+        }
+        Ok(primary.id)
+    }
+
+    /// The same for CLUSTER FAILOVER FORCE, which does not wait for the rest of the primary's data.
+    pub(crate) fn may_force(&self) -> Result<NodeId, &'static str> {
+        let primary = self.may_take_over(false)?;
+        if self.has_foreign_data() {
+            return Err(
+                "This replica has not synced with its master yet, and still has the data of another shard. To replace \
+                 the master's data with it, use CLUSTER FAILOVER TAKEOVER",
+            );
+        }
+        Ok(primary)
+    }
+}

@@ -1,0 +1,362 @@
+//! Nodes with the same configuration find each other by `cluster-join`, in any order, and form one cluster.
+//!
+//! **Searching.** A node that belongs to no cluster, or has no link to a majority of its voters, asks the driver for
+//! the addresses of the seeds again and again, and greets each. So new nodes meet, and old nodes that all have new
+//! addresses find each other by their IDs. The first message to a seed is a PING: only after the answer has shown that
+//! no stranger uses the address, a MEET follows.
+//!
+//! **Founding.** New nodes that know no cluster agree on a plan (`founding`). For that they need a quorum:
+//!
+//! - more than half of the expected nodes. These are `cluster-shards` primaries with `cluster-replicas` replicas each,
+//!   or more if the names in `cluster-join` have more addresses;
+//! - nodes at more than half of the words in `cluster-join`. So the halves of a partition can't both found a cluster,
+//!   however many nodes there are.
+//!
+//! **Joining later.** If any of the new nodes learns of a cluster, all of them join that one. A node that is in no plan
+//! becomes an empty primary, and waits for its task.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_stdx::Mono;
+
+use crate::bus::packet::{Extension, Header, Heartbeat};
+use crate::cluster::Cluster;
+use crate::event::{Event, MemberEvent};
+use crate::interface::{Output, Seed};
+use crate::membership::founding::{self, MEMBERS_MAX, Plan, Pledge};
+use crate::membership::placement;
+use crate::node::{Address, Contact, Node};
+use crate::{ClusterId, Epoch, NodeId, Slots};
+
+/// Interval between two requests for the seeds' addresses.
+const SEARCH_PERIOD: Duration = Duration::from_millis(500);
+/// How long a quorum waits for the rest of the expected nodes.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for a ballot. A random time of at most the same length comes on top, so that two founders don't disturb each
+/// other forever.
+const BALLOT: Duration = Duration::from_secs(1);
+/// How long the nodes of a new cluster remember the plan, for those that have missed it.
+const PLAN_LIFE: Duration = Duration::from_secs(60);
+
+#[derive(Debug, Default)]
+pub(crate) struct Joining {
+    pub(crate) pledge: Pledge,
+    seeds: Vec<Seed>,
+    /// The nodes that have answered at the seeds' addresses, by IP and bus port.
+    found: BTreeMap<(Arc<str>, u16), NodeId>,
+    asked_at: Option<Mono>,
+    /// Since when there have been enough nodes for a cluster.
+    enough_since: Option<Mono>,
+    /// This node begins no ballot earlier.
+    next_ballot: Mono,
+    /// When this node learned that its plan has become a cluster.
+    founded_at: Option<Mono>,
+    /// This node has taken its place in the new cluster.
+    has_place: bool,
+    /// This node has learned its own address since it started.
+    knows_address: bool,
+    /// Since when only its keys have kept this node from founding a cluster.
+    holds_keys_since: Option<Mono>,
+    /// The log says so.
+    is_told: bool,
+    /// An operator has reset this node. It stays alone until the next order or restart.
+    is_dismissed: bool,
+}
+
+impl Joining {
+    pub(crate) fn of(pledge: Pledge) -> Joining {
+        Joining { pledge, ..Joining::default() }
+    }
+
+    pub(crate) fn dismissed() -> Joining {
+        Joining { is_dismissed: true, ..Joining::default() }
+    }
+}
+
+impl Cluster {
+    /// Runs at each tick.
+    pub(crate) fn tend_joining(&mut self) {
+        if self.config.seeds == 0 || self.joining.is_dismissed {
+            return;
+        }
+        let now = self.now.mono;
+        let is_due = self.joining.asked_at.is_none_or(|at| now.since(at) >= SEARCH_PERIOD);
+        if is_due && self.is_lost() {
+            self.joining.asked_at = Some(now);
+            self.push(Output::FindSeeds);
+        }
+        if self.may_found() {
+            self.tend_founding();
+        } else if self.is_alone() {
+            let since = *self.joining.holds_keys_since.get_or_insert(now);
+            if now.since(since) >= TIMEOUT && !std::mem::replace(&mut self.joining.is_told, true) {
+                self.announce(Event::Member(MemberEvent::HoldsKeys));
+            }
+        }
+        self.tend_plan();
+    }
+
+    // ---- searching --------------------------------------------------------------------------------------
+
+    /// Whether this node belongs to no cluster, or has no link to a majority of its voters.
+    fn is_lost(&self) -> bool {
+        let is_in_reach = |node: &&Node| node.is_voter() && (node.id == self.me || node.is_linked());
+        self.membership.cluster.is_none() || self.nodes.iter().filter(is_in_reach).count() < self.majority()
+    }
+
+    pub(crate) fn on_seeds(&mut self, seeds: Vec<Seed>) {
+        for seed in &seeds {
+            if self.node_at(&seed.address).is_none() {
+                self.greet(seed.address.clone(), Contact::Seed);
+            }
+        }
+        self.joining.seeds = seeds;
+    }
+
+    /// The node at an address: the one that has answered there, otherwise the one that is expected there.
+    fn node_at(&self, address: &Address) -> Option<NodeId> {
+        let place = (address.ip.clone()?, address.bus_port);
+        let is_there = |id: &&NodeId| **id == self.me || self.nodes.get(**id).is_some_and(Node::is_linked);
+        let has_place = |node: &&Node| {
+            !node.is_in_handshake() && node.address.bus_port == place.1 && node.address.ip.as_ref() == Some(&place.0)
+        };
+        let answered = self.joining.found.get(&place).filter(is_there).copied();
+        answered.or_else(|| self.nodes.iter().find(has_place).map(|node| node.id))
+    }
+
+    /// A node has answered at the address of a seed. Returns whether this is news of a node of our cluster.
+    pub(crate) fn note_seed(&mut self, address: &Address, header: &Header) -> bool {
+        // DIFFERS: a node of Redis or Valkey at this address may belong to any cluster. An operator has to join it.
+        if header.identity.is_none() || self.banned.contains_key(&header.sender) {
+            return false;
+        }
+        if let Some(ip) = address.ip.clone() {
+            self.joining.found.insert((ip, address.bus_port), header.sender);
+        }
+        // A linked node may have several addresses, and keeps the one that works.
+        header.sender != self.me && !self.nodes.get(header.sender).is_some_and(Node::is_linked)
+    }
+
+    /// Whether the address in nodes.conf may be out of date. True once after each start.
+    pub(crate) fn may_have_moved(&mut self) -> bool {
+        self.config.seeds > 0 && !std::mem::replace(&mut self.joining.knows_address, true)
+    }
+
+    // ---- founding ---------------------------------------------------------------------------------------
+
+    /// Whether this node belongs to no cluster, and knows none that it could join.
+    fn is_alone(&self) -> bool {
+        let has_cluster = |node: &Node| node.identity.is_some_and(|identity| identity.cluster.is_some());
+        let is_free = self.membership.cluster.is_none() && self.voters() == 0 && self.myself().is_primary();
+        is_free && !self.nodes.iter().any(has_cluster)
+    }
+
+    /// Whether this node takes part in founding a cluster. It must not lose keys by that.
+    fn may_found(&self) -> bool {
+        self.config.seeds > 0 && !self.joining.is_dismissed && !self.status.has_data && self.is_alone()
+    }
+
+    /// Number of nodes that are expected to found the cluster.
+    fn expected(&self) -> usize {
+        // A node may have an address of either kind.
+        let count = |is_ipv6: bool| {
+            let addresses = self.joining.seeds.iter().map(|seed| (seed.address.ip.as_deref(), seed.address.bus_port));
+            let is_wanted = |(ip, _): &(Option<&str>, u16)| ip.is_some_and(|ip| ip.contains(':') == is_ipv6);
+            addresses.filter(is_wanted).collect::<BTreeSet<_>>().len()
+        };
+        (self.config.shards * (1 + self.config.replicas)).max(count(false)).max(count(true))
+    }
+
+    /// Whether these nodes can decide for all. Two such sets have a node in common.
+    fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
+        let is_theirs = |seed: &&Seed| self.node_at(&seed.address).is_some_and(|node| nodes.contains(&node));
+        let words: BTreeSet<usize> = self.joining.seeds.iter().filter(is_theirs).map(|seed| seed.word).collect();
+        #[cfg(test)]
+        if self.config.planted == Some(crate::config::Planted::FoundsWithHalf) {
+            return nodes.len() * 2 >= self.expected();
+        }
+        nodes.len() * 2 > self.expected() && words.len() * 2 > self.config.seeds
+    }
+
+    /// The pledges of all new nodes in reach, with ours.
+    fn pledges(&self) -> BTreeMap<NodeId, Pledge> {
+        let is_new = |node: &&Node| {
+            let has_none = node.identity.is_some_and(|identity| identity.cluster.is_none());
+            has_none && node.is_linked() && node.is_fine() && !node.is_in_handshake()
+        };
+        let others = self.nodes.iter().filter(is_new).filter_map(|node| Some((node.id, node.pledge.clone()?)));
+        others.chain([(self.me, self.joining.pledge.clone())]).collect()
+    }
+
+    /// Founds the cluster if a quorum has accepted a plan. The first of the new nodes in reach leads the agreement.
+    fn tend_founding(&mut self) {
+        let pledges = self.pledges();
+        let nodes: BTreeSet<NodeId> = pledges.keys().copied().collect();
+        if let Some(chosen) = founding::chosen(&pledges, |nodes| self.is_quorum(nodes)) {
+            let (cluster, shards) = (chosen.1.cluster, chosen.1.shards.len());
+            self.joining.pledge = Pledge { promised: Some(chosen.0), accepted: Some(chosen) };
+            self.announce(Event::Member(MemberEvent::Founded { cluster, shards }));
+            self.join_cluster(cluster);
+            return self.tell_founders(&nodes);
+        }
+        let (me, now) = (self.me, self.now.mono);
+        if nodes.first() != Some(&me) || self.with_data(&nodes).count() < self.config.shards || !self.is_quorum(&nodes)
+        {
+            self.joining.enough_since = None;
+            return;
+        }
+        let waits_for = now.since(*self.joining.enough_since.get_or_insert(now));
+        let lacks_replicas = self.with_data(&nodes).count() < self.config.shards * (1 + self.config.replicas);
+        if (nodes.len() < self.expected() || lacks_replicas) && waits_for < TIMEOUT {
+            return;
+        }
+        let mut pledge = self.joining.pledge.clone();
+        let has_changed = if now >= self.joining.next_ballot {
+            self.postpone_ballot();
+            pledge.begin(me);
+            true
+        } else {
+            let cluster = ClusterId::random(&mut self.rng);
+            pledge.propose(me, &pledges, |nodes| self.is_quorum(nodes), || self.plan(cluster, &nodes))
+        };
+        if has_changed {
+            self.joining.pledge = pledge;
+            self.tell_founders(&nodes);
+        }
+    }
+
+    /// The nodes that are no witnesses.
+    fn with_data(&self, nodes: &BTreeSet<NodeId>) -> impl Iterator<Item = NodeId> {
+        let is_witness = |id: NodeId| if id == self.me { self.is_witness() } else { self.nodes[id].is_witness() };
+        nodes.iter().copied().filter(move |id| !is_witness(*id))
+    }
+
+    fn postpone_ballot(&mut self) {
+        let random = Duration::from_micros(self.rng.below(BALLOT.as_micros() as u64));
+        self.joining.next_ballot = self.now.mono + BALLOT + random;
+    }
+
+    /// Sends our pledge to these nodes, when it is on disk.
+    fn tell_founders(&mut self, nodes: &BTreeSet<NodeId>) {
+        self.persist();
+        let me = self.me;
+        for node in nodes.iter().filter(|node| **node != me) {
+            self.send_heartbeat(*node, Heartbeat::Pong);
+        }
+    }
+
+    /// Gives each node its place. A primary and its replicas are in different zones, or at different addresses, if that
+    /// is possible.
+    fn plan(&self, cluster: ClusterId, nodes: &BTreeSet<NodeId>) -> Plan {
+        let nodes: Vec<NodeId> = self.with_data(nodes).take(MEMBERS_MAX).collect();
+        let places: Vec<String> = nodes.iter().map(|node| self.nodes[*node].place().to_owned()).collect();
+        let (leading, following) = placement::roles(&places, self.config.shards);
+        let shard = |primary: &usize| {
+            let replicas = following.iter().filter(|(_, of)| of == primary).take(self.config.replicas);
+            let places = std::iter::once(*primary).chain(replicas.map(|(replica, _)| *replica));
+            places.map(|node| nodes[node]).collect::<Vec<NodeId>>()
+        };
+        Plan { cluster, shards: leading.iter().map(shard).collect() }
+    }
+
+    /// The pledge in a heartbeat to `to`. Nodes of the same cluster need none.
+    pub(crate) fn pledge_for(&self, to: &Node) -> Option<Extension> {
+        let ours = self.membership.cluster;
+        let is_due = match ours {
+            None => self.may_found(),
+            Some(_) => {
+                let is_inside = to.identity.is_some_and(|identity| identity.cluster == ours);
+                self.joining.pledge.accepted.is_some() && !is_inside
+            }
+        };
+        is_due.then(|| Extension::Pledge(self.joining.pledge.clone()))
+    }
+
+    /// Processes what only our own nodes tell in a heartbeat.
+    pub(crate) fn note_newcomer(&mut self, sender: NodeId, extensions: &[Extension]) {
+        for extension in extensions {
+            match extension {
+                Extension::Zone(zone) => self.node_mut(sender).zone.clone_from(zone),
+                Extension::Pledge(pledge) => self.note_pledge(sender, pledge),
+                _ => {}
+            }
+        }
+    }
+
+    fn note_pledge(&mut self, sender: NodeId, pledge: &Pledge) {
+        self.node_mut(sender).pledge = Some(pledge.clone());
+        let ours = self.membership.cluster;
+        let founded = pledge.accepted.as_ref().filter(|(_, plan)| Some(plan.cluster) == ours);
+        if let Some(founded) = founded {
+            // The sender belongs to a cluster that this node has just joined, and this is its plan.
+            if !self.joining.has_place {
+                self.joining.pledge = Pledge { promised: Some(founded.0), accepted: Some(founded.clone()) };
+                self.is_conf_dirty = true;
+                self.tend_plan();
+            }
+        } else if self.may_found() && self.joining.pledge.hear(pledge) {
+            self.postpone_ballot();
+            let founder = self.joining.pledge.promised.and_then(|ballot| self.known(ballot.by));
+            self.tell_founders(&founder.into_iter().collect());
+        }
+    }
+
+    // ---- the new cluster --------------------------------------------------------------------------------
+
+    /// Takes this node's place in a new cluster, and forgets the plan after a while.
+    fn tend_plan(&mut self) {
+        let now = self.now.mono;
+        let Some((_, plan)) = self.joining.pledge.accepted.as_ref() else { return };
+        if self.membership.cluster != Some(plan.cluster) {
+            return;
+        }
+        let founded_at = *self.joining.founded_at.get_or_insert(now);
+        if !self.joining.has_place {
+            let plan = plan.clone();
+            self.joining.has_place = self.take_place(&plan);
+        } else if now.since(founded_at) >= PLAN_LIFE {
+            self.joining.pledge = Pledge::default();
+            self.is_conf_dirty = true;
+        }
+    }
+
+    /// Returns false if this node doesn't know its primary yet.
+    fn take_place(&mut self, plan: &Plan) -> bool {
+        let Some((shard, primary)) = plan.place_of(self.me) else { return true };
+        if !self.myself().is_primary() || !self.myself().slots.is_empty() {
+            return true;
+        }
+        if primary == self.me {
+            self.lead_shard(shard, plan.shards.len());
+            return true;
+        }
+        let Some(primary) = self.known(primary) else { return false };
+        // If this node comes late, another one may lead the shard by now.
+        let leader = self.nodes[primary].primary().and_then(|leader| self.known(leader)).unwrap_or(primary);
+        self.follow(leader);
+        self.state.is_stale = true;
+        self.persist();
+        self.tell(|_| true);
+        true
+    }
+
+    /// Claims the slots of a shard that no other node has. Each later claim has a greater epoch.
+    fn lead_shard(&mut self, shard: usize, count: usize) {
+        let (first, last) = placement::shares(count)[shard];
+        let slots = Slots::of_range(first, last);
+        let free = slots.without(&self.nodes.owned(&slots));
+        if free.is_empty() {
+            return;
+        }
+        let epoch = Epoch(shard as u64 + 1);
+        let me = self.myself_mut();
+        me.config_epoch = me.config_epoch.max(epoch);
+        self.current_epoch = self.current_epoch.max(Epoch(count as u64));
+        self.assign_slots(&free, Some(self.me));
+        self.state.is_stale = true;
+        self.persist();
+        self.tell(|_| true);
+    }
+}

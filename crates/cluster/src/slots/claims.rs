@@ -1,0 +1,185 @@
+//! Ownership of slots: of two claims to a slot, the one with the greater epoch wins. No two primaries keep the same epoch.
+//!
+//! **Old claims with a new epoch.** A node has one epoch for all its slots, and raises it for various reasons. Suppose that it has
+//! given a slot away and a third node has missed that. The third node would defend the old owner's greater epoch against the new
+//! owner, and send it an UPDATE. So a slot that its owner's own heartbeat does not claim is *unclaimed*. It stays with its owner,
+//! but any other claim to it wins. No node sends an UPDATE for unclaimed slots, or for an owner from which it has had no heartbeat
+//! with the present epoch since its own start.
+
+use crate::bus::packet::{Body, Header};
+use crate::cluster::Cluster;
+use crate::event::Event;
+use crate::node::{Node, Role};
+use crate::{Epoch, NodeId, Slots};
+
+/// The slots that a node claims, from its own heartbeat or from an UPDATE of another node.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Claim<'a> {
+    pub(crate) node: NodeId,
+    pub(crate) config_epoch: Epoch,
+    pub(crate) slots: &'a Slots,
+}
+
+impl Cluster {
+    /// Processes the slots in a header: those of the sender, or of its primary.
+    pub(crate) fn note_claims(&mut self, sender: NodeId, header: &Header) {
+        let claimant = header.primary.unwrap_or(sender);
+        let Some(known) = self.nodes.get(claimant) else { return };
+        let is_own = header.primary.is_none() && header.config_epoch >= known.config_epoch;
+        if known.slots != header.slots {
+            if header.primary.is_none() {
+                self.take_over(Claim { node: sender, config_epoch: header.config_epoch, slots: &header.slots });
+            }
+            if is_own {
+                self.note_unclaimed(sender, &header.slots);
+            }
+            self.correct(sender, header);
+        }
+        if is_own {
+            self.node_mut(sender).claims_heard = true;
+            self.note_confirmed(sender, &header.slots);
+        }
+        let is_same_epoch = header.primary.is_none() && header.config_epoch == self.myself().config_epoch;
+        if is_same_epoch && self.myself().is_primary() && self.nodes[sender].is_primary() {
+            self.on_collision(sender);
+        }
+    }
+
+    /// Marks the slots of `owner` that its heartbeat does not claim.
+    fn note_unclaimed(&mut self, owner: NodeId, claimed: &Slots) {
+        let owned = &self.nodes[owner].slots;
+        self.unclaimed = self.unclaimed.without(owned).and(&owned.without(claimed));
+        // This node may have to take one that it imports.
+        self.state.is_stale |= self.importing.keys().any(|slot| self.unclaimed.has(*slot));
+    }
+
+    /// Sends an UPDATE to a node that claims a slot whose owner has a greater epoch.
+    fn correct(&mut self, sender: NodeId, header: &Header) {
+        if let Some(update) = self.correction(sender, header) {
+            self.send(sender, update);
+        }
+    }
+
+    /// The UPDATE for a node that claims a slot whose owner has a greater epoch.
+    pub(crate) fn correction(&self, sender: NodeId, header: &Header) -> Option<Body> {
+        let claimant = self.nodes.get(header.primary.unwrap_or(sender))?;
+        if claimant.slots == header.slots {
+            return None;
+        }
+        let has_better_claim = |owner: &&Node| {
+            let is_other = owner.id != sender && Some(owner.id) != header.primary;
+            let is_known = owner.id == self.me || owner.claims_heard;
+            is_other && is_known && owner.config_epoch > header.config_epoch
+        };
+        let owners = self.nodes.owners_of(&header.slots.without(&self.unclaimed));
+        let owner = owners.into_iter().find(has_better_claim)?;
+        let slots = owner.slots.without(&self.unclaimed);
+        Some(Body::Update { config_epoch: owner.config_epoch, node: owner.id, slots })
+    }
+
+    /// Two primaries have the same epoch: the one with the smaller ID takes a new one.
+    fn on_collision(&mut self, node: NodeId) {
+        if node <= self.me || !self.may_take_epoch() {
+            return;
+        }
+        let epoch = self.myself().config_epoch;
+        let new = self.current_epoch.next();
+        self.current_epoch = new;
+        self.myself_mut().config_epoch = new;
+        self.announce(Event::EpochCollision { node, epoch, new });
+        self.is_conf_dirty = true;
+    }
+
+    /// Processes an UPDATE about a claim with a greater epoch, or with the same epoch and more slots. A slot changes hands only if
+    /// the claim beats that of its owner, so that old news does no harm.
+    pub(crate) fn on_update(&mut self, claim: Claim<'_>) {
+        let Some(node) = self.nodes.get(claim.node).filter(|node| !node.is_in_handshake()) else { return };
+        if node.config_epoch > claim.config_epoch || claim.node == self.me {
+            return;
+        }
+        let was_primary = node.is_primary();
+        if node.config_epoch == claim.config_epoch && !was_primary {
+            return; // It is a replica now. This is its claim from before.
+        }
+        let node = self.node_mut(claim.node);
+        node.raise_epoch(claim.config_epoch);
+        if !was_primary {
+            node.role = Role::Primary;
+            self.is_map_dirty = true;
+        }
+        self.current_epoch = self.current_epoch.max(claim.config_epoch);
+        self.has_news = true;
+        self.take_over(claim);
+    }
+
+    /// Gives the claimant the slots that its claim wins.
+    pub(crate) fn take_over(&mut self, claim: Claim<'_>) {
+        if claim.node == self.me {
+            return;
+        }
+        let lead = self.lead().id;
+        let won = self.won_by(claim);
+        let from_lead = self.nodes[lead].slots.common(&won).len();
+        let lost = self.myself().slots.common(&won);
+        let handed_over = self.handed_over_to(claim.node).common(&lost);
+        self.assign_slots(&won, Some(claim.node));
+        self.note_new_owner(&won, claim.node);
+        if from_lead == 0 {
+            return;
+        }
+        self.state.is_stale = true;
+        let has_lost_all = self.nodes[lead].slots.is_empty();
+        let took_only_ours = claim.slots.len() == from_lead;
+        let follows = self.config.replica_migration || took_only_ours;
+        if has_lost_all && follows && !self.is_done_without_slots(claim.node) {
+            self.announce(Event::Reconfigured { primary: claim.node });
+            self.follow(claim.node);
+        } else if !lost.is_empty() {
+            self.announce(Event::SlotsLost { count: lost.len() });
+            self.dirty = self.dirty.and(&handed_over);
+            self.drops_due = self.drops_due.and(&handed_over);
+            self.reshard.lost = self.reshard.lost.and(&lost.without(&handed_over));
+            self.reshard.wants_occupied = true;
+        }
+    }
+
+    /// The slots that a claim wins and the claimant does not have yet.
+    fn won_by(&self, claim: Claim<'_>) -> Slots {
+        let wanted = claim.slots.without(&self.nodes[claim.node].slots);
+        #[cfg(test)]
+        if self.config.planted == Some(crate::config::Planted::BelievesOldClaims) {
+            return wanted;
+        }
+        let better = self.nodes.owners_of(&wanted).into_iter().filter(|node| node.config_epoch >= claim.config_epoch);
+        let kept = better.fold(Slots::none(), |kept, node| kept.and(&node.slots)).without(&self.unclaimed);
+        wanted.without(&kept)
+    }
+
+    /// Whether this node may take a greater epoch without votes. It may not while another node may have claimed granted slots, or
+    /// while a replica takes over manually: it would defend its slots against their new owner.
+    pub(crate) fn may_take_epoch(&self) -> bool {
+        !self.is_in_doubt() && !self.is_yielding()
+    }
+
+    /// Takes an unused epoch without votes. Returns false if this node keeps its epoch.
+    pub(crate) fn bump_epoch(&mut self) -> bool {
+        let greatest = self.nodes.iter().map(|node| node.config_epoch).max().unwrap_or_default();
+        let ours = self.myself().config_epoch;
+        if !self.may_take_epoch() {
+            return false;
+        }
+        if ours != Epoch(0) && ours == greatest && self.is_only_one_with(ours) {
+            return false;
+        }
+        let new = self.current_epoch.max(greatest).next();
+        self.current_epoch = new;
+        self.myself_mut().config_epoch = new;
+        self.announce(Event::EpochSet(new));
+        self.is_conf_dirty = true;
+        true
+    }
+
+    fn is_only_one_with(&self, epoch: Epoch) -> bool {
+        self.nodes.iter().all(|node| node.id == self.me || node.config_epoch != epoch)
+    }
+}

@@ -1,0 +1,163 @@
+//! The acceptor: the main thread. It accepts clients, handles signals and performs the shutdown.
+//!
+//! Most of the time it is no member of the keyspace. So no command can prevent it from handling a signal.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use mio::net::UnixStream;
+use mio::{Events, Poll, Token, Waker};
+use parking_lot::Mutex;
+use quorate_config::{ChangeError, Config};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+
+use crate::control::server::Server;
+use crate::control::shutdown::{self, Shutdown};
+use crate::data::network::listen::{Listeners, Which};
+use crate::os::log;
+
+const WAKE: Token = Token(0);
+const TERM: Token = Token(1);
+const INT: Token = Token(2);
+const FIRST_LISTENER: usize = 3;
+
+/// Delay before it accepts again after an error, such as a lack of file descriptors.
+const RETRY: Duration = Duration::from_millis(100);
+/// Time between the steps of a shutdown.
+const SHUTDOWN_LOOK: Duration = Duration::from_millis(10);
+
+/// The part of the main thread that other threads use.
+#[derive(Default)]
+pub struct AcceptorHandle {
+    listeners: OnceLock<Mutex<Listeners>>,
+    waker: OnceLock<Waker>,
+    /// The shutdown in progress; `None` if there is none.
+    pub shutdown: Mutex<Option<Shutdown>>,
+}
+
+impl AcceptorHandle {
+    /// Wakes the main thread, so that it looks for work.
+    pub fn wake(&self) {
+        if let Some(waker) = self.waker.get() {
+            // Waking fails only if the descriptor is closed, and it stays open as long as the server runs.
+            let _ = waker.wake();
+        }
+    }
+
+    /// Replaces the listeners in `which` by those of the new configuration. After an error, it opens the old ones
+    /// again.
+    ///
+    /// # Errors
+    /// A new address can't be bound. The error names `directive`.
+    pub fn listen_elsewhere(
+        &self,
+        (old, new): (&Config, &Config),
+        which: Which,
+        directive: &str,
+    ) -> Result<(), ChangeError> {
+        let Some(listeners) = self.listeners.get() else { return Ok(()) };
+        let mut listeners = listeners.lock();
+        listeners.close_some(which);
+        if listeners.open(new, which).is_ok() {
+            return Ok(());
+        }
+        if let Err((error, _)) = listeners.open(old, which) {
+            log::warning(&format!("Can't listen on the previous addresses again: {error}"));
+        }
+        let what = if directive == "bind" {
+            "Failed to bind to specified addresses."
+        } else {
+            "Unable to listen on this port. Check server logs."
+        };
+        Err(ChangeError::failed(directive, what))
+    }
+}
+
+/// The part of the main thread that only this thread uses.
+pub struct Acceptor {
+    poll: Poll,
+    signals: [UnixStream; 2],
+    server: Arc<Server>,
+}
+
+impl Acceptor {
+    /// Begins to handle signals, and opens the listeners.
+    ///
+    /// # Errors
+    /// No address is configured, one can't be bound, or the operating system lacks a resource.
+    pub fn open(server: &Arc<Server>) -> anyhow::Result<Acceptor> {
+        let poll = Poll::new().context("can't create an epoll instance")?;
+        let hear =
+            |signal, token| crate::os::process::hear(signal, poll.registry(), token).context("can't handle signals");
+        let signals = [hear(SIGTERM, TERM)?, hear(SIGINT, INT)?];
+        // The end of the terminal must not end the server.
+        signal_hook::flag::register(SIGHUP, Arc::default()).context("can't handle signals")?;
+        let registry = poll.registry().try_clone().context("can't duplicate the epoll instance")?;
+        let mut listeners = Listeners::new(registry, FIRST_LISTENER);
+        let config = server.config.load();
+        if let Err((error, port)) = listeners.open(&config, Which::All) {
+            let kind = if port == config.tls.port && port != config.network.port { "tls" } else { "tcp" };
+            if port > 0 {
+                log::warning(&format!("Failed listening on port {port} ({kind}), aborting."));
+            }
+            return Err(error).context("can't listen for clients");
+        }
+        ensure!(!listeners.is_empty(), "Configured to not listen anywhere, exiting.");
+        let waker = Waker::new(poll.registry(), WAKE).context("can't create an eventfd")?;
+        let is_first =
+            server.acceptor.listeners.set(Mutex::new(listeners)).is_ok() && server.acceptor.waker.set(waker).is_ok();
+        assert!(is_first, "a server has one acceptor");
+        Ok(Acceptor { poll, signals, server: Arc::clone(server) })
+    }
+
+    /// Serves until the server must end.
+    pub fn run(&mut self) {
+        let mut events = Events::with_capacity(64);
+        let mut left_waiting = false;
+        loop {
+            let timeout = if self.server.acceptor.shutdown.lock().is_some() {
+                Some(SHUTDOWN_LOOK)
+            } else {
+                left_waiting.then_some(RETRY)
+            };
+            if let Err(error) = self.poll.poll(&mut events, timeout) {
+                assert!(error.kind() == io::ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
+            }
+            let server = Arc::clone(&self.server);
+            let listeners = server.acceptor.listeners.get().expect("it was set when the acceptor was opened");
+            if left_waiting {
+                left_waiting = listeners.lock().accept(&server, None);
+            }
+            for event in &events {
+                match event.token() {
+                    WAKE => {}
+                    TERM => self.signal(0, "SIGTERM"),
+                    INT => self.signal(1, "SIGINT"),
+                    token => left_waiting |= listeners.lock().accept(&server, Some(token)),
+                }
+            }
+            if shutdown::step(&server) == shutdown::Step::End {
+                listeners.lock().close();
+                server.relay.see_off();
+                return;
+            }
+        }
+    }
+
+    fn signal(&mut self, index: usize, name: &str) {
+        // It only matters that the signal came, not how often.
+        while io::Read::read(&mut self.signals[index], &mut [0; 64]).is_ok_and(|count| count > 0) {}
+        let config = self.server.config.load();
+        let options = if index == 0 { shutdown::options_of_sigterm(&self.server) } else { config.shutdown.on_sigint };
+        if name == "SIGINT" && self.server.acceptor.shutdown.lock().is_some() {
+            log::warning("You insist... exiting now.");
+            crate::persist::file::remove_unfinished();
+            std::process::exit(1);
+        }
+        log::warning(&format!("Received {name} scheduling shutdown..."));
+        shutdown::begin(&self.server, options, None);
+    }
+}

@@ -1,0 +1,341 @@
+//! Performs the machine's outputs: on sockets, threads, the log and the published state.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_replication::primary::{self, Goal, WaitEnd};
+use quorate_replication::wire::{continue_line, full_resync_line};
+use quorate_replication::{Event, FullReason, Input, Output, PeerEvent, Role, WaitId, lease, replica};
+
+use super::upstream::{self, Go};
+use super::{Inner, LinkState};
+use crate::control::server::{Role as PublishedRole, Server};
+use crate::data::clients::client::ClientId;
+use crate::data::clients::mail::Mail;
+use crate::data::clients::sessions::Everyone;
+use crate::data::push::maintenance::Event as Planned;
+use crate::os::log;
+
+/// `REPLCONF GETACK *`
+const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n$6\r\nGETACK\r\n$1\r\n*\r\n";
+/// `PING`
+const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+
+impl Inner {
+    /// Whether the data plane must stand still for an output.
+    pub(super) fn needs_exclusive(&self, output: &Output) -> bool {
+        match output {
+            Output::OpenLog { .. }
+            | Output::CloseLog
+            | Output::Role(_)
+            | Output::Adopt(_)
+            | Output::PauseWrites
+            | Output::ResumeWrites
+            | Output::Primary(primary::Output::TakeSnapshot { .. }) => true,
+            Output::Replica(replica::Output::Disconnect { link }) => {
+                self.upstream.as_ref().is_some_and(|upstream| upstream.link == *link && upstream.streams())
+            }
+            Output::Answer { .. } | Output::Announce(_) | Output::Primary(_) | Output::Replica(_) => false,
+        }
+    }
+
+    pub(super) fn perform(&mut self, server: &Arc<Server>, everyone: Option<&mut Everyone<'_, '_>>, output: Output) {
+        match output {
+            Output::OpenLog { at } => {
+                server.aof.before_restart(server);
+                server.settlement.on_new_log();
+                let tail = std::mem::take(&mut self.tail);
+                server.replog.open_behind(at, &tail, server.config.load().replication.backlog_size);
+                server.aof.after_restart(server);
+            }
+            Output::CloseLog => {
+                server.aof.suspend(server);
+                server.replog.close();
+            }
+            Output::Role(role) => self.publish_role(server, &role),
+            Output::Adopt(history) => {
+                server.control.history.store(Arc::new(history));
+                server.aof.renamed(server);
+            }
+            Output::PauseWrites => {
+                server.publish(|next| next.handover = true);
+                server.maintenance.announce(server, Planned::FailingOver);
+                self.inputs.push_front(Input::WritesPaused);
+            }
+            Output::ResumeWrites => {
+                server.publish(|next| next.handover = false);
+                server.maintenance.end_failover(server);
+                server.mail_all(|| Mail::Resume);
+            }
+            Output::Answer { by, answer } => {
+                self.answers.insert(by, answer);
+            }
+            Output::Announce(event) => announce(server, &event),
+            Output::Primary(output) => self.perform_primary(server, everyone, output),
+            Output::Replica(output) => self.perform_replica(server, everyone, output),
+        }
+    }
+
+    pub(super) fn link_state(&self) -> LinkState {
+        let up = self.machine.streams() && self.upstream.as_ref().is_some_and(|upstream| upstream.streams());
+        LinkState { up, has_history: self.machine.has_history() }
+    }
+
+    fn publish_role(&mut self, server: &Arc<Server>, role: &Role) {
+        let published = match role {
+            Role::Primary => PublishedRole::Primary,
+            Role::Replica { .. } => PublishedRole::Replica(server.following()),
+        };
+        self.told_link = LinkState::default();
+        let was_replica = server.published().role != PublishedRole::Primary;
+        let leads = published == PublishedRole::Primary;
+        server.lease.submit(server, lease::Input::Role { leads });
+        server.settlement.on_role(server, leads);
+        if let Some(set) = &server.sync_set {
+            set.on_role(leads, was_replica);
+        }
+        server.replog.set_leading(leads);
+        log::set_role(if leads { b'M' } else { b'S' });
+        server.publish(|next| next.role = published);
+        server.own_expiries.clear();
+        self.note_primary(server, role);
+        if !leads {
+            crate::data::request::blocked::release_all(server);
+        }
+    }
+
+    /// Records our primary in the configuration, for CONFIG GET and CONFIG REWRITE.
+    fn note_primary(&self, server: &Server, role: &Role) {
+        server.config.rcu(|config| {
+            let mut config = quorate_config::Config::clone(config);
+            config.replication.primary = match role {
+                Role::Primary => None,
+                Role::Replica { of } => {
+                    Some(quorate_config::Primary { host: of.host.as_bytes().into(), port: of.port })
+                }
+            };
+            config
+        });
+    }
+
+    pub(super) fn publish_link(&mut self, server: &Arc<Server>) {
+        let LinkState { up, has_history } = self.link_state();
+        if up != self.told_link.up {
+            note_streaming(server);
+        }
+        self.told_link = LinkState { up, has_history };
+        server.publish(|next| {
+            if let PublishedRole::Replica(following) = &mut next.role {
+                (following.link_up, following.has_history) = (up, has_history);
+            }
+        });
+    }
+
+    fn perform_primary(
+        &mut self,
+        server: &Arc<Server>,
+        everyone: Option<&mut Everyone<'_, '_>>,
+        output: primary::Output,
+    ) {
+        use primary::Output as P;
+        match output {
+            P::Continue { replica, id } => {
+                if let Some(link) = Inner::peer(server, replica) {
+                    link.write_line(format!("{}\r\n", continue_line(id)).as_bytes());
+                }
+            }
+            P::FullResync { replica, id, at, line } => {
+                let Some(link) = Inner::peer(server, replica) else { return };
+                if !link.hold(&server.replog, at) {
+                    return server.condemn(link.client);
+                }
+                if line {
+                    link.write_line(format!("{}\r\n", full_resync_line(id, at)).as_bytes());
+                }
+            }
+            P::Refuse { replica, why } => self.refuse(server, ClientId(replica.0), why.line()),
+            P::TakeSnapshot { .. } => {
+                let everyone = everyone.expect("a snapshot is begun alone");
+                self.take_snapshot(server, everyone.exclusive(), output);
+            }
+            P::SendSnapshot { id, replica, framing } => {
+                if let Some(link) = Inner::peer(server, replica) {
+                    self.send_snapshot(server, id, link, framing);
+                }
+            }
+            P::EndSnapshot { id } => self.end_snapshot(server, id),
+            P::StreamFrom { replica, from } => {
+                let Some(link) = Inner::peer(server, replica) else { return };
+                // The log may have moved on since the decision. Then the replica reconnects and asks again.
+                match link.hold(&server.replog, from) {
+                    true => link.go_online(&server.replog),
+                    false => server.condemn(link.client),
+                }
+            }
+            P::KeepAlive { replica } => {
+                if let Some(link) = Inner::peer(server, replica) {
+                    link.write_line(b"\n");
+                }
+            }
+            P::Drop { replica, .. } => {
+                let client = ClientId(replica.0);
+                server.replicas.remove(&server.replog, client);
+                server.condemn(client);
+            }
+            // The machine decided this before writes were held. Now nothing may be appended.
+            P::PingReplicas | P::AskAcks if super::is_handed_over(server) => {}
+            P::PingReplicas => {
+                server.replog.append_aside(PING);
+                server.replicas.flush(&server.replog);
+            }
+            P::AskAcks => {
+                server.replog.append_aside(GETACK);
+                server.replicas.flush(&server.replog);
+                if let Some(held) = server.replog.backlog() {
+                    self.inputs.push_front(Input::Fed { held });
+                }
+            }
+            P::WaitOver { id, local, replicas, why } => self.end_wait(server, id, local, replicas, why),
+            P::GoodReplicas(count) => server.replicas.set_good(count),
+        }
+    }
+
+    /// Sends the reply to a client that waited for acknowledgements.
+    fn end_wait(&mut self, server: &Server, id: WaitId, local: bool, replicas: usize, why: WaitEnd) {
+        let Some(goal) = self.waits.remove(&id) else { return };
+        let reply = match why {
+            WaitEnd::RoleChanged => crate::data::request::blocked::UNBLOCKED.to_vec(),
+            // Without an append-only file nothing is on disk, not even up to offset 0.
+            _ => wait_reply(goal, local && server.aof.durable_offset().is_some(), replicas),
+        };
+        server.mail_client(ClientId(id.0), |client| Mail::Answer { client, reply });
+    }
+
+    /// Refuses a PSYNC. The connection becomes a normal client's again.
+    fn refuse(&self, server: &Arc<Server>, client: ClientId, line: &str) {
+        server.replicas.remove(&server.replog, client);
+        let line = format!("{line}\r\n").into_bytes();
+        server.mail_client(client, |client| Mail::NoReplica { client, line });
+    }
+
+    fn perform_replica(
+        &mut self,
+        server: &Arc<Server>,
+        everyone: Option<&mut Everyone<'_, '_>>,
+        output: replica::Output,
+    ) {
+        use replica::Output as R;
+        let ours = |link| self.upstream.as_ref().filter(|upstream| upstream.link == link);
+        match output {
+            R::Connect { link, to } => match upstream::connect(server, link, to) {
+                Ok(upstream) => self.upstream = Some(upstream),
+                Err(error) => {
+                    let why = format!("can't start a thread: {error}");
+                    self.inputs.push_back(Input::Replica(replica::Input::LinkDown { link, why }));
+                }
+            },
+            R::Disconnect { link } => {
+                if let Some(upstream) = self.upstream.take_if(|upstream| upstream.link == link) {
+                    upstream.end(server, everyone);
+                }
+            }
+            R::Send { link, request } => {
+                if let Some(upstream) = ours(link) {
+                    upstream.send(&request);
+                }
+            }
+            R::Acknowledge { link, request, sure } => {
+                if let Some(upstream) = ours(link).filter(|upstream| sure || !upstream.has_unread()) {
+                    upstream.send(&request);
+                }
+            }
+            R::Receive { link, framing } => {
+                if let Some(upstream) = ours(link) {
+                    upstream.go(Go::Receive(framing));
+                }
+            }
+            R::Load { link } => {
+                if let Some(set) = &server.sync_set {
+                    set.on_replaced();
+                }
+                if let Some(upstream) = ours(link) {
+                    upstream.go(Go::Load);
+                }
+            }
+            R::AbortLoad { link } => {
+                if let Some(upstream) = ours(link) {
+                    upstream.abort();
+                }
+            }
+            R::Stream { link, .. } => {
+                note_streaming(server);
+                if let Some(upstream) = ours(link) {
+                    upstream.go(Go::Stream);
+                }
+            }
+        }
+    }
+}
+
+/// Records that our primary's stream starts or ends now. At this moment we hold its data, however briefly the stream
+/// has flowed.
+fn note_streaming(server: &Server) {
+    server.streamed_at.fetch_max(server.mono().0.max(1), Ordering::Relaxed);
+}
+
+fn announce(server: &Server, event: &Event) {
+    let counts = &server.control.counts;
+    match event {
+        Event::Peer(PeerEvent::Continues { .. }) => {
+            counts.partial.fetch_add(1, Ordering::Relaxed);
+        }
+        Event::Peer(PeerEvent::NeedsAll { reason, .. }) => {
+            counts.full.fetch_add(1, Ordering::Relaxed);
+            if *reason != FullReason::Requested {
+                counts.refused.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        _ => {}
+    }
+    match event.level() {
+        quorate_replication::Level::Notice => log::notice(&event.to_string()),
+        quorate_replication::Level::Warning => log::warning(&event.to_string()),
+    }
+}
+
+/// Encodes the reply of WAIT, or of WAITAOF if `goal` is about disks.
+pub(super) fn wait_reply(goal: Goal, local: bool, replicas: usize) -> Vec<u8> {
+    let mut reply = Vec::new();
+    if goal.durable {
+        quorate_resp::push_multibulk(&mut reply, 2);
+        quorate_resp::push_int(&mut reply, i64::from(local));
+    }
+    quorate_resp::push_int(&mut reply, replicas as i64);
+    reply
+}
+
+impl Server {
+    /// Asks the thread that owns a client to close it.
+    pub fn condemn(&self, client: ClientId) {
+        let found = self.clients.lock().get(&client).cloned();
+        if let Some(found) = found {
+            found.condemn();
+            self.mail(found.worker, Mail::Look(client));
+        }
+    }
+
+    /// Sends mail to the thread of a client; does nothing if the client is gone.
+    pub fn mail_client(&self, client: ClientId, mail: impl FnOnce(ClientId) -> Mail) {
+        let worker = self.clients.lock().get(&client).map(|client| client.worker);
+        if let Some(worker) = worker {
+            self.mail(worker, mail(client));
+        }
+    }
+
+    /// Sends mail to every network thread.
+    pub fn mail_all(&self, mail: impl Fn() -> Mail) {
+        for worker in 0..self.workers.get().map_or(0, Vec::len) {
+            self.mail(worker, mail());
+        }
+    }
+}

@@ -1,0 +1,707 @@
+//! The link to our primary until its stream flows: a thread connects, reads lines, receives a snapshot and loads it.
+//! Then a network thread gets the socket and applies the stream as it runs any client's requests (`data/replication/stream.rs`),
+//! and this thread ends.
+//!
+//! ```text
+//!   connect ─► lines ───────────────────────────────► +CONTINUE ─► Go::Stream ─► a network thread
+//!                └─► $len, $EOF ─► Go::Receive ─► Go::Load ──────────┘
+//! ```
+//!
+//! The thread reports to the machine what it reads, and waits where the machine has to decide. Ending the link closes
+//! the channel and the socket, and this ends the thread wherever it is.
+
+mod rehearsal;
+
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, Write};
+use std::net::ToSocketAddrs;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use crossbeam_channel::{Receiver, Sender, unbounded};
+use parking_lot::Mutex;
+use quorate_config::DisklessLoad;
+use quorate_formats::rdb;
+use quorate_keyspace::{Db, Keyspace, Member};
+use quorate_replication::wire::{Framing, Origin, PsyncReply, Reply, Request};
+use quorate_replication::{Addr, Input, LinkId, RoleView, replica};
+use rustix::event::{PollFd, PollFlags};
+
+use crate::control::server::{Loading, Server, unix_now};
+use crate::data::clients::client::{Client, Closing, Socket};
+use crate::data::clients::mail::Mail;
+use crate::data::clients::sessions::Everyone;
+use crate::data::replication::stream;
+use crate::data::stats::Traffic;
+use crate::os::log;
+use crate::persist::load;
+
+/// Most bytes of a line in the handshake, and of a reply to INFO.
+const LINE_MAX: usize = 64 << 10;
+const INFO_MAX: usize = 4 << 20;
+/// Timeout for connecting to our primary, and then for the TLS handshake.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Bytes of a snapshot to read at a time.
+const PIECE: usize = 256 << 10;
+/// How often to tell the machine that a snapshot makes progress.
+const NEWS: Duration = Duration::from_secs(1);
+
+/// The machine's next order for the link's thread.
+#[derive(Debug, Clone, Copy)]
+pub enum Go {
+    /// Receive the snapshot.
+    Receive(Framing),
+    /// Replace our dataset by the snapshot.
+    Load,
+    /// Give the socket to a network thread.
+    Stream,
+}
+
+/// A link, as seen by the control plane.
+pub struct Upstream {
+    pub link: LinkId,
+    go: Mutex<Option<Sender<Go>>>,
+    socket: OnceLock<Socket>,
+    ended: AtomicBool,
+    /// The machine has said that the stream begins.
+    streams: AtomicBool,
+    /// The reply to INFO is due, so the next bulk string is not a snapshot.
+    awaits_info: AtomicBool,
+    /// The client that applies the stream; set when a network thread has taken the socket.
+    client: OnceLock<Arc<Client>>,
+}
+
+/// Starts the thread of a link.
+///
+/// # Errors
+/// The operating system has no thread left.
+pub(super) fn connect(server: &Arc<Server>, link: LinkId, to: Addr) -> io::Result<Arc<Upstream>> {
+    let (go, orders) = unbounded();
+    let upstream = Arc::new(Upstream {
+        link,
+        go: Mutex::new(Some(go)),
+        socket: OnceLock::new(),
+        ended: AtomicBool::new(false),
+        streams: AtomicBool::new(false),
+        awaits_info: AtomicBool::new(false),
+        client: OnceLock::new(),
+    });
+    let (server, shared) = (Arc::clone(server), Arc::clone(&upstream));
+    let work = move || {
+        if let Err(error) = run(&server, &shared, &orders, &to)
+            && !shared.has_ended()
+        {
+            tell(&server, replica::Input::LinkDown { link, why: error.to_string() });
+        }
+    };
+    std::thread::Builder::new().name("upstream".to_owned()).spawn(work)?;
+    Ok(upstream)
+}
+
+impl Upstream {
+    /// Whether the machine has started the stream.
+    pub fn streams(&self) -> bool {
+        self.streams.load(Ordering::Acquire)
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.ended.load(Ordering::Acquire)
+    }
+
+    /// Sets the client that applies the stream.
+    pub fn adopted(&self, client: &Arc<Client>) {
+        // This succeeds: a link's socket is given away only once.
+        let _ = self.client.set(Arc::clone(client));
+    }
+
+    /// Gives the thread its next order.
+    pub(super) fn go(&self, go: Go) {
+        if let Go::Stream = go {
+            self.streams.store(true, Ordering::Release);
+        }
+        if let Some(sender) = &*self.go.lock() {
+            // The thread may have ended with an error, which is on its way to the machine.
+            let _ = sender.send(go);
+        }
+    }
+
+    /// Sends a request. Requests are small and the socket's buffer is almost always empty. So a link that doesn't take
+    /// one at once is broken.
+    pub(super) fn send(&self, request: &Request) {
+        let Some(socket) = self.socket.get() else { return };
+        if let Request::Info = request {
+            self.awaits_info.store(true, Ordering::Release);
+        }
+        let mut bytes = Vec::new();
+        request.encode(&mut bytes);
+        let mut to = socket;
+        if !matches!(to.write(&bytes), Ok(count) if count == bytes.len()) {
+            // The thread that reads from the socket notices.
+            socket.shut();
+        }
+    }
+
+    /// Whether the socket has received bytes that are not read yet.
+    pub(super) fn has_unread(&self) -> bool {
+        self.socket.get().is_some_and(|socket| rustix::io::ioctl_fionread(socket).is_ok_and(|count| count > 0))
+    }
+
+    /// Stops receiving or loading a snapshot.
+    pub(super) fn abort(&self) {
+        self.ended.store(true, Ordering::Release);
+    }
+
+    /// Applies the received and unread part of the stream, if it flows: see [`stream::drain`].
+    pub(super) fn drain(&self, server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, more_may_come: bool) {
+        if let Some(client) = self.client.get().filter(|_| self.streams() && !self.has_ended()) {
+            stream::drain(server, everyone, client, more_may_come);
+        }
+    }
+
+    /// Ends the link. If the stream flows, this needs exclusive access. No byte is applied after this.
+    pub(super) fn end(&self, server: &Server, everyone: Option<&mut Everyone<'_, '_>>) {
+        self.ended.store(true, Ordering::Release);
+        *self.go.lock() = None;
+        if let Some(socket) = self.socket.get() {
+            socket.shut();
+        }
+        if let Some(client) = self.client.get() {
+            let everyone = everyone.expect("a link whose stream flows is ended with exclusive access");
+            everyone.session(client).closing = Some(Closing::Now);
+            client.condemn();
+            server.mail(client.worker, Mail::Look(client.id));
+        }
+    }
+}
+
+fn tell(server: &Arc<Server>, input: replica::Input) {
+    server.control.submit(server, Input::Replica(input));
+}
+
+/// The context of the link's thread.
+#[derive(Clone, Copy)]
+struct Job<'a> {
+    server: &'a Arc<Server>,
+    upstream: &'a Arc<Upstream>,
+}
+
+/// The work of the link's thread. An error means that the link is down.
+fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to: &Addr) -> io::Result<()> {
+    let link = upstream.link;
+    let socket = dial(server, to)?;
+    // Only this thread sets it. The control plane reads it.
+    let _ = upstream.socket.set(socket.try_clone()?);
+    if let Socket::Tls(stream, tls) = &socket
+        && !upstream.has_ended()
+    {
+        tls.shake_hands(stream, TIMEOUT)?;
+    }
+    if upstream.has_ended() {
+        return Ok(());
+    }
+    tell(server, replica::Input::LinkUp { link });
+    let mut input = BufReader::with_capacity(PIECE, Waiting(socket, Arc::clone(&server.replicas.traffic)));
+    let job = Job { server, upstream };
+    let mut related = false;
+    loop {
+        let reply = read_reply(&mut input, upstream)?;
+        if let PsyncReply::FullResync { id, .. } = PsyncReply::parse(&reply) {
+            related = server.control.history.load().knows(id);
+        }
+        let decides = match &reply {
+            Reply::Snapshot(_) => true,
+            Reply::Status(text) => text.starts_with("CONTINUE"),
+            _ => false,
+        };
+        tell(server, replica::Input::Replied { link, reply });
+        if !decides {
+            continue;
+        }
+        // The sender is dropped when the link is ended.
+        match orders.recv() {
+            Ok(Go::Stream) => break,
+            Ok(Go::Receive(framing)) => {
+                match synchronise(&job, orders, &mut input, framing, related) {
+                    Ok(Some(db)) => server.set_stream_db(db),
+                    Ok(None) => return Ok(()),
+                    Err(error) => {
+                        if !upstream.has_ended() {
+                            let (why, lasting) = (error.to_string(), !is_of_link(&error));
+                            tell(server, replica::Input::LoadFailed { link, why, lasting });
+                        }
+                        return Ok(());
+                    }
+                }
+                match orders.recv() {
+                    Ok(Go::Stream) => break,
+                    _ => return Ok(()),
+                }
+            }
+            Ok(Go::Load) | Err(_) => return Ok(()),
+        }
+    }
+    let early = input.buffer().to_vec();
+    server.follow(input.into_inner().0, early, Arc::clone(upstream))
+}
+
+/// Whether a snapshot failed because the connection was lost.
+fn is_of_link(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::UnexpectedEof
+            | ErrorKind::ConnectionReset
+            | ErrorKind::ConnectionAborted
+            | ErrorKind::BrokenPipe
+            | ErrorKind::TimedOut
+            | ErrorKind::HostUnreachable
+            | ErrorKind::NetworkUnreachable
+            | ErrorKind::NetworkDown
+    )
+}
+
+/// Connects to our primary, from `bind-source-addr` if that is set. With `tls-replication` the TLS handshake is still
+/// to come.
+fn dial(server: &Server, to: &Addr) -> io::Result<Socket> {
+    let config = server.config.load();
+    let source = config.network.source_address.as_ref();
+    let mut last = None;
+    for address in (to.host.as_str(), to.port).to_socket_addrs()? {
+        match crate::data::network::listen::connect(address, source, TIMEOUT) {
+            Ok(socket) => {
+                socket.set_nodelay(true)?;
+                socket.set_nonblocking(true)?;
+                return server.outgoing(mio::net::TcpStream::from_std(socket), config.tls.replication);
+            }
+            Err(error) => last = Some(error),
+        }
+    }
+    Err(last.unwrap_or_else(|| io::Error::new(ErrorKind::NotFound, format!("{} has no address", to.host))))
+}
+
+/// A non-blocking socket whose reads block, and are counted.
+struct Waiting(Socket, Arc<Traffic>);
+
+impl Read for Waiting {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match (&self.0).read(buffer) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    // The result doesn't matter: the next read reports the socket's state.
+                    let _ = rustix::event::poll(&mut [PollFd::new(&self.0, PollFlags::IN)], None);
+                }
+                other => {
+                    let count = other.as_ref().map_or(0, |count| *count as u64);
+                    self.1.received.fetch_add(count, Ordering::Relaxed);
+                    return other;
+                }
+            }
+        }
+    }
+}
+
+fn read_reply(input: &mut impl BufRead, upstream: &Upstream) -> io::Result<Reply> {
+    let mut line = Vec::new();
+    input.take(LINE_MAX as u64).read_until(b'\n', &mut line)?;
+    if line.last() != Some(&b'\n') {
+        return Err(match line.len() {
+            LINE_MAX => io::Error::new(ErrorKind::InvalidData, format!("a handshake line exceeds {LINE_MAX} bytes")),
+            _ => ErrorKind::UnexpectedEof.into(),
+        });
+    }
+    let is_blank = line.trim_ascii().is_empty();
+    if is_blank || !upstream.awaits_info.swap(false, Ordering::AcqRel) {
+        return Ok(Reply::parse(&line));
+    }
+    let length: Option<usize> =
+        line.strip_prefix(b"$").and_then(|text| std::str::from_utf8(text.trim_ascii()).ok()?.parse().ok());
+    match length {
+        None => Ok(Reply::parse(&line)),
+        Some(length) if length > INFO_MAX => {
+            Err(io::Error::new(ErrorKind::InvalidData, format!("the reply to INFO exceeds {INFO_MAX} bytes")))
+        }
+        Some(length) => {
+            let mut info = vec![0; length + 2];
+            input.read_exact(&mut info)?;
+            Ok(Reply::Info(Origin::parse(&info)))
+        }
+    }
+}
+
+/// Receives a snapshot, lets the machine judge it, and loads it. Returns the database in which the stream continues;
+/// None if the machine doesn't want the snapshot.
+fn synchronise(
+    job: &Job<'_>,
+    orders: &Receiver<Go>,
+    input: &mut impl BufRead,
+    framing: Framing,
+    related: bool,
+) -> io::Result<Option<Db>> {
+    let (server, ours) = (job.server, job.server.keys());
+    let loaded = match server.config.load().replication.diskless_load {
+        DisklessLoad::SwapDb => beside(job, orders, input, framing, related)?,
+        DisklessLoad::FlushBeforeLoad => directly(job, orders, input, framing)?,
+        DisklessLoad::OnEmptyDb if ours == 0 => directly(job, orders, input, framing)?,
+        DisklessLoad::OnEmptyDb | DisklessLoad::Disabled => from_file(job, orders, input, framing)?,
+    };
+    let Some(loaded) = loaded else { return Ok(None) };
+    server.took_over(&loaded);
+    tell(server, replica::Input::Loaded { link: job.upstream.link });
+    Ok(Some(Db(loaded.stream_db)))
+}
+
+/// Describes a snapshot to the machine, and returns whether the machine wants it loaded.
+fn is_wanted(job: &Job<'_>, orders: &Receiver<Go>, theirs: Option<u64>) -> bool {
+    let ours = job.server.keys();
+    tell(job.server, replica::Input::Offered { link: job.upstream.link, theirs, ours });
+    matches!(orders.recv(), Ok(Go::Load))
+}
+
+/// Stores the snapshot in a file first, so that our data survive if the link breaks half-way.
+fn from_file(
+    job: &Job<'_>,
+    orders: &Receiver<Go>,
+    input: &mut impl BufRead,
+    framing: Framing,
+) -> io::Result<Option<load::Loaded>> {
+    let mut received = Received::create(Path::new("."))?;
+    receive(job, input, framing, &mut received.file)?;
+    received.file.rewind()?;
+    let theirs = load::peek_keys(BufReader::new(&received.file)).map_err(corrupt)?;
+    if job.server.keys() > 0 && had_trouble(job.server) {
+        received.file.rewind()?;
+        let source = Watched::new(job, BufReader::with_capacity(PIECE, &received.file));
+        rehearsal::check(job, source).map_err(|error| corrupt(format!("{error}; this replica keeps its data")))?;
+    }
+    if !is_wanted(job, orders, theirs) {
+        return Ok(None);
+    }
+    received.file.rewind()?;
+    let length = received.file.metadata()?.len();
+    let mut source = Watched::new(job, BufReader::with_capacity(PIECE, &received.file));
+    replace(job.server, length, |member| load::load(job.server, member, &mut source, false)).map(Some).map_err(corrupt)
+}
+
+/// Replaces our dataset by the snapshot while that arrives.
+fn directly(
+    job: &Job<'_>,
+    orders: &Receiver<Go>,
+    input: &mut impl BufRead,
+    framing: Framing,
+) -> io::Result<Option<load::Loaded>> {
+    // The first bytes tell whether the snapshot has keys. If too few have arrived to tell, it counts as having some.
+    let theirs = load::peek_keys(input.fill_buf()?).ok().flatten();
+    if !is_wanted(job, orders, theirs) {
+        return Ok(None);
+    }
+    let mut source = Watched::new(job, input);
+    let length = total(framing);
+    let loaded = replace(job.server, length, |member| arriving(job.server, member, &mut source, framing));
+    loaded.map(Some).map_err(cut_off)
+}
+
+/// Loads the snapshot beside our dataset while it arrives, and exchanges the two when it is complete. Until then
+/// clients can read our dataset, if both belong to the same history.
+fn beside(
+    job: &Job<'_>,
+    orders: &Receiver<Go>,
+    input: &mut impl BufRead,
+    framing: Framing,
+    related: bool,
+) -> io::Result<Option<load::Loaded>> {
+    let server = job.server;
+    let mut member = server.space.join();
+    log::notice("MASTER <-> REPLICA sync: Loading DB in memory, beside the current dataset");
+    let loading = if related { Loading::Async } else { Loading::Blocking };
+    member.exclusively(|_| begin(server, total(framing), loading));
+    let staging = Arc::new(Keyspace::new(server.space.databases()));
+    let mut builder = staging.join();
+    let mut source = Watched::new(job, input);
+    let result = arriving(server, &mut builder, &mut source, framing).map_err(cut_off);
+    let loaded = match result {
+        Ok(loaded) if is_wanted(job, orders, Some(loaded.keys)) => Ok(Some(loaded)),
+        Ok(_) => Ok(None),
+        Err(error) => Err(error),
+    };
+    builder.exclusively(|fresh| {
+        member.exclusively(|exclusive| {
+            if let Ok(Some(_)) = loaded {
+                exclusive.exchange(fresh);
+            }
+            end(server);
+        });
+    });
+    loaded
+}
+
+/// Loads a snapshot while it arrives, and checks that it ends where it should.
+fn arriving(
+    server: &Server,
+    member: &mut Member,
+    source: &mut impl BufRead,
+    framing: Framing,
+) -> Result<load::Loaded, load::LoadError> {
+    let loaded = load::load(server, member, &mut *source, false)?;
+    let at = loaded.bytes;
+    let end = match framing {
+        Framing::Length(length) if length == at => Ok(()),
+        Framing::Length(length) => Err(format!("the snapshot ends here, but {length} bytes were announced")),
+        Framing::Mark(mark) => {
+            let mut end = [0; 40];
+            match source.read_exact(&mut end) {
+                Ok(()) if end == mark => Ok(()),
+                Ok(()) => Err("the end mark is missing".to_owned()),
+                Err(error) => Err(error.to_string()),
+            }
+        }
+    };
+    end.map_err(|why| load::LoadError::End { at, why })?;
+    Ok(loaded)
+}
+
+fn total(framing: Framing) -> u64 {
+    match framing {
+        Framing::Length(bytes) => bytes,
+        Framing::Mark(_) => 0,
+    }
+}
+
+fn corrupt(error: impl std::fmt::Display) -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, format!("Internal error in RDB: {error}"))
+}
+
+/// Like `corrupt`, for a snapshot that is loaded while it arrives: the connection may have ended.
+fn cut_off(error: load::LoadError) -> io::Error {
+    let kind = match &error {
+        load::LoadError::Rdb(rdb::Error::Io { source, .. }) => source.kind(),
+        load::LoadError::Rdb(rdb::Error::Truncated { .. }) => ErrorKind::UnexpectedEof,
+        _ => ErrorKind::InvalidData,
+    };
+    io::Error::new(kind, corrupt(error))
+}
+
+/// Whether this replica failed to apply the last stream or snapshot of its primary.
+fn had_trouble(server: &Server) -> bool {
+    matches!(server.control.view(server).role, RoleView::Replica(primary) if primary.error.is_some())
+}
+
+/// Empties the keyspace and loads into it. If that fails, the keyspace is emptied again, because half a dataset is
+/// useless.
+fn replace(
+    server: &Arc<Server>,
+    length: u64,
+    load: impl FnOnce(&mut Member) -> Result<load::Loaded, load::LoadError>,
+) -> Result<load::Loaded, load::LoadError> {
+    let mut member = server.space.join();
+    let flushed = member.exclusively(|exclusive| {
+        begin(server, length, Loading::Blocking);
+        flush_all(server, exclusive)
+    });
+    drop(flushed);
+    server.libraries.flush();
+    let result = load(&mut member);
+    let flushed = member.exclusively(|exclusive| {
+        let flushed = result.is_err().then(|| flush_all(server, exclusive));
+        end(server);
+        flushed
+    });
+    drop(flushed);
+    result
+}
+
+/// Publishes that loading begins. The caller has exclusive access.
+fn begin(server: &Server, length: u64, loading: Loading) {
+    let progress = &server.persistence.loading;
+    progress.total.store(length, Ordering::Relaxed);
+    progress.loaded.store(0, Ordering::Relaxed);
+    progress.since.store(unix_now().seconds().max(1), Ordering::Relaxed);
+    server.publish(|next| next.loading = loading);
+}
+
+/// Publishes that loading is over. The caller has exclusive access.
+fn end(server: &Server) {
+    server.persistence.loading.since.store(0, Ordering::Relaxed);
+    server.publish(|next| next.loading = Loading::No);
+    server.own_expiries.clear();
+}
+
+fn flush_all(server: &Server, exclusive: &mut quorate_keyspace::Exclusive<'_>) -> Vec<quorate_keyspace::Flushed> {
+    (0..server.space.databases()).map(|number| exclusive.flush(Db(number as u16))).collect()
+}
+
+fn receive(job: &Job<'_>, input: &mut impl BufRead, framing: Framing, output: &mut impl Write) -> io::Result<()> {
+    let Job { server, upstream } = *job;
+    let mut told = Instant::now();
+    let mut read = 0u64;
+    let mut end = match framing {
+        Framing::Length(bytes) => End::After(bytes),
+        Framing::Mark(mark) => End::Mark(Box::new(memchr::memmem::Finder::new(&mark).into_owned()), Vec::new()),
+    };
+    loop {
+        if upstream.has_ended() {
+            return Err(io::Error::other("the link was closed"));
+        }
+        if let End::After(0) = end {
+            return Ok(());
+        }
+        let available = input.fill_buf()?;
+        if available.is_empty() {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        let (used, finished) = end.take(available, output).map_err(storage)?;
+        input.consume(used);
+        read += used as u64;
+        if told.elapsed() >= NEWS {
+            told = Instant::now();
+            tell(server, replica::Input::Heard { link: upstream.link, read });
+        }
+        if finished {
+            return Ok(());
+        }
+    }
+}
+
+fn storage(error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("can't store the snapshot: {error}"))
+}
+
+/// How to find the end of a snapshot.
+enum End {
+    /// After this many more bytes.
+    After(u64),
+    /// At a mark. The buffer holds bytes that may be its beginning.
+    Mark(Box<memchr::memmem::Finder<'static>>, Vec<u8>),
+}
+
+impl End {
+    /// Stores the part of `available` that belongs to the snapshot. Returns the number of bytes used, and whether the
+    /// snapshot is complete.
+    fn take(&mut self, available: &[u8], output: &mut impl Write) -> io::Result<(usize, bool)> {
+        match self {
+            End::After(left) => {
+                let used = usize::try_from(*left).unwrap_or(usize::MAX).min(available.len());
+                output.write_all(&available[..used])?;
+                *left -= used as u64;
+                Ok((used, *left == 0))
+            }
+            End::Mark(finder, held) => {
+                let before = held.len();
+                held.extend_from_slice(available);
+                if let Some(at) = finder.find(held) {
+                    output.write_all(&held[..at])?;
+                    return Ok((at + finder.needle().len() - before, true));
+                }
+                let sure = (held.len() + 1).saturating_sub(finder.needle().len());
+                output.write_all(&held[..sure])?;
+                held.drain(..sure);
+                Ok((available.len(), false))
+            }
+        }
+    }
+}
+
+/// A temporary file that is removed when it is dropped.
+struct Received {
+    file: std::fs::File,
+    path: PathBuf,
+}
+
+impl Received {
+    fn create(folder: &Path) -> io::Result<Received> {
+        let path = folder.join(format!("temp-{}-{}.rdb", std::process::id(), rand::random::<u32>()));
+        let file = std::fs::File::options().read(true).write(true).create_new(true).open(&path).map_err(storage)?;
+        Ok(Received { file, path })
+    }
+}
+
+impl Drop for Received {
+    fn drop(&mut self) {
+        // If it can't be removed, its name shows that it is temporary.
+        let _ = std::fs::remove_file(&self.path);
+    }
+}
+
+/// Reads a snapshot, reports progress to the machine, and fails when the link is ended.
+struct Watched<'a, R> {
+    input: R,
+    job: &'a Job<'a>,
+    read: u64,
+    told: Instant,
+}
+
+impl<'a, R> Watched<'a, R> {
+    fn new(job: &'a Job<'a>, input: R) -> Watched<'a, R> {
+        Watched { input, job, read: 0, told: Instant::now() }
+    }
+}
+
+impl<R: BufRead> Read for Watched<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.fill_buf()?.read(buffer)?;
+        self.consume(count);
+        Ok(count)
+    }
+}
+
+impl<R: BufRead> BufRead for Watched<'_, R> {
+    fn fill_buf(&mut self) -> io::Result<&[u8]> {
+        if self.job.upstream.has_ended() {
+            return Err(io::Error::other("the link was closed"));
+        }
+        self.input.fill_buf()
+    }
+
+    fn consume(&mut self, count: usize) {
+        self.input.consume(count);
+        self.read += count as u64;
+        if self.told.elapsed() >= NEWS {
+            self.told = Instant::now();
+            tell(self.job.server, replica::Input::Heard { link: self.job.upstream.link, read: self.read });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn split(framing: Framing, pieces: &[&[u8]]) -> (Vec<u8>, Vec<u8>, bool) {
+        let mut end = match framing {
+            Framing::Length(bytes) => End::After(bytes),
+            Framing::Mark(mark) => End::Mark(Box::new(memchr::memmem::Finder::new(&mark).into_owned()), Vec::new()),
+        };
+        let (mut snapshot, mut rest, mut finished) = (Vec::new(), Vec::new(), false);
+        for piece in pieces {
+            let mut piece = *piece;
+            while !piece.is_empty() && !finished {
+                let (used, over) = end.take(piece, &mut snapshot).unwrap();
+                piece = &piece[used..];
+                finished = over;
+            }
+            rest.extend_from_slice(piece);
+        }
+        (snapshot, rest, finished)
+    }
+
+    #[test]
+    fn a_mark_is_found_wherever_reads_are_cut() {
+        let mark = *b"0123456789abcdef0123456789abcdef01234567";
+        let mut whole = b"the snapshot 0123456789abcdef, nearly a mark".to_vec();
+        let length = whole.len();
+        whole.extend_from_slice(&mark);
+        whole.extend_from_slice(b"and the stream");
+        for cut in 1..whole.len() {
+            let (snapshot, rest, finished) = split(Framing::Mark(mark), &[&whole[..cut], &whole[cut..]]);
+            assert!(finished);
+            assert_eq!((&snapshot[..], &rest[..]), (&whole[..length], &b"and the stream"[..]), "cut at {cut}");
+        }
+        let bytes: Vec<&[u8]> = whole.chunks(1).collect();
+        assert_eq!(split(Framing::Mark(mark), &bytes).0, &whole[..length]);
+    }
+
+    #[test]
+    fn a_length_ends_exactly_there() {
+        let (snapshot, rest, finished) = split(Framing::Length(5), &[b"abc", b"defg"]);
+        assert_eq!((&snapshot[..], &rest[..], finished), (&b"abcde"[..], &b"fg"[..], true));
+    }
+}

@@ -1,0 +1,43 @@
+//! Reads a snapshot without loading it. If this replica could not apply earlier data of its primary, the next snapshot
+//! may be unreadable too. So it is checked before our data are given up for it.
+
+use std::io::BufRead;
+use std::time::Instant;
+
+use quorate_formats::rdb::{Item, ReadOptions, Reader, Sanitize};
+use quorate_replication::wire::Request;
+
+use super::{Job, NEWS};
+use crate::data::scripts::functions;
+use crate::persist::load::LoadError;
+
+/// Checks that the snapshot can be loaded. Meanwhile the primary gets keep-alive messages, as during loading.
+pub(super) fn check(job: &Job<'_>, input: impl BufRead) -> Result<(), LoadError> {
+    let databases = job.server.space.databases();
+    let options = ReadOptions {
+        limits: job.server.published().settings.limits,
+        sanitize: Sanitize::No,
+        ..ReadOptions::default()
+    };
+    let mut reader = Reader::new(input, options)?;
+    let mut libraries = functions::Reader::new(functions::options(&job.server.config.load()));
+    let mut told = Instant::now();
+    loop {
+        let at = reader.position();
+        match reader.next()? {
+            Item::SelectDb(number) if number as usize >= databases => {
+                return Err(LoadError::Database { at, number, databases });
+            }
+            Item::Function(code) => {
+                let read = libraries.read(&code);
+                read.map_err(|error| LoadError::Function { at, why: error.to_string() })?;
+            }
+            Item::End { .. } => return Ok(()),
+            _ => {}
+        }
+        if told.elapsed() >= NEWS {
+            told = Instant::now();
+            job.upstream.send(&Request::KeepAlive);
+        }
+    }
+}

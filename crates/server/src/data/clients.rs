@@ -1,0 +1,9 @@
+//! The state of clients and their users, and the messages by which threads pass work to each other.
+
+pub mod client;
+pub mod client_list;
+pub mod client_memory;
+pub mod client_table;
+pub mod mail;
+pub mod sessions;
+pub mod users;

@@ -1,0 +1,535 @@
+//! The state of a client: its socket, its buffers and everything that its earlier commands have set. `sessions.rs`
+//! decides which thread may use it.
+
+use std::collections::HashSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use quorate_acl::User;
+use quorate_cluster::TransferId;
+use quorate_commands::Spec;
+use quorate_keyspace::{Db, SlotSet, Ticket, WatchFlag};
+use quorate_replication::{Introduction, LinkId};
+use quorate_resp::{Protocol, ReplyWriter, RequestParser};
+use quorate_stdx::{Mono, Offset};
+
+use crate::control::server::Published;
+use crate::data::clients::sessions::{Owner, SessionCell};
+use crate::data::network::listen::Seat;
+use crate::data::push::maintenance::Endpoint;
+use crate::data::push::tracking::Tracking;
+use crate::data::replication::apply_buffer::ApplyBuffer;
+use crate::data::replication::settlement::Held;
+use crate::data::request::table::Command;
+pub use crate::os::socket::Socket;
+
+/// Overhead of a subscribed or watched name in the lists of the server and of the client, bytes.
+const NAME_OVERHEAD: usize = 32;
+
+/// Bytes of a parser's memory that don't count for its client. The parser is outside the session while a command runs,
+/// and the client's memory must not change by that.
+const UNCOUNTED: usize = 1 << 10;
+
+/// Bytes that the allocator takes for a buffer of this size: it has four size classes for each doubling.
+fn allocated(bytes: usize) -> usize {
+    match bytes {
+        0 => 0,
+        1..=128 => bytes.next_multiple_of(16),
+        _ => bytes.next_multiple_of(1 << ((bytes - 1).ilog2() - 2)),
+    }
+}
+
+/// A client's ID. No other client gets the same one while the server runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ClientId(pub u64);
+
+/// A client, shared by all threads that refer to it.
+pub struct Client {
+    pub id: ClientId,
+    /// The index of the network thread that owns it.
+    pub worker: usize,
+    /// The client is to be closed. The owning thread does that at its next check.
+    pub condemned: AtomicBool,
+    /// When the observers' thread last heard from it, and the last command there.
+    pub aside: Mutex<Option<(Mono, &'static Command)>>,
+    /// The user whose rules the observers' thread applies to it; `None` if that user may do everything.
+    pub limits: Mutex<Option<Arc<User>>>,
+    pub(super) cell: SessionCell,
+}
+
+impl Client {
+    /// `owner` is the owner of the thread that serves the client.
+    pub fn new(id: ClientId, worker: usize, owner: Owner, session: Session) -> Arc<Client> {
+        let (condemned, aside, limits) = (AtomicBool::new(false), Mutex::default(), Mutex::default());
+        Arc::new(Client { id, worker, condemned, aside, limits, cell: SessionCell::new(owner, session) })
+    }
+
+    /// Makes the owning thread close the client when it next checks it.
+    pub fn condemn(&self) {
+        self.condemned.store(true, Ordering::Release);
+    }
+}
+
+/// The two ends of a client's connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Peer {
+    Inet {
+        remote: SocketAddr,
+        /// Our end of the connection.
+        local: SocketAddr,
+    },
+    /// Path of the Unix socket.
+    Unix(String),
+}
+
+impl Peer {
+    /// Whether the client is on this machine: it uses a loopback address or a Unix socket.
+    pub fn is_local(&self) -> bool {
+        match self {
+            Peer::Inet { remote, .. } => remote.ip().to_canonical().is_loopback(),
+            Peer::Unix(_) => true,
+        }
+    }
+}
+
+impl Peer {
+    /// The client's address, as CLIENT LIST shows it.
+    pub fn remote(&self) -> String {
+        match self {
+            Peer::Inet { remote, .. } => remote.to_string(),
+            Peer::Unix(path) => format!("{path}:0"),
+        }
+    }
+
+    /// Our address, in the same form.
+    pub fn local(&self) -> String {
+        match self {
+            Peer::Inet { local, .. } => local.to_string(),
+            Peer::Unix(path) => format!("{path}:0"),
+        }
+    }
+}
+
+/// The role of a client's connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    Normal,
+    Replica,
+    Primary,
+    /// A client that gets every command (MONITOR).
+    Monitor,
+    /// A node of the cluster that sends us the keys of slots.
+    Importer,
+}
+
+/// When a connection that ends is closed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Closing {
+    /// When its pending output has been sent.
+    AfterReplies,
+    /// At once.
+    Now,
+}
+
+/// The mode set by CLIENT REPLY.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplyMode {
+    On,
+    Off,
+    /// Drops the next reply only.
+    Skip,
+}
+
+/// A command that waits for EXEC.
+pub struct Queued {
+    pub command: &'static Command,
+    /// Its arguments, beginning with its name.
+    pub words: Vec<Vec<u8>>,
+}
+
+/// A transaction between MULTI and EXEC or DISCARD.
+#[derive(Default)]
+pub struct Transaction {
+    pub queue: Vec<Queued>,
+    /// A command could not be queued, so EXEC will refuse.
+    pub broken: bool,
+    /// Bytes of the queue and of all arguments.
+    pub bytes: usize,
+}
+
+/// The keys that a client watches (WATCH).
+#[derive(Default)]
+pub struct Watch {
+    /// Raised by the thread that changes one of them.
+    pub flag: WatchFlag,
+    /// Each key with its database, and whether it had already expired at WATCH.
+    pub keys: Vec<(Db, Box<[u8]>, bool)>,
+    /// Bytes of the keys' names.
+    pub bytes: usize,
+}
+
+/// The part of a client's state that the figures of INFO clients count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Interest {
+    /// It has a subscription.
+    pub listens: bool,
+    /// It watches keys.
+    pub watches: bool,
+}
+
+/// The reason why a client is blocked.
+pub enum Blocked {
+    /// It waits for a key (BLPOP and others).
+    OnKeys {
+        /// Its place in the keys' queues.
+        ticket: Ticket,
+        /// Unix time in milliseconds at which it times out; `None` waits forever.
+        until: Option<i64>,
+        /// The slots of `keys`.
+        slots: SlotSet,
+        keys: Vec<(Db, Box<[u8]>)>,
+    },
+    /// It waits for replicas or the disk (WAIT, WAITAOF), or for the answer of another thread.
+    OnAnswer {
+        /// Unix time in milliseconds at which it times out; `None` waits forever.
+        until: Option<i64>,
+    },
+    /// It waits while CLIENT PAUSE, a failover or the leader lease holds it back. The stream of our primary also waits
+    /// so for a busy script. The request is parsed again afterwards.
+    OnPause,
+    /// Its replies wait for an fsync or for replicas (`worker/durable.rs`).
+    OnDisk,
+}
+
+/// The state that only the connection to our primary has.
+pub struct Upstream {
+    /// ID of the link in the replication machine.
+    pub link: LinkId,
+    /// Requests of an incomplete transaction. They enter the replication log together with the rest, because a broken
+    /// link resumes at the log's end.
+    pub held: Vec<u8>,
+    /// Offsets of the SELECT requests in `held`.
+    pub selects: Vec<usize>,
+    /// When the replication machine last heard that the primary is alive.
+    pub noted_at: Mono,
+    /// Bytes of the stream that were read and not applied yet.
+    pub unapplied: ApplyBuffer,
+    /// The primary has closed the connection: no more bytes come.
+    pub ended: bool,
+    /// The last offset that was acknowledged for `sync-replication`.
+    pub acked: Offset,
+}
+
+pub struct Session {
+    pub socket: Socket,
+    pub peer: Peer,
+    /// Its place among `maxclients`; `None` if it needs none.
+    pub seat: Option<Seat>,
+    pub since: Mono,
+    /// When the server last read from it.
+    pub active_at: Mono,
+    /// Input that was not run yet, usually an incomplete request.
+    pub input: Vec<u8>,
+    /// More input is in the inbox of the owning thread, and none of it was run.
+    pub arrived: bool,
+    pub parser: RequestParser,
+    /// Output; the first `sent` bytes have been sent.
+    pub out: Vec<u8>,
+    pub sent: usize,
+    /// It is on the owning thread's list of clients to write to.
+    pub queued_for_write: bool,
+    /// The socket is full; epoll reports when it takes more.
+    pub write_blocked: bool,
+    /// Since when the pending output exceeds the soft limit.
+    pub over_soft_limit: Option<Mono>,
+    /// What its replies wait for.
+    pub held: Option<Held>,
+    /// Its unsent replies may show data, or confirm a change.
+    pub shows_data: bool,
+    /// Whether its replies wait for replicas (CLIENT SYNC-REPLICATION); `None` does as the directive says.
+    pub waits: Option<bool>,
+    /// Unsent replies from before its last choice wait all the same.
+    pub still_waits: bool,
+    /// Number of changes of our role when it connected or last got data (`Settlement::may_serve`).
+    pub roles: u64,
+    /// The client closed its side while its replies were held back. The socket may hold requests that were not
+    /// run.
+    pub ended_while_held: bool,
+    /// Set when the connection is to end.
+    pub closing: Option<Closing>,
+    pub protocol: Protocol,
+    pub db: Db,
+    /// It may run all commands, not just those for logging in.
+    pub authenticated: bool,
+    /// The user it has logged in as; `None` for connections of the server itself, which may do everything.
+    pub user: Option<Arc<User>>,
+    /// Its user may do everything, so that no ACL rule needs a check.
+    pub unrestricted: bool,
+    /// Set by CLIENT SETNAME.
+    pub name: Vec<u8>,
+    /// Set by CLIENT SETINFO LIB-NAME.
+    pub lib_name: Vec<u8>,
+    /// Set by CLIENT SETINFO LIB-VER.
+    pub lib_version: Vec<u8>,
+    pub kind: Kind,
+    /// It has the name of a Sentinel's connection; see `control/observers.rs`.
+    pub observes: bool,
+    /// The observers' thread serves it now.
+    pub aside: bool,
+    pub replies: ReplyMode,
+    /// Set between MULTI and EXEC or DISCARD.
+    pub transaction: Option<Box<Transaction>>,
+    /// Set by WATCH.
+    pub watch: Option<Box<Watch>>,
+    /// The interest with which it is counted; see `worker/gauges.rs`.
+    pub counted: Interest,
+    pub blocked: Option<Blocked>,
+    /// Set by CLIENT TRACKING.
+    pub tracking: Option<Box<Tracking>>,
+    /// Bytes by which `out` has grown for invalidation messages that were not sent yet.
+    pub stale_bytes: usize,
+    /// Subscriptions by SUBSCRIBE.
+    pub channels: HashSet<Box<[u8]>>,
+    /// Subscriptions by PSUBSCRIBE.
+    pub patterns: HashSet<Box<[u8]>>,
+    /// Subscriptions by SSUBSCRIBE.
+    pub shard_channels: HashSet<Box<[u8]>>,
+    /// Bytes of the names in these three sets.
+    pub subscribed_bytes: usize,
+    /// The description that a replica gives of itself (REPLCONF).
+    pub introduction: Option<Box<Introduction>>,
+    /// Set for connections of kind [`Kind::Primary`].
+    pub upstream: Option<Box<Upstream>>,
+    /// Offset in the replication log behind the client's last write; WAIT waits for it.
+    pub written: Offset,
+    pub last_command: Option<&'static Command>,
+    /// Set by CLIENT NO-EVICT.
+    pub no_evict: bool,
+    /// Set by CLIENT NO-TOUCH.
+    pub no_touch: bool,
+    /// Set by READONLY, in a cluster.
+    pub readonly: bool,
+    /// Set by ASKING, in a cluster; holds for the next request.
+    pub asking: bool,
+    /// The slot migration that a connection of kind [`Kind::Importer`] serves.
+    pub import: Option<TransferId>,
+    /// Set by CLIENT CAPA redirect.
+    pub redirect: bool,
+    /// Set by CLIENT MAINT_NOTIFICATIONS ON.
+    pub maintenance: Option<Endpoint>,
+    /// It was told to connect to another server (MOVING).
+    pub is_moving: bool,
+    /// The relay has returned it, so its requests are answered here even if they concern the new primary.
+    pub stays: bool,
+    /// Bytes that it contributes to its thread's sum for `maxmemory-clients`.
+    pub weight: usize,
+    /// Bytes read since it connected.
+    pub bytes_in: u64,
+    /// Bytes written since it connected.
+    pub bytes_out: u64,
+    /// Commands since it connected.
+    pub commands: u64,
+}
+
+impl Session {
+    /// Whether the client must log in first.
+    #[inline]
+    pub fn is_stranger(&self, published: &Published) -> bool {
+        !self.authenticated && published.needs_auth
+    }
+
+    pub fn new(socket: Socket, peer: Peer, now: Mono) -> Session {
+        Session {
+            socket,
+            peer,
+            seat: None,
+            since: now,
+            active_at: now,
+            input: Vec::new(),
+            arrived: false,
+            parser: RequestParser::default(),
+            out: Vec::new(),
+            sent: 0,
+            queued_for_write: false,
+            write_blocked: false,
+            over_soft_limit: None,
+            held: None,
+            shows_data: false,
+            waits: None,
+            still_waits: false,
+            roles: 0,
+            ended_while_held: false,
+            closing: None,
+            protocol: Protocol::Resp2,
+            db: Db(0),
+            authenticated: false,
+            user: None,
+            unrestricted: false,
+            name: Vec::new(),
+            lib_name: Vec::new(),
+            lib_version: Vec::new(),
+            kind: Kind::Normal,
+            observes: false,
+            aside: false,
+            replies: ReplyMode::On,
+            transaction: None,
+            watch: None,
+            counted: Interest::default(),
+            blocked: None,
+            tracking: None,
+            stale_bytes: 0,
+            channels: HashSet::new(),
+            patterns: HashSet::new(),
+            shard_channels: HashSet::new(),
+            subscribed_bytes: 0,
+            introduction: None,
+            upstream: None,
+            written: Offset(0),
+            last_command: None,
+            no_evict: false,
+            no_touch: false,
+            readonly: false,
+            asking: false,
+            import: None,
+            redirect: false,
+            maintenance: None,
+            is_moving: false,
+            stays: false,
+            weight: 0,
+            bytes_in: 0,
+            bytes_out: 0,
+            commands: 0,
+        }
+    }
+
+    /// Writes a reply behind the pending output.
+    pub fn reply(&mut self) -> ReplyWriter<'_> {
+        ReplyWriter::new(&mut self.out, self.protocol)
+    }
+
+    /// Sends `text` and closes the connection; does nothing for `None`.
+    pub fn refuse(&mut self, text: Option<&str>) {
+        if let Some(text) = text {
+            self.out.extend_from_slice(text.as_bytes());
+            self.closing = Some(Closing::AfterReplies);
+        }
+    }
+
+    /// Makes it a connection of the default user, which may still have to log in.
+    pub fn greet(&mut self, published: &Published) {
+        self.authenticated = !published.needs_auth;
+        self.user = Some(Arc::clone(published.users.default_user()));
+        self.judge(published.needs_auth);
+    }
+
+    /// Logs it in as `user`.
+    pub fn let_in(&mut self, user: &Arc<User>, published: &Published) {
+        self.authenticated = true;
+        self.user = Some(Arc::clone(user));
+        self.judge(published.needs_auth);
+    }
+
+    /// Makes it a connection of the server itself, which may do everything.
+    pub fn trust(&mut self) {
+        (self.authenticated, self.unrestricted, self.user) = (true, true, None);
+    }
+
+    /// Updates `unrestricted` after a change of the user or of its rules.
+    pub fn judge(&mut self, needs_auth: bool) {
+        let may_begin = self.authenticated || !needs_auth;
+        self.unrestricted = may_begin && self.user.as_ref().is_none_or(|user| user.is_unrestricted());
+    }
+
+    pub fn user_name(&self) -> &[u8] {
+        self.user.as_ref().map_or(b"(superuser)", |user| user.name())
+    }
+
+    /// Whether it has any subscription.
+    #[inline]
+    pub fn is_subscriber(&self) -> bool {
+        !(self.channels.is_empty() && self.patterns.is_empty() && self.shard_channels.is_empty())
+    }
+
+    /// Number of keys that it watches.
+    #[inline]
+    pub fn watched_keys(&self) -> usize {
+        self.watch.as_ref().map_or(0, |watch| watch.keys.len())
+    }
+
+    #[inline]
+    pub fn interest(&self) -> Interest {
+        Interest { listens: self.is_subscriber(), watches: self.watched_keys() > 0 }
+    }
+
+    /// Bytes of memory that it takes (`tot-mem` of CLIENT LIST).
+    pub fn heap_bytes(&self) -> usize {
+        let entry = size_of::<Box<[u8]>>() + NAME_OVERHEAD;
+        let names = self.channels.len() + self.patterns.len() + self.shard_channels.len();
+        let watched = self.watch.as_ref().map_or(0, |watch| watch.bytes + watch.keys.len() * (entry + size_of::<Db>()));
+        size_of::<Session>()
+            + allocated(self.input.capacity())
+            + self.upstream.as_ref().map_or(0, |upstream| upstream.unapplied.heap_bytes())
+            + allocated(self.parser.heap_bytes().saturating_sub(UNCOUNTED))
+            + allocated(self.out.capacity())
+            + self.transaction.as_ref().map_or(0, |transaction| transaction.bytes)
+            + watched
+            + self.tracking.as_ref().map_or(0, |tracking| tracking.heap_bytes())
+            + self.subscribed_bytes
+            + names * entry
+    }
+
+    /// Whether its requests may be found without the parser: the parser is not within a request, and the client is not
+    /// held to the lower limits before a login.
+    #[inline]
+    pub fn may_be_foreseen(&self) -> bool {
+        self.authenticated && !self.parser.is_midway()
+    }
+
+    /// Whether nothing in its state concerns a plain command: see `worker/plain.rs`.
+    #[inline]
+    pub fn is_plain(&self) -> bool {
+        self.kind == Kind::Normal
+            && self.unrestricted
+            && self.transaction.is_none()
+            && self.tracking.is_none()
+            && self.replies == ReplyMode::On
+            && !self.is_subscriber()
+    }
+
+    /// Whether its unsent replies wait for replicas. `by_default` is `sync-replication`.
+    #[inline]
+    pub fn awaits_replicas(&self, by_default: bool) -> bool {
+        self.shows_data && (self.still_waits || self.waits.unwrap_or(by_default))
+    }
+
+    /// Chooses whether its replies wait for replicas. Earlier requests of the same pipeline are answered as before.
+    pub fn choose_waits(&mut self, waits: Option<bool>, by_default: bool) {
+        self.still_waits = self.awaits_replicas(by_default);
+        self.shows_data = self.still_waits;
+        self.waits = waits;
+    }
+
+    /// Bytes of output that were not sent yet.
+    pub fn pending(&self) -> usize {
+        self.out.len() - self.sent
+    }
+
+    /// Specification of the last command, for CLIENT LIST.
+    pub fn last_spec(&self) -> Option<&'static Spec> {
+        self.last_command.map(|command| command.spec)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn buffers_take_what_the_allocator_gives() {
+        let sizes = [0, 1, 16, 17, 128, 129, 160, 161, 3189, 4096, 4097, 1 << 20, (1 << 20) + 1];
+        let taken = [0, 16, 16, 32, 128, 160, 160, 192, 3584, 4096, 5120, 1 << 20, 5 << 18];
+        assert_eq!(sizes.map(allocated), taken);
+    }
+}

@@ -1,0 +1,129 @@
+//! Describes clients as CLIENT LIST does.
+
+use std::fmt::Write as _;
+use std::sync::atomic::Ordering;
+
+use quorate_stdx::Now;
+
+use crate::data::clients::client::{Blocked, Client, Kind, Peer, Session};
+use crate::data::push::tracking::{self, Mode};
+
+/// Whether `name` has only characters that CLIENT LIST can show.
+pub fn is_printable(name: &[u8]) -> bool {
+    name.iter().all(|byte| (b'!'..=b'~').contains(byte))
+}
+
+/// Size of the first reply buffer of a Redis client, in bytes. Redis puts further replies into a list.
+const FIRST_BUFFER: usize = 16 << 10;
+
+/// Describes a client as a line of CLIENT LIST. `under_way` is the length in bytes of the request that is being run; 0
+/// if it is unknown.
+pub fn describe(client: &Client, session: &Session, now: Now, under_way: usize) -> String {
+    let mut line = String::new();
+    let (address, local) = (session.peer.remote(), session.peer.local());
+    let name = String::from_utf8_lossy(&session.name);
+    let multi = session.transaction.as_ref().map_or(-1, |transaction| transaction.queue.len() as i64);
+    // While a connection was set aside, another thread has recorded its last command.
+    let aside = client.aside.lock().filter(|(at, _)| *at > session.active_at);
+    let active_at = aside.map_or(session.active_at, |(at, _)| at);
+    let last_command = aside.map(|(_, command)| command).or(session.last_command);
+    let command = last_command.map_or("NULL", |command| command.full_name.as_str());
+    // A command counts when it has ended.
+    let is_running = under_way > 0 || is_waiting(session);
+    // Operators look for slow readers by `omem`. As in Redis, it is 0 while the first buffer has room for the replies.
+    let (buffered, listed) = match session.pending() {
+        few @ 0..=FIRST_BUFFER => (few, 0),
+        many => (0, many),
+    };
+    let _ = write!(
+        line,
+        "id={} addr={address} laddr={local} fd={} name={name} age={} idle={} flags={} db={} sub={} psub={} ssub={} \
+         multi={multi} watch={} qbuf={} qbuf-free={} argv-mem={} multi-mem={} rbs={} rbp={} obl={} oll={} omem={} \
+         tot-mem={} events=r cmd={command} user={} redir={} resp={} lib-name={} lib-ver={} tot-net-in={} \
+         tot-net-out={} tot-cmds={}",
+        client.id.0,
+        std::os::fd::AsRawFd::as_raw_fd(&session.socket),
+        now.mono.since(session.since).as_secs(),
+        now.mono.since(active_at).as_secs(),
+        flags(session),
+        session.db.0,
+        session.channels.len(),
+        session.patterns.len(),
+        session.shard_channels.len(),
+        session.watched_keys(),
+        (session.input.len() - session.parser.parsed().min(session.input.len())) + under_way,
+        session.input.capacity() - session.input.len(),
+        session.parser.parsed().min(session.input.len()),
+        session.transaction.as_ref().map_or(0, |transaction| transaction.bytes),
+        session.out.capacity(),
+        session.out.capacity(),
+        buffered,
+        u8::from(listed > 0),
+        listed,
+        session.heap_bytes(),
+        String::from_utf8_lossy(session.user_name()),
+        tracking::redirect(session.tracking.as_deref()),
+        match session.protocol {
+            quorate_resp::Protocol::Resp2 => 2,
+            quorate_resp::Protocol::Resp3 => 3,
+        },
+        String::from_utf8_lossy(&session.lib_name),
+        String::from_utf8_lossy(&session.lib_version),
+        session.bytes_in,
+        session.bytes_out,
+        session.commands.saturating_sub(u64::from(is_running)),
+    );
+    line
+}
+
+/// Whether its last command waits for keys, replicas, the disk or another thread.
+fn is_waiting(session: &Session) -> bool {
+    matches!(session.blocked, Some(Blocked::OnKeys { .. } | Blocked::OnAnswer { .. }))
+}
+
+fn flags(session: &Session) -> String {
+    let mut flags = String::new();
+    match session.kind {
+        Kind::Normal => {}
+        Kind::Replica => flags.push('S'),
+        Kind::Primary => flags.push('M'),
+        Kind::Monitor => flags.push('O'),
+        Kind::Importer => flags.push('o'),
+    }
+    if session.is_subscriber() {
+        flags.push('P');
+    }
+    if session.transaction.is_some() {
+        flags.push('x');
+    }
+    if is_waiting(session) {
+        flags.push('b');
+    }
+    if let Some(tracking) = &session.tracking {
+        flags.push('t');
+        flags.extend(tracking.broken.then_some('R'));
+        flags.extend((tracking.mode == Mode::Broadcast).then_some('B'));
+    }
+    if session.watch.as_ref().is_some_and(|watch| watch.flag.load(Ordering::Acquire)) {
+        flags.push('d');
+    }
+    if session.closing.is_some() {
+        flags.push('c');
+    }
+    if matches!(session.peer, Peer::Unix(_)) {
+        flags.push('U');
+    }
+    if session.readonly {
+        flags.push('r');
+    }
+    if session.no_evict {
+        flags.push('e');
+    }
+    if session.no_touch {
+        flags.push('T');
+    }
+    if flags.is_empty() {
+        flags.push('N');
+    }
+    flags
+}

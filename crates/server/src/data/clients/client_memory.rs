@@ -1,0 +1,95 @@
+//! `maxmemory-clients`: closes connections when all clients together hold too much memory, the largest first.
+//!
+//! Each network thread keeps the sum of its own clients' memory. It compares the sum of all threads with the limit when
+//! its own has grown by [`STEP`], and at the end of each turn in which it has grown at all. Without the directive, the
+//! sums are only updated for INFO.
+//!
+//! Only a thread with exclusive access may evict clients, because it reads all their sessions. It frees their buffers
+//! at once. The owning threads close the connections when they continue.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_resp::RequestParser;
+use quorate_stdx::Now;
+
+use crate::control::server::{Published, Server};
+use crate::data::clients::client::{Client, Closing, Kind, Session};
+use crate::data::clients::client_list::describe;
+use crate::data::clients::mail::Mail;
+use crate::data::clients::sessions::Everyone;
+use crate::os::log;
+
+/// Growth of a thread's clients after which it compares the sum of all with the limit, bytes.
+pub const STEP: usize = 16 << 10;
+
+/// The lowest effective limit, bytes. Below it hardly any client could stay connected.
+const LEAST: u64 = 128 << 10;
+
+/// The effective limit, bytes; `None` if there is none.
+pub fn limit(config: &quorate_config::Config) -> Option<u64> {
+    config.clients.memory_max.bytes(config.memory.max).map(|limit| limit.max(LEAST))
+}
+
+/// Whether a client's memory counts. Replicas and our primary have limits of their own.
+pub fn counts(session: &Session) -> bool {
+    matches!(session.kind, Kind::Normal | Kind::Monitor)
+}
+
+/// Whether the client may be closed to make room.
+fn is_evictable(client: &Client, session: &Session) -> bool {
+    counts(session) && !session.no_evict && session.closing.is_none() && !client.condemned.load(Ordering::Acquire)
+}
+
+/// Memory of all clients as last reported by their threads, bytes.
+pub fn held(server: &Server) -> u64 {
+    u64::try_from(server.sum(|stats| stats.gauges.client_bytes.get())).unwrap_or(0)
+}
+
+pub fn exceeds(server: &Server, published: &Published) -> bool {
+    published.client_memory.is_some_and(|limit| held(server) > limit)
+}
+
+/// Closes clients until the others fit the limit. Returns whether that was possible.
+pub fn make_room(server: &Server, published: &Published, everyone: &mut Everyone<'_, '_>, now: Now) -> bool {
+    let Some(limit) = published.client_memory else { return true };
+    let clients: Vec<Arc<Client>> = server.clients.lock().values().cloned().collect();
+    let mut victims = Vec::new();
+    for client in &clients {
+        let mut session = everyone.session(client);
+        weigh(server, client, &mut session);
+        if is_evictable(client, &session) {
+            victims.push((session.weight, client));
+        }
+    }
+    victims.sort_by_key(|(weight, _)| std::cmp::Reverse(*weight));
+    for (_, client) in victims {
+        if held(server) <= limit {
+            return true;
+        }
+        evict(server, client, &mut everyone.session(client), now);
+    }
+    held(server) <= limit
+}
+
+fn evict(server: &Server, client: &Arc<Client>, session: &mut Session, now: Now) {
+    log::notice(&format!("Evicting client: {}", describe(client, session, now, 0)));
+    session.closing = Some(Closing::Now);
+    (session.out, session.sent) = (Vec::new(), 0);
+    (session.input, session.parser) = (Vec::new(), RequestParser::default());
+    weigh(server, client, session);
+    client.condemn();
+    session.socket.shut();
+    server.evicted_clients.fetch_add(1, Ordering::Relaxed);
+    // Remove it from the list now, before its thread has closed it.
+    server.clients.lock().remove(&client.id);
+    server.mail(client.worker, Mail::Look(client.id));
+}
+
+/// Updates the client's weight and the sum of its thread. Called by that thread, or by one with exclusive access.
+pub fn weigh(server: &Server, client: &Client, session: &mut Session) {
+    let Some(worker) = server.workers.get().and_then(|workers| workers.get(client.worker)) else { return };
+    let weight = if counts(session) && session.closing != Some(Closing::Now) { session.heap_bytes() } else { 0 };
+    worker.stats.gauges.client_bytes.add(weight as i64 - session.weight as i64);
+    session.weight = weight;
+}

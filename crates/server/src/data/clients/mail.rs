@@ -1,0 +1,204 @@
+//! Messages between threads (mail). A mailbox delivers them in the order in which they were sent.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crossbeam_queue::SegQueue;
+use mio::Waker;
+use quorate_acl::{Reason, User};
+use quorate_keyspace::Ticket;
+
+use crate::control::observers::{Back, Visit};
+use crate::control::replication::upstream::Upstream;
+use crate::data::clients::client::{ClientId, Peer, Socket};
+use crate::data::network::listen::Seat;
+use crate::data::push::maintenance::Notice;
+use crate::data::push::pubsub::Message;
+use crate::data::push::tracking::Note;
+use crate::data::request::blocked::Waiter;
+
+/// A message to a network thread. "Its clients" are those of the receiving thread.
+pub enum Mail {
+    /// Gives the thread a new connection.
+    Adopt {
+        socket: Socket,
+        peer: Peer,
+        /// Its place among `maxclients`, if it needs one.
+        seat: Option<Seat>,
+        /// Error to send before the connection is closed. With TLS that is possible only after the handshake.
+        refusal: Option<&'static str>,
+    },
+    /// A Pub/Sub message for subscribers among its clients.
+    Message {
+        /// IDs of the subscribers.
+        clients: Vec<ClientId>,
+        message: Arc<Message>,
+    },
+    /// A maintenance notification for all of its clients that listen.
+    Maintenance(Arc<Notice>),
+    /// Copies of keys that one of its clients holds are stale.
+    Stale {
+        client: ClientId,
+        /// The stale keys, each with the client that changed it.
+        note: Arc<Note>,
+    },
+    /// The same for a client that gets the invalidation messages of another one (REDIRECT).
+    Redirected {
+        client: ClientId,
+        /// The stale keys; `None` means all keys.
+        keys: Option<Vec<Box<[u8]>>>,
+    },
+    /// One of its clients was blocked on keys, and has been served.
+    Served {
+        client: ClientId,
+        /// The client's place in the queues, which it leaves now.
+        ticket: Ticket,
+        reply: Vec<u8>,
+    },
+    /// One of its clients was blocked on a command that its user may no longer run. The thread adds an entry to ACL
+    /// LOG.
+    Denied {
+        client: ClientId,
+        reason: Reason,
+        /// The command, key or channel that was denied.
+        object: Box<[u8]>,
+        user: Arc<User>,
+    },
+    /// The reply for one of its clients that was waiting for another thread.
+    Answer {
+        client: ClientId,
+        /// A whole reply in RESP.
+        reply: Vec<u8>,
+    },
+    /// Gives the thread the connection to our primary, whose stream it applies.
+    Follow {
+        socket: Socket,
+        peer: Peer,
+        /// Bytes of the stream that have been read already.
+        input: Vec<u8>,
+        upstream: Arc<Upstream>,
+    },
+    /// One of its clients asked to be a replica, and was refused.
+    NoReplica {
+        client: ClientId,
+        /// The refusal, as a whole reply.
+        line: Vec<u8>,
+    },
+    /// Output for one of its clients that is no reply (MONITOR).
+    Output {
+        client: ClientId,
+        /// Whole messages in RESP.
+        bytes: Arc<[u8]>,
+    },
+    /// One of its clients has been condemned, or may continue after a pause.
+    Look(ClientId),
+    /// Clients that a pause (CLIENT PAUSE) holds back may continue.
+    Resume,
+    /// The relay connects one of its clients to the new primary.
+    Relay(ClientId),
+    /// One of its clients was blocked on keys when this server handed its role over. The client's request runs again,
+    /// so that it reaches the new primary.
+    Again(Arc<Waiter>),
+    /// For the observers' thread: a Sentinel's connection that it serves from now on.
+    Observe(Box<Visit>),
+    /// The observers' thread returns a Sentinel's connection: it needs its network thread, or has ended. The relay
+    /// returns connections in the same way.
+    Back {
+        client: ClientId,
+        /// Its unread input and unsent output.
+        back: Back,
+    },
+    /// For the observers' thread: its statistics start again (CONFIG RESETSTAT).
+    ResetStatistics,
+    /// Replies that were held back may be sent: the disk or the replicas have more of the replication log.
+    Durable,
+}
+
+pub struct Mailbox {
+    queue: SegQueue<Mail>,
+    waker: Waker,
+    /// The thread has been woken, and has not found the mailbox empty since. So it will see new mail.
+    woken: AtomicBool,
+}
+
+impl Mailbox {
+    /// `waker` wakes the thread that owns the mailbox.
+    pub fn new(waker: Waker) -> Mailbox {
+        Mailbox { queue: SegQueue::new(), waker, woken: AtomicBool::new(false) }
+    }
+
+    /// Delivers `mail`, and wakes the thread unless that has been done already.
+    pub fn send(&self, mail: Mail) {
+        self.queue.push(mail);
+        if !self.woken.swap(true, Ordering::AcqRel) {
+            // A waker fails only if its descriptor is gone, and it lives as long as the thread.
+            let _ = self.waker.wake();
+        }
+    }
+
+    /// Takes the next mail. The thread must take mail until there is none: only then does new mail wake it again.
+    pub fn take(&self) -> Option<Mail> {
+        self.queue.pop().or_else(|| {
+            // A sender that found the flag set has added its mail before this swap, so the next line finds it. A later
+            // sender wakes the thread.
+            self.woken.swap(false, Ordering::AcqRel);
+            self.queue.pop()
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use mio::{Events, Poll, Token};
+
+    use super::*;
+
+    fn mailbox() -> (Poll, Mailbox) {
+        let poll = Poll::new().unwrap();
+        let waker = Waker::new(poll.registry(), Token(0)).unwrap();
+        (poll, Mailbox::new(waker))
+    }
+
+    fn is_woken(poll: &mut Poll, timeout: Duration) -> bool {
+        let mut events = Events::with_capacity(4);
+        poll.poll(&mut events, Some(timeout)).unwrap();
+        !events.is_empty()
+    }
+
+    #[test]
+    fn a_thread_is_woken_once_until_it_has_found_the_box_empty() {
+        let (mut poll, mailbox) = mailbox();
+        for _ in 0..2 {
+            mailbox.send(Mail::Durable);
+            assert!(is_woken(&mut poll, Duration::from_secs(30)));
+            mailbox.send(Mail::Durable);
+            assert!(!is_woken(&mut poll, Duration::ZERO));
+            assert_eq!((0..3).map(|_| mailbox.take().is_some()).collect::<Vec<_>>(), [true, true, false]);
+        }
+    }
+
+    #[test]
+    fn no_mail_is_left_behind_by_a_thread_that_sleeps_when_it_has_found_none() {
+        const MAILS: usize = 20_000;
+        let (mut poll, mailbox) = mailbox();
+        let mut taken = 0;
+        std::thread::scope(|scope| {
+            for _ in 0..2 {
+                scope.spawn(|| (0..MAILS).for_each(|_| mailbox.send(Mail::Durable)));
+            }
+            let deadline = Instant::now() + Duration::from_secs(60);
+            while taken < 2 * MAILS {
+                assert!(
+                    is_woken(&mut poll, Duration::from_secs(60)) && Instant::now() < deadline,
+                    "{taken} were taken"
+                );
+                while mailbox.take().is_some() {
+                    taken += 1;
+                }
+            }
+        });
+        assert!(mailbox.take().is_none());
+    }
+}

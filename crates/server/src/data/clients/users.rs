@@ -1,0 +1,198 @@
+//! The users of a running server: where they are defined, how a change takes effect, and where they are stored.
+//!
+//! They are published state ([`Published::users`](crate::control::server::Published)). Each session also has its user, and a
+//! flag that says whether any check is necessary. So a request of an unrestricted user costs one look at the session.
+//! The thread that changes users has exclusive access, and updates every session before another thread continues.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use quorate_acl::{Terms, User, Users};
+use quorate_config::{Config, DefaultChannels, Kept, ParseError, UserLines, replace};
+
+use crate::control::server::Server;
+use crate::data::clients::client::{Client, ClientId, Closing, Session};
+use crate::data::clients::mail::Mail;
+use crate::data::clients::sessions::Everyone;
+use crate::data::request::guard;
+use crate::data::request::table::table;
+use crate::os::process::plain;
+
+/// The context of ACL rules on this server.
+pub fn terms(config: &Config) -> Terms<'static> {
+    Terms { catalog: table().catalog(), all_channels: config.security.channels == DefaultChannels::All }
+}
+
+/// The users of a server for which none are configured.
+pub fn of(config: &Config, terms: Terms<'_>) -> Users {
+    let mut users = Users::new(terms);
+    if let Some(password) = &config.security.password {
+        set_password(&mut users, Some(password.reveal()));
+    }
+    users
+}
+
+/// Replaces all passwords of the default user (`requirepass`).
+pub fn set_password(users: &mut Users, password: Option<&[u8]>) {
+    let mut user = User::clone(users.default_user());
+    user.set_password(password);
+    users.insert(user);
+}
+
+/// Adds the `user` lines of a configuration to `users`.
+///
+/// # Errors
+/// The first invalid line.
+pub fn read_lines(users: &mut Users, lines: &[Kept], terms: Terms<'_>) -> Result<(), ParseError> {
+    for line in lines {
+        let (name, words) = line.arguments.split_first().expect("the line has a name, or it would have been refused");
+        let show = String::from_utf8_lossy;
+        let at = |why: String| {
+            ParseError::at(line.place.clone(), format!("Error in user declaration '{}': {why}", show(name)))
+        };
+        if !quorate_acl::is_valid_name(name) {
+            return Err(ParseError::at(line.place.clone(), "Spaces not allowed in ACL usernames"));
+        }
+        let rules =
+            quorate_acl::merge(words).map_err(|_| at("Unmatched parenthesis in selector definition.".to_owned()))?;
+        let user = User::new(name, terms);
+        users.insert(user.with(&rules, terms).map_err(|(_, error)| at(error.to_string()))?);
+    }
+    Ok(())
+}
+
+/// The path of the ACL file, and its name in errors; `None` if there is no such file.
+fn file(config: &Config) -> Option<(PathBuf, String)> {
+    let name = &config.security.acl_file;
+    (!name.is_empty()).then(|| (name.as_path().to_owned(), name.to_string()))
+}
+
+/// Whether the users are stored in an ACL file.
+pub fn have_file(config: &Config) -> bool {
+    file(config).is_some()
+}
+
+/// Whether `user` lines define exactly the users in force.
+type AreDefinedBy<'a> = dyn Fn(&[Kept]) -> bool + 'a;
+
+/// The users as lines of the configuration file.
+pub struct KeptLines<'a> {
+    lines: Vec<Vec<u8>>,
+    are_defined_by: Box<AreDefinedBy<'a>>,
+}
+
+impl<'a> KeptLines<'a> {
+    /// The lines of `users`; none if there is an ACL file.
+    pub fn of(config: &'a Config, users: &'a Users, terms: Terms<'a>) -> KeptLines<'a> {
+        if have_file(config) {
+            return KeptLines { lines: Vec::new(), are_defined_by: Box::new(<[Kept]>::is_empty) };
+        }
+        let are_defined_by = move |lines: &[Kept]| {
+            let mut defined = of(config, terms);
+            read_lines(&mut defined, lines, terms).is_ok() && defined == *users
+        };
+        KeptLines { lines: users.lines(), are_defined_by: Box::new(are_defined_by) }
+    }
+
+    /// The lines for the function that rewrites the file.
+    pub fn lines(&self) -> UserLines<'_> {
+        UserLines { lines: &self.lines, are_defined_by: &*self.are_defined_by }
+    }
+}
+
+/// Reads the ACL file.
+///
+/// # Errors
+/// The file can't be read or is invalid. The text is the reply to ACL LOAD.
+pub fn load(config: &Config, terms: Terms<'_>) -> Result<Users, String> {
+    let Some((path, name)) = file(config) else { return Err("no ACL file is configured".to_owned()) };
+    let text = replace::read(&path)
+        .map_err(|error| format!("Error loading ACLs, opening file '{name}': {}", plain(&error)))?;
+    quorate_acl::parse_file(&text, &name, terms).map_err(|error| error.to_string())
+}
+
+/// Writes the ACL file.
+///
+/// # Errors
+/// The file can't be written. It still has its old text.
+pub fn save(config: &Config, users: &Users) -> std::io::Result<()> {
+    let Some((path, _)) = file(config) else { return Ok(()) };
+    replace::write(&path, &quorate_acl::file_text(users))
+}
+
+/// Puts changed users in force. `own` is the client whose command does it.
+///
+/// This closes all clients whose user no longer exists, or is one of `ended` and not the default user. It also closes
+/// clients with a subscription that their user may no longer have.
+pub fn put_in_force(
+    server: &Server,
+    everyone: &mut Everyone<'_, '_>,
+    own: ClientId,
+    users: Users,
+    ended: impl Fn(&User) -> bool,
+) {
+    let users = Arc::new(users);
+    server.publish(|published| published.users = Arc::clone(&users));
+    bring_up_to_date(server, everyone, own, ended);
+}
+
+/// Updates every session to the users in force; see [`put_in_force`].
+pub fn bring_up_to_date(
+    server: &Server,
+    everyone: &mut Everyone<'_, '_>,
+    own: ClientId,
+    ended: impl Fn(&User) -> bool,
+) {
+    let published = server.published();
+    let is_over = |session: &Session, name: &[u8], user: Option<&Arc<User>>| {
+        let Some(user) = user else { return true };
+        session.user.as_deref().is_some_and(&ended) && name != quorate_acl::DEFAULT || listens_to_more(session, user)
+    };
+    let update = |client: &Client, session: &mut Session| {
+        let Some(name) = session.user.as_ref().map(|user| user.name().to_vec()) else { return false };
+        let user = published.users.get(&name);
+        if is_over(session, &name, user) {
+            return true;
+        }
+        session.user = user.cloned();
+        session.judge(published.needs_auth);
+        *client.limits.lock() = guard::limits_of(session);
+        server.waiters.set_user(client.id, session.user.as_ref());
+        false
+    };
+    let clients: Vec<Arc<Client>> = server.clients.lock().values().cloned().collect();
+    let mut victims = Vec::new();
+    for client in &clients {
+        let mut session = everyone.session(client);
+        if !update(client, &mut session) {
+            continue;
+        }
+        if client.id == own {
+            session.closing = Some(Closing::AfterReplies);
+            continue;
+        }
+        client.condemn();
+        // Its thread may be unable to close it now, but the other end must learn of it at once.
+        session.socket.shut();
+        victims.push(client.id);
+    }
+    dismiss(server, victims);
+}
+
+/// Removes clients from the list, and lets their threads close them.
+pub fn dismiss(server: &Server, victims: Vec<ClientId>) {
+    for id in victims {
+        let Some(client) = server.clients.lock().remove(&id) else { continue };
+        server.mail(client.worker, Mail::Look(id));
+    }
+}
+
+/// Whether a client has a subscription that this user may not have.
+fn listens_to_more(session: &Session, user: &User) -> bool {
+    let channels = session.channels.iter().chain(&session.shard_channels).map(|name| (name, false));
+    let patterns = session.patterns.iter().map(|name| (name, true));
+    channels.chain(patterns).any(|(name, is_pattern)| !user.may_listen(name, is_pattern))
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

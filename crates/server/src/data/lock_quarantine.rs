@@ -1,0 +1,119 @@
+//! The quarantine of a server that may have forgotten locks (`lock-quarantine`).
+//!
+//! A client holds a lock once a majority of servers has granted it. A server that starts without all its earlier data may
+//! have forgotten such a grant, and could help a second client to a majority. So without a proof that its data is complete,
+//! it refuses locks until the longest TTL has passed. The proof is a file beside the snapshot, and it names that snapshot.
+//! A SHUTDOWN that has saved everything writes it, and the next start removes it.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use quorate_config::Config;
+use quorate_stdx::Mono;
+
+use crate::control::server::Server;
+use crate::os::log;
+
+#[derive(Debug, Default)]
+pub struct Quarantine {
+    /// Its end in microseconds of the monotonic clock; 0 for none.
+    until: AtomicU64,
+}
+
+impl Quarantine {
+    /// Whether it has ended, or the configuration has disabled it.
+    pub fn is_over(&self, config: &Config, mono: Mono) -> bool {
+        let until = self.until.load(Ordering::Relaxed);
+        until != 0 && (mono.0 >= until || config.locks.quarantine.is_zero())
+    }
+
+    /// Ends it. The caller publishes this.
+    pub fn end(&self) {
+        self.until.store(0, Ordering::Relaxed);
+        log::notice("The lock quarantine is over: this server grants locks from now on.");
+    }
+}
+
+/// Begins the quarantine if there is no proof. Call this before the threads start.
+pub fn begin(server: &Server) {
+    let config = server.config.load_full();
+    let is_proven = take_proof(&crate::persist::path(&config));
+    let time = config.locks.quarantine;
+    if time.is_zero() || is_proven {
+        return;
+    }
+    let until = server.mono() + time.max(Duration::from_micros(1));
+    server.lock_quarantine.until.store(until.0, Ordering::Relaxed);
+    server.publish(|published| published.settings.refuses_locks = true);
+    log::warning(&format!(
+        "Locks may have been lost before this start: this server refuses locks for {} ms (lock-quarantine)",
+        time.as_millis()
+    ));
+}
+
+/// Writes the proof that the snapshot contains everything. Call this when no more writes are possible.
+pub fn leave_proof(server: &Server) {
+    let config = server.config.load_full();
+    if config.locks.quarantine.is_zero() {
+        return;
+    }
+    let snapshot = crate::persist::path(&config);
+    let written = name_of(&snapshot).and_then(|name| {
+        let mut file = File::create(proof_of(&snapshot))?;
+        file.write_all(name.as_bytes())?;
+        file.sync_all()
+    });
+    if let Err(error) = written {
+        log::warning(&format!(
+            "Can't record that all locks are saved: {error}. The next start refuses locks (lock-quarantine)"
+        ));
+    }
+}
+
+/// Removes the proof. Returns whether it names this snapshot.
+fn take_proof(snapshot: &Path) -> bool {
+    let proof = proof_of(snapshot);
+    let Ok(claimed) = fs::read_to_string(&proof) else { return false };
+    // A proof that can't be removed could be used twice, so it doesn't count.
+    let is_gone = fs::remove_file(&proof).and_then(|()| File::open(directory_of(&proof))?.sync_all());
+    is_gone.is_ok() && name_of(snapshot).is_ok_and(|name| name == claimed)
+}
+
+fn proof_of(snapshot: &Path) -> PathBuf {
+    let mut name = snapshot.as_os_str().to_owned();
+    name.push(".complete");
+    PathBuf::from(name)
+}
+
+fn directory_of(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// Identifies a snapshot by its inode, its size and its modification time.
+fn name_of(snapshot: &Path) -> std::io::Result<String> {
+    let about = fs::metadata(snapshot)?;
+    Ok(format!("{} {} {} {}\n", about.ino(), about.len(), about.mtime(), about.mtime_nsec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proof_is_about_one_snapshot_and_good_for_one_start() {
+        let place = tempfile::tempdir().unwrap();
+        let snapshot = place.path().join("dump.rdb");
+        fs::write(&snapshot, "data").unwrap();
+        assert!(!take_proof(&snapshot));
+        let prove = || fs::write(proof_of(&snapshot), name_of(&snapshot).unwrap()).unwrap();
+        prove();
+        assert!(take_proof(&snapshot) && !take_proof(&snapshot));
+        prove();
+        fs::write(&snapshot, "other data").unwrap();
+        assert!(!take_proof(&snapshot) && !proof_of(&snapshot).exists());
+    }
+}

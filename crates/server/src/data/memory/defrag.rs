@@ -1,0 +1,259 @@
+//! Active defragmentation (`activedefrag`): moves entries to pages that are better filled.
+//!
+//! A thread of its own checks once a second how many bytes are wasted: free, but on pages that are still in use. If
+//! there are too many, it goes through all slots once and moves their contents ([`quorate_keyspace::Relocation`]). It
+//! locks one slot at a time, for a few dozen entries. It pauses after half a millisecond of work, so that it does not
+//! noticeably delay clients.
+//!
+//! Neighbours in memory are not of the same slot. So the pages that entries leave become free only towards the end of a
+//! pass. Copies must therefore not take new pages: the dataset would need twice its memory.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
+use quorate_config::Defrag as Limits;
+use quorate_keyspace::{Member, Moved, Record, Relocation, Scope, Slot, SlotSet};
+use quorate_stdx::Rng;
+use tikv_jemalloc_ctl::raw;
+
+use crate::control::server::{Loading, Server};
+use crate::os::allocator::Allocator;
+use crate::os::process;
+
+/// Interval at which the thread checks whether there is work.
+const LOOK: Duration = Duration::from_secs(1);
+/// Entries to move under a slot's lock before it is released.
+const ENTRIES: usize = 64;
+/// The next pass waits this many times as long as the last one took, unless over 10 % more is wasted by then.
+const TRUST: u32 = 20;
+/// Time to work without a pause.
+const CYCLE: Duration = Duration::from_micros(500);
+
+/// State and figures of active defragmentation.
+#[derive(Default)]
+pub struct Defrag {
+    /// `active_defrag_running`: the share of a processor's time that it uses now, percent.
+    pub running: AtomicU32,
+    /// Entries that were moved.
+    pub moved: AtomicU64,
+    /// Entries that were not moved, because they are large.
+    pub left: AtomicU64,
+    /// For how long too much has been wasted, milliseconds, without the current period.
+    total: AtomicU64,
+    since: Mutex<Option<Instant>>,
+    changed: Condvar,
+}
+
+impl Defrag {
+    /// For how long too much has been wasted: in all, and in the current period.
+    pub fn times(&self) -> (Duration, Duration) {
+        let now = self.since.lock().map_or(Duration::ZERO, |since| since.elapsed());
+        (Duration::from_millis(self.total.load(Ordering::Relaxed)) + now, now)
+    }
+
+    /// Resets the figures (CONFIG RESETSTAT).
+    pub fn reset(&self) {
+        for count in [&self.moved, &self.left, &self.total] {
+            count.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Makes the thread check for work at once.
+    pub fn wake(&self) {
+        // The lock makes sure that the thread is not between its check and its sleep.
+        let _since = self.since.lock();
+        self.changed.notify_all();
+    }
+
+    fn note(&self, is_wasteful: bool) {
+        let mut since = self.since.lock();
+        match (*since, is_wasteful) {
+            (None, true) => *since = Some(Instant::now()),
+            (Some(began), false) => {
+                self.total.fetch_add(began.elapsed().as_millis() as u64, Ordering::Relaxed);
+                *since = None;
+            }
+            _ => {}
+        }
+    }
+}
+
+/// The share of a processor's time that defragmentation may use, percent, for this many bytes in use and wasted. `None`
+/// if there is nothing to do.
+fn effort(limits: &Limits, used: u64, wasted: u64) -> Option<u32> {
+    let percent = wasted.saturating_mul(100) / used.max(1);
+    let (lower, upper) = (u64::from(limits.lower), u64::from(limits.upper));
+    if !limits.active || wasted <= limits.ignore_bytes || percent < lower {
+        return None;
+    }
+    let (min, max) = (limits.cycle_min, limits.cycle_max.max(limits.cycle_min));
+    let along = (percent - lower).min(upper.saturating_sub(lower));
+    Some(min + (u64::from(max - min) * along / upper.saturating_sub(lower).max(1)) as u32)
+}
+
+/// Starts the thread. It ends soon after the server's `stopping` is set and [`Defrag::wake`] is called.
+pub fn start(server: &Arc<Server>) -> std::io::Result<JoinHandle<()>> {
+    let weak = Arc::downgrade(server);
+    server.on_config_change(move |_| {
+        if let Some(server) = weak.upgrade() {
+            server.defrag.wake();
+        }
+    });
+    let server = Arc::clone(server);
+    std::thread::Builder::new().name("defrag".to_owned()).spawn(move || {
+        process::step_back();
+        keep_nothing_at_hand();
+        Mover { member: server.space.join(), settled: None, arena: Cell::new(u32::MAX), server }.run();
+    })
+}
+
+/// Turns off the allocator's cache for this thread. That cache would give freed memory to the next copy, so each copy
+/// would lie where the original before it was.
+fn keep_nothing_at_hand() {
+    // SAFETY: the name ends in a zero byte, and the value is of the control's type. If the allocator refuses, less is
+    // gained.
+    let _ = unsafe { raw::write(b"thread.tcache.enabled\0", false) };
+}
+
+/// Makes the allocator serve this thread from the arena of `entry`; `arena` is the one it uses now. There copies fill
+/// pages that are in use, and take no new ones.
+fn allocate_beside(entry: &Record, arena: &Cell<u32>) {
+    let mut place: *const Record = entry;
+    let (mut found, mut size) = (0u32, size_of::<u32>());
+    // SAFETY: the names end in zero bytes, and the values are of the controls' types.
+    unsafe {
+        let name = c"arenas.lookup".as_ptr();
+        let (found, place) = ((&raw mut found).cast(), (&raw mut place).cast());
+        if tikv_jemalloc_sys::mallctl(name, found, &raw mut size, place, size_of::<*const Record>()) != 0 {
+            return;
+        }
+    }
+    if arena.replace(found) != found {
+        // SAFETY: as above.
+        let _ = unsafe { raw::write(b"thread.arena\0", found) };
+    }
+}
+
+struct Mover {
+    server: Arc<Server>,
+    member: Member,
+    /// Bytes that were still wasted after the last pass, and until when that counts as unavoidable.
+    settled: Option<(u64, Instant)>,
+    /// Index of the arena that serves this thread.
+    arena: Cell<u32>,
+}
+
+impl Mover {
+    fn run(mut self) {
+        while !self.server.stopping.load(Ordering::Acquire) {
+            if let Some(effort) = self.look() {
+                self.server.defrag.running.store(effort, Ordering::Relaxed);
+                let began = Instant::now();
+                let is_done = self.move_all(effort);
+                self.settled = is_done.then(|| (wasted().1, Instant::now() + TRUST * began.elapsed().max(LOOK)));
+                self.server.defrag.running.store(0, Ordering::Relaxed);
+            }
+            let mut since = self.server.defrag.since.lock();
+            if self.server.stopping.load(Ordering::Acquire) {
+                return;
+            }
+            match self.server.config.load().defrag.active {
+                true => _ = self.server.defrag.changed.wait_for(&mut since, LOOK),
+                false => self.server.defrag.changed.wait(&mut since),
+            }
+        }
+    }
+
+    /// The share of a processor's time to use now, percent; `None` if there is nothing to do.
+    fn look(&mut self) -> Option<u32> {
+        let config = self.server.config.load();
+        if !config.defrag.active || self.server.published().loading != Loading::No {
+            self.server.defrag.note(false);
+            return None;
+        }
+        let (used, wasted) = wasted();
+        let effort = effort(&config.defrag, used, wasted);
+        self.server.defrag.note(effort.is_some());
+        let settled = self.settled.filter(|(_, until)| Instant::now() < *until).map_or(0, |(bytes, _)| bytes);
+        effort.filter(|_| wasted > settled + settled / 10)
+    }
+
+    /// Moves all slots' entries once. Returns false if it was told to stop.
+    fn move_all(&mut self, effort: u32) -> bool {
+        let server = Arc::clone(&self.server);
+        let goes_on = || server.config.load().defrag.active && !server.stopping.load(Ordering::Acquire);
+        let mut cycle = Cycle { worked: Duration::ZERO, effort };
+        let scope = server.published().scope(server.now().unix, Rng::new(0));
+        for slot in Slot::all().take_while(|_| goes_on()) {
+            let mut relocation = Relocation::new(slot);
+            while !self.bite(&mut relocation, &scope, &mut cycle).finished && goes_on() {}
+        }
+        server.scripts.relocate(|took| cycle.add(took));
+        goes_on()
+    }
+
+    fn bite(&mut self, relocation: &mut Relocation, scope: &Scope, cycle: &mut Cycle) -> Moved {
+        let server = &self.server;
+        let began = Instant::now();
+        self.member.enter();
+        let slots = SlotSet::One(relocation.slot());
+        let view = self.member.view_unless(slots, scope, || server.scripts.is_busy());
+        let moved =
+            view.map(|mut view| view.relocate(relocation, ENTRIES, |entry| allocate_beside(entry, &self.arena)));
+        self.member.leave();
+        let took = began.elapsed();
+        if let Some(moved) = moved {
+            server.latency.note(server, "active-defrag-cycle", took);
+            server.defrag.moved.fetch_add(moved.entries as u64, Ordering::Relaxed);
+            server.defrag.left.fetch_add(moved.left as u64, Ordering::Relaxed);
+        }
+        cycle.add(took);
+        moved.unwrap_or_default()
+    }
+}
+
+/// Bytes in use, and free bytes on the same pages.
+fn wasted() -> (u64, u64) {
+    let Allocator { allocated, active, .. } = Allocator::sample();
+    (allocated, active.saturating_sub(allocated))
+}
+
+/// Alternates work and pauses, so that work takes `effort` percent of the time.
+struct Cycle {
+    worked: Duration,
+    effort: u32,
+}
+
+impl Cycle {
+    /// Records time spent on work, and sleeps when a pause is due. The caller must hold no lock.
+    fn add(&mut self, worked: Duration) {
+        self.worked += worked;
+        if self.worked >= CYCLE {
+            std::thread::sleep(self.worked * (100 - self.effort.min(99)) / self.effort.max(1));
+            self.worked = Duration::ZERO;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_effort_grows_with_what_is_wasted_and_nothing_is_done_about_little() {
+        let limits = Limits { active: true, ..Limits::default() };
+        let of = |used: u64, wasted: u64| effort(&limits, used << 20, wasted << 20);
+        assert_eq!([of(1000, 90), of(500, 100), of(1010, 101)], [None, None, Some(1)]);
+        assert_eq!(
+            [of(1000, 550), of(1000, 1000), of(100, 5000), of(0, 200)],
+            [Some(13), Some(25), Some(25), Some(25)]
+        );
+        assert_eq!(effort(&Limits::default(), 1 << 20, 1 << 40), None);
+        let odd = Limits { lower: 50, upper: 20, cycle_min: 30, cycle_max: 3, ..limits };
+        assert_eq!(effort(&odd, 1 << 30, 1 << 30), Some(30));
+    }
+}

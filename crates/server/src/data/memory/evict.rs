@@ -1,0 +1,352 @@
+//! `maxmemory`: evicts keys until there is room for the next command.
+//!
+//! The choice is approximate. A few entries are drawn at random, and a small pool keeps the best candidates of all
+//! draws. The best of the pool is evicted, unless it has been used since it was drawn. One thread evicts at a time, and
+//! the others wait for it. It stops after the time that `maxmemory-eviction-tenacity` allows, and the upkeep thread
+//! continues.
+//!
+//! The number of bytes to free is decided once, at the beginning. Evicting a key also takes memory, for the
+//! invalidation messages to clients that hold copies of it. If that counted, each eviction would cause the next one,
+//! until no key is left.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use quorate_commands::Class;
+use quorate_config::Policy;
+use quorate_keyspace::{Db, Locker, Record, Scope, Slot, SlotSet};
+use quorate_stdx::UnixMs;
+
+use crate::control::server::{Published, Role, Server};
+use crate::data::push::pubsub;
+use crate::data::push::tracking;
+use crate::data::request::call::Local;
+
+/// Candidates to keep from draw to draw.
+const POOL: usize = 16;
+/// Keys to evict between two checks of the time.
+const BATCH: usize = 16;
+/// Draws without a victim before giving up.
+const DRAWS_MAX: usize = 64;
+
+/// The keys that may be evicted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Among {
+    AllKeys,
+    /// Keys with an expiry.
+    Volatile,
+}
+
+/// The order of eviction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum By {
+    /// By the access bits: least recently or least frequently used keys first.
+    Access,
+    Random,
+    /// Keys that expire soonest first.
+    Ttl,
+}
+
+/// Splits a policy into its parts; `None` for `noeviction`.
+fn meaning(policy: Policy) -> Option<(Among, By)> {
+    match policy {
+        Policy::NoEviction => None,
+        Policy::AllKeysLru | Policy::AllKeysLfu => Some((Among::AllKeys, By::Access)),
+        Policy::AllKeysRandom => Some((Among::AllKeys, By::Random)),
+        Policy::VolatileLru | Policy::VolatileLfu => Some((Among::Volatile, By::Access)),
+        Policy::VolatileRandom => Some((Among::Volatile, By::Random)),
+        Policy::VolatileTtl => Some((Among::Volatile, By::Ttl)),
+    }
+}
+
+/// How long eviction may delay a command; `None` is without a limit.
+fn time_limit(tenacity: u32) -> Option<Duration> {
+    let micros = match tenacity {
+        0..=10 => 50.0 * f64::from(tenacity),
+        11..=99 => 500.0 * 1.15f64.powi(tenacity as i32 - 10),
+        _ => return None,
+    };
+    Some(Duration::from_secs_f64(micros / 1e6))
+}
+
+/// Whether there is memory for a command that needs some.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Room {
+    Enough,
+    /// No, but eviction continues in the background.
+    Soon,
+    /// No, and no key can be evicted.
+    None,
+}
+
+/// The state that eviction keeps between commands.
+#[derive(Default)]
+pub struct Evictor {
+    state: Mutex<State>,
+    /// `total_eviction_exceeded_time`, microseconds, without the current period.
+    exceeded_micros: AtomicU64,
+}
+
+#[derive(Default)]
+struct State {
+    /// Sorted: the best candidate is the last.
+    pool: Vec<Candidate>,
+    /// Since when memory has been over the limit.
+    exceeded_since: Option<Instant>,
+}
+
+struct Candidate {
+    score: u64,
+    db: Db,
+    key: Box<[u8]>,
+}
+
+impl Evictor {
+    /// For how long memory has been over the limit: in all, and in the current period.
+    pub fn exceeded(&self) -> (Duration, Duration) {
+        let current = self.state.lock().exceeded_since.map_or(Duration::ZERO, |since| since.elapsed());
+        (Duration::from_micros(self.exceeded_micros.load(Ordering::Relaxed)) + current, current)
+    }
+
+    /// Resets that time (CONFIG RESETSTAT).
+    pub fn reset(&self) {
+        self.exceeded_micros.store(0, Ordering::Relaxed);
+    }
+
+    /// Waits until no thread evicts. A thread that finds enough room may owe it to another one, which sends its
+    /// invalidation messages before this returns.
+    pub fn wait(&self) {
+        drop(self.state.lock());
+    }
+
+    fn note(&self, state: &mut State, exceeded: bool) {
+        if exceeded {
+            state.exceeded_since.get_or_insert_with(Instant::now);
+        } else if let Some(since) = state.exceeded_since.take() {
+            self.exceeded_micros.fetch_add(since.elapsed().as_micros() as u64, Ordering::Relaxed);
+        }
+    }
+}
+
+/// Makes room before a command runs, if memory is over the limit. The thread must be active and hold no slot.
+#[inline]
+pub fn make_room(server: &Arc<Server>, locker: &mut Locker, local: &mut Local, scope: &Scope) -> Room {
+    let limit = local.published.memory.max;
+    if limit == 0 || local.meter.used(&server.memory) <= limit {
+        return Room::Enough;
+    }
+    make_room_slowly(server, locker, local, scope)
+}
+
+#[cold]
+fn make_room_slowly(server: &Arc<Server>, locker: &mut Locker, local: &mut Local, scope: &Scope) -> Room {
+    let published = Arc::clone(&local.published);
+    if published.role != Role::Primary && published.memory.replica_ignores_max {
+        return Room::Enough;
+    }
+    // While writes wait, nothing may change: the next primary must catch up. Commands that need memory wait too.
+    if published.role == Role::Primary && published.is_paused(true) {
+        return Room::Enough;
+    }
+    let mut state = server.evictor.state.lock();
+    let began = Instant::now();
+    let time_limit = time_limit(published.memory.eviction_tenacity);
+    let mut left = excess(server, local, &published);
+    let room = loop {
+        left = left.min(excess(server, local, &published));
+        if left == 0 {
+            break Room::Enough;
+        }
+        if published.memory.policy == Policy::NoEviction {
+            break Room::None;
+        }
+        server.evictor.note(&mut state, true);
+        let mut evicted = false;
+        for _ in 0..BATCH {
+            let Some(bytes) = evict_one(server, locker, local, scope, &published, &mut state.pool) else { break };
+            evicted = true;
+            left = left.saturating_sub(bytes as u64).min(excess(server, local, &published));
+            if left == 0 {
+                break;
+            }
+        }
+        if !evicted && left > 0 {
+            // Memory that the freeing thread is about to free also counts as room.
+            break if server.space.reclaim().pending() > 0 { Room::Soon } else { Room::None };
+        }
+        if time_limit.is_some_and(|time_limit| began.elapsed() >= time_limit) && left > 0 {
+            break Room::Soon;
+        }
+    };
+    server.evictor.note(&mut state, room != Room::Enough);
+    // Events hold keys' names. If this thread kept them, the next one would evict keys to make up for that memory.
+    if !local.events.is_empty() {
+        pubsub::publish_events(server, &mut local.events);
+        local.meter.tell(&server.memory);
+    }
+    tracking::pass_on(server);
+    drop(state);
+    if room == Room::Soon {
+        server.wake_upkeep();
+    }
+    room
+}
+
+/// Bytes in use over the limit. Output that replicas have not read does not count. Nor do unsent invalidation messages,
+/// because evicting keys makes more of them. Nor does the memory of running scripts, which is freed when they end.
+fn excess(server: &Server, local: &mut Local, published: &Published) -> u64 {
+    let unsent = server.replog.excess_bytes() + server.memory.waited().max(server.trackers.unsent() as u64);
+    let passing = unsent + server.scripts.passing_bytes();
+    local.meter.used(&server.memory).saturating_sub(passing).saturating_sub(published.memory.max)
+}
+
+/// Evicts one key. Returns its size in bytes, or `None` if there is no key to evict.
+fn evict_one(
+    server: &Server,
+    locker: &mut Locker,
+    local: &mut Local,
+    scope: &Scope,
+    published: &Published,
+    pool: &mut Vec<Candidate>,
+) -> Option<usize> {
+    let (among, by) = meaning(published.memory.policy)?;
+    for _ in 0..DRAWS_MAX {
+        draw(server, locker, scope, published.memory.samples as usize, among, by, pool);
+        while let Some(candidate) = pool.pop() {
+            // Skip a slot that a busy script holds. All clients that need room wait for this thread, perhaps also the
+            // one that wants to kill the script.
+            let slot = Slot::of(&candidate.key);
+            let Some(mut view) = locker.view_of(slot, scope, || server.scripts.is_busy()) else { continue };
+            let still = |entry: &Record| {
+                let score = score(entry, by, scope);
+                score.is_some_and(|score| score >= candidate.score)
+                    && (among == Among::AllKeys || entry.expiry().is_some())
+            };
+            let lazily = published.lazy_eviction;
+            let record = view.peek_raw(candidate.db, &candidate.key);
+            let bytes = record.map_or(0, |record| record.heap_bytes());
+            let freed_later = record.filter(|_| lazily).map_or(0, Record::lazy_bytes);
+            if view.evict(candidate.db, &candidate.key, lazily, still) {
+                server.memory.forgive(freed_later);
+                pass_on(server, local, published, candidate.db, &candidate.key);
+                return Some(bytes);
+            }
+        }
+        if is_empty(server, among) {
+            return None;
+        }
+    }
+    None
+}
+
+/// Reports an eviction to replicas and subscribers. The key's slot is still locked.
+fn pass_on(server: &Server, local: &mut Local, published: &Published, db: Db, key: &[u8]) {
+    if published.role == Role::Primary && server.replog.is_on() {
+        let name: &[u8] = if published.lazy_eviction { b"UNLINK" } else { b"DEL" };
+        let mut wire = Vec::new();
+        quorate_resp::encode_request(&mut wire, &[name, key]);
+        server.replog.append(db, &wire);
+    }
+    local.events.note(Class::EVICTED, "evicted", db, key);
+}
+
+fn databases(server: &Server) -> impl Iterator<Item = Db> + '_ {
+    (0..server.space.databases()).map(|number| Db(number as u16))
+}
+
+fn is_empty(server: &Server, among: Among) -> bool {
+    databases(server).all(|db| count(server, db, among) == 0)
+}
+
+fn count(server: &Server, db: Db, among: Among) -> usize {
+    match among {
+        Among::AllKeys => server.space.len(db),
+        Among::Volatile => server.space.volatile(db),
+    }
+}
+
+/// Rates an entry as a victim; the highest score goes first. `None` if the policy does not cover it.
+fn score(entry: &Record, by: By, scope: &Scope) -> Option<u64> {
+    match by {
+        By::Random => Some(0),
+        By::Access => Some(scope.access.staleness(entry.access(), scope.now)),
+        By::Ttl => entry.expiry().map(|UnixMs(at)| i64::MAX.abs_diff(at)),
+    }
+}
+
+/// Draws random entries of each database, and puts the good ones into the pool.
+fn draw(
+    server: &Server,
+    locker: &mut Locker,
+    scope: &Scope,
+    samples: usize,
+    among: Among,
+    by: By,
+    pool: &mut Vec<Candidate>,
+) {
+    // For a random choice, one entry is as good as the best of many.
+    let samples = if by == By::Random { 1 } else { samples.max(1) };
+    for db in databases(server) {
+        if count(server, db, among) == 0 {
+            continue;
+        }
+        let mut view = locker.view(SlotSet::None, scope);
+        view.sample(
+            db,
+            among == Among::Volatile,
+            samples,
+            || server.scripts.is_busy(),
+            |entry| {
+                if let Some(score) = score(entry, by, scope) {
+                    enter(pool, score, db, entry.key());
+                }
+            },
+        );
+    }
+}
+
+/// Adds a candidate to the pool, unless it is there already or worse than all others of a full pool.
+fn enter(pool: &mut Vec<Candidate>, score: u64, db: Db, key: &[u8]) {
+    if pool.len() == POOL && score <= pool[0].score {
+        return;
+    }
+    if pool.iter().any(|other| other.db == db && *other.key == *key) {
+        return;
+    }
+    if pool.len() == POOL {
+        pool.remove(0);
+    }
+    let at = pool.partition_point(|other| other.score <= score);
+    pool.insert(at, Candidate { score, db, key: key.into() });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pool_keeps_the_best_in_order_and_none_twice() {
+        let mut pool = Vec::new();
+        for score in [5, 3, 9, 9, 1] {
+            enter(&mut pool, score, Db(0), &score.to_le_bytes());
+        }
+        let scores = |pool: &Vec<Candidate>| pool.iter().map(|candidate| candidate.score).collect::<Vec<_>>();
+        assert_eq!(scores(&pool), [1, 3, 5, 9]);
+        for score in 10..30 {
+            enter(&mut pool, score, Db(0), &score.to_le_bytes());
+        }
+        assert_eq!(scores(&pool), (14..30).collect::<Vec<_>>());
+        enter(&mut pool, 2, Db(0), b"worse");
+        assert_eq!(pool.len(), POOL);
+    }
+
+    #[test]
+    fn tenacity_says_how_long_a_command_may_be_held_up() {
+        assert_eq!(time_limit(0), Some(Duration::ZERO));
+        assert_eq!(time_limit(10), Some(Duration::from_micros(500)));
+        assert!(time_limit(50).is_some_and(|time_limit| time_limit > Duration::from_millis(100)));
+        assert_eq!(time_limit(100), None);
+    }
+}

@@ -1,0 +1,420 @@
+//! The upkeep thread: looks after the data when no client asks for it.
+//!
+//! It takes part in the keyspace like a network thread. It works for at most a millisecond at a time, with pauses in
+//! between. So its share of a CPU is limited (a quarter, or more as `active-expire-effort` says), and it does not
+//! noticeably delay clients. It locks one slot at a time, for as long as it takes to check a few dozen keys.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use quorate_keyspace::{Counters, Db, Expiry, Member, Scope, SlotSet, Sweep};
+use quorate_stdx::{Rng, UnixMs};
+
+use crate::control::server::{Loading, Server, unix_now};
+use crate::data::clients::mail::Mail;
+use crate::data::memory::evict::{self, Room};
+use crate::data::push::tracking;
+use crate::data::request::blocked;
+use crate::data::request::call::{Access, Local, log_notices};
+use crate::data::stats::Statistics;
+use crate::os::process::{self, Breather};
+
+/// Longest time to work without a pause.
+const BITE: Duration = Duration::from_millis(1);
+/// Entries to check under a slot's lock before it is released for a moment.
+const ENTRIES: usize = 64;
+/// Keys per database whose time to live is sampled in a round.
+const TTLS: usize = 20;
+
+pub struct ActiveExpiry {
+    /// `expire_cycle_cpu_milliseconds`, but in nanoseconds.
+    pub nanos: AtomicU64,
+    /// `expired_time_cap_reached_count`: rounds that ended because their time was used up.
+    pub cut_short: AtomicU64,
+    /// Estimated share of the keys with an expiry that have expired but are not removed yet, in millionths.
+    stale_millionths: AtomicU64,
+    /// Average time to live of the keys with an expiry, milliseconds, by database. Moving averages of samples.
+    ttls: Mutex<BTreeMap<Db, i64>>,
+}
+
+impl Default for ActiveExpiry {
+    fn default() -> ActiveExpiry {
+        ActiveExpiry {
+            nanos: AtomicU64::new(0),
+            cut_short: AtomicU64::new(0),
+            stale_millionths: AtomicU64::new(0),
+            ttls: Mutex::default(),
+        }
+    }
+}
+
+impl ActiveExpiry {
+    /// `expired_stale_perc`: a moving average, percent.
+    pub fn stale_percent(&self) -> f64 {
+        self.stale_millionths.load(Ordering::Relaxed) as f64 / 1e4
+    }
+
+    /// `avg_ttl` of a database, milliseconds; 0 if no key in it has an expiry.
+    pub fn average_ttl(&self, db: Db) -> i64 {
+        self.ttls.lock().get(&db).copied().unwrap_or(0)
+    }
+
+    /// Adds a sample's mean to a database's average. `None` means that no key has an expiry.
+    fn note_ttl(&self, db: Db, mean: Option<i64>) {
+        let mut ttls = self.ttls.lock();
+        match mean {
+            Some(mean) => _ = ttls.entry(db).and_modify(|average| *average += (mean - *average) / 50).or_insert(mean),
+            None => _ = ttls.remove(&db),
+        }
+    }
+
+    /// Resets the figures (CONFIG RESETSTAT).
+    pub fn reset(&self) {
+        self.stale_millionths.store(0, Ordering::Relaxed);
+        self.cut_short.store(0, Ordering::Relaxed);
+    }
+
+    /// Adds one round's estimate to the average.
+    fn estimate(&self, share: f64) {
+        let before = self.stale_millionths.load(Ordering::Relaxed) as f64;
+        let after = share.clamp(0.0, 1.0) * 1e6 * 0.05 + before * 0.95;
+        self.stale_millionths.store(after as u64, Ordering::Relaxed);
+    }
+}
+
+/// Starts the thread. It ends soon after the server's `stopping` is set.
+pub fn start(server: &Arc<Server>, seed: u64) -> std::io::Result<JoinHandle<()>> {
+    let server = Arc::clone(server);
+    std::thread::Builder::new().name("upkeep".to_owned()).spawn(move || Upkeep::new(server, seed).run())
+}
+
+/// Starts the thread that frees large values (lazy freeing).
+pub fn start_reclaiming(server: &Arc<Server>) -> std::io::Result<JoinHandle<()>> {
+    let server = Arc::clone(server);
+    let run = move || {
+        process::step_back();
+        let mut breather = Breather::begin();
+        server.space.reclaim().run(|| server.stopping.load(Ordering::Acquire), || breather.take());
+    };
+    std::thread::Builder::new().name("lazyfree".to_owned()).spawn(run)
+}
+
+struct Upkeep {
+    server: Arc<Server>,
+    member: Member,
+    local: Local,
+    scope: Scope,
+    generation: u64,
+    /// A slot whose sweep is not finished.
+    sweep: Option<Sweep>,
+    /// Index of the slot from which to search for the next one with expired keys.
+    next: usize,
+}
+
+/// Figures of one round of active expiry.
+#[derive(Default)]
+struct Round {
+    due_slots: usize,
+    swept: usize,
+    removed: usize,
+}
+
+impl Upkeep {
+    fn new(server: Arc<Server>, seed: u64) -> Upkeep {
+        let generation = server.generation.load(Ordering::Acquire);
+        let published = server.published();
+        Upkeep {
+            member: server.space.join(),
+            // These statistics are never shown. The thread runs no commands, and the member counts the keys.
+            local: Local::new(Arc::clone(&published), Arc::new(Statistics::default()), usize::MAX),
+            scope: published.scope(server.now().unix, Rng::new(seed)),
+            generation,
+            sweep: None,
+            next: 0,
+            server,
+        }
+    }
+
+    fn run(mut self) {
+        let known = self.server.upkeep.set(std::thread::current());
+        assert!(known.is_ok(), "the upkeep thread is started once");
+        while !self.server.stopping.load(Ordering::Acquire) {
+            let period = Duration::from_secs(1) / self.local.published.hz.max(1);
+            self.server.idle.on_round();
+            let began = Instant::now();
+            self.local.meter.tell(&self.server.memory);
+            self.server.memory.sample_regularly(&self.server.trackers);
+            self.server.migrations.close_idle();
+            self.make_room();
+            self.end_pause();
+            self.look_after_locks();
+            self.look_after_copies();
+            if !self.server.knobs.cron_paused.load(Ordering::Relaxed) {
+                self.expire(period);
+            }
+            if !self.server.own_expiries.is_empty() {
+                self.active(|this| this.server.own_expiries.sweep(&mut this.member, &this.scope));
+            }
+            // If memory is short, the thread is woken earlier.
+            let period = if self.may_be_idle() { self.server.idle.period(period) } else { period };
+            std::thread::park_timeout(period.saturating_sub(began.elapsed()).max(BITE));
+        }
+    }
+
+    /// Whether nothing can become due without a change by a client.
+    fn may_be_idle(&self) -> bool {
+        let server = &self.server;
+        let published = server.published();
+        let has_due = self.volatile() > 0 || !server.own_expiries.is_empty() || published.pause.is_some();
+        !has_due && published.memory.max == 0 && !published.settings.refuses_locks && server.migrations.count() == 0
+    }
+
+    /// Ends a CLIENT PAUSE whose time is over, so that commands no longer check it.
+    fn end_pause(&mut self) {
+        let is_over = |server: &Server| server.published().pause.is_some_and(|pause| pause.until <= unix_now());
+        if !is_over(&self.server) {
+            return;
+        }
+        let server = &self.server;
+        self.member.exclusively(|_| {
+            // A client may have started another pause meanwhile.
+            if is_over(server) {
+                server.publish(|published| published.pause = None);
+            }
+        });
+        server.mail_all(|| Mail::Resume);
+    }
+
+    /// Updates the clock for expiry, and ends the quarantine of locks when it is over.
+    fn look_after_locks(&mut self) {
+        let server = &self.server;
+        let config = server.config.load();
+        server.ttl_clock.tick(config.locks.clock, server.mono());
+        if server.lock_quarantine.is_over(&config, server.mono()) {
+            self.member.exclusively(|_| server.publish(|published| published.settings.refuses_locks = false));
+            server.lock_quarantine.end();
+        }
+    }
+
+    /// Passes on invalidation messages that no other thread has sent, and enforces the limit of recorded keys.
+    fn look_after_copies(&mut self) {
+        tracking::pass_on(&self.server);
+        let most = self.local.published.tracked_keys_max;
+        if tracking::are_too_many(&self.server, most) {
+            self.active(|this| tracking::limit(&this.server, &mut this.member, &this.scope, most));
+        }
+        if self.local.published.broadcasts && self.server.trackers.prefixes() == 0 {
+            let server = &self.server;
+            // A client may have switched to broadcast mode meanwhile.
+            self.member.exclusively(|_| {
+                if server.trackers.prefixes() == 0 {
+                    server.publish(|published| published.broadcasts = false);
+                }
+            });
+        }
+    }
+
+    /// Evicts keys until there is room or no key to evict.
+    fn make_room(&mut self) {
+        let mut room = Room::Soon;
+        while room == Room::Soon && !self.server.stopping.load(Ordering::Acquire) {
+            self.active(|this| room = evict::make_room(&this.server, &mut this.member, &mut this.local, &this.scope));
+            if room == Room::Soon && self.server.space.reclaim().pending() > 0 {
+                // Give the freeing thread time to work.
+                std::thread::sleep(BITE);
+                self.local.meter.tell(&self.server.memory);
+                self.server.memory.sample(&self.server.trackers);
+            }
+        }
+    }
+
+    /// Runs `work` while active, after updating the time and the published state.
+    fn active(&mut self, work: impl FnOnce(&mut Upkeep)) {
+        self.member.enter();
+        self.refresh();
+        work(self);
+        self.member.leave();
+        self.server.replicas.flush(&self.server.replog);
+        tracking::pass_on(&self.server);
+        if !self.local.events.is_empty() {
+            crate::data::push::pubsub::publish_events(&self.server, &mut self.local.events);
+        }
+    }
+
+    fn refresh(&mut self) {
+        self.scope.now = self.server.now().unix;
+        let generation = self.server.generation.load(Ordering::Acquire);
+        if generation != self.generation {
+            self.generation = generation;
+            let published = self.server.published();
+            published.update(&mut self.scope);
+            self.local.adopt(published);
+        }
+    }
+
+    /// Whether expired keys may be removed: only on a primary, and not while writes are paused.
+    fn may_expire(&self) -> bool {
+        self.scope.expiry == Expiry::Remove
+            && self.local.published.loading == Loading::No
+            && !self.local.published.is_paused(true)
+            && self.server.knobs.active_expire.load(Ordering::Relaxed)
+    }
+
+    /// Runs one round of active expiry. It goes through the slots at most once, within its share of the period.
+    fn expire(&mut self, period: Duration) {
+        let percent = share_percent(self.local.published.memory.expire_effort);
+        let limit = period * percent / 100;
+        let volatile = self.volatile();
+        let now = self.server.now().unix;
+        let mut round = Round { due_slots: self.server.space.count_due(now), ..Round::default() };
+        let mut spent = Duration::ZERO;
+        let mut more = volatile > 0;
+        while more && spent < limit && !self.server.stopping.load(Ordering::Acquire) {
+            let began = Instant::now();
+            self.active(|this| more = this.bite(&mut round));
+            let took = began.elapsed();
+            spent += took;
+            if more {
+                // The pause also keeps the share within the period.
+                std::thread::sleep(took * (100 - percent) / percent);
+            }
+        }
+        let figures = &self.server.expiry;
+        figures.nanos.fetch_add(spent.as_nanos() as u64, Ordering::Relaxed);
+        if more {
+            figures.cut_short.fetch_add(1, Ordering::Relaxed);
+        }
+        figures.estimate(round.stale_share(volatile));
+        self.sample_ttls();
+    }
+
+    /// Samples the time to live of a few keys in each database.
+    fn sample_ttls(&mut self) {
+        for db in (0..self.server.space.databases()).map(|number| Db(number as u16)) {
+            let (mut sum, mut count) = (0, 0);
+            if self.server.space.volatile(db) > 0 {
+                self.active(|this| {
+                    let now = this.scope.now;
+                    let gives_up = || this.server.scripts.is_busy();
+                    this.member.view(SlotSet::None, &this.scope).sample(db, true, TTLS, gives_up, |entry| {
+                        let left = entry.expiry().map_or(0, |at| at.0.saturating_sub(now.0));
+                        sum += i128::from(left.max(0));
+                        count += 1;
+                    });
+                });
+            }
+            let mean = (count > 0).then(|| i64::try_from(sum / count).unwrap_or(i64::MAX));
+            self.server.expiry.note_ttl(db, mean);
+        }
+    }
+
+    fn volatile(&self) -> usize {
+        let space = &self.server.space;
+        let of = |counters: &Counters| counters.expires.iter().chain(&*counters.fielded).map(|tally| tally.get()).sum();
+        usize::try_from(space.sum(of)).unwrap_or(0)
+    }
+
+    /// Sweeps slots with expired keys for about [`BITE`]. Returns whether more are left.
+    fn bite(&mut self, round: &mut Round) -> bool {
+        let began = Instant::now();
+        while self.may_expire() && round.swept <= round.due_slots {
+            let Some(mut sweep) = self.sweep.take().or_else(|| self.next_sweep(self.scope.now)) else { return false };
+            let mut view = self.member.view(SlotSet::One(sweep.slot()), &self.scope);
+            let bite = view.sweep(&mut sweep, ENTRIES);
+            if view.has_notices() {
+                log_notices(&self.server, &mut view, &mut self.local);
+            }
+            // A client that reads a stream as a group's consumer must hear that the stream is gone.
+            let later = blocked::serve(&self.server, &mut self.local, &mut view);
+            drop(view);
+            if !later.is_empty() {
+                let access = Access::Active(&mut self.member);
+                blocked::serve_later(&self.server, &mut self.local, access, &self.scope, later);
+            }
+            let took = began.elapsed();
+            if took > BITE {
+                // Freeing a large value took long. Record it before another thread can ask for it.
+                self.server.latency.note(&self.server, "expire-cycle", took);
+            }
+            round.removed += bite.removed;
+            if bite.finished {
+                round.swept += 1;
+            } else {
+                self.sweep = Some(sweep);
+            }
+            self.member.pause();
+            if self.server.generation.load(Ordering::Relaxed) != self.generation {
+                self.refresh();
+            }
+            if took >= BITE {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// The next slot with expired keys, starting again at the first slot after the last.
+    fn next_sweep(&mut self, now: UnixMs) -> Option<Sweep> {
+        let space = &self.server.space;
+        let slot = space.next_due(self.next, now).or_else(|| space.next_due(0, now))?;
+        self.next = slot.index() + 1;
+        Some(Sweep::new(slot))
+    }
+}
+
+impl Round {
+    /// The share of the keys with an expiry that had expired when the round began, estimated from the slots that were
+    /// swept.
+    fn stale_share(&self, volatile: usize) -> f64 {
+        if self.swept == 0 || volatile == 0 {
+            return 0.0;
+        }
+        let unswept = self.due_slots.max(self.swept) as f64 / self.swept as f64;
+        self.removed as f64 * unswept / volatile as f64
+    }
+}
+
+/// The share of one CPU's time that active expiry may use, percent, for `active-expire-effort` 1 to 10.
+fn share_percent(effort: u32) -> u32 {
+    25 + 2 * (effort.clamp(1, 10) - 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_share_grows_with_the_effort_and_is_bounded() {
+        assert_eq!([0, 1, 5, 10, 99].map(share_percent), [25, 25, 33, 43, 43]);
+    }
+
+    #[test]
+    fn what_was_not_swept_is_estimated_from_what_was() {
+        assert_eq!(Round { due_slots: 10, swept: 5, removed: 20 }.stale_share(100), 0.4);
+        assert_eq!(Round { due_slots: 0, swept: 1, removed: 1 }.stale_share(10), 0.1);
+        assert_eq!(Round::default().stale_share(10), 0.0);
+    }
+
+    #[test]
+    fn the_average_time_to_live_follows_slowly_and_goes_with_the_last_key() {
+        let figures = ActiveExpiry::default();
+        let shown = [Some(1000), Some(2000), Some(1020), None].map(|mean| {
+            figures.note_ttl(Db(3), mean);
+            figures.average_ttl(Db(3))
+        });
+        assert_eq!(shown, [1000, 1020, 1020, 0]);
+    }
+
+    #[test]
+    fn the_stale_average_follows_slowly() {
+        let figures = ActiveExpiry::default();
+        figures.estimate(1.0);
+        assert_eq!(figures.stale_percent(), 5.0);
+        figures.estimate(0.0);
+        assert_eq!(figures.stale_percent(), 4.75);
+    }
+}

@@ -1,0 +1,8 @@
+//! The network threads, and the admission of their connections.
+
+pub mod idle;
+pub mod listen;
+pub mod net;
+pub mod progress;
+pub mod thread;
+pub mod worker;

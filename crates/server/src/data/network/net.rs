@@ -1,0 +1,360 @@
+//! The sockets of a network thread, and how it serves them while a busy script blocks it.
+//!
+//! A script is *busy* once it has run for `busy-reply-threshold`. Commands on other slots continue as usual. A client
+//! whose command needs one of the script's slots, or exclusive access, gets -BUSY.
+//!
+//! Threads that can't continue at all serve their clients from [`Net::serve_busy`], with -BUSY for nearly every
+//! command:
+//!
+//! - the thread that runs the script, regularly between two of its steps;
+//! - threads that wait because the busy script has exclusive access, or because another thread wants it and has to wait
+//!   for a busy script.
+//!
+//! Here a thread may use its clients' sessions although it is quiet; `sessions.rs` explains why that is sound.
+
+use std::collections::VecDeque;
+use std::io::{ErrorKind, Read, Write};
+use std::sync::Arc;
+
+use mio::{Interest, Poll, Token};
+use quorate_commands::{Args, Origin};
+use quorate_keyspace::Scope;
+use quorate_resp::{Limits, Parsed};
+use quorate_stdx::Now;
+use smallvec::SmallVec;
+
+use crate::control::replication::upstream::Upstream;
+use crate::control::server::Server;
+use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Kind, Peer, ReplyMode, Session, Socket};
+use crate::data::clients::client_table::ClientTable;
+use crate::data::clients::mail::Mail;
+use crate::data::clients::sessions::{Neighbours, Owner, SessionMut};
+use crate::data::network::worker::inbox::Inbox;
+use crate::data::push::tracking::{self, Note};
+use crate::data::replication::settlement::Fate;
+use crate::data::replication::stream;
+use crate::data::request::call::{Access, Cx, Local, write_error};
+use crate::data::request::dispatch::{refuse, refuse_unresolved, resolve};
+use crate::data::request::gates;
+use crate::data::request::guard;
+use crate::data::request::table::{Command, Runner};
+
+/// Bytes to read from one client before the others have their turn.
+const READ: usize = 16 << 10;
+
+pub struct Net {
+    pub index: usize,
+    owner: Owner,
+    pub poll: Poll,
+    pub clients: ClientTable,
+    /// Input that was read and not run yet.
+    pub(crate) inbox: Inbox,
+    /// Our primary, if bytes of its stream were read and wait to be applied.
+    pub follows_on: Option<Arc<Client>>,
+    /// Requests of a client are being run.
+    pub is_serving: bool,
+    /// Mark of the replication log behind all writes that were answered; `None` until `serve_busy` has looked it up.
+    pub(crate) answered_at: Option<u64>,
+    /// Mail to deliver later: it came while a script was busy, or during a search for other mail.
+    postponed: VecDeque<Mail>,
+}
+
+impl Net {
+    pub fn new(index: usize, owner: Owner, poll: Poll) -> Net {
+        Net {
+            index,
+            owner,
+            poll,
+            clients: ClientTable::default(),
+            inbox: Inbox::new(),
+            follows_on: None,
+            is_serving: false,
+            answered_at: None,
+            postponed: VecDeque::new(),
+        }
+    }
+
+    /// Takes the next mail, postponed mail first.
+    pub fn mail(&mut self, server: &Server) -> Option<Mail> {
+        self.postponed.pop_front().or_else(|| self.fresh_mail(server))
+    }
+
+    /// Takes the invalidation messages from the mailbox, and postpones all other mail.
+    #[cold]
+    pub fn news_of_copies(&mut self, server: &Server) -> Vec<(ClientId, Arc<Note>)> {
+        let mut news = Vec::new();
+        while let Some(mail) = self.fresh_mail(server) {
+            match mail {
+                Mail::Stale { client, note } => news.push((client, note)),
+                other => self.postponed.push_back(other),
+            }
+        }
+        news
+    }
+
+    /// Whether there is postponed mail. The poll does not report it.
+    pub fn has_postponed(&self) -> bool {
+        !self.postponed.is_empty()
+    }
+
+    fn fresh_mail(&self, server: &Server) -> Option<Mail> {
+        server.workers.get().expect("all threads are known")[self.index].mailbox.take()
+    }
+
+    /// Makes a client of a connection. Returns `None`, after a warning in the log, if the poll refuses its socket.
+    pub fn register(&mut self, server: &Server, mut session: Session) -> Option<Arc<Client>> {
+        match session.kind {
+            Kind::Primary => session.trust(),
+            _ => session.greet(&server.published()),
+        }
+        session.roles = server.settlement.roles();
+        let id = server.next_client_id();
+        if let Err(error) = self.listen_to(id, &mut session) {
+            crate::os::log::warning(&format!("Error registering fd event for the new client: {error}"));
+            return None;
+        }
+        let client = Client::new(id, self.index, self.owner, session);
+        server.clients.lock().insert(id, Arc::clone(&client));
+        self.clients.insert(&client);
+        Some(client)
+    }
+
+    /// Makes a client of the connection to our primary. `early` is the part of its stream that has been read already.
+    /// Returns `None` if the link has ended meanwhile.
+    pub fn follow(
+        &mut self,
+        server: &Server,
+        socket: Socket,
+        peer: Peer,
+        early: Vec<u8>,
+        upstream: &Upstream,
+        now: Now,
+    ) -> Option<Arc<Client>> {
+        if upstream.has_ended() {
+            return None;
+        }
+        let mut session = Session::new(socket, peer, now.mono);
+        session.kind = Kind::Primary;
+        session.authenticated = true;
+        session.replies = ReplyMode::Off;
+        session.db = server.stream_db();
+        session.upstream = Some(stream::upstream(upstream.link, now.mono, early));
+        let client = self.register(server, session)?;
+        upstream.adopted(&client);
+        Some(client)
+    }
+
+    /// Registers the client's socket with the poll.
+    pub fn listen_to(&self, id: ClientId, session: &mut Session) -> std::io::Result<()> {
+        let interest = Interest::READABLE | Interest::WRITABLE;
+        session.socket.source().register(self.poll.registry(), Token(id.0 as usize), interest)
+    }
+
+    /// Serves every client once while a script is busy; see the module's text.
+    #[cold]
+    pub fn serve_busy(
+        &mut self,
+        server: &Arc<Server>,
+        mut sessions: Neighbours<'_>,
+        local: &mut Local,
+        scope: &Scope,
+        now: Now,
+    ) {
+        while let Some(mail) = self.fresh_mail(server) {
+            match mail {
+                Mail::Adopt { socket, peer, seat, refusal } => {
+                    let mut session = Session::new(socket, peer, now.mono);
+                    session.seat = seat;
+                    session.refuse(refusal);
+                    self.register(server, session);
+                }
+                // Read its stream now: it must not stay in the connection's buffers until the script ends.
+                Mail::Follow { socket, peer, input, upstream } => {
+                    self.follows_on = self.follow(server, socket, peer, input, &upstream, now);
+                }
+                other => self.postponed.push_back(other),
+            }
+        }
+        // Replies from before the script was busy are sent below. As always, the replicas and the disk get the writes
+        // first.
+        server.replicas.flush(&server.replog);
+        tracking::pass_on(server);
+        if server.aof.follows() {
+            server.aof.hand_on(server);
+        }
+        let mark = *self.answered_at.get_or_insert_with(|| server.aof.mark(&server.replog));
+        let is_on_disk = server.aof.has(mark);
+        let by_default = server.settlement.is_on();
+        let is_settled = server.settlement.lets(server, server.replog.end());
+        // Input that was read but not run comes before the bytes that are still in the sockets.
+        self.inbox.put_back(&mut sessions);
+        for client in self.clients.values() {
+            let Some(mut session) = sessions.session(client) else { continue };
+            if session.held.is_some_and(|held| server.settlement.judge(server, held) == Fate::Send) {
+                // The thread handles the mail about this only after the script.
+                session.held = None;
+                session.blocked.take_if(|blocked| matches!(blocked, Blocked::OnDisk));
+            }
+            // The stream of our primary must not stay in the connection's buffers.
+            if session.kind == Kind::Primary {
+                stream::read_ahead(server, &mut session, &local.stats, now, &mut vec![0; READ], false);
+                self.follows_on = Some(Arc::clone(client));
+            }
+            let may_flush = is_on_disk && (is_settled || !session.awaits_replicas(by_default));
+            let is_served = session.kind == Kind::Normal
+                && session.blocked.is_none()
+                && session.closing.is_none()
+                && !session.aside;
+            let goes_on = !is_served
+                || serve(server, client, &mut session, local, scope, now) && (!may_flush || flush(&mut session));
+            if !goes_on {
+                // The thread closes it after the script.
+                client.condemn();
+            }
+        }
+    }
+}
+
+/// Reads and answers requests. Returns false if the connection has ended.
+fn serve(
+    server: &Arc<Server>,
+    client: &Arc<Client>,
+    session: &mut SessionMut<'_>,
+    local: &mut Local,
+    scope: &Scope,
+    now: Now,
+) -> bool {
+    let before = session.input.len();
+    session.input.resize(before + READ, 0);
+    let Session { socket, input, .. } = &mut **session;
+    let result = (&*socket).read(&mut input[before..]);
+    session.input.truncate(before + *result.as_ref().unwrap_or(&0));
+    match result {
+        Ok(0) => return false,
+        Ok(_) => session.active_at = now.mono,
+        Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {}
+        Err(_) => return false,
+    }
+    let input = std::mem::take(&mut session.input);
+    let mut used = 0;
+    while used < input.len() && session.closing.is_none() && session.blocked.is_none() {
+        let limits = if session.authenticated {
+            Limits::authenticated(local.published.settings.max_string)
+        } else {
+            Limits::unauthenticated()
+        };
+        let mut parser = std::mem::take(&mut session.parser);
+        match parser.parse(&input[used..], &limits) {
+            Parsed::Request(len) => {
+                {
+                    let words: SmallVec<[&[u8]; 8]> = parser.arguments(&input[used..]).collect();
+                    if !words.is_empty() {
+                        answer(server, client, session, local, scope, now, Args::new(&words));
+                    }
+                }
+                parser.clear();
+                used += len;
+            }
+            Parsed::Incomplete(_) => {
+                session.parser = parser;
+                break;
+            }
+            Parsed::Error(error) => {
+                session.reply().error(format!("ERR {error}").as_bytes());
+                session.closing = Some(Closing::AfterReplies);
+            }
+        }
+        session.parser = parser;
+    }
+    session.input = input;
+    session.input.drain(..used);
+    true
+}
+
+/// Writes until the socket is full. Returns false if the connection has ended.
+fn flush(session: &mut Session) -> bool {
+    while session.pending() > 0 && !session.write_blocked {
+        match (&session.socket).write(&session.out[session.sent..]) {
+            Ok(0) => return false,
+            Ok(count) => session.sent += count,
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            // The rest is sent in the usual way.
+            Err(error) if error.kind() == ErrorKind::WouldBlock => session.write_blocked = true,
+            Err(_) => return false,
+        }
+    }
+    if session.pending() == 0 {
+        session.out.clear();
+        session.sent = 0;
+    }
+    session.closing.is_none() || session.pending() > 0
+}
+
+/// Runs one of the few commands that need no data, or refuses.
+fn answer(
+    server: &Arc<Server>,
+    client: &Arc<Client>,
+    session: &mut SessionMut<'_>,
+    local: &mut Local,
+    scope: &Scope,
+    now: Now,
+    args: Args<'_>,
+) {
+    let command = match resolve(args) {
+        Ok(command) => command,
+        Err(error) => {
+            refuse_unresolved(local, session, args, &error);
+            return;
+        }
+    };
+    session.commands += 1;
+    session.last_command = Some(command);
+    let run = match command.runner {
+        Runner::Server(run) if is_possible(session, command, args) => run,
+        _ => return refuse(local, session, Some(command), &server.scripts.busy_error()),
+    };
+    if !session.unrestricted {
+        if let Some(error) = gates::turn_away(&local.published, session, command) {
+            return refuse(local, session, Some(command), &error);
+        }
+        if let Some(refusal) = guard::judge(session, command, args) {
+            let context = guard::context_of(session);
+            let error = guard::explain(server, client, session, command, args, (refusal, context));
+            return refuse(local, session, Some(command), &error);
+        }
+    }
+    if command.spec.name == "shutdown" {
+        server.scripts.end_all();
+    }
+    let mut out = std::mem::take(&mut session.out);
+    let start = out.len();
+    let mut cx = Cx {
+        server,
+        client,
+        session: session.reborrow(),
+        access: Access::Withheld,
+        scope,
+        local,
+        net: None,
+        out: &mut out,
+        now,
+        origin: Origin::Client,
+        command,
+    };
+    if let Err(error) = run(&mut cx, args) {
+        write_error(&mut out, start, &error, &local.stats);
+    }
+    session.out = out;
+}
+
+/// Whether the command needs no data.
+fn is_possible(session: &Session, command: &Command, args: Args<'_>) -> bool {
+    match command.full_name.as_str() {
+        "script|kill" | "function|kill" | "function|stats" => session.transaction.is_none(),
+        "shutdown" => session.transaction.is_none() && (1..args.len()).any(|index| args.is(index, "NOSAVE")),
+        "auth" | "hello" | "quit" | "multi" => true,
+        // They end WATCH, which needs the keys' slots, and a script may hold those.
+        "discard" | "reset" | "unwatch" => session.watch.is_none(),
+        _ => false,
+    }
+}

@@ -1,0 +1,182 @@
+//! The part of a network thread that runs commands: its place in the keyspace, its clients, and its copy of the
+//! published state. `worker.rs` has the loop around it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mio::Poll;
+use quorate_keyspace::Scope;
+use quorate_stdx::{Now, Rng};
+
+use crate::control::server::{Published, Server};
+use crate::data::clients::client::{Client, ClientId};
+use crate::data::clients::sessions::{Everyone, Presence};
+use crate::data::network::net::Net;
+use crate::data::request::call::{Local, Parts};
+
+/// How long a thread waits for its turn before it serves its clients beside a busy script.
+const TIMEOUT: Duration = Duration::from_millis(50);
+
+/// The same for a thread that has to finish a client's request.
+const SHORTLY: Duration = Duration::from_millis(1);
+
+pub struct Thread {
+    pub server: Arc<Server>,
+    pub presence: Presence,
+    pub local: Local,
+    pub scope: Scope,
+    pub now: Now,
+    pub net: Net,
+    /// Generation of the published state that `local` and `scope` have.
+    generation: u64,
+    /// A client's requests were interrupted, so that another thread can have exclusive access: see
+    /// `worker/requests.rs`.
+    pub interrupted: bool,
+}
+
+impl Thread {
+    /// `index` is the thread's place in `Server::workers`. `seed` is for its random numbers.
+    pub fn new(server: Arc<Server>, index: usize, poll: Poll, seed: u64) -> Thread {
+        // Read the generation before the published state. Then the first turn adopts a state that is published in
+        // between. In the other order, a thread that starts while the dataset loads could keep the old state for good.
+        let generation = server.generation.load(Ordering::Acquire);
+        let published = server.published();
+        let now = server.now();
+        let stats = Arc::clone(&server.workers.get().expect("all threads are known")[index].stats);
+        let presence = Presence::new(server.space.join());
+        Thread {
+            net: Net::new(index, presence.owner(), poll),
+            presence,
+            local: Local::new(Arc::clone(&published), stats, index),
+            scope: published.scope(now.unix, Rng::new(seed)),
+            now,
+            generation,
+            interrupted: false,
+            server,
+        }
+    }
+
+    /// One of this thread's clients; `None` if it is gone.
+    pub fn client(&self, id: ClientId) -> Option<Arc<Client>> {
+        self.net.clients.get(id).cloned()
+    }
+
+    /// Becomes active. While a busy script prevents that, the thread answers its clients with -BUSY.
+    pub fn enter(&mut self) {
+        while !self.presence.enter_within(TIMEOUT) {
+            self.now = self.server.now();
+            if let Some(busy) = self.server.scripts.while_busy() {
+                self.presence.rest_beside(busy);
+                let clients = self.presence.neighbours();
+                self.net.serve_busy(&self.server, clients, &mut self.local, &self.scope, self.now);
+            }
+        }
+    }
+
+    /// Lets another thread have exclusive access.
+    #[cold]
+    pub fn step_aside(&mut self) {
+        self.local.ended = None;
+        self.presence.leave();
+        self.enter();
+    }
+
+    /// Adopts the time and the published state. Called when the thread has become active or a new state is published.
+    #[inline]
+    pub fn refresh(&mut self) {
+        self.now = self.server.now();
+        self.scope.now = self.now.unix;
+        self.local.saw_busy = self.server.scripts.is_busy();
+        let generation = self.server.generation.load(Ordering::Acquire);
+        if generation != self.generation {
+            self.generation = generation;
+            let published = self.server.published();
+            published.update(&mut self.scope);
+            self.local.adopt(published);
+        }
+        let (server, now) = (&self.server, self.now.mono);
+        let may_be_cut_off = || server.node().is_some_and(|node| node.holds_writes(server, now));
+        let holds = server.lease.holds(server, now) || server.settlement.holds_writes() || may_be_cut_off();
+        if holds != self.local.published.held {
+            self.hold_or_release();
+        }
+    }
+
+    /// Adopts a new published state, if there is one.
+    #[inline]
+    pub fn keep_up(&mut self) {
+        if self.server.generation.load(Ordering::Relaxed) != self.generation {
+            self.refresh();
+        }
+    }
+
+    /// Lets another thread have exclusive access, if one wants it, and adopts a new published state. Called between two
+    /// pieces of work.
+    #[inline]
+    pub fn make_way(&mut self) {
+        if self.presence.is_in_the_way() {
+            self.step_aside();
+        }
+        self.keep_up();
+    }
+
+    /// Starts or stops holding writes back, as the leader lease or the cluster demands.
+    #[cold]
+    fn hold_or_release(&mut self) {
+        let mut published = Published::clone(&self.local.published);
+        published.held = !published.held;
+        published.settle();
+        published.update(&mut self.scope);
+        self.local.adopt(Arc::new(published));
+    }
+
+    /// Runs `work` with exclusive access to the keyspace and to all sessions. The thread is active before and after it.
+    ///
+    /// Returns `None` without running `work` if `may_give_up` and a busy script is in the way. During a client's
+    /// request the thread may then still be quiet. Until it is active again, it may use its sessions, but no keys. The
+    /// client is interrupted behind that request.
+    pub fn exclusively<R>(
+        &mut self,
+        may_give_up: bool,
+        work: impl FnOnce(Parts<'_>, &mut Everyone<'_, '_>) -> R,
+    ) -> Option<R> {
+        // The wait for the other threads does not count as the command's duration.
+        self.local.ended = None;
+        let (server, local, scope, now) = (&self.server, &mut self.local, &mut self.scope, self.now);
+        let (generation, net) = (&mut self.generation, &mut self.net);
+        let gives_up = || may_give_up && server.scripts.is_busy();
+        let result = self.presence.exclusively_unless(gives_up, |everyone| {
+            // The command must see all that is published by now.
+            *generation = server.generation.load(Ordering::Acquire);
+            local.adopt(server.published());
+            local.published.update(scope);
+            work(Parts { server, local, scope, now, net: Some(net) }, everyone)
+        });
+        self.local.flushed.clear();
+        self.local.ended = None;
+        if result.is_none() && !self.enter_again() {
+            return None;
+        }
+        self.refresh();
+        result
+    }
+
+    /// Becomes active after it gave up waiting for exclusive access. Returns false if a busy script prevents that
+    /// during a client's request.
+    #[cold]
+    fn enter_again(&mut self) -> bool {
+        if !self.net.is_serving {
+            self.enter();
+            return true;
+        }
+        while !self.presence.enter_within(SHORTLY) {
+            if let Some(busy) = self.server.scripts.while_busy() {
+                self.presence.rest_beside(busy);
+                self.interrupted = true;
+                return false;
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,416 @@
+//! A network thread: an epoll loop that owns its connections and runs their commands.
+//!
+//! Each turn of the loop has three parts, always in this order:
+//!
+//! 1. read from the clients, run their commands, collect the replies;
+//! 2. hand the replication log to the append-only file, if there is one, and to the replicas' sockets;
+//! 3. write the replies to the clients.
+//!
+//! So a write is on its way to the replicas before its client gets the reply. It also survives a `kill -9`, unless an fsync has delayed
+//! the write to the append-only file (`persist/aof.rs`). The file comes first, so that after a crash no replica needs a snapshot.
+
+mod ahead;
+mod aside;
+mod deadline;
+mod denied;
+mod durable;
+mod follow;
+mod gauges;
+pub(crate) mod inbox;
+mod notices;
+mod output;
+mod plain;
+mod relayed;
+mod requests;
+mod ring;
+mod sweep;
+mod tracked;
+mod weigh;
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use mio::{Events as MioEvents, Poll, Token, Waker};
+use quorate_keyspace::{SlotSet, Ticket};
+use quorate_stdx::Mono;
+
+use crate::control::server::Server;
+use crate::data::clients::client::{Blocked, Client, ClientId, Kind, Peer, Session, Socket};
+use crate::data::clients::mail::{Mail, Mailbox};
+use crate::data::network::listen::Seat;
+use crate::data::network::thread::Thread;
+use crate::data::push::tracking::{self, Note};
+use crate::data::request::blocked;
+use crate::data::request::dispatch;
+use crate::data::request::route;
+use crate::data::stats::Rate;
+use crate::os::log;
+use ahead::Ahead;
+
+use ring::Ring;
+
+/// Token of the mailbox's waker. The token of a client is its ID.
+const MAIL: Token = Token(usize::MAX);
+/// Bytes to read from a socket at once.
+const READ: usize = 64 << 10;
+/// Interval between two sweeps over the thread's clients.
+const SWEEP: Duration = Duration::from_millis(100);
+/// The same on a thread that is almost idle.
+const CALM_SWEEP: Duration = Duration::from_secs(1);
+/// A thread with at most this many commands since the last sweep is almost idle: each replica reports once a second.
+const CALM: i64 = 2;
+
+/// A network thread with the state of its loop.
+pub struct Worker {
+    thread: Thread,
+    ring: Option<Ring>,
+    /// Clients whose sockets the ring will read together, and whether each has closed its side. No command runs while
+    /// there are any, so their sessions stay as they were.
+    batch: Vec<(Arc<Client>, bool)>,
+    /// Clients with output to write at the end of the turn.
+    writes: Vec<Arc<Client>>,
+    /// Clients whose replies wait for an fsync or for replicas.
+    held: Vec<Arc<Client>>,
+    /// The connection to our primary, if this thread applies its stream.
+    primary: Option<Arc<Client>>,
+    /// Invalidation messages for clients that are being served. They are written behind the clients' replies.
+    early_notes: Vec<(ClientId, Arc<Note>)>,
+    /// When blocked clients time out: (Unix time in milliseconds, client).
+    deadlines: BTreeSet<(i64, ClientId)>,
+    scratch: Box<[u8]>,
+    /// Requests found ahead in the input of one client. It is taken out for each client, and a box is cheap to move.
+    ahead: Option<Box<Ahead>>,
+    /// The same for a group of clients.
+    group_ahead: Ahead,
+    swept_at: Mono,
+    gauged_at: Mono,
+    /// The last sweep found something to check again soon.
+    restless: bool,
+    /// Number of commands at the last sweep.
+    swept_commands: i64,
+    /// Number of changes to keys at the last turn.
+    changes: i64,
+    /// Commands, bytes read and bytes written per second.
+    rates: [Rate; 3],
+    /// Bytes to reserve for an incomplete request; 0 if none.
+    wanted: usize,
+    /// Bytes by which the thread's clients have grown since it last compared the sum of all with `maxmemory-clients`.
+    grown: usize,
+    /// The sweep after which evicting clients did not make enough room. The thread tries again after the next sweep.
+    evicted_in_vain_at: Option<Mono>,
+}
+
+impl Worker {
+    /// Makes the poll and the mailbox of a thread. All threads must know the mailbox before the thread starts.
+    pub fn prepare() -> std::io::Result<(Poll, Mailbox)> {
+        let poll = Poll::new()?;
+        let waker = Waker::new(poll.registry(), MAIL)?;
+        Ok((poll, Mailbox::new(waker)))
+    }
+
+    /// `index` is the thread's place in `Server::workers`. `seed` is for its random numbers.
+    pub fn new(server: Arc<Server>, index: usize, poll: Poll, seed: u64) -> Worker {
+        let ring = server.config.load().network.io_uring.then(Ring::open);
+        if let (0, Some(Err(error))) = (index, &ring) {
+            log::verbose(&format!("Can't use io_uring: {error}. Each read and write is a system call of its own"));
+        }
+        let thread = Thread::new(server, index, poll, seed);
+        Worker {
+            ring: ring.and_then(Result::ok),
+            batch: Vec::with_capacity(ring::BATCH),
+            writes: Vec::new(),
+            held: Vec::new(),
+            primary: None,
+            early_notes: Vec::new(),
+            deadlines: BTreeSet::new(),
+            scratch: vec![0; READ].into_boxed_slice(),
+            ahead: None,
+            group_ahead: Ahead::default(),
+            swept_at: thread.now.mono,
+            gauged_at: thread.now.mono,
+            restless: false,
+            swept_commands: 0,
+            changes: 0,
+            rates: Default::default(),
+            wanted: 0,
+            grown: 0,
+            evicted_in_vain_at: None,
+            thread,
+        }
+    }
+
+    pub fn run(mut self) {
+        let mut events = MioEvents::with_capacity(1024);
+        while !self.thread.server.stopping.load(Ordering::Acquire) {
+            let timeout = self.timeout();
+            self.thread.local.stats.idles.set(1);
+            let polled = self.thread.net.poll.poll(&mut events, Some(timeout));
+            self.thread.local.stats.idles.set(0);
+            if let Err(error) = polled {
+                assert!(error.kind() == ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
+                continue;
+            }
+            self.turn(&events);
+        }
+    }
+
+    /// How long to wait for events: until the next deadline, but no longer than the interval between two sweeps.
+    fn timeout(&self) -> Duration {
+        if self.thread.net.follows_on.is_some() || self.thread.net.has_postponed() {
+            return Duration::ZERO;
+        }
+        let is_calm = !self.restless && self.thread.local.stats.processed.get() - self.swept_commands <= CALM;
+        let sweep = if is_calm { CALM_SWEEP } else { SWEEP };
+        match self.deadlines.first() {
+            None => sweep,
+            Some((at, _)) => {
+                sweep.min(Duration::from_millis(u64::try_from(at - self.thread.server.now().unix.0).unwrap_or(0)))
+            }
+        }
+    }
+
+    fn turn(&mut self, events: &MioEvents) {
+        self.thread.enter();
+        self.thread.local.stats.steps.add(1);
+        self.thread.refresh();
+        let roles = self.thread.server.settlement.roles();
+        while let Some(mail) = self.thread.net.mail(&self.thread.server) {
+            self.deliver(mail);
+        }
+        for event in events.iter() {
+            if event.token() == MAIL {
+                continue;
+            }
+            let Some(client) = self.thread.client(ClientId(event.token().0 as u64)) else {
+                continue;
+            };
+            if event.is_readable() || event.is_error() {
+                if self.may_join_batch(&client) {
+                    self.join_batch(client, event.is_read_closed());
+                    continue;
+                }
+                self.receive_batch();
+                self.receive(&client, event.is_read_closed());
+            }
+            if event.is_writable() {
+                self.writable(&client);
+            }
+        }
+        self.receive_batch();
+        self.run_arrivals();
+        if let Some(client) = self.thread.net.follows_on.take() {
+            self.follow_on(&client, false);
+        }
+        // A change of role here would make the outcome of all durable requests of this turn unknown.
+        if !self.thread.server.settlement.is_on() {
+            self.thread.make_way();
+        }
+        self.give_up();
+        self.sweep();
+        let server = &self.thread.server;
+        if server.aof.follows() {
+            server.aof.hand_on(server);
+        }
+        server.replicas.flush(&server.replog);
+        tracking::pass_on(server);
+        let may_hold = server.aof.holds() || self.may_await_replicas();
+        self.put_off_early_notes();
+        if may_hold {
+            self.hold_replies(roles);
+        }
+        self.write_all();
+        if self.grown > 0 {
+            self.evict_clients();
+        }
+        if self.thread.local.published.memory.max > 0 {
+            // Report the memory of incomplete requests now. It would be in the next sample, and be counted twice if
+            // reported later.
+            self.thread.local.meter.used(&self.thread.server.memory);
+        }
+        self.thread.presence.leave();
+        let changes = self.thread.local.stats.dirty.get();
+        if std::mem::replace(&mut self.changes, changes) != changes {
+            self.thread.server.idle.on_change(&self.thread.server);
+        }
+    }
+
+    fn deliver(&mut self, mail: Mail) {
+        match mail {
+            Mail::Adopt { socket, peer, seat, refusal } => self.adopt(socket, peer, seat, refusal),
+            Mail::Message { clients, message } => self.pass_message(&clients, &message),
+            Mail::Maintenance(notice) => self.pass_notice(&notice),
+            Mail::Stale { client, note } => self.tell_stale_by_mail(client, note),
+            Mail::Redirected { client, keys } => {
+                let server = Arc::clone(&self.thread.server);
+                self.with(client, |session| tracking::tell_redirected(&server, session, keys.as_deref()));
+            }
+            Mail::Output { client, bytes } => self.with(client, |session| session.out.extend_from_slice(&bytes)),
+            Mail::Follow { socket, peer, input, upstream } => {
+                if let Some(client) =
+                    self.thread.net.follow(&self.thread.server, socket, peer, input, &upstream, self.thread.now)
+                {
+                    self.follow_on(&client, false);
+                }
+            }
+            Mail::NoReplica { client, line } => {
+                let Some(client) = self.thread.client(client) else { return };
+                let mut session = self.thread.presence.session(&client);
+                session.kind = Kind::Normal;
+                session.out.extend_from_slice(&line);
+                self.go_on(&client);
+            }
+            Mail::Served { client, ticket, reply } => self.served(client, ticket, &reply),
+            Mail::Denied { client, reason, object, user } => self.note_denied(client, reason, &object, &user),
+            Mail::Answer { client, reply } => {
+                let Some(client) = self.thread.client(client) else { return };
+                let mut session = self.thread.presence.session(&client);
+                if session.blocked.take().is_some() {
+                    self.thread.local.stats.gauges.blocked.add(-1);
+                    dispatch::append_reply(&mut session, &reply);
+                }
+                self.go_on(&client);
+            }
+            Mail::Look(client) => {
+                let Some(client) = self.thread.client(client) else { return };
+                if client.condemned.load(Ordering::Acquire) {
+                    self.close(&client);
+                } else {
+                    self.go_on(&client);
+                }
+            }
+            Mail::Back { client, back } => self.take_back(client, back),
+            Mail::Relay(client) => self.relay(client),
+            Mail::Again(waiter) => self.ask_again(&waiter),
+            Mail::Observe(_) | Mail::ResetStatistics => {}
+            Mail::Durable => {
+                self.release();
+                self.acknowledge_durable();
+            }
+            Mail::Resume => {
+                let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
+                for client in clients {
+                    let mut session = self.thread.presence.session(&client);
+                    if matches!(session.blocked, Some(Blocked::OnPause)) {
+                        session.blocked = None;
+                        self.thread.local.stats.gauges.blocked.add(-1);
+                        self.go_on(&client);
+                    }
+                }
+            }
+        }
+    }
+
+    fn with(&mut self, client: ClientId, change: impl FnOnce(&mut Session)) {
+        let Some(client) = self.thread.client(client) else { return };
+        let mut session = self.thread.presence.session(&client);
+        if session.aside {
+            // Another thread writes to the socket.
+            return;
+        }
+        change(&mut session);
+        self.weigh(&client);
+        self.queue_write(&client);
+    }
+
+    fn adopt(&mut self, socket: Socket, peer: Peer, seat: Option<Seat>, refusal: Option<&'static str>) {
+        let mut session = Session::new(socket, peer, self.thread.now.mono);
+        session.authenticated = !self.thread.local.published.needs_auth;
+        session.seat = seat;
+        session.refuse(refusal);
+        if let Some(client) = self.thread.net.register(&self.thread.server, session) {
+            self.queue_write(&client);
+            self.read(&client, false);
+        }
+    }
+
+    fn served(&mut self, client: ClientId, ticket: Ticket, reply: &[u8]) {
+        let Some(client) = self.thread.client(client) else { return };
+        let mut session = self.thread.presence.session(&client);
+        match session.blocked.take() {
+            Some(Blocked::OnKeys { ticket: own, until, slots, keys }) if own == ticket => {
+                self.thread.local.stats.gauges.blocked.add(-1);
+                self.leave_queues(&client, ticket, until, slots, &keys);
+            }
+            other => {
+                session.blocked = other;
+                return;
+            }
+        }
+        let mut session = self.thread.presence.session(&client);
+        session.shows_data = true;
+        let redirection = (session.redirect && reply == blocked::UNBLOCKED)
+            .then(|| redirect::to_primary(&self.thread.server))
+            .flatten()
+            .map(|error| [b"-", &*error.wire(), b"\r\n"].concat());
+        let reply = redirection.as_deref().unwrap_or(reply);
+        let stats = &self.thread.local.stats;
+        let is_released = redirection.is_some() || reply.starts_with(b"-UNBLOCKED");
+        if is_released {
+            // The thread that ran the command has counted other errors.
+            stats.error(&reply[1..]);
+        }
+        match session.last_command {
+            Some(command) if is_released => stats.failed_at_last(command),
+            Some(command) if reply.starts_with(b"-NOPERM") => stats.rejected_at_last(command),
+            _ => {}
+        }
+        dispatch::append_reply(&mut session, reply);
+        self.go_on(&client);
+    }
+
+    fn leave_queues(
+        &mut self,
+        client: &Client,
+        ticket: Ticket,
+        until: Option<i64>,
+        slots: SlotSet,
+        keys: &[(quorate_keyspace::Db, Box<[u8]>)],
+    ) {
+        if let Some(at) = until {
+            self.deadlines.remove(&(at, client.id));
+        }
+        let mut view = self.thread.presence.locker().view(slots, &self.thread.scope);
+        for (_, key) in keys {
+            view.forget(key, ticket);
+        }
+        drop(view);
+        self.thread.server.waiters.remove(ticket);
+    }
+
+    /// Answers blocked clients that have timed out.
+    fn give_up(&mut self) {
+        while let Some(&(at, id)) = self.deadlines.first() {
+            if at > self.thread.now.unix.0 {
+                return;
+            }
+            self.deadlines.remove(&(at, id));
+            let Some(client) = self.thread.client(id) else { continue };
+            let mut session = self.thread.presence.session(&client);
+            let reply = match &session.blocked {
+                Some(Blocked::OnKeys { ticket, .. }) => match self.thread.server.waiters.get(*ticket) {
+                    Some(waiter) if waiter.claim() => waiter.vain_reply(),
+                    // Another thread is serving it, or is about to find that it can't.
+                    Some(_) => {
+                        self.deadlines.insert((self.thread.now.unix.0 + 5, id));
+                        continue;
+                    }
+                    None => continue,
+                },
+                Some(Blocked::OnAnswer { .. }) => {
+                    // The control plane watches this timeout, and answers.
+                    continue;
+                }
+                Some(Blocked::OnPause | Blocked::OnDisk) | None => continue,
+            };
+            if let Some(Blocked::OnKeys { ticket, slots, keys, .. }) = session.blocked.take() {
+                self.thread.local.stats.gauges.blocked.add(-1);
+                self.leave_queues(&client, ticket, None, slots, &keys);
+            }
+            dispatch::append_reply(&mut self.thread.presence.session(&client), &reply);
+            self.go_on(&client);
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Passes the connections of Sentinels to the observers' thread, and takes them back; see `control/observers.rs`.
+
+use std::sync::Arc;
+
+use crate::control::observers::{Back, OBSERVERS, Visit};
+use crate::data::clients::client::{Client, ClientId, Kind, ReplyMode, Session};
+use crate::data::clients::mail::Mail;
+use crate::data::network::worker::Worker;
+use crate::data::push::pubsub::{Listener, Message};
+use crate::data::request::guard;
+
+impl Worker {
+    /// Passes a client to the observers' thread, unless one of its requests or replies is under way.
+    #[cold]
+    pub(super) fn set_aside(&mut self, client: &Arc<Client>) {
+        let mut session = self.thread.presence.session(client);
+        if !is_at_rest(&session) || self.thread.server.observers.get().is_none() {
+            return;
+        }
+        let Ok(visit) = Visit::of(client, &session) else { return };
+        // The poll has known it since it connected.
+        let _ = session.socket.source().deregister(self.thread.net.poll.registry());
+        session.aside = true;
+        *client.limits.lock() = guard::limits_of(&session);
+        self.thread.server.pubsub.relocate(&session, Listener { client: client.id, worker: OBSERVERS });
+        self.thread.server.mail(OBSERVERS, Mail::Observe(Box::new(visit)));
+    }
+
+    /// Serves a client again that the observers' thread has returned.
+    pub(super) fn take_back(&mut self, id: ClientId, back: Back) {
+        // It may have been closed meanwhile.
+        let Some(client) = self.thread.client(id) else { return };
+        let mut session = self.thread.presence.session(&client);
+        session.aside = false;
+        self.thread.server.pubsub.relocate(&session, Listener { client: id, worker: client.worker });
+        if back.ended || self.thread.net.listen_to(id, &mut session).is_err() {
+            return self.close(&client);
+        }
+        session.active_at = self.thread.now.mono;
+        session.out.extend_from_slice(&back.out);
+        session.input = back.input;
+        self.go_on(&client);
+        self.read(&client, false);
+    }
+
+    /// Writes a message to subscribers. Some of them may have moved to the observers' thread while it was under way.
+    pub(super) fn pass_message(&mut self, clients: &[ClientId], message: &Arc<Message>) {
+        for client in clients {
+            let Some(found) = self.thread.client(*client) else { continue };
+            let mut session = self.thread.presence.session(&found);
+            if session.aside {
+                let (clients, message) = (vec![*client], Arc::clone(message));
+                self.thread.server.mail(OBSERVERS, Mail::Message { clients, message });
+                continue;
+            }
+            // The message may tell of a change. Sentinels get none of these.
+            session.shows_data |= !session.observes;
+            let protocol = session.protocol;
+            message.write(&mut session.out, protocol);
+            self.weigh(&found);
+            self.queue_write(&found);
+        }
+    }
+}
+
+/// Whether no request, reply or state of the connection needs its network thread.
+fn is_at_rest(session: &Session) -> bool {
+    session.authenticated
+        && session.kind == Kind::Normal
+        && session.replies == ReplyMode::On
+        && session.transaction.is_none()
+        && session.watch.is_none()
+        && session.tracking.is_none()
+        && session.blocked.is_none()
+        && session.closing.is_none()
+        && session.input.is_empty()
+        && !session.arrived
+        && !session.parser.is_midway()
+        && session.pending() == 0
+        && !session.aside
+}

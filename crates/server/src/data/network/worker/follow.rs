@@ -1,0 +1,95 @@
+//! Reads the replication stream of our primary as it arrives, and applies it in pieces. Other clients have their turn
+//! in between.
+
+use std::sync::Arc;
+
+use crate::data::clients::client::Client;
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::Worker;
+use crate::data::network::worker::ahead::Ahead;
+use crate::data::network::worker::inbox::is_condemned;
+use crate::data::replication::stream;
+
+/// Bytes of the stream to apply before the thread reads from the socket again.
+const PIECE: usize = 64 << 10;
+/// Bytes of the stream to apply before other clients have their turn.
+const TURN: usize = 256 << 10;
+
+impl Worker {
+    /// Reads the stream of our primary and applies some of it. `ended` is true if the primary has closed its side.
+    pub(super) fn follow_on(&mut self, client: &Arc<Client>, ended: bool) {
+        let mut applied = 0;
+        loop {
+            let Thread { server, presence, local, now, .. } = &mut self.thread;
+            let mut session = presence.session(client);
+            if is_condemned(client, &session) {
+                return self.close(client);
+            }
+            stream::read_ahead(server, &mut session, &local.stats, *now, &mut self.scratch, ended);
+            if session.blocked.is_some() {
+                return;
+            }
+            let used = self.apply(client);
+            if std::mem::take(&mut self.thread.interrupted) {
+                self.thread.step_aside();
+                self.thread.refresh();
+            }
+            applied += used;
+            let session = self.thread.presence.session(client);
+            let Some(upstream) = &session.upstream else { return };
+            let is_blocked = session.blocked.is_some();
+            let has_more = used > 0 && !upstream.unapplied.is_empty() && !is_blocked;
+            if session.closing.is_some() || (upstream.ended && !has_more && !is_blocked) {
+                return self.close(client);
+            }
+            if !has_more || applied >= TURN {
+                if self.thread.server.settlement.is_on() {
+                    self.acknowledge(client);
+                }
+                self.thread.net.follows_on = has_more.then(|| Arc::clone(client));
+                return self.queue_write(client);
+            }
+        }
+    }
+
+    /// Acknowledges the applied part of the stream. With `appendfsync always`, the part on disk follows later.
+    #[cold]
+    fn acknowledge(&mut self, client: &Arc<Client>) {
+        let server = &self.thread.server;
+        stream::acknowledge(server, &mut self.thread.presence.session(client));
+        if server.aof.holds() {
+            self.primary = Some(Arc::clone(client));
+            server.aof.hand_on(server);
+            let mark = server.aof.mark(&server.replog);
+            if !server.aof.await_durable(self.thread.local.worker, mark) {
+                self.acknowledge_durable();
+            }
+        }
+    }
+
+    /// Acknowledges the part of the stream that has come to disk.
+    pub(super) fn acknowledge_durable(&mut self) {
+        let Some(client) = self.primary.take_if(|client| self.thread.net.clients.contains(client.id)) else {
+            return;
+        };
+        let server = &self.thread.server;
+        let mark = server.aof.mark(&server.replog);
+        if !server.aof.has(mark) && server.aof.await_durable(self.thread.local.worker, mark) {
+            self.primary = Some(Arc::clone(&client));
+        }
+        // This comes last. Otherwise no acknowledgement would follow an fsync that has ended in between.
+        stream::acknowledge(server, &mut self.thread.presence.session(&client));
+    }
+
+    /// Applies the next requests that wait, about [`PIECE`] bytes. Returns the number of bytes applied.
+    fn apply(&mut self, client: &Arc<Client>) -> usize {
+        let mut session = self.thread.presence.session(client);
+        let Some(upstream) = &mut session.upstream else { return 0 };
+        let bytes = upstream.unapplied.begin(PIECE);
+        let used = self.run_requests(client, &bytes, 0, &mut Ahead::default());
+        if let Some(upstream) = &self.thread.presence.session(client).upstream {
+            stream::note_unapplied(&self.thread.server, upstream);
+        }
+        used
+    }
+}

@@ -1,0 +1,67 @@
+//! The figures that INFO shows of a network thread and its clients.
+
+use std::sync::Arc;
+
+use crate::data::clients::client::{Client, Session};
+use crate::data::clients::client_memory;
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::Worker;
+use crate::data::stats::Gauges;
+
+impl Worker {
+    /// Counts the client if it is blocked, and the changes of its subscriptions and of WATCH. Called after each of
+    /// its requests, except for those on the short path.
+    #[inline]
+    pub(super) fn count_if_blocked(&mut self, client: &Client) {
+        let Thread { presence, local, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        if session.blocked.is_some() {
+            local.stats.gauges.blocked.add(1);
+        }
+        if session.interest() != session.counted {
+            recount(&local.stats.gauges, &mut session);
+        }
+    }
+
+    /// Updates the figures.
+    pub(super) fn update_gauges(&mut self, clients: &[Arc<Client>]) {
+        let Thread { server, presence, local, now, .. } = &mut self.thread;
+        let elapsed = now.mono.since(self.gauged_at);
+        self.gauged_at = now.mono;
+        let (mut blocked, mut input, mut output) = (0, 0, 0);
+        let (mut subscribers, mut watchers, mut cautious) = (0, 0, 0);
+        for client in clients {
+            let mut session = presence.session(client);
+            blocked += i64::from(session.blocked.is_some());
+            input = input.max(session.input.len());
+            output = output.max(session.pending());
+            let interest = session.interest();
+            subscribers += i64::from(interest.listens);
+            watchers += i64::from(interest.watches);
+            cautious += i64::from(session.waits == Some(true) || session.still_waits);
+            session.counted = interest;
+            client_memory::weigh(server, client, &mut session);
+        }
+        let stats = &local.stats;
+        stats.gauges.blocked.set(blocked);
+        stats.gauges.subscribers.set(subscribers);
+        stats.gauges.watchers.set(watchers);
+        stats.gauges.cautious.set(cautious);
+        stats.gauges.with_deadline.set(self.deadlines.len() as i64);
+        stats.gauges.longest_input.set(input as i64);
+        stats.gauges.longest_output.set(output as i64);
+        stats.sample(&mut self.rates, elapsed);
+        if local.worker == 0 {
+            server.replicas.traffic.sample(elapsed);
+        }
+    }
+}
+
+/// Counts the client by its present interest instead of its former one.
+#[cold]
+fn recount(gauges: &Gauges, session: &mut Session) {
+    let (before, after) = (session.counted, session.interest());
+    gauges.subscribers.add(i64::from(after.listens) - i64::from(before.listens));
+    gauges.watchers.add(i64::from(after.watches) - i64::from(before.watches));
+    session.counted = after;
+}

@@ -1,0 +1,342 @@
+//! Reads the input of several clients before any of it is run.
+//!
+//! Each client's requests still run together and in order. But the keys that the first ones name are prefetched at the
+//! same time (`ahead.rs`), which helps clients that send one request and wait for the reply. It also keeps code in the
+//! CPU's caches: up to sixteen reads run in a row, and then the commands.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind, Read};
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_stdx::Now;
+
+use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session};
+use crate::data::clients::sessions::Neighbours;
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::ahead::{Ahead, TOGETHER};
+use crate::data::network::worker::ring::BATCH;
+use crate::data::network::worker::{READ, Worker};
+use crate::data::stats::Statistics;
+use crate::os::log;
+
+/// Bytes of the inbox for each client that the ring reads. With a power of two, all requests would compete for the same
+/// lines of the CPU's cache.
+const SHARE: usize = 16_000;
+const _: () = assert!(BATCH * SHARE <= INBOX);
+/// Size of the inbox, bytes.
+const INBOX: usize = 4 * READ;
+
+/// Input of a group of clients that was not run yet.
+pub(crate) struct Inbox {
+    /// Shared only while a group is run, so that the group stays reachable meanwhile.
+    buffer: Arc<[u8]>,
+    filled: usize,
+    arrivals: VecDeque<Arrival>,
+}
+
+/// The input of one client.
+struct Arrival {
+    client: Arc<Client>,
+    /// Its range in the buffer.
+    from: usize,
+    to: usize,
+    /// Number of requests found ahead in the group, up to and including this client's.
+    foreseen: usize,
+    /// Whether the socket may hold more, and whether the client has closed its side.
+    more: bool,
+    ended: bool,
+}
+
+impl Inbox {
+    pub(crate) fn new() -> Inbox {
+        Inbox { buffer: vec![0; INBOX].into(), filled: 0, arrivals: VecDeque::with_capacity(TOGETHER) }
+    }
+
+    /// Whether the group must be run before another client is read.
+    fn is_full(&self) -> bool {
+        self.arrivals.len() == TOGETHER || self.buffer.len() - self.filled < READ
+    }
+
+    /// Moves input that was not run to the clients' own buffers. They are served from there while a busy script blocks
+    /// the thread.
+    #[cold]
+    pub(crate) fn put_back(&mut self, clients: &mut Neighbours<'_>) {
+        for arrival in &self.arrivals {
+            let Some(mut session) = clients.session(&arrival.client) else { continue };
+            if std::mem::take(&mut session.arrived) {
+                session.input.extend_from_slice(&self.buffer[arrival.from..arrival.to]);
+            }
+        }
+    }
+}
+
+impl Worker {
+    /// Whether the ring can read a client's input. It needs the whole inbox, so earlier input runs first.
+    #[inline]
+    pub(super) fn may_join_batch(&mut self, client: &Client) -> bool {
+        if self.ring.is_none() || !suits_ring(client, &self.thread.presence.session(client)) {
+            return false;
+        }
+        if self.thread.net.inbox.arrivals.is_empty() {
+            return true;
+        }
+        self.run_arrivals();
+        suits_ring(client, &self.thread.presence.session(client))
+    }
+
+    /// Lets the ring read a client's input together with that of the next clients; `ended` is true if the client has
+    /// closed its side.
+    #[inline]
+    pub(super) fn join_batch(&mut self, client: Arc<Client>, ended: bool) {
+        self.batch.push((client, ended));
+        if self.batch.len() == BATCH {
+            self.receive_by_ring();
+        }
+    }
+
+    /// Reads the input of the clients that have joined the batch.
+    #[inline]
+    pub(super) fn receive_batch(&mut self) {
+        if self.batch.len() > 1 {
+            self.receive_by_ring();
+        } else if let Some((client, ended)) = self.batch.pop() {
+            self.receive(&client, ended);
+        }
+    }
+
+    /// Reads the batch into the empty inbox with one system call, and runs the input.
+    fn receive_by_ring(&mut self) {
+        let (Some(ring), Thread { presence, local, net, .. }) = (&mut self.ring, &mut self.thread) else { return };
+        let mut batch = std::mem::take(&mut self.batch);
+        let sockets = batch.iter().map(|(client, _)| presence.session(client).socket.as_raw_fd());
+        let buffer = Arc::get_mut(&mut net.inbox.buffer).expect("a group is run to its end before the next is read");
+        let results = ring.receive(sockets.zip(buffer.chunks_exact_mut(SHARE)));
+        local.stats.batches.add(1);
+        for (index, (client, ended)) in batch.drain(..).enumerate() {
+            self.note_arrival(client, results.get(index), index * SHARE, SHARE, ended);
+        }
+        self.batch = batch;
+        self.run_arrivals();
+    }
+
+    /// Reads a client's input into the inbox; `ended` is true if the client has closed its side. A client with an
+    /// incomplete request is served at once. The stream of our primary goes to its own buffer, where other threads
+    /// find it.
+    pub(super) fn receive(&mut self, client: &Arc<Client>, ended: bool) {
+        let Thread { presence, net, .. } = &mut self.thread;
+        let session = presence.session(client);
+        if session.kind == Kind::Primary {
+            return self.follow_on(client, ended);
+        }
+        if !session.input.is_empty() || is_condemned(client, &session) {
+            return self.read(client, ended);
+        }
+        let inbox = &mut net.inbox;
+        let from = inbox.filled;
+        let buffer = Arc::get_mut(&mut inbox.buffer).expect("a group is run to its end before the next is read");
+        let result = (&session.socket).read(&mut buffer[from..from + READ]);
+        self.note_arrival(Arc::clone(client), result, from, READ, ended);
+        if self.thread.net.inbox.is_full() {
+            self.run_arrivals();
+        }
+    }
+
+    /// Handles the result of a read into the inbox, at `from`, for which `room` bytes were free.
+    #[inline(always)]
+    fn note_arrival(&mut self, client: Arc<Client>, result: io::Result<usize>, from: usize, room: usize, ended: bool) {
+        let Thread { presence, local, now, .. } = &mut self.thread;
+        let mut session = presence.session(&client);
+        let received = received(&mut session, result, &local.stats, *now);
+        session.arrived = matches!(received, Received::Bytes(_));
+        let Some(count) = self.follow_up(&client, received) else { return };
+        let (to, more) = (from + count, count == room || ended);
+        let inbox = &mut self.thread.net.inbox;
+        inbox.filled = to;
+        inbox.arrivals.push_back(Arrival { client, from, to, foreseen: 0, more, ended });
+    }
+
+    /// Runs the input of all clients in the inbox.
+    pub(super) fn run_arrivals(&mut self) {
+        let buffer = Arc::clone(&self.thread.net.inbox.buffer);
+        let mut ahead = std::mem::take(&mut self.group_ahead);
+        if self.thread.net.inbox.arrivals.len() > 1 {
+            self.look_ahead_at(&buffer, &mut ahead);
+        }
+        while let Some(arrival) = self.thread.net.inbox.arrivals.pop_front() {
+            self.run_arrival(&arrival, &buffer, &mut ahead);
+            ahead.skip_to(arrival.foreseen);
+            self.thread.make_way();
+        }
+        ahead.clear();
+        self.group_ahead = ahead;
+        self.thread.net.inbox.filled = 0;
+    }
+
+    fn look_ahead_at(&mut self, buffer: &[u8], ahead: &mut Ahead) {
+        let Thread { presence, net, .. } = &mut self.thread;
+        for arrival in &mut net.inbox.arrivals {
+            let (session, locker) = presence.split(&arrival.client);
+            if session.may_be_foreseen() {
+                ahead.find(session.db, &buffer[..arrival.to], arrival.from, |place| locker.prefetch_slot(place));
+            }
+            arrival.foreseen = ahead.len();
+        }
+        presence.locker().prefetch_keys(ahead.places());
+    }
+
+    fn run_arrival(&mut self, arrival: &Arrival, buffer: &[u8], ahead: &mut Ahead) {
+        let client = &arrival.client;
+        let mut session = self.thread.presence.session(client);
+        // The command of another client may have closed this one.
+        if is_condemned(client, &session) {
+            return self.close(client);
+        }
+        if std::mem::take(&mut session.arrived) {
+            self.run_fresh(client, &buffer[..arrival.to], arrival.from, ahead);
+        } else {
+            // A script was busy meanwhile, and the input was moved to the client's own buffer.
+            self.run_buffered(client);
+        }
+        if self.has_run(client) && arrival.more {
+            self.read(client, arrival.ended);
+        }
+    }
+
+    /// Reads a client's input and runs it at once; `ended` is true if the client has closed its side.
+    pub(super) fn read(&mut self, client: &Arc<Client>, ended: bool) {
+        loop {
+            let Thread { presence, local, now, .. } = &mut self.thread;
+            let mut session = presence.session(client);
+            if is_condemned(client, &session) {
+                return self.close(client);
+            }
+            let fresh = session.input.is_empty();
+            let room = if fresh { READ } else { room_behind(&mut session.input) };
+            let result = if fresh {
+                (&session.socket).read(&mut self.scratch)
+            } else {
+                let Session { socket, input, .. } = &mut *session;
+                socket.read_behind(input)
+            };
+            let received = received(&mut session, result, &local.stats, *now);
+            let Some(count) = self.follow_up(client, received) else { return };
+            if fresh {
+                // Run requests from the scratch buffer, and copy only an incomplete rest.
+                let scratch = std::mem::take(&mut self.scratch);
+                self.run_fresh(client, &scratch[..count], 0, &mut Ahead::default());
+                self.scratch = scratch;
+            } else {
+                self.run_buffered(client);
+            }
+            // A short read means that the socket is empty, and that the next bytes raise a new event. The end of the
+            // connection raises none if it came together with these bytes.
+            if !self.has_run(client) || (count < room && !ended) {
+                return;
+            }
+        }
+    }
+
+    /// Finishes a client whose requests have been run as far as possible. Returns whether more may be read from it now.
+    fn has_run(&mut self, client: &Arc<Client>) -> bool {
+        if self.weigh_input(client) {
+            return false;
+        }
+        self.queue_write(client);
+        true
+    }
+
+    /// Writes to the client or closes it, as the result of a read demands. Returns the number of bytes to run, if any.
+    #[inline]
+    fn follow_up(&mut self, client: &Arc<Client>, received: Received) -> Option<usize> {
+        match received {
+            Received::Bytes(count) => return Some(count),
+            Received::Nothing => {}
+            Received::MayWrite => self.queue_write(client),
+            Received::End => self.close(client),
+        }
+        None
+    }
+}
+
+/// Whether the next bytes of a client's socket begin a request and may go to the inbox as they are, and nothing waits
+/// for the socket to become writable.
+#[inline]
+fn suits_ring(client: &Client, session: &Session) -> bool {
+    let is_ordinary = session.kind == Kind::Normal && !session.socket.is_encrypted();
+    is_ordinary && !session.write_blocked && session.input.is_empty() && !is_condemned(client, session)
+}
+
+#[inline]
+pub(super) fn is_condemned(client: &Client, session: &Session) -> bool {
+    session.closing == Some(Closing::Now) || client.condemned.load(Ordering::Acquire)
+}
+
+/// Updates the session after a read from its socket. [`Worker::follow_up`] does the rest.
+#[inline(always)]
+fn received(session: &mut Session, result: io::Result<usize>, stats: &Statistics, now: Now) -> Received {
+    match result {
+        Ok(0) if matches!(session.blocked, Some(Blocked::OnDisk)) => {
+            session.ended_while_held = true;
+            Received::Nothing
+        }
+        Ok(0) if session.pending() > 0 && session.blocked.is_none() && session.kind == Kind::Normal => {
+            // The client may have closed only its own side, and still wait for replies.
+            session.closing = Some(Closing::AfterReplies);
+            Received::MayWrite
+        }
+        Ok(count @ 1..) => {
+            session.bytes_in += count as u64;
+            session.active_at = now.mono;
+            stats.bytes_in.add(count as i64);
+            stats.reads.add(1);
+            Received::Bytes(count)
+        }
+        Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
+            if session.write_blocked && session.socket.is_encrypted() {
+                // Output that waited for the end of the handshake can be written now.
+                session.write_blocked = false;
+                return Received::MayWrite;
+            }
+            Received::Nothing
+        }
+        Err(error) if error.kind() == ErrorKind::InvalidData => {
+            refused(session, &error);
+            Received::End
+        }
+        Ok(0) | Err(_) => Received::End,
+    }
+}
+
+/// The result of a read from a client's socket.
+enum Received {
+    /// Number of bytes read.
+    Bytes(usize),
+    /// There is nothing to do.
+    Nothing,
+    /// Pending replies can be written now.
+    MayWrite,
+    /// The connection is over.
+    End,
+}
+
+/// Logs that a client does not speak TLS, or that its certificate is not trusted.
+#[cold]
+fn refused(session: &Session, error: &io::Error) {
+    let (address, local) = (session.peer.remote(), session.peer.local());
+    if session.socket.is_shaking_hands() {
+        log::warning(&format!("Error accepting a client connection: {error} (addr={address} laddr={local})"));
+    } else {
+        log::verbose(&format!("Client closed connection: {error} (addr={address} laddr={local})"));
+    }
+}
+
+/// Room behind the present input, bytes. If there is none, it reserves a quarter of the input's length, at least
+/// [`READ`] bytes. It reserves no more, because it counts as the client's memory.
+fn room_behind(input: &mut Vec<u8>) -> usize {
+    if input.capacity() == input.len() {
+        input.reserve_exact(READ.max(input.len() / 4));
+    }
+    input.capacity() - input.len()
+}

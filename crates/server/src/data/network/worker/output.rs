@@ -1,0 +1,193 @@
+//! Writes replies to the clients' sockets, and closes clients that don't read them.
+
+use std::io::{ErrorKind, Write};
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+
+use crate::control::server::Published;
+use crate::data::clients::client::{Client, Closing, Kind, Session};
+use crate::data::clients::client_list::describe;
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::ring::BATCH;
+use crate::data::network::worker::{READ, Worker};
+use crate::data::published::OutputLimit;
+
+/// Bytes to write to a client before the others have their turn. It is an eighth of the client's output if that is
+/// more.
+const WRITE: usize = 1 << 20;
+/// Output that may be pending for an unauthenticated client, bytes.
+const STRANGERS_OUTPUT: usize = 1024;
+/// Replies that may be pending for such a client before a write, bytes. A client with more is closed before anything is
+/// written, because it could make the sockets on the way hold megabytes. Redis' limit is as high, including the
+/// client's own buffer.
+const STRANGERS_REPLIES: usize = (16 << 10) + STRANGERS_OUTPUT;
+
+impl Worker {
+    #[inline]
+    pub(super) fn queue_write(&mut self, client: &Arc<Client>) {
+        let mut session = self.thread.presence.session(client);
+        if !session.queued_for_write && (session.pending() > 0 || session.closing.is_some()) {
+            session.queued_for_write = true;
+            self.writes.push(Arc::clone(client));
+        }
+    }
+
+    /// Writes the replies of this turn. The thread calls it once in each turn, so it also counts the turns.
+    pub(super) fn write_all(&mut self) {
+        self.thread.local.stats.turns.add(1);
+        let mut writes = std::mem::take(&mut self.writes);
+        for group in writes.chunks(BATCH) {
+            if group.len() > 1 {
+                self.send_by_ring(group);
+            }
+            group.iter().for_each(|client| self.send(client));
+        }
+        writes.clear();
+        // Clients with more to write have queued again. The list keeps its memory.
+        writes.append(&mut self.writes);
+        self.writes = writes;
+    }
+
+    /// Writes the replies of ordinary clients with one system call, if there is a ring. [`Worker::send`] must follow for
+    /// each client. It writes any rest, and meets any error again.
+    fn send_by_ring(&mut self, group: &[Arc<Client>]) {
+        let (Some(ring), Thread { presence, local, .. }) = (&mut self.ring, &mut self.thread) else { return };
+        // Only one session can be borrowed at a time, so the buffers leave their sessions meanwhile.
+        let mut taken = [const { (0, Vec::new()) }; BATCH];
+        for (client, (socket, out)) in group.iter().zip(&mut taken) {
+            let mut session = presence.session(client);
+            let may_write = !session.write_blocked && session.held.is_none() && !session.socket.is_encrypted();
+            let is_whole = session.sent == 0 && (1..=WRITE).contains(&session.out.len());
+            if may_write && is_whole && !is_over_hard_limit(&local.published, &session) {
+                *socket = session.socket.as_raw_fd();
+                std::mem::swap(out, &mut session.out);
+            }
+        }
+        let results = ring.send(taken.iter().map(|(socket, out)| (*socket, &out[..])));
+        let mut sum = 0;
+        for (index, (client, (_, out))) in group.iter().zip(&mut taken).enumerate() {
+            if !out.is_empty() {
+                let (mut session, written) = (presence.session(client), results.get(index).unwrap_or(0));
+                std::mem::swap(out, &mut session.out);
+                session.sent = written;
+                session.bytes_out += written as u64;
+                sum += written;
+            }
+        }
+        local.stats.bytes_out.add(sum as i64);
+        local.stats.batches.add(i64::from(sum > 0));
+    }
+
+    /// Writes a client's replies to its socket.
+    #[inline]
+    pub(super) fn send(&mut self, client: &Arc<Client>) {
+        let mut session = self.thread.presence.session(client);
+        session.queued_for_write = false;
+        if session.pending() > STRANGERS_REPLIES && is_over_hard_limit(&self.thread.local.published, &session) {
+            // Check before writing: the socket might take some of it.
+            return self.check_output(client);
+        }
+        if !session.write_blocked && session.held.is_none() && !write(&mut self.thread, client) {
+            return self.close(client);
+        }
+        self.weigh(client);
+        let session = self.thread.presence.session(client);
+        let finished = session.pending() == 0;
+        if session.closing == Some(Closing::Now) || (session.closing == Some(Closing::AfterReplies) && finished) {
+            self.close(client);
+        } else if !finished {
+            self.check_output(client);
+        } else if session.observes {
+            self.set_aside(client);
+        }
+    }
+
+    pub(super) fn writable(&mut self, client: &Arc<Client>) {
+        let mut session = self.thread.presence.session(client);
+        session.write_blocked = false;
+        if session.socket.advance().is_err() {
+            return self.close(client);
+        }
+        if session.kind == Kind::Replica {
+            let server = &self.thread.server;
+            server.replicas.writable(client.id, &server.replog);
+        }
+        self.queue_write(client);
+    }
+
+    /// Closes a client whose pending output exceeds a limit.
+    pub(super) fn check_output(&mut self, client: &Arc<Client>) {
+        let Thread { presence, local, now, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        let limit = output_limit(&local.published, &session);
+        let pending = session.pending();
+        if limit.soft > 0 && pending > limit.soft {
+            session.over_soft_limit.get_or_insert(now.mono);
+        } else {
+            session.over_soft_limit = None;
+        }
+        let soft = session.over_soft_limit.is_some_and(|since| now.mono.since(since).as_secs() >= limit.seconds);
+        let is_stranger = session.is_stranger(&local.published);
+        if soft || (limit.hard > 0 && pending > limit.hard) || (is_stranger && pending > STRANGERS_OUTPUT) {
+            local.stats.output_overflows.add(1);
+            crate::os::log::warning(&format!(
+                "Client {} scheduled to be closed ASAP for overcoming of output buffer limits.",
+                describe(client, &session, *now, 0)
+            ));
+            self.close(client);
+        } else if !session.write_blocked {
+            self.queue_write(client);
+        }
+    }
+}
+
+fn output_limit(published: &Published, session: &Session) -> OutputLimit {
+    published.output_limits[if session.is_subscriber() { 2 } else { 0 }]
+}
+
+/// Whether a client's pending output exceeds its hard limit.
+pub(super) fn is_over_hard_limit(published: &Published, session: &Session) -> bool {
+    let hard = output_limit(published, session).hard;
+    (hard > 0 && session.pending() > hard) || (session.pending() > STRANGERS_REPLIES && session.is_stranger(published))
+}
+
+/// Writes the output until the socket is full or the others have their turn. Returns false if the connection is broken.
+fn write(thread: &mut Thread, client: &Client) -> bool {
+    let Thread { server, presence, local, .. } = thread;
+    let mut session = presence.session(client);
+    let session = &mut *session;
+    let mut written = 0;
+    while session.pending() > 0 && written < WRITE.max(session.out.len() / 8) {
+        match (&session.socket).write(&session.out[session.sent..]) {
+            Ok(0) => return false,
+            Ok(count) => {
+                session.sent += count;
+                written += count;
+            }
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                session.write_blocked = true;
+                break;
+            }
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(_) => return false,
+        }
+    }
+    session.bytes_out += written as u64;
+    local.stats.bytes_out.add(written as i64);
+    local.stats.writes.add(1);
+    if session.pending() == 0 {
+        session.out.clear();
+        session.sent = 0;
+        if session.out.capacity() > READ || session.stale_bytes > 0 {
+            session.out = Vec::new();
+            if session.stale_bytes > 0 {
+                local.tell_freed(&server.memory);
+                server.trackers.sent(session);
+            }
+        }
+    } else if session.sent > session.out.len() / 2 {
+        session.out.drain(..session.sent);
+        session.sent = 0;
+    }
+    true
+}

@@ -1,0 +1,41 @@
+//! The short path of a request: a plain command of an ordinary client on a healthy primary.
+//!
+//! Nearly all requests are of this kind, and every check of the long path (`dispatch.rs`, `Cx::call_at`) passes for
+//! them. So this path checks a few summary flags instead. A plain command ([`Command::plain`]) works on the data of one
+//! key, and changes neither its client nor the published state. Both paths run the same function of the command, and
+//! report the same statistics and events. If anything is in doubt, the long path runs the request.
+//!
+//! [`Command::plain`]: crate::data::request::table::Command::plain
+
+use quorate_commands::Args;
+use quorate_keyspace::Locker;
+
+use crate::data::clients::client::Session;
+use crate::data::network::worker::ahead::Next;
+use crate::data::request::call::{self, Parts, Request};
+use crate::data::request::table::table;
+
+/// Requests of more words take the long path. Its checks cost little compared with running them.
+const MOST_WORDS: usize = 8;
+
+/// Runs a request on the short path. Returns false, with nothing done, if it must take the long one.
+#[inline(always)]
+pub(super) fn run_plain(parts: Parts<'_>, session: &mut Session, locker: &mut Locker, next: &Next<'_>) -> bool {
+    let Some(place) = next.place.filter(|place| place.db == session.db) else { return false };
+    if !parts.local.published.all_clear || parts.local.saw_busy || !session.is_plain() {
+        return false;
+    }
+    let mut words = [&[][..]; MOST_WORDS];
+    let Some(words) = words.get_mut(..next.len()) else { return false };
+    next.write_to(words);
+    let args = Args::new(words);
+    let Some(command) = table().find(args.at(0)) else { return false };
+    let Some(run) = command.plain.filter(|_| command.spec.arity.accepts(args.len())) else { return false };
+    let request = Request { command, args, raw: Some(next.raw), place: Some(place) };
+    if !call::call_plain(parts, session, locker, run, (request, place)) {
+        return false;
+    }
+    session.commands += 1;
+    session.last_command = Some(command);
+    true
+}

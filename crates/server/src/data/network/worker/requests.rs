@@ -1,0 +1,267 @@
+//! Runs the requests in a client's input, one after the other.
+//!
+//! Another thread may want exclusive access meanwhile. Then the client is *interrupted*: the rest of its input goes to
+//! its own buffer, and is run after the other thread. If that thread runs a script that becomes busy, the client is
+//! answered from that buffer (`net.rs`).
+
+use std::sync::Arc;
+
+use quorate_keyspace::{Locker, Place};
+use quorate_replication::{Input, primary};
+use quorate_resp::{Limits, Parsed, RequestParser};
+
+use crate::data::clients::client::{Client, Closing, Kind, Session};
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::ahead::{Ahead, Next, Words};
+use crate::data::network::worker::deadline::Deadline;
+use crate::data::network::worker::plain::run_plain;
+use crate::data::network::worker::{READ, Worker};
+use crate::data::replication::stream;
+use crate::data::request::call::Parts;
+use crate::data::request::dispatch::{self, Step};
+
+/// Bytes to reserve at once for the missing part of a request. It is more only if more has come already.
+const AHEAD: usize = 1 << 20;
+
+impl Worker {
+    /// Runs the requests that a client has sent while it was blocked.
+    pub(super) fn go_on(&mut self, client: &Arc<Client>) {
+        if self.thread.presence.session(client).kind == Kind::Primary {
+            return self.follow_on(client, false);
+        }
+        self.run_buffered(client);
+        self.queue_write(client);
+    }
+
+    /// Runs the requests in a client's own buffer.
+    pub(super) fn run_buffered(&mut self, client: &Arc<Client>) {
+        self.run_own(client);
+        self.go_on_if_interrupted(client);
+    }
+
+    /// Runs requests that have just been read, and moves the rest of the input to the client's buffer. `ahead` holds
+    /// requests that were found there already.
+    pub(super) fn run_fresh(&mut self, client: &Arc<Client>, input: &[u8], at: usize, ahead: &mut Ahead) {
+        let end = self.run_requests(client, input, at, ahead);
+        let rest = &input[end..];
+        if !rest.is_empty() {
+            let input = &mut self.thread.presence.session(client).input;
+            input.reserve_exact(self.wanted.max(rest.len()));
+            input.extend_from_slice(rest);
+        }
+        self.go_on_if_interrupted(client);
+    }
+
+    fn run_own(&mut self, client: &Arc<Client>) {
+        let mut input = std::mem::take(&mut self.thread.presence.session(client).input);
+        let used = self.run_requests(client, &input, 0, &mut Ahead::default());
+        input.drain(..used);
+        if !input.is_empty() {
+            input.reserve_exact(self.wanted.saturating_sub(input.len()));
+        }
+        if input.is_empty() && input.capacity() > READ {
+            input = Vec::new();
+        }
+        self.thread.presence.session(client).input = input;
+    }
+
+    /// Continues with an interrupted client after other threads have had exclusive access.
+    #[inline]
+    fn go_on_if_interrupted(&mut self, client: &Arc<Client>) {
+        while std::mem::take(&mut self.thread.interrupted) {
+            self.thread.step_aside();
+            self.thread.refresh();
+            self.run_own(client);
+        }
+    }
+
+    /// Runs the requests of `input` from `at` on, and returns the end of the last one that was run. The caller puts the
+    /// rest into the client's buffer. If the client was interrupted, the thread then steps aside.
+    pub(super) fn run_requests(&mut self, client: &Arc<Client>, input: &[u8], at: usize, ahead: &mut Ahead) -> usize {
+        let mut own = self.ahead.take().unwrap_or_default();
+        self.thread.local.ended = None;
+        self.thread.net.is_serving = true;
+        self.thread.net.answered_at = None;
+        self.wanted = 0;
+        let end = self.run_parsed(client, input, at, [ahead, &mut own]);
+        self.thread.net.is_serving = false;
+        own.clear();
+        self.ahead = Some(own);
+        end
+    }
+
+    fn run_parsed(
+        &mut self,
+        client: &Arc<Client>,
+        input: &[u8],
+        mut at: usize,
+        [given, own]: [&mut Ahead; 2],
+    ) -> usize {
+        loop {
+            let Thread { server, presence, local, scope, now, .. } = &mut self.thread;
+            let (mut session, locker) = presence.split(client);
+            if at == input.len() || session.blocked.is_some() || session.closing.is_some() {
+                return at;
+            }
+            let next = match given.take(input, at) {
+                None => foresee(locker, &session, input, at, own),
+                next => next,
+            };
+            scope.no_touch = session.no_touch;
+            let parts = Parts { server, local, scope, now: *now, net: None };
+            match next {
+                Some(next) if run_plain(parts, &mut session, locker, &next) => at += next.raw.len(),
+                _ => match self.run_any(client, &input[at..], next) {
+                    Ran::Done(len) => at += len,
+                    Ran::Stopped(len) => return at + len,
+                },
+            }
+            // This thread may have to wait for another thread's script. If that script is busy, the client is answered
+            // from its own buffer, so the rest of its requests must be there.
+            if self.thread.interrupted {
+                return at;
+            }
+            self.weigh(client);
+            if self.thread.interrupted || self.thread.presence.is_in_the_way() {
+                self.thread.interrupted = true;
+                return at;
+            }
+            self.thread.keep_up();
+        }
+    }
+
+    /// Runs the request at the start of `input`, of whatever kind. `next` is that request, if it was found already.
+    fn run_any(&mut self, client: &Arc<Client>, input: &[u8], next: Option<Next<'_>>) -> Ran {
+        let ran = match next {
+            Some(next) => {
+                let step = self.request(client, &next.words(), next.raw, true, next.place);
+                Some((step, next.raw.len()))
+            }
+            None => {
+                // The words borrow the parser, and the command borrows the session.
+                let mut parser = std::mem::take(&mut self.thread.presence.session(client).parser);
+                let ran = self.parse(client, &mut parser, input);
+                self.thread.presence.session(client).parser = parser;
+                ran
+            }
+        };
+        let mut session = self.thread.presence.session(client);
+        match ran {
+            // Another thread may have applied the rest of our primary's stream meanwhile.
+            Some((Step::Done, len)) if session.upstream.as_mut().is_some_and(|link| link.unapplied.advance(len)) => {
+                Ran::Stopped(len)
+            }
+            Some((Step::Done, len)) => Ran::Done(len),
+            Some((Step::Postponed, _)) => Ran::Stopped(0),
+            // Invalid input ends the connection. An incomplete request is kept.
+            None if session.closing.is_some() => Ran::Stopped(input.len()),
+            None => Ran::Stopped(0),
+        }
+    }
+
+    /// Parses and runs the request at the start of `input`. Returns its outcome and its length in bytes, or `None` if
+    /// it is incomplete or invalid. An invalid request ends the connection.
+    fn parse(&mut self, client: &Arc<Client>, parser: &mut RequestParser, input: &[u8]) -> Option<(Step, usize)> {
+        let Thread { server, presence, local, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        let limits = if session.authenticated {
+            Limits::authenticated(local.published.settings.max_string)
+        } else {
+            Limits::unauthenticated()
+        };
+        match parser.parse(input, &limits) {
+            Parsed::Request(len) => {
+                let words: Words<'_> = parser.arguments(input).collect();
+                let step = self.request(client, &words, &input[..len], !parser.is_inline(), None);
+                drop(words);
+                parser.clear();
+                parser.shrink();
+                return Some((step, len));
+            }
+            Parsed::Incomplete(missing) => {
+                if input.len() + missing > local.published.query_limit && session.kind != Kind::Primary {
+                    crate::os::log::warning("Closing client that reached max query buffer length");
+                    local.stats.input_overflows.add(1);
+                    session.closing = Some(Closing::Now);
+                } else if missing >= READ {
+                    // Reserve memory step by step: it costs a client nothing to announce a long argument.
+                    self.wanted = input.len() + missing.min(input.len().max(AHEAD));
+                }
+            }
+            Parsed::Error(error) if session.kind == Kind::Primary => {
+                stream::give_up_unread(server, &mut session, &error);
+            }
+            Parsed::Error(error) => {
+                let text = format!("ERR {error}");
+                local.stats.error(text.as_bytes());
+                session.reply().error(text.as_bytes());
+                session.closing = Some(Closing::AfterReplies);
+            }
+        }
+        None
+    }
+
+    /// Runs one request. `place` is the place of its first argument, if that is known and a key.
+    fn request(
+        &mut self,
+        client: &Arc<Client>,
+        words: &[&[u8]],
+        bytes: &[u8],
+        is_multibulk: bool,
+        place: Option<Place>,
+    ) -> Step {
+        let session = self.thread.presence.session(client);
+        match session.kind {
+            Kind::Primary => {
+                let step = stream::request(&mut self.thread, client, words, bytes);
+                self.count_if_blocked(client);
+                return step;
+            }
+            Kind::Replica if words.is_empty() => {
+                let replica = quorate_replication::PeerId(client.id.0);
+                let server = &self.thread.server;
+                server.control.submit(server, Input::Primary(primary::Input::Heard { replica }));
+            }
+            _ => {}
+        }
+        if words.is_empty() {
+            return Step::Done;
+        }
+        let (before, is_tracker) = (Deadline::of(&session), session.tracking.is_some());
+        let raw = is_multibulk.then_some(bytes);
+        let step = match is_tracker {
+            false => dispatch::request(&mut self.thread, client, words, raw, place),
+            true => self.request_of_tracker(client, words, raw, place),
+        };
+        self.count_if_blocked(client);
+        let after = Deadline::of(&self.thread.presence.session(client));
+        after.moved_from(before, client.id, &mut self.deadlines);
+        step
+    }
+}
+
+/// The result of a request in a client's input. The numbers are lengths in bytes.
+enum Ran {
+    /// It has run, and the next one can follow.
+    Done(usize),
+    /// Nothing more can run now. So much of the input was used.
+    Stopped(usize),
+}
+
+/// The request at `at`, unless only the parser can read it. Also finds the requests that follow, and prefetches their
+/// keys.
+#[inline]
+fn foresee<'a>(
+    locker: &Locker,
+    session: &Session,
+    input: &'a [u8],
+    at: usize,
+    ahead: &'a mut Ahead,
+) -> Option<Next<'a>> {
+    if ahead.is_at_end() && session.may_be_foreseen() {
+        ahead.clear();
+        ahead.find(session.db, input, at, |place| locker.prefetch_slot(place));
+        locker.prefetch_keys(ahead.places());
+    }
+    ahead.take(input, at)
+}

@@ -1,0 +1,150 @@
+//! The regular sweep over a network thread's clients, and how a client is closed.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_replication::{Input, primary, replica};
+use quorate_stdx::Now;
+
+use crate::control::server::Server;
+use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session};
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::{SWEEP, Worker};
+use crate::data::request::call::Access;
+use crate::data::request::dispatch;
+use crate::os::log;
+
+impl Worker {
+    /// Closes clients that are idle for too long, condemned, or read too slowly. Does nothing until [`SWEEP`] has
+    /// passed since the last sweep.
+    pub(super) fn sweep(&mut self) {
+        if self.thread.now.mono.since(self.swept_at) < SWEEP {
+            return;
+        }
+        self.swept_at = self.thread.now.mono;
+        self.swept_commands = self.thread.local.stats.processed.get();
+        self.restless = self.thread.local.published.client_memory.is_some();
+        let timeout = self.thread.local.published.timeout;
+        let paused = self.thread.local.published.is_paused(true);
+        if !self.held.is_empty() {
+            // If nothing more is acknowledged, no mail tells that replies have waited for too long.
+            self.release();
+        }
+        let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
+        self.update_gauges(&clients);
+        if self.thread.local.published.client_memory.is_some() {
+            self.evict_clients();
+        }
+        for client in clients {
+            let mut session = self.thread.presence.session(&client);
+            let idle = self.thread.now.mono.since(session.active_at).as_secs();
+            let may_time_out =
+                session.kind == Kind::Normal && session.blocked.is_none() && !session.is_subscriber() && !session.aside;
+            if client.condemned.load(Ordering::Acquire) || (timeout > 0 && may_time_out && idle > timeout) {
+                self.close(&client);
+                continue;
+            }
+            if session.socket.is_shaking_hands()
+                && takes_long_to_shake_hands(&self.thread.server, &session, self.thread.now)
+            {
+                self.close(&client);
+                continue;
+            }
+            let node_timeout = || self.thread.server.config.load().cluster.node_timeout.as_secs().max(1);
+            if session.kind == Kind::Importer && idle > node_timeout() {
+                // A node that sends slots is never silent for long.
+                self.close(&client);
+                continue;
+            }
+            if !paused && matches!(session.blocked, Some(Blocked::OnPause)) {
+                session.blocked = None;
+                self.thread.local.stats.gauges.blocked.add(-1);
+                self.go_on(&client);
+                continue;
+            }
+            let waits = matches!(session.blocked, Some(Blocked::OnPause)) || session.socket.is_shaking_hands();
+            self.restless |= waits || session.pending() > 0;
+            if session.pending() > 0 && session.write_blocked {
+                self.check_output(&client);
+            }
+        }
+    }
+
+    pub(super) fn close(&mut self, client: &Arc<Client>) {
+        if !self.thread.net.clients.remove(client.id) {
+            return;
+        }
+        self.thread.server.clients.lock().remove(&client.id);
+        if let Some(blocked) = self.thread.presence.session(client).blocked.take() {
+            self.unblock(client, blocked);
+        }
+        let Thread { server, presence, local, scope, net, .. } = &mut self.thread;
+        let (mut session, locker) = presence.split(client);
+        if let Some(watch) = session.watch.take() {
+            dispatch::unwatch(&watch, &mut Access::Active(locker), scope);
+        }
+        crate::data::push::pubsub::forget(server, client.id, &mut session);
+        if let Some(tracking) = session.tracking.take() {
+            server.trackers.end(client.id, &tracking);
+        }
+        server.trackers.sent(&mut session);
+        server.maintenance.forget(&mut session);
+        if session.kind == Kind::Monitor {
+            server.monitors.remove(client.id);
+        }
+        if session.kind == Kind::Replica {
+            server.replicas.remove(&server.replog, client.id);
+            let left = primary::Input::Left { replica: quorate_replication::PeerId(client.id.0) };
+            server.control.submit(server, Input::Primary(left));
+        }
+        if let (Some(id), Some(node)) = (session.import.take(), server.node()) {
+            node.import_closed(server, id);
+        }
+        if let Some(upstream) = session.upstream.take() {
+            server.stream_unapplied.store(0, Ordering::Relaxed);
+            let down = replica::Input::LinkDown { link: upstream.link, why: "closed".to_owned() };
+            server.control.submit(server, Input::Replica(down));
+        }
+        // Closing the descriptor removes it from the poll anyway.
+        let _ = session.socket.source().deregister(net.poll.registry());
+        local.stats.gauges.client_bytes.add(-(std::mem::take(&mut session.weight) as i64));
+        // Other threads may hold the client for another moment, but no longer need its buffers.
+        (session.input, session.out, session.sent) = (Vec::new(), Vec::new(), 0);
+        session.seat = None;
+        // Requests that were read but not run are dropped.
+        session.closing = Some(Closing::Now);
+        session.socket.shut();
+    }
+
+    /// Ends the wait of a client that is being closed.
+    fn unblock(&mut self, client: &Client, blocked: Blocked) {
+        let server = &self.thread.server;
+        if !matches!(blocked, Blocked::OnDisk) {
+            self.thread.local.stats.gauges.blocked.add(-1);
+        }
+        match blocked {
+            Blocked::OnKeys { ticket, until, slots, keys } => {
+                if let Some(waiter) = server.waiters.get(ticket) {
+                    waiter.claim();
+                }
+                self.leave_queues(client, ticket, until, slots, &keys);
+            }
+            Blocked::OnAnswer { until } => {
+                if let Some(at) = until {
+                    self.deadlines.remove(&(at, client.id));
+                }
+                server.control.abandon_wait(server, client.id);
+            }
+            Blocked::OnPause | Blocked::OnDisk => {}
+        }
+    }
+}
+
+fn takes_long_to_shake_hands(server: &Server, session: &Session, now: Now) -> bool {
+    let timeout = server.config.load().tls.handshake_timeout;
+    let takes_long = now.mono.since(session.since) > timeout;
+    if takes_long {
+        log::verbose(&format!("Closing a client that exceeded 'tls-handshake-timeout': {}", session.peer.remote()));
+    }
+    takes_long
+}

@@ -1,0 +1,64 @@
+//! Enforces `maxmemory-clients` on a network thread; see [`crate::data::clients::client_memory`].
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use crate::data::clients::client::Client;
+use crate::data::clients::client_memory::{self, STEP};
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::Worker;
+use crate::data::network::worker::output::is_over_hard_limit;
+
+impl Worker {
+    /// Updates the memory that counts for a client, after one of its buffers has grown or shrunk.
+    #[inline]
+    pub(super) fn weigh(&mut self, client: &Arc<Client>) {
+        if self.thread.local.published.client_memory.is_some() {
+            self.weigh_now(client);
+        }
+    }
+
+    /// The same after input has been read. Returns true if the client was closed to make room: its memory is free
+    /// before the next client is read.
+    #[inline]
+    pub(super) fn weigh_input(&mut self, client: &Arc<Client>) -> bool {
+        self.weigh(client);
+        if self.thread.local.published.client_memory.is_none() || !client.condemned.load(Ordering::Relaxed) {
+            return false;
+        }
+        self.close(client);
+        true
+    }
+
+    #[cold]
+    fn weigh_now(&mut self, client: &Arc<Client>) {
+        let Thread { server, presence, local, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        let before = session.weight;
+        if is_over_hard_limit(&local.published, &session) {
+            // It is closed for its own limit, and no other client on its account. The code that writes to it logs the
+            // reason.
+            return;
+        }
+        client_memory::weigh(server, client, &mut session);
+        local.meter.used(&server.memory);
+        self.grown += session.weight.saturating_sub(before);
+        if self.grown >= STEP {
+            self.evict_clients();
+        }
+    }
+
+    /// Evicts clients if all clients together hold more than `maxmemory-clients`.
+    pub(super) fn evict_clients(&mut self) {
+        self.grown = 0;
+        let is_futile = self.evicted_in_vain_at == Some(self.swept_at);
+        if is_futile || !client_memory::exceeds(&self.thread.server, &self.thread.local.published) {
+            return;
+        }
+        let done = self.thread.exclusively(true, |parts, everyone| {
+            client_memory::make_room(parts.server, &parts.local.published, everyone, parts.now)
+        });
+        // If all remaining clients are protected, try again after the next sweep.
+        self.evicted_in_vain_at = (done != Some(true)).then_some(self.swept_at);
+    }
+}

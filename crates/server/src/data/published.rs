@@ -1,0 +1,364 @@
+//! The state that network threads need besides the data. It is published as a whole, so that one counter shows whether
+//! any of it has changed.
+
+use std::sync::Arc;
+
+use quorate_acl::Users;
+use quorate_commands::{Class, Settings};
+use quorate_config::{Config, EventClasses, Memory, Permission};
+use quorate_keyspace::{AccessPolicy, Expiry, Lazy, Scope};
+use quorate_stdx::{Mono, Rng, UnixMs};
+use quorate_values::Limits;
+
+use crate::control::server::unix_now;
+use crate::data::request::route::Routing;
+use crate::data::stats::slot_load::SlotLoad;
+use crate::os::ticks::nanos;
+
+/// The state that network threads need besides the data. It is replaced as a whole while all of them are quiet.
+#[derive(Clone)]
+pub struct Published {
+    /// The settings of data commands.
+    pub settings: Settings,
+    /// How accesses to keys are recorded: LRU or LFU.
+    pub access: AccessPolicy,
+    /// `notify-keyspace-events`
+    pub notify: Class,
+    /// Whether there may be a client with CLIENT TRACKING in BCAST mode. Then each change of a key must be recorded
+    /// ([`crate::data::push::tracking`]).
+    pub broadcasts: bool,
+    /// `tracking-table-max-keys`; 0 for no limit.
+    pub tracked_keys_max: usize,
+    pub role: Role,
+    pub loading: Loading,
+    /// The users with their ACL rules.
+    pub users: Arc<Users>,
+    /// Whether clients must authenticate first.
+    pub needs_auth: bool,
+    /// Whether another thread frees large values that expire or are replaced (`lazyfree-lazy-expire`,
+    /// `lazyfree-lazy-server-del`).
+    pub lazy: Lazy,
+    /// The same for evicted values (`lazyfree-lazy-eviction`).
+    pub lazy_eviction: bool,
+    /// Whether FLUSHALL and FLUSHDB free memory on another thread by default (`lazyfree-lazy-user-flush`).
+    pub lazy_user_flush: bool,
+    /// `hz`: rounds of upkeep per second.
+    pub hz: u32,
+    /// The memory limit, the eviction policy, and the effort of active expiry.
+    pub memory: Memory,
+    /// `min-replicas-to-write`.
+    pub min_replicas: usize,
+    /// `min-replicas-max-lag` in seconds.
+    pub min_replicas_max_lag: u64,
+    /// `stop-writes-on-bgsave-error`.
+    pub stop_writes_on_failed_save: bool,
+    /// Whether the last save failed.
+    pub save_failed: bool,
+    /// The reason why the append-only file can't be written; `None` if it can.
+    pub append_failure: Option<Arc<str>>,
+    /// `enable-debug-command`
+    pub debug_command: Permission,
+    /// SLOWLOG or LATENCY records commands that take at least this number of nanoseconds.
+    pub notable: u64,
+    /// `latency-tracking`
+    pub track_latency: bool,
+    /// The pause of clients, if there is one.
+    pub pause: Option<Pause>,
+    /// Whether writes wait for the end of a failover.
+    pub handover: bool,
+    /// Whether writes wait until Sentinels or the voters of the sync set have confirmed our role, or because a cluster's
+    /// primary may be cut off. Each thread sets this in its own copy; see `control/replication/lease.rs`, `control/sync_set.rs` and
+    /// `control/cluster/isolation.rs`.
+    pub held: bool,
+    /// Maximum length of a request in bytes.
+    pub query_limit: usize,
+    /// Seconds without a request after which a client is closed; 0 for never.
+    pub timeout: u64,
+    /// The limits for normal, replica and Pub/Sub clients.
+    pub output_limits: [OutputLimit; 3],
+    /// Maximum memory of all clients together in bytes (`maxmemory-clients`).
+    pub client_memory: Option<u64>,
+    /// Whether none of the above can refuse a command of an authenticated client.
+    pub calm: bool,
+    /// The slot map; `None` outside a cluster.
+    pub cluster: Option<Arc<Routing>>,
+    /// The load of each slot; `None` if it isn't counted.
+    pub slot_load: Option<Arc<SlotLoad>>,
+    /// Whether nothing at all can refuse a command of an authenticated client: `calm`, and outside a cluster.
+    pub all_clear: bool,
+}
+
+/// `client-output-buffer-limit`: when a client that doesn't read its replies is closed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct OutputLimit {
+    /// A client with more bytes than this is closed at once; 0 for no limit.
+    pub hard: usize,
+    /// A client with more bytes than this for `seconds` is closed; 0 for no limit.
+    pub soft: usize,
+    /// Time for which the soft limit may be exceeded.
+    pub seconds: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Role {
+    Primary,
+    Replica(Following),
+}
+
+/// The state of a replica, as far as its clients depend on it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Following {
+    /// `replica-read-only`
+    pub read_only: bool,
+    /// `replica-serve-stale-data`
+    pub serves_stale: bool,
+    /// Whether the stream of the primary is received.
+    pub link_up: bool,
+    /// Whether the data is a state of our primary's history. This is so once the primary has let us continue, or once
+    /// its snapshot is loaded. A broken link doesn't change it. Otherwise the end of our log can't be compared with the
+    /// offsets of the primary or of its other replicas.
+    pub has_history: bool,
+    /// Until then, this server relays clients to the replica that has taken its place (`data/request/route/relay.rs`). `None` if it
+    /// was no primary before.
+    pub relays_until: Option<Mono>,
+    /// Whether the link is up and no client was ever relayed. Then a read needs no other check.
+    pub is_calm: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Loading {
+    No,
+    /// A dataset is being loaded, and no other is served.
+    Blocking,
+    /// A dataset is being loaded, and the old one is still served.
+    Async,
+}
+
+/// A pause of clients, by CLIENT PAUSE or by a shutdown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Pause {
+    pub until: UnixMs,
+    /// Whether reads wait too.
+    pub all: bool,
+}
+
+impl Default for Published {
+    fn default() -> Published {
+        Published::of(&Config::default())
+    }
+}
+
+impl Published {
+    /// The state of a server that has just started with this configuration.
+    pub fn of(config: &Config) -> Published {
+        let mut published = Published {
+            settings: Settings::default(),
+            access: AccessPolicy::Lru,
+            notify: Class::default(),
+            broadcasts: false,
+            tracked_keys_max: 0,
+            role: Role::Primary,
+            loading: Loading::No,
+            users: Arc::new(crate::data::clients::users::of(config, crate::data::clients::users::terms(config))),
+            needs_auth: false,
+            lazy: Lazy::default(),
+            lazy_eviction: false,
+            lazy_user_flush: false,
+            hz: 0,
+            memory: Memory::default(),
+            min_replicas: 0,
+            min_replicas_max_lag: 0,
+            stop_writes_on_failed_save: false,
+            save_failed: false,
+            append_failure: None,
+            debug_command: Permission::No,
+            notable: u64::MAX,
+            track_latency: true,
+            pause: None,
+            handover: false,
+            held: false,
+            query_limit: 0,
+            timeout: 0,
+            output_limits: [OutputLimit::default(); 3],
+            client_memory: None,
+            calm: true,
+            cluster: None,
+            slot_load: None,
+            all_clear: true,
+        };
+        published.follow(config);
+        published.settle();
+        published
+    }
+
+    /// Takes over everything that follows from the configuration. The rest (role, loading, pause) stays as it is.
+    pub fn follow(&mut self, config: &Config) {
+        self.settings = Settings {
+            // These are set by DEBUG and at the start, not by the configuration.
+            skip_checksums: self.settings.skip_checksums,
+            refuses_locks: self.settings.refuses_locks,
+            limits: Limits {
+                list_packed_threshold: self.settings.limits.list_packed_threshold,
+                ..config.encodings.limits
+            },
+            max_string: config.clients.bulk_len_max as usize,
+            lazy_user_del: config.lazy_free.user_del,
+        };
+        self.access = if config.memory.policy.counts_uses() {
+            AccessPolicy::Lfu {
+                log_factor: config.memory.lfu_log_factor,
+                decay_minutes: config.memory.lfu_decay_minutes,
+            }
+        } else {
+            AccessPolicy::Lru
+        };
+        self.notify = classes(config.events);
+        self.tracked_keys_max = config.clients.tracked_keys_max as usize;
+        self.lazy = Lazy { expire: config.lazy_free.expire, server_del: config.lazy_free.server_del };
+        self.lazy_eviction = config.lazy_free.eviction;
+        self.lazy_user_flush = config.lazy_free.user_flush;
+        self.hz = config.general.timer_frequency;
+        self.memory = config.memory.clone();
+        self.min_replicas = config.replication.min_replicas as usize;
+        // Without a maximum lag, no replica is counted, so none is required.
+        match config.replication.max_lag {
+            Some(lag) => self.min_replicas_max_lag = lag.as_secs(),
+            None => self.min_replicas = 0,
+        }
+        self.stop_writes_on_failed_save = config.snapshots.stop_writes_on_error && !config.snapshots.save.is_empty();
+        self.debug_command = config.general.debug_command;
+        let notable = [config.slow_log.slower_than, config.latency.monitor_threshold];
+        self.notable = notable.into_iter().flatten().min().map_or(u64::MAX, nanos);
+        self.track_latency = config.latency.tracking;
+        self.query_limit = config.clients.query_buffer_max as usize;
+        self.timeout = config.network.timeout.map_or(0, |timeout| timeout.as_secs());
+        let limits = &config.clients.output_buffer;
+        self.output_limits = [limits.normal, limits.replica, limits.pubsub].map(|limit| OutputLimit {
+            hard: limit.hard as usize,
+            soft: limit.soft as usize,
+            seconds: limit.soft_time.as_secs(),
+        });
+        self.client_memory = crate::data::clients::client_memory::limit(config);
+        let counts_load = config.cluster.enabled && config.cluster.slot_stats;
+        self.slot_load = counts_load.then(|| self.slot_load.take().unwrap_or_default());
+        if let Role::Replica(following) = &mut self.role {
+            following.read_only = config.replication.read_only;
+            following.serves_stale = config.replication.serve_stale_data;
+        }
+    }
+
+    /// Whether a command must wait now. `writes` says whether it is a write.
+    pub fn is_paused(&self, writes: bool) -> bool {
+        ((self.handover || self.held) && writes)
+            || self.pause.is_some_and(|pause| (pause.all || writes) && unix_now() < pause.until)
+    }
+
+    /// Recomputes the fields that follow from others. Call this before the state is published.
+    pub fn settle(&mut self) {
+        self.needs_auth = !self.users.default_user().needs_no_login();
+        self.calm = self.role == Role::Primary
+            && self.loading == Loading::No
+            && self.memory.max == 0
+            && self.min_replicas == 0
+            && self.pause.is_none()
+            && !self.handover
+            && !self.held
+            && self.append_failure.is_none()
+            && !self.refuses_writes_after_failed_save();
+        self.all_clear = self.calm && self.cluster.is_none();
+        if let Role::Replica(replica) = &mut self.role {
+            replica.is_calm = replica.link_up && replica.relays_until.is_none();
+        }
+    }
+
+    /// Whether writes are refused because the last save failed.
+    pub fn refuses_writes_after_failed_save(&self) -> bool {
+        self.stop_writes_on_failed_save && self.save_failed
+    }
+
+    /// How client commands treat expired keys.
+    pub fn expiry(&self) -> Expiry {
+        match self.role {
+            // While writes wait, nothing may change, so that a replica can catch up.
+            Role::Primary if !self.is_paused(true) => Expiry::Remove,
+            Role::Primary | Role::Replica(_) => Expiry::Hide,
+        }
+    }
+
+    /// `client-output-buffer-limit replica`, raised to the backlog's `size` in bytes. The backlog is kept anyway, so
+    /// its bytes are no reason to close a replica.
+    pub fn replica_output_limit(&self, size: u64) -> OutputLimit {
+        let limit = self.output_limits[1];
+        let size = usize::try_from(size).unwrap_or(usize::MAX);
+        let raised = |bytes: usize| if bytes == 0 { 0 } else { bytes.max(size) };
+        OutputLimit { hard: raised(limit.hard), soft: raised(limit.soft), ..limit }
+    }
+
+    /// Creates a scope for commands from `now` on.
+    pub fn scope(&self, now: UnixMs, rng: Rng) -> Scope {
+        Scope {
+            now,
+            expiry: self.expiry(),
+            access: self.access,
+            no_touch: false,
+            lazy: self.lazy,
+            reports_new: self.notify.intersects(Class::NEW),
+            broadcasts: self.broadcasts,
+            acting: 0.into(),
+            rng: rng.into(),
+        }
+    }
+
+    /// Updates a scope to the published state.
+    pub fn update(&self, scope: &mut Scope) {
+        scope.expiry = self.expiry();
+        scope.access = self.access;
+        scope.lazy = self.lazy;
+        scope.reports_new = self.notify.intersects(Class::NEW);
+        scope.broadcasts = self.broadcasts;
+    }
+}
+
+/// The event classes for the letters of `notify-keyspace-events`.
+fn classes(letters: EventClasses) -> Class {
+    let named = letters.letters().map(|letter| match letter {
+        b'K' => Class::KEYSPACE,
+        b'E' => Class::KEYEVENT,
+        b'g' => Class::GENERIC,
+        b'$' => Class::STRING,
+        b'l' => Class::LIST,
+        b's' => Class::SET,
+        b'h' => Class::HASH,
+        b'z' => Class::ZSET,
+        b'x' => Class::EXPIRED,
+        b'e' => Class::EVICTED,
+        b't' => Class::STREAM,
+        b'm' => Class::KEY_MISS,
+        b'd' => Class::MODULE,
+        b'n' => Class::NEW,
+        _ => Class::default(),
+    });
+    Class(named.fold(0, |all, class| all | class.0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_with_default_settings_asks_no_gate() {
+        let mut published = Published::default();
+        assert!(published.all_clear && published.stop_writes_on_failed_save);
+        published.save_failed = true;
+        published.settle();
+        assert!(!published.all_clear);
+    }
+
+    #[test]
+    fn what_is_no_setting_outlives_a_change_of_settings() {
+        let mut published = Published { loading: Loading::Async, ..Published::default() };
+        published.settings.limits.list_packed_threshold = 7;
+        published.follow(&Config::default());
+        assert_eq!((published.loading, published.settings.limits.list_packed_threshold), (Loading::Async, 7));
+    }
+}

@@ -1,0 +1,6 @@
+//! Messages that clients get without a request: Pub/Sub, invalidations, MONITOR and maintenance notifications.
+
+pub mod maintenance;
+pub mod monitors;
+pub mod pubsub;
+pub mod tracking;

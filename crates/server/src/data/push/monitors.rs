@@ -1,0 +1,114 @@
+//! The clients that use MONITOR, and the lines that they get.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use parking_lot::Mutex;
+use quorate_commands::{Args, Flags, Origin};
+use quorate_keyspace::Db;
+
+use crate::control::server::Server;
+use crate::data::clients::client::{ClientId, Peer, Session};
+use crate::data::clients::mail::Mail;
+use crate::data::push::pubsub::Listener;
+use crate::data::request::table::Command;
+use crate::data::stats::secrets::is_secret;
+
+/// The clients that use MONITOR. Without any, this costs one load per command.
+#[derive(Default)]
+pub struct Monitors {
+    any: AtomicBool,
+    all: Mutex<Vec<Listener>>,
+}
+
+impl Monitors {
+    /// Whether any client uses MONITOR.
+    #[inline]
+    pub fn any(&self) -> bool {
+        self.any.load(Ordering::Relaxed)
+    }
+
+    pub fn add(&self, listener: Listener) {
+        self.all.lock().push(listener);
+        self.any.store(true, Ordering::Relaxed);
+    }
+
+    /// Removes a client that is gone or has ended MONITOR.
+    pub fn remove(&self, client: ClientId) {
+        let mut all = self.all.lock();
+        all.retain(|listener| listener.client != client);
+        self.any.store(!all.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Sends a line to all clients that use MONITOR.
+    pub fn send(&self, server: &Server, line: &[u8]) {
+        let bytes: Arc<[u8]> = line.into();
+        for listener in &*self.all.lock() {
+            server.mail(listener.worker, Mail::Output { client: listener.client, bytes: Arc::clone(&bytes) });
+        }
+    }
+}
+
+/// Shows a command that was run to the clients that use MONITOR.
+#[inline]
+pub fn show(server: &Server, session: &Session, command: &Command, args: Args<'_>, origin: Origin) {
+    if server.monitors.any() && !command.spec.flags.any(Flags::SKIP_MONITOR.and(Flags::ADMIN)) {
+        server.monitors.send(server, &line(session, command, args, origin));
+    }
+}
+
+/// Formats a command as MONITOR shows it.
+#[cold]
+pub fn line(session: &Session, command: &Command, args: Args<'_>, origin: Origin) -> Vec<u8> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let source = match (origin, &session.peer) {
+        (Origin::Script, _) => "lua".to_owned(),
+        (_, Peer::Inet { remote, .. }) => remote.to_string(),
+        (_, Peer::Unix(path)) => format!("unix:{path}"),
+    };
+    let Db(db) = session.db;
+    let mut line = format!("+{}.{:06} [{db} {source}]", now.as_secs(), now.subsec_micros());
+    for (index, word) in args.words().iter().enumerate() {
+        line.push(' ');
+        quote(&mut line, if is_secret(command, args, index) { b"(redacted)" } else { word });
+    }
+    line.push_str("\r\n");
+    line.into_bytes()
+}
+
+/// Appends `word` in quotes, with everything escaped that is not printable ASCII.
+fn quote(line: &mut String, word: &[u8]) {
+    line.push('"');
+    for &byte in word {
+        match byte {
+            b'"' | b'\\' => {
+                line.push('\\');
+                line.push(char::from(byte));
+            }
+            b'\n' => line.push_str("\\n"),
+            b'\r' => line.push_str("\\r"),
+            b'\t' => line.push_str("\\t"),
+            0x07 => line.push_str("\\a"),
+            0x08 => line.push_str("\\b"),
+            b' '..=b'~' => line.push(char::from(byte)),
+            _ => {
+                let _ = write!(line, "\\x{byte:02x}");
+            }
+        }
+    }
+    line.push('"');
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_can_not_be_printed_is_escaped() {
+        let mut line = String::new();
+        quote(&mut line, b"a\x00\n\"\\\x7f\xe4~");
+        assert_eq!(line, r#""a\x00\n\"\\\x7f\xe4~""#);
+    }
+}

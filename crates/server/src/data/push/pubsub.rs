@@ -1,0 +1,261 @@
+//! Pub/Sub: the registry of subscriptions, and the delivery of messages.
+//!
+//! The registry knows each subscriber and its network thread. A publisher puts one shared message into the mailbox of
+//! each such thread, with the list of its subscribers. The thread writes the message to them in the form of each one's
+//! protocol. So all subscribers get the messages of one publisher in order.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::RwLock;
+use quorate_commands::{Class, Events};
+use quorate_resp::{Protocol, ReplyWriter};
+use quorate_values::{Case, glob_matches};
+use smallvec::SmallVec;
+
+use crate::control::server::Server;
+use crate::data::clients::client::{ClientId, Session};
+use crate::data::clients::mail::Mail;
+use crate::data::clients::sessions::Everyone;
+
+type Name = Box<[u8]>;
+
+/// All subscriptions: the subscribers of each channel and pattern.
+#[derive(Default)]
+pub struct PubSub {
+    channels: RwLock<HashMap<Name, Vec<Listener>>>,
+    patterns: RwLock<HashMap<Name, Vec<Listener>>>,
+    shard_channels: RwLock<HashMap<Name, Vec<Listener>>>,
+}
+
+/// A subscriber.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Listener {
+    pub client: ClientId,
+    /// Index of its network thread.
+    pub worker: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Kind {
+    /// By SUBSCRIBE.
+    Channel,
+    /// By PSUBSCRIBE.
+    Pattern,
+    /// By SSUBSCRIBE.
+    Shard,
+}
+
+/// A message on its way to subscribers.
+pub struct Message {
+    /// The pattern that matched; `None` for subscribers of the channel itself.
+    pattern: Option<Name>,
+    channel: Name,
+    payload: Name,
+    /// The channel belongs to a shard.
+    shard: bool,
+    /// The message in RESP2 and in RESP3, encoded for the first subscriber that needs it.
+    written: [OnceLock<Box<[u8]>>; 2],
+}
+
+impl Message {
+    /// Appends the message in the form of this protocol.
+    pub fn write(&self, out: &mut Vec<u8>, protocol: Protocol) {
+        let written = match protocol {
+            Protocol::Resp2 => &self.written[0],
+            Protocol::Resp3 => &self.written[1],
+        };
+        out.extend_from_slice(written.get_or_init(|| {
+            let mut bytes = Vec::new();
+            self.write_anew(&mut bytes, protocol);
+            bytes.into()
+        }));
+    }
+
+    fn write_anew(&self, out: &mut Vec<u8>, protocol: Protocol) {
+        let mut reply = ReplyWriter::new(out, protocol);
+        match &self.pattern {
+            Some(pattern) => {
+                reply.push(4);
+                reply.bulk(b"pmessage");
+                reply.bulk(pattern);
+            }
+            None => {
+                reply.push(3);
+                reply.bulk(if self.shard { b"smessage" } else { b"message" });
+            }
+        }
+        reply.bulk(&self.channel);
+        reply.bulk(&self.payload);
+    }
+}
+
+impl PubSub {
+    fn table(&self, kind: Kind) -> &RwLock<HashMap<Name, Vec<Listener>>> {
+        match kind {
+            Kind::Channel => &self.channels,
+            Kind::Pattern => &self.patterns,
+            Kind::Shard => &self.shard_channels,
+        }
+    }
+
+    /// Adds a subscription, which the client must not have yet.
+    pub fn subscribe(&self, kind: Kind, name: &[u8], listener: Listener) {
+        self.table(kind).write().entry(name.into()).or_default().push(listener);
+    }
+
+    /// Sends the messages for this client to another thread from now on.
+    pub fn relocate(&self, session: &Session, listener: Listener) {
+        let names = [
+            (Kind::Channel, &session.channels),
+            (Kind::Pattern, &session.patterns),
+            (Kind::Shard, &session.shard_channels),
+        ];
+        for (kind, names) in names {
+            let mut table = self.table(kind).write();
+            for name in names {
+                let listeners = table.get_mut(name).into_iter().flatten();
+                listeners.filter(|known| known.client == listener.client).for_each(|known| *known = listener);
+            }
+        }
+    }
+
+    pub fn unsubscribe(&self, kind: Kind, name: &[u8], client: ClientId) {
+        let mut table = self.table(kind).write();
+        if let Some(listeners) = table.get_mut(name) {
+            listeners.retain(|listener| listener.client != client);
+            if listeners.is_empty() {
+                table.remove(name);
+            }
+        }
+    }
+
+    /// Publishes to the subscribers of the channel and of matching patterns. Returns the number of receivers.
+    pub fn publish(&self, server: &Server, channel: &[u8], payload: &[u8]) -> usize {
+        let mut count = 0;
+        if let Some(listeners) = self.channels.read().get(channel) {
+            count += send(server, listeners, None, channel, payload, false);
+        }
+        let patterns = self.patterns.read();
+        for (pattern, listeners) in patterns.iter() {
+            if glob_matches(pattern, channel, Case::Sensitive) {
+                count += send(server, listeners, Some(pattern), channel, payload, false);
+            }
+        }
+        count
+    }
+
+    /// Publishes to the subscribers of a shard channel. Returns the number of receivers.
+    pub fn publish_to_shard(&self, server: &Server, channel: &[u8], payload: &[u8]) -> usize {
+        match self.shard_channels.read().get(channel) {
+            Some(listeners) => send(server, listeners, None, channel, payload, true),
+            None => 0,
+        }
+    }
+
+    /// Number of subscribers that a message would reach.
+    pub fn receivers(&self, channel: &[u8], shard: bool) -> usize {
+        if shard {
+            return self.listeners(Kind::Shard, channel);
+        }
+        let patterns = self.patterns.read();
+        let matching = patterns.iter().filter(|(pattern, _)| glob_matches(pattern, channel, Case::Sensitive));
+        self.listeners(Kind::Channel, channel) + matching.map(|(_, listeners)| listeners.len()).sum::<usize>()
+    }
+
+    /// The names that have a subscriber.
+    pub fn names(&self, kind: Kind) -> Vec<Name> {
+        self.table(kind).read().keys().cloned().collect()
+    }
+
+    /// Number of clients that subscribe to `name`.
+    pub fn listeners(&self, kind: Kind, name: &[u8]) -> usize {
+        self.table(kind).read().get(name).map_or(0, Vec::len)
+    }
+
+    /// Number of names that have a subscriber.
+    pub fn len(&self, kind: Kind) -> usize {
+        self.table(kind).read().len()
+    }
+}
+
+fn send(
+    server: &Server,
+    listeners: &[Listener],
+    pattern: Option<&Name>,
+    channel: &[u8],
+    payload: &[u8],
+    shard: bool,
+) -> usize {
+    let (pattern, channel, payload, written) = (pattern.cloned(), channel.into(), payload.into(), Default::default());
+    let message = Arc::new(Message { pattern, channel, payload, shard, written });
+    // There are few threads, but maybe many subscribers on each.
+    let mut of_threads: SmallVec<[(usize, Vec<ClientId>); 4]> = SmallVec::new();
+    for listener in listeners {
+        match of_threads.iter_mut().find(|(thread, _)| *thread == listener.worker) {
+            Some((_, clients)) => clients.push(listener.client),
+            None => of_threads.push((listener.worker, vec![listener.client])),
+        }
+    }
+    for (thread, clients) in of_threads {
+        server.mail(thread, Mail::Message { clients, message: Arc::clone(&message) });
+    }
+    listeners.len()
+}
+
+/// The names to which a client has subscribed.
+pub fn names(session: &mut Session, kind: Kind) -> &mut HashSet<Box<[u8]>> {
+    match kind {
+        Kind::Channel => &mut session.channels,
+        Kind::Pattern => &mut session.patterns,
+        Kind::Shard => &mut session.shard_channels,
+    }
+}
+
+/// Ends all subscriptions of a client that disconnects or is reset.
+pub fn forget(server: &Server, client: ClientId, session: &mut Session) {
+    for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
+        for name in names(session, kind).drain() {
+            server.pubsub.unsubscribe(kind, &name, client);
+        }
+    }
+    session.subscribed_bytes = 0;
+}
+
+/// Ends the subscriptions to shard channels that another node serves now, and informs their subscribers.
+pub fn end_shard_channels(server: &Server, everyone: &mut Everyone<'_, '_>, is_elsewhere: impl Fn(&[u8]) -> bool) {
+    if server.pubsub.len(Kind::Shard) == 0 {
+        return;
+    }
+    let clients: Vec<_> = server.clients.lock().values().cloned().collect();
+    for client in clients {
+        let mut session = everyone.session(&client);
+        let gone: Vec<Name> = session.shard_channels.iter().filter(|name| is_elsewhere(name)).cloned().collect();
+        for name in gone {
+            session.shard_channels.remove(&name);
+            server.pubsub.unsubscribe(Kind::Shard, &name, client.id);
+            let mut bytes = Vec::new();
+            let mut reply = ReplyWriter::new(&mut bytes, session.protocol);
+            reply.push(3);
+            reply.bulk(b"sunsubscribe");
+            reply.bulk(&name);
+            reply.count(session.shard_channels.len());
+            server.mail(client.worker, Mail::Output { client: client.id, bytes: bytes.into() });
+        }
+    }
+}
+
+#[cold]
+pub fn publish_events(server: &Server, events: &mut Events) {
+    let mask = events.mask;
+    for event in events.take() {
+        if mask.intersects(Class::KEYSPACE) {
+            let channel = [format!("__keyspace@{}__:", event.db.0).as_bytes(), &event.key].concat();
+            server.pubsub.publish(server, &channel, event.name.as_bytes());
+        }
+        if mask.intersects(Class::KEYEVENT) {
+            let channel = format!("__keyevent@{}__:{}", event.db.0, event.name);
+            server.pubsub.publish(server, channel.as_bytes(), &event.key);
+        }
+    }
+}

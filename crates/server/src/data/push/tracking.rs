@@ -1,0 +1,447 @@
+//! Client-side caching (CLIENT TRACKING): tells clients which of their copies of keys have become stale.
+//!
+//! The keyspace records which client has read which key, and which copies are stale (`keyspace/tracking.rs`). It does
+//! so under the lock under which the key is read or changed. This file passes the invalidation messages on: at the end
+//! of each network thread's turn, before any reply of that turn is sent, and also from the upkeep thread and after
+//! evictions. The thread that serves a client gets its messages as mail.
+//!
+//! So a client gets the message behind the reply that contained the copy, because that reply was in its buffer before
+//! the key could change. And it gets the message no later than the client that made the change gets its reply. If that
+//! client has a copy itself, it gets the message right behind the reply, before those to its next requests.
+//!
+//! Clients in broadcast mode (BCAST) get the changed keys with their prefixes once per turn, or more often if other
+//! clients change their own copies.
+//!
+//! Unsent invalidation messages don't count for `maxmemory`, because evicting keys makes more of them.
+//!
+//! The records of a closed client stay, as in Redis. They are dropped when their keys change.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+use quorate_commands::{Args, Flags, Group};
+use quorate_keyspace::{Holder, KeyView, Locker, Scope, SlotSet, Stale};
+use quorate_resp::{Protocol, ReplyWriter};
+
+use crate::control::server::Server;
+use crate::data::clients::client::{Client, ClientId, Session};
+use crate::data::clients::mail::Mail;
+use crate::data::request::table::Command;
+
+/// The Pub/Sub channel on which a RESP2 client gets invalidation messages for another client.
+const CHANNEL: &[u8] = b"__redis__:invalidate";
+/// Most keys whose records are dropped in one go.
+const MOST_FORGOTTEN: usize = 100;
+
+/// The keys about which a client gets invalidation messages.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// Keys that it has read.
+    Read,
+    /// Keys that it has read just after CLIENT CACHING yes (OPTIN).
+    OptIn,
+    /// Keys that it has read, but not just after CLIENT CACHING no (OPTOUT).
+    OptOut,
+    /// All keys with one of its prefixes (BCAST).
+    Broadcast,
+}
+
+/// The CLIENT TRACKING state of a connection.
+#[derive(Debug)]
+pub struct Tracking {
+    pub mode: Mode,
+    /// The client that gets the messages in its place.
+    pub redirect: Option<ClientId>,
+    /// The client of `redirect` is gone.
+    pub broken: bool,
+    /// It gets no messages about its own changes (NOLOOP).
+    pub noloop: bool,
+    /// It has sent CLIENT CACHING, which applies to the next command.
+    pub caching: bool,
+    /// The prefixes of broadcast mode, sorted.
+    pub prefixes: Vec<Box<[u8]>>,
+}
+
+impl Tracking {
+    /// Whether to record the keys that the client reads now.
+    pub fn remembers(&self) -> bool {
+        match self.mode {
+            Mode::Read => true,
+            Mode::OptIn => self.caching,
+            Mode::OptOut => !self.caching,
+            Mode::Broadcast => false,
+        }
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        size_of::<Tracking>() + self.prefixes.iter().map(|prefix| size_of_val(prefix) + prefix.len()).sum::<usize>()
+    }
+}
+
+type Threads = BTreeMap<ClientId, usize>;
+
+/// All clients that track keys, each with the index of its network thread.
+#[derive(Default)]
+pub struct Trackers {
+    clients: Mutex<Threads>,
+    prefixes: RwLock<BTreeMap<Box<[u8]>, Threads>>,
+    /// Bytes of invalidation messages that are in mailboxes or in clients' output buffers.
+    unsent: AtomicUsize,
+}
+
+impl Trackers {
+    /// Number of clients that track keys.
+    pub fn len(&self) -> usize {
+        self.clients.lock().len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Bytes of invalidation messages that were not sent yet.
+    #[inline]
+    pub fn unsent(&self) -> usize {
+        self.unsent.load(Ordering::Relaxed)
+    }
+
+    /// Counts a message that goes to the thread of a client.
+    fn mailed(&self, note: &Note) {
+        self.unsent.fetch_add(note.mailed_bytes(), Ordering::Relaxed);
+    }
+
+    /// Counts a message as delivered. `bytes` is its [`Note::mailed_bytes`], and that memory is free again.
+    pub fn delivered(&self, bytes: usize) {
+        self.unsent.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    /// Counts a client's messages as sent, after its output buffer was emptied or freed.
+    #[cold]
+    pub fn sent(&self, session: &mut Session) {
+        self.unsent.fetch_sub(std::mem::take(&mut session.stale_bytes), Ordering::Relaxed);
+    }
+
+    /// Number of prefixes that any client has in broadcast mode.
+    pub fn prefixes(&self) -> usize {
+        self.prefixes.read().len()
+    }
+
+    /// Registers a client that tracks keys from now on.
+    pub fn begin(&self, client: &Client, tracking: &Tracking) {
+        self.clients.lock().insert(client.id, client.worker);
+        let mut known = self.prefixes.write();
+        for prefix in &tracking.prefixes {
+            known.entry(prefix.clone()).or_default().insert(client.id, client.worker);
+        }
+    }
+
+    /// Removes a client that no longer tracks keys.
+    pub fn end(&self, client: ClientId, tracking: &Tracking) {
+        self.clients.lock().remove(&client);
+        let mut known = self.prefixes.write();
+        for prefix in &tracking.prefixes {
+            if let Some(threads) = known.get_mut(prefix) {
+                threads.remove(&client);
+                if threads.is_empty() {
+                    known.remove(prefix);
+                }
+            }
+        }
+    }
+}
+
+/// An invalidation message: stale keys, each with the ID of the client that changed it. The ID is 0 if that is unknown
+/// or there is none.
+pub enum Note {
+    /// A key that the client has read.
+    Read(Box<[u8]>, u64),
+    /// Changed keys, for clients in broadcast mode.
+    Changed(Vec<(Box<[u8]>, u64)>),
+    /// All keys.
+    All,
+}
+
+impl Note {
+    /// Bytes that the message takes on its way to the thread of a client.
+    pub fn mailed_bytes(&self) -> usize {
+        let keys = match self {
+            Note::Read(key, _) => key.len(),
+            Note::Changed(keys) => keys.iter().map(|key| size_of_val(key) + key.0.len()).sum(),
+            Note::All => 0,
+        };
+        size_of::<Mail>() + keys
+    }
+
+    /// The keys that this client gets; `None` means all keys.
+    fn of_interest(&self, client: ClientId, tracking: &Tracking) -> Option<Vec<&[u8]>> {
+        let minds = |by: u64| !(tracking.noloop && by == client.0);
+        match self {
+            // The key may have been recorded before the client switched to broadcast mode.
+            Note::Read(..) if tracking.mode == Mode::Broadcast => Some(Vec::new()),
+            Note::Read(key, by) => Some(if minds(*by) { vec![key] } else { Vec::new() }),
+            Note::Changed(_) if tracking.mode != Mode::Broadcast => Some(Vec::new()),
+            Note::Changed(keys) => Some(keys.iter().filter(|(_, by)| minds(*by)).map(|(key, _)| &**key).collect()),
+            Note::All => None,
+        }
+    }
+}
+
+/// Writes the message that these keys are stale; `None` means all keys. Writes nothing to a client whose protocol has
+/// no such message.
+fn write(server: &Server, session: &mut Session, is_redirected: bool, keys: Option<&[&[u8]]>) {
+    let before = session.out.capacity();
+    let about = (session.protocol, session.is_subscriber());
+    write_to(&mut session.out, about, is_redirected, keys);
+    let grown = session.out.capacity() - before;
+    session.stale_bytes += grown;
+    server.trackers.unsent.fetch_add(grown, Ordering::Relaxed);
+}
+
+fn write_to(out: &mut Vec<u8>, (protocol, subscribes): (Protocol, bool), is_redirected: bool, keys: Option<&[&[u8]]>) {
+    let mut reply = ReplyWriter::new(out, protocol);
+    match protocol {
+        Protocol::Resp3 => {
+            reply.push(2);
+            reply.bulk(b"invalidate");
+        }
+        Protocol::Resp2 if is_redirected && subscribes => {
+            reply.push(3);
+            reply.bulk(b"message");
+            reply.bulk(CHANNEL);
+        }
+        Protocol::Resp2 => return,
+    }
+    match keys {
+        None => reply.null(),
+        Some(keys) => {
+            reply.array(keys.len());
+            keys.iter().for_each(|key| reply.bulk(key));
+        }
+    }
+}
+
+/// Tells a client of this thread which keys are stale. With REDIRECT it tells the thread of the other client.
+pub fn tell(server: &Server, client: &Client, session: &mut Session, note: &Note) {
+    let protocol = session.protocol;
+    let Some(tracking) = &mut session.tracking else { return };
+    let keys = note.of_interest(client.id, tracking);
+    if keys.as_ref().is_some_and(Vec::is_empty) {
+        return;
+    }
+    let Some(target) = tracking.redirect else {
+        return write(server, session, false, keys.as_deref());
+    };
+    let target = server.clients.lock().get(&target).cloned();
+    match target {
+        Some(target) => {
+            let keys = keys.map(|keys| keys.into_iter().map(Box::from).collect());
+            server.mail(target.worker, Mail::Redirected { client: target.id, keys });
+        }
+        None => {
+            tracking.broken = true;
+            if protocol == Protocol::Resp3 {
+                let id = tracking.redirect.map_or(0, |id| id.0);
+                let mut reply = ReplyWriter::new(&mut session.out, protocol);
+                reply.push(2);
+                reply.bulk(b"tracking-redir-broken");
+                reply.int(id as i64);
+            }
+        }
+    }
+}
+
+/// Writes a message that concerns another client, for which this client gets the messages (REDIRECT).
+pub fn tell_redirected(server: &Server, session: &mut Session, keys: Option<&[Box<[u8]>]>) {
+    let keys: Option<Vec<&[u8]>> = keys.map(|keys| keys.iter().map(|key| &**key).collect());
+    write(server, session, true, keys.as_deref());
+}
+
+/// Passes the queued invalidation messages on.
+#[inline]
+pub fn pass_on(server: &Server) {
+    let tracking = server.space.tracking();
+    if tracking.has_stale() {
+        tracking.pass_on(|stale| send(server, stale, |thread, client, note| mail(server, thread, client, note)));
+    }
+}
+
+/// Tells a client right behind its reply which of its own copies the request has made stale. The other queued messages
+/// are passed on too.
+#[cold]
+pub fn tell_own(server: &Server, client: &Client, session: &mut Session) {
+    let tracking = server.space.tracking();
+    let collects = session.tracking.as_ref().is_some_and(|tracking| tracking.mode == Mode::Broadcast);
+    // A blocked client has no reply yet.
+    if collects || session.blocked.is_some() || !tracking.has_stale() {
+        return;
+    }
+    let mut own = Vec::new();
+    tracking.pass_on(|stale| {
+        send(server, stale, |thread, other, note| match other == client.id {
+            true => own.push(note),
+            false => mail(server, thread, other, note),
+        });
+    });
+    for note in own {
+        tell(server, client, session, &note);
+    }
+}
+
+/// Sends a message to the thread of a client.
+pub fn mail(server: &Server, thread: usize, client: ClientId, note: Arc<Note>) {
+    server.trackers.mailed(&note);
+    server.mail(thread, Mail::Stale { client, note });
+}
+
+/// Makes messages of stale copies, and passes each to `deliver` with its client and the client's thread.
+#[cold]
+fn send(server: &Server, stale: Vec<Stale>, mut deliver: impl FnMut(usize, ClientId, Arc<Note>)) {
+    let mut changed = BTreeMap::new();
+    for stale in stale {
+        match stale {
+            Stale::Key { key, holders, by, changed: is_change } => {
+                if !holders.is_empty() {
+                    let note = Arc::new(Note::Read(key.clone(), by));
+                    for Holder { client, thread } in holders {
+                        deliver(thread, ClientId(client), Arc::clone(&note));
+                    }
+                }
+                if is_change {
+                    // A key that two clients have changed is no client's own change.
+                    changed.entry(key).and_modify(|known| *known = if *known == by { by } else { 0 }).or_insert(by);
+                }
+            }
+            Stale::All => {
+                broadcast(server, std::mem::take(&mut changed));
+                let note = Arc::new(Note::All);
+                for (&client, &thread) in &*server.trackers.clients.lock() {
+                    deliver(thread, client, Arc::clone(&note));
+                }
+            }
+        }
+    }
+    broadcast(server, changed);
+}
+
+/// Tells the clients in broadcast mode.
+fn broadcast(server: &Server, changed: BTreeMap<Box<[u8]>, u64>) {
+    if changed.is_empty() {
+        return;
+    }
+    for (prefix, threads) in &*server.trackers.prefixes.read() {
+        let matching = changed.iter().filter(|(key, _)| key.starts_with(prefix));
+        let keys: Vec<_> = matching.map(|(key, by)| (key.clone(), *by)).collect();
+        if keys.is_empty() {
+            continue;
+        }
+        let note = Arc::new(Note::Changed(keys));
+        for (&client, &thread) in threads {
+            mail(server, thread, client, Arc::clone(&note));
+        }
+    }
+}
+
+/// Records that a client has read the keys of a command. The locks under which it read them are still held.
+#[cold]
+pub fn remember(view: &mut KeyView<'_>, client: &Client, session: &Session, command: &Command, args: Args<'_>) {
+    let is_script = command.spec.group == Group::Scripting;
+    if command.spec.flags.has(Flags::READONLY) && !is_script {
+        remember_keys(view, client, session, command, args);
+    }
+}
+
+/// Records that a client may have read the keys of a command.
+#[cold]
+pub fn remember_keys(view: &mut KeyView<'_>, client: &Client, session: &Session, command: &Command, args: Args<'_>) {
+    if !session.tracking.as_ref().is_some_and(|tracking| tracking.remembers()) {
+        return;
+    }
+    let holder = Holder { client: client.id.0, thread: client.worker };
+    for key in command.spec.keys_of(args) {
+        view.remember(key, holder);
+    }
+}
+
+/// Whether more keys are recorded than `tracking-table-max-keys` allows.
+pub fn are_too_many(server: &Server, most: usize) -> bool {
+    most > 0 && server.space.tracking().keys() > most
+}
+
+/// Drops the records of random keys until the limit is met, but of at most [`MOST_FORGOTTEN`] keys. `visit` drops the
+/// record of one key in a slot.
+fn forget(server: &Server, scope: &Scope, most: usize, mut visit: impl FnMut(quorate_keyspace::Slot) -> bool) {
+    let tracking = server.space.tracking();
+    for _ in 0..MOST_FORGOTTEN {
+        if !are_too_many(server, most) {
+            return;
+        }
+        let from = scope.rng.borrow_mut().below(quorate_keyspace::SLOTS as u64) as usize;
+        let Some(slot) = tracking.next_slot(from).or_else(|| tracking.next_slot(0)) else { return };
+        visit(slot);
+    }
+}
+
+/// Enforces `tracking-table-max-keys`.
+pub fn limit(server: &Server, locker: &mut Locker, scope: &Scope, most: usize) {
+    if are_too_many(server, most) {
+        forget(server, scope, most, |slot| locker.view(SlotSet::One(slot), scope).forget_some(slot));
+    }
+}
+
+/// As [`limit`], for a thread with exclusive access. It continues until the limit is met.
+pub fn limit_exclusively(server: &Server, exclusive: &mut quorate_keyspace::Exclusive<'_>, scope: &Scope, most: usize) {
+    while are_too_many(server, most) && server.space.tracking().next_slot(0).is_some() {
+        let mut view = exclusive.view(scope);
+        forget(server, scope, most, |slot| view.forget_some(slot));
+    }
+}
+
+/// The ID of the client that gets the invalidation messages; 0 if they are not redirected, -1 without tracking.
+pub fn redirect(tracking: Option<&Tracking>) -> i64 {
+    tracking.map_or(-1, |tracking| tracking.redirect.map_or(0, |id| id.0 as i64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn tracking(mode: Mode, noloop: bool) -> Tracking {
+        Tracking { mode, redirect: None, broken: false, noloop, caching: false, prefixes: Vec::new() }
+    }
+
+    #[test]
+    fn a_client_hears_of_what_its_mode_is_about_and_not_of_its_own_changes_unless_it_wants_to() {
+        let read = Note::Read(b"k"[..].into(), 1);
+        let changed = Note::Changed(vec![(b"a"[..].into(), 1), (b"b"[..].into(), 2), (b"c"[..].into(), 0)]);
+        let hears = |note: &Note, client, mode, noloop| -> Option<Vec<String>> {
+            let keys = note.of_interest(ClientId(client), &tracking(mode, noloop));
+            keys.map(|keys| keys.into_iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect())
+        };
+        let some = |keys: &[&str]| Some(keys.iter().map(|&key| key.to_owned()).collect::<Vec<_>>());
+        assert_eq!(hears(&read, 1, Mode::OptIn, false), some(&["k"]));
+        assert_eq!(hears(&read, 1, Mode::Read, true), some(&[]));
+        assert_eq!(hears(&read, 2, Mode::Broadcast, false), some(&[]));
+        assert_eq!(hears(&changed, 1, Mode::Broadcast, false), some(&["a", "b", "c"]));
+        assert_eq!(hears(&changed, 1, Mode::Broadcast, true), some(&["b", "c"]));
+        assert_eq!(hears(&changed, 1, Mode::Read, true), some(&[]));
+        assert_eq!(hears(&Note::All, 1, Mode::Read, true), None);
+    }
+
+    #[test]
+    fn the_form_of_a_message_is_that_of_who_gets_it() {
+        let form = |protocol, subscribes, is_redirected, keys: Option<&[&[u8]]>| {
+            let mut out = Vec::new();
+            write_to(&mut out, (protocol, subscribes), is_redirected, keys);
+            String::from_utf8(out).unwrap().replace("\r\n", " ")
+        };
+        let key: Option<&[&[u8]]> = Some(&[b"k"]);
+        assert_eq!(form(Protocol::Resp3, false, false, key), ">2 $10 invalidate *1 $1 k ");
+        assert_eq!(form(Protocol::Resp3, false, true, None), ">2 $10 invalidate _ ");
+        assert_eq!(form(Protocol::Resp2, true, true, key), "*3 $7 message $20 __redis__:invalidate *1 $1 k ");
+        assert_eq!(form(Protocol::Resp2, true, true, None), "*3 $7 message $20 __redis__:invalidate $-1 ");
+        assert_eq!(form(Protocol::Resp2, true, false, key), "");
+        assert_eq!(form(Protocol::Resp2, false, true, key), "");
+    }
+}

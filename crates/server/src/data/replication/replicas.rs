@@ -1,0 +1,349 @@
+//! The links to our replicas, as the network threads use them. A link sends the replication log, and records how far
+//! its replica has come.
+//!
+//! After PSYNC, all output to a replica goes through its [`Link`]. First come single lines (the answer to PSYNC, signs
+//! of life), then a snapshot if the replica needs one, then the log. Any network thread may send the log, because each
+//! sends the effects of its commands before it answers them. The link's lock makes the threads take turns. When
+//! [`Replicas::flush`] returns, everything that the thread has appended is on its way, unless the socket is full.
+
+use std::io::{ErrorKind, Write as _};
+use std::sync::Arc;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use quorate_stdx::{Mono, Offset, ReplId};
+use rustix::event::{PollFd, PollFlags, Timespec};
+
+use crate::data::clients::client::{Client, ClientId, Socket};
+use crate::data::stats::Traffic;
+use quorate_replog::{Position, ReplicationLog};
+
+/// Bytes to write to one replica before the next one has its turn.
+const TURN: usize = 1 << 20;
+
+pub struct Link {
+    /// The client that is this replica.
+    pub client: ClientId,
+    /// Index of the client's network thread.
+    pub worker: usize,
+    /// Its id in the sync set, if it has one.
+    pub member: Option<ReplId>,
+    /// A copy of the client's socket.
+    socket: Socket,
+    /// Position in the log up to which it was written to the socket; set once it is known where the stream starts.
+    position: OnceLock<Arc<Position>>,
+    /// Lines to send before everything else. The lock is held while a thread writes lines or the log.
+    lines: Mutex<Vec<u8>>,
+    /// Whether `lines` is not empty.
+    has_lines: AtomicBool,
+    /// It gets the stream; before that it gets a snapshot.
+    online: AtomicBool,
+    broken: AtomicBool,
+    /// Offset up to which the replica has applied the stream, by its own report.
+    acked: AtomicU64,
+    /// Offset up to which the replica has the stream on disk, by its own report.
+    fsynced: AtomicU64,
+    /// When `acked` last grew, in microseconds of the server's clock; 0 before the first report.
+    heard: AtomicU64,
+    /// Since when its backlog exceeds the soft limit, in microseconds of the server's clock; 0 if it doesn't.
+    over_soft_limit: AtomicU64,
+    /// Counts the bytes written to all replicas.
+    traffic: Arc<Traffic>,
+}
+
+/// The replica's socket is closed, or its link was given up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Gone;
+
+impl Link {
+    /// Makes a link that is not online yet. `pending` is the unsent part of the client's earlier replies.
+    pub fn new(
+        client: &Client,
+        member: Option<ReplId>,
+        socket: Socket,
+        pending: Vec<u8>,
+        traffic: &Arc<Traffic>,
+    ) -> Arc<Link> {
+        Arc::new(Link {
+            client: client.id,
+            worker: client.worker,
+            member,
+            socket,
+            position: OnceLock::new(),
+            has_lines: AtomicBool::new(!pending.is_empty()),
+            lines: Mutex::new(pending),
+            online: AtomicBool::new(false),
+            broken: AtomicBool::new(false),
+            acked: AtomicU64::new(0),
+            fsynced: AtomicU64::new(0),
+            heard: AtomicU64::new(0),
+            over_soft_limit: AtomicU64::new(0),
+            traffic: Arc::clone(traffic),
+        })
+    }
+
+    /// Whether the replica gets the stream.
+    pub fn is_online(&self) -> bool {
+        self.online.load(Ordering::Acquire)
+    }
+
+    /// Whether the socket is closed or the link was given up.
+    pub fn is_broken(&self) -> bool {
+        self.broken.load(Ordering::Relaxed)
+    }
+
+    /// Keeps the log from `from` on for this replica. Returns false if that part is gone.
+    pub fn hold(&self, replog: &ReplicationLog, from: Offset) -> bool {
+        if let Some(position) = self.position.get() {
+            return position.get() == from;
+        }
+        replog.read_from(from).is_some_and(|position| self.position.set(position).is_ok())
+    }
+
+    /// Starts the stream at the position that [`Link::hold`] has set.
+    pub fn go_online(&self, replog: &ReplicationLog) {
+        self.online.store(true, Ordering::Release);
+        self.flush(replog);
+    }
+
+    /// Sends a line before all output that was not written yet. The line includes its ending.
+    pub fn write_line(&self, line: &[u8]) {
+        let mut lines = self.lines.lock();
+        lines.extend_from_slice(line);
+        self.has_lines.store(true, Ordering::Release);
+        self.write_lines(&mut lines);
+    }
+
+    fn write_lines(&self, lines: &mut Vec<u8>) {
+        while !lines.is_empty() && !self.is_broken() {
+            match (&self.socket).write(lines) {
+                Ok(0) => return self.breaks(),
+                Ok(count) => {
+                    lines.drain(..count);
+                    self.count(count);
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(_) => return self.breaks(),
+            }
+        }
+        self.has_lines.store(!lines.is_empty(), Ordering::Release);
+    }
+
+    /// Writes a piece of a snapshot, and waits until the socket has taken it. `stop` is called regularly; if it returns
+    /// true, the wait ends with an error.
+    pub fn write_all(&self, mut bytes: &[u8], stop: &dyn Fn() -> bool) -> Result<(), Gone> {
+        while self.has_lines.load(Ordering::Acquire) && !self.is_broken() {
+            self.write_lines(&mut self.lines.lock());
+            if self.has_lines.load(Ordering::Acquire) {
+                self.wait_writable(stop)?;
+            }
+        }
+        while !bytes.is_empty() {
+            if self.is_broken() {
+                return Err(Gone);
+            }
+            match (&self.socket).write(bytes) {
+                Ok(0) => {
+                    self.breaks();
+                    return Err(Gone);
+                }
+                Ok(count) => {
+                    bytes = &bytes[count..];
+                    self.count(count);
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.wait_writable(stop)?,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(_) => {
+                    self.breaks();
+                    return Err(Gone);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn wait_writable(&self, stop: &dyn Fn() -> bool) -> Result<(), Gone> {
+        if stop() || self.is_broken() {
+            return Err(Gone);
+        }
+        let timeout = Timespec { tv_sec: 0, tv_nsec: Duration::from_millis(100).as_nanos() as i64 };
+        // Ignore the result of poll: the next write shows the socket's state.
+        let _ = rustix::event::poll(&mut [PollFd::new(&self.socket, PollFlags::OUT)], Some(&timeout));
+        Ok(())
+    }
+
+    /// Records the offsets that the replica reports `now`.
+    pub fn acknowledge(&self, applied: Offset, fsynced: Option<Offset>, now: Mono) {
+        let has_grown = self.acked.fetch_max(applied.0, Ordering::AcqRel) < applied.0;
+        if has_grown || self.heard().is_none() {
+            self.heard.store(now.0.max(1), Ordering::Release);
+        }
+        if let Some(fsynced) = fsynced {
+            self.fsynced.fetch_max(fsynced.0, Ordering::AcqRel);
+        }
+    }
+
+    /// Offset up to which the replica has applied the stream.
+    pub fn acked(&self) -> Offset {
+        Offset(self.acked.load(Ordering::Acquire))
+    }
+
+    /// When the replica last acknowledged something new; `None` if it never has.
+    pub fn heard(&self) -> Option<Mono> {
+        Some(self.heard.load(Ordering::Acquire)).filter(|at| *at > 0).map(Mono)
+    }
+
+    /// Offset up to which the replica has the stream on disk.
+    pub fn fsynced(&self) -> Offset {
+        Offset(self.fsynced.load(Ordering::Acquire))
+    }
+
+    /// Bytes of the log that its socket has not taken yet.
+    pub fn backlog(&self, replog: &ReplicationLog) -> u64 {
+        self.position.get().map_or(0, |position| replog.end().0.saturating_sub(position.get().0))
+    }
+
+    /// Writes the log to the socket until that is full.
+    #[inline]
+    pub fn flush(&self, replog: &ReplicationLog) {
+        let behind = self.is_online() && self.position.get().is_some_and(|position| position.get() != replog.end());
+        if (behind || self.has_lines.load(Ordering::Relaxed)) && !self.is_broken() {
+            self.write_stream(replog);
+        }
+    }
+
+    fn write_stream(&self, replog: &ReplicationLog) {
+        let mut lines = self.lines.lock();
+        self.write_lines(&mut lines);
+        let Some(position) = self.position.get() else { return };
+        if !lines.is_empty() || !self.is_online() {
+            return;
+        }
+        let mut written = 0;
+        while written < TURN && !self.is_broken() {
+            let stretch = replog.stretch(position, TURN);
+            if stretch.is_empty() {
+                return;
+            }
+            let mut slices = stretch.io_slices();
+            slices.truncate(64);
+            match self.socket.write_pieces(&slices) {
+                Ok(0) => return self.breaks(),
+                Ok(count) => {
+                    written += count;
+                    self.count(count);
+                    position.set(position.get().advance(count));
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(_) => return self.breaks(),
+            }
+        }
+    }
+
+    fn count(&self, written: usize) {
+        self.traffic.sent.fetch_add(written as u64, Ordering::Relaxed);
+    }
+
+    /// Stops all writes. The thread that owns the client will notice that the socket is closed.
+    fn breaks(&self) {
+        self.broken.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the backlog exceeds the hard limit, or has exceeded the soft limit for too long.
+    pub fn exceeds(&self, replog: &ReplicationLog, limit: &crate::control::server::OutputLimit, now: Mono) -> bool {
+        let behind = usize::try_from(self.backlog(replog)).unwrap_or(usize::MAX);
+        if limit.hard > 0 && behind > limit.hard {
+            return true;
+        }
+        if limit.soft == 0 || behind <= limit.soft {
+            self.over_soft_limit.store(0, Ordering::Relaxed);
+            return false;
+        }
+        match self.over_soft_limit.load(Ordering::Relaxed) {
+            0 => {
+                self.over_soft_limit.store(now.0.max(1), Ordering::Relaxed);
+                false
+            }
+            since => now.since(Mono(since)).as_secs() >= limit.seconds,
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct Replicas {
+    links: ArcSwap<Vec<Arc<Link>>>,
+    /// Number of replicas with a low lag, for `min-replicas-to-write`.
+    good: AtomicUsize,
+    /// Number of replicas that were closed because of `client-output-buffer-limit`.
+    pub overflows: AtomicU64,
+    /// Also counts what we read as a replica.
+    pub traffic: Arc<Traffic>,
+}
+
+impl Replicas {
+    pub fn all(&self) -> Arc<Vec<Arc<Link>>> {
+        self.links.load_full()
+    }
+
+    pub fn get(&self, client: ClientId) -> Option<Arc<Link>> {
+        self.links.load().iter().find(|link| link.client == client).cloned()
+    }
+
+    pub fn add(&self, link: &Arc<Link>) {
+        self.links.rcu(|links| {
+            let mut links = Vec::clone(links);
+            links.push(Arc::clone(link));
+            links
+        });
+    }
+
+    /// Gives up a link: nothing more is written to it, and the log is no longer kept for it.
+    pub fn remove(&self, replog: &ReplicationLog, client: ClientId) {
+        let Some(link) = self.get(client) else { return };
+        link.breaks();
+        self.links.rcu(|links| links.iter().filter(|other| other.client != client).cloned().collect::<Vec<_>>());
+        if let Some(position) = link.position.get() {
+            replog.forget(position);
+        }
+    }
+
+    /// Writes the log to the sockets of all replicas that are online.
+    #[inline]
+    pub fn flush(&self, replog: &ReplicationLog) {
+        let links = self.links.load();
+        for link in links.iter() {
+            link.flush(replog);
+        }
+    }
+
+    /// Continues to write after a replica's socket was full.
+    pub fn writable(&self, client: ClientId, replog: &ReplicationLog) {
+        if let Some(link) = self.get(client) {
+            link.flush(replog);
+        }
+    }
+
+    /// Number of replicas with a low lag (`min-replicas-max-lag`).
+    pub fn good(&self) -> usize {
+        self.good.load(Ordering::Relaxed)
+    }
+
+    pub fn set_good(&self, count: usize) {
+        self.good.store(count, Ordering::Relaxed);
+    }
+
+    /// Number of replicas that have applied the stream up to `goal`.
+    pub fn count_acked(&self, goal: Offset) -> usize {
+        self.links.load().iter().filter(|link| link.is_online() && link.acked() >= goal).count()
+    }
+
+    /// Number of replicas that have the stream up to `goal` on disk.
+    pub fn count_fsynced(&self, goal: Offset) -> usize {
+        self.links.load().iter().filter(|link| link.is_online() && link.fsynced() >= goal).count()
+    }
+}

@@ -1,0 +1,342 @@
+//! Decides when a reply may be sent with `sync-replication`.
+//!
+//! A reply may show writes that only this server has. So it waits until they are *settled*: until all replicas of the
+//! sync set have them. It also waits while the lease of this server has expired, because another server may lead and
+//! have newer data. The machine of the sync set names the replicas and renews the lease (`control/sync_set.rs`). This
+//! file only compares offsets.
+//!
+//! The replicas change only with exclusive access. So each reply is judged by the replicas that counted when it was
+//! sent, and everything that earlier replies have shown is settled.
+//!
+//! A replica's answers wait too: until its primary reports that the shown writes are settled.
+//!
+//! With CLIENT SYNC-REPLICATION, a client chooses otherwise for its own replies. Without the directive, they can wait
+//! until any replica has everything that they show.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
+use quorate_commands::CommandError;
+use quorate_replication::Introduction;
+use quorate_stdx::{Mono, Offset, ReplId};
+use quorate_syncset::{Closed, Rule};
+
+use crate::control::server::Server;
+use crate::data::clients::mail::Mail;
+
+/// After this time, a reply that still waits becomes an error, so that clients learn that the outcome is unknown.
+pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
+/// Requests wait for this time while no write can be accepted. Later ones are refused.
+const REFUSED_AFTER: Duration = Duration::from_secs(1);
+/// A refused replica asks again within this time.
+const ASKS_AGAIN: Duration = Duration::from_secs(5);
+/// The value of `settled` while no replica is needed.
+const ALL: u64 = u64::MAX;
+
+/// See the module's text.
+#[derive(Default)]
+pub struct Settlement {
+    /// `sync-replication`: our id in the sync set.
+    member: Option<ReplId>,
+    /// The id of the shard whose data this server has.
+    shard: Mutex<Option<ReplId>>,
+    /// Everything before this offset of the log is settled.
+    settled: AtomicU64,
+    /// Replies may be sent until then, in microseconds of the server's clock.
+    lease: AtomicU64,
+    /// The replicas whose acknowledgements count; `None` while this server may not lead.
+    replicas: ArcSwapOption<BTreeSet<ReplId>>,
+    /// This server is a primary that may not lead, so writes wait.
+    holds_writes: AtomicBool,
+    /// Why, and since when.
+    closed: Mutex<Option<(Closed, Mono)>>,
+    /// This server is a primary.
+    leads: AtomicBool,
+    /// Number of changes of our role.
+    roles: AtomicU64,
+    /// When a replica of another shard was last refused.
+    refused_at: Mutex<Option<Mono>>,
+    /// Members that need a snapshot. They get it when they have left the sync set.
+    outdated: Mutex<BTreeSet<ReplId>>,
+    /// Network threads that keep replies.
+    waiting: Mutex<Vec<usize>>,
+}
+
+/// Replies that are held back.
+#[derive(Debug, Clone, Copy)]
+pub struct Held {
+    /// The disk must have the replication log up to this mark (`persist::aof`).
+    pub disk: Option<u64>,
+    /// The log must be settled up to here.
+    pub settled: Option<Offset>,
+    /// The length of the output when it was held back. Everything behind it has come later.
+    pub output: usize,
+    /// [`Settlement::roles`] when the replies were made.
+    roles: u64,
+    pub since: Mono,
+}
+
+/// What to do with replies that were held back.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fate {
+    Send,
+    Wait,
+    /// The outcome of the requests is unknown.
+    Unknown,
+}
+
+impl Settlement {
+    /// `member` is our id in the sync set; `None` if `sync-replication` is off. `leads` says whether the server starts
+    /// as a primary.
+    pub fn new(member: Option<ReplId>, leads: bool) -> Settlement {
+        let waits = member.is_some() && leads;
+        let lease = if leads { 0 } else { u64::MAX };
+        let (holds_writes, lease, leads) = (waits.into(), lease.into(), leads.into());
+        Settlement { member, holds_writes, lease, leads, ..Settlement::default() }
+    }
+
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.member.is_some()
+    }
+
+    /// Our id in the sync set, and the id of our shard, for our primary.
+    pub fn identity(&self) -> Option<(ReplId, Option<ReplId>)> {
+        self.member.map(|member| (member, *self.shard.lock()))
+    }
+
+    /// Returns whether the shard is another one than before.
+    pub fn set_shard(&self, shard: Option<ReplId>) -> bool {
+        std::mem::replace(&mut *self.shard.lock(), shard) != shard
+    }
+
+    /// Whether a replica may follow this server now. `needs_all` means that a snapshot would replace its data. They may
+    /// be the last copy of acknowledged writes, unless this server leads and the replica has left the sync set.
+    pub fn admits(&self, server: &Server, replica: &Introduction, needs_all: bool) -> bool {
+        let Some(id) = replica.member.filter(|_| self.is_on()) else { return true };
+        let is_ours = replica.shard.is_none() || replica.shard == *self.shard.lock();
+        let replicas = self.replicas.load();
+        let is_member = replicas.as_deref().is_some_and(|replicas| replicas.contains(&id));
+        let leads = replicas.is_some() && server.mono().0 < self.lease.load(Ordering::Acquire);
+        if !is_ours {
+            *self.refused_at.lock() = Some(server.mono());
+        }
+        if is_ours && is_member && needs_all {
+            self.outdated.lock().insert(id);
+        }
+        is_ours && (!needs_all || (!is_member && (leads || replica.shard.is_none())))
+    }
+
+    /// The members that were refused a snapshot since the last call.
+    pub fn take_outdated(&self) -> BTreeSet<ReplId> {
+        std::mem::take(&mut self.outdated.lock())
+    }
+
+    /// Whether writes wait because this primary may not lead.
+    #[inline]
+    pub fn holds_writes(&self) -> bool {
+        self.is_on() && self.holds_writes.load(Ordering::Relaxed)
+    }
+
+    /// Everything before this offset is settled; `None` if no replica is needed.
+    pub fn settled(&self) -> Option<Offset> {
+        Some(self.settled.load(Ordering::Acquire)).filter(|upto| *upto != ALL).map(Offset)
+    }
+
+    /// Whether replies may be sent that show the log up to `end`.
+    pub fn lets(&self, server: &Server, end: Offset) -> bool {
+        if !self.is_on() {
+            // The primary of a replica has the same data.
+            return !self.leads.load(Ordering::Acquire) || server.replicas.count_acked(end) > 0;
+        }
+        self.settled.load(Ordering::Acquire) >= end.0 && server.mono().0 < self.lease.load(Ordering::Acquire)
+    }
+
+    /// Number of changes of our role so far.
+    pub fn roles(&self) -> u64 {
+        self.roles.load(Ordering::Acquire)
+    }
+
+    /// Whether a connection may get data. `bound` is the value of `roles` when it last got some, or connected. A client
+    /// that asked a primary doesn't expect the old data of a replica. So it must connect again if this server has become
+    /// one.
+    pub fn may_serve(&self, bound: &mut u64, leads: bool) -> bool {
+        if leads {
+            *bound = self.roles();
+        }
+        !self.is_on() || *bound == self.roles()
+    }
+
+    /// The hold for replies made now. `output` is their length, with everything that is sent before them.
+    pub fn hold(&self, now: Mono, disk: Option<u64>, settled: Option<Offset>, output: usize) -> Held {
+        Held { disk, settled, output, roles: self.roles.load(Ordering::Acquire), since: now }
+    }
+
+    /// Decides about replies that were held back.
+    pub fn judge(&self, server: &Server, held: Held) -> Fate {
+        if let Some(end) = held.settled {
+            if held.roles != self.roles.load(Ordering::Acquire) {
+                return Fate::Unknown;
+            }
+            if !self.lets(server, end) {
+                let is_late = server.mono().since(held.since) >= UNKNOWN_AFTER;
+                return if is_late { Fate::Unknown } else { Fate::Wait };
+            }
+        }
+        match held.disk {
+            Some(mark) if !server.aof.has(mark) => Fate::Wait,
+            _ => Fate::Send,
+        }
+    }
+
+    /// Registers a network thread that keeps replies. Afterwards the thread must check them once more.
+    pub fn wait(&self, worker: usize) {
+        let mut waiting = self.waiting.lock();
+        if !waiting.contains(&worker) {
+            waiting.push(worker);
+        }
+    }
+
+    /// Makes the waiting network threads check their replies.
+    fn wake(&self, server: &Server) {
+        for worker in std::mem::take(&mut *self.waiting.lock()) {
+            server.mail(worker, Mail::Durable);
+        }
+    }
+
+    /// A replica has reported how much it has.
+    pub fn on_acked(&self, server: &Server) {
+        if self.is_on() {
+            self.count(server);
+        } else {
+            self.wake(server);
+        }
+    }
+
+    /// Counts the acknowledgements of the replicas. The calling thread is active, so the rule doesn't change meanwhile.
+    fn count(&self, server: &Server) {
+        let replicas = self.replicas.load();
+        let Some(needed) = replicas.as_deref().filter(|needed| !needed.is_empty()) else { return };
+        let links = server.replicas.all();
+        let on_disk = server.aof.holds();
+        let has = |id: &ReplId| {
+            let own = links.iter().filter(|link| link.member == Some(*id) && link.is_online());
+            own.map(|link| if on_disk { link.fsynced() } else { link.acked() }).max().unwrap_or_default()
+        };
+        let upto = needed.iter().map(has).min().unwrap_or_default().0;
+        if self.settled.fetch_max(upto, Ordering::AcqRel) < upto {
+            self.wake(server);
+        }
+    }
+
+    /// Puts a rule in force. The calling thread has exclusive access.
+    pub fn apply(&self, server: &Server, rule: Rule) {
+        let before = self.settled.load(Ordering::Acquire);
+        // While no replica was needed, replies may have shown everything.
+        let shown = if before == ALL { server.replog.end().0 } else { before };
+        let (settled, replicas, closed) = match rule {
+            Rule::Open { replicas, .. } if replicas.is_empty() => (ALL, Some(replicas), None),
+            Rule::Open { replicas, .. } => (shown, Some(replicas), None),
+            Rule::Closed(why) => (shown, None, Some(why)),
+        };
+        self.settled.store(settled, Ordering::Release);
+        self.replicas.store(replicas.map(std::sync::Arc::new));
+        if closed.is_some() {
+            let follows = closed == Some(Closed::Follows);
+            self.lease.store(if follows { u64::MAX } else { 0 }, Ordering::Release);
+        }
+        let holds = closed.is_some_and(|why| why != Closed::Follows);
+        let held = self.holds_writes.swap(holds, Ordering::AcqRel);
+        let mut state = self.closed.lock();
+        let since = state.filter(|(why, _)| *why != Closed::Follows).map_or_else(|| server.mono(), |(_, since)| since);
+        *state = closed.map(|why| (why, since));
+        drop(state);
+        self.count(server);
+        self.wake(server);
+        if held && !holds {
+            server.mail_all(|| Mail::Resume);
+        }
+    }
+
+    /// Lets replies be sent until `until`.
+    pub fn extend(&self, server: &Server, until: Mono) {
+        let before = self.lease.fetch_max(until.0, Ordering::AcqRel);
+        if before <= server.mono().0 {
+            self.wake(server);
+        }
+    }
+
+    /// Our primary reports that everything before `upto` is settled.
+    pub fn follow(&self, server: &Server, upto: Offset) {
+        if self.settled.fetch_max(upto.0, Ordering::AcqRel) < upto.0 {
+            self.wake(server);
+        }
+    }
+
+    /// Our role has changed. The calling thread has exclusive access.
+    pub fn on_role(&self, server: &Server, leads: bool) {
+        if self.leads.swap(leads, Ordering::AcqRel) != leads {
+            self.roles.fetch_add(1, Ordering::AcqRel);
+        }
+        if !self.is_on() {
+            return self.wake(server);
+        }
+        // Until the machine has decided, a new primary answers nothing.
+        self.apply(server, Rule::Closed(if leads { Closed::NoMajority } else { Closed::Follows }));
+    }
+
+    /// The log begins anew with another history. The calling thread has exclusive access.
+    pub fn on_new_log(&self) {
+        if self.settled.load(Ordering::Acquire) != ALL {
+            self.settled.store(0, Ordering::Release);
+        }
+    }
+
+    /// Why this primary may not lead; `None` if it may, or if it is a replica.
+    pub fn closed(&self) -> Option<Closed> {
+        self.closed.lock().map(|(why, _)| why).filter(|why| *why != Closed::Follows)
+    }
+
+    /// The error for a Sentinel's PING. A server that has lost its folder must be replaced if replicas take it for their
+    /// primary. Otherwise it must look healthy, or no Sentinel would tell it which primary to follow.
+    pub fn complaint(&self, server: &Server) -> Option<CommandError> {
+        let is_wanted = || self.refused_at.lock().is_some_and(|at| server.mono().since(at) < ASKS_AGAIN);
+        self.refusal(server).filter(|_| self.closed() != Some(Closed::NeedsReplica) || is_wanted())
+    }
+
+    /// Whether this primary refuses requests because another server has newer data.
+    pub fn lacks_writes(&self, server: &Server) -> bool {
+        self.is_on()
+            && matches!(self.closed(), Some(Closed::Incomplete | Closed::Deposed))
+            && self.refusal(server).is_some()
+    }
+
+    /// The error for requests about data, if this primary has not been able to accept a write for a while.
+    #[cold]
+    pub fn refusal(&self, server: &Server) -> Option<CommandError> {
+        let (why, since) = (*self.closed.lock())?;
+        let is_passing = server.mono().since(since) < REFUSED_AFTER;
+        let text = match why {
+            Closed::Follows => return None,
+            _ if is_passing => return None,
+            Closed::NeedsReplica => {
+                "NOREPLICAS This server has no replica yet, and sync-replication needs one. Start a replica with \
+                 sync-replication yes"
+            }
+            Closed::NoMajority => {
+                "NOREPLICAS This server doesn't reach a majority of the shard's voters. Nothing was done. See SYNCSET INFO"
+            }
+            Closed::Incomplete => {
+                "NOREPLICAS This server may lack acknowledged writes that other members of the sync set have. Nothing was \
+                 done. Promote another member, or accept the loss with SYNCSET FORCE"
+            }
+            Closed::AwaitsPromises | Closed::Deposed => {
+                "NOREPLICAS Another server leads this shard. Nothing was done. Ask that server"
+            }
+        };
+        Some(CommandError::text(text))
+    }
+}

@@ -1,0 +1,357 @@
+//! Applies the replication stream of our primary. A network thread runs it like the requests of a client that passes
+//! every gate and gets no replies.
+//!
+//! Each request is applied and then appended to our replication log, as it came. No other thread gets exclusive access
+//! between the two steps. So the log's end always names the state of the dataset, for a snapshot as well as for our own
+//! replicas. A transaction counts when it is complete.
+//!
+//! A request that can't be applied is neither appended nor acknowledged. It ends the link. The replication machine
+//! decides when to ask the primary for its whole dataset.
+
+mod failure;
+
+use std::io::{ErrorKind, Read, Write as _};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use quorate_commands::{Args, CommandError};
+use quorate_keyspace::Expiry;
+use quorate_replication::wire::Request as ToPrimary;
+use quorate_replication::{Input, replica};
+use quorate_resp::{Limits, Parsed, RequestParser};
+use quorate_stdx::{Now, Offset, Rng};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use crate::control::server::Server;
+use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session, Socket, Upstream};
+use crate::data::clients::sessions::Everyone;
+use crate::data::network::thread::Thread;
+use crate::data::replication::apply_buffer::ApplyBuffer;
+use crate::data::request::call::{Access, Local, Parts, Request};
+use crate::data::request::dispatch::{self, Step};
+use crate::data::request::gates;
+use crate::data::request::table::Command;
+use crate::data::stats::Statistics;
+use crate::os::log;
+
+pub use failure::{Failure, of_reply};
+
+/// How long to apply the rest of the stream before this server becomes primary. Emptying a socket's buffers takes far
+/// less.
+const DRAINS_FOR: Duration = Duration::from_secs(1);
+/// If nothing arrives for this time, the stream is taken to be complete. A manual failover of a cluster needs no such
+/// wait: the old primary has held its writes back, and we have its whole stream.
+const MOMENT: Duration = Duration::from_millis(50);
+/// Bytes to read at once from the rest of the stream.
+const PIECE: usize = 64 << 10;
+/// Bytes of the stream to read before they are applied. More stays at the primary.
+const READ_AHEAD: usize = 64 << 20;
+/// Interval at which the replication machine hears that the stream flows.
+const NEWS: Duration = Duration::from_secs(1);
+
+/// Applies one request of the stream; `raw` is the request as it came, including blank lines. CLIENT PAUSE also pauses
+/// the stream: it is still read, and applied afterwards.
+pub fn request(thread: &mut Thread, client: &Arc<Client>, words: &[&[u8]], raw: &[u8]) -> Step {
+    let (server, mut session) = (&thread.server, thread.presence.session(client));
+    if words.is_empty() {
+        append(server, &mut session, raw, Matter::Aside);
+        return Step::Done;
+    }
+    if !is_of_a_primary(server, raw, &mut session) {
+        return Step::Done;
+    }
+    let args = Args::new(words);
+    match dispatch::resolve(args) {
+        Ok(command) => {
+            let request = Request { command, args, raw: Some(raw), place: None };
+            // A busy script delays the stream as a pause does, but does not block the thread.
+            if gates::holds_stream(server, &thread.local.published, &session, command, args)
+                || dispatch::replicated(thread, client, request) == Step::Postponed
+            {
+                thread.presence.session(client).blocked = Some(Blocked::OnPause);
+                return Step::Postponed;
+            }
+        }
+        Err(error) => on_unresolved(server, &mut session, args, &error, raw),
+    }
+    if is_getack(words)
+        && let Some(upstream) = &thread.presence.session(client).upstream
+    {
+        thread.server.control.submit(&thread.server, Input::Replica(replica::Input::AckWanted { link: upstream.link }));
+    }
+    Step::Done
+}
+
+/// Applies the unread rest of our primary's stream, before this server becomes primary in its place. The clients of
+/// that primary were told of these writes as soon as they were on their way here. Afterwards the link is closed.
+///
+/// It waits for more bytes if `more_may_come`. If the primary's process is dead, its system still sends the rest as
+/// soon as there is room for it here. A living primary would never stop sending, so `DRAINS_FOR` limits the whole.
+pub fn drain(server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, client: &Arc<Client>, more_may_come: bool) {
+    let timeout = if more_may_come { MOMENT } else { Duration::ZERO };
+    let mut session = everyone.session(client);
+    if session.kind != Kind::Primary || session.closing.is_some() {
+        return;
+    }
+    let Some(upstream) = &mut session.upstream else { return };
+    // The owning thread may be in the middle of these bytes. It will find that the link is closed.
+    let mut input = upstream.unapplied.rest().to_vec();
+    upstream.unapplied.advance(input.len());
+    let published = server.published();
+    let limits = Limits::authenticated(published.settings.max_string);
+    let scope = published.scope(server.now().unix, Rng::new(rand::random()));
+    let stats = Arc::clone(&server.workers.get().expect("all threads are known")[client.worker].stats);
+    let mut local = Local::new(published, stats, client.worker);
+    let (mut parser, mut at, mut applied) = (RequestParser::default(), 0, 0);
+    let deadline = Instant::now() + DRAINS_FOR;
+    loop {
+        match parser.parse(&input[at..], &limits) {
+            Parsed::Request(len) => {
+                let raw = &input[at..at + len];
+                let words: Vec<&[u8]> = parser.arguments(raw).collect();
+                let parts = Parts { server, local: &mut local, scope: &scope, now: server.now(), net: None };
+                apply_exclusively(parts, everyone, client, &words, raw);
+                if everyone.session(client).closing.is_some() {
+                    break;
+                }
+                parser.clear();
+                (at, applied) = (at + len, applied + len);
+            }
+            Parsed::Incomplete(_) => {
+                input.drain(..std::mem::take(&mut at));
+                let session = everyone.session(client);
+                if Instant::now() > deadline || !read_more(&session.socket, &mut input, timeout) {
+                    break;
+                }
+            }
+            Parsed::Error(error) => {
+                give_up_unread(server, &mut everyone.session(client), &error);
+                break;
+            }
+        }
+    }
+    if applied > 0 {
+        log::notice(&format!(
+            "Applied {applied} pending bytes from the previous primary, before this server becomes primary"
+        ));
+    }
+    everyone.session(client).closing = Some(Closing::Now);
+}
+
+fn apply_exclusively(
+    parts: Parts<'_>,
+    everyone: &mut Everyone<'_, '_>,
+    client: &Arc<Client>,
+    words: &[&[u8]],
+    raw: &[u8],
+) {
+    let (server, (mut session, exclusive)) = (parts.server, everyone.split(client));
+    if words.is_empty() {
+        return append(server, &mut session, raw, Matter::Aside);
+    }
+    if !is_of_a_primary(server, raw, &mut session) {
+        return;
+    }
+    let args = Args::new(words);
+    match dispatch::resolve(args) {
+        Ok(command) => {
+            let request = Request { command, args, raw: Some(raw), place: None };
+            let step = dispatch::apply(parts, client, session, Access::Exclusive(exclusive), request);
+            debug_assert!(step == Step::Done, "nothing is in the way of who is alone");
+        }
+        Err(error) => on_unresolved(server, &mut session, args, &error, raw),
+    }
+}
+
+/// Reads from the socket, and waits up to `moment` if it is empty. Returns false if nothing more comes.
+fn read_more(socket: &Socket, input: &mut Vec<u8>, moment: Duration) -> bool {
+    for _ in 0..2 {
+        input.reserve(PIECE);
+        match socket.read_behind(input) {
+            Ok(0) => return false,
+            Ok(_) => return true,
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                let mut wanted = [PollFd::new(socket, PollFlags::IN)];
+                let moment = Timespec { tv_sec: 0, tv_nsec: moment.subsec_nanos().into() };
+                if !matches!(poll(&mut wanted, Some(&moment)), Ok(1..)) {
+                    return false;
+                }
+            }
+            Err(_) => return false,
+        }
+    }
+    false
+}
+
+/// Ends the link at a request that can't be applied. Later requests may depend on it, so none of them is applied.
+#[cold]
+pub fn give_up(server: &Arc<Server>, session: &mut Session, failure: Failure) {
+    session.closing = Some(Closing::Now);
+    let Some(upstream) = &mut session.upstream else { return };
+    // The beginning of a transaction was not applied either.
+    (upstream.held, upstream.selects) = (Vec::new(), Vec::new());
+    let (link, Failure { why, partly }) = (upstream.link, failure);
+    server.control.submit(server, Input::Replica(replica::Input::Unapplied { link, why, partly }));
+}
+
+/// Ends the link because the primary has sent bytes that are no request.
+#[cold]
+pub fn give_up_unread(server: &Arc<Server>, session: &mut Session, error: &impl std::fmt::Display) {
+    give_up(server, session, Failure::new("(no request)", error.to_string().as_bytes()));
+}
+
+/// Handles a request that names no command, or has the wrong form for it.
+#[cold]
+fn on_unresolved(server: &Arc<Server>, session: &mut Session, args: Args<'_>, error: &CommandError, raw: &[u8]) {
+    match failure::of_unresolved(args, error) {
+        Some(failure) => give_up(server, session, failure),
+        None => {
+            pass_over(&String::from_utf8_lossy(args.at(0)), &error.wire());
+            append(server, session, raw, Matter::Aside);
+        }
+    }
+}
+
+/// Logs an error that loses no data.
+#[cold]
+pub fn pass_over(command: &str, error: &[u8]) {
+    log::warning(&format!(
+        "Skipped a command from the primary that fails here and changes no data: {}",
+        Failure::new(command, error).why
+    ));
+}
+
+/// The kind of a request in the stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Matter {
+    Data,
+    Select,
+    /// It changes no data; only the followers of the stream need it.
+    Aside,
+}
+
+impl Matter {
+    pub fn of(command: &Command) -> Matter {
+        match command.spec.name {
+            "ping" | "replconf" | "publish" | "spublish" => Matter::Aside,
+            "select" => Matter::Select,
+            _ => Matter::Data,
+        }
+    }
+}
+
+fn is_getack(words: &[&[u8]]) -> bool {
+    words.len() >= 2 && words[0].eq_ignore_ascii_case(b"replconf") && words[1].eq_ignore_ascii_case(b"getack")
+}
+
+/// Whether a request is an array, as every request of a primary is. Any other form ends the link before it has an
+/// effect. These very bytes go into our replication log, and so into the append-only file and to our replicas, which
+/// could not read another form there.
+fn is_of_a_primary(server: &Arc<Server>, raw: &[u8], session: &mut Session) -> bool {
+    let is_array = raw.first() == Some(&b'*');
+    if !is_array && session.closing.is_none() {
+        give_up(server, session, Failure::new("(inline)", b"a primary never sends inline requests"));
+    }
+    is_array && session.closing.is_none()
+}
+
+/// Appends a request that has been applied or queued to the replication log. No other thread may have had exclusive
+/// access since it was applied.
+pub fn append(server: &Server, session: &mut Session, raw: &[u8], matter: Matter) {
+    let db = session.db;
+    let in_transaction = session.transaction.is_some();
+    let Some(upstream) = &mut session.upstream else { return };
+    if in_transaction || !upstream.held.is_empty() {
+        upstream.selects.extend((matter == Matter::Select).then_some(upstream.held.len()));
+        upstream.held.extend_from_slice(raw);
+    }
+    if in_transaction {
+        return;
+    }
+    if upstream.held.is_empty() {
+        match matter {
+            Matter::Data => server.replog.append_raw(raw),
+            Matter::Select => server.replog.append_selecting(raw, &[0]),
+            Matter::Aside => server.replog.append_aside(raw),
+        };
+    } else {
+        server.replog.append_selecting(&upstream.held, &upstream.selects);
+        (upstream.held, upstream.selects) = (Vec::new(), Vec::new());
+    }
+    server.set_stream_db(db);
+}
+
+/// Reads the stream from the socket until it is empty or enough is buffered; `ended` is true if the primary has closed
+/// its side. Only the thread that owns the client may call this. It provides `room`, a buffer to read into.
+pub fn read_ahead(
+    server: &Arc<Server>,
+    session: &mut Session,
+    stats: &Statistics,
+    now: Now,
+    room: &mut [u8],
+    ended: bool,
+) {
+    let Some(upstream) = &mut session.upstream else { return };
+    let mut came = 0;
+    while !upstream.ended && upstream.unapplied.len() < READ_AHEAD {
+        match (&session.socket).read(room) {
+            Ok(count @ 1..) => {
+                upstream.unapplied.push(&room[..count]);
+                came += count;
+                stats.reads.add(1);
+                // A short read means that the socket is empty, and that the next bytes raise a new event. The end of
+                // the connection raises none if it came together with these bytes.
+                if count < room.len() && !ended {
+                    break;
+                }
+            }
+            Err(error) if error.kind() == ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+            Ok(0) | Err(_) => upstream.ended = true,
+        }
+    }
+    if came > 0 {
+        session.bytes_in += came as u64;
+        session.active_at = now.mono;
+        server.replicas.traffic.received.fetch_add(came as u64, Ordering::Relaxed);
+        if now.mono.since(upstream.noted_at) >= NEWS {
+            upstream.noted_at = now.mono;
+            server.control.submit(server, Input::Replica(replica::Input::Heard { link: upstream.link, read: 0 }));
+        }
+    }
+    note_unapplied(server, upstream);
+}
+
+/// Tells our primary how much of its stream we have. Its clients wait for that with `sync-replication`, so it can't wait
+/// for the next regular acknowledgement.
+pub fn acknowledge(server: &Server, session: &mut Session) {
+    let Some(upstream) = &mut session.upstream else { return };
+    let applied = server.replog.end();
+    let fsynced = if server.aof.follows() { server.aof.durable_offset() } else { None };
+    let news = if server.aof.holds() { fsynced.unwrap_or_default() } else { applied };
+    if std::mem::replace(&mut upstream.acked, news) == news {
+        return;
+    }
+    let mut request = Vec::new();
+    ToPrimary::Ack { applied, fsynced }.encode(&mut request);
+    if !matches!((&session.socket).write(&request), Ok(count) if count == request.len()) {
+        // A part of a request must not stand in the stream.
+        session.socket.shut();
+    }
+}
+
+/// Publishes for INFO how many bytes of the stream were read and not applied yet.
+pub fn note_unapplied(server: &Server, upstream: &Upstream) {
+    server.stream_unapplied.store(upstream.unapplied.len() as u64, Ordering::Relaxed);
+}
+
+/// The initial state of a link; `early` is the beginning of the stream, which has been read already.
+pub fn upstream(link: quorate_replication::LinkId, now: quorate_stdx::Mono, early: Vec<u8>) -> Box<Upstream> {
+    let (held, selects, unapplied) = (Vec::new(), Vec::new(), ApplyBuffer::new(early));
+    Box::new(Upstream { link, held, selects, noted_at: now, unapplied, ended: false, acked: Offset(0) })
+}
+
+/// How keys expire for requests of the stream: only the primary decides that.
+pub const EXPIRY: Expiry = Expiry::Ignore;

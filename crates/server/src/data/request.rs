@@ -1,0 +1,12 @@
+//! The path of one request: from its name through the gates to its function.
+
+pub mod blocked;
+pub mod call;
+pub mod dispatch;
+pub mod gates;
+pub mod guard;
+pub mod migrations;
+pub mod nested;
+pub mod route;
+mod shortcut;
+pub mod table;

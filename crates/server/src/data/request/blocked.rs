@@ -1,0 +1,403 @@
+//! Clients that are blocked on keys. They wait in the queues of their keys, and are served in order of arrival by the
+//! thread that makes a key ready.
+//!
+//! That thread runs the blocked request again for its client, under the locks of its own command. The request may need
+//! other slots too. Then it runs right afterwards under its own locks. Another client may have been faster by then, and
+//! the request waits on. A key that is gone or has the wrong type serves only requests that must report this
+//! (`wakes_on_loss`).
+//!
+//! `Waiter::claim` decides once whether a request is served, times out or is unblocked.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use quorate_acl::{Denied, Reason, User};
+use quorate_commands::{Args, Block, CommandError, Flags, Group, Origin, TimeoutReply};
+use quorate_keyspace::{Db, Exclusive, Holder, KeyView, Scope, SlotSet, Ticket};
+use quorate_resp::{Protocol, ReplyWriter};
+use quorate_values::ValueRef;
+
+use crate::control::server::{Role, Server};
+use crate::data::clients::client::{Blocked, Client, ClientId, Session};
+use crate::data::clients::mail::Mail;
+use crate::data::request::call::{Access, End, Job, Local, log_effects, log_notices, run_data};
+use crate::data::request::guard;
+use crate::data::request::route::relay;
+use crate::data::request::table::{Command, Runner};
+use crate::data::stats::slowlog;
+use crate::os::ticks::nanos;
+
+pub struct Waiter {
+    /// Its place in the queues.
+    pub ticket: Ticket,
+    pub client: ClientId,
+    /// Index of the client's network thread.
+    pub worker: usize,
+    db: Db,
+    protocol: Protocol,
+    command: &'static Command,
+    words: Vec<Vec<u8>>,
+    slots: SlotSet,
+    /// The client uses TLS, so that redirections name TLS ports.
+    is_encrypted: bool,
+    /// The reply when the timeout has passed.
+    on_timeout: TimeoutReply,
+    /// It replies with an error when one of its keys is removed or changes its type.
+    wakes_on_loss: bool,
+    over: AtomicBool,
+    /// The client's address and name, for the slow log.
+    whose: (String, Vec<u8>),
+    /// Set if the client tracks the keys that it reads (CLIENT TRACKING).
+    holder: Option<Holder>,
+    /// The user whose rules apply when the request runs again; `None` for connections of the server itself.
+    user: Mutex<Option<Arc<User>>>,
+}
+
+impl Waiter {
+    /// Takes the right to answer. Only the first caller gets true.
+    pub fn claim(&self) -> bool {
+        !self.over.swap(true, Ordering::AcqRel)
+    }
+
+    /// The request in RESP, with the time that is left until its timeout.
+    pub fn request(&self, left: Option<Duration>) -> Vec<u8> {
+        let mut words = self.words.clone();
+        if let Some(left) = left {
+            relay::set_time_left(self.command.spec.name, &mut words, left);
+        }
+        let mut request = Vec::new();
+        quorate_resp::encode_request(&mut request, &words);
+        request
+    }
+
+    /// The reply when the timeout has passed.
+    pub fn vain_reply(&self) -> Vec<u8> {
+        let mut reply = Vec::new();
+        let mut writer = ReplyWriter::new(&mut reply, self.protocol);
+        match self.on_timeout {
+            TimeoutReply::Null => writer.null(),
+            TimeoutReply::NullArray => writer.null_array(),
+        }
+        reply
+    }
+
+    /// Whether to run the request again because of `key`.
+    fn is_served_by(&self, view: &KeyView<'_>, key: &[u8]) -> bool {
+        let value = view.peek(self.db, key).map(|entry| entry.value());
+        self.wakes_on_loss
+            || matches!(
+                (self.command.spec.group, value),
+                (Group::List, Some(ValueRef::List(_)))
+                    | (Group::SortedSet, Some(ValueRef::ZSet(_)))
+                    | (Group::Stream, Some(ValueRef::Stream(_)))
+            )
+    }
+}
+
+/// A request that needs more slots than were locked, and the key that may serve it.
+pub struct Late {
+    ticket: Ticket,
+    key: Box<[u8]>,
+}
+
+#[derive(Default)]
+pub struct Waiters {
+    next: AtomicU64,
+    all: Mutex<HashMap<Ticket, Arc<Waiter>>>,
+    /// Number of requests with `wakes_on_loss`.
+    minding_loss: AtomicUsize,
+}
+
+impl Waiters {
+    pub fn get(&self, ticket: Ticket) -> Option<Arc<Waiter>> {
+        self.all.lock().get(&ticket).cloned()
+    }
+
+    /// Whether the request is being run again or has been answered. Its client's own thread may still take it for a
+    /// waiting one.
+    pub fn is_being_served(&self, ticket: Ticket) -> bool {
+        self.all.lock().get(&ticket).is_none_or(|waiter| waiter.over.load(Ordering::Acquire))
+    }
+
+    pub fn remove(&self, ticket: Ticket) {
+        let removed = self.all.lock().remove(&ticket);
+        if removed.is_some_and(|waiter| waiter.wakes_on_loss) {
+            self.minding_loss.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether any request has `wakes_on_loss`.
+    pub fn anybody_minds_loss(&self) -> bool {
+        self.minding_loss.load(Ordering::Relaxed) > 0
+    }
+
+    /// Number of keys whose loss ends a request (`total_blocking_keys_on_nokey`).
+    pub fn keys_not_to_lose(&self) -> usize {
+        if !self.anybody_minds_loss() {
+            return 0;
+        }
+        let mut keys = BTreeSet::new();
+        for waiter in self.all.lock().values().filter(|waiter| waiter.wakes_on_loss) {
+            let words: Vec<&[u8]> = waiter.words.iter().map(Vec::as_slice).collect();
+            keys.extend(waiter.command.spec.keys_of(Args::new(&words)).map(|key| (waiter.db, key.to_vec())));
+        }
+        keys.len()
+    }
+
+    /// Changes the user whose rules apply when the requests of `client` run again.
+    pub fn set_user(&self, client: ClientId, user: Option<&Arc<User>>) {
+        for waiter in self.all.lock().values().filter(|waiter| waiter.client == client) {
+            *waiter.user.lock() = user.cloned();
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.all.lock().len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Ends the wait of `client` early (CLIENT UNBLOCK): with `error`, a whole reply, or else as if its timeout had
+    /// passed. Returns whether it was blocked on keys.
+    pub fn unblock(&self, server: &Server, client: ClientId, error: Option<&[u8]>) -> bool {
+        loop {
+            let waiter = self.all.lock().values().find(|waiter| waiter.client == client).map(Arc::clone);
+            let Some(waiter) = waiter else { return false };
+            if waiter.claim() {
+                self.remove(waiter.ticket);
+                let reply = error.map_or_else(|| waiter.vain_reply(), <[u8]>::to_vec);
+                server.mail(waiter.worker, Mail::Served { client, ticket: waiter.ticket, reply });
+                return true;
+            }
+            // Another thread is serving the request, or about to find that it can't. That thread needs nothing that
+            // this one holds.
+            std::thread::yield_now();
+        }
+    }
+}
+
+/// Blocks a client on the keys of `block`. The locks under which its command found nothing are still held.
+#[cold]
+pub fn begin(
+    server: &Server,
+    client: &Client,
+    session: &mut Session,
+    command: &'static Command,
+    args: Args<'_>,
+    block: &Block,
+    view: &mut KeyView<'_>,
+) {
+    let ticket = Ticket(server.waiters.next.fetch_add(1, Ordering::Relaxed));
+    let slots = SlotSet::of_keys(command.spec.keys_of(args));
+    let waiter = Arc::new(Waiter {
+        ticket,
+        client: client.id,
+        worker: client.worker,
+        db: session.db,
+        protocol: session.protocol,
+        command,
+        words: block.again.clone().unwrap_or_else(|| args.words().iter().map(|word| word.to_vec()).collect()),
+        slots,
+        is_encrypted: session.socket.is_encrypted(),
+        on_timeout: block.reply,
+        wakes_on_loss: block.wakes_on_loss,
+        over: AtomicBool::new(false),
+        whose: (session.peer.remote(), session.name.clone()),
+        holder: session
+            .tracking
+            .as_ref()
+            .filter(|tracking| tracking.remembers())
+            .map(|_| Holder { client: client.id.0, thread: client.worker }),
+        user: Mutex::new(session.user.clone()),
+    });
+    server.waiters.all.lock().insert(ticket, waiter);
+    if block.wakes_on_loss {
+        server.waiters.minding_loss.fetch_add(1, Ordering::Relaxed);
+    }
+    for key in &block.keys {
+        view.wait(session.db, key, ticket);
+    }
+    session.blocked = Some(Blocked::OnKeys {
+        ticket,
+        until: block.until.map(|at| at.0),
+        slots: SlotSet::of_keys(block.keys.iter().map(|key| &**key)),
+        keys: block.keys.iter().map(|key| (session.db, key.clone())).collect(),
+    });
+}
+
+/// Serves the clients that wait for keys which the current command has made ready. Returns the requests that need other
+/// slots too, for [`serve_later`].
+#[inline]
+pub fn serve(server: &Arc<Server>, local: &mut Local, view: &mut KeyView<'_>) -> Vec<Late> {
+    let ready = view.take_ready();
+    if ready.is_empty() { Vec::new() } else { serve_ready(server, local, view, ready) }
+}
+
+#[cold]
+fn serve_ready(
+    server: &Arc<Server>,
+    local: &mut Local,
+    view: &mut KeyView<'_>,
+    mut ready: smallvec::SmallVec<[(Db, Box<[u8]>); 1]>,
+) -> Vec<Late> {
+    let mut later = Vec::new();
+    // Serving a request may make another key ready (BLMOVE), so repeat this until there is none.
+    while !ready.is_empty() {
+        for (db, key) in std::mem::take(&mut ready) {
+            // Remove the key now if it has expired meanwhile, and not at the next access.
+            view.settle(db, &key);
+            if view.has_notices() {
+                log_notices(server, view, local);
+            }
+            for ticket in view.waiters(db, &key) {
+                // The key is gone, so that the clients behind get nothing. But some may have to report the loss.
+                if view.peek(db, &key).is_none() && !server.waiters.anybody_minds_loss() {
+                    break;
+                }
+                let Some(waiter) = server.waiters.get(ticket) else {
+                    view.forget(&key, ticket);
+                    continue;
+                };
+                if view.covers(&waiter.slots) {
+                    try_serve(server, local, view, &waiter, &key);
+                } else {
+                    later.push(Late { ticket, key: key.clone() });
+                }
+            }
+        }
+        ready = view.take_ready();
+    }
+    later
+}
+
+/// Serves the clients that wait for keys which a transaction, a script or SWAPDB has made ready. Its effects must be in
+/// the replication log already.
+#[cold]
+pub fn serve_noted(server: &Arc<Server>, local: &mut Local, exclusive: &mut Exclusive<'_>, scope: &Scope) {
+    // Time stood still during all of it, however long it took. A blocked client must not get a key that has expired
+    // since.
+    let scope = Scope { now: server.now().unix, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
+    let mut view = exclusive.view(&scope);
+    for (db, key) in std::mem::take(&mut local.ready) {
+        view.signal(db, &key);
+    }
+    let later = serve(server, local, &mut view);
+    debug_assert!(later.is_empty(), "a view of everything covers every waiter's slots");
+    local.effects.clear();
+}
+
+/// Serves requests that need other slots than were locked before.
+#[cold]
+pub fn serve_later(
+    server: &Arc<Server>,
+    local: &mut Local,
+    mut access: Access<'_, '_>,
+    scope: &Scope,
+    later: Vec<Late>,
+) {
+    let mut queue: std::collections::VecDeque<Late> = later.into();
+    while let Some(Late { ticket, key }) = queue.pop_front() {
+        let Some(waiter) = server.waiters.get(ticket) else { continue };
+        let mut view = access.view(waiter.slots.clone(), scope);
+        try_serve(server, local, &mut view, &waiter, &key);
+        queue.extend(serve(server, local, &mut view));
+    }
+}
+
+/// The reply to blocked clients when the server's role changes.
+pub const UNBLOCKED: &[u8] =
+    b"-UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)\r\n";
+
+/// Unblocks all clients, because the role has changed. After a handover, their requests go on at the new primary.
+pub fn release_all(server: &Server) {
+    let relays = matches!(&server.published().role, Role::Replica(replica) if replica.relays_until.is_some());
+    let waiters: Vec<_> = server.waiters.all.lock().values().cloned().collect();
+    for waiter in waiters {
+        if waiter.claim() {
+            let (client, ticket, worker) = (waiter.client, waiter.ticket, waiter.worker);
+            let mail = match relays {
+                true => Mail::Again(waiter),
+                false => Mail::Served { client, ticket, reply: UNBLOCKED.to_vec() },
+            };
+            server.mail(worker, mail);
+        }
+    }
+}
+
+/// Unblocks the clients that wait for keys which another node serves now. `elsewhere` makes the error for a set of
+/// slots; its second argument is true for clients that use TLS.
+pub fn redirect(server: &Server, elsewhere: impl Fn(&SlotSet, bool) -> Option<CommandError>) {
+    let waiters: Vec<_> = server.waiters.all.lock().values().cloned().collect();
+    for waiter in waiters {
+        let Some(error) = elsewhere(&waiter.slots, waiter.is_encrypted) else { continue };
+        if waiter.claim() {
+            let mut reply = Vec::new();
+            ReplyWriter::new(&mut reply, waiter.protocol).error(&error.wire());
+            let (client, ticket) = (waiter.client, waiter.ticket);
+            server.mail(waiter.worker, Mail::Served { client, ticket, reply });
+        }
+    }
+}
+
+/// Refuses a blocked request, because its user may no longer run it.
+#[cold]
+fn turn_away(server: &Server, local: &Local, waiter: &Waiter, user: &Arc<User>, denied: Denied) {
+    let (reason, object) = match denied {
+        Denied::Command => (Reason::Command, waiter.command.full_name.as_bytes()),
+        Denied::Key(index) => (Reason::Key, &*waiter.words[index]),
+        Denied::Channel(index) => (Reason::Channel, &*waiter.words[index]),
+    };
+    // The client's own thread adds the entry to ACL LOG, because it knows the client.
+    let (client, object, of) = (waiter.client, object.into(), Arc::clone(user));
+    server.mail(waiter.worker, Mail::Denied { client, reason, object, user: of });
+    let sentence = guard::sentence(denied, user.name(), &waiter.command.full_name, None);
+    let (text, mut reply) = ([b"NOPERM ", &*sentence].concat(), Vec::new());
+    local.stats.error(&text);
+    ReplyWriter::new(&mut reply, waiter.protocol).error(&text);
+    server.waiters.remove(waiter.ticket);
+    server.mail(waiter.worker, Mail::Served { client: waiter.client, ticket: waiter.ticket, reply });
+}
+
+/// Runs a blocked request again because of `key`. If that serves it, sends the reply to its client.
+fn try_serve(server: &Arc<Server>, local: &mut Local, view: &mut KeyView<'_>, waiter: &Arc<Waiter>, key: &[u8]) {
+    let Runner::Data(run) = waiter.command.runner else { unreachable!("only data commands wait for keys") };
+    if !waiter.is_served_by(view, key) || !waiter.claim() {
+        return;
+    }
+    let words: Vec<&[u8]> = waiter.words.iter().map(Vec::as_slice).collect();
+    let args = Args::new(&words);
+    let user = waiter.user.lock().clone();
+    if let Some(user) = user
+        && let Err(denied) = guard::check(&user, waiter.command, args)
+    {
+        return turn_away(server, local, waiter, &user, denied);
+    }
+    let job =
+        Job { spec: waiter.command.spec, run, args, db: waiter.db, protocol: waiter.protocol, origin: Origin::Client };
+    let (mut reply, began) = (Vec::new(), Instant::now());
+    // The changes of this request are not those of the client whose command made the key ready.
+    let acting = view.scope().acting.replace(0);
+    let end = run_data(view, local, &job, &mut reply);
+    view.scope().acting.set(acting);
+    if let Some(holder) = waiter.holder.filter(|_| waiter.command.spec.flags.has(Flags::READONLY)) {
+        waiter.command.spec.keys_of(args).for_each(|key| view.remember(key, holder));
+    }
+    // Even a request that waits on may have changed something (a consumer of a group).
+    log_effects(server, view, local, waiter.db, args, None);
+    if let End::Blocks(_) = end {
+        // It could not be served now, and keeps its place in the queue.
+        waiter.over.store(false, Ordering::Release);
+        return;
+    }
+    slowlog::note_served(server, local, (waiter.command, args), nanos(began.elapsed()), &waiter.whose);
+    if let End::Failed = end {
+        local.stats.failed_at_last(waiter.command);
+    }
+    server.waiters.remove(waiter.ticket);
+    server.mail(waiter.worker, Mail::Served { client: waiter.client, ticket: waiter.ticket, reply });
+}

@@ -1,0 +1,728 @@
+//! Runs one command: locks its keys' slots, appends its effects to the replication log before it unlocks them, and
+//! writes the reply to a buffer.
+//!
+//! All commands run through this file: those of requests, transactions, scripts, blocked clients and the replication
+//! stream.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use quorate_commands::{
+    Args, Block, Class, CommandError, Effects, Event, Events, Exec, Flags, Origin, Outcome, Outlet, Spec,
+};
+use quorate_keyspace::{Db, Exclusive, Expired, Flushed, KeyView, Locker, Notice, Place, Scope, SlotSet};
+use quorate_resp::{Protocol, ReplyWriter};
+use quorate_stdx::{Now, Offset};
+
+use crate::control::server::{Published, Server};
+use crate::data::clients::client::{Client, Session};
+use crate::data::clients::sessions::{Everyone, SessionMut};
+use crate::data::memory::own_expiries;
+use crate::data::memory::{Memory, Meter};
+use crate::data::network::net::Net;
+use crate::data::push::monitors;
+use crate::data::push::tracking;
+use crate::data::request::blocked;
+use crate::data::request::route;
+use crate::data::request::shortcut::Shortcut;
+use crate::data::request::table::{Command, DataRun, Runner};
+use crate::data::scripts::Interpreter;
+use crate::data::stats::slot_load::{self, Load};
+use crate::data::stats::slowlog;
+use crate::data::stats::{Statistics, Verdict};
+use crate::os::log;
+use crate::os::ticks::{Tick, Ticker};
+
+/// State that a thread keeps from one command to the next.
+pub struct Local {
+    /// Effects of the current command.
+    pub effects: Effects,
+    /// Effects of the current transaction or script as a whole.
+    pub total: Effects,
+    /// Keyspace events of the current command.
+    pub events: Events,
+    /// Keys that may serve blocked clients, once the current command is in the replication log.
+    pub ready: Vec<(Db, Box<[u8]>)>,
+    /// Contents of flushed databases. The thread frees them when it no longer has exclusive access.
+    pub flushed: Vec<Flushed>,
+    /// The published state (settings, role, users ...), as this thread last saw it.
+    pub published: Arc<Published>,
+    pub ticker: Ticker,
+    /// End of the last command, if the next one follows at once: it is then also that one's start.
+    pub ended: Option<Tick>,
+    pub meter: Meter,
+    pub stats: Arc<Statistics>,
+    /// The thread's index among the network threads.
+    pub worker: usize,
+    /// Offset in the replication log behind this thread's last append.
+    pub appended: Offset,
+    /// Runs scripts; made for the first one.
+    pub interpreter: Option<Box<Interpreter>>,
+    /// Reply of the current script.
+    pub script_reply: Vec<u8>,
+    /// How to continue after a command of the server, besides sending its reply.
+    pub after: After,
+    /// A script was busy when the thread last checked.
+    pub saw_busy: bool,
+    /// Memory was over `maxmemory` before the current request, and there was nothing to evict.
+    pub no_room: bool,
+}
+
+/// The next step after a command of the server has returned without an error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum After {
+    #[default]
+    Nothing,
+    /// Count it as failed. Its error has been counted already.
+    Failed,
+    /// Run it again, because it has done nothing. Either it needs exclusive access, or it came from our primary and
+    /// must wait for a busy script.
+    Again,
+}
+
+impl Local {
+    /// Replaces the thread's copy of the published state.
+    pub fn adopt(&mut self, published: Arc<Published>) {
+        if self.published.memory.max == 0 {
+            self.meter.restart();
+        }
+        self.events.mask = published.notify;
+        self.published = published;
+    }
+}
+
+/// The part of the data that a command may use.
+pub enum Access<'a, 'b> {
+    /// The thread is active, and holds no slot yet.
+    Active(&'a mut Locker),
+    /// The thread has exclusive access to all data.
+    Exclusive(&'a mut Exclusive<'b>),
+    /// None: a running script holds the data, or keeps this thread waiting. The command needs no data.
+    Withheld,
+}
+
+impl Local {
+    pub fn new(published: Arc<Published>, stats: Arc<Statistics>, worker: usize) -> Local {
+        let mut events = Events::default();
+        events.mask = published.notify;
+        Local {
+            effects: Effects::default(),
+            total: Effects::default(),
+            events,
+            ready: Vec::new(),
+            flushed: Vec::new(),
+            ticker: Ticker::new(),
+            ended: None,
+            meter: Meter::new(),
+            published,
+            stats,
+            worker,
+            interpreter: None,
+            script_reply: Vec::new(),
+            after: After::Nothing,
+            saw_busy: false,
+            no_room: false,
+            appended: Offset(0),
+        }
+    }
+}
+
+impl Local {
+    /// Reports freed memory. Call it before the count of unsent messages falls: otherwise another thread takes the free
+    /// memory for memory in use, and evicts keys.
+    #[cold]
+    pub fn tell_freed(&mut self, memory: &Memory) {
+        if self.published.memory.max > 0 {
+            self.meter.tell(memory);
+        }
+    }
+
+    /// Counts a command that has run, with its duration in nanoseconds.
+    #[inline]
+    pub fn called(&self, command: &Command, nanos: u64, verdict: Verdict) {
+        self.stats.called(command, nanos, verdict);
+        if self.published.track_latency {
+            self.stats.of(command).durations.record(nanos);
+        }
+    }
+}
+
+impl<'b> Access<'_, 'b> {
+    /// The same access, borrowed for a shorter time.
+    pub fn reborrow(&mut self) -> Access<'_, 'b> {
+        match self {
+            Access::Active(member) => Access::Active(member),
+            Access::Exclusive(exclusive) => Access::Exclusive(exclusive),
+            Access::Withheld => Access::Withheld,
+        }
+    }
+
+    /// Locks these slots and returns a view of them. With exclusive access it is a view of everything.
+    #[inline]
+    pub fn view<'v>(&'v mut self, slots: SlotSet, scope: &'v Scope) -> KeyView<'v> {
+        match self {
+            Access::Active(member) => member.view(slots, scope),
+            Access::Exclusive(exclusive) => exclusive.view(scope),
+            Access::Withheld => unreachable!("a script runs commands on data itself"),
+        }
+    }
+
+    /// As [`Access::view`], but returns `None` if it has to wait for a slot and `gives_up` returns true.
+    #[inline]
+    pub fn view_unless<'v>(
+        &'v mut self,
+        slots: SlotSet,
+        scope: &'v Scope,
+        gives_up: impl Fn() -> bool,
+    ) -> Option<KeyView<'v>> {
+        match self {
+            Access::Active(member) => member.view_unless(slots, scope, gives_up),
+            other => Some(other.view(slots, scope)),
+        }
+    }
+
+    /// The proof of exclusive access.
+    ///
+    /// # Panics
+    /// If the command's specification lacks `Flags::EXCLUSIVE`.
+    pub fn exclusive(&mut self) -> &mut Exclusive<'b> {
+        match self {
+            Access::Exclusive(exclusive) => exclusive,
+            Access::Active(_) | Access::Withheld => panic!("the command's specification lacks Flags::EXCLUSIVE"),
+        }
+    }
+}
+
+/// The parts of a thread that a command uses, besides sessions and keys.
+pub struct Parts<'a> {
+    pub server: &'a Arc<Server>,
+    pub local: &'a mut Local,
+    /// The time and the rules of expiry for the current batch of commands.
+    pub scope: &'a Scope,
+    pub now: Now,
+    /// The thread's sockets, while it runs a request from one of them.
+    pub net: Option<&'a mut Net>,
+}
+
+/// A request with its command.
+#[derive(Clone, Copy)]
+pub struct Request<'r> {
+    pub command: &'static Command,
+    pub args: Args<'r>,
+    /// The request as it came; `None` if the replication log needs it in another form.
+    pub raw: Option<&'r [u8]>,
+    /// The place of the first argument, if that is known and a key of the selected database.
+    pub place: Option<Place>,
+}
+
+/// The context of a command of the server.
+pub struct Cx<'a, 'b> {
+    pub server: &'a Arc<Server>,
+    pub client: &'a Arc<Client>,
+    pub session: SessionMut<'a>,
+    pub access: Access<'a, 'b>,
+    /// The time and the rules of expiry for the current batch of commands.
+    pub scope: &'a Scope,
+    pub local: &'a mut Local,
+    /// The thread's sockets, while it runs a request from one of them.
+    pub net: Option<&'a mut Net>,
+    /// The buffer for replies.
+    pub out: &'a mut Vec<u8>,
+    pub now: Now,
+    /// The source of the command: a client, a script or the replication stream.
+    pub origin: Origin,
+    pub command: &'static Command,
+}
+
+impl<'b> Cx<'_, 'b> {
+    #[inline]
+    pub fn reply(&mut self) -> ReplyWriter<'_> {
+        ReplyWriter::new(self.out, self.session.protocol)
+    }
+
+    /// All sessions, during exclusive access.
+    ///
+    /// # Panics
+    /// If the command's specification lacks `Flags::EXCLUSIVE`.
+    pub fn everyone(&mut self) -> Everyone<'_, 'b> {
+        self.session.everyone(self.access.exclusive())
+    }
+
+    /// Runs `work` with the output back in the session, for commands that measure a client's memory.
+    pub fn with_output_in_place<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
+        std::mem::swap(self.out, &mut self.session.out);
+        let result = work(self);
+        std::mem::swap(self.out, &mut self.session.out);
+        result
+    }
+
+    /// A view of the slots of `keys`, or of everything with exclusive access.
+    pub fn view<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> KeyView<'_> {
+        self.access.view(SlotSet::of_keys(keys), self.scope)
+    }
+}
+
+/// A data command with everything it needs besides its view.
+pub struct Job<'j> {
+    pub spec: &'static Spec,
+    pub run: fn(&mut Exec<'_, '_>, Args<'_>) -> Outcome,
+    pub args: Args<'j>,
+    pub db: Db,
+    pub protocol: Protocol,
+    pub origin: Origin,
+}
+
+/// The outcome of a data command.
+pub enum End {
+    /// The reply is in the buffer.
+    Replied,
+    /// The error is in the buffer.
+    Failed,
+    /// The client has to wait; nothing is in the buffer.
+    Blocks(Block),
+}
+
+/// Runs a data command on a view that covers its keys. Afterwards `local.effects` has its effects.
+#[inline(always)]
+pub fn run_data(view: &mut KeyView<'_>, local: &mut Local, job: &Job<'_>, out: &mut Vec<u8>) -> End {
+    run_with_outlet(view, local, job, out, None)
+}
+
+/// As [`run_data`]. The command may send the beginning of its reply through `outlet`.
+#[inline(always)]
+fn run_with_outlet(
+    view: &mut KeyView<'_>,
+    local: &mut Local,
+    job: &Job<'_>,
+    out: &mut Vec<u8>,
+    outlet: Option<&dyn Outlet>,
+) -> End {
+    let start = out.len();
+    local.effects.clear();
+    local.events.begin();
+    let mut exec = Exec {
+        now: view.scope().now,
+        db: job.db,
+        keys: view,
+        reply: ReplyWriter::new(out, job.protocol),
+        outlet,
+        effects: &mut local.effects,
+        events: &mut local.events,
+        settings: &local.published.settings,
+        origin: job.origin,
+        block: None,
+    };
+    let outcome = (job.run)(&mut exec, job.args);
+    let block = exec.block.take();
+    match (outcome, block) {
+        (Ok(()), None) => End::Replied,
+        (Ok(()), Some(block)) => End::Blocks(block),
+        (Err(error), _) => {
+            write_error(out, start, &error, &local.stats);
+            End::Failed
+        }
+    }
+}
+
+/// Replaces everything that a command has written since `start` with an error.
+#[cold]
+pub fn write_error(out: &mut Vec<u8>, start: usize, error: &CommandError, stats: &Statistics) {
+    out.truncate(start);
+    let text = error.wire();
+    stats.error(&text);
+    if let Some(note) = error.note() {
+        log::warning(&note);
+    }
+    ReplyWriter::new(out, Protocol::Resp2).error(&text);
+}
+
+/// Appends a command's effects to the replication log while its slots are still locked. `raw` is the request as it
+/// came; `None` if it has to be encoded again.
+#[inline]
+pub fn log_effects(
+    server: &Server,
+    view: &mut KeyView<'_>,
+    local: &mut Local,
+    db: Db,
+    args: Args<'_>,
+    raw: Option<&[u8]>,
+) {
+    if view.has_notices() {
+        log_notices(server, view, local);
+    }
+    let dirty = local.effects.dirty();
+    if dirty > 0 {
+        local.stats.dirty.add(dirty as i64);
+    }
+    if !server.replog.is_on() {
+        return;
+    }
+    if local.effects.is_verbatim() {
+        match raw {
+            Some(raw) => local.appended = server.replog.append(db, raw),
+            None => {
+                let mut wire = Vec::new();
+                quorate_resp::encode_request(&mut wire, args.words());
+                local.appended = server.replog.append(db, &wire);
+            }
+        }
+    } else if local.effects.recorded().len() > 0 {
+        local.appended = server.replog.append_all(local.effects.recorded());
+    } else if local.effects.is_told() {
+        tell(server, local, args, raw);
+    }
+}
+
+/// Appends a command that changes no data to the replication log.
+#[cold]
+fn tell(server: &Server, local: &mut Local, args: Args<'_>, raw: Option<&[u8]>) {
+    local.appended = match raw {
+        Some(raw) => server.replog.append_aside(raw),
+        None => {
+            let mut wire = Vec::new();
+            quorate_resp::encode_request(&mut wire, args.words());
+            server.replog.append_aside(&wire)
+        }
+    };
+}
+
+/// Propagates the removal of expired keys, and reports their events and those of new keys.
+#[cold]
+pub fn log_notices(server: &Server, view: &mut KeyView<'_>, local: &mut Local) {
+    let name: &[u8] = if local.published.lazy.expire { b"UNLINK" } else { b"DEL" };
+    for gone in tell_notices(view, local) {
+        if server.replog.is_on() {
+            let mut wire = Vec::new();
+            quorate_resp::encode_request(&mut wire, &gone.words(name));
+            server.replog.append(gone.db, &wire);
+        }
+    }
+}
+
+/// An expired key, or expired fields of a hash.
+struct Gone {
+    db: Db,
+    key: Box<[u8]>,
+    /// Empty if the whole key is gone.
+    fields: Vec<Box<[u8]>>,
+}
+
+impl Gone {
+    /// The request that removes the same at replicas. `name` is the command that removes a whole key.
+    fn words<'g>(&'g self, name: &'g [u8]) -> Vec<&'g [u8]> {
+        let name = if self.fields.is_empty() { name } else { b"HDEL" };
+        [name, &self.key].into_iter().chain(self.fields.iter().map(|field| &**field)).collect()
+    }
+}
+
+/// Puts the events of expired and new keys before those of the command that ran. Returns the expired keys and fields.
+#[cold]
+fn tell_notices(view: &mut KeyView<'_>, local: &mut Local) -> Vec<Gone> {
+    let (mut told, mut gone) = (Vec::new(), Vec::new());
+    for notice in view.take_notices() {
+        match notice {
+            Notice::Expired(expired) => {
+                told.push((Class::EXPIRED, "expired", expired.db, expired.key.clone()));
+                gone.push(Gone { db: expired.db, key: expired.key, fields: Vec::new() });
+            }
+            Notice::Fields { db, key, fields, emptied } => {
+                told.push((Class::HASH, "hexpired", db, key.clone()));
+                if emptied {
+                    told.push((Class::GENERIC, "del", db, key.clone()));
+                }
+                gone.push(Gone { db, key, fields });
+            }
+            Notice::New { db, key } => told.push((Class::NEW, "new", db, key)),
+        }
+    }
+    local.events.note_before(told.into_iter().map(|(class, name, db, key)| Event { class, name, db, key }));
+    gone
+}
+
+/// Adds the effects of a command to those of its transaction or script. The caller counts its changes.
+pub fn gather_effects(view: &mut KeyView<'_>, local: &mut Local, db: Db, args: Args<'_>) {
+    gather_notices(view, local);
+    gather(local, db, args);
+}
+
+/// Adds the removal of expired keys to the effects of the transaction or script. Also reports their events and those of
+/// new keys.
+pub fn gather_notices(view: &mut KeyView<'_>, local: &mut Local) {
+    if !view.has_notices() {
+        return;
+    }
+    for gone in tell_notices(view, local) {
+        local.total.record(gone.db, &gone.words(b"DEL"));
+    }
+}
+
+/// As [`gather_effects`], for a command that used no keys.
+pub fn gather(local: &mut Local, db: Db, args: Args<'_>) {
+    if local.effects.is_verbatim() || local.effects.is_told() {
+        local.total.record(db, args.words());
+    } else {
+        for (db, wire) in local.effects.recorded() {
+            local.total.record_wire(db, wire);
+        }
+    }
+}
+
+/// Appends the effects of a transaction or script to the replication log, as a whole.
+pub fn log_total(server: &Server, local: &mut Local) {
+    if server.replog.is_on() && local.total.recorded().len() > 0 {
+        local.appended = server.replog.append_all(local.total.recorded());
+    }
+    local.total.clear();
+}
+
+/// The state when a command began.
+struct Began {
+    started: Tick,
+    appended: Offset,
+}
+
+/// Updates the statistics, MONITOR, the slow log and keyspace events after a command. Returns its duration in
+/// nanoseconds.
+#[inline]
+fn account(
+    server: &Arc<Server>,
+    session: &mut Session,
+    local: &mut Local,
+    (command, args, origin): (&'static Command, Args<'_>, Origin),
+    began: Began,
+    verdict: Verdict,
+) -> u64 {
+    let ended = local.ticker.now();
+    local.ended = Some(ended);
+    let nanos = local.ticker.between(began.started, ended);
+    local.called(command, nanos, verdict);
+    if local.appended != began.appended {
+        session.written = local.appended;
+    }
+    monitors::show(server, session, command, args, origin);
+    slowlog::note(server, session, local, command, args, nanos);
+    if !local.events.is_empty() {
+        crate::data::push::pubsub::publish_events(server, &mut local.events);
+    }
+    nanos
+}
+
+/// Runs a plain command of a client with the same result as [`Cx::call_at`]; `worker/plain.rs` says which checks have
+/// passed. Returns false, with nothing done, if a busy script holds the slot.
+#[inline(always)]
+pub fn call_plain(
+    parts: Parts<'_>,
+    session: &mut Session,
+    locker: &mut Locker,
+    run: DataRun,
+    (request, place): (Request<'_>, Place),
+) -> bool {
+    let Parts { server, local, scope, .. } = parts;
+    let Request { command, args, raw, .. } = request;
+    let started = local.ended.take().unwrap_or_else(|| local.ticker.now());
+    let began = Began { started, appended: local.appended };
+    let Some(mut view) = locker.view_of(place.slot, scope, || server.scripts.is_busy()) else { return false };
+    view.set_known_hash(args.at(1), place);
+    let (spec, db, protocol, origin) = (command.spec, session.db, session.protocol, Origin::Client);
+    // A new log reader gets this change from its snapshot, which needs this slot's lock first.
+    local.effects.set_heard(server.replog.is_on());
+    let Session { socket, waits, out, .. } = session;
+    let shortcut = Shortcut { server, socket, waits, written: Cell::new(0) };
+    let outlet = out.is_empty().then_some::<&dyn Outlet>(&shortcut);
+    let end = run_with_outlet(&mut view, local, &Job { spec, run, args, db, protocol, origin }, out, outlet);
+    if let written @ 1.. = shortcut.written.get() {
+        session.bytes_out += written as u64;
+        local.stats.bytes_out.add(written as i64);
+        local.stats.writes.add(1);
+    }
+    local.effects.set_heard(true);
+    let is_ordinary = view.is_ordinary();
+    if !is_ordinary || !local.effects.is_none() {
+        log_effects(server, &mut view, local, db, args, raw);
+    }
+    session.shows_data = true;
+    if is_ordinary {
+        view.end();
+    } else {
+        let later = blocked::serve(server, local, &mut view);
+        view.end();
+        if !later.is_empty() {
+            blocked::serve_later(server, local, Access::Active(locker), scope, later);
+        }
+    }
+    let verdict = if matches!(end, End::Failed) { Verdict::Failed } else { Verdict::Done };
+    account(server, session, local, (command, args, origin), began, verdict);
+    true
+}
+
+impl Cx<'_, '_> {
+    /// Runs one data command of a client, or blocks the client.
+    #[inline]
+    pub fn call_data(
+        &mut self,
+        run: fn(&mut Exec<'_, '_>, Args<'_>) -> Outcome,
+        args: Args<'_>,
+        raw: Option<&[u8]>,
+        place: Option<Place>,
+    ) -> End {
+        let spec = self.command.spec;
+        let db = self.session.db;
+        // `place` was computed for the first argument, in the database that was selected at that time.
+        let place = place.filter(|place| self.command.has_one_key_first && place.db == db);
+        let slots = match place {
+            Some(place) => SlotSet::One(place.slot),
+            None if spec.flags.any(Flags::EXCLUSIVE.and(Flags::WALKS)) => SlotSet::None,
+            None => SlotSet::of_keys(spec.keys_of(args)),
+        };
+        let job = Job { spec, run, args, db, protocol: self.session.protocol, origin: self.origin };
+        let waits = !matches!(self.origin, Origin::Client | Origin::Replication);
+        let Some(mut view) = self.access.view_unless(slots, self.scope, || !waits && self.server.scripts.is_busy())
+        else {
+            return self.answer_busy();
+        };
+        if !self.local.published.all_clear
+            && let Some(error) =
+                redirect::absent_here(self.local, &view, self.origin, self.command, &self.session, args)
+        {
+            write_error(self.out, self.out.len(), &error, &self.local.stats);
+            return End::Failed;
+        }
+        if let Some(place) = place {
+            view.set_known_hash(args.at(1), place);
+        }
+        let end = run_data(&mut view, self.local, &job, self.out);
+        if self.session.tracking.is_some() {
+            tracking::remember(&mut view, self.client, &self.session, self.command, args);
+        }
+        log_effects(self.server, &mut view, self.local, db, args, raw);
+        if !self.local.published.all_clear && self.local.effects.dirty() > 0 {
+            own_expiries::note(self.server, self.local, &view, self.origin, db, spec.keys_of(args));
+        }
+        if let End::Blocks(block) = &end {
+            blocked::begin(self.server, self.client, &mut self.session, self.command, args, block, &mut view);
+        }
+        let later = blocked::serve(self.server, self.local, &mut view);
+        let overdue = if spec.keys.is_empty() { view.take_overdue() } else { Vec::new() };
+        drop(view);
+        for expired in overdue {
+            self.settle(&expired);
+        }
+        if !later.is_empty() {
+            blocked::serve_later(self.server, self.local, self.access.reborrow(), self.scope, later);
+        }
+        end
+    }
+
+    /// Removes an expired key that a scan has met, if it is still there.
+    #[cold]
+    fn settle(&mut self, expired: &Expired) {
+        let slots = SlotSet::of_keys(std::iter::once(&*expired.key));
+        let Some(mut view) = self.access.view_unless(slots, self.scope, || self.server.scripts.is_busy()) else {
+            return;
+        };
+        view.settle(expired.db, &expired.key);
+        if view.has_notices() {
+            log_notices(self.server, &mut view, self.local);
+        }
+    }
+
+    /// Answers a command whose slot is held by a busy script.
+    #[cold]
+    fn answer_busy(&mut self) -> End {
+        if self.origin == Origin::Replication {
+            self.local.after = After::Again;
+            return End::Failed;
+        }
+        let start = self.out.len();
+        write_error(self.out, start, &self.server.scripts.busy_error(), &self.local.stats);
+        End::Failed
+    }
+
+    /// Runs the command, of whatever kind, and updates the statistics.
+    pub fn call(&mut self, args: Args<'_>, raw: Option<&[u8]>) {
+        self.call_at(args, raw, None);
+    }
+
+    /// As [`Cx::call`]. `place` is the place of the first argument, if it is known already.
+    #[inline]
+    pub fn call_at(&mut self, args: Args<'_>, raw: Option<&[u8]>, place: Option<Place>) {
+        // If two requests came together, the end of the first is the start of the second.
+        let ticker = self.local.ticker;
+        let started = self.local.ended.take().unwrap_or_else(|| ticker.now());
+        let appended = self.local.appended;
+        let start = self.out.len();
+        self.session.shows_data |= self.command.shows_data;
+        let verdict = match self.command.runner {
+            Runner::Data(run) => match self.call_data(run, args, raw, place) {
+                End::Failed if self.local.after == After::Again => Verdict::Again,
+                End::Failed => Verdict::Failed,
+                End::Replied | End::Blocks(_) => Verdict::Done,
+            },
+            Runner::Server(run) => self.call_server(run, args, raw),
+            Runner::Container => unreachable!("a container is resolved to its subcommand before it is called"),
+        };
+        if verdict == Verdict::Again {
+            return;
+        }
+        let (began, called) = (Began { started, appended }, (self.command, args, self.origin));
+        let nanos = account(self.server, &mut self.session, self.local, called, began, verdict);
+        if let Some(load) = &self.local.published.slot_load {
+            let bytes_in = raw.map_or_else(|| slot_load::request_bytes(args), <[u8]>::len) as u64;
+            let bytes_out = self.out.len().saturating_sub(start) as u64;
+            load.note(self.command.spec, args, Load { nanos, bytes_in, bytes_out });
+        }
+    }
+
+    /// Records that a tracking client is about to read these keys. The command of the server locks them itself.
+    #[cold]
+    fn remember_before(&mut self, args: Args<'_>) {
+        if self.command.spec.keys.is_empty() {
+            return;
+        }
+        let slots = SlotSet::of_keys(self.command.spec.keys_of(args));
+        let mut view = self.access.view(slots, self.scope);
+        tracking::remember(&mut view, self.client, &self.session, self.command, args);
+    }
+
+    fn call_server(
+        &mut self,
+        run: crate::data::request::table::ServerRun,
+        args: Args<'_>,
+        raw: Option<&[u8]>,
+    ) -> Verdict {
+        let start = self.out.len();
+        self.local.effects.clear();
+        let db = self.session.db;
+        if self.session.tracking.is_some() && self.origin == Origin::Client {
+            self.remember_before(args);
+        }
+        let outcome = run(self, args);
+        let verdict = match outcome {
+            Ok(()) => match std::mem::take(&mut self.local.after) {
+                After::Nothing => Verdict::Done,
+                After::Failed => Verdict::Failed,
+                After::Again => {
+                    self.local.after = After::Again;
+                    return Verdict::Again;
+                }
+            },
+            Err(error) => {
+                write_error(self.out, start, &error, &self.local.stats);
+                Verdict::Failed
+            }
+        };
+        if matches!(self.access, Access::Exclusive(_)) {
+            // The statistics must follow the settings that the command has just published.
+            self.local.adopt(self.server.published());
+        }
+        if self.origin == Origin::Client {
+            let mut view = self.access.view(SlotSet::None, self.scope);
+            log_effects(self.server, &mut view, self.local, db, args, raw);
+            drop(view);
+            if !self.local.ready.is_empty() {
+                blocked::serve_noted(self.server, self.local, self.access.exclusive(), self.scope);
+            }
+        }
+        verdict
+    }
+}

@@ -1,0 +1,493 @@
+//! Finds the command of a request, checks it, and runs, queues, postpones or refuses it.
+
+mod replicated;
+
+use std::sync::Arc;
+
+use quorate_commands::{Args, CommandError, Flags, Origin};
+use quorate_keyspace::{Place, Scope, SlotSet};
+
+use crate::control::server::Server;
+use crate::data::clients::client::{Blocked, Client, Closing, Kind, Queued, ReplyMode, Session, Watch};
+use crate::data::clients::mail::Mail;
+use crate::data::clients::sessions::SessionMut;
+use crate::data::memory::evict::{self, Room};
+use crate::data::network::thread::Thread;
+use crate::data::push::tracking;
+use crate::data::replication::stream;
+use crate::data::request::call::{Access, After, Cx, Local, Parts, Request};
+use crate::data::request::gates::{self, Asked, Gate};
+use crate::data::request::guard;
+use crate::data::request::route;
+use crate::data::request::table::{Command, Runner, table};
+
+pub use replicated::{apply, replicated};
+
+/// The outcome of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Step {
+    /// It is finished: answered, queued, or its client is blocked.
+    Done,
+    /// Nothing was done. It has to be tried again later.
+    Postponed,
+}
+
+/// Handles one request of a client of this thread. `place` is the place of its first argument, if that is known and a
+/// key of the selected database.
+#[inline]
+pub fn request(
+    thread: &mut Thread,
+    client: &Arc<Client>,
+    words: &[&[u8]],
+    raw: Option<&[u8]>,
+    place: Option<Place>,
+) -> Step {
+    let Thread { server, presence, local, scope, now, net, .. } = thread;
+    let (mut session, locker) = presence.split(client);
+    let args = Args::new(words);
+    let command = match resolve(args) {
+        Ok(command) => command,
+        Err(error) => {
+            let step = refuse_unresolved(local, &mut session, args, &error);
+            if named(args).is_some_and(|command| command.spec.name == "exec") {
+                forget_watched(&mut session, &mut Access::Active(locker), scope);
+            }
+            return step;
+        }
+    };
+    session.commands += 1;
+    session.last_command = Some(command);
+    if local.saw_busy
+        && let Some(error) = kept_by_busy_script(server, command, args)
+    {
+        return reject(local, &mut session, command, &error);
+    }
+    let no_room = evict::make_room(server, locker, local, scope) == Room::None;
+    local.no_room = no_room;
+    let if_present = match admit(server, client, local, &mut session, command, args) {
+        Ok(if_present) => if_present,
+        Err(step) => {
+            if step == Step::Done && command.spec.name == "exec" {
+                forget_watched(&mut session, &mut Access::Active(locker), scope);
+            }
+            return step;
+        }
+    };
+    if is_queued(&session, command) {
+        queue(local, &mut session, command, args);
+        return Step::Done;
+    }
+    let request = Request { command, args, raw, place };
+    if !needs_exclusive(&session, command, args) && !if_present {
+        let parts = Parts { server, local, scope, now: *now, net: Some(net) };
+        run(parts, client, session, Access::Active(locker), request);
+        if thread.local.after != After::Again {
+            return Step::Done;
+        }
+        thread.local.after = After::Nothing;
+    }
+    if !run_exclusively(thread, client, request) {
+        let mut session = thread.presence.session(client);
+        refuse(&mut thread.local, &mut session, Some(command), &thread.server.scripts.busy_error());
+    }
+    Step::Done
+}
+
+/// Sends a request through the gates. Returns whether it may run only if its keys are here. A request that may not run
+/// is answered or postponed.
+#[inline]
+fn admit(
+    server: &Server,
+    client: &Client,
+    local: &mut Local,
+    session: &mut Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Result<bool, Step> {
+    // Hardly any command has these flags, and those that the configuration can forbid have both.
+    if command.spec.flags.has(Flags::ADMIN.and(Flags::NO_SCRIPT))
+        && let Some(error) = gates::refuse_protected(server, &local.published, session, command)
+    {
+        return Err(reject(local, session, command, &error));
+    }
+    let asked = Asked { args, no_room: local.no_room };
+    match gates::pass(server, &local.published, session, command, asked) {
+        Gate::Open => Ok(false),
+        Gate::OpenIfPresent => Ok(!redirect::looks_itself(command)),
+        Gate::Elsewhere(error) => {
+            local.stats.rejected(command);
+            send_elsewhere(local, session, command, &error);
+            Err(Step::Done)
+        }
+        Gate::Refused(error) => Err(reject(local, session, command, &error)),
+        Gate::Denied(refusal) => {
+            let what = (refusal, guard::context_of(session));
+            let error = guard::explain(server, client, session, command, args, what);
+            Err(reject(local, session, command, &error))
+        }
+        Gate::Wait => {
+            server.maintenance.note_wait(&local.published);
+            session.blocked = Some(Blocked::OnPause);
+            Err(Step::Postponed)
+        }
+        Gate::Relay => {
+            session.blocked = Some(Blocked::OnPause);
+            server.mail(client.worker, Mail::Relay(client.id));
+            Err(Step::Postponed)
+        }
+    }
+}
+
+/// Ends WATCH after a refused EXEC.
+#[cold]
+fn forget_watched(session: &mut Session, access: &mut Access<'_, '_>, scope: &Scope) {
+    if let Some(watch) = session.watch.take() {
+        unwatch(&watch, access, scope);
+    }
+}
+
+/// Refuses a command that did not pass the gates.
+#[cold]
+fn reject(local: &mut Local, session: &mut Session, command: &Command, error: &CommandError) -> Step {
+    local.stats.rejected(command);
+    refuse(local, session, Some(command), error);
+    Step::Done
+}
+
+/// Refuses a request that names no command or has the wrong number of arguments. An HTTP request ends the connection.
+#[cold]
+pub(crate) fn refuse_unresolved(
+    local: &mut Local,
+    session: &mut Session,
+    args: Args<'_>,
+    error: &CommandError,
+) -> Step {
+    if gates::is_http(args.at(0)) {
+        gates::warn_of_http(&session.peer.remote());
+        session.closing = Some(Closing::Now);
+        // While a script is busy, the thread closes no connection itself.
+        session.socket.shut();
+        return Step::Done;
+    }
+    let command = named(args);
+    if let Some(command) = command {
+        local.stats.rejected(command);
+    }
+    refuse(local, session, command, error);
+    Step::Done
+}
+
+/// The BUSY error for a client, if a script is busy. Only commands with `ALLOW_BUSY` still run, and SHUTDOWN NOSAVE,
+/// which ends the scripts.
+#[cold]
+fn kept_by_busy_script(server: &Server, command: &Command, args: Args<'_>) -> Option<CommandError> {
+    let is_shutdown = command.spec.name == "shutdown";
+    let is_free = ends_scripts(command, args) || (command.spec.flags.has(Flags::ALLOW_BUSY) && !is_shutdown);
+    (!is_free && server.scripts.is_busy()).then(|| server.scripts.busy_error())
+}
+
+fn ends_scripts(command: &Command, args: Args<'_>) -> bool {
+    command.spec.name == "shutdown" && (1..args.len()).any(|index| args.is(index, "NOSAVE"))
+}
+
+/// Runs a command with exclusive access. Returns false if a busy script is in the way.
+fn run_exclusively(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>) -> bool {
+    let ends_scripts = ends_scripts(request.command, request.args);
+    if ends_scripts {
+        thread.server.scripts.end_all();
+    }
+    let ran = thread.exclusively(!ends_scripts, |parts, everyone| {
+        let (session, exclusive) = everyone.split(client);
+        run(parts, client, session, Access::Exclusive(exclusive), Request { place: None, ..request });
+    });
+    ran.is_some()
+}
+
+/// Runs a command that has passed all checks, and puts its reply into the session.
+#[inline]
+fn run(
+    parts: Parts<'_>,
+    client: &Arc<Client>,
+    mut session: SessionMut<'_>,
+    mut access: Access<'_, '_>,
+    request: Request<'_>,
+) {
+    let Parts { server, local, scope, now, net } = parts;
+    let Request { command, args, raw, place } = request;
+    if !local.published.all_clear
+        && let Some(error) = redirect::absent_exclusively(&local.published, &mut access, scope, &session, command, args)
+    {
+        if command.spec.name == "exec" {
+            forget_watched(&mut session, &mut access, scope);
+        }
+        return send_elsewhere(local, &mut session, command, &error);
+    }
+    let mut out = std::mem::take(&mut session.out);
+    let start = out.len();
+    let mode = session.replies;
+    let imported;
+    let scope = match session.kind {
+        // The node that sends the slots reports when one of their keys has expired.
+        Kind::Importer => {
+            imported = Scope { expiry: stream::EXPIRY, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
+            &imported
+        }
+        _ => scope,
+    };
+    let origin = Origin::Client;
+    let own = session.reborrow();
+    Cx { server, client, session: own, access, scope, local: &mut *local, net, out: &mut out, now, origin, command }
+        .call_at(args, raw, place);
+    if local.after == After::Again {
+        session.out = out;
+        return;
+    }
+    if session.kind == Kind::Replica {
+        // A replica's output goes through its link. SYNC has moved earlier replies there.
+        if out.len() > start {
+            answered_replica(&mut session, Some(command), &out[start..]);
+        }
+        out.truncate(start.min(out.len()));
+    }
+    let start =
+        if session.kind == Kind::Importer { answered_importer(&mut session, command, &out, start) } else { start };
+    // Subscription messages are no replies, and are always sent.
+    let start = if command.spec.name.ends_with("subscribe") { out.len() } else { start };
+    match (mode, session.replies) {
+        (ReplyMode::On, _) => {}
+        // CLIENT REPLY ON is answered even if this reply was to be skipped.
+        (ReplyMode::Skip | ReplyMode::Off, ReplyMode::On) => {}
+        (ReplyMode::Skip, _) => {
+            out.truncate(start);
+            session.replies = ReplyMode::On;
+        }
+        (ReplyMode::Off, _) => out.truncate(start),
+    }
+    session.out = out;
+    if session.tracking.is_some() {
+        tracking::tell_own(server, client, &mut session);
+    }
+}
+
+/// Disconnects a replica whose command has a reply. Within the stream the replica would take the reply for a command,
+/// so we can't send it. But the replica may depend on it.
+#[cold]
+fn answered_replica(session: &mut Session, command: Option<&Command>, reply: &[u8]) {
+    let name = command.map_or("(unknown)", |command| &command.full_name);
+    if reply.starts_with(b"-") {
+        crate::os::log::warning(&format!(
+            "== CRITICAL == This master is sending an error to its replica: '{}' after processing the command '{name}'",
+            String::from_utf8_lossy(&reply[1..]).trim_end()
+        ));
+    }
+    crate::os::log::warning(&format!(
+        "Replica generated a reply to command '{name}', disconnecting it: name={}",
+        String::from_utf8_lossy(&session.name)
+    ));
+    session.closing = Some(Closing::Now);
+}
+
+/// Decides which replies go to a node that sends us slots: those to CLUSTER SYNCSLOTS, and errors. An error also ends
+/// the connection. Returns the offset in `out` where the other replies begin.
+#[cold]
+fn answered_importer(session: &mut Session, command: &Command, out: &[u8], start: usize) -> usize {
+    if command.spec.name == "syncslots" {
+        return out.len();
+    }
+    if !out[start..].starts_with(b"-") {
+        return start;
+    }
+    let error = String::from_utf8_lossy(&out[start + 1..]).trim_end().to_owned();
+    crate::os::log::warning(&format!(
+        "Closing the connection of a slot migration: {} failed with {error}",
+        command.full_name
+    ));
+    session.closing = Some(Closing::AfterReplies);
+    out.len()
+}
+
+/// Appends the reply of a client that was blocked, unless CLIENT REPLY forbids it.
+pub fn append_reply(session: &mut Session, reply: &[u8]) {
+    if session.replies == ReplyMode::On {
+        session.out.extend_from_slice(reply);
+    }
+}
+
+/// Finds the command that the words name, and checks the number of arguments.
+#[inline]
+pub fn resolve(args: Args<'_>) -> Result<&'static Command, CommandError> {
+    let Some(mut command) = table().find(args.at(0)) else { return Err(unknown_command(args)) };
+    if !command.subcommands.is_empty()
+        && let Some(name) = args.get(1)
+    {
+        command = command.subcommand(name).ok_or_else(|| unknown_subcommand(command, name))?;
+    }
+    if matches!(command.runner, Runner::Container) || !command.spec.arity.accepts(args.len()) {
+        return Err(CommandError::Arity(command.full_name.clone()));
+    }
+    Ok(command)
+}
+
+/// Whether the words name a command. The number of arguments doesn't matter.
+pub(crate) fn is_known(args: Args<'_>) -> bool {
+    table().find(args.at(0)).is_some()
+}
+
+/// The command that the words name. The number of arguments doesn't matter.
+#[cold]
+pub(crate) fn named(args: Args<'_>) -> Option<&'static Command> {
+    let command = table().find(args.at(0))?;
+    match args.get(1) {
+        Some(name) if !command.subcommands.is_empty() => command.subcommand(name),
+        _ => Some(command),
+    }
+}
+
+#[cold]
+fn unknown_command(args: Args<'_>) -> CommandError {
+    let clip = |text: &[u8], most: usize| text[..text.len().min(most)].to_vec();
+    let mut message = b"ERR unknown command '".to_vec();
+    message.extend(clip(args.at(0), 128));
+    message.extend_from_slice(b"', with args beginning with: ");
+    let mut room = 128usize;
+    for word in args.from(1) {
+        if room == 0 {
+            break;
+        }
+        let word = clip(word, room);
+        room = room.saturating_sub(word.len() + 3);
+        message.push(b'\'');
+        message.extend(word);
+        message.extend_from_slice(b"' ");
+    }
+    CommandError::Bytes(message)
+}
+
+#[cold]
+fn unknown_subcommand(command: &Command, name: &[u8]) -> CommandError {
+    wrong_subcommand("unknown subcommand", command.spec.name, name)
+}
+
+/// The error of commands that check the subcommand, or the number of its arguments, themselves.
+#[cold]
+pub fn bad_subcommand(args: Args<'_>) -> CommandError {
+    let container = String::from_utf8_lossy(args.at(0));
+    wrong_subcommand("unknown subcommand or wrong number of arguments for", &container, args.at(1))
+}
+
+fn wrong_subcommand(complaint: &str, container: &str, name: &[u8]) -> CommandError {
+    let mut message = format!("ERR {complaint} '").into_bytes();
+    message.extend_from_slice(&name[..name.len().min(128)]);
+    message.extend_from_slice(format!("'. Try {} HELP.", container.to_uppercase()).as_bytes());
+    CommandError::Bytes(message)
+}
+
+/// Answers with an error instead of running the command. An open transaction can't succeed afterwards, and a refused
+/// EXEC ends it.
+#[cold]
+pub(crate) fn refuse(local: &mut Local, session: &mut Session, command: Option<&Command>, error: &CommandError) {
+    let text = error.wire();
+    if command.is_some_and(|command| command.spec.name == "exec") {
+        session.transaction = None;
+        let why = text.strip_prefix(b"ERR ").unwrap_or(&text);
+        let text = [b"EXECABORT Transaction discarded because of: ", why].concat();
+        return answer_error(local, session, command, &text);
+    }
+    answer_error(local, session, command, &text);
+}
+
+/// Redirects a request that belongs to another node. An open transaction can't succeed afterwards.
+#[cold]
+fn send_elsewhere(local: &mut Local, session: &mut Session, command: &Command, error: &CommandError) {
+    if command.spec.name == "exec" {
+        session.transaction = None;
+    }
+    answer_error(local, session, Some(command), &error.wire());
+}
+
+fn answer_error(local: &mut Local, session: &mut Session, command: Option<&Command>, text: &[u8]) {
+    local.stats.error(text);
+    if session.kind == Kind::Replica {
+        return answered_replica(session, command, &[b"-", text].concat());
+    }
+    if let Some(transaction) = &mut session.transaction {
+        transaction.broken = true;
+    }
+    if wants_reply(session) || session.kind == Kind::Importer {
+        session.reply().error(text);
+    }
+    if session.kind == Kind::Importer {
+        let name = command.map_or("a request", |command| &command.full_name);
+        let error = String::from_utf8_lossy(text);
+        crate::os::log::warning(&format!(
+            "Closing the connection of a slot migration: {name} was refused with {error}"
+        ));
+        session.closing = Some(Closing::AfterReplies);
+    }
+    if command.is_some_and(|command| command.spec.name == "quit") {
+        session.closing = Some(Closing::AfterReplies);
+    }
+}
+
+/// Whether the client gets this reply. Ends CLIENT REPLY SKIP.
+fn wants_reply(session: &mut Session) -> bool {
+    if session.replies == ReplyMode::Skip {
+        session.replies = ReplyMode::On;
+        return false;
+    }
+    session.replies == ReplyMode::On && session.kind != Kind::Replica
+}
+
+/// Whether to queue a command: a transaction is open, and the command doesn't control it.
+fn is_queued(session: &Session, command: &Command) -> bool {
+    session.transaction.is_some() && !runs_inside_multi(command)
+}
+
+/// Whether a command runs at once within a transaction.
+pub(crate) fn runs_inside_multi(command: &Command) -> bool {
+    matches!(command.full_name.as_str(), "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
+}
+
+/// Queues a command of a transaction, and replies QUEUED.
+pub(crate) fn queue(local: &mut Local, session: &mut Session, command: &'static Command, args: Args<'_>) {
+    if command.spec.flags.has(Flags::NO_MULTI) {
+        let error = CommandError::text("ERR Command not allowed inside a transaction");
+        reject(local, session, command, &error);
+        return;
+    }
+    let transaction = session.transaction.as_mut().expect("the caller has checked");
+    let words: Vec<Vec<u8>> = args.words().iter().map(|word| word.to_vec()).collect();
+    transaction.bytes += size_of::<Queued>() + words.iter().map(|word| word.len() + size_of_val(word)).sum::<usize>();
+    transaction.queue.push(Queued { command, words });
+    if wants_reply(session) {
+        session.reply().simple("QUEUED");
+    }
+}
+
+/// Whether the command needs exclusive access. That is so if its specification says it, or if its transaction has a
+/// command that is no plain one on keys.
+pub(crate) fn needs_exclusive(session: &Session, command: &Command, args: Args<'_>) -> bool {
+    if command.spec.needs_exclusive(args) {
+        return true;
+    }
+    let plain = |queued: &Queued| {
+        let spec = queued.command.spec;
+        let reaches = || {
+            let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+            spec.needs_exclusive(Args::new(&words))
+        };
+        let is_data = matches!(queued.command.runner, Runner::Data(_));
+        is_data && !spec.flags.any(Flags::EXCLUSIVE.and(Flags::WALKS)) && !(spec.reaches.is_some() && reaches())
+    };
+    command.spec.name == "exec"
+        && session.transaction.as_ref().is_some_and(|transaction| !transaction.queue.iter().all(plain))
+}
+
+/// Ends WATCH for all keys of `watch`.
+pub fn unwatch(watch: &Watch, access: &mut Access<'_, '_>, scope: &Scope) {
+    let slots = SlotSet::of_keys(watch.keys.iter().map(|(_, key, _)| &**key));
+    let mut view = access.view(slots, scope);
+    for (_, key, _) in &watch.keys {
+        view.unwatch(key, &watch.flag);
+    }
+}

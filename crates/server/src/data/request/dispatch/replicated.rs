@@ -1,0 +1,78 @@
+//! Runs the requests of our primary's stream like those of a client, and appends them to our replication log.
+
+use std::sync::Arc;
+
+use quorate_commands::Origin;
+use quorate_keyspace::Scope;
+
+use super::{Step, is_queued, needs_exclusive, queue};
+use crate::data::clients::client::Client;
+use crate::data::clients::sessions::SessionMut;
+use crate::data::network::thread::Thread;
+use crate::data::replication::stream;
+use crate::data::request::call::{Access, After, Cx, Parts, Request};
+
+/// Applies one request of our primary's stream and appends it to the replication log. No gate can refuse it. It is
+/// postponed if a busy script is in the way.
+pub fn replicated(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>) -> Step {
+    let Thread { server, presence, local, scope, now, .. } = thread;
+    let (mut session, locker) = presence.split(client);
+    let Request { command, args, .. } = request;
+    session.commands += 1;
+    session.last_command = Some(command);
+    if is_queued(&session, command) || !needs_exclusive(&session, command, args) {
+        let parts = Parts { server, local, scope, now: *now, net: None };
+        if apply(parts, client, session, Access::Active(locker), request) == Step::Done {
+            return Step::Done;
+        }
+        // A busy script is in the way, or this is a script that uses keys which it has not declared.
+    }
+    let step = thread.exclusively(true, |parts, everyone| {
+        let (session, exclusive) = everyone.split(client);
+        // Another thread had exclusive access before. It may have ended the link, and have applied the rest of the
+        // stream.
+        match session.closing {
+            None => apply(parts, client, session, Access::Exclusive(exclusive), request),
+            Some(_) => Step::Postponed,
+        }
+    });
+    step.unwrap_or(Step::Postponed)
+}
+
+/// Runs or queues a request of our primary's stream, and appends it to the replication log. Does nothing if a busy
+/// script is in the way. A request that fails ends the link.
+pub fn apply(
+    parts: Parts<'_>,
+    client: &Arc<Client>,
+    mut session: SessionMut<'_>,
+    access: Access<'_, '_>,
+    request: Request<'_>,
+) -> Step {
+    let Parts { server, local, scope, now, .. } = parts;
+    let Request { command, args, raw, .. } = request;
+    let raw = raw.expect("a request of the stream is kept as it came");
+    if is_queued(&session, command) {
+        queue(local, &mut session, command, args);
+        stream::append(server, &mut session, raw, stream::Matter::of(command));
+        return Step::Done;
+    }
+    let scope = &Scope { expiry: stream::EXPIRY, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
+    let mut replies = Vec::new();
+    let (own, out, net, origin) = (session.reborrow(), &mut replies, None, Origin::Replication);
+    Cx { server, client, session: own, access, scope, local: &mut *local, net, out, now, origin, command }
+        .call(args, None);
+    if std::mem::take(&mut local.after) == After::Again {
+        return Step::Postponed;
+    }
+    let transaction = session.upstream.as_ref().map_or(&[][..], |upstream| &upstream.held);
+    if let Some(mut failure) = stream::of_reply(command, &replies, transaction) {
+        failure.partly |= !local.effects.is_none();
+        stream::give_up(server, &mut session, failure);
+        return Step::Done;
+    }
+    if replies.starts_with(b"-") {
+        stream::pass_over(&command.full_name, &replies);
+    }
+    stream::append(server, &mut session, raw, stream::Matter::of(command));
+    Step::Done
+}

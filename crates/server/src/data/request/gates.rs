@@ -1,0 +1,362 @@
+//! The checks that a request must pass before its command runs (gates), in their order.
+//!
+//! They read only the published state. That changes only while every network thread is quiet, so the result of a check
+//! holds until the command is done.
+
+use std::borrow::Cow;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use quorate_commands::{Args, CommandError, Flags};
+
+use crate::control::server::{Loading, Published, Role, Server, unix_now};
+use crate::data::clients::client::{Closing, Kind, Queued, Session};
+use crate::data::request::guard::{self, Refusal};
+use crate::data::request::route::relay;
+use crate::data::request::route::{self, Routing, Verdict};
+use crate::data::request::table::Command;
+use crate::data::scripts::script_flags::flags_of;
+
+/// Bytes sent to an unauthenticated client before it is disconnected. That is enough for about a hundred thousand
+/// NOAUTH errors. A client that reads none of them can't leave more than that in the sockets on the way.
+const STRANGERS_TOTAL: u64 = 4 << 20;
+
+/// Shortest time between two warnings about HTTP requests. A web page can send any number of them.
+const HTTP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Whether an unknown command is a line of an HTTP request. A web page can make a browser send one to any address that
+/// the browser reaches, with commands in its body. A proxy may omit the space behind `Host:`.
+#[cold]
+pub fn is_http(name: &[u8]) -> bool {
+    let starts_with = |text: &[u8]| name.get(..text.len()).is_some_and(|start| start.eq_ignore_ascii_case(text));
+    name.len() == 4 && starts_with(b"post") || starts_with(b"host:")
+}
+
+/// Warns that the connection from `address` is closed because of an HTTP request.
+#[cold]
+pub fn warn_of_http(address: &str) {
+    static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);
+    let mut warned_at = WARNED_AT.lock();
+    if warned_at.is_some_and(|at| at.elapsed() < HTTP_WARNING_INTERVAL) {
+        return;
+    }
+    *warned_at = Some(Instant::now());
+    crate::os::log::warning(&format!(
+        "Possible SECURITY ATTACK detected: {address} sent an HTTP request (POST or Host:), and its connection is closed. A web \
+         page may be using a browser to run commands here. Let only trusted hosts reach this port, and set a password."
+    ));
+}
+
+/// The result of the gates.
+pub enum Gate {
+    Open,
+    /// It is refused with this error.
+    Refused(CommandError),
+    /// The ACL rules of the client's user forbid it.
+    Denied(Refusal),
+    /// It has to wait while CLIENT PAUSE, a failover or the leader lease holds it back.
+    Wait,
+    /// Its slot is being migrated: it may run if its keys are here.
+    OpenIfPresent,
+    /// Another node serves its slot, or none does.
+    Elsewhere(CommandError),
+    /// The new primary has to answer it: see `relay.rs`.
+    Relay,
+}
+
+#[derive(Clone, Copy)]
+pub struct Asked<'a> {
+    pub args: Args<'a>,
+    /// Memory is over `maxmemory`, and nothing can be evicted.
+    pub no_room: bool,
+}
+
+/// Runs all checks.
+#[inline]
+pub fn pass(
+    server: &Server,
+    published: &Published,
+    session: &mut Session,
+    command: &Command,
+    asked: Asked<'_>,
+) -> Gate {
+    if !session.unrestricted
+        && let Some(refused) = pass_guard(published, session, command, asked)
+    {
+        return refused;
+    }
+    // On a healthy primary there is usually nothing else to check.
+    if published.all_clear && !session.is_subscriber() && session.kind == Kind::Normal {
+        return Gate::Open;
+    }
+    if let Some(routing) = &published.cluster
+        && session.kind != Kind::Primary
+    {
+        return pass_in_cluster(server, published, routing, session, command, asked);
+    }
+    if session.redirect {
+        match redirect::judge_on_replica(server, published, session, command, asked.args) {
+            Verdict::Refused(error) => return Gate::Elsewhere(error),
+            Verdict::Held => return Gate::Wait,
+            Verdict::Here | Verdict::IfPresent => {}
+        }
+    }
+    pass_slowly(server, published, session, command, asked)
+}
+
+/// The error for a command that a directive forbids.
+macro_rules! not_allowed {
+    ($name:literal, $directive:literal) => {
+        concat!(
+            "ERR ",
+            $name,
+            " command not allowed. If the ",
+            $directive,
+            " option is set to \"local\", you can run it from a local connection, otherwise you need to set this option in ",
+            "the configuration file, and then restart the server."
+        )
+    };
+}
+
+pub const DEBUG_NOT_ALLOWED: &str = not_allowed!("DEBUG", "enable-debug-command");
+const MODULE_NOT_ALLOWED: &str = not_allowed!("MODULE", "enable-module-command");
+
+/// The error if the configuration forbids the command to this client.
+#[cold]
+pub fn refuse_protected(
+    server: &Server,
+    published: &Published,
+    session: &Session,
+    command: &Command,
+) -> Option<CommandError> {
+    let (permission, text) = match command.full_name.as_str() {
+        "debug" => (published.debug_command, DEBUG_NOT_ALLOWED),
+        "module|load" | "module|loadex" | "module|unload" => {
+            (server.config.load().general.module_command, MODULE_NOT_ALLOWED)
+        }
+        _ => return None,
+    };
+    (!permission.allows(session.peer.is_local())).then(|| CommandError::text(text))
+}
+
+/// The error for a client that must log in first. Also closes the connection if it has had too many of them.
+pub fn turn_away(published: &Published, session: &mut Session, command: &Command) -> Option<CommandError> {
+    if !session.is_stranger(published) || command.spec.flags.has(Flags::NO_AUTH) {
+        return None;
+    }
+    if session.bytes_out > STRANGERS_TOTAL {
+        session.closing = Some(Closing::AfterReplies);
+    }
+    Some(CommandError::text("NOAUTH Authentication required."))
+}
+
+/// Checks the login and the ACL rules of the user.
+#[cold]
+fn pass_guard(published: &Published, session: &mut Session, command: &Command, asked: Asked<'_>) -> Option<Gate> {
+    if let Some(error) = turn_away(published, session, command) {
+        return Some(Gate::Refused(error));
+    }
+    match guard::judge(session, command, asked.args)? {
+        // Queued commands are checked again when they run.
+        Refusal::Reaches(_) if session.transaction.is_some() => None,
+        refusal => Some(Gate::Denied(refusal)),
+    }
+}
+
+/// Checks on a node of a cluster: first, which node serves the request's slot.
+fn pass_in_cluster(
+    server: &Server,
+    published: &Published,
+    routing: &Routing,
+    session: &mut Session,
+    command: &Command,
+    asked: Asked<'_>,
+) -> Gate {
+    if session.kind == Kind::Importer {
+        return pass_import(server, published, routing, session, command, asked);
+    }
+    let open = match redirect::judge(server, routing, session, command, asked.args) {
+        Verdict::Here => Gate::Open,
+        Verdict::IfPresent => Gate::OpenIfPresent,
+        Verdict::Held => return Gate::Wait,
+        Verdict::Refused(error) => return Gate::Elsewhere(error),
+    };
+    if published.calm && !session.is_subscriber() && session.kind == Kind::Normal {
+        return open;
+    }
+    match pass_slowly(server, published, session, command, asked) {
+        Gate::Open => open,
+        other => other,
+    }
+}
+
+/// Checks for a node that sends us slots: the migration must still be under way.
+fn pass_import(
+    server: &Server,
+    published: &Published,
+    routing: &Routing,
+    session: &Session,
+    command: &Command,
+    asked: Asked<'_>,
+) -> Gate {
+    match redirect::refuse_import(routing, session, command, asked.args) {
+        Some(error) => Gate::Refused(error),
+        None => pass_slowly(server, published, session, command, asked),
+    }
+}
+
+#[cold]
+fn pass_slowly(server: &Server, published: &Published, session: &Session, command: &Command, asked: Asked<'_>) -> Gate {
+    if session.kind == Kind::Primary {
+        return Gate::Open;
+    }
+    let Asked { args, no_room } = asked;
+    let declared = flags_of(server, command, args);
+    let flags = declared.unwrap_or(command.spec.flags);
+    let has = |flag| flags.has(flag) || sets_off(server, session, command, flag);
+    let writes = has(Flags::WRITE);
+    if matches!(session.kind, Kind::Monitor | Kind::Replica)
+        && !flags.any(Flags::ADMIN)
+        && flags.any(Flags::WRITE.and(Flags::READONLY))
+    {
+        return Gate::Refused(CommandError::text("ERR Replica can't interact with the keyspace"));
+    }
+    if no_room && needs_memory(session, command, flags) {
+        return Gate::Refused(CommandError::text("OOM command not allowed when used memory > 'maxmemory'."));
+    }
+    if let Some(error) = refuse_write(server, published, command, writes) {
+        return relay::divert(server, published, session, command, writes).unwrap_or(Gate::Refused(error));
+    }
+    if session.protocol == quorate_resp::Protocol::Resp2 && session.is_subscriber() && !allowed_in_subscription(command)
+    {
+        return Gate::Refused(CommandError::Text(Cow::Owned(format!(
+            "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+            command.full_name
+        ))));
+    }
+    if let Role::Replica(replica) = &published.role
+        && !replica.is_calm
+    {
+        if let Some(diverted) = relay::divert(server, published, session, command, writes) {
+            return diverted;
+        }
+        if !replica.link_up && !replica.serves_stale && !always_has(session, command, flags, Flags::STALE) {
+            return Gate::Refused(CommandError::text(
+                "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
+            ));
+        }
+    }
+    match published.loading {
+        Loading::No => {}
+        Loading::Blocking if always_has(session, command, flags, Flags::LOADING) => {}
+        Loading::Async if !flags.has(Flags::NO_ASYNC_LOADING) => {}
+        Loading::Blocking | Loading::Async => {
+            return Gate::Refused(CommandError::text("LOADING Redis is loading the dataset in memory"));
+        }
+    }
+    // Clients whose replies don't wait may read old data.
+    if published.held
+        && (writes || (session.waits != Some(false) && has(Flags::READONLY)))
+        && let Some(error) = server.settlement.refusal(server)
+    {
+        return Gate::Refused(error);
+    }
+    // The hello message of a Sentinel may be what ends the pause.
+    let is_hello = session.observes && command.spec.name == "publish";
+    if published.is_paused(writes || has(Flags::MAY_REPLICATE)) && session.kind != Kind::Replica && !is_hello {
+        return Gate::Wait;
+    }
+    Gate::Open
+}
+
+/// Whether CLIENT PAUSE holds our primary's stream back at this command. A failover doesn't: a server that hands over
+/// has no primary.
+#[inline]
+pub fn holds_stream(
+    server: &Server,
+    published: &Published,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+) -> bool {
+    let Some(pause) = published.pause else { return false };
+    let declared = flags_of(server, command, args);
+    let flags = declared.unwrap_or(command.spec.flags);
+    let has = |flag| flags.has(flag) || sets_off(server, session, command, flag);
+    unix_now() < pause.until && (pause.all || has(Flags::WRITE) || has(Flags::MAY_REPLICATE))
+}
+
+/// Whether EXEC would run a command with this flag. Scripts may declare that they don't write.
+fn sets_off(server: &Server, session: &Session, command: &Command, flag: Flags) -> bool {
+    let has = |queued: &Queued| {
+        let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+        let declared = flags_of(server, queued.command, Args::new(&words));
+        declared.unwrap_or(queued.command.spec.flags).has(flag)
+    };
+    let transaction = session.transaction.as_ref().filter(|_| command.spec.name == "exec");
+    transaction.is_some_and(|transaction| transaction.queue.iter().any(has))
+}
+
+/// Whether a command has a flag. EXEC has it only if all queued commands do.
+fn always_has(session: &Session, command: &Command, flags: Flags, flag: Flags) -> bool {
+    let queued = session.transaction.as_ref().filter(|_| command.spec.name == "exec");
+    flags.has(flag)
+        && queued.is_none_or(|transaction| transaction.queue.iter().all(|one| one.command.spec.flags.has(flag)))
+}
+
+/// Whether a command is refused when memory is short: if it has `DENY_OOM`, or if EXEC would run one that has it.
+fn needs_memory(session: &Session, command: &Command, flags: Flags) -> bool {
+    match &session.transaction {
+        Some(transaction) if command.spec.name == "exec" => {
+            transaction.queue.iter().any(|queued| queued.command.spec.flags.has(Flags::DENY_OOM))
+        }
+        _ => flags.has(Flags::DENY_OOM),
+    }
+}
+
+pub(crate) fn refuse_write(
+    server: &Server,
+    published: &Published,
+    command: &Command,
+    writes: bool,
+) -> Option<CommandError> {
+    let is_primary = matches!(published.role, Role::Primary);
+    if is_primary && (writes || command.spec.name == "ping") && published.refuses_writes_after_failed_save() {
+        return Some(CommandError::text(
+            "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands \
+             that may modify the data set are disabled, because this instance is configured to report errors during \
+             writes if RDB snapshotting fails (stop-writes-on-bgsave-error option). Please check the Redis logs for \
+             details about the RDB error.",
+        ));
+    }
+    if let Some(why) =
+        published.append_failure.as_ref().filter(|_| is_primary && (writes || command.spec.name == "ping"))
+    {
+        return Some(CommandError::Text(Cow::Owned(format!("MISCONF Errors writing to the AOF file: {why}"))));
+    }
+    if is_primary && writes && published.min_replicas > 0 && server.replicas.good() < published.min_replicas {
+        return Some(CommandError::text("NOREPLICAS Not enough good replicas to write."));
+    }
+    if let Role::Replica(replica) = &published.role
+        && replica.read_only
+        && writes
+    {
+        return Some(CommandError::text("READONLY You can't write against a read only replica."));
+    }
+    None
+}
+
+fn allowed_in_subscription(command: &Command) -> bool {
+    matches!(
+        command.full_name.as_str(),
+        "ping"
+            | "subscribe"
+            | "ssubscribe"
+            | "psubscribe"
+            | "unsubscribe"
+            | "sunsubscribe"
+            | "punsubscribe"
+            | "quit"
+            | "reset"
+    )
+}

@@ -1,0 +1,63 @@
+//! Runs a command within a transaction or a script that has exclusive access.
+
+use quorate_commands::{Args, Origin};
+use quorate_keyspace::SlotSet;
+
+use crate::data::push::monitors;
+use crate::data::push::tracking;
+use crate::data::request::call::{After, Cx, End, Job, gather, gather_effects, run_data, write_error};
+use crate::data::request::table::{Command, Runner};
+use crate::data::stats::Verdict;
+use crate::data::stats::slowlog;
+use crate::os::ticks::nanos;
+
+/// Runs a command within the context of another one, with exclusive access. Its effects are added to those of the
+/// whole.
+pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin, replicates: bool) {
+    let started = std::time::Instant::now();
+    let db = cx.session.db;
+    let mut verdict = Verdict::Done;
+    match command.runner {
+        Runner::Data(run) => {
+            let job = Job { spec: command.spec, run, args, db, protocol: cx.session.protocol, origin };
+            let mut view = cx.access.view(SlotSet::None, cx.scope);
+            if matches!(run_data(&mut view, cx.local, &job, cx.out), End::Failed) {
+                verdict = Verdict::Failed;
+            }
+            // For a script, the keys that it declares are tracked instead.
+            if cx.session.tracking.is_some() && origin != Origin::Script {
+                tracking::remember(&mut view, cx.client, &cx.session, command, args);
+            }
+            cx.local.stats.dirty.add(cx.local.effects.dirty() as i64);
+            if !replicates {
+                cx.local.effects.clear();
+            }
+            gather_effects(&mut view, cx.local, db, args);
+            // Waiting clients are served when the whole is in the log, so their commands follow it.
+            cx.local.ready.extend(view.take_ready());
+        }
+        Runner::Server(run) => {
+            let start = cx.out.len();
+            cx.local.effects.clear();
+            let outer = (std::mem::replace(&mut cx.command, command), std::mem::replace(&mut cx.origin, origin));
+            let outcome = run(cx, args);
+            (cx.command, cx.origin) = outer;
+            if let Err(error) = outcome {
+                write_error(cx.out, start, &error, &cx.local.stats);
+                verdict = Verdict::Failed;
+            }
+            if std::mem::take(&mut cx.local.after) == After::Failed {
+                verdict = Verdict::Failed;
+            }
+            cx.local.stats.dirty.add(cx.local.effects.dirty() as i64);
+            if replicates {
+                gather(cx.local, db, args);
+            }
+        }
+        Runner::Container => unreachable!("a container is resolved to its subcommand before it is queued"),
+    }
+    let elapsed = nanos(started.elapsed());
+    cx.local.called(command, elapsed, verdict);
+    slowlog::note(cx.server, &cx.session, cx.local, command, args, elapsed);
+    monitors::show(cx.server, &cx.session, command, args, origin);
+}

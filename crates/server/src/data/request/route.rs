@@ -1,0 +1,395 @@
+//! Routing on a node of a cluster: whether a request's keys are here. It is checked before all other gates except
+//! authentication. A replica outside of a cluster sends clients to its primary, if they have asked for that.
+//!
+//! The slot map is published while all network threads are quiet. So a request that was admitted has ended before the
+//! map changes. The keys matter too only while their slot is being migrated. Then they are looked up under the locks
+//! under which the command runs, so that none can move in between.
+
+pub mod relay;
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use quorate_cluster::{Address, Asked, Map, NodeEndpoint, Route};
+use quorate_commands::{Args, CommandError, Flags, Indices, Keys, Origin, Spec};
+use quorate_config::{Config, EndpointKind};
+use quorate_keyspace::{KeyView, Scope, Slot};
+
+use crate::control::server::{Published, Role, Server};
+use crate::data::clients::client::{Kind, Session};
+use crate::data::request::call::{Access, Local};
+use crate::data::request::table::{Command, Runner};
+use crate::data::scripts::script_flags::flags_of;
+
+/// The slot map, with the settings for its use.
+#[derive(Debug)]
+pub struct Routing {
+    pub map: Arc<Map>,
+    reads_when_down: bool,
+    pubsub_when_down: bool,
+    endpoint: EndpointKind,
+    /// Nodes use TLS among themselves. The first port in each address is then the one for TLS.
+    encrypted: bool,
+}
+
+impl Routing {
+    pub fn new(map: Arc<Map>, config: &Config) -> Routing {
+        Routing {
+            map,
+            reads_when_down: config.cluster.reads_when_down,
+            pubsub_when_down: config.cluster.pubsub_when_down,
+            endpoint: config.cluster.endpoint,
+            encrypted: config.tls.cluster,
+        }
+    }
+
+    /// The host that redirections name (`cluster-preferred-endpoint-type`).
+    pub fn endpoint<'p>(&self, node: &'p NodeEndpoint) -> &'p str {
+        match self.endpoint {
+            EndpointKind::Ip => &node.ip,
+            EndpointKind::Hostname if node.hostname.is_empty() => "?",
+            EndpointKind::Hostname => &node.hostname,
+            EndpointKind::Unknown => "",
+        }
+    }
+
+    /// The address of a node in redirections, for clients with or without TLS.
+    pub fn address_for(&self, node: &NodeEndpoint, uses_tls: bool) -> String {
+        format!("{}:{}", self.endpoint(node), node.port_for(uses_tls != self.encrypted))
+    }
+
+    /// Whether the client uses TLS and the cluster's nodes don't, or the other way round. Then redirections name the
+    /// other port.
+    pub fn speaks_otherwise(&self, session: &Session) -> bool {
+        session.socket.is_encrypted() != self.encrypted
+    }
+
+    /// The ports of a node: without TLS, and with TLS. 0 means that there is none.
+    pub fn ports(&self, address: &Address) -> (u16, u16) {
+        let Address { port, second_port, .. } = *address;
+        if self.encrypted { (second_port, port) } else { (port, second_port) }
+    }
+
+    pub fn endpoint_kind(&self) -> EndpointKind {
+        self.endpoint
+    }
+}
+
+/// The result of routing a request.
+pub enum Verdict {
+    Here,
+    /// It may run if its keys are here, which must be checked under their locks.
+    IfPresent,
+    /// It has to wait: writes to its slot are held back until the slot has moved.
+    Held,
+    /// It may not run here.
+    Refused(CommandError),
+}
+
+const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+const TRY_AGAIN: &str = "TRYAGAIN Multiple keys request during rehashing of slot";
+
+/// Routes a client's request by the slot map. Clears the client's ASKING flag.
+pub fn judge(server: &Server, routing: &Routing, session: &mut Session, command: &Command, args: Args<'_>) -> Verdict {
+    let spec = command.spec;
+    let asking = session.asking || spec.flags.has(Flags::ASKING);
+    let ends_transaction = matches!(command.full_name.as_str(), "exec" | "discard" | "reset");
+    if session.transaction.is_none() && spec.name != "multi" || ends_transaction {
+        session.asking = false;
+    }
+    let mut asked = Asked {
+        writes: writes(server, command, args),
+        readonly: session.readonly,
+        asking,
+        moves_keys: spec.name == "migrate",
+    };
+    let mut slot = None;
+    let mut is_split = false;
+    let mut note = |key: &[u8]| {
+        let of = Slot::of(key);
+        is_split |= *slot.get_or_insert(of) != of;
+    };
+    if spec.name == "exec" {
+        for queued in session.transaction.iter().flat_map(|transaction| &transaction.queue) {
+            let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+            asked.writes |= writes(server, queued.command, Args::new(&words));
+            routed_keys(queued.command, Args::new(&words)).into_iter().for_each(|index| note(words[index]));
+        }
+    } else {
+        routed_keys(command, args).into_iter().for_each(|index| note(args.at(index)));
+    }
+    let Some(slot) = slot else { return Verdict::Here };
+    if is_split {
+        return Verdict::Refused(CommandError::text(CROSS_SLOT));
+    }
+    let may_write = asked.writes || spec.flags.has(Flags::MAY_REPLICATE);
+    // The target may have the slot already. Durable writes promise that no read is old.
+    let may_wait = may_write || server.settlement.is_on();
+    match decide(routing, command, slot, asked, routing.speaks_otherwise(session)) {
+        Verdict::Here if may_wait && routing.map.is_held(slot.index() as u16) => Verdict::Held,
+        verdict => verdict,
+    }
+}
+
+/// Routes a request of a client that has sent CLIENT CAPA redirect, outside of a cluster. A replica sends it to the
+/// primary: writes always, and reads unless the client has sent READONLY.
+pub fn judge_on_replica(
+    server: &Server,
+    published: &Published,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Verdict {
+    if published.role == Role::Primary || session.kind == Kind::Primary {
+        return Verdict::Here;
+    }
+    let belongs_there = |command: &Command, args: Args<'_>| {
+        writes(server, command, args) || (command.spec.flags.has(Flags::READONLY) && !session.readonly)
+    };
+    let is_for_primary = match &session.transaction {
+        Some(transaction) if command.spec.name == "exec" => transaction.queue.iter().any(|queued| {
+            let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+            belongs_there(queued.command, Args::new(&words))
+        }),
+        _ => belongs_there(command, args),
+    };
+    if !is_for_primary {
+        return Verdict::Here;
+    }
+    // During a failover, the new primary may still be a replica, and would send the client back.
+    if published.handover {
+        return Verdict::Held;
+    }
+    to_primary(server).map_or(Verdict::Here, Verdict::Refused)
+}
+
+/// The redirection from a replica outside of a cluster to its primary.
+pub fn to_primary(server: &Server) -> Option<CommandError> {
+    let config = server.config.load();
+    let primary = config.replication.primary.as_ref()?;
+    let text = format!("REDIRECT {}:{}", primary.host, primary.port);
+    Some(CommandError::Text(Cow::Owned(text)))
+}
+
+/// Whether a request writes, as far as that is known before it runs. A function, or a script whose first line declares
+/// flags, writes unless it declares `no-writes`.
+fn writes(server: &Server, command: &Command, args: Args<'_>) -> bool {
+    let flags = command.spec.flags;
+    let declared = flags.has(Flags::MAY_REPLICATE).then(|| flags_of(server, command, args));
+    declared.flatten().unwrap_or(flags).has(Flags::WRITE)
+}
+
+/// The error if a node that sends us slots may not send this request.
+pub fn refuse_import(routing: &Routing, session: &Session, command: &Command, args: Args<'_>) -> Option<CommandError> {
+    if command.spec.name == "syncslots" {
+        return None;
+    }
+    let id = session.import.filter(|id| routing.map.has_import(*id));
+    let takes = |key: &[u8]| id.is_some_and(|id| routing.map.may_import(id, Slot::of(key).index() as u16));
+    (id.is_none() || !command.spec.keys_of(args).all(takes))
+        .then(|| CommandError::text("ERR The slot migration has ended, or the key belongs to another slot"))
+}
+
+/// The indices of the arguments that decide where a request belongs.
+fn routed_keys(command: &Command, args: Args<'_>) -> Indices {
+    let Some(places) = routed_otherwise(command.spec) else { return command.spec.key_indices(args) };
+    let mut indices = Indices::new();
+    places.find(args, &mut indices);
+    indices
+}
+
+/// The arguments that decide where a request belongs, if they are no keys: names of shard channels, and cursors of
+/// CLUSTERSCAN.
+pub fn routed_otherwise(spec: &Spec) -> Option<Keys> {
+    match spec.name {
+        "ssubscribe" | "sunsubscribe" => Some(Keys::Span { first: 1, last: -1, step: 1 }),
+        "spublish" | "clusterscan" => Some(Keys::At(1)),
+        _ => None,
+    }
+}
+
+fn decide(routing: &Routing, command: &Command, slot: Slot, asked: Asked, otherwise: bool) -> Verdict {
+    let number = slot.index() as u16;
+    let is_pubsub = command.spec.flags.has(Flags::PUBSUB);
+    if routing.map.owner(number).is_none() {
+        return Verdict::Refused(CommandError::text("CLUSTERDOWN Hash slot not served"));
+    }
+    if !routing.map.is_ok {
+        let (may_read, may_publish) = (routing.reads_when_down, routing.pubsub_when_down);
+        if (is_pubsub && !may_publish) || (!is_pubsub && !may_read) {
+            return Verdict::Refused(CommandError::text("CLUSTERDOWN The cluster is down"));
+        }
+        if !is_pubsub && asked.writes {
+            return Verdict::Refused(CommandError::text(
+                "CLUSTERDOWN The cluster is down and only accepts read commands",
+            ));
+        }
+    }
+    // A replica may serve subscribers of its shard's channels.
+    let asked = Asked { readonly: asked.readonly || is_pubsub, ..asked };
+    match routing.map.route(number, asked) {
+        Route::Here => Verdict::Here,
+        Route::HereIfPresent if is_pubsub => Verdict::Here,
+        Route::HereIfPresent => Verdict::IfPresent,
+        elsewhere => Verdict::Refused(error(routing, number, elsewhere, otherwise)),
+    }
+}
+
+fn error(routing: &Routing, slot: u16, route: Route<'_>, otherwise: bool) -> CommandError {
+    let told = |word: &str, node: &NodeEndpoint| {
+        let text = format!("{word} {slot} {}:{}", routing.endpoint(node), node.port_for(otherwise));
+        CommandError::Text(Cow::Owned(text))
+    };
+    match route {
+        Route::Moved(node) => told("MOVED", node),
+        Route::Ask(node) => told("ASK", node),
+        Route::TryAgain => CommandError::text(TRY_AGAIN),
+        Route::Unserved => CommandError::text("CLUSTERDOWN Hash slot not served"),
+        Route::Here | Route::HereIfPresent => unreachable!("a request that runs here needs no redirection"),
+    }
+}
+
+/// The redirection if some of a request's keys are not here because their slot is being migrated. The view must cover
+/// the keys.
+pub fn absent<'k>(
+    routing: &Routing,
+    view: &KeyView<'_>,
+    session: &Session,
+    keys: impl Iterator<Item = &'k [u8]>,
+) -> Option<CommandError> {
+    let (mut slot, mut count, mut present) = (0, 0, 0);
+    for key in keys {
+        slot = Slot::of(key).index() as u16;
+        count += 1;
+        present += usize::from(view.peek(session.db, key).is_some());
+    }
+    if count == 0 || !routing.map.is_moving(slot) {
+        return None;
+    }
+    match routing.map.route_moving(slot, count, present) {
+        Route::Here => None,
+        elsewhere => Some(error(routing, slot, elsewhere, routing.speaks_otherwise(session))),
+    }
+}
+
+/// As [`absent`], for a data command of a client, under the locks under which it is about to run.
+#[cold]
+pub fn absent_here(
+    local: &Local,
+    view: &KeyView<'_>,
+    origin: Origin,
+    command: &Command,
+    session: &Session,
+    args: Args<'_>,
+) -> Option<CommandError> {
+    let routing = local.published.cluster.as_ref().filter(|routing| routing.map.has_moving())?;
+    if origin != Origin::Client || command.spec.flags.has(Flags::ASKING) {
+        return None; // RESTORE-ASKING may create a key that is not here yet.
+    }
+    absent(routing, view, session, command.spec.keys_of(args))
+}
+
+/// As [`absent`], with exclusive access, for a request that does not check this itself.
+pub fn absent_exclusively(
+    published: &Published,
+    access: &mut Access<'_, '_>,
+    scope: &Scope,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Option<CommandError> {
+    let routing = published.cluster.as_ref().filter(|routing| routing.map.has_moving())?;
+    if matches!(session.kind, Kind::Primary | Kind::Importer) || looks_itself(command) || command.spec.name == "migrate"
+    {
+        return None;
+    }
+    let Access::Exclusive(exclusive) = access else { return None };
+    absent_of_any(routing, &exclusive.view(scope), session, command, args)
+}
+
+fn absent_of_any(
+    routing: &Routing,
+    view: &KeyView<'_>,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Option<CommandError> {
+    if command.spec.name != "exec" {
+        return absent(routing, view, session, command.spec.keys_of(args));
+    }
+    let queue = session.transaction.iter().flat_map(|transaction| &transaction.queue);
+    let keys: Vec<&[u8]> = queue
+        .flat_map(|queued| {
+            let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+            let indices = queued.command.spec.key_indices(Args::new(&words));
+            indices.into_iter().map(|index| &*queued.words[index]).collect::<Vec<_>>()
+        })
+        .collect();
+    absent(routing, view, session, keys.into_iter())
+}
+
+/// Whether a command checks for its keys itself, under its own locks.
+pub fn looks_itself(command: &Command) -> bool {
+    matches!(command.runner, Runner::Data(_))
+}
+
+/// The error for a script that uses a key of another node.
+pub const NOT_LOCAL: CommandError =
+    CommandError::text("ERR Script attempted to access a non local key in a cluster node");
+
+/// The error if a script may not call a command with these keys. `single` is set if all of the script's keys must be in
+/// one slot; it holds the slot of those used so far.
+pub fn elsewhere_for_script(
+    routing: &Routing,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+    single: Option<&mut Option<Slot>>,
+) -> Option<CommandError> {
+    const CROSS: CommandError =
+        CommandError::text("ERR Script attempted to access keys that do not hash to the same slot");
+    let mut keys = routed_keys(command, args).into_iter().map(|index| Slot::of(args.at(index)));
+    let slot = keys.next()?;
+    if keys.any(|other| other != slot) {
+        return Some(CROSS);
+    }
+    let writes = command.spec.flags.has(Flags::WRITE);
+    let asked = Asked { writes, readonly: session.readonly, asking: true, moves_keys: false };
+    if !routing.map.is_ok {
+        let text = match routing.reads_when_down {
+            false => "ERR Script attempted to execute a command while the cluster is down",
+            true => "ERR Script attempted to execute a write command while the cluster is down and readonly",
+        };
+        if writes || !routing.reads_when_down {
+            return Some(CommandError::text(text));
+        }
+    }
+    match routing.map.route(slot.index() as u16, asked) {
+        Route::Here | Route::HereIfPresent => {}
+        _ => return Some(NOT_LOCAL),
+    }
+    let before = single?.get_or_insert(slot);
+    (*before != slot).then_some(CROSS)
+}
+
+/// Unblocks the clients that wait for keys which another node serves now, and all clients if the cluster is down.
+/// Called after a change of the map.
+pub fn after_change(server: &Arc<Server>) {
+    let published = server.published();
+    let Some(routing) = &published.cluster else { return };
+    let is_down = !routing.map.is_ok && !routing.reads_when_down;
+    // A primary that is about to follow its successor redirects all. The change of role would end them with an error.
+    let stays =
+        |slot| if published.role == Role::Primary { routing.map.is_ours(slot) } else { routing.map.is_held_here(slot) };
+    crate::data::request::blocked::redirect(server, |slots, is_encrypted| {
+        if is_down {
+            return Some(CommandError::text("CLUSTERDOWN The cluster is down"));
+        }
+        let moved = slots.iter().find(|slot| !stays(slot.index() as u16))?;
+        let number = moved.index() as u16;
+        Some(match routing.map.owner(number) {
+            Some(node) => error(routing, number, Route::Moved(node), is_encrypted != routing.encrypted),
+            None => error(routing, number, Route::Unserved, false),
+        })
+    });
+}

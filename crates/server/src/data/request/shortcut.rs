@@ -1,0 +1,43 @@
+//! Writes a long string from the keyspace straight to a client's socket, without a copy in the client's buffer.
+//!
+//! Replies are usually written at the end of a turn (`worker.rs`). This one leaves earlier, so it must meet the same
+//! conditions: nothing that it shows may still have to reach the disk or a replica. The slot stays locked during the
+//! write, which never waits for the socket.
+
+use std::cell::Cell;
+use std::io::IoSlice;
+
+use quorate_commands::Outlet;
+
+use crate::control::server::Server;
+use crate::data::clients::client::Socket;
+
+/// The way to the socket of a client that has no other reply pending.
+pub(super) struct Shortcut<'a> {
+    pub(super) server: &'a Server,
+    pub(super) socket: &'a Socket,
+    /// The client's own choice whether its replies wait for replicas.
+    pub(super) waits: &'a Option<bool>,
+    /// Bytes that the socket has taken.
+    pub(super) written: Cell<usize>,
+}
+
+impl Outlet for Shortcut<'_> {
+    fn send(&self, pieces: [&[u8]; 3]) -> usize {
+        let server = self.server;
+        let may_wait = server.settlement.is_on() || *self.waits == Some(true);
+        if may_wait || self.socket.is_encrypted() || !server.aof.has_written(&server.replog) {
+            return 0;
+        }
+        let limit = server.published().output_limits[0].hard;
+        if limit > 0 && pieces.iter().map(|piece| piece.len()).sum::<usize>() > limit {
+            // The client is closed without a reply.
+            return 0;
+        }
+        server.replicas.flush(&server.replog);
+        // The write at the end of the turn meets an error again, and handles it.
+        let written = self.socket.write_pieces(&pieces.map(IoSlice::new)).unwrap_or(0);
+        self.written.set(written);
+        written
+    }
+}

@@ -1,0 +1,405 @@
+//! The command table: joins the data commands with those of the server, and finds them by name.
+
+use std::sync::OnceLock;
+
+use quorate_acl::{Catalog, Listed};
+use quorate_commands::{Args, CATEGORIES, Flags, Group, Keys, Outcome, Run, Spec, categories};
+
+use crate::data::request::call::Cx;
+
+/// The function of a command that needs the server.
+pub type ServerRun = fn(&mut Cx<'_, '_>, Args<'_>) -> Outcome;
+
+/// The function of a command that needs only keys.
+pub type DataRun = fn(&mut quorate_commands::Exec<'_, '_>, Args<'_>) -> Outcome;
+
+/// A command that needs the server, and the functions of it and its subcommands, by name ("" is the command itself).
+pub type Entry = (&'static Spec, &'static [(&'static str, ServerRun)]);
+
+/// The commands that need the server. They are defined above this module, so the program passes them in.
+static SERVER_COMMANDS: OnceLock<Vec<Entry>> = OnceLock::new();
+
+/// Sets the commands that need the server. The program does this first of all.
+pub fn set_server_commands(commands: Vec<Entry>) {
+    assert!(SERVER_COMMANDS.set(commands).is_ok(), "the program starts once");
+}
+
+#[cfg(not(test))]
+fn server_commands() -> &'static [Entry] {
+    SERVER_COMMANDS.get().expect("the program sets them when it starts")
+}
+
+/// Unit tests begin in the middle of the program.
+#[cfg(test)]
+fn server_commands() -> &'static [Entry] {
+    SERVER_COMMANDS.get_or_init(crate::admin::table)
+}
+
+#[derive(Clone, Copy)]
+pub enum Runner {
+    Data(DataRun),
+    Server(ServerRun),
+    /// Not at all: only its subcommands can run.
+    Container,
+}
+
+pub struct Command {
+    /// Its specification. The name there identifies the command, even after `rename-command`.
+    pub spec: &'static Spec,
+    /// For example `get` or `client|list`: the name in INFO commandstats and in ACL rules, even after `rename-command`.
+    pub full_name: String,
+    /// The name by which clients call it. `rename-command` changes only this one. It is empty if clients can't call the
+    /// command.
+    name: String,
+    pub runner: Runner,
+    /// Its index in each thread's statistics.
+    pub index: usize,
+    pub subcommands: Vec<&'static Command>,
+    /// It is a data command with exactly one key, its first argument.
+    pub has_one_key_first: bool,
+    /// The function of a plain command; `None` for all others. A plain command has one key, its first argument. It
+    /// never blocks, needs no exclusive access, and has no subcommands. See `worker/plain.rs`.
+    pub plain: Option<DataRun>,
+    /// Its reply may show data, or confirm a change.
+    pub shows_data: bool,
+}
+
+impl Command {
+    /// Finds a subcommand by name, ignoring case.
+    pub fn subcommand(&self, name: &[u8]) -> Option<&'static Command> {
+        self.subcommands.iter().copied().find(|command| command.spec.name.as_bytes().eq_ignore_ascii_case(name))
+    }
+}
+
+pub struct Table {
+    /// Top-level commands, sorted by the name that clients call.
+    commands: Vec<&'static Command>,
+    /// A hash table with open addressing. It has each name in lower and in upper case, because nearly all clients use
+    /// one of these.
+    cells: Vec<(Word, Option<&'static Command>)>,
+    count: usize,
+    catalog: Catalog,
+}
+
+const CELLS: usize = 2048;
+
+/// The table of this process, built at the first call.
+pub fn table() -> &'static Table {
+    static TABLE: OnceLock<Table> = OnceLock::new();
+    TABLE.get_or_init(|| Table::build(quorate_commands::TABLE, server_commands(), RENAMES.get().unwrap_or(&Vec::new())))
+}
+
+/// The renames of `rename-command`: (old name, new name). The new name is empty for a disabled command.
+static RENAMES: OnceLock<Vec<(&'static str, String)>> = OnceLock::new();
+
+/// Collects the renames before the table is built.
+#[derive(Default)]
+pub struct Names {
+    renames: Vec<(&'static str, String)>,
+}
+
+impl Names {
+    /// Renames a command, or disables it if `to` is empty.
+    ///
+    /// # Errors
+    /// In Redis' words: there is no such command, or the new name is taken.
+    pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), &'static str> {
+        let own = || quorate_commands::TABLE.iter().copied().chain(server_commands().iter().map(|(spec, _)| *spec));
+        let is_renamed = |spec: &Spec| self.renames.iter().any(|(old, _)| *old == spec.name);
+        let spec = own().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(from) && !is_renamed(spec));
+        let Some(spec) = spec else { return Err("No such command in rename-command") };
+        let to = String::from_utf8_lossy(to).to_lowercase();
+        let is_taken =
+            own().any(|spec| spec.name == to && !is_renamed(spec)) || self.renames.iter().any(|(_, new)| *new == to);
+        if !to.is_empty() && is_taken {
+            return Err("Target command name already exists");
+        }
+        self.renames.push((spec.name, to));
+        Ok(())
+    }
+
+    /// Applies the renames to the table, which must not have been built yet.
+    pub fn keep(self) {
+        if !self.renames.is_empty() {
+            assert!(RENAMES.set(self.renames).is_ok(), "the configuration is read once");
+        }
+    }
+}
+
+impl Table {
+    fn build(data: &[&'static Spec], server: &[Entry], renames: &[(&'static str, String)]) -> Table {
+        let mut count = 0;
+        let mut commands: Vec<&'static Command> = Vec::new();
+        for spec in data {
+            commands.push(join(spec, None, &[], &mut count));
+        }
+        for (spec, runs) in server {
+            commands.push(join(spec, None, runs, &mut count));
+        }
+        let catalog = catalog(&commands);
+        for command in &mut commands {
+            if let Some((_, name)) = renames.iter().find(|(old, _)| *old == command.spec.name) {
+                *command = renamed(command, name);
+            }
+        }
+        commands.retain(|command| !command.name.is_empty());
+        commands.sort_by_key(|command| &command.name);
+        let mut cells = vec![(Word::default(), None); CELLS];
+        for command in &commands {
+            let (lower, upper) = (command.name.to_ascii_lowercase(), command.name.to_ascii_uppercase());
+            let spellings = [lower, upper].map(|name| Word::of(name.as_bytes()));
+            let differ = spellings[0] != spellings[1];
+            for spelling in &spellings[..1 + usize::from(differ)] {
+                let mut at = spelling.cell();
+                while cells[at].1.is_some() {
+                    at = (at + 1) % CELLS;
+                }
+                cells[at] = (*spelling, Some(*command));
+            }
+        }
+        Table { commands, cells, count, catalog }
+    }
+
+    /// Finds a top-level command by name, ignoring case.
+    #[inline]
+    pub fn find(&self, name: &[u8]) -> Option<&'static Command> {
+        let word = Word::of(name);
+        self.at(word, name).or_else(|| self.find_in_lower_case(word, name))
+    }
+
+    /// For names in mixed case, and names of no command.
+    #[cold]
+    fn find_in_lower_case(&self, word: Word, name: &[u8]) -> Option<&'static Command> {
+        self.at(word.to_lower(), name)
+    }
+
+    #[inline]
+    fn at(&self, word: Word, name: &[u8]) -> Option<&'static Command> {
+        let mut at = word.cell();
+        while let &(other, Some(command)) = &self.cells[at] {
+            if other == word && (word.is_whole() || command.name.as_bytes().eq_ignore_ascii_case(name)) {
+                return Some(command);
+            }
+            at = (at + 1) % CELLS;
+        }
+        None
+    }
+
+    /// All top-level commands, sorted by name.
+    pub fn commands(&self) -> &[&'static Command] {
+        &self.commands
+    }
+
+    /// The commands as ACL rules name them: by their original names, and by [`Command::index`].
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// Number of commands and subcommands: the length of a thread's statistics.
+    pub fn count(&self) -> usize {
+        self.count
+    }
+}
+
+/// Lists the commands for ACL rules. Their indices must be consecutive, each command before its subcommands.
+fn catalog(commands: &[&'static Command]) -> Catalog {
+    let listed = |command: &Command, container| Listed {
+        name: command.full_name.clone(),
+        container,
+        categories: categories(command.spec),
+    };
+    let mut list = Vec::new();
+    for command in commands {
+        debug_assert_eq!(list.len(), command.index, "a rule is about the command of its number");
+        list.push(listed(command, None));
+        list.extend(command.subcommands.iter().map(|subcommand| listed(subcommand, Some(command.index))));
+    }
+    Catalog::new(CATEGORIES, list)
+}
+
+fn join(
+    spec: &'static Spec,
+    parent: Option<&'static Spec>,
+    runs: &'static [(&'static str, ServerRun)],
+    count: &mut usize,
+) -> &'static Command {
+    let runner = match spec.run {
+        Run::Data(run) => Runner::Data(run),
+        Run::Server => {
+            let name = if parent.is_some() { spec.name } else { "" };
+            let run = runs.iter().find(|(of, _)| *of == name);
+            Runner::Server(run.unwrap_or_else(|| panic!("the table names no function for {}", spec.name)).1)
+        }
+        Run::Container => Runner::Container,
+    };
+    let full_name = match parent {
+        Some(parent) => format!("{}|{}", parent.name, spec.name),
+        None => spec.name.to_owned(),
+    };
+    let index = *count;
+    *count += 1;
+    let subcommands = spec.subcommands.iter().map(|sub| join(sub, Some(spec), runs, count)).collect();
+    let is_first = |keys: &Keys| matches!(keys, Keys::At(1) | Keys::Span { first: 1, last: 1, .. });
+    let has_one_key_first = matches!(runner, Runner::Data(_))
+        && matches!(spec.keys, [(keys, _)] if is_first(keys))
+        && !spec.flags.any(Flags::EXCLUSIVE.and(Flags::WALKS));
+    let is_plain = has_one_key_first
+        && !spec.flags.any(Flags::BLOCKING.and(Flags::NO_AUTH))
+        && spec.reaches.is_none()
+        && spec.subcommands.is_empty();
+    let plain = match runner {
+        Runner::Data(run) if is_plain => Some(run),
+        _ => None,
+    };
+    let name = spec.name.to_owned();
+    let shows_data = shows_data(parent.unwrap_or(spec));
+    let command = Command { spec, full_name, name, runner, index, subcommands, has_one_key_first, plain, shows_data };
+    Box::leak(Box::new(command))
+}
+
+/// Whether the reply of a command may show data, or confirm a change. The others are about connections, replication and
+/// the server itself. Their replies never wait for replicas, because a replica needs them to come back.
+fn shows_data(spec: &Spec) -> bool {
+    const ABOUT_THE_SERVER: &[&str] = &[
+        "acl",
+        "command",
+        "config",
+        "failover",
+        "info",
+        "latency",
+        "lease",
+        "lolwut",
+        "monitor",
+        "psync",
+        "replconf",
+        "replicaof",
+        "role",
+        "shutdown",
+        "slaveof",
+        "slowlog",
+        "sync",
+        "syncset",
+        "tenure",
+        "time",
+    ];
+    !matches!(spec.group, Group::Connection | Group::PubSub | Group::Cluster) && !ABOUT_THE_SERVER.contains(&spec.name)
+}
+
+/// The same command under another name. It is never freed, as the table lives as long as the process.
+fn renamed(command: &Command, name: &str) -> &'static Command {
+    Box::leak(Box::new(Command {
+        spec: command.spec,
+        full_name: command.full_name.clone(),
+        name: name.to_owned(),
+        runner: command.runner,
+        index: command.index,
+        subcommands: command.subcommands.clone(),
+        has_one_key_first: command.has_one_key_first,
+        plain: command.plain,
+        shows_data: command.shows_data,
+    }))
+}
+
+/// The first eight and the last eight bytes of a name, and its length. Up to 16 bytes, that is the whole name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+struct Word {
+    head: u64,
+    tail: u64,
+    len: usize,
+}
+
+impl Word {
+    #[inline]
+    fn of(name: &[u8]) -> Word {
+        let (head, tail) = match (name.first_chunk::<8>(), name.last_chunk::<8>()) {
+            (Some(head), Some(tail)) => (u64::from_le_bytes(*head), u64::from_le_bytes(*tail)),
+            _ => match (name.first_chunk::<4>(), name.last_chunk::<4>()) {
+                (Some(head), Some(tail)) => (u32::from_le_bytes(*head).into(), u32::from_le_bytes(*tail).into()),
+                // For up to three bytes, the first, the middle and the last are all.
+                _ => match name {
+                    [] => (0, 0),
+                    [first, ..] => {
+                        let bytes = [*first, name[name.len() / 2], name[name.len() - 1], 0];
+                        (u32::from_le_bytes(bytes).into(), 0)
+                    }
+                },
+            },
+        };
+        Word { head, tail, len: name.len() }
+    }
+
+    fn to_lower(self) -> Word {
+        Word { head: to_lower(self.head), tail: to_lower(self.tail), ..self }
+    }
+
+    /// Whether it contains the whole name.
+    #[inline]
+    fn is_whole(self) -> bool {
+        self.len <= 16
+    }
+
+    /// Index of the cell where a search begins.
+    #[inline]
+    fn cell(self) -> usize {
+        let mixed = self.head ^ self.tail.rotate_left(23) ^ ((self.len as u64) << 59);
+        (mixed.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 53) as usize % CELLS
+    }
+}
+
+/// Converts each of the eight bytes to lower case, if it is an ASCII letter.
+#[inline]
+fn to_lower(word: u64) -> u64 {
+    const EACH: u64 = u64::from_ne_bytes([1; 8]);
+    let low = word & (EACH * 0x7f);
+    // For bytes below 128: the highest bit of `beyond` means above `Z`, that of `at_least` means `A` or above.
+    let beyond = low + EACH * u64::from(0x7f - b'Z');
+    let at_least = low + EACH * u64::from(0x80 - b'A');
+    let is_upper = !word & (at_least ^ beyond) & (EACH * 0x80);
+    word | (is_upper >> 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_unique_and_found_in_any_case() {
+        let table = table();
+        for pair in table.commands().windows(2) {
+            assert!(pair[0].spec.name < pair[1].spec.name, "{} is there twice", pair[1].spec.name);
+        }
+        for command in table.commands() {
+            let (name, mut mixed) = (command.spec.name.to_owned(), command.spec.name.to_owned());
+            mixed[..1].make_ascii_uppercase();
+            for spelling in [name.to_uppercase(), name, mixed] {
+                assert_eq!(table.find(spelling.as_bytes()).map(|found| found.index), Some(command.index), "{spelling}");
+            }
+        }
+        assert!(table.find(b"no-such-command").is_none());
+        for byte in 0..=255u8 {
+            let name = [b'g', byte, b't'];
+            assert_eq!(table.find(&name).is_some(), matches!(byte, b'e' | b'E'), "{}", name.escape_ascii());
+            assert_eq!(to_lower(u64::from_le_bytes([byte; 8])), u64::from_le_bytes([byte.to_ascii_lowercase(); 8]));
+        }
+        assert!(table.find(b"").is_none());
+    }
+
+    #[test]
+    fn a_renamed_command_is_called_by_its_new_name_only_and_stays_the_same_command() {
+        let renames = [("exec", "fire".to_owned()), ("flushall", String::new())];
+        let table = Table::build(quorate_commands::TABLE, server_commands(), &renames);
+        let command = table.find(b"FIRE").expect("it has this name now");
+        assert_eq!((command.spec.name, &*command.full_name), ("exec", "exec"));
+        assert!(table.find(b"exec").is_none() && table.find(b"flushall").is_none());
+    }
+
+    #[test]
+    fn rules_name_each_command_by_its_index() {
+        let table = table();
+        assert_eq!(table.catalog().len(), table.count());
+        for command in table.commands().iter().flat_map(|one| std::iter::once(one).chain(&one.subcommands)) {
+            let id = table.catalog().find(command.full_name.as_bytes()).map(|id| id.0);
+            assert_eq!(id, Some(command.index), "{}", command.full_name);
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! The log of commands that took longer than `slowlog-log-slower-than`.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_commands::{Args, Flags};
+use quorate_stdx::UnixMs;
+
+use crate::control::server::{Server, unix_now};
+use crate::data::clients::client::{Blocked, Session};
+use crate::data::request::call::Local;
+use crate::data::request::table::Command;
+use crate::data::stats::secrets::is_secret;
+
+/// Most arguments to keep of a command.
+const MOST_ARGUMENTS: usize = 32;
+/// Most bytes to keep of an argument.
+const LONGEST_ARGUMENT: usize = 128;
+
+/// The log of slow commands, latest first. Only slow commands and SLOWLOG take its lock.
+#[derive(Default)]
+pub struct SlowLog(Mutex<List>);
+
+#[derive(Default)]
+struct List {
+    next: u64,
+    entries: VecDeque<Entry>,
+    /// Entries of requests that had waited and that the current command has served. They follow that command's own
+    /// entry.
+    late: Vec<Entry>,
+}
+
+impl SlowLog {
+    /// The latest entries, at most `most`.
+    pub fn latest(&self, server: &Server, most: usize) -> Vec<Entry> {
+        let mut list = self.0.lock();
+        list.catch_up(longest(server));
+        list.entries.iter().take(most).cloned().collect()
+    }
+
+    /// Number of entries.
+    pub fn len(&self, server: &Server) -> usize {
+        let list = self.0.lock();
+        (list.entries.len() + list.late.len()).min(longest(server))
+    }
+
+    pub fn clear(&self) {
+        let mut list = self.0.lock();
+        list.entries.clear();
+        list.late.clear();
+    }
+}
+
+impl List {
+    fn push(&mut self, entry: Entry, most: usize) {
+        self.entries.push_front(Entry { id: self.next, ..entry });
+        self.next += 1;
+        self.entries.truncate(most);
+    }
+
+    /// Adds the entries that had to wait for another one.
+    fn catch_up(&mut self, most: usize) {
+        for entry in std::mem::take(&mut self.late) {
+            self.push(entry, most);
+        }
+    }
+}
+
+#[derive(Clone)]
+pub struct Entry {
+    pub id: u64,
+    pub at: UnixMs,
+    pub elapsed: Duration,
+    /// The shortened request, without secrets.
+    pub words: Vec<Vec<u8>>,
+    /// The client's address.
+    pub address: String,
+    /// The client's name.
+    pub name: Vec<u8>,
+}
+
+/// Records a command for SLOWLOG and LATENCY, if it was slow. `nanos` is its duration in nanoseconds.
+#[inline]
+pub fn note(server: &Server, session: &Session, local: &Local, command: &Command, args: Args<'_>, nanos: u64) {
+    if nanos >= local.published.notable {
+        note_slow(server, session, command, args, Duration::from_nanos(nanos));
+    }
+}
+
+#[cold]
+fn note_slow(server: &Server, session: &Session, command: &Command, args: Args<'_>, elapsed: Duration) {
+    // A command that begins to wait is recorded when it has been served.
+    if matches!(session.blocked, Some(Blocked::OnKeys { .. })) {
+        return;
+    }
+    let whose = (session.peer.remote(), session.name.clone());
+    let Some(entry) = slow(server, command, args, elapsed, whose) else { return };
+    let mut list = server.slow_log.0.lock();
+    let most = longest(server);
+    list.push(entry, most);
+    list.catch_up(most);
+}
+
+/// Records a request that had waited, if serving it was slow. `whose` contains the client's address and name.
+pub fn note_served(
+    server: &Server,
+    local: &Local,
+    (command, args): (&Command, Args<'_>),
+    nanos: u64,
+    whose: &(String, Vec<u8>),
+) {
+    if nanos < local.published.notable {
+        return;
+    }
+    let Some(entry) = slow(server, command, args, Duration::from_nanos(nanos), whose.clone()) else { return };
+    let mut list = server.slow_log.0.lock();
+    list.late.push(entry);
+    let most = longest(server);
+    if list.late.len() > most {
+        list.catch_up(most);
+    }
+}
+
+/// Most entries to keep.
+fn longest(server: &Server) -> usize {
+    usize::try_from(server.config.load().slow_log.len_max).unwrap_or(usize::MAX)
+}
+
+/// Records the latency of a command. Returns its entry if it was slow.
+fn slow(
+    server: &Server,
+    command: &Command,
+    args: Args<'_>,
+    elapsed: Duration,
+    (address, name): (String, Vec<u8>),
+) -> Option<Entry> {
+    let event = if command.spec.flags.has(Flags::FAST) { "fast-command" } else { "command" };
+    server.latency.note(server, event, elapsed);
+    let config = server.config.load();
+    let is_slow = config.slow_log.slower_than.is_some_and(|limit| elapsed >= limit);
+    let is_kept = is_slow && !command.spec.flags.has(Flags::SKIP_SLOWLOG) && config.slow_log.len_max > 0;
+    is_kept.then(|| Entry { id: 0, at: unix_now(), elapsed, words: cut(command, args), address, name })
+}
+
+/// Shortens the arguments for the log, and removes secrets.
+fn cut(command: &Command, args: Args<'_>) -> Vec<Vec<u8>> {
+    let shown = if args.len() > MOST_ARGUMENTS { MOST_ARGUMENTS - 1 } else { args.len() };
+    let mut words: Vec<Vec<u8>> = (0..shown)
+        .map(|index| {
+            let word = args.at(index);
+            if is_secret(command, args, index) {
+                return b"(redacted)".to_vec();
+            }
+            let Some(more) = word.len().checked_sub(LONGEST_ARGUMENT).filter(|more| *more > 0) else {
+                return word.to_vec();
+            };
+            [&word[..LONGEST_ARGUMENT], format!("... ({more} more bytes)").as_bytes()].concat()
+        })
+        .collect();
+    if shown < args.len() {
+        words.push(format!("... ({} more arguments)", args.len() - shown).into_bytes());
+    }
+    words
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::request::dispatch::resolve;
+
+    #[test]
+    fn long_requests_are_cut_and_say_by_how_much() {
+        let long = vec![b'x'; 200];
+        let mut words: Vec<&[u8]> = vec![b"sadd", &long];
+        words.resize(40, b"m");
+        let args = Args::new(&words);
+        let cut = cut(resolve(args).unwrap(), args);
+        assert_eq!(cut.len(), 32);
+        assert_eq!(cut[31], b"... (9 more arguments)");
+        assert_eq!(cut[1], [&long[..128], b"... (72 more bytes)"].concat());
+        assert_eq!(super::cut(resolve(Args::new(&words[..32])).unwrap(), Args::new(&words[..32])).len(), 32);
+    }
+}

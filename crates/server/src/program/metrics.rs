@@ -1,0 +1,74 @@
+//! The endpoint for Prometheus at `metrics-port`, in a server or a Sentinel. `quorate_view::metrics` defines the
+//! metrics.
+//!
+//! A server reads its own state directly, so neither a password nor `maxclients` prevents this. Only the loop of a
+//! Sentinel may access its state, so the endpoint connects to it like a client, as a user that only this process knows.
+//! It uses TLS only if `port` is 0. Then the Sentinel must trust the CA of its own certificate (`tls-ca-cert-file`).
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use quorate_client::{Client, Reply};
+use quorate_config::Config;
+use quorate_tls::{Contexts, Outgoing};
+use quorate_topology::{Facts, Info, Question};
+use quorate_view::metrics::{Said, Told};
+
+use crate::admin;
+use crate::control::server::Server;
+use crate::data::network::listen::own_address;
+use crate::os::log;
+
+/// Time for a Sentinel to answer its own endpoint.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The user as which the endpoint reads the state of its Sentinel.
+pub(crate) const OWN_USER: &[u8] = b"quorate-metrics";
+
+/// Starts the endpoint of a server if it is configured.
+pub fn of_server(server: &Arc<Server>) -> anyhow::Result<()> {
+    let told = Arc::clone(server);
+    let told = move || {
+        let info = Info::of(&admin::info::everything(&told));
+        let cluster = told.node().map(|node| Info::of(&admin::cluster::look::info_of(node)));
+        Some(Said { info, cluster, watched: Vec::new() })
+    };
+    start(&server.config.load(), Arc::new(told))
+}
+
+/// Starts the endpoint of a Sentinel if it is configured. `tls` contains the settings of its own TLS port, and
+/// `password` is that of [`OWN_USER`].
+pub fn of_sentinel(config: &Config, tls: Option<&Contexts>, password: [u8; 32]) -> anyhow::Result<()> {
+    let address = own_address(config);
+    let context = tls.filter(|_| config.network.port == 0).map(|tls| tls.outgoing().clone());
+    let told = move || match ask(address, context.as_ref(), &password) {
+        Ok(said) => Some(said),
+        Err(error) => {
+            log::warning(&format!("Can't read the metrics from this Sentinel at {address}: {error}"));
+            None
+        }
+    };
+    start(config, Arc::new(told))
+}
+
+fn start(config: &Config, told: Arc<Told>) -> anyhow::Result<()> {
+    let (Some(host), port @ 1..) = (config.metrics.address(), config.metrics.port) else { return Ok(()) };
+    let address = SocketAddr::new(host, port);
+    quorate_view::metrics::start(address, told).with_context(|| format!("can't serve metrics at {address}"))?;
+    log::notice(&format!("Metrics are at http://{address}/metrics"));
+    Ok(())
+}
+
+fn ask(address: SocketAddr, context: Option<&Outgoing>, password: &[u8]) -> io::Result<Said> {
+    let mut client = Client::connect_over(address, context, TIMEOUT)?;
+    client.call(&[b"AUTH".as_slice(), OWN_USER, password])?;
+    let ask = |questions: &[Question]| -> Option<Vec<Reply>> {
+        questions.iter().for_each(|question| client.push(&question.words()));
+        client.flush().ok()?;
+        questions.iter().map(|_| client.receive().ok()).collect()
+    };
+    let (info, facts) = Facts::ask(ask).ok_or_else(|| io::Error::other("no valid answer"))?;
+    Ok(Said { info, cluster: None, watched: facts.watched })
+}

@@ -1,0 +1,343 @@
+//! Starts and stops a server. Other programs rely on the order: configuration, background, limits, listeners, threads,
+//! data, and only then the message that the server is ready.
+
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::thread::JoinHandle;
+
+use anyhow::Context as _;
+use quorate_acl::{Terms, Users};
+use quorate_config::{Config, Kept, Mode, ParseError, Rename};
+
+use crate::control::acceptor::Acceptor;
+use crate::control::observers::OBSERVERS;
+use crate::control::server::{Server, WorkerHandle};
+use crate::data::clients::mail::Mail;
+use crate::data::clients::sessions::Everyone;
+use crate::data::clients::users;
+use crate::data::network::worker::Worker;
+use crate::data::request::table;
+use crate::data::stats::Statistics;
+use crate::os::log;
+use crate::os::process::{self, Supervisor, plain};
+use crate::persist;
+use crate::program::command_line::Options;
+
+/// Runs a server until it shuts down.
+pub fn run(options: &Options) -> ExitCode {
+    let (config, user_lines) = match configuration(options) {
+        Ok(read) => read,
+        Err(error) => {
+            eprintln!("\n*** FATAL CONFIG FILE ERROR (Redis {}) ***\n{error}", crate::REDIS_VERSION);
+            return ExitCode::FAILURE;
+        }
+    };
+    match serve(options, config, &user_lines) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            log::warning(&format!("{error:#}"));
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Reads the configuration, and performs the steps whose errors belong on the terminal: it renames commands, changes to
+/// `dir` and opens the log file.
+fn configuration(options: &Options) -> Result<(Config, Vec<Kept>), ParseError> {
+    let sources = options.sources().map_err(|error| ParseError::of(format!("can't read standard input: {error}")))?;
+    let loaded = quorate_config::load(Mode::Server, &sources)?;
+    let mut config = loaded.config;
+    if let Some(module) = loaded.modules.first() {
+        return Err(ParseError::at(module.place.clone(), "Modules are not supported; remove this line"));
+    }
+    rename_commands(&loaded.renames)?;
+    if let Some(folder) = &config.general.directory {
+        std::env::set_current_dir(folder.as_path())
+            .map_err(|error| ParseError::of(format!("Can't chdir to '{folder}': {}", plain(&error))))?;
+    }
+    let here = std::env::current_dir().unwrap_or_default();
+    config.general.directory = Some(std::os::unix::ffi::OsStrExt::as_bytes(here.as_os_str()).into());
+    log::set_level(config.general.log_level.into());
+    log::set_form(config.general.log_format, config.general.log_time);
+    if config.general.syslog {
+        log::set_syslog(&config.general.syslog_ident.to_string(), config.general.syslog_facility);
+    }
+    log::set_file(&config.general.log_file.to_string())
+        .map_err(|error| ParseError::of(format!("Can't open the log file: {}", plain(&error))))?;
+    Ok((config, loaded.users))
+}
+
+/// The TLS settings from which encrypted connections are made; `None` without TLS.
+///
+/// # Errors
+/// TLS is configured but fails. The reason is in the log.
+pub(crate) fn contexts(config: &Config) -> anyhow::Result<Option<quorate_tls::Contexts>> {
+    if !config.tls.is_used() {
+        return Ok(None);
+    }
+    let contexts = quorate_tls::Contexts::load(&config.tls).map_err(|error| {
+        log::warning(&error.to_string());
+        anyhow::anyhow!("Failed to configure TLS. Check logs for more info.")
+    })?;
+    Ok(Some(contexts))
+}
+
+/// The users at the start, from the configuration or from the ACL file.
+///
+/// # Errors
+/// A line or the ACL file is invalid, or both exist.
+pub(crate) fn users_of(config: &Config, lines: &[Kept], terms: Terms<'_>) -> Result<Users, String> {
+    let mut users = users::of(config, terms);
+    if !users::have_file(config) {
+        users::read_lines(&mut users, lines, terms).map_err(|error| error.to_string())?;
+        return Ok(users);
+    }
+    if !lines.is_empty() {
+        return Err(
+            "Configuring Redis with users defined in redis.conf and at the same setting an ACL file path is invalid. This \
+             setup is very likely to lead to configuration errors and security holes, please define either an ACL file or \
+             declare users directly in your redis.conf, but not both."
+                .to_owned(),
+        );
+    }
+    users::load(config, terms).map_err(|why| format!("Aborting Redis startup because of ACL errors: {why}"))
+}
+
+fn rename_commands(renames: &[Rename]) -> Result<(), ParseError> {
+    let mut names = table::Names::default();
+    for rename in renames {
+        names.rename(&rename.from, &rename.to).map_err(|reason| ParseError::at(rename.place.clone(), reason))?;
+    }
+    names.keep();
+    Ok(())
+}
+
+fn serve(options: &Options, mut config: Config, user_lines: &[Kept]) -> anyhow::Result<()> {
+    log::set_role(b'C');
+    process::greet();
+    let names_a_file = options.file.is_some() || options.from_stdin || !options.lines.is_empty();
+    log::warning(if names_a_file {
+        "Configuration loaded"
+    } else {
+        "Warning: no config file specified, using the default config. In order to specify a config file use quorate server \
+         /path/to/redis.conf"
+    });
+    clean_texts(options, &config);
+    let supervisor = Supervisor::find(config.general.supervised);
+    if config.general.daemonize && supervisor == Supervisor::None {
+        process::daemonize().context("can't daemonize the process")?;
+    }
+    process::fit_clients(&mut config);
+    log::set_role(b'M');
+    if let Err(error) = process::set_oom_score(&config, config.replication.primary.is_some()) {
+        log::warning(&format!("Unable to write oom_score_adj: {}", plain(&error)));
+    }
+    let ended = serve_in_place(options, config, user_lines);
+    process::remove_pid_file();
+    if ended.is_ok() {
+        log::warning("Redis is now ready to exit, bye bye...");
+    }
+    ended
+}
+
+fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> anyhow::Result<()> {
+    let seed = rand::random();
+    let is_witness = config.cluster.enabled && config.cluster.vote == quorate_config::Vote::Witness;
+    if is_witness {
+        // Huge pages would be most of its memory. A kernel without them refuses.
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
+    let threads = match config.network.threads {
+        0 if is_witness => 1,
+        // The number of CPUs that the process may use. The kernel is asked for it.
+        0 => std::thread::available_parallelism().map_or(1, |count| count.get()),
+        threads => threads,
+    };
+    let contexts = contexts(&config)?;
+    let users = users_of(&config, user_lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
+    let mut server = Server::new(config, seed);
+    server.publish(|published| published.users = Arc::new(users));
+    server.config_file.clone_from(&options.file);
+    server.tls.store(contexts.map(Arc::new));
+    let server = Arc::new(server);
+    crate::data::memory::ttl_clock::begin(&server);
+    crate::data::lock_quarantine::begin(&server);
+    let source = persist::boot::prepare(&server).map_err(|error| {
+        // Scripts that wait for the server's pid must find it, although the start fails.
+        say_hello(&server);
+        log::warning("Server initialized");
+        anyhow::Error::msg(error)
+    })?;
+    let bus = crate::control::cluster::open(&server, seed)?;
+    let mut acceptor = Acceptor::open(&server)?;
+    process::write_pid_file(&server.config.load());
+    let mut threads = start_workers(&server, threads, seed)?;
+    threads.push(crate::data::memory::upkeep::start(&server, !seed).context("can't start the upkeep thread")?);
+    threads.push(crate::data::memory::upkeep::start_reclaiming(&server).context("can't start the freeing thread")?);
+    threads.push(crate::data::memory::defrag::start(&server).context("can't start the defragmenting thread")?);
+    threads.push(persist::saver::start(&server).context("can't start the saving thread")?);
+    threads.push(
+        crate::control::observers::start(&server, crate::admin::observed::answer)
+            .context("can't start the observers' thread")?,
+    );
+    threads.push(persist::aof::syncer::start(&server).context("can't start the syncing thread")?);
+    threads.push(persist::aof::rewriter::start(&server).context("can't start the rewriting thread")?);
+    server.memory.sample(&server.trackers);
+    server.memory_at_start.store(server.memory.used(), Ordering::Relaxed);
+    crate::program::metrics::of_server(&server)?;
+    crate::program::dashboard::start(&server.config.load())?;
+    say_hello(&server);
+    log::warning("Server initialized");
+    if let Some(bus) = bus {
+        threads.push(crate::control::cluster::start(bus).context("can't start the bus thread")?);
+    }
+    if let Some(thread) = crate::control::sync_set::start(&server, seed) {
+        threads.push(thread.context("can't start the thread of the sync set")?);
+    }
+    threads.push(lead_on(&server, source, seed).context("can't start the control thread")?);
+    acceptor.run();
+    process::notify("STOPPING=1");
+    wake_to_stop(&server);
+    for thread in threads {
+        thread.join().map_err(|_| anyhow::anyhow!("a thread panicked"))?;
+    }
+    Ok(())
+}
+
+/// Tells all threads to end, and wakes them for it.
+fn wake_to_stop(server: &Arc<Server>) {
+    server.stopping.store(true, Ordering::Release);
+    for worker in 0..server.workers.get().map_or(0, Vec::len) {
+        // The mail wakes the thread, and then it sees that it must end.
+        server.mail(worker, Mail::Resume);
+    }
+    server.wake_upkeep();
+    server.space.reclaim().wake();
+    server.defrag.wake();
+    server.persistence.wake();
+    server.control.wake();
+    server.mail(OBSERVERS, Mail::Resume);
+    if let Some(node) = server.node() {
+        node.wake();
+    }
+    server.aof.wake_threads();
+}
+
+/// Starts the control thread. It loads the dataset, while the main thread already accepts clients and these get
+/// -LOADING. Then it resumes replication from the dataset's offset, and reports that the server is ready. If the
+/// dataset can't be loaded, the process exits.
+fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u64) -> std::io::Result<JoinHandle<()>> {
+    crate::control::replication::attach(server);
+    let server = Arc::clone(server);
+    std::thread::Builder::new().name("control".to_owned()).spawn(move || {
+        let (mut left_out, mut standing) = (Vec::new(), None);
+        if let Some(source) = source {
+            process::notify("STATUS=Redis is loading...");
+            match persist::boot::finish(&server, source) {
+                Ok(mut found) => {
+                    server.control.loaded(&server, &found.loaded, seed);
+                    left_out = std::mem::take(&mut found.loaded.left_out);
+                    standing = Some(found);
+                }
+                Err(error) => {
+                    log::warning(&error);
+                    if !server.stopping.load(Ordering::Acquire) {
+                        std::process::exit(1);
+                    }
+                    return;
+                }
+            }
+        }
+        persist::leftovers::clean_snapshots(&server);
+        server.control.begin(&server, &left_out);
+        if let Some(node) = server.node() {
+            Everyone::run(&mut server.space.join(), |everyone| node.perform(&server, everyone));
+        }
+        if server.config.load().append_only.enabled {
+            let opened = server
+                .space
+                .join()
+                .exclusively(|exclusive| persist::aof::start::open(&server, exclusive, standing.as_ref()));
+            if let Err(error) = opened {
+                log::warning(&format!("{error}. Exiting."));
+                std::process::exit(1);
+            }
+        }
+        persist::boot::open_doors(&server);
+        say_ready(&server);
+        server.control.run(&server);
+    })
+}
+
+/// Removes the remains of interrupted writes to the configuration file and to the ACL file.
+pub(crate) fn clean_texts(options: &Options, config: &Config) {
+    let users = Some(config.security.acl_file.as_path()).filter(|_| users::have_file(config));
+    options.file.as_deref().into_iter().chain(users).for_each(persist::leftovers::clean_beside);
+}
+
+/// Logs the lines that scripts expect at the start: the pid, the port and the mode.
+fn say_hello(server: &Server) {
+    let config = server.config.load();
+    let to_stdout = config.general.log_file.is_empty();
+    let port = config.network.port;
+    let is_for_people = config.general.log_format == quorate_config::LogFormat::Legacy;
+    let is_seen = to_stdout && std::io::IsTerminal::is_terminal(&std::io::stdout());
+    if is_for_people && (config.general.always_show_logo || is_seen) {
+        log::raw(&format!(
+            "\n  Quorate {}  (Redis {})  {} bit\n\n Running in standalone mode\n Port: {port}\n PID: {}\n\n",
+            crate::VERSION,
+            crate::REDIS_VERSION,
+            usize::BITS,
+            std::process::id()
+        ));
+    }
+    let mode = if config.cluster.enabled { "cluster" } else { "standalone" };
+    log::notice(&format!("Running mode={mode}, port={port}."));
+}
+
+fn say_ready(server: &Server) {
+    let config = server.config.load();
+    if config.network.port > 0 {
+        log::notice("Ready to accept connections tcp");
+    }
+    if let Some(path) = &config.network.unix_socket {
+        log::notice(&format!("The server is now ready to accept connections at {path}"));
+        log::notice("Ready to accept connections unix");
+    }
+    if config.tls.port > 0 {
+        log::notice("Ready to accept connections tls");
+    }
+    crate::control::apply::question_limit(&config);
+    process::stop_for_upstart();
+    let status = if config.replication.primary.is_some() {
+        "STATUS=Ready to accept connections in read-only mode. Waiting for MASTER <-> REPLICA sync\nREADY=1"
+    } else {
+        "STATUS=Ready to accept connections\nREADY=1"
+    };
+    process::notify(status);
+}
+
+fn start_workers(server: &Arc<Server>, count: usize, seed: u64) -> anyhow::Result<Vec<JoinHandle<()>>> {
+    let mut polls = Vec::new();
+    let mut handles = Vec::new();
+    for _ in 0..count {
+        let (poll, mailbox) = Worker::prepare().context("can't create an epoll instance")?;
+        polls.push(poll);
+        handles.push(WorkerHandle { mailbox, stats: Arc::new(Statistics::default()) });
+    }
+    assert!(server.workers.set(handles).is_ok(), "threads are started once");
+    polls
+        .into_iter()
+        .enumerate()
+        .map(|(index, poll)| {
+            let server = Arc::clone(server);
+            let name = format!("net-{index}");
+            let run = move || {
+                process::step_forward();
+                Worker::new(server, index, poll, seed.wrapping_add(index as u64)).run();
+            };
+            std::thread::Builder::new().name(name).spawn(run).context("can't start a network thread")
+        })
+        .collect()
+}
