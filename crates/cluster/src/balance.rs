@@ -1,16 +1,16 @@
 //! Automatic balance (`cluster-balance yes`): one node, the *coordinator*, gives the nodes their work, one change at a time.
 //!
 //! ```text
-//!   all nodes ── news: zone, load, departure ──► coordinator ── plan (pure) ──► the next change
-//!       ▲                                                                           │
-//!       └──────────── beacon, with the change that is under way ◄───────────────────┘
+//!   all nodes ── status: zone, load, departure ──► coordinator ── plan (pure) ──► the next change
+//!       ▲                                                                             │
+//!       └──────────── heartbeat, with the change that is under way ◄──────────────────┘
 //! ```
 //!
 //! - `plan`: which change the cluster needs next
 //! - `balancer`: how the nodes agree on a coordinator, and how a change begins and ends
-//! - `office`: the coordinator's knowledge
+//! - `coordinator`: the coordinator's knowledge
 //! - `message`: the messages, which nodes without this feature ignore
-//! - `conduct`: carries changes out with the machine's own means: replication orders, failovers and slot migrations
+//! - `driver`: carries changes out with the machine's own means: replication orders, failovers and slot migrations
 //! - `choice`: the slots that a primary gives away
 //! - `departure`: each node forgets those that have left
 //!
@@ -21,7 +21,7 @@
 //!
 //! 1. **A majority backs the coordinator.** Its voters are the primaries with slots. A voter promises to back no other node for 4 s.
 //!    The coordinator counts on this for 3 s after it has asked.
-//! 2. **An executor needs its coordinator.** Each beacon contains the change that is under way, and a time that the executor has sent
+//! 2. **An executor needs its coordinator.** Each heartbeat contains the change that is under way, and a time that the executor has sent
 //!    before. If the latest such time is older than 3 s, the executor gives the change up.
 //! 3. **A new coordinator waits for 4 s.** Meanwhile it hears from the executor, and adopts the change. If the executor can't be
 //!    reached, it has given up by then.
@@ -35,10 +35,10 @@
 mod balancer;
 mod change;
 mod choice;
-mod conduct;
+mod coordinator;
 mod departure;
+mod driver;
 mod message;
-mod office;
 mod plan;
 #[cfg(test)]
 mod sim;
@@ -51,8 +51,8 @@ use crate::NodeId;
 
 pub(crate) use change::SavedBalance;
 pub use change::{ChangeKind, Measure, Steering};
-pub(crate) use conduct::Balance;
-pub use conduct::BalanceView;
+pub(crate) use driver::Balance;
+pub use driver::BalanceView;
 
 /// `cluster-balance yes`, with the settings that belong to it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

@@ -15,7 +15,7 @@ use crate::bus::links::Inbound;
 use crate::config::Config;
 use crate::event::Event;
 use crate::failover::election::Election;
-use crate::failover::fitness::Fitness;
+use crate::failover::health::HealthCheck;
 use crate::failover::isolation::Isolation;
 use crate::failover::manual::Manual;
 use crate::interface::{Input, LinkId, Output, ReplicaStatus, Timer};
@@ -46,7 +46,7 @@ pub struct Cluster {
     pub(crate) membership: Membership,
     pub(crate) joining: Joining,
     pub(crate) nodes: Nodes,
-    /// A node that keeps this one from its seat; see `franchise`.
+    /// A node that keeps this one from its vote; see `voters`.
     pub(crate) stranger: Option<NodeId>,
     /// Slots that their owner's own heartbeat does not claim; see `claims`.
     pub(crate) unclaimed: Slots,
@@ -84,7 +84,7 @@ pub struct Cluster {
     /// Forgotten nodes, and until when they may not come back.
     pub(crate) banned: BTreeMap<NodeId, Mono>,
     pub(crate) status: ReplicaStatus,
-    pub(crate) fitness: Fitness,
+    pub(crate) health_check: HealthCheck,
     pub(crate) isolation: Isolation,
     pub(crate) balance: Balance,
     pub(crate) next_tick: Mono,
@@ -121,7 +121,7 @@ impl Cluster {
             now,
             me: me.id,
             membership: Membership::of(saved.cluster),
-            joining: Joining::of(saved.pledge),
+            joining: Joining::of(saved.acceptor_state),
             nodes: Nodes::new(saved.nodes.iter().map(|node| Node::of_saved(node, now)).collect()),
             stranger: None,
             unclaimed: Slots::none(),
@@ -147,7 +147,7 @@ impl Cluster {
             manual: Manual::None,
             banned: BTreeMap::new(),
             status: ReplicaStatus::default(),
-            fitness: Fitness::default(),
+            health_check: HealthCheck::default(),
             isolation: Isolation::default(),
             balance: Balance::new(saved.balance, now.mono),
             next_tick: now.mono + TICK,
@@ -162,11 +162,11 @@ impl Cluster {
             out: VecDeque::new(),
         };
         machine.adopt_saved_slots(&saved.nodes);
-        machine.nodes.change_all(|node| node.has_seat = saved.seats.contains(&node.id));
+        machine.nodes.change_all(|node| node.has_vote = saved.voters.contains(&node.id));
         // Some may be slots of our own, which we may still lose to an earlier claim.
         machine.dirty = saved.dirty;
         let timeout = machine.config.election_timeout() * 2;
-        machine.fitness = Fitness::starting(machine.myself().leads_shard(), now.mono + timeout);
+        machine.health_check = HealthCheck::starting(machine.myself().leads_shard(), now.mono + timeout);
         machine.adopt_saved_grants(saved.granted);
         machine.adopt_saved_claims(saved.claimed);
         machine.adopt_announcement();
@@ -400,13 +400,13 @@ impl Cluster {
         let Cluster { current_epoch, last_vote_epoch, .. } = *self;
         let (granted, claimed) = (self.to_saved_grants(), self.to_saved_claims());
         let (dirty, data, balance) = (self.dirty.clone(), self.data, self.balance.to_saved());
-        let (cluster, pledge) = (self.membership.cluster, self.joining.pledge.clone());
-        let seats = self.nodes.iter().filter(|node| node.has_seat).map(|node| node.id).collect();
+        let (cluster, acceptor_state) = (self.membership.cluster, self.joining.acceptor_state.clone());
+        let voters = self.nodes.iter().filter(|node| node.has_vote).map(|node| node.id).collect();
         NodesConf {
             nodes,
-            seats,
+            voters,
             cluster,
-            pledge,
+            acceptor_state,
             current_epoch,
             last_vote_epoch,
             granted,
@@ -550,8 +550,8 @@ impl Cluster {
             self.look_for_orphans();
             self.tend_identity();
             self.tend_joining();
-            self.tend_seat();
-            self.tend_fitness();
+            self.tend_vote();
+            self.tend_health_check();
             self.tend_exports();
             self.tend_imports();
             self.tend_reshard();
@@ -590,7 +590,7 @@ impl Cluster {
             && moves_nothing
             && self.reshard.is_calm()
             && !self.balance.is_at_work()
-            && !self.fitness.is_troubled()
+            && !self.health_check.is_troubled()
             && self.nodes.count(Count::Unwell) == 1
     }
 

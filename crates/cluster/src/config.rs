@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::{CALM_TICK, TICK};
-use crate::{BalanceSettings, ClientAddress, Franchise};
+use crate::{BalanceSettings, ClientAddress, VotePolicy};
 
 /// The cluster's settings. Names in quotes are directives of redis.conf.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct Config {
     pub follows_otherwise: bool,
     /// `tls-cluster`: the nodes use TLS among themselves, so the first port of each is the one for TLS.
     pub encrypted: bool,
-    /// `cluster-secret` is set. The driver seals packets with it, and reports by
+    /// `cluster-secret` is set. The driver authenticates packets with it, and reports by
     /// [`proof`](crate::bus::packet::Identity::proof) whether a sender knows it.
     pub has_secret: bool,
     /// Number of words in `cluster-join`. The driver resolves them for [`crate::Output::FindSeeds`]. With 0, this node
@@ -42,7 +42,7 @@ pub struct Config {
     pub replicas: usize,
     /// `sync-replication`: imported slots wait until their source knows the new owner.
     pub is_durable: bool,
-    pub franchise: Franchise,
+    pub vote_policy: VotePolicy,
     /// `cluster-balance`; `None` if it is off.
     pub balance: Option<BalanceSettings>,
     pub announce: Announce,
@@ -102,7 +102,7 @@ pub(crate) enum Planted {
     /// Half of the expected nodes can found a cluster.
     FoundsWithHalf,
     /// A replica begins to vote although it is cut off from the majority.
-    TakesSeatInMinority,
+    TakesVoteInMinority,
     /// A node announces its departure only to the coordinator.
     HidesDeparture,
 }
@@ -126,7 +126,7 @@ impl Default for Config {
             shards: 3,
             replicas: 1,
             is_durable: false,
-            franchise: Franchise::Primary,
+            vote_policy: VotePolicy::Primary,
             balance: None,
             announce: Announce {
                 ip: None,

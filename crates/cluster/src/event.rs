@@ -149,9 +149,9 @@ impl std::fmt::Display for Event {
             Event::ManualTimedOut => f.write_str("Manual failover timed out."),
             Event::Migrating { to } => write!(f, "Migrating to orphaned master {to}"),
             Event::DataPlaneHangs | Event::DataPlaneGetsOn | Event::CameBackEmpty | Event::LeadsNothing => {
-                f.write_str(self.fitness())
+                f.write_str(self.health_check())
             }
-            Event::WritesWait | Event::WritesGoOn => f.write_str(self.fitness()),
+            Event::WritesWait | Event::WritesGoOn => f.write_str(self.health_check()),
             Event::Forgotten { node, by } => write!(f, "Node {node} is forgotten at the request of node {by}"),
             Event::ExportBegins { .. } | Event::ImportBegins { .. } => self.fmt_transfer(f),
             Event::TransferInDoubt { .. } | Event::TransferEnded { .. } => self.fmt_transfer(f),
@@ -179,7 +179,7 @@ impl Event {
     }
 
     /// The texts about this node's fitness to be a primary.
-    fn fitness(&self) -> &'static str {
+    fn health_check(&self) -> &'static str {
         match self {
             Event::DataPlaneHangs => "No command progressed for the node timeout: this node reports itself as failed",
             Event::DataPlaneGetsOn => "Commands make progress again: this node answers the cluster again",

@@ -2,8 +2,8 @@
 
 pub(crate) mod election;
 pub(crate) mod failure;
-pub(crate) mod fitness;
-pub(crate) mod franchise;
+pub(crate) mod health;
 pub(crate) mod isolation;
 pub(crate) mod manual;
 pub(crate) mod replica_migration;
+pub(crate) mod voters;

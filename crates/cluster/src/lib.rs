@@ -17,13 +17,13 @@
 //! and `cluster` is the machine. Each of its modules has one subject:
 //!
 //! - `identity`: the cluster's ID, and the packets that this node refuses
-//! - `joining` and `founding`: nodes that find each other and form a cluster
+//! - `joining` and `bootstrap`: nodes that find each other and form a cluster
 //! - `heartbeat`: the state that nodes exchange
 //! - `failure`: detection of failed nodes
-//! - `fitness`: whether this node is fit to be a primary
+//! - `health`: whether this node is fit to be a primary
 //! - `isolation`: whether this primary may be cut off, so that its writes must wait
 //! - `claims`: ownership of slots
-//! - `franchise`: votes of replicas and witnesses
+//! - `voters`: votes of replicas and witnesses
 //! - `election`: automatic failover
 //! - `manual`: CLUSTER FAILOVER
 //! - `migration`: replicas that move to a primary without any
@@ -74,11 +74,11 @@ pub use cluster::Cluster;
 pub use config::{Announce, Config};
 pub use epoch::Epoch;
 pub use event::{Event, Level, MemberEvent, Refusal};
-pub use failover::franchise::Franchise;
+pub use failover::voters::VotePolicy;
 pub use flags::NodeFlags;
 pub use id::{ClusterId, NodeId, ShardId};
 pub use interface::{CloseReason, Followers, Input, LinkId, Output, ReplicaStatus, Seed, Timer};
-pub use membership::founding::Pledge;
+pub use membership::bootstrap::AcceptorState;
 pub use membership::placement;
 pub use node::{Address, ClientAddress, Health, Reach, Role};
 pub use nodes_conf::{ConfError, DataOrigin, NodesConf, SavedGrant, SavedNode};

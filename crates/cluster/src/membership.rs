@@ -1,6 +1,6 @@
 //! Which nodes belong to the cluster: its identity, joining, and the bootstrap of a new cluster.
 
-pub(crate) mod founding;
+pub(crate) mod bootstrap;
 pub(crate) mod identity;
 pub(crate) mod joining;
 pub mod placement;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_stdx::{Mono, Now};
 
 use crate::bus::packet::{Extension, Gossip, Identity};
-use crate::membership::founding::Pledge;
+use crate::membership::bootstrap::AcceptorState;
 use crate::{Epoch, LinkId, NodeFlags, NodeId, SavedNode, ShardId, Slots};
 
 /// The address and the ports of a node.
@@ -155,16 +155,16 @@ pub(crate) struct Node {
     pub(crate) contact: Contact,
     /// The identity in the node's last heartbeat; `None` for nodes that have none.
     pub(crate) identity: Option<Identity>,
-    /// The node votes with and without slots; see `franchise`.
-    pub(crate) has_seat: bool,
+    /// The node votes with and without slots; see `voters`.
+    pub(crate) has_vote: bool,
     /// Whether the node knows of such votes; `None` if it has sent nothing since this node started.
-    pub(crate) counts_seats: Option<bool>,
+    pub(crate) counts_all_voters: Option<bool>,
     /// The node has proved since this node started that it knows `cluster-secret`.
     pub(crate) is_proven: bool,
     /// The node has been told that this node knows it.
     pub(crate) is_confirmed: bool,
     /// The node's part in founding a cluster; `None` if it takes none.
-    pub(crate) pledge: Option<Pledge>,
+    pub(crate) acceptor_state: Option<AcceptorState>,
     /// Time of the ping that the node has not answered yet.
     pub(crate) ping_sent: Option<Now>,
     /// That ping is so old that other nodes should ping the node, too.
@@ -223,11 +223,11 @@ impl Node {
             greet: false,
             contact: Contact::Gossip,
             identity: None,
-            has_seat: false,
-            counts_seats: None,
+            has_vote: false,
+            counts_all_voters: None,
             is_proven: false,
             is_confirmed: false,
-            pledge: None,
+            acceptor_state: None,
             ping_sent: None,
             is_late: false,
             is_doubted: false,
@@ -347,7 +347,7 @@ impl Node {
     }
 
     pub(crate) fn is_voter(&self) -> bool {
-        self.has_seat || self.leads_shard()
+        self.has_vote || self.leads_shard()
     }
 
     /// Whether another node has announced that it never holds data.

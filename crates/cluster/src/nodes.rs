@@ -18,7 +18,7 @@ pub(crate) const NOBODY: u16 = u16::MAX;
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Count {
-    /// Primaries with slots, and nodes with a seat.
+    /// Primaries with slots, and nodes with a vote.
     Voters,
     /// Voters that this node can reach.
     FineVoters,

@@ -4,7 +4,7 @@
 //! <id> <ip>:<port>@<bus port>[,<host name>] <flags> <primary or -> <ping> <pong> <epoch> <link> <slots...>
 //! vars currentEpoch <n> lastVoteEpoch <n> [nodes <id>,<key>=<value>[,...][;...]]
 //!      [granted|claimed <migration>:<node>:<epoch>:<slots>]... [dirty <slots>] [data <origin>]
-//!      [cluster <id>] [founding <pledge>] [balance <limits>] [seats <id>[,...]]
+//!      [cluster <id>] [founding <acceptor state>] [balance <limits>] [votes <id>[,...]]
 //! ```
 //!
 //! CLUSTER NODES answers with the same lines, without the last one.
@@ -20,7 +20,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use crate::balance::SavedBalance;
-use crate::membership::founding::Pledge;
+use crate::membership::bootstrap::AcceptorState;
 use crate::{ClientAddress, ClusterId, Epoch, NodeFlags, NodeId, Reach, SLOTS, ShardId, Slots, TransferId, text};
 
 /// The content of nodes.conf.
@@ -30,8 +30,8 @@ pub struct NodesConf {
     pub nodes: Vec<SavedNode>,
     /// `None` while the cluster has no ID.
     pub cluster: Option<ClusterId>,
-    /// This node's part in founding the cluster, until all founders know the result.
-    pub pledge: Pledge,
+    /// This node's part in founding the cluster, until all proposers know the result.
+    pub acceptor_state: AcceptorState,
     /// The greatest epoch that this node has seen.
     pub current_epoch: Epoch,
     /// The epoch of this node's last vote.
@@ -44,7 +44,7 @@ pub struct NodesConf {
     pub dirty: Slots,
     pub data: DataOrigin,
     /// The nodes that vote with and without slots.
-    pub seats: Vec<NodeId>,
+    pub voters: Vec<NodeId>,
     pub(crate) balance: SavedBalance,
 }
 
@@ -191,14 +191,14 @@ impl NodesConf {
         if let Some(cluster) = self.cluster {
             let _ = write!(file, " cluster {cluster}");
         }
-        if self.pledge.promised.is_some() {
-            let _ = write!(file, " founding {}", self.pledge.to_word());
+        if self.acceptor_state.promised.is_some() {
+            let _ = write!(file, " founding {}", self.acceptor_state.to_word());
         }
         if self.balance != SavedBalance::default() {
             let _ = write!(file, " balance {}", self.balance);
         }
-        if !self.seats.is_empty() {
-            let _ = write!(file, " seats {}", self.seats.iter().map(NodeId::to_string).collect::<Vec<_>>().join(","));
+        if !self.voters.is_empty() {
+            let _ = write!(file, " seats {}", self.voters.iter().map(NodeId::to_string).collect::<Vec<_>>().join(","));
         }
         file.push('\n');
         file
@@ -209,7 +209,7 @@ impl NodesConf {
 fn vars(words: &[&[u8]]) -> Result<NodesConf, &'static str> {
     let (mut current, mut vote, mut granted, mut claimed) = (None, None, Vec::new(), Vec::new());
     let (mut dirty, mut data, mut balance) = (Slots::none(), DataOrigin::Primary, SavedBalance::default());
-    let (mut cluster, mut pledge, mut seats) = (None, Pledge::default(), Vec::new());
+    let (mut cluster, mut acceptor_state, mut voters) = (None, AcceptorState::default(), Vec::new());
     for pair in words.chunks(2) {
         let [name, value] = pair else { return Err("a variable has no value") };
         let epoch = || number::<u64>(value).map(Epoch).ok_or("an epoch is not a number");
@@ -221,11 +221,13 @@ fn vars(words: &[&[u8]]) -> Result<NodesConf, &'static str> {
             b"dirty" => dirty = read_slots(value)?,
             b"data" if value == b"earlier-primary" => data = DataOrigin::EarlierPrimary,
             b"data" if value == b"other-shard" => data = DataOrigin::OtherShard,
-            b"founding" => pledge = Pledge::parse(value).ok_or("the plan of a new cluster is invalid")?,
+            b"founding" => {
+                acceptor_state = AcceptorState::parse(value).ok_or("the plan of a new cluster is invalid")?
+            }
             b"cluster" => cluster = Some(ClusterId::parse(value).ok_or("the cluster's ID is invalid")?),
             b"seats" => {
                 let ids = value.split(|byte| *byte == b',').map(NodeId::parse);
-                seats = ids.collect::<Option<_>>().ok_or("the ID of a voter is invalid")?;
+                voters = ids.collect::<Option<_>>().ok_or("the ID of a voter is invalid")?;
             }
             // A later version may write more.
             b"balance" => balance = SavedBalance::parse(value).unwrap_or_default(),
@@ -236,9 +238,9 @@ fn vars(words: &[&[u8]]) -> Result<NodesConf, &'static str> {
     let nodes = Vec::new();
     Ok(NodesConf {
         nodes,
-        seats,
+        voters,
         cluster,
-        pledge,
+        acceptor_state,
         current_epoch,
         last_vote_epoch,
         granted,
@@ -528,7 +530,7 @@ mod tests {
         let client = ClientAddress { ipv4: Some([10, 0, 0, 1].into()), ipv6: None, port: 7000, tls_port: 7001 };
         (conf.nodes[1].second_port, conf.nodes[1].client) = (30002, client);
         conf.cluster = ClusterId::parse(b"00000000000000ff");
-        conf.pledge = Pledge::parse(format!("2:{A}:1:{B}:00000000000000ff:{A},{B}").as_bytes()).unwrap();
+        conf.acceptor_state = AcceptorState::parse(format!("2:{A}:1:{B}:00000000000000ff:{A},{B}").as_bytes()).unwrap();
         for encrypted in [false, true] {
             assert_eq!(NodesConf::parse(conf.to_text(encrypted).as_bytes()), Ok(Some(conf.clone())));
         }

@@ -239,7 +239,7 @@ impl Cluster {
         self.migrating.clear();
         self.importing.clear();
         self.membership = crate::membership::identity::Membership::default();
-        self.myself_mut().has_seat = false;
+        self.myself_mut().has_vote = false;
         self.joining = crate::membership::joining::Joining::dismissed();
         self.balance = crate::balance::Balance::new(crate::balance::SavedBalance::default(), self.now.mono);
         let shard = ShardId::random(&mut self.rng);

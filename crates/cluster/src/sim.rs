@@ -10,14 +10,13 @@
 //! - `joining.rs`: clusters that form by themselves;
 //! - `upgrade.rs`: a cluster of the first release that is upgraded node by node;
 //! - `balance.rs`: nodes that get their work from a coordinator;
-//! - `franchise.rs`: replicas that vote;
+//! - `vote_policy.rs`: replicas that vote;
 //! - `checks.rs`: the invariants;
 //! - `large.rs`: measurements of a large cluster;
 //! - `swarm.rs`: draws a cluster and its faults from a seed, ends the faults and demands that the nodes agree.
 
 mod balance;
 mod checks;
-mod franchise;
 mod isolation;
 mod joining;
 mod keys;
@@ -27,6 +26,7 @@ mod reshards;
 mod swarm;
 mod transfers;
 mod upgrade;
+mod voters;
 mod world;
 
 #[cfg(test)]
@@ -34,12 +34,12 @@ mod tests {
     use std::ops::Range;
     use std::sync::atomic::{AtomicU64, Ordering};
 
-    use super::franchise::run_with_seats;
     use super::reshards::{STEPS, TROUBLES, Trouble};
     use super::swarm::{
         run, run_isolation, run_joining, run_merger, run_reshard, run_traced, run_transfers, run_upgrade,
         time_to_recover,
     };
+    use super::voters::run_with_voters;
     use super::world::Fault;
     use crate::config::Planted;
 
@@ -82,7 +82,7 @@ mod tests {
     fn nothing_breaks_when_replicas_vote() {
         let seeds = seeds();
         let seeds = seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(4);
-        for (seed, outcome) in play(seeds, |seed| run_with_seats(seed, false).0) {
+        for (seed, outcome) in play(seeds, |seed| run_with_voters(seed, false).0) {
             outcome.unwrap_or_else(|violation| panic!("seed {seed}: {violation}\ntrace: SIM_SEATS={seed}"));
         }
     }
@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn a_named_seed_prints_its_trace() {
         if let Some(seed) = std::env::var("SIM_SEATS").ok().and_then(|seed| seed.parse().ok()) {
-            let (outcome, trace) = run_with_seats(seed, true);
+            let (outcome, trace) = run_with_voters(seed, true);
             println!("{trace}{outcome:?}");
         }
         if let Some(seed) = std::env::var("SIM_TRACE").ok().and_then(|seed| seed.parse().ok()) {

@@ -2,8 +2,8 @@
 //! in turn.
 
 pub(crate) mod earth;
-pub(crate) mod look;
 mod query;
+pub(crate) mod read;
 pub(crate) mod search;
 
 use quorate_values::parse_double;

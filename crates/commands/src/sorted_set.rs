@@ -2,10 +2,10 @@
 
 pub(crate) mod algebra;
 mod bounds;
-pub(crate) mod look;
 pub(crate) mod pop;
 pub(crate) mod random;
 pub(crate) mod range;
+pub(crate) mod read;
 pub(crate) mod remove;
 mod reply;
 pub(crate) mod write;

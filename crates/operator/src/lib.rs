@@ -13,7 +13,6 @@ mod balance;
 mod change;
 mod cluster_view;
 mod import;
-mod level;
 mod load;
 mod moving;
 mod node;
@@ -24,6 +23,7 @@ mod report;
 mod resharder;
 mod terminal;
 mod upgrade;
+mod weighted_balance;
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -351,7 +351,7 @@ fn perform(command: Command, credentials: &Credentials, options: &Options) -> Re
                 load::By::Slots => plan::rebalance(&shares, threshold),
                 by => {
                     let weights = load::weigh(&mut cluster, by, Duration::from_secs(measure))?;
-                    let moves = level::level(&shares, &weights, threshold);
+                    let moves = weighted_balance::level(&shares, &weights, threshold);
                     if !options.json {
                         load::show(&cluster, &shares, &weights, &moves, by);
                     }

@@ -8,10 +8,10 @@ use quorate_client::Reply;
 use quorate_cluster::NodeId;
 
 use crate::cluster_view::ClusterView;
-use crate::level::{Weights, carried};
 use crate::node::{Node, text};
 use crate::plan::{Move, Share};
 use crate::terminal::ProgressBar;
+use crate::weighted_balance::{Weights, carried};
 
 /// A criterion for balancing slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]

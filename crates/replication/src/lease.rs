@@ -1,12 +1,12 @@
 //! The leader lease: whether a primary may accept writes, although another server may have replaced it
 //! without its knowledge.
 //!
-//! Only a majority of the *monitors* (Sentinels) can replace a primary. Each monitor confirms the primary for another
-//! short *term*, a few dozen times a second. The primary counts the monitors whose term has expired. If they are enough
+//! Only a majority of the Sentinels can replace a primary. Each Sentinel confirms the primary for another
+//! short *term*, a few dozen times a second. The primary counts the Sentinels whose term has expired. If they are enough
 //! to elect another primary, it holds writes back until they are fewer.
 //!
 //! ```text
-//!  primary                       monitor
+//!  primary                       Sentinel
 //!    │ ◄──── confirm, stamp 0 ────  │      a stamp is a time of the primary's own clock
 //!    │ ───── stamp t ────────────►  │
 //!    │ ◄──── confirm, stamp t ────  │      valid until t + term
@@ -16,15 +16,15 @@
 //! So no two clocks are compared. A confirmation that was on its way while the primary stood still has an old stamp,
 //! and has expired when the primary reads it.
 //!
-//! A monitor whose process ends is *gone*, not silent. Its link closes before its term and its *timeout* have passed.
-//! So if all Sentinels are stopped, the primary continues to accept writes. A monitor also closes its link if the
-//! primary doesn't answer, but only after its timeout. This monitor still counts as silent.
+//! A Sentinel whose process ends is *gone*, not silent. Its link closes before its term and its *timeout* have passed.
+//! So if all Sentinels are stopped, the primary continues to accept writes. A Sentinel also closes its link if the
+//! primary doesn't answer, but only after its timeout. This Sentinel still counts as silent.
 //!
 //! **Restart.** A primary may be replaced while it is not running. So it records on disk that a majority has confirmed
 //! it. If this record exists at the start, writes wait until a majority confirms the primary, or until it is told to
-//! follow another one. If no monitor reports for [`HEARING`], the primary accepts writes again.
+//! follow another one. If no Sentinel reports for [`HEARING`], the primary accepts writes again.
 //!
-//! **Monitors without terms** (Redis' Sentinels) only publish a hello every two seconds, so their silence proves
+//! **Sentinels without terms** (Redis' Sentinels) only publish a hello every two seconds, so their silence proves
 //! nothing. But a primary that has heard hellos and then stood still for [`FREEZE`] or longer holds writes back. It
 //! waits for a hello that must be newer than the freeze, and that names the same primary as earlier hellos. A Sentinel
 //! that names another primary will soon demote this one, so writes continue to wait. If no Sentinel reports for
@@ -35,37 +35,37 @@ use std::time::Duration;
 
 use quorate_stdx::{Machine, Mono, Now, ReplId};
 
-/// Monitors without terms can't replace a primary in a shorter freeze.
+/// Sentinels without terms can't replace a primary in a shorter freeze.
 pub const FREEZE: Duration = Duration::from_secs(1);
 /// A hello that arrives sooner after a freeze may be older than the end of the freeze.
 const STALE: Duration = Duration::from_secs(1);
-/// Maximum wait for monitors after a freeze or a restart. It starts again with each hello that names another primary,
+/// Maximum wait for Sentinels after a freeze or a restart. It starts again with each hello that names another primary,
 /// and with each confirmation that doesn't complete a majority.
 pub const HEARING: Duration = Duration::from_secs(10);
 /// The shortest and the longest possible term. Other values are replaced by the nearer limit.
 const TERMS: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(10);
-/// Maximum number of monitors. Others are ignored.
+/// Maximum number of Sentinels. Others are ignored.
 const MONITORS_MAX: usize = 1024;
 
-/// The message with which a monitor confirms the primary.
+/// The message with which a Sentinel confirms the primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Confirmation {
-    /// The id of the monitor.
+    /// The id of the Sentinel.
     pub by: ReplId,
-    /// Number of monitors, including this one.
-    pub monitors: u32,
+    /// Number of Sentinels, including this one.
+    pub sentinels: u32,
     /// The confirmation is valid for this time after the stamp.
     pub term: Duration,
-    /// The monitor does not close its link because of silence before this time has passed.
+    /// The Sentinel does not close its link because of silence before this time has passed.
     pub timeout: Duration,
-    /// The last stamp that the monitor received from the primary; zero if there is none.
+    /// The last stamp that the Sentinel received from the primary; zero if there is none.
     pub stamp: Mono,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     Confirmed(Confirmation),
-    /// The link of a monitor closed.
+    /// The link of a Sentinel closed.
     Closed {
         by: ReplId,
     },
@@ -97,9 +97,9 @@ pub enum Output {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Timer {
-    /// Enough terms expire that the silent monitors are a majority.
+    /// Enough terms expire that the silent Sentinels are a majority.
     Term,
-    /// The wait for monitors after a freeze or a restart ends.
+    /// The wait for Sentinels after a freeze or a restart ends.
     Hearing,
     /// A regular wake-up, which detects a freeze by its delay.
     Awake,
@@ -108,7 +108,7 @@ pub enum Timer {
 /// The state of the lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// No monitor confirms this server.
+    /// No Sentinel confirms this server.
     Unwatched,
     /// Writes are accepted.
     Confirmed,
@@ -117,10 +117,10 @@ pub enum Standing {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Monitor {
+struct Sentinel {
     /// The end of its last confirmation.
     until: Mono,
-    monitors: u32,
+    sentinels: u32,
     timeout: Duration,
 }
 
@@ -129,10 +129,10 @@ struct Monitor {
 pub struct Lease {
     leads: bool,
     enabled: bool,
-    monitors: BTreeMap<ReplId, Monitor>,
+    sentinels: BTreeMap<ReplId, Sentinel>,
     /// The primary that the last hello named, except during a wait after a freeze.
     named: Option<String>,
-    /// The start and the end of the wait for monitors after a freeze or a restart.
+    /// The start and the end of the wait for Sentinels after a freeze or a restart.
     woken: Option<(Mono, Mono)>,
     held: bool,
     /// Whether the record of a majority's confirmation is on disk.
@@ -147,7 +147,7 @@ impl Lease {
         let mut lease = Lease {
             leads,
             enabled,
-            monitors: BTreeMap::new(),
+            sentinels: BTreeMap::new(),
             named: None,
             woken: is_remembered.then_some((now, now + HEARING)),
             held: false,
@@ -164,16 +164,16 @@ impl Lease {
     }
 
     pub fn standing(&self) -> Standing {
-        match (self.held, self.monitors.is_empty()) {
+        match (self.held, self.sentinels.is_empty()) {
             (true, _) => Standing::Held,
             (false, true) => Standing::Unwatched,
             (false, false) => Standing::Confirmed,
         }
     }
 
-    /// Number of monitors that have confirmed this primary and are not gone. Only the silence of these counts.
-    pub fn monitors(&self) -> usize {
-        self.monitors.len()
+    /// Number of Sentinels that have confirmed this primary and are not gone. Only the silence of these counts.
+    pub fn sentinels(&self) -> usize {
+        self.sentinels.len()
     }
 
     /// Until this time, writes may be accepted without another input. Later, hand in [`Input::Timeout`] first. `None`
@@ -188,17 +188,17 @@ impl Lease {
         by_term.into_iter().chain(by_freeze).min()
     }
 
-    /// Whether the silent monitors at that time could elect another primary. If the other monitors agree that they are
+    /// Whether the silent Sentinels at that time could elect another primary. If the other Sentinels agree that they are
     /// a majority themselves, they have forgotten the silent ones (SENTINEL RESET), and these elect no primary.
     fn is_lapsed(&self, at: Mono) -> bool {
-        let majority = |monitors: u32| monitors as usize / 2 + 1;
+        let majority = |sentinels: u32| sentinels as usize / 2 + 1;
         let (mut all, mut heard, mut silent) = (0, 0, 0);
         let mut heard_of = 0;
-        for monitor in self.monitors.values() {
-            all = all.max(monitor.monitors);
-            if monitor.until > at {
+        for sentinel in self.sentinels.values() {
+            all = all.max(sentinel.sentinels);
+            if sentinel.until > at {
                 heard += 1;
-                heard_of = heard_of.max(monitor.monitors);
+                heard_of = heard_of.max(sentinel.sentinels);
             } else {
                 silent += 1;
             }
@@ -206,16 +206,16 @@ impl Lease {
         silent > 0 && silent >= majority(all) && (heard == 0 || heard < majority(heard_of))
     }
 
-    /// Whether a majority of the monitors confirms this primary now.
+    /// Whether a majority of the Sentinels confirms this primary now.
     fn is_confirmed(&self) -> bool {
-        let heard = self.monitors.values().filter(|monitor| monitor.until > self.now);
-        let (count, of) = heard.fold((0, 0), |(count, of), monitor| (count + 1, monitor.monitors.max(of)));
+        let heard = self.sentinels.values().filter(|sentinel| sentinel.until > self.now);
+        let (count, of) = heard.fold((0, 0), |(count, of), sentinel| (count + 1, sentinel.sentinels.max(of)));
         count > 0 && count > of / 2
     }
 
-    /// The time at which too many monitors will be silent if none of them reports; in the past if they already are.
+    /// The time at which too many Sentinels will be silent if none of them reports; in the past if they already are.
     fn lapses_at(&self) -> Option<Mono> {
-        let ends = self.monitors.values().map(|monitor| monitor.until);
+        let ends = self.sentinels.values().map(|sentinel| sentinel.until);
         ends.filter(|end| self.is_lapsed(*end)).min()
     }
 
@@ -227,7 +227,7 @@ impl Lease {
     fn settle(&mut self) {
         if self.woken.is_some_and(|(_, end)| end <= self.now) {
             self.woken = None;
-            // No monitor is left that could confirm this primary after a restart.
+            // No Sentinel is left that could confirm this primary after a restart.
             self.remember(false);
         }
         let must_hold = self.must_hold();
@@ -245,23 +245,23 @@ impl Lease {
     }
 
     fn on_confirmed(&mut self, confirmation: Confirmation) {
-        let Confirmation { by, monitors, term, timeout, stamp } = confirmation;
-        if !self.leads || (self.monitors.len() >= MONITORS_MAX && !self.monitors.contains_key(&by)) {
+        let Confirmation { by, sentinels, term, timeout, stamp } = confirmation;
+        if !self.leads || (self.sentinels.len() >= MONITORS_MAX && !self.sentinels.contains_key(&by)) {
             return;
         }
         let term = term.clamp(*TERMS.start(), *TERMS.end());
         // A stamp from the future comes from an earlier process of this server.
         let until = if stamp == Mono(0) || stamp > self.now { None } else { Some(stamp + term) };
-        let monitors = monitors.max(1);
-        match self.monitors.get_mut(&by) {
+        let sentinels = sentinels.max(1);
+        match self.sentinels.get_mut(&by) {
             Some(known) => {
                 *known =
-                    Monitor { until: until.map_or(known.until, |until| known.until.max(until)), monitors, timeout };
+                    Sentinel { until: until.map_or(known.until, |until| known.until.max(until)), sentinels, timeout };
             }
-            // A monitor counts from its first valid confirmation on. So a new monitor can't cause a hold.
+            // A Sentinel counts from its first valid confirmation on. So a new Sentinel can't cause a hold.
             None if until.is_some_and(|until| until > self.now) => {
                 let until = until.unwrap_or(self.now);
-                self.monitors.insert(by, Monitor { until, monitors, timeout });
+                self.sentinels.insert(by, Sentinel { until, sentinels, timeout });
             }
             None => {}
         }
@@ -269,25 +269,25 @@ impl Lease {
             self.woken = None;
             self.remember(true);
         } else if let Some((_, end)) = &mut self.woken {
-            // A monitor is reachable, so wait for the others.
+            // A Sentinel is reachable, so wait for the others.
             *end = self.now + HEARING;
         }
     }
 
     fn on_closed(&mut self, by: ReplId) {
         let now = self.now;
-        let is_gone = |monitor: &Monitor| now < monitor.until + monitor.timeout;
-        if self.monitors.get(&by).is_some_and(is_gone) {
-            self.monitors.remove(&by);
-            if self.monitors.is_empty() {
+        let is_gone = |sentinel: &Sentinel| now < sentinel.until + sentinel.timeout;
+        if self.sentinels.get(&by).is_some_and(is_gone) {
+            self.sentinels.remove(&by);
+            if self.sentinels.is_empty() {
                 self.remember(false);
             }
         }
     }
 
     fn on_hello(&mut self, by: ReplId, names: String) {
-        // The confirmations of this monitor say more than its hellos.
-        if !self.leads || self.monitors.contains_key(&by) {
+        // The confirmations of this Sentinel say more than its hellos.
+        if !self.leads || self.sentinels.contains_key(&by) {
             return;
         }
         match (&self.woken, &self.named) {
@@ -325,7 +325,7 @@ impl Machine for Lease {
                     return;
                 }
                 self.leads = leads;
-                self.monitors.clear();
+                self.sentinels.clear();
                 (self.named, self.woken) = (None, None);
                 self.remember(false);
             }
@@ -403,9 +403,9 @@ mod tests {
             self.put(input)
         }
 
-        fn confirm(&mut self, by: u8, monitors: u32, stamp: u64) -> bool {
+        fn confirm(&mut self, by: u8, sentinels: u32, stamp: u64) -> bool {
             let (by, stamp) = (id(by), Mono(stamp * 1000));
-            self.put(Input::Confirmed(Confirmation { by, monitors, term: TERM, timeout: TIMEOUT, stamp }))
+            self.put(Input::Confirmed(Confirmation { by, sentinels, term: TERM, timeout: TIMEOUT, stamp }))
         }
 
         fn hello(&mut self, millis: u64, names: &str) -> bool {
@@ -417,13 +417,13 @@ mod tests {
     fn it_holds_when_a_majority_is_silent_and_no_sooner() {
         let mut primary = Primary::new();
         primary.millis = 1000;
-        for monitor in 0..3 {
-            assert!(!primary.confirm(monitor, 3, 1000));
+        for sentinel in 0..3 {
+            assert!(!primary.confirm(sentinel, 3, 1000));
         }
         primary.millis = 1050;
         primary.confirm(0, 3, 1040);
         primary.confirm(1, 3, 1045);
-        assert_eq!(primary.lease.monitors(), 3);
+        assert_eq!(primary.lease.sentinels(), 3);
         assert_eq!(primary.lease.poll_timeout(), Some((Mono(1_140_000), Timer::Term)));
         assert!(!primary.at(1139, Input::Timeout), "one of three is silent");
         assert!(primary.at(1140, Input::Timeout));
@@ -435,12 +435,12 @@ mod tests {
     fn what_was_sent_before_a_freeze_does_not_count_after_it() {
         let mut primary = Primary::new();
         primary.millis = 1000;
-        for monitor in 0..3 {
-            primary.confirm(monitor, 3, 1000);
+        for sentinel in 0..3 {
+            primary.confirm(sentinel, 3, 1000);
         }
         assert!(primary.at(9000, Input::Timeout));
-        for monitor in 0..3 {
-            assert!(primary.confirm(monitor, 3, 1000), "it had been in the socket all the time");
+        for sentinel in 0..3 {
+            assert!(primary.confirm(sentinel, 3, 1000), "it had been in the socket all the time");
         }
         primary.millis = 9030;
         assert!(primary.confirm(0, 3, 9005));
@@ -451,19 +451,19 @@ mod tests {
     fn who_is_gone_is_not_silent_and_who_gave_us_up_is() {
         let mut primary = Primary::new();
         primary.millis = 1000;
-        for monitor in 0..3 {
-            primary.confirm(monitor, 3, 1000);
+        for sentinel in 0..3 {
+            primary.confirm(sentinel, 3, 1000);
         }
-        for monitor in 0..3 {
-            primary.at(1001, Input::Closed { by: id(monitor) });
+        for sentinel in 0..3 {
+            primary.at(1001, Input::Closed { by: id(sentinel) });
         }
         assert!(!primary.at(5000, Input::Timeout), "no Sentinel is left that could replace us");
         assert_eq!(primary.lease.standing(), Standing::Unwatched);
-        for monitor in 0..3 {
-            primary.confirm(monitor, 3, 5000);
+        for sentinel in 0..3 {
+            primary.confirm(sentinel, 3, 5000);
         }
-        for monitor in 0..3 {
-            primary.at(9000, Input::Closed { by: id(monitor) });
+        for sentinel in 0..3 {
+            primary.at(9000, Input::Closed { by: id(sentinel) });
         }
         assert!(primary.at(9001, Input::Timeout), "they closed their links because we did not answer");
     }
@@ -472,8 +472,8 @@ mod tests {
     fn who_was_forgotten_by_the_others_is_missed_by_nobody() {
         let mut primary = Primary::new();
         primary.millis = 1000;
-        for monitor in 0..3 {
-            primary.confirm(monitor, 3, 1000);
+        for sentinel in 0..3 {
+            primary.confirm(sentinel, 3, 1000);
         }
         primary.millis = 9000;
         assert!(primary.confirm(0, 3, 9000));
@@ -531,13 +531,13 @@ mod tests {
         again.millis = 2010;
         assert!(again.confirm(0, 3, 0) && again.confirm(0, 3, 2005), "one of three may be wrong");
         assert!(!again.confirm(1, 3, 2006) && again.is_remembered);
-        // Only one monitor is reachable, so writes wait for the others without a limit.
+        // Only one Sentinel is reachable, so writes wait for the others without a limit.
         let mut cut_off = primary.restarted(2000);
         for millis in (2010..40_000).step_by(50) {
             cut_off.millis = millis;
             assert!(cut_off.confirm(0, 3, millis - 5) && cut_off.at(millis, Input::Timeout));
         }
-        // No monitor is reachable.
+        // No Sentinel is reachable.
         let mut alone = primary.restarted(2000);
         assert!(alone.at(11_999, Input::Timeout) && !alone.at(12_000, Input::Timeout) && !alone.is_remembered);
         assert!(!alone.restarted(13_000).holds);
@@ -546,7 +546,7 @@ mod tests {
         assert!(!old.at(2100, Input::Role { leads: false }) && !old.is_remembered);
     }
 
-    /// Simulates monitors and a primary, with message delays, partitions and freezes. The primary accepts no write once
+    /// Simulates Sentinels and a primary, with message delays, partitions and freezes. The primary accepts no write once
     /// a majority has been cut off for longer than a term and the delay of a message. And it accepts writes whenever it
     /// was undisturbed for a while.
     #[test]
@@ -558,7 +558,7 @@ mod tests {
         let mut rng = Rng::new(seed);
         let count = 1 + rng.below(5) as usize;
         let mut primary = Primary::new();
-        // For each monitor: its last stamp, the start of its partition, and the time of its next confirmation. Then the
+        // For each Sentinel: its last stamp, the start of its partition, and the time of its next confirmation. Then the
         // messages on their way.
         let mut stamps = vec![0; count];
         let mut cut: Vec<Option<u64>> = vec![None; count];
@@ -567,18 +567,18 @@ mod tests {
         let (mut frozen_until, mut quiet_since) = (0, 0);
         for millis in 1..6000u64 {
             if rng.below(400) == 0 {
-                let monitor = rng.below(count as u64) as usize;
-                cut[monitor] = if cut[monitor].is_none() { Some(millis) } else { None };
+                let sentinel = rng.below(count as u64) as usize;
+                cut[sentinel] = if cut[sentinel].is_none() { Some(millis) } else { None };
                 quiet_since = quiet_since.max(millis);
             }
             if rng.below(1500) == 0 {
                 frozen_until = millis + rng.below(1000);
                 quiet_since = frozen_until;
             }
-            for monitor in 0..count {
-                if cut[monitor].is_none() && millis >= due[monitor] {
-                    due[monitor] = millis + 25;
-                    under_way.push((millis + rng.below(20), monitor, stamps[monitor]));
+            for sentinel in 0..count {
+                if cut[sentinel].is_none() && millis >= due[sentinel] {
+                    due[sentinel] = millis + 25;
+                    under_way.push((millis + rng.below(20), sentinel, stamps[sentinel]));
                 }
             }
             if millis < frozen_until {
@@ -587,17 +587,17 @@ mod tests {
             let arrived: Vec<_> = under_way.iter().copied().filter(|(at, ..)| *at <= millis).collect();
             under_way.retain(|(at, ..)| *at > millis);
             primary.at(millis, Input::Timeout);
-            for (_, monitor, stamp) in arrived {
-                primary.confirm(monitor as u8, count as u32, stamp);
-                if cut[monitor].is_none() {
-                    stamps[monitor] = millis;
+            for (_, sentinel, stamp) in arrived {
+                primary.confirm(sentinel as u8, count as u32, stamp);
+                if cut[sentinel].is_none() {
+                    stamps[sentinel] = millis;
                 }
             }
             let majority = count / 2 + 1;
-            // Monitors that never confirmed the primary can't be missed.
-            let is_long_cut = |monitor: &usize| {
-                let known = primary.lease.monitors.contains_key(&id(*monitor as u8));
-                known && cut[*monitor].is_some_and(|since| millis - since > 120)
+            // Sentinels that never confirmed the primary can't be missed.
+            let is_long_cut = |sentinel: &usize| {
+                let known = primary.lease.sentinels.contains_key(&id(*sentinel as u8));
+                known && cut[*sentinel].is_some_and(|since| millis - since > 120)
             };
             if (0..count).filter(is_long_cut).count() >= majority {
                 assert!(primary.holds, "seed {seed} at {millis}: it writes, cut off");

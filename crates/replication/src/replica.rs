@@ -27,7 +27,7 @@
 
 mod guard;
 mod handshake;
-mod sight;
+mod status;
 mod upstream;
 
 use std::time::Duration;

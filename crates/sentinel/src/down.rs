@@ -58,16 +58,16 @@ impl Primary {
         self.judge_peers(core);
     }
 
-    /// Starts the story of a failure, and requests fresh INFO from the replicas. One of them may be promoted soon.
+    /// Starts the timeline of a failure, and requests fresh INFO from the replicas. One of them may be promoted soon.
     fn suspect(&mut self, core: &mut Core) {
-        self.story.begin(core.now);
+        self.timeline.begin(core.now);
         let why = match self.server.node.link.refused {
             Some(_) => "it closed its connections and refuses new ones".to_owned(),
             None if self.server.emptied.is_some() => "it has restarted without the data of its replicas".to_owned(),
             None if !self.server.says_it_leads => "it reports that it is a replica".to_owned(),
             None => format!("it has been silent for {} ms", self.watch.down_after.as_millis()),
         };
-        self.story.tell(core.now, format!("this Sentinel sees the primary as down: {why}"));
+        self.timeline.tell(core.now, format!("this Sentinel sees the primary as down: {why}"));
         self.replicas.values_mut().for_each(|replica| replica.node.link.want_info());
         self.peers.values_mut().for_each(|peer| peer.asked = None);
     }
@@ -173,10 +173,10 @@ impl Primary {
         }
         if had.0 != is_down {
             let opinion = if is_down { "sees the primary as down, too" } else { "sees the primary as up" };
-            self.story.note(core.now, format!("Sentinel {from} {opinion}"));
+            self.timeline.note(core.now, format!("Sentinel {from} {opinion}"));
         }
         if let Some((candidate, epoch)) = vote.filter(|_| had.1 != vote) {
-            self.story.note(core.now, format!("Sentinel {from} voted for {candidate} in epoch {epoch}"));
+            self.timeline.note(core.now, format!("Sentinel {from} voted for {candidate} in epoch {epoch}"));
             self.see_epoch(core, epoch);
         }
     }

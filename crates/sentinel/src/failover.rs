@@ -240,7 +240,7 @@ impl Primary {
             let verdict = choice::refused(candidate, &candidates, &limits).unwrap_or("it can be promoted");
             let Candidate { addr, priority, offset, .. } = candidate;
             let line = format!("replica {addr} (priority {priority}, offset {offset}): {verdict}");
-            self.story.tell(core.now, line);
+            self.timeline.tell(core.now, line);
         }
         let Some(best) = choice::best(&candidates, &limits).map(|best| best.addr.clone()) else {
             return self.abort(core, "-failover-abort-no-good-slave");
@@ -362,7 +362,7 @@ impl Primary {
             self.announce_self(core, Level::Warning, "+failover-end-for-timeout");
         }
         self.announce_self(core, Level::Warning, "+failover-end");
-        let text = format!("{} {}", self.title(core), self.story.summary());
+        let text = format!("{} {}", self.title(core), self.timeline.summary());
         core.announce(Level::Notice, "+failover-steps", Some(&self.name), text);
         if is_late {
             for addr in self.not_told(promoted) {
@@ -392,7 +392,7 @@ impl Primary {
         if !self.server.node.is_reachable() {
             return Err("NOGOODPRIMARY The primary can't be reached to hand over");
         }
-        self.story.begin(core.now);
+        self.timeline.begin(core.now);
         core.epoch += 1;
         let epoch = core.epoch;
         core.save();
@@ -410,7 +410,7 @@ impl Primary {
     /// Aborts the failover if the primary refuses to hand over.
     pub(crate) fn on_handover_refused(&mut self, core: &mut Core, error: &str) {
         if matches!(self.failover, Failover::HandingOver { .. }) {
-            self.story.tell(core.now, format!("the primary refuses to hand over: {error}"));
+            self.timeline.tell(core.now, format!("the primary refuses to hand over: {error}"));
             self.abort(core, "-failover-abort-slave-timeout");
         }
     }

@@ -27,7 +27,7 @@ pub struct Info {
     /// With `sync-replication`, clients may have seen all writes before this offset. Otherwise 0.
     pub settled: u64,
     /// Whether it supports leases (`TENURE`).
-    pub has_tenure: bool,
+    pub has_lease: bool,
 }
 
 /// The role that a server reports.
@@ -106,7 +106,7 @@ struct Fields<'a> {
     history: Option<ReplId>,
     replicas: Vec<Addr>,
     settled: u64,
-    has_tenure: bool,
+    has_lease: bool,
 }
 
 impl<'a> Fields<'a> {
@@ -114,7 +114,7 @@ impl<'a> Fields<'a> {
         match name {
             b"run_id" => self.run_id = ReplId::parse(value),
             b"role" => self.role = value,
-            b"tenure" => self.has_tenure = true,
+            b"tenure" => self.has_lease = true,
             b"master_host" => self.primary.0 = value,
             b"master_port" => self.primary.1 = value,
             b"master_link_status" => self.is_linked = value == b"up",
@@ -166,7 +166,7 @@ impl<'a> Fields<'a> {
             offset: offset.unwrap_or(0),
             log_end: self.primary_offset.unwrap_or(0),
             settled: self.settled,
-            has_tenure: self.has_tenure,
+            has_lease: self.has_lease,
         })
     }
 }
@@ -221,10 +221,10 @@ mod tests {
         let history = ReplId::parse(ID.as_bytes());
         assert_eq!(
             parse(text),
-            Ok(Info { run_id: None, role, history, offset: 9, log_end: 12, settled: 0, has_tenure: false })
+            Ok(Info { run_id: None, role, history, offset: 9, log_end: 12, settled: 0, has_lease: false })
         );
         assert!(parse(b"role:master\nsync_repl_committed_offset:7\n").is_ok_and(|info| info.settled == 7));
-        assert!(parse(b"role:master\ntenure:unwatched\n").is_ok_and(|info| info.has_tenure));
+        assert!(parse(b"role:master\ntenure:unwatched\n").is_ok_and(|info| info.has_lease));
     }
 
     #[test]

@@ -31,6 +31,7 @@ mod event;
 mod failover;
 pub mod hello;
 pub mod info;
+mod lease;
 mod lineage;
 mod link;
 mod machine;
@@ -43,8 +44,7 @@ mod scripts;
 pub mod settings;
 #[cfg(test)]
 mod sim;
-mod story;
-mod tenure;
+mod timeline;
 pub mod view;
 mod vote;
 pub mod wire;

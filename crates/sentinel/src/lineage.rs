@@ -77,7 +77,7 @@ mod tests {
 
     fn info(history: Option<u8>, offset: u64, log_end: u64) -> Info {
         let role = Role::Primary { replicas: Vec::new() };
-        Info { run_id: None, role, history: history.map(id), offset, log_end, settled: 0, has_tenure: false }
+        Info { run_id: None, role, history: history.map(id), offset, log_end, settled: 0, has_lease: false }
     }
 
     #[test]

@@ -111,12 +111,12 @@ pub(crate) struct Link {
     last_event: Mono,
     published: Option<Mono>,
     info_asked: Option<Mono>,
-    pub(crate) tenure: TenureTalk,
+    pub(crate) lease: LeaseRenewal,
 }
 
 /// The state of the primary's lease on this connection.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct TenureTalk {
+pub(crate) struct LeaseRenewal {
     /// The stamp in the last reply. The next renewal must contain it.
     pub(crate) stamp: i64,
     /// The time of the last renewal.
@@ -125,7 +125,7 @@ pub(crate) struct TenureTalk {
     pub(crate) waits: bool,
 }
 
-impl TenureTalk {
+impl LeaseRenewal {
     /// Handles the reply to a renewal. The first renewal had no stamp, so it was not valid, and is repeated at once.
     pub(crate) fn on_stamp(&mut self, stamp: i64) {
         if self.stamp <= 0 && stamp > 0 {
@@ -151,7 +151,7 @@ impl Link {
             last_event: now,
             published: None,
             info_asked: None,
-            tenure: TenureTalk::default(),
+            lease: LeaseRenewal::default(),
         }
     }
 
@@ -375,7 +375,7 @@ impl Node {
         self.link.pending = said;
         self.link.was_up = true;
         (self.link.info_asked, self.link.published) = (None, None);
-        self.link.tenure = TenureTalk::default();
+        self.link.lease = LeaseRenewal::default();
         self.ping(core, care.watch);
     }
 

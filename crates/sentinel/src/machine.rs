@@ -208,7 +208,7 @@ pub enum Timer {
     /// Tell clients the address of a primary that no other Sentinel has confirmed.
     Confirm,
     /// Renew a primary's lease.
-    Tenure,
+    Lease,
 }
 
 /// After a restart, maximum wait for another Sentinel to confirm a saved address, before clients get it.
@@ -601,7 +601,7 @@ fn pass(core: &mut Core, primary: &mut Primary) {
         return;
     }
     primary.end_abstention(core);
-    primary.confirm_tenure(core);
+    primary.confirm_lease(core);
     primary.judge(core);
     primary.ask(core);
     primary.judge_together(core);

@@ -22,7 +22,7 @@ use crate::machine::{ConnId, LostReason, Timer};
 use crate::newcomer::Report;
 use crate::saved::SavedPrimary;
 use crate::settings::{Periods, Watch};
-use crate::story::Story;
+use crate::timeline::Timeline;
 use crate::wire::{Answer, Tag};
 
 /// The primary or one of its replicas.
@@ -160,7 +160,7 @@ pub(crate) struct Primary {
     pub(crate) since: Mono,
     /// Whether no other Sentinel has confirmed the saved configuration yet.
     pub(crate) is_unconfirmed: bool,
-    pub(crate) story: Story,
+    pub(crate) timeline: Timeline,
     /// The time of the next pass.
     pub(crate) wake: Option<(Mono, Timer)>,
 }
@@ -195,7 +195,7 @@ impl Primary {
             former: Vec::new(),
             since: core.mono(),
             is_unconfirmed: !saved.peers.is_empty(),
-            story: Story::default(),
+            timeline: Timeline::default(),
             wake: None,
             name,
         };
@@ -254,9 +254,9 @@ impl Primary {
         self.title_of(core, "slave", &addr.to_string(), addr)
     }
 
-    /// Announces an event of this primary, and adds it to the story.
+    /// Announces an event of this primary, and adds it to the timeline.
     pub(crate) fn announce(&mut self, core: &mut Core, level: Level, name: &'static str, text: String) {
-        self.story.tell(core.now, format!("{name} {text}"));
+        self.timeline.tell(core.now, format!("{name} {text}"));
         if level == Level::Warning
             && let Some(script) = self.watch.notification_script.clone()
         {
@@ -438,9 +438,9 @@ impl Primary {
             return;
         };
         match lost {
-            Lost::Commands => self.story.note(core.now, format!("the link to {kind} {addr} closed ({why:?})")),
+            Lost::Commands => self.timeline.note(core.now, format!("the link to {kind} {addr} closed ({why:?})")),
             Lost::Attempt { is_evidence: true } => {
-                self.story.note(core.now, format!("{kind} {addr} refuses connections: no process listens there"));
+                self.timeline.note(core.now, format!("{kind} {addr} refuses connections: no process listens there"));
             }
             _ => {}
         }
@@ -490,18 +490,18 @@ impl Primary {
                 server.node.link.on_pong(now, false);
                 server.node.link.close(core, now + core.periods.ping);
                 let text = format!("{} denies access to this Sentinel: {error}", server.node.addr);
-                self.story.tell(core.now, text);
+                self.timeline.tell(core.now, text);
             }
-            Answer::Stamp(stamp) => server.node.link.tenure.on_stamp(stamp),
+            Answer::Stamp(stamp) => server.node.link.lease.on_stamp(stamp),
             Answer::Error(_) if tag == Tag::Ping => server.node.link.on_pong(now, false),
             Answer::Error(error) if tag == Tag::Auth => {
                 let text = format!("{} refuses the login of this Sentinel: {error}", server.node.addr);
-                self.story.tell(core.now, text);
+                self.timeline.tell(core.now, text);
             }
             Answer::Error(error) if tag == Tag::Handover => self.on_handover_refused(core, &error),
             Answer::Error(error) if tag == Tag::Order => {
                 let text = format!("{} refuses an order of this Sentinel: {error}", server.node.addr);
-                self.story.note(core.now, text);
+                self.timeline.note(core.now, text);
             }
             Answer::Info(info, text) => self.on_info(core, node, *info, text),
             _ => {}
@@ -640,7 +640,7 @@ impl Primary {
         if core.names.same_place(&primary, &self.server.node.addr) {
             if !self.failover.is_none() {
                 // A later failover has chosen the primary that this failover is about to replace.
-                self.story.tell(core.now, format!("the failover is aborted: epoch {epoch} chose this primary"));
+                self.timeline.tell(core.now, format!("the failover is aborted: epoch {epoch} chose this primary"));
                 self.failover = Failover::None;
                 core.acted();
             }
@@ -696,7 +696,7 @@ impl Primary {
         replicas.iter().for_each(|addr| self.announce_replica(core, Level::Notice, "+slave", addr));
         core.save();
         self.config_saved = core.save_point();
-        self.story.end(core.now);
+        self.timeline.end(core.now);
     }
 
     /// Sends INFO and hellos at once, without waiting for their periods.

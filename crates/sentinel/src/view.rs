@@ -156,7 +156,7 @@ impl Sentinel {
         Some(Quorum { usable, is_quorum, is_majority: usable >= primary.majority() })
     }
 
-    /// The reply of SENTINEL EXPLAIN: the story of the last failover, or the reason why there was none.
+    /// The reply of SENTINEL EXPLAIN: the timeline of the last failover, or the reason why there was none.
     pub fn explain(&self, name: &str) -> Option<Vec<String>> {
         let primary = self.primaries().get(name)?;
         let mut lines = Vec::new();
@@ -180,7 +180,7 @@ impl Sentinel {
             let wait = until.since(self.core().mono()).as_millis();
             lines.push(format!("this Sentinel starts no failover for another {wait} ms"));
         }
-        match primary.story.lines() {
+        match primary.timeline.lines() {
             None => lines.push("this Sentinel has seen no failure of this primary".to_owned()),
             Some((began, told)) => {
                 lines.push(format!("events since Unix time {} ms, each with the milliseconds since then:", began.0));

@@ -139,7 +139,7 @@ impl Primary {
 
     /// Begins an epoch, votes for this Sentinel and asks the others for their votes. A forced failover needs no votes.
     pub(crate) fn begin(&mut self, core: &mut Core, is_forced: bool) {
-        self.story.begin(core.now);
+        self.timeline.begin(core.now);
         core.epoch += 1;
         let epoch = core.epoch;
         core.save();

@@ -37,7 +37,7 @@ pub enum Tag {
     /// FAILOVER.
     Handover,
     /// TENURE CONFIRM.
-    Tenure,
+    Lease,
 }
 
 /// The meaning of a reply.
@@ -99,7 +99,7 @@ pub fn read(tag: Tag, reply: Reply) -> Answer {
             Err(error) => Answer::Nonsense(format!("INFO: {error}")),
         },
         (Tag::Ask, Reply::Array(items)) => opinion(&items).unwrap_or_else(|| Answer::Nonsense("an opinion".to_owned())),
-        (Tag::Tenure, Reply::Int(stamp)) => Answer::Stamp(stamp),
+        (Tag::Lease, Reply::Int(stamp)) => Answer::Stamp(stamp),
         (Tag::Configuration, reply) => {
             configuration(reply).unwrap_or_else(|| Answer::Nonsense("a configuration".to_owned()))
         }

@@ -62,7 +62,7 @@ fn run(invocation: Invocation) -> ExitCode {
         Invocation::Demo(words) => quorate_demo::run(&words),
         Invocation::Lock(words) => quorate_lock::run(&words),
         Invocation::Cluster(words) => quorate_operator::run(&words),
-        Invocation::View(command, words) => quorate_view::run(&command, &words),
+        Invocation::View(command, words) => quorate_console::run(&command, &words),
         Invocation::Manual(folder) => match quorate_server::program::manual::write_pages(&folder) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {

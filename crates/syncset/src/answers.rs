@@ -5,7 +5,7 @@
 //!
 //! - The membership that *holds* is the newest one that a majority of its own voters has stored.
 //! - A candidate may *stand* with any membership if a majority of its voters knows no newer one. Then it is at least as
-//!   new as the one that holds, so its sync set has every settled write.
+//!   new as the one that holds, so its sync set has every committed write.
 
 use std::collections::BTreeMap;
 
@@ -112,7 +112,7 @@ impl Answers {
         members.peek().is_some() && members.all(|member| *member == id || has_lost(member))
     }
 
-    /// The membership that holds, and all newer ones. Their members may have the only copy of a settled write.
+    /// The membership that holds, and all newer ones. Their members may have the only copy of a committed write.
     pub(crate) fn counting(&self) -> impl Iterator<Item = &Membership> {
         let first = self.holding().map(Membership::number);
         self.memberships.values().filter(move |membership| first.is_some_and(|first| membership.number() >= first))

@@ -10,9 +10,9 @@
 //! The candidate repeats its requests, and begins again if a round takes too long. It asks for votes repeatedly, too:
 //! if the previous leader resigns meanwhile, the next answers shorten the wait.
 //!
-//! If all members have lost data, the one with the most data leads. The previous leader may still settle writes while
+//! If all members have lost data, the one with the most data leads. The previous leader may still commit writes while
 //! the candidate collects the answers, so they are too old when it is elected. Then it stands a second time. Answers
-//! with the second term were given after the promises had expired, and from then on, nothing can be settled.
+//! with the second term were given after the promises had expired, and from then on, nothing can be committed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,7 +46,7 @@ const FORCED: Duration = Duration::from_secs(1);
 pub(crate) struct Candidate {
     /// It may replace a living leader.
     takes_over: bool,
-    /// When it first found that it may lack settled writes.
+    /// When it first found that it may lack committed writes.
     incomplete_at: Option<Mono>,
     /// It leads with the data that it has. If no majority elects it before this time, it founds a shard of its own.
     forced: Option<Mono>,

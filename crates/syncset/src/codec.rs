@@ -64,8 +64,8 @@ impl Request {
             Request::Elect { shard, term, candidate, knows } => {
                 line.word("elect").word(shard).word(term).word(candidate).word(knows.0).word(knows.1)
             }
-            Request::Propose { membership, stamp, settled } => {
-                line.word("propose").membership(membership).word(stamp.0).position(settled)
+            Request::Propose { membership, stamp, committed } => {
+                line.word("propose").membership(membership).word(stamp.0).position(committed)
             }
             Request::Resign { shard, term } => line.word("resign").word(shard).word(term),
         };
@@ -87,7 +87,7 @@ impl Request {
             "propose" => Request::Propose {
                 membership: words.membership()?,
                 stamp: Mono(words.number("stamp")?),
-                settled: words.position()?,
+                committed: words.position()?,
             },
             "resign" => Request::Resign { shard: words.id("shard")?, term: words.small("term")? },
             _ => return Err(Unreadable::Wrong("request")),
@@ -398,7 +398,7 @@ mod tests {
                 2 => Request::Resign { shard, term },
                 _ => {
                     let stamp = Mono(self.0.next_u64());
-                    Request::Propose { membership: self.membership(), stamp, settled: self.position() }
+                    Request::Propose { membership: self.membership(), stamp, committed: self.position() }
                 }
             }
         }

@@ -103,9 +103,9 @@ impl Core {
         self.report.at.map_or(Offset::default(), |at| at.end)
     }
 
-    pub(crate) fn settled(&self) -> Position {
+    pub(crate) fn committed(&self) -> Position {
         let history = self.report.at.map_or(ReplId::NONE, |at| at.history);
-        Position { history, end: self.report.settled }
+        Position { history, end: self.report.committed }
     }
 
     pub(crate) fn is_complete(&self) -> bool {

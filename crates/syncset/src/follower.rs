@@ -28,12 +28,12 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    pub(crate) fn of(core: &Core, membership: &Membership, settled: &Position) -> Part {
+    pub(crate) fn of(core: &Core, membership: &Membership, committed: &Position) -> Part {
         if core.shard() == Some(membership.shard) {
             return Part::Member;
         }
         let is_listed = membership.sync.contains(&core.id());
-        let has_its_data = core.report.at.map_or(is_listed, |at| at.history == settled.history);
+        let has_its_data = core.report.at.map_or(is_listed, |at| at.history == committed.history);
         match (has_its_data, is_listed) {
             (true, _) => Part::Joins,
             (false, true) => Part::Refuses,
@@ -46,7 +46,7 @@ impl Part {
 ///
 /// The leader may have counted acknowledgements that the replica gave before the loss. They can't exceed the data that
 /// the leader has when it answers. So the replica is complete when it has all of these (rule 7). Only a leader that may
-/// answer says how much it has. A deposed one doesn't know what its successor has settled.
+/// answer says how much it has. A deposed one doesn't know what its successor has committed.
 #[derive(Debug, Default)]
 pub(crate) struct Follower {
     /// The end of the leader's data.

@@ -90,8 +90,8 @@ pub struct Report {
     /// The end of our data; `None` while there is no log, and while a snapshot is loaded. If replies wait for the disk,
     /// only data that are on disk count.
     pub at: Option<Position>,
-    /// Everything up to here is settled, by the current rule.
-    pub settled: Offset,
+    /// Everything up to here is committed, by the current rule.
+    pub committed: Offset,
     pub replicas: Vec<Replica>,
     /// Servers that could vote without having data, the preferred ones first.
     pub witnesses: Vec<Addr>,
@@ -131,7 +131,7 @@ pub enum Output {
         by: RequestId,
         reply: Reply,
     },
-    /// The rule by which writes settle from now on.
+    /// The rule by which writes commit from now on.
     Rule(Rule),
     /// Replies may be sent until then. Later ones wait for the next lease. After a closed rule, the time has passed
     /// already.
@@ -149,9 +149,9 @@ pub enum Output {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rule {
-    /// This server leads. A write is settled when all these replicas have it.
+    /// This server leads. A write is committed when all these replicas have it.
     Open { term: u64, replicas: BTreeSet<ReplId> },
-    /// Nothing is settled, and writes must wait.
+    /// Nothing is committed, and writes must wait.
     Closed(Closed),
 }
 

@@ -201,7 +201,7 @@ impl Leader {
 
     fn renew(&mut self, core: &mut Core, now: Mono) {
         self.beat = now + BEAT;
-        let request = Request::Propose { membership: self.membership.clone(), stamp: now, settled: core.settled() };
+        let request = Request::Propose { membership: self.membership.clone(), stamp: now, committed: core.committed() };
         // A founder must not forget its shard, because its replica doesn't.
         let own = match self.is_founder && !self.is_open {
             true => core.vote(now, &request),
@@ -421,11 +421,11 @@ impl Leader {
                 continue;
             }
             let is_member = self.membership.sync.contains(&replica.id);
-            // Nothing settles without a silent member, so it seems to have everything. Its removal is under way.
+            // Nothing commits without a silent member, so it seems to have everything. Its removal is under way.
             let is_silent = self.members.get(&replica.id).is_some_and(Progress::is_silent);
             // The link of a dead host stays open. Without new writes, that replica seems to have everything, too.
             let is_overdue = self.voters.get(&replica.id).is_some_and(|promise| promise.is_overdue(now));
-            if !is_member && !is_silent && (is_needed || !is_overdue) && replica.acked >= core.report.settled {
+            if !is_member && !is_silent && (is_needed || !is_overdue) && replica.acked >= core.report.committed {
                 self.joining.insert(replica.id);
             }
         }

@@ -24,14 +24,14 @@
 //!
 //! # The rules
 //!
-//! 1. *A write is settled* when all members of the sync set have it. The leader sends no reply before everything that
-//!    the reply may show is settled.
+//! 1. *A write is committed* when all members of the sync set have it. The leader sends no reply before everything that
+//!    the reply may show is committed.
 //! 2. *A member leaves the sync set* only when a membership without it holds. Until then its acknowledgement counts.
-//! 3. *A server joins the sync set* in two steps. First its acknowledgements count. When it has all that is settled, a
+//! 3. *A server joins the sync set* in two steps. First its acknowledgements count. When it has all that is committed, a
 //!    membership with it is proposed.
 //! 4. *A server leads* only if a majority of the voters elects it with a membership that has it in its sync set, and if
 //!    it has lost no data since. A voter refuses if it knows a newer membership. So this one is at least as new as the
-//!    newest that holds, and the server has every settled write.
+//!    newest that holds, and the server has every committed write.
 //! 5. *A voter that has voted in a term* accepts nothing of an earlier one. So a deposed leader can't change the
 //!    membership.
 //! 6. *A leader answers* only while a majority of the voters has promised, for a short time, to elect no other. A
@@ -39,7 +39,7 @@
 //!    from the moment when the leader asked for it, by the leader's own clock.
 //! 7. *Data that a server has lost* don't count. After a restart it is not complete, unless its disk had every write
 //!    that it acknowledged. It is complete again when it has all that its leader had when it was asked after the loss.
-//!    An older report is not enough: the leader may have settled more since, with acknowledgements from before the
+//!    An older report is not enough: the leader may have committed more since, with acknowledgements from before the
 //!    loss.
 //! 8. *The data of a member* are replaced only by those of a leader that may answer, and only after a membership
 //!    without this member holds. Otherwise a wrong order could destroy the last copy: members that follow a server with

@@ -21,7 +21,7 @@ const QUESTIONS_MAX: usize = 1024;
 pub struct SyncSet {
     core: Core,
     role: Role,
-    /// Questions about our shard. They wait for the next report, because an older one could hide settled writes.
+    /// Questions about our shard. They wait for the next report, because an older one could hide committed writes.
     questions: Vec<RequestId>,
     /// The time of the last input.
     now: Mono,
@@ -123,8 +123,8 @@ impl SyncSet {
         if is_ours && matches!(request, Request::Ask { .. }) && self.questions.len() < QUESTIONS_MAX {
             return self.questions.push(by);
         }
-        if let Request::Propose { membership, settled, .. } = request {
-            let part = Part::of(&self.core, membership, settled);
+        if let Request::Propose { membership, committed, .. } = request {
+            let part = Part::of(&self.core, membership, committed);
             return self.on_proposed(now, by, request, membership, part);
         }
         let reply = self.core.vote(now, request);

@@ -39,8 +39,8 @@ pub enum Request {
         membership: Membership,
         /// The leader's clock.
         stamp: Mono,
-        /// Everything up to here is settled.
-        settled: Position,
+        /// Everything up to here is committed.
+        committed: Position,
     },
     /// The leader gives up its leadership, and with it all promises.
     Resign { shard: ReplId, term: u64 },

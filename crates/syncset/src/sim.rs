@@ -5,13 +5,13 @@
 //! - `net.rs`: paths that can be blocked, and links that can break.
 //! - `world.rs`: the queue of events, and the drivers of the machines.
 //! - `checks.rs`: what clients see must be strictly serializable.
-//! - `plots.rs`: schedules that strike at the worst moment.
-//! - `swarm.rs`: draws a deployment, a plot and random faults, ends them, and requires that the shard serves again.
+//! - `scenarios.rs`: schedules that strike at the worst moment.
+//! - `swarm.rs`: draws a deployment, a scenario and random faults, ends them, and requires that the shard serves again.
 
 mod checks;
 mod host;
 mod net;
-mod plots;
+mod scenarios;
 mod swarm;
 mod world;
 

@@ -171,7 +171,7 @@ mod tests {
         let leader = id(term);
         let voters = [(leader, Addr { host: "a".into(), port: 1 })].into();
         let membership = Membership { shard: SHARD, term, version, leader, sync: [leader].into(), voters };
-        Request::Propose { membership, stamp, settled: Position { history: leader, end: Offset(0) } }
+        Request::Propose { membership, stamp, committed: Position { history: leader, end: Offset(0) } }
     }
 
     /// The verdict, and whether the state must be stored.

@@ -67,7 +67,7 @@ pub(super) const LAYERS: &[Layer] = &[
     machine("quorate-topology", Only(&["quorate-resp", "quorate-stdx"])),
     // Its page lets the operator crate plan the moves of slots.
     layer(
-        "quorate-view",
+        "quorate-console",
         Only(&["quorate-operator", "quorate-topology", "quorate-resp", "quorate-stdx", "quorate-tls"]),
     ),
     layer(

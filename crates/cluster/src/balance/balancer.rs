@@ -7,8 +7,8 @@ use std::time::Duration;
 use quorate_stdx::{Mono, Now, UnixMs};
 
 use super::change::{Change, Done, Limits, SavedBalance, Steering, Task};
-use super::message::{Beacon, Message, News};
-use super::office::{LEASE, Office, PROMISE};
+use super::coordinator::{CoordinatorState, LEASE, PROMISE};
+use super::message::{Heartbeat, Message, StatusReport};
 use super::plan::Table;
 use super::{BalanceSettings, Own, Scene, has_lasted};
 use crate::NodeId;
@@ -20,12 +20,12 @@ const A_RANK: Duration = Duration::from_millis(300);
 const MOST_RANKS: usize = 10;
 /// A candidate without a majority gives up after this time.
 const CANDIDACY: Duration = Duration::from_secs(4);
-/// Most leaving nodes in a beacon.
+/// Most leaving nodes in a heartbeat.
 const MOST_LEAVING: usize = 100;
 
 /// An action that the balancer wants.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Act {
+pub(crate) enum BalancerOutput {
     Tell(NodeId, Box<Message>),
     /// Carry this change out, and report its end by [`Balancer::finish`].
     Begin(Change),
@@ -63,8 +63,8 @@ pub(crate) struct Balancer {
     pub(super) leaves: bool,
     /// All nodes that have announced their departure.
     leaving: BTreeSet<NodeId>,
-    pub(super) office: Option<Office>,
-    acts: VecDeque<Act>,
+    pub(super) coordinating: Option<CoordinatorState>,
+    outputs: VecDeque<BalancerOutput>,
 }
 
 impl Balancer {
@@ -77,16 +77,16 @@ impl Balancer {
         SavedBalance { limits: self.limits, leaves: self.leaves }
     }
 
-    pub(crate) fn poll_act(&mut self) -> Option<Act> {
-        self.acts.pop_front()
+    pub(crate) fn poll_act(&mut self) -> Option<BalancerOutput> {
+        self.outputs.pop_front()
     }
 
     fn tell(&mut self, to: NodeId, message: Message) {
-        self.acts.push_back(Act::Tell(to, Box::new(message)));
+        self.outputs.push_back(BalancerOutput::Tell(to, Box::new(message)));
     }
 
     fn log(&mut self, line: impl Into<String>) {
-        self.acts.push_back(Act::Log(line.into()));
+        self.outputs.push_back(BalancerOutput::Log(line.into()));
     }
 
     /// The coordinator, as far as this node knows.
@@ -96,7 +96,7 @@ impl Balancer {
 
     /// Whether anything is under way, so that the machine has to tick often.
     pub(crate) fn is_at_work(&self) -> bool {
-        self.doing.is_some() || self.office.as_ref().is_some_and(|office| office.task.is_some())
+        self.doing.is_some() || self.coordinating.as_ref().is_some_and(|coordinating| coordinating.task.is_some())
     }
 
     // ---- operators --------------------------------------------------------------------------------------
@@ -121,9 +121,9 @@ impl Balancer {
     /// Stops everything, because the balance was switched off.
     pub(crate) fn rest(&mut self) {
         if let Some(task) = self.doing.take() {
-            self.acts.push_back(Act::Cancel(task.change));
+            self.outputs.push_back(BalancerOutput::Cancel(task.change));
         }
-        (self.office, self.lead, self.is_released) = (None, None, false);
+        (self.coordinating, self.lead, self.is_released) = (None, None, false);
     }
 
     // ---- voters and executors ---------------------------------------------------------------------------
@@ -137,40 +137,42 @@ impl Balancer {
         self.backed.is_none_or(|(to, until)| to == node || until <= now)
     }
 
-    /// A coordinator or a candidate has sent a beacon.
-    pub(crate) fn on_beacon(&mut self, now: Mono, own: &Own, from: NodeId, beacon: &Beacon) {
+    /// A coordinator or a candidate has sent a heartbeat.
+    pub(crate) fn on_heartbeat(&mut self, now: Mono, own: &Own, from: NodeId, heartbeat: &Heartbeat) {
         self.note_vote(now, own.is_voter);
-        self.limits = self.limits.max(beacon.limits);
-        let is_outdated = beacon.term < self.term || (beacon.term == self.term && self.holder != Some(from));
+        self.limits = self.limits.max(heartbeat.limits);
+        let is_outdated = heartbeat.term < self.term || (heartbeat.term == self.term && self.holder != Some(from));
         let has_voted_long = has_lasted(self.votes_since, now, PROMISE);
         let backs = !is_outdated && has_voted_long && self.is_free_for(from, now);
         if backs {
             self.backed = Some((from, now + PROMISE));
         }
-        if !is_outdated && (backs || beacon.leads) {
-            (self.term, self.holder) = (beacon.term, Some(from));
+        if !is_outdated && (backs || heartbeat.leads) {
+            (self.term, self.holder) = (heartbeat.term, Some(from));
         }
-        if !is_outdated && beacon.leads {
-            if self.office.take().is_some() {
+        if !is_outdated && heartbeat.leads {
+            if self.coordinating.take().is_some() {
                 self.log(format!("{from} coordinates the balance of the cluster instead of this node"));
             }
-            self.leaving = beacon.leaving.iter().copied().collect();
-            self.obey(now, own, from, beacon);
-        } else if from < own.id && self.office.as_ref().is_none_or(|office| office.leads_since.is_none()) {
+            self.leaving = heartbeat.leaving.iter().copied().collect();
+            self.obey(now, own, from, heartbeat);
+        } else if from < own.id
+            && self.coordinating.as_ref().is_none_or(|coordinating| coordinating.leads_since.is_none())
+        {
             // The candidate with the smallest ID goes first.
-            (self.office, self.waits_until) = (None, now + TIMEOUT);
+            (self.coordinating, self.waits_until) = (None, now + TIMEOUT);
             self.backed = self.backed.filter(|(to, _)| *to != own.id);
         }
-        let news = self.news(now, own, Some(beacon), backs, is_outdated);
-        self.tell(from, Message::News(news));
+        let status = self.status(now, own, Some(heartbeat), backs, is_outdated);
+        self.tell(from, Message::StatusReport(status));
     }
 
-    fn news(&self, now: Mono, own: &Own, asked: Option<&Beacon>, backs: bool, is_outdated: bool) -> News {
-        News {
+    fn status(&self, now: Mono, own: &Own, asked: Option<&Heartbeat>, backs: bool, is_outdated: bool) -> StatusReport {
+        StatusReport {
             term: self.term,
             run: self.run,
             sent: now,
-            echo: asked.map_or(Mono(0), |beacon| beacon.sent),
+            echo: asked.map_or(Mono(0), |heartbeat| heartbeat.sent),
             backs,
             is_outdated,
             doing: self.doing,
@@ -180,24 +182,24 @@ impl Balancer {
         }
     }
 
-    /// Follows the coordinator, if its beacon is certainly fresh.
-    fn obey(&mut self, now: Mono, own: &Own, from: NodeId, beacon: &Beacon) {
+    /// Follows the coordinator, if its heartbeat is certainly fresh.
+    fn obey(&mut self, now: Mono, own: &Own, from: NodeId, heartbeat: &Heartbeat) {
         (self.lead, self.waits_until) = (Some((from, now)), now + TIMEOUT);
-        let is_fresh = beacon.run == self.run && beacon.echo <= now && now.since(beacon.echo) <= LEASE;
+        let is_fresh = heartbeat.run == self.run && heartbeat.echo <= now && now.since(heartbeat.echo) <= LEASE;
         if !is_fresh {
             return;
         }
-        self.sure_at = self.sure_at.max(beacon.echo);
-        self.is_released = self.leaves && beacon.releases && !own.is_voter;
-        let ordered = beacon.task.filter(|task| task.by == own.id);
+        self.sure_at = self.sure_at.max(heartbeat.echo);
+        self.is_released = self.leaves && heartbeat.releases && !own.is_voter;
+        let ordered = heartbeat.task.filter(|task| task.by == own.id);
         if let Some(doing) = self.doing {
-            let is_wanted = beacon.is_new || ordered.is_some_and(|task| task.id == doing.id);
+            let is_wanted = heartbeat.is_new || ordered.is_some_and(|task| task.id == doing.id);
             if !is_wanted {
                 self.give_up();
             }
         } else if let Some(task) = ordered.filter(|task| self.done.is_none_or(|done| task.id > done.id)) {
             self.doing = Some(task);
-            self.acts.push_back(Act::Begin(task.change));
+            self.outputs.push_back(BalancerOutput::Begin(task.change));
         }
     }
 
@@ -211,7 +213,7 @@ impl Balancer {
 
     fn give_up(&mut self) {
         if let Some(task) = self.doing {
-            self.acts.push_back(Act::Cancel(task.change));
+            self.outputs.push_back(BalancerOutput::Cancel(task.change));
             self.finish(false);
         }
     }
@@ -221,12 +223,12 @@ impl Balancer {
     /// Runs at each tick.
     pub(crate) fn tick(&mut self, now: Now, own: &Own, scene: &Scene, settings: &BalanceSettings) {
         self.note_vote(now.mono, own.is_voter);
-        match self.office.take() {
-            Some(office) => self.office = self.preside(office, now, own, scene, settings),
+        match self.coordinating.take() {
+            Some(coordinating) => self.coordinating = self.preside(coordinating, now, own, scene, settings),
             None if self.may_stand(now.mono, own, scene) => {
                 self.term += 1;
                 self.holder = Some(own.id);
-                self.office = Some(Office::new(self.term, now.mono));
+                self.coordinating = Some(CoordinatorState::new(self.term, now.mono));
             }
             None => {}
         }
@@ -241,8 +243,8 @@ impl Balancer {
         if std::mem::take(&mut self.has_news)
             && let Some(lead) = self.coordinator(now.mono).filter(|lead| *lead != own.id)
         {
-            let news = self.news(now.mono, own, None, false, false);
-            self.tell(lead, Message::News(news));
+            let status = self.status(now.mono, own, None, false, false);
+            self.tell(lead, Message::StatusReport(status));
         }
     }
 
@@ -258,100 +260,107 @@ impl Balancer {
     /// Continues as a coordinator or as a candidate. Returns `None` if this node gives the office up.
     fn preside(
         &mut self,
-        mut office: Office,
+        mut coordinating: CoordinatorState,
         now: Now,
         own: &Own,
         scene: &Scene,
         settings: &BalanceSettings,
-    ) -> Option<Office> {
+    ) -> Option<CoordinatorState> {
         let at = now.mono;
-        if !own.is_voter || (office.leads_since.is_none() && at.since(office.tried_at) > CANDIDACY) {
+        if !own.is_voter || (coordinating.leads_since.is_none() && at.since(coordinating.tried_at) > CANDIDACY) {
             (self.backed, self.waits_until) = (None, at + TIMEOUT);
             return None;
         }
         self.backed = Some((own.id, at + PROMISE));
-        let has_majority = office.has_majority(at, own.id, scene);
-        if has_majority != office.leads_since.is_some() {
-            (office.leads_since, office.task) = (has_majority.then_some(at), None);
+        let has_majority = coordinating.has_majority(at, own.id, scene);
+        if has_majority != coordinating.leads_since.is_some() {
+            (coordinating.leads_since, coordinating.task) = (has_majority.then_some(at), None);
             let change = if has_majority { "now" } else { "no longer, because too few primaries answer" };
             self.log(format!("This node coordinates the balance of the cluster {change}"));
         }
         if has_majority {
-            office.tried_at = at;
-            office.adopt(at, self.doing);
-            self.direct(&mut office, now, own, scene, settings);
+            coordinating.tried_at = at;
+            coordinating.adopt(at, self.doing);
+            self.direct(&mut coordinating, now, own, scene, settings);
             // This node is one of those that it coordinates.
-            let beacon = Beacon { run: self.run, echo: at, ..self.beacon(&office, at, own.id) };
-            self.obey(at, own, own.id, &beacon);
+            let heartbeat = Heartbeat { run: self.run, echo: at, ..self.heartbeat(&coordinating, at, own.id) };
+            self.obey(at, own, own.id, &heartbeat);
         }
-        if at >= office.next_beat {
-            for to in office.receivers(at, own.id, scene) {
-                let beacon = self.beacon(&office, at, to);
-                self.tell(to, Message::Beacon(beacon));
+        if at >= coordinating.next_beat {
+            for to in coordinating.receivers(at, own.id, scene) {
+                let heartbeat = self.heartbeat(&coordinating, at, to);
+                self.tell(to, Message::Heartbeat(heartbeat));
             }
         }
-        Some(office)
+        Some(coordinating)
     }
 
-    fn beacon(&self, office: &Office, now: Mono, to: NodeId) -> Beacon {
-        let member = office.members.get(&to);
-        Beacon {
-            term: office.term,
+    fn heartbeat(&self, coordinating: &CoordinatorState, now: Mono, to: NodeId) -> Heartbeat {
+        let member = coordinating.members.get(&to);
+        Heartbeat {
+            term: coordinating.term,
             sent: now,
             run: member.map_or(0, |member| member.run),
             echo: member.map_or(Mono(0), |member| member.sent),
-            leads: office.leads_since.is_some(),
-            is_new: office.is_new(now),
-            releases: office.released.contains(&to),
-            task: office.task.as_ref().map(|ordered| ordered.task),
+            leads: coordinating.leads_since.is_some(),
+            is_new: coordinating.is_new(now),
+            releases: coordinating.released.contains(&to),
+            task: coordinating.task.as_ref().map(|ordered| ordered.task),
             limits: self.limits,
             leaving: self.leaving.iter().copied().take(MOST_LEAVING).collect(),
         }
     }
 
     /// Orders the next change, or looks whether the last one has ended.
-    fn direct(&mut self, office: &mut Office, now: Now, own: &Own, scene: &Scene, settings: &BalanceSettings) {
+    fn direct(
+        &mut self,
+        coordinating: &mut CoordinatorState,
+        now: Now,
+        own: &Own,
+        scene: &Scene,
+        settings: &BalanceSettings,
+    ) {
         let at = now.mono;
-        if office.is_new(at) {
+        if coordinating.is_new(at) {
             return;
         }
-        if let Some(task) = office.task.as_ref().map(|ordered| ordered.task) {
+        if let Some(task) = coordinating.task.as_ref().map(|ordered| ordered.task) {
             let own_end = self.done.filter(|done| done.id == task.id);
             if let Some(done) = own_end {
-                office.end_task(at, done.succeeded);
-            } else if task.by != own.id && office.is_silent(task.by, at) {
+                coordinating.end_task(at, done.succeeded);
+            } else if task.by != own.id && coordinating.is_silent(task.by, at) {
                 self.log(format!("Balance: {} no longer answers. This change has ended: {}", task.by, task.change));
-                office.end_task(at, false);
+                coordinating.end_task(at, false);
             }
             return;
         }
-        office.take_seats(at, own, scene, settings.measure, &self.leaving);
-        self.leaving = office.seats.iter().filter(|seat| seat.leaves).map(|seat| seat.id).collect();
-        let wishes = office.wishes(settings, &self.limits);
-        let table = Table::new(&office.seats, &wishes);
+        coordinating.plan_nodes(at, own, scene, settings.measure, &self.leaving);
+        self.leaving = coordinating.planned.iter().filter(|entry| entry.leaves).map(|entry| entry.id).collect();
+        let wishes = coordinating.wishes(settings, &self.limits);
+        let table = Table::new(&coordinating.planned, &wishes);
         let is_calm = scene.is_whole && table.hindrance().is_none();
         let released = table.released().filter(|_| is_calm).collect();
-        let may_begin = is_calm && at >= office.rests_until && !self.limits.is_paused(now.unix);
+        let may_begin = is_calm && at >= coordinating.rests_until && !self.limits.is_paused(now.unix);
         let next = if may_begin { table.next_change() } else { None };
-        office.released = released;
+        coordinating.released = released;
         if let Some(change) = next {
-            if office.setbacks == 0 {
+            if coordinating.setbacks == 0 {
                 self.log(format!("Balance: {change}"));
             }
-            office.begin_task(at, own.id, change);
+            coordinating.begin_task(at, own.id, change);
         }
     }
 
-    /// A node has answered a beacon, or has news.
-    pub(crate) fn on_news(&mut self, now: Mono, from: NodeId, news: &News) {
-        self.limits = self.limits.max(news.limits);
-        let Some(office) = &mut self.office else { return };
-        if news.is_outdated && news.term >= office.term {
+    /// A node has answered a heartbeat, or reports a change.
+    pub(crate) fn on_status_report(&mut self, now: Mono, from: NodeId, status: &StatusReport) {
+        self.limits = self.limits.max(status.limits);
+        let Some(coordinating) = &mut self.coordinating else { return };
+        if status.is_outdated && status.term >= coordinating.term {
             // The others have had coordinators that this node has not heard of.
-            office.term = news.term + 1;
-            self.term = office.term;
+            coordinating.term = status.term + 1;
+            self.term = coordinating.term;
         }
-        office.on_news(now, from, news);
+        coordinating.on_status_report(now, from, status);
     }
 }
 
@@ -394,8 +403,8 @@ mod tests {
         voter
     }
 
-    fn beacon(term: u64, echo: Now, task: Option<Task>) -> Beacon {
-        Beacon {
+    fn heartbeat(term: u64, echo: Now, task: Option<Task>) -> Heartbeat {
+        Heartbeat {
             term,
             sent: Mono(5),
             run: 7,
@@ -409,14 +418,19 @@ mod tests {
         }
     }
 
-    fn send(voter: &mut Balancer, now: Now, from: NodeId, beacon: &Beacon) -> (News, Vec<Act>) {
-        voter.on_beacon(now.mono, &own(), from, beacon);
-        let mut acts: Vec<Act> = std::iter::from_fn(|| voter.poll_act()).collect();
-        let Some(Act::Tell(to, message)) = acts.pop() else { panic!("no answer") };
+    fn send(
+        voter: &mut Balancer,
+        now: Now,
+        from: NodeId,
+        heartbeat: &Heartbeat,
+    ) -> (StatusReport, Vec<BalancerOutput>) {
+        voter.on_heartbeat(now.mono, &own(), from, heartbeat);
+        let mut outputs: Vec<BalancerOutput> = std::iter::from_fn(|| voter.poll_act()).collect();
+        let Some(BalancerOutput::Tell(to, message)) = outputs.pop() else { panic!("no answer") };
         assert_eq!(to, from);
         match *message {
-            Message::News(news) => (news, acts),
-            Message::Beacon(beacon) => panic!("no answer: {beacon:?}"),
+            Message::StatusReport(status) => (status, outputs),
+            Message::Heartbeat(heartbeat) => panic!("no answer: {heartbeat:?}"),
         }
     }
 
@@ -428,44 +442,44 @@ mod tests {
     #[test]
     fn a_voter_backs_one_node_at_a_time() {
         let mut voter = voter();
-        let asks = |term| Beacon { leads: false, ..beacon(term, at(0), None) };
+        let asks = |term| Heartbeat { leads: false, ..heartbeat(term, at(0), None) };
         assert!(!send(&mut voter, at(2), node(2), &asks(1)).0.backs, "it has just become a voter");
         assert!(send(&mut voter, at(10), node(2), &asks(1)).0.backs);
         assert!(!send(&mut voter, at(13), node(3), &asks(2)).0.backs, "its promise holds");
         assert!(send(&mut voter, at(15), node(3), &asks(2)).0.backs);
-        let (news, _) = send(&mut voter, at(30), node(2), &asks(2));
-        assert!(!news.backs && news.is_outdated && news.term == 2, "the term belongs to another node");
+        let (status, _) = send(&mut voter, at(30), node(2), &asks(2));
+        assert!(!status.backs && status.is_outdated && status.term == 2, "the term belongs to another node");
     }
 
     #[test]
-    fn a_change_begins_once_and_only_by_a_fresh_beacon() {
+    fn a_change_begins_once_and_only_by_a_fresh_heartbeat() {
         let mut voter = voter();
-        let (_, acts) = send(&mut voter, at(10), node(2), &beacon(1, at(5), Some(task(1))));
-        assert_eq!(acts, [], "it may have waited in a socket");
-        let fresh = beacon(1, at(9), Some(task(1)));
-        assert_eq!(send(&mut voter, at(10), node(2), &fresh).1, [Act::Begin(task(1).change)]);
+        let (_, outputs) = send(&mut voter, at(10), node(2), &heartbeat(1, at(5), Some(task(1))));
+        assert_eq!(outputs, [], "it may have waited in a socket");
+        let fresh = heartbeat(1, at(9), Some(task(1)));
+        assert_eq!(send(&mut voter, at(10), node(2), &fresh).1, [BalancerOutput::Begin(task(1).change)]);
         assert_eq!(send(&mut voter, at(10), node(2), &fresh).1, []);
         voter.finish(true);
-        let (news, acts) = send(&mut voter, at(11), node(2), &fresh);
-        assert_eq!((news.done.map(|done| done.id), acts), (Some(task(1).id), Vec::new()));
+        let (status, outputs) = send(&mut voter, at(11), node(2), &fresh);
+        assert_eq!((status.done.map(|done| done.id), outputs), (Some(task(1).id), Vec::new()));
     }
 
     #[test]
     fn an_executor_gives_up_without_its_coordinator_and_when_it_is_told() {
         for is_told in [false, true] {
             let mut voter = voter();
-            send(&mut voter, at(10), node(2), &beacon(1, at(9), Some(task(1))));
-            let cancelled = Act::Cancel(task(1).change);
+            send(&mut voter, at(10), node(2), &heartbeat(1, at(9), Some(task(1))));
+            let cancelled = BalancerOutput::Cancel(task(1).change);
             if is_told {
-                let successor = Beacon { is_new: true, ..beacon(2, at(10), None) };
+                let successor = Heartbeat { is_new: true, ..heartbeat(2, at(10), None) };
                 assert_eq!(send(&mut voter, at(11), node(3), &successor).1, [], "it may not know the change yet");
-                assert_eq!(send(&mut voter, at(11), node(3), &beacon(2, at(10), None)).1, [cancelled]);
+                assert_eq!(send(&mut voter, at(11), node(3), &heartbeat(2, at(10), None)).1, [cancelled]);
                 continue;
             }
             voter.tick(at(12), &own(), &Scene::default(), &BalanceSettings::default());
             assert!(voter.poll_act().is_none());
             voter.tick(at(13), &own(), &Scene::default(), &BalanceSettings::default());
-            assert!(std::iter::from_fn(|| voter.poll_act()).any(|act| act == cancelled));
+            assert!(std::iter::from_fn(|| voter.poll_act()).any(|output| output == cancelled));
         }
     }
 
@@ -475,7 +489,7 @@ mod tests {
         voter.steer(at(5), Steering::Pause(None));
         voter.steer(at(5), Steering::Resume);
         let older = Limits { version: 1, paused_until: Limits::FOREVER, ..Limits::default() };
-        let (news, _) = send(&mut voter, at(10), node(2), &Beacon { limits: older, ..beacon(1, at(9), None) });
-        assert!(!news.limits.is_paused(UnixMs(1)) && news.limits.version == 2);
+        let (status, _) = send(&mut voter, at(10), node(2), &Heartbeat { limits: older, ..heartbeat(1, at(9), None) });
+        assert!(!status.limits.is_paused(UnixMs(1)) && status.limits.version == 2);
     }
 }

@@ -15,8 +15,8 @@ use crate::NodeId;
 
 /// Stands for the ID of a module.
 const MODULE: [u8; 8] = *b"quorateB";
-const BEACON: u8 = 1;
-const NEWS: u8 = 2;
+const HEARTBEAT: u8 = 1;
+const STATUS_REPORT: u8 = 2;
 /// Size of the module's ID, the length and the type, in bytes.
 const PREFIX: usize = 13;
 /// Longest zone, in bytes. A longer one is cut off.
@@ -24,19 +24,19 @@ const LONGEST_ZONE: usize = 200;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Message {
-    Beacon(Beacon),
-    News(News),
+    Heartbeat(Heartbeat),
+    StatusReport(StatusReport),
 }
 
 /// A coordinator, or a candidate for that, to another node. Clocks are monotonic, and each node understands only its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Beacon {
+pub(crate) struct Heartbeat {
     pub(crate) term: u64,
     /// The sender's clock. The answer repeats it.
     pub(crate) sent: Mono,
     /// The process of the receiver that `echo` is from.
     pub(crate) run: u64,
-    /// The receiver's clock in the latest news that had arrived from it.
+    /// The receiver's clock in the latest status report that had arrived from it.
     pub(crate) echo: Mono,
     /// A majority backs the sender, so it is the coordinator.
     pub(crate) leads: bool,
@@ -51,20 +51,20 @@ pub(crate) struct Beacon {
     pub(crate) leaving: Vec<NodeId>,
 }
 
-/// The answer to a beacon.
+/// The answer to a heartbeat.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct News {
+pub(crate) struct StatusReport {
     /// The greatest term that the sender has accepted.
     pub(crate) term: u64,
     /// Drawn at random when the sender started.
     pub(crate) run: u64,
     /// The sender's clock.
     pub(crate) sent: Mono,
-    /// The receiver's clock in the beacon; 0 if the sender was not asked.
+    /// The receiver's clock in the heartbeat; 0 if the sender was not asked.
     pub(crate) echo: Mono,
     /// The sender is a voter, and backs no other coordinator for a while.
     pub(crate) backs: bool,
-    /// The term of the beacon is too small.
+    /// The term of the heartbeat is too small.
     pub(crate) is_outdated: bool,
     /// The change that the sender carries out.
     pub(crate) doing: Option<Task>,
@@ -102,13 +102,13 @@ impl Message {
         let mut out = MODULE.to_vec();
         out.extend([0; PREFIX - MODULE.len()]);
         match self {
-            Message::Beacon(beacon) => {
-                out[PREFIX - 1] = BEACON;
-                beacon.encode(&mut out);
+            Message::Heartbeat(heartbeat) => {
+                out[PREFIX - 1] = HEARTBEAT;
+                heartbeat.encode(&mut out);
             }
-            Message::News(news) => {
-                out[PREFIX - 1] = NEWS;
-                news.encode(&mut out);
+            Message::StatusReport(status) => {
+                out[PREFIX - 1] = STATUS_REPORT;
+                status.encode(&mut out);
             }
         }
         let length = (out.len() - PREFIX) as u32;
@@ -124,14 +124,14 @@ impl Message {
         }
         let mut fields = Fields(payload);
         match prefix[PREFIX - 1] {
-            BEACON => Beacon::decode(&mut fields).map(Message::Beacon),
-            NEWS => News::decode(&mut fields).map(Message::News),
+            HEARTBEAT => Heartbeat::decode(&mut fields).map(Message::Heartbeat),
+            STATUS_REPORT => StatusReport::decode(&mut fields).map(Message::StatusReport),
             _ => None,
         }
     }
 }
 
-impl Beacon {
+impl Heartbeat {
     fn encode(&self, out: &mut Vec<u8>) {
         put(out, [self.term, self.sent.0, self.run, self.echo.0]);
         out.push(bits([self.leads, self.is_new, self.releases, self.task.is_some()]));
@@ -143,7 +143,7 @@ impl Beacon {
         self.leaving.iter().for_each(|node| out.extend(node.digits()));
     }
 
-    fn decode(fields: &mut Fields<'_>) -> Option<Beacon> {
+    fn decode(fields: &mut Fields<'_>) -> Option<Heartbeat> {
         let [term, sent, run, echo] = fields.numbers()?;
         let [leads, is_new, releases, has_task] = fields.bits()?;
         let task = if has_task { Some(fields.task()?) } else { None };
@@ -152,11 +152,11 @@ impl Beacon {
         // The loop ends with the message, whatever the count says.
         let leaving = (0..count).map(|_| fields.node()).collect::<Option<_>>()?;
         let (sent, echo) = (Mono(sent), Mono(echo));
-        Some(Beacon { term, sent, run, echo, leads, is_new, releases, task, limits, leaving })
+        Some(Heartbeat { term, sent, run, echo, leads, is_new, releases, task, limits, leaving })
     }
 }
 
-impl News {
+impl StatusReport {
     fn encode(&self, out: &mut Vec<u8>) {
         let Report { zone, leaves, is_empty, is_synced, is_busy, strain, measure, weight, lightest } = &self.report;
         put(out, [self.term, self.run, self.sent.0, self.echo.0, *weight, *lightest]);
@@ -175,7 +175,7 @@ impl News {
         out.extend(zone.as_bytes());
     }
 
-    fn decode(fields: &mut Fields<'_>) -> Option<News> {
+    fn decode(fields: &mut Fields<'_>) -> Option<StatusReport> {
         let [term, run, sent, echo, weight, lightest] = fields.numbers()?;
         let [backs, is_outdated, is_doing, has_done] = fields.bits()?;
         let [leaves, is_empty, is_synced, is_busy] = fields.bits()?;
@@ -194,7 +194,7 @@ impl News {
         let zone = std::str::from_utf8(fields.0.get(..usize::from(length))?).ok()?.into();
         let report = Report { zone, leaves, is_empty, is_synced, is_busy, strain, measure, weight, lightest };
         let (sent, echo) = (Mono(sent), Mono(echo));
-        Some(News { term, run, sent, echo, backs, is_outdated, doing, done, limits, report })
+        Some(StatusReport { term, run, sent, echo, backs, is_outdated, doing, done, limits, report })
     }
 }
 
@@ -309,7 +309,7 @@ mod tests {
         let mut samples = Vec::new();
         for change in changes {
             let task = Task { id: TaskId { term: 4, number: 5 }, by: node(1), change };
-            samples.push(Message::Beacon(Beacon {
+            samples.push(Message::Heartbeat(Heartbeat {
                 term: 4,
                 sent: Mono(6),
                 run: 8,
@@ -321,7 +321,7 @@ mod tests {
                 limits,
                 leaving: vec![node(4), node(5)],
             }));
-            samples.push(Message::News(News {
+            samples.push(Message::StatusReport(StatusReport {
                 term: 4,
                 run: 8,
                 sent: Mono(6),

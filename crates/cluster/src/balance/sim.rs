@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Now, Rng, UnixMs};
 
-use super::balancer::{Act, Balancer};
+use super::balancer::{Balancer, BalancerOutput};
 use super::change::{Change, Measure, SavedBalance, Steering};
 use super::message::{Message, Report};
-use super::plan::{Presence, Seat, Table, WHOLE, Wishes, apply};
+use super::plan::{PlannedNode, Presence, Table, WHOLE, Wishes, apply};
 use super::{BalanceSettings, Known, Own, Planted, Scene};
 use crate::NodeId;
 
@@ -76,7 +76,7 @@ pub(crate) struct World {
     rng: Rng,
     settings: BalanceSettings,
     /// The roles of all nodes, as the majority sees them.
-    seats: Vec<Seat>,
+    planned: Vec<PlannedNode>,
     hosts: BTreeMap<NodeId, Host>,
     cut: BTreeSet<NodeId>,
     heals_at: Mono,
@@ -91,36 +91,42 @@ pub(crate) struct World {
 }
 
 /// One word for each node: its ID, its work, and everything unusual.
-pub(super) fn sketch(seats: &[Seat]) -> String {
+pub(super) fn sketch(planned: &[PlannedNode]) -> String {
     let short = |id: NodeId| id.to_string().trim_start_matches('0').chars().take(4).collect::<String>();
-    let word = |seat: &Seat| {
-        let work = seat.of.map_or(format!("={}", seat.weight), |of| format!(">{}", short(of)));
+    let word = |entry: &PlannedNode| {
+        let work = entry.of.map_or(format!("={}", entry.weight), |of| format!(">{}", short(of)));
         let signs = [
-            (seat.leaves, "leaves"),
-            (!seat.takes_part, "stranger"),
-            (!seat.is_synced, "unsynced"),
-            (seat.presence != Presence::Up, "down"),
+            (entry.leaves, "leaves"),
+            (!entry.takes_part, "stranger"),
+            (!entry.is_synced, "unsynced"),
+            (entry.presence != Presence::Up, "down"),
         ];
         let signs: String = signs.iter().filter(|(is_so, _)| *is_so).map(|(_, sign)| format!(" {sign}")).collect();
-        format!("[{}{work} {}{signs}]", short(seat.id), seat.zone)
+        format!("[{}{work} {}{signs}]", short(entry.id), entry.zone)
     };
-    seats.iter().map(word).collect::<Vec<_>>().join(" ")
+    planned.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
 /// Whether all shards have as many copies after a change as before, or as many as they should.
-pub(super) fn check_copies(before: &[Seat], after: &[Seat], change: &Change, wanted: usize) -> Result<(), String> {
-    let copies =
-        |seats: &[Seat], lead: NodeId| seats.iter().filter(|seat| seat.of == Some(lead) && seat.is_copy()).count();
-    for seat in after.iter().filter(|seat| seat.of.is_none() && seat.slots > 0) {
+pub(super) fn check_copies(
+    before: &[PlannedNode],
+    after: &[PlannedNode],
+    change: &Change,
+    wanted: usize,
+) -> Result<(), String> {
+    let copies = |planned: &[PlannedNode], lead: NodeId| {
+        planned.iter().filter(|entry| entry.of == Some(lead) && entry.is_copy()).count()
+    };
+    for entry in after.iter().filter(|entry| entry.of.is_none() && entry.slots > 0) {
         // The primary that had its slots, or those that it has got.
         let former = match *change {
-            Change::Promote { node, of } if node == seat.id => of,
-            Change::Move { from, to, .. } if to == seat.id => from,
-            _ => seat.id,
+            Change::Promote { node, of } if node == entry.id => of,
+            Change::Move { from, to, .. } if to == entry.id => from,
+            _ => entry.id,
         };
-        let (had, has) = (copies(before, former), copies(after, seat.id));
+        let (had, has) = (copies(before, former), copies(after, entry.id));
         if has < had.min(wanted) {
-            return Err(format!("{change}: {:?} has {has} copies, and had {had}", seat.id));
+            return Err(format!("{change}: {:?} has {has} copies, and had {had}", entry.id));
         }
     }
     Ok(())
@@ -134,7 +140,7 @@ impl World {
             now: Mono(10_000_000),
             rng: Rng::new(seed),
             settings: BalanceSettings { planted, ..BalanceSettings::default() },
-            seats: Vec::new(),
+            planned: Vec::new(),
             hosts: BTreeMap::new(),
             cut: BTreeSet::new(),
             heals_at: Mono(0),
@@ -145,21 +151,21 @@ impl World {
         };
         for shard in 0..shards {
             let lead = world.add(zones[shard % zones.len()]);
-            world.seat(lead).slots = (16384 / shards) as u64;
+            world.entry(lead).slots = (16384 / shards) as u64;
             for replica in 1..=replicas {
                 let node = world.add(zones[(shard + replica) % zones.len()]);
-                world.seat(node).of = Some(lead);
+                world.entry(node).of = Some(lead);
             }
         }
-        for seat in &mut world.seats {
-            (seat.weight, seat.lightest, seat.is_empty) = (seat.slots, seat.slots.min(1), false);
+        for entry in &mut world.planned {
+            (entry.weight, entry.lightest, entry.is_empty) = (entry.slots, entry.slots.min(1), false);
         }
         world
     }
 
     fn add(&mut self, zone: &str) -> NodeId {
         let id = NodeId::random(&mut self.rng);
-        let seat = Seat {
+        let entry = PlannedNode {
             id,
             of: None,
             slots: 0,
@@ -175,8 +181,8 @@ impl World {
             is_gone: false,
             zone: zone.into(),
         };
-        let place = self.seats.partition_point(|other| other.id < id);
-        self.seats.insert(place, seat);
+        let place = self.planned.partition_point(|other| other.id < id);
+        self.planned.insert(place, entry);
         let host = Host {
             balancer: self.start(SavedBalance::default()),
             is_gone: false,
@@ -204,17 +210,17 @@ impl World {
     }
 
     fn place(&self, id: NodeId) -> usize {
-        self.seats.binary_search_by_key(&id, |seat| seat.id).expect("each host has a seat")
+        self.planned.binary_search_by_key(&id, |entry| entry.id).expect("each host has a seat")
     }
 
-    fn seat(&mut self, id: NodeId) -> &mut Seat {
+    fn entry(&mut self, id: NodeId) -> &mut PlannedNode {
         let place = self.place(id);
-        &mut self.seats[place]
+        &mut self.planned[place]
     }
 
     /// Whether a node is a primary, with slots or without.
     fn leads(&self, id: NodeId) -> bool {
-        self.hosts.contains_key(&id) && self.seats[self.place(id)].of.is_none()
+        self.hosts.contains_key(&id) && self.planned[self.place(id)].of.is_none()
     }
 
     fn host(&mut self, id: NodeId) -> &mut Host {
@@ -263,8 +269,8 @@ impl World {
     /// Updates which nodes are silent, and which replicas have all data.
     fn age_nodes(&mut self) {
         let now = self.now;
-        for place in 0..self.seats.len() {
-            let Seat { id, of, is_synced, .. } = self.seats[place];
+        for place in 0..self.planned.len() {
+            let PlannedNode { id, of, is_synced, .. } = self.planned[place];
             let is_reachable = self.is_reachable(id);
             let gets_data = is_reachable && of.is_none_or(|of| self.is_reachable(of));
             let delay = match self.rng.below(8) {
@@ -276,9 +282,9 @@ impl World {
             if is_synced || !gets_data {
                 host.synced_at = now + delay;
             } else if host.synced_at <= now {
-                self.seats[place].is_synced = true;
+                self.planned[place].is_synced = true;
             }
-            if is_reachable && self.seats[place].is_synced {
+            if is_reachable && self.planned[place].is_synced {
                 host.sound_at = now;
             }
         }
@@ -287,32 +293,33 @@ impl World {
     /// Replaces primaries that have been silent for long.
     fn fail_over(&mut self) {
         let now = self.now;
-        let has_failed = |seat: &&Seat| {
-            let since = self.hosts[&seat.id].silent_since;
-            seat.of.is_none() && seat.slots > 0 && since.is_some_and(|since| now.since(since) > FAILOVER)
+        let has_failed = |entry: &&PlannedNode| {
+            let since = self.hosts[&entry.id].silent_since;
+            entry.of.is_none() && entry.slots > 0 && since.is_some_and(|since| now.since(since) > FAILOVER)
         };
-        let failed: Vec<NodeId> = self.seats.iter().filter(has_failed).map(|seat| seat.id).collect();
+        let failed: Vec<NodeId> = self.planned.iter().filter(has_failed).map(|entry| entry.id).collect();
         for of in failed {
-            let may_lead = |seat: &&Seat| seat.of == Some(of) && seat.is_synced && self.is_reachable(seat.id);
-            if let Some(node) = self.seats.iter().find(may_lead).map(|seat| seat.id) {
-                apply(&mut self.seats, &Change::Promote { node, of });
-                self.seat(of).is_synced = false;
+            let may_lead =
+                |entry: &&PlannedNode| entry.of == Some(of) && entry.is_synced && self.is_reachable(entry.id);
+            if let Some(node) = self.planned.iter().find(may_lead).map(|entry| entry.id) {
+                apply(&mut self.planned, &Change::Promote { node, of });
+                self.entry(of).is_synced = false;
             }
         }
     }
 
     /// The nodes as both sides of a cut see them.
     fn look_around(&mut self) {
-        let known = |seat: &Seat| Known {
-            id: seat.id,
-            of: seat.of,
-            slots: seat.slots,
-            is_up: self.is_reachable(seat.id),
-            has_failed: self.hosts[&seat.id].silent_since.is_some_and(|since| self.now.since(since) > FAILOVER),
-            // These nodes send no heartbeats, so the coordinator depends on their news.
+        let known = |entry: &PlannedNode| Known {
+            id: entry.id,
+            of: entry.of,
+            slots: entry.slots,
+            is_up: self.is_reachable(entry.id),
+            has_failed: self.hosts[&entry.id].silent_since.is_some_and(|since| self.now.since(since) > FAILOVER),
+            // These nodes send no heartbeats, so the coordinator depends on their status reports.
             leaves: false,
         };
-        let nodes: Vec<Known> = self.seats.iter().map(known).collect();
+        let nodes: Vec<Known> = self.planned.iter().map(known).collect();
         let is_whole = nodes.iter().all(|known| known.is_up || !known.is_voter());
         self.scenes[0] = Scene { is_whole, nodes };
         if self.cut.is_empty() {
@@ -335,22 +342,22 @@ impl World {
         let host = self.hosts.get_mut(&id).expect("it runs");
         for (from, message) in std::mem::take(&mut host.inbox) {
             match message {
-                Message::Beacon(beacon) => host.balancer.on_beacon(now.mono, &own, from, &beacon),
-                Message::News(news) => host.balancer.on_news(now.mono, from, &news),
+                Message::Heartbeat(heartbeat) => host.balancer.on_heartbeat(now.mono, &own, from, &heartbeat),
+                Message::StatusReport(status) => host.balancer.on_status_report(now.mono, from, &status),
             }
         }
         host.balancer.tick(now, &own, &self.scenes[side], &settings);
-        while let Some(act) = self.host(id).balancer.poll_act() {
-            match act {
-                Act::Tell(to, message) => {
+        while let Some(output) = self.host(id).balancer.poll_act() {
+            match output {
+                BalancerOutput::Tell(to, message) => {
                     let arrives = self.cut.contains(&id) == self.cut.contains(&to) && self.runs(to);
                     if arrives {
                         self.host(to).inbox.push_back((id, *message));
                     }
                 }
-                Act::Begin(change) => self.begin_change(id, change)?,
-                Act::Cancel(_) => self.host(id).running = None,
-                Act::Log(_) => {}
+                BalancerOutput::Begin(change) => self.begin_change(id, change)?,
+                BalancerOutput::Cancel(_) => self.host(id).running = None,
+                BalancerOutput::Log(_) => {}
             }
         }
         Ok(())
@@ -359,32 +366,32 @@ impl World {
     fn own(&self, id: NodeId, side: usize) -> Own {
         let nodes = &self.scenes[side].nodes;
         let known = nodes.binary_search_by_key(&id, |known| known.id).ok().map(|place| nodes[place]);
-        let seat = &self.seats[self.place(id)];
+        let entry = &self.planned[self.place(id)];
         let report = Report {
-            zone: seat.zone.clone(),
+            zone: entry.zone.clone(),
             leaves: self.hosts[&id].balancer.leaves,
-            is_empty: seat.is_empty,
-            is_synced: seat.is_synced,
+            is_empty: entry.is_empty,
+            is_synced: entry.is_synced,
             is_busy: false,
             strain: 0,
             measure: Measure::Slots,
-            weight: seat.slots,
-            lightest: seat.slots.min(1),
+            weight: entry.slots,
+            lightest: entry.slots.min(1),
         };
         Own { id, is_voter: known.is_some_and(|known| known.is_voter()), report }
     }
 
     // ---- changes ----------------------------------------------------------------------------------------
 
-    /// The seats for the checks. A copy counts as one until the coordinator must have heard of its loss.
-    fn judged(&self) -> Vec<Seat> {
-        let mut seats = self.seats.clone();
-        for seat in &mut seats {
-            let host = &self.hosts[&seat.id];
+    /// The planned nodes for the checks. A copy counts as one until the coordinator must have heard of its loss.
+    fn judged(&self) -> Vec<PlannedNode> {
+        let mut planned = self.planned.clone();
+        for entry in &mut planned {
+            let host = &self.hosts[&entry.id];
             let is_sound = !host.is_gone && self.now.since(host.sound_at) <= IGNORANCE;
-            (seat.presence, seat.is_synced) = (if is_sound { Presence::Up } else { Presence::Away }, is_sound);
+            (entry.presence, entry.is_synced) = (if is_sound { Presence::Up } else { Presence::Away }, is_sound);
         }
-        seats
+        planned
     }
 
     fn wishes(&self) -> Wishes {
@@ -403,7 +410,7 @@ impl World {
         self.host(id).running = Some((change, ends_at));
         if let Change::Follow { of, .. } = change {
             // The roles may have changed since the coordinator has decided.
-            if self.seat(id).slots > 0 || !self.leads(of) {
+            if self.entry(id).slots > 0 || !self.leads(of) {
                 let host = self.host(id);
                 host.running = None;
                 host.balancer.finish(false);
@@ -411,7 +418,7 @@ impl World {
             }
             // The node leaves its former primary at once.
             self.carry_out(&change)?;
-            self.seat(id).is_synced = false;
+            self.entry(id).is_synced = false;
             self.host(id).sound_at = Mono(0);
         }
         Ok(())
@@ -421,7 +428,7 @@ impl World {
     fn carry_out(&mut self, change: &Change) -> Result<(), String> {
         let (before, wishes) = (self.judged(), self.wishes());
         let wanted = Table::new(&before, &wishes).wanted;
-        apply(&mut self.seats, change);
+        apply(&mut self.planned, change);
         if let Change::Forget { node } = change {
             self.hosts.remove(node);
         }
@@ -438,8 +445,10 @@ impl World {
 
     /// The nodes as they are, and as each coordinator and candidate knows them.
     fn picture(&self) -> String {
-        let offices = self.hosts.iter().filter_map(|(id, host)| Some((id, host.balancer.office.as_ref()?)));
-        let seen = offices.map(|(id, office)| format!("\n{id:?} sees {}", sketch(&office.seats)));
+        let coordinator_states =
+            self.hosts.iter().filter_map(|(id, host)| Some((id, host.balancer.coordinating.as_ref()?)));
+        let seen =
+            coordinator_states.map(|(id, coordinating)| format!("\n{id:?} sees {}", sketch(&coordinating.planned)));
         sketch(&self.judged()) + &seen.collect::<String>()
     }
 
@@ -453,7 +462,7 @@ impl World {
         if !self.runs(id) || self.now < ends_at || self.hosts[&id].frozen_until + STEP > self.now {
             return Ok(());
         }
-        let Seat { of, slots, is_synced, .. } = self.seats[self.place(id)];
+        let PlannedNode { of, slots, is_synced, .. } = self.planned[self.place(id)];
         let succeeds = match change {
             Change::Follow { .. } if !is_synced => return Ok(()),
             Change::Follow { .. } => true,
@@ -485,9 +494,9 @@ impl World {
         for id in released {
             let (judged, wishes) = (self.judged(), self.wishes());
             let wanted = Table::new(&judged, &wishes).wanted;
-            let Seat { of, slots, .. } = *self.seat(id);
-            let leads = |of: NodeId| judged.iter().any(|seat| seat.id == of && seat.slots > 0);
-            let others = judged.iter().filter(|seat| seat.id != id && seat.of == of && seat.is_copy()).count();
+            let PlannedNode { of, slots, .. } = *self.entry(id);
+            let leads = |of: NodeId| judged.iter().any(|entry| entry.id == of && entry.slots > 0);
+            let others = judged.iter().filter(|entry| entry.id != id && entry.of == of && entry.is_copy()).count();
             let is_needed = slots > 0 || (of.is_some_and(leads) && others < wanted);
             if is_needed && self.now.since(self.told_at) > IGNORANCE {
                 return Err(format!("{id:?} may stop, but is needed, of {wanted}: {}", self.picture()));
@@ -500,7 +509,7 @@ impl World {
     // ---- faults -----------------------------------------------------------------------------------------
 
     fn pick(&mut self) -> NodeId {
-        self.seats[self.rng.below(self.seats.len() as u64) as usize].id
+        self.planned[self.rng.below(self.planned.len() as u64) as usize].id
     }
 
     fn suffer(&mut self, fault: Fault) {
@@ -512,7 +521,7 @@ impl World {
             }
             Fault::Leave if self.runs(id) => {
                 self.host(id).balancer.steer(clock, Steering::Leave(true));
-                self.seat(id).leaves = true;
+                self.entry(id).leaves = true;
                 self.told_at = now;
             }
             Fault::Die(time) if self.runs(id) => {
@@ -529,9 +538,9 @@ impl World {
                 };
                 let mut cut: BTreeSet<NodeId> = self.hosts.keys().copied().filter(works).collect();
                 cut.insert(id);
-                let votes = |seat: &&Seat| seat.of.is_none() && seat.slots > 0;
-                let lost = self.seats.iter().filter(votes).filter(|seat| cut.contains(&seat.id)).count();
-                if lost * 2 < self.seats.iter().filter(votes).count() {
+                let votes = |entry: &&PlannedNode| entry.of.is_none() && entry.slots > 0;
+                let lost = self.planned.iter().filter(votes).filter(|entry| cut.contains(&entry.id)).count();
+                if lost * 2 < self.planned.iter().filter(votes).count() {
                     (self.cut, self.heals_at) = (cut, now + time);
                 }
             }
@@ -685,7 +694,7 @@ mod tests {
         let begun = world.changes;
         let took = world.settle(24 * 3600).expect("it settles");
         println!("{nodes} nodes, {more} more join: at rest after {took:.1?} and {} changes", world.changes - begun);
-        let shards: Vec<u64> = world.seats.iter().map(|seat| seat.slots).filter(|slots| *slots > 0).collect();
+        let shards: Vec<u64> = world.planned.iter().map(|entry| entry.slots).filter(|slots| *slots > 0).collect();
         assert_eq!(shards.len(), (nodes + more) / 2);
         let share = 16384 / shards.len() as u64;
         assert!(shards.iter().all(|slots| slots.abs_diff(share) <= share / 10 + 1), "{shards:?}");

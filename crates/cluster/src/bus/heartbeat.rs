@@ -122,7 +122,7 @@ impl Cluster {
         }
         if to.identity.is_some() {
             extensions.push(Extension::Zone(self.myself().zone.clone()));
-            extensions.extend(self.pledge_for(to));
+            extensions.extend(self.acceptor_state_for(to));
         }
         extensions
     }
@@ -365,7 +365,7 @@ impl Cluster {
                 Extension::ClientPort(port) => client.port = *port,
                 Extension::ClientTlsPort(port) => client.tls_port = *port,
                 Extension::Forgotten { .. } | Extension::Unknown(..) => {}
-                Extension::Zone(_) | Extension::Pledge(_) => {}
+                Extension::Zone(_) | Extension::AcceptorState(_) => {}
             }
         }
         let node = self.node_mut(sender);
@@ -470,7 +470,7 @@ impl Cluster {
 
     /// Processes the gossip entries of a heartbeat.
     fn note_gossip(&mut self, sender: NodeId, entries: &[Gossip]) {
-        let is_report = self.nodes[sender].is_primary() || self.nodes[sender].has_seat;
+        let is_report = self.nodes[sender].is_primary() || self.nodes[sender].has_vote;
         for entry in entries {
             if entry.node == self.me {
                 continue;

@@ -18,7 +18,7 @@ use crate::nodes::Count;
 const SAMPLE: usize = 5;
 /// Interval between such pings.
 pub(crate) const QUESTION_PERIOD: Duration = Duration::from_secs(1);
-/// Up to this number of nodes, those with a seat ping the primaries four times as often.
+/// Up to this number of nodes, those with a vote ping the primaries four times as often.
 const SMALL: usize = 32;
 /// Shortest time limit of a handshake; otherwise it is the node timeout.
 const SHORTEST_HANDSHAKE: Duration = Duration::from_secs(1);
@@ -153,7 +153,7 @@ impl Cluster {
     }
 
     pub(crate) fn reply(&mut self, link: LinkId, packet: Arc<Packet>) {
-        if self.fitness.hangs {
+        if self.health_check.hangs {
             return; // An answer would hide that this node hangs.
         }
         self.counts.sent(&packet.body);
@@ -241,7 +241,7 @@ impl Cluster {
     }
 
     fn is_watchful(&self) -> bool {
-        self.myself().has_seat && self.nodes.len() <= SMALL
+        self.myself().has_vote && self.nodes.len() <= SMALL
     }
 
     /// When to check a node next, unless something is heard of it before.

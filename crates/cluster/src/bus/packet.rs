@@ -29,7 +29,7 @@ use bytes::{Reader, Writer};
 pub use body::{Body, Heartbeat, Published};
 pub use extension::Extension;
 pub use gossip::Gossip;
-pub use identity::{Identity, Proof, seal_place};
+pub use identity::{Identity, Proof, mac_range};
 
 /// Size of a full header, in bytes.
 pub const HEADER: usize = 2256;
@@ -183,7 +183,7 @@ impl Packet {
         Ok(Some(Packet { header: Some(Box::new(header)), body }))
     }
 
-    /// The packet with the result of the check of its seal.
+    /// The packet with the result of the check of its MAC.
     pub fn proven(mut self, proof: Proof) -> Packet {
         if let Some(identity) = self.header.as_mut().and_then(|header| header.identity.as_mut()) {
             identity.proof = proof;

@@ -10,7 +10,7 @@ pub enum MemberEvent {
     Founded { cluster: ClusterId, shards: usize },
     HoldsKeys,
     Seat { is_taken: bool },
-    CountsNoSeats(NodeId),
+    CountsOnlyPrimaries(NodeId),
     Refused { node: NodeId, place: String, why: Refusal },
 }
 
@@ -31,7 +31,9 @@ impl MemberEvent {
     pub(super) fn level(&self) -> Level {
         match self {
             MemberEvent::Belongs(_) | MemberEvent::Founded { .. } | MemberEvent::Seat { .. } => Level::Notice,
-            MemberEvent::HoldsKeys | MemberEvent::CountsNoSeats(_) | MemberEvent::Refused { .. } => Level::Warning,
+            MemberEvent::HoldsKeys | MemberEvent::CountsOnlyPrimaries(_) | MemberEvent::Refused { .. } => {
+                Level::Warning
+            }
         }
     }
 }
@@ -49,7 +51,7 @@ impl std::fmt::Display for MemberEvent {
             ),
             MemberEvent::Seat { is_taken: true } => f.write_str("This node votes from now on, also without slots"),
             MemberEvent::Seat { is_taken: false } => f.write_str("This node no longer votes without slots"),
-            MemberEvent::CountsNoSeats(node) => write!(
+            MemberEvent::CountsOnlyPrimaries(node) => write!(
                 f,
                 "cluster-vote has no effect, because node {node} runs Redis, Valkey or an older Quorate. Only primaries \
                  with slots vote until that node is replaced"

@@ -259,18 +259,18 @@ impl Cluster {
         self.count_votes();
     }
 
-    /// A candidate with a seat judges itself like any other.
+    /// A candidate with a vote judges itself like any other.
     fn vote_for_itself(&mut self) -> bool {
         let header = Header { force_ack: self.is_by_hand(), ..self.header() };
-        let primary = self.may_vote(&header).ok().filter(|_| self.myself().has_seat);
+        let primary = self.may_vote(&header).ok().filter(|_| self.myself().has_vote);
         primary.inspect(|primary| self.note_vote(self.me, *primary)).is_some()
     }
 
-    /// Candidates with seats may need each other's votes, which they can't get in the same epoch. So they ask again
+    /// Candidates with votes may need each other's votes, which they can't get in the same epoch. So they ask again
     /// soon, in the order of their primaries.
     fn note_contender(&mut self, header: &Header) {
         let me = self.myself();
-        let Some(primary) = me.primary().filter(|primary| me.has_seat && header.primary != Some(*primary)) else {
+        let Some(primary) = me.primary().filter(|primary| me.has_vote && header.primary != Some(*primary)) else {
             return;
         };
         let (now, turns) = (self.now.mono, 1 + self.count_failed_before(primary));

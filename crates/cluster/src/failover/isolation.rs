@@ -301,7 +301,7 @@ impl Cluster {
         self.isolation.distance = distance.min(self.farthest());
         let period = if self.holds_writes() { self.ask_period() } else { self.config.unreplicated_max / 2 };
         let needs_some = self.voters() > self.majority();
-        if !needs_some || self.fitness.hangs || now.since(self.isolation.asked_primaries_at) < period {
+        if !needs_some || self.health_check.hangs || now.since(self.isolation.asked_primaries_at) < period {
             return;
         }
         self.isolation.asked_primaries_at = now;

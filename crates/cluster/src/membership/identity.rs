@@ -1,7 +1,7 @@
 //! The ID of the cluster, and the packets that this node refuses. An address may belong to another cluster today, so it
 //! shows nothing.
 //!
-//! Each packet names the sender's cluster. A node that got its secret (`cluster-secret`) also proves it by a seal.
+//! Each packet names the sender's cluster. A node that got its secret (`cluster-secret`) also proves it by a MAC.
 //!
 //! | sender | other cluster | no proof, although this node has a secret |
 //! | --- | --- | --- |
@@ -25,7 +25,7 @@ use crate::bus::packet::{Body, Header, Heartbeat, Identity, Proof};
 use crate::cluster::Cluster;
 use crate::event::{Event, MemberEvent, Refusal};
 use crate::interface::LinkId;
-use crate::membership::founding::Pledge;
+use crate::membership::bootstrap::AcceptorState;
 use crate::node::{Address, Contact};
 use crate::{ClusterId, NodeId};
 
@@ -53,11 +53,11 @@ impl Membership {
 
 impl Cluster {
     pub(crate) fn identity(&self) -> Identity {
-        let (has_seat, is_witness) = (self.myself().has_seat, self.is_witness());
+        let (has_vote, is_witness) = (self.myself().has_vote, self.is_witness());
         let leaves = self.leaves();
         #[cfg(test)]
         let leaves = leaves && self.config.planted != Some(crate::config::Planted::HidesDeparture);
-        Identity { cluster: self.membership.cluster, has_seat, is_witness, leaves, ..Identity::default() }
+        Identity { cluster: self.membership.cluster, has_vote, is_witness, leaves, ..Identity::default() }
     }
 
     /// The header of a packet for one node.
@@ -159,7 +159,7 @@ impl Cluster {
 
     /// A known node has shown its identity in a heartbeat.
     pub(crate) fn note_identity(&mut self, sender: NodeId, header: &Header) {
-        self.note_seat(sender, header);
+        self.note_voter(sender, header);
         let node = self.node_mut(sender);
         node.identity = header.identity;
         let Some(identity) = header.identity else { return };
@@ -189,8 +189,8 @@ impl Cluster {
     pub(crate) fn join_cluster(&mut self, cluster: ClusterId) {
         self.membership.cluster = Some(cluster);
         // Whatever this node has agreed on with others, this cluster exists already.
-        if self.joining.pledge.accepted.as_ref().is_none_or(|(_, plan)| plan.cluster != cluster) {
-            self.joining.pledge = Pledge::default();
+        if self.joining.acceptor_state.accepted.as_ref().is_none_or(|(_, plan)| plan.cluster != cluster) {
+            self.joining.acceptor_state = AcceptorState::default();
         }
         self.is_conf_dirty = true;
         self.announce(Event::Member(MemberEvent::Belongs(cluster)));

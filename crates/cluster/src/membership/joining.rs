@@ -5,7 +5,7 @@
 //! addresses find each other by their IDs. The first message to a seed is a PING: only after the answer has shown that
 //! no stranger uses the address, a MEET follows.
 //!
-//! **Founding.** New nodes that know no cluster agree on a plan (`founding`). For that they need a quorum:
+//! **Founding.** New nodes that know no cluster agree on a plan (`bootstrap`). For that they need a quorum:
 //!
 //! - more than half of the expected nodes. These are `cluster-shards` primaries with `cluster-replicas` replicas each,
 //!   or more if the names in `cluster-join` have more addresses;
@@ -25,7 +25,7 @@ use crate::bus::packet::{Extension, Header, Heartbeat};
 use crate::cluster::Cluster;
 use crate::event::{Event, MemberEvent};
 use crate::interface::{Output, Seed};
-use crate::membership::founding::{self, MEMBERS_MAX, Plan, Pledge};
+use crate::membership::bootstrap::{self, AcceptorState, MEMBERS_MAX, Plan};
 use crate::membership::placement;
 use crate::node::{Address, Contact, Node};
 use crate::{ClusterId, Epoch, NodeId, Slots};
@@ -34,7 +34,7 @@ use crate::{ClusterId, Epoch, NodeId, Slots};
 const SEARCH_PERIOD: Duration = Duration::from_millis(500);
 /// How long a quorum waits for the rest of the expected nodes.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Time for a ballot. A random time of at most the same length comes on top, so that two founders don't disturb each
+/// Time for a ballot. A random time of at most the same length comes on top, so that two proposers don't disturb each
 /// other forever.
 const BALLOT: Duration = Duration::from_secs(1);
 /// How long the nodes of a new cluster remember the plan, for those that have missed it.
@@ -42,7 +42,7 @@ const PLAN_LIFE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct Joining {
-    pub(crate) pledge: Pledge,
+    pub(crate) acceptor_state: AcceptorState,
     seeds: Vec<Seed>,
     /// The nodes that have answered at the seeds' addresses, by IP and bus port.
     found: BTreeMap<(Arc<str>, u16), NodeId>,
@@ -66,8 +66,8 @@ pub(crate) struct Joining {
 }
 
 impl Joining {
-    pub(crate) fn of(pledge: Pledge) -> Joining {
-        Joining { pledge, ..Joining::default() }
+    pub(crate) fn of(acceptor_state: AcceptorState) -> Joining {
+        Joining { acceptor_state, ..Joining::default() }
     }
 
     pub(crate) fn dismissed() -> Joining {
@@ -88,7 +88,7 @@ impl Cluster {
             self.push(Output::FindSeeds);
         }
         if self.may_found() {
-            self.tend_founding();
+            self.tend_bootstrap();
         } else if self.is_alone() {
             let since = *self.joining.holds_keys_since.get_or_insert(now);
             if now.since(since) >= TIMEOUT && !std::mem::replace(&mut self.joining.is_told, true) {
@@ -180,26 +180,26 @@ impl Cluster {
         nodes.len() * 2 > self.expected() && words.len() * 2 > self.config.seeds
     }
 
-    /// The pledges of all new nodes in reach, with ours.
-    fn pledges(&self) -> BTreeMap<NodeId, Pledge> {
+    /// The acceptor states of all new nodes in reach, with ours.
+    fn acceptor_states(&self) -> BTreeMap<NodeId, AcceptorState> {
         let is_new = |node: &&Node| {
             let has_none = node.identity.is_some_and(|identity| identity.cluster.is_none());
             has_none && node.is_linked() && node.is_fine() && !node.is_in_handshake()
         };
-        let others = self.nodes.iter().filter(is_new).filter_map(|node| Some((node.id, node.pledge.clone()?)));
-        others.chain([(self.me, self.joining.pledge.clone())]).collect()
+        let others = self.nodes.iter().filter(is_new).filter_map(|node| Some((node.id, node.acceptor_state.clone()?)));
+        others.chain([(self.me, self.joining.acceptor_state.clone())]).collect()
     }
 
     /// Founds the cluster if a quorum has accepted a plan. The first of the new nodes in reach leads the agreement.
-    fn tend_founding(&mut self) {
-        let pledges = self.pledges();
-        let nodes: BTreeSet<NodeId> = pledges.keys().copied().collect();
-        if let Some(chosen) = founding::chosen(&pledges, |nodes| self.is_quorum(nodes)) {
+    fn tend_bootstrap(&mut self) {
+        let acceptor_states = self.acceptor_states();
+        let nodes: BTreeSet<NodeId> = acceptor_states.keys().copied().collect();
+        if let Some(chosen) = bootstrap::chosen(&acceptor_states, |nodes| self.is_quorum(nodes)) {
             let (cluster, shards) = (chosen.1.cluster, chosen.1.shards.len());
-            self.joining.pledge = Pledge { promised: Some(chosen.0), accepted: Some(chosen) };
+            self.joining.acceptor_state = AcceptorState { promised: Some(chosen.0), accepted: Some(chosen) };
             self.announce(Event::Member(MemberEvent::Founded { cluster, shards }));
             self.join_cluster(cluster);
-            return self.tell_founders(&nodes);
+            return self.tell_proposers(&nodes);
         }
         let (me, now) = (self.me, self.now.mono);
         if nodes.first() != Some(&me) || self.with_data(&nodes).count() < self.config.shards || !self.is_quorum(&nodes)
@@ -212,18 +212,18 @@ impl Cluster {
         if (nodes.len() < self.expected() || lacks_replicas) && waits_for < TIMEOUT {
             return;
         }
-        let mut pledge = self.joining.pledge.clone();
+        let mut acceptor_state = self.joining.acceptor_state.clone();
         let has_changed = if now >= self.joining.next_ballot {
             self.postpone_ballot();
-            pledge.begin(me);
+            acceptor_state.begin(me);
             true
         } else {
             let cluster = ClusterId::random(&mut self.rng);
-            pledge.propose(me, &pledges, |nodes| self.is_quorum(nodes), || self.plan(cluster, &nodes))
+            acceptor_state.propose(me, &acceptor_states, |nodes| self.is_quorum(nodes), || self.plan(cluster, &nodes))
         };
         if has_changed {
-            self.joining.pledge = pledge;
-            self.tell_founders(&nodes);
+            self.joining.acceptor_state = acceptor_state;
+            self.tell_proposers(&nodes);
         }
     }
 
@@ -238,8 +238,8 @@ impl Cluster {
         self.joining.next_ballot = self.now.mono + BALLOT + random;
     }
 
-    /// Sends our pledge to these nodes, when it is on disk.
-    fn tell_founders(&mut self, nodes: &BTreeSet<NodeId>) {
+    /// Sends our acceptor state to these nodes, when it is on disk.
+    fn tell_proposers(&mut self, nodes: &BTreeSet<NodeId>) {
         self.persist();
         let me = self.me;
         for node in nodes.iter().filter(|node| **node != me) {
@@ -261,17 +261,17 @@ impl Cluster {
         Plan { cluster, shards: leading.iter().map(shard).collect() }
     }
 
-    /// The pledge in a heartbeat to `to`. Nodes of the same cluster need none.
-    pub(crate) fn pledge_for(&self, to: &Node) -> Option<Extension> {
+    /// The acceptor state in a heartbeat to `to`. Nodes of the same cluster need none.
+    pub(crate) fn acceptor_state_for(&self, to: &Node) -> Option<Extension> {
         let ours = self.membership.cluster;
         let is_due = match ours {
             None => self.may_found(),
             Some(_) => {
                 let is_inside = to.identity.is_some_and(|identity| identity.cluster == ours);
-                self.joining.pledge.accepted.is_some() && !is_inside
+                self.joining.acceptor_state.accepted.is_some() && !is_inside
             }
         };
-        is_due.then(|| Extension::Pledge(self.joining.pledge.clone()))
+        is_due.then(|| Extension::AcceptorState(self.joining.acceptor_state.clone()))
     }
 
     /// Processes what only our own nodes tell in a heartbeat.
@@ -279,27 +279,28 @@ impl Cluster {
         for extension in extensions {
             match extension {
                 Extension::Zone(zone) => self.node_mut(sender).zone.clone_from(zone),
-                Extension::Pledge(pledge) => self.note_pledge(sender, pledge),
+                Extension::AcceptorState(acceptor_state) => self.note_acceptor_state(sender, acceptor_state),
                 _ => {}
             }
         }
     }
 
-    fn note_pledge(&mut self, sender: NodeId, pledge: &Pledge) {
-        self.node_mut(sender).pledge = Some(pledge.clone());
+    fn note_acceptor_state(&mut self, sender: NodeId, acceptor_state: &AcceptorState) {
+        self.node_mut(sender).acceptor_state = Some(acceptor_state.clone());
         let ours = self.membership.cluster;
-        let founded = pledge.accepted.as_ref().filter(|(_, plan)| Some(plan.cluster) == ours);
+        let founded = acceptor_state.accepted.as_ref().filter(|(_, plan)| Some(plan.cluster) == ours);
         if let Some(founded) = founded {
             // The sender belongs to a cluster that this node has just joined, and this is its plan.
             if !self.joining.has_place {
-                self.joining.pledge = Pledge { promised: Some(founded.0), accepted: Some(founded.clone()) };
+                self.joining.acceptor_state =
+                    AcceptorState { promised: Some(founded.0), accepted: Some(founded.clone()) };
                 self.is_conf_dirty = true;
                 self.tend_plan();
             }
-        } else if self.may_found() && self.joining.pledge.hear(pledge) {
+        } else if self.may_found() && self.joining.acceptor_state.hear(acceptor_state) {
             self.postpone_ballot();
-            let founder = self.joining.pledge.promised.and_then(|ballot| self.known(ballot.by));
-            self.tell_founders(&founder.into_iter().collect());
+            let proposer = self.joining.acceptor_state.promised.and_then(|ballot| self.known(ballot.by));
+            self.tell_proposers(&proposer.into_iter().collect());
         }
     }
 
@@ -308,7 +309,7 @@ impl Cluster {
     /// Takes this node's place in a new cluster, and forgets the plan after a while.
     fn tend_plan(&mut self) {
         let now = self.now.mono;
-        let Some((_, plan)) = self.joining.pledge.accepted.as_ref() else { return };
+        let Some((_, plan)) = self.joining.acceptor_state.accepted.as_ref() else { return };
         if self.membership.cluster != Some(plan.cluster) {
             return;
         }
@@ -317,7 +318,7 @@ impl Cluster {
             let plan = plan.clone();
             self.joining.has_place = self.take_place(&plan);
         } else if now.since(founded_at) >= PLAN_LIFE {
-            self.joining.pledge = Pledge::default();
+            self.joining.acceptor_state = AcceptorState::default();
             self.is_conf_dirty = true;
         }
     }

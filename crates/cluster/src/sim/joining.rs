@@ -78,7 +78,7 @@ impl Swarm {
             let at = begun + Duration::from_micros(self.rng.below(STARTS.as_micros() as u64));
             self.world.fault_at(at, Fault::Start { host, keeps_data: false });
         }
-        let is_disturbed = self.disturb_founders();
+        let is_disturbed = self.disturb_proposers();
         while !is_disturbed && !self.has_two_clusters() {
             self.pass(LOOK)?;
             if self.world.now.since(begun) > STARTS + FORMATION {
@@ -91,7 +91,7 @@ impl Swarm {
     }
 
     /// Draws a fault for the time in which the hosts find each other. Returns whether there is one.
-    fn disturb_founders(&mut self) -> bool {
+    fn disturb_proposers(&mut self) -> bool {
         let begun = self.world.now;
         match self.rng.below(4) {
             0 => return false,

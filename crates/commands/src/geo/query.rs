@@ -4,7 +4,7 @@ use quorate_resp::ReplyWriter;
 use quorate_values::{ZSet, parse_double, write_double_fixed};
 
 use super::earth::{Point, Shape};
-use super::look::position;
+use super::read::position;
 use super::{meters, place};
 use crate::{Args, CommandError};
 

@@ -12,9 +12,9 @@
 //! | `commands.txt` | `commands/src/table.rs`, `RUNS` in `server/src/admin/`, and the help of DEBUG |
 //! | `sentinel.txt` | `server/src/sentinel/commands.rs` and the files below it, as harmless requests |
 //! | `info.txt` | `server/src/admin/info/` and `server/src/sentinel/commands/info.rs` |
-//! | `metrics.txt` | `view/src/metrics.rs` and `view/src/metrics/table.rs` |
-//! | `routes.txt` | `view/src/metrics/endpoint.rs`, `view/src/dashboard/http.rs`, and the files that `index.html` loads |
-//! | `json.txt` | `view/src/json.rs`, `view/src/dashboard/`, `operator/src/report.rs` and `server/src/os/log.rs` |
+//! | `metrics.txt` | `console/src/metrics.rs` and `console/src/metrics/table.rs` |
+//! | `routes.txt` | `console/src/metrics/endpoint.rs`, `console/src/dashboard/http.rs`, and the files that `index.html` loads |
+//! | `json.txt` | `console/src/json.rs`, `console/src/dashboard/`, `operator/src/report.rs` and `server/src/os/log.rs` |
 //!
 //! Names that need another setup are left to other tests: the TLS listener in INFO to `tls.rs`, the INFO of a shutdown
 //! to Redis' own suite, the option `--sentinel` to `demo.rs`, plans and jobs of the dashboard to `dashboard.rs`, and

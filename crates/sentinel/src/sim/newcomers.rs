@@ -69,8 +69,8 @@ pub(crate) fn fail_early(seed: u64, planted: Option<Planted>, traced: bool) -> (
     let mut dice = Rng::new(seed ^ 0x0EA5_11E5);
     let mut world = deploy(&mut dice, planted);
     world.trace = traced.then(String::new);
-    let has_tenure = dice.below(4) == 0;
-    world.servers.iter_mut().for_each(|server| server.has_tenure = has_tenure);
+    let has_lease = dice.below(4) == 0;
+    world.servers.iter_mut().for_each(|server| server.has_lease = has_lease);
     let outcome = fail_in(&mut world, &mut dice).and_then(|()| heal(&mut world));
     (outcome, world.trace.unwrap_or_default())
 }
@@ -98,7 +98,7 @@ fn fail_in(world: &mut World, dice: &mut Rng) -> Result<(), String> {
     let until = world.now + wait;
     world.run_until(until);
     let are_complete = wait >= MET && !is_cut;
-    if are_complete && world.servers[0].has_tenure {
+    if are_complete && world.servers[0].has_lease {
         is_guarded(world)?;
     }
     let have_met = have_met(world);
@@ -161,8 +161,8 @@ pub(crate) fn lose_disk(seed: u64, planted: Option<Planted>, traced: bool) -> (R
     let mut dice = Rng::new(seed ^ 0x0D15_C105);
     let mut world = deploy(&mut dice, planted);
     world.trace = traced.then(String::new);
-    let has_tenure = dice.below(8) == 0;
-    world.servers.iter_mut().for_each(|server| server.has_tenure = has_tenure);
+    let has_lease = dice.below(8) == 0;
+    world.servers.iter_mut().for_each(|server| server.has_lease = has_lease);
     let hosts = 0..world.sentinels.len();
     hosts.clone().for_each(|host| world.start(host, true));
     let until = world.now + 2 * SECOND;

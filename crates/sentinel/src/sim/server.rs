@@ -30,7 +30,7 @@ pub(crate) struct Server {
     pub(crate) priority: u32,
     pub(crate) down_since: u64,
     /// Whether it supports leases. `confirmed` has the end of each Sentinel's lease.
-    pub(crate) has_tenure: bool,
+    pub(crate) has_lease: bool,
     pub(crate) confirmed: BTreeMap<String, u64>,
 }
 
@@ -61,7 +61,7 @@ impl Server {
             foreign: None,
             priority,
             down_since: 0,
-            has_tenure: false,
+            has_lease: false,
             confirmed: BTreeMap::new(),
         }
     }
@@ -80,7 +80,7 @@ impl Server {
     fn info(&self, now: u64, replicas: &[Addr]) -> String {
         let mut text = format!("# Server\r\nrun_id:{}\r\n# Replication\r\n", self.run_id);
         text += &format!("master_replid:{}\r\nmaster_repl_offset:{}\r\n", self.history, self.offset);
-        if self.has_tenure {
+        if self.has_lease {
             text += "tenure:unwatched\r\n";
         }
         let written = match &self.follows {

@@ -80,8 +80,8 @@ fn deploy(dice: &mut Rng, planted: Option<Planted>) -> World {
         world.servers.push(Server::new(addr(1, index), follows, priority, dice));
     }
     // Renewals of leases every few milliseconds are most of the work, so only some seeds have them.
-    let has_tenure = dice.below(10) == 0;
-    world.servers.iter_mut().for_each(|server| server.has_tenure = has_tenure);
+    let has_lease = dice.below(10) == 0;
+    world.servers.iter_mut().for_each(|server| server.has_lease = has_lease);
     world
 }
 

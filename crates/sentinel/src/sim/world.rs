@@ -488,7 +488,7 @@ impl World {
 
     /// Checks that a replaced primary has lost the leases of the majority, one lease after the promotion of its successor. A
     /// promotion after an aborted failover does not count, because the Sentinels revert it.
-    fn check_tenure(&mut self, promoted: &Addr, servers: &[Host]) {
+    fn check_lease(&mut self, promoted: &Addr, servers: &[Host]) {
         let names =
             |node: &Node| node.machine.as_ref().is_some_and(|it| it.address_of(NAME) == Ok(Some(promoted.clone())));
         if !self.sentinels.iter().any(names) {
@@ -578,7 +578,7 @@ impl World {
                 self.replicate();
                 self.at(self.now + 50 * MS, Event::Replicate);
             }
-            Event::Unconfirmed(promoted, others) => self.check_tenure(&promoted, &others),
+            Event::Unconfirmed(promoted, others) => self.check_lease(&promoted, &others),
         }
     }
 

@@ -5,9 +5,9 @@
 
 mod balance;
 mod flush;
-pub(crate) mod look;
 mod migrate;
 mod order;
+pub(crate) mod read;
 mod scan;
 mod stats;
 
@@ -117,37 +117,37 @@ pub(super) static RUNS: [super::Entry; 5] = [
             ("balance", balance::show),
             ("bumpepoch", order::bump_epoch),
             ("cancelslotmigrations", migrate::cancel),
-            ("count-failure-reports", look::count_failure_reports),
-            ("countkeysinslot", look::count_keys),
+            ("count-failure-reports", read::count_failure_reports),
+            ("countkeysinslot", read::count_keys),
             ("delslots", order::add_slots),
             ("delslotsrange", order::add_slots),
             ("failover", order::failover),
             ("flushslot", flush::flush_slot),
             ("flushslots", order::flush_slots),
             ("forget", order::forget),
-            ("getkeysinslot", look::get_keys),
+            ("getkeysinslot", read::get_keys),
             ("getslotmigrations", migrate::list),
             ("help", help),
-            ("info", look::info),
-            ("keyslot", look::key_slot),
+            ("info", read::info),
+            ("keyslot", read::key_slot),
             ("leave", balance::leave),
-            ("links", look::links),
+            ("links", read::links),
             ("meet", order::meet),
             ("migrateslots", migrate::begin),
-            ("myid", look::my_id),
-            ("myshardid", look::my_shard_id),
-            ("nodes", look::nodes),
-            ("replicas", look::replicas),
+            ("myid", read::my_id),
+            ("myshardid", read::my_shard_id),
+            ("nodes", read::nodes),
+            ("replicas", read::replicas),
             ("replicate", order::replicate),
             ("reset", order::reset),
             ("saveconfig", order::save_config),
             ("set-config-epoch", order::set_config_epoch),
             ("setbalance", balance::set),
             ("setslot", order::set_slot),
-            ("shards", look::shards),
-            ("slaves", look::replicas),
+            ("shards", read::shards),
+            ("slaves", read::replicas),
             ("slot-stats", stats::slot_stats),
-            ("slots", look::slots),
+            ("slots", read::slots),
             ("syncslots", migrate::sync),
         ],
     ),

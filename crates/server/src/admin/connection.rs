@@ -52,7 +52,7 @@ fn ping(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     // A Sentinel's first PING arrives before its connection is set aside. A PONG would end the failover.
     if cx.session.observes
-        && let Some(error) = cx.server.settlement.complaint(cx.server)
+        && let Some(error) = cx.server.commit_point.complaint(cx.server)
     {
         return Err(error);
     }
@@ -203,7 +203,7 @@ fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     super::client::tracking::end(cx);
     cx.server.maintenance.listen(&mut cx.session, None);
     let session = &mut *cx.session;
-    session.choose_waits(None, cx.server.settlement.is_on());
+    session.choose_waits(None, cx.server.commit_point.is_on());
     session.transaction = None;
     session.db = Db(0);
     session.protocol = Protocol::Resp2;

@@ -14,7 +14,7 @@ use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
 use crate::data::request::table::ServerRun;
 use crate::data::scripts::Kind;
-use crate::data::scripts::functions::{Reader, Shelf, Taken, options};
+use crate::data::scripts::functions::{LibrarySet, Reader, Taken, options};
 
 const fn calling(name: &'static str, reads_only: bool, summary: &'static str) -> Spec {
     Spec { name, since: "7.0.0", summary, ..script::running(reads_only) }
@@ -97,8 +97,8 @@ fn error(text: impl std::fmt::Display) -> CommandError {
 }
 
 /// Replaces the libraries, and propagates the command.
-fn change(cx: &mut Cx<'_, '_>, shelf: Shelf) {
-    cx.server.libraries.set(shelf);
+fn change(cx: &mut Cx<'_, '_>, library_set: LibrarySet) {
+    cx.server.libraries.set(library_set);
     cx.local.effects.changed(1);
 }
 
@@ -110,19 +110,19 @@ fn load(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let library = Reader::new(options(&cx.server.config.load())).read(args.at(option)).map_err(error)?;
     let name = library.name.clone();
-    let mut shelf = Shelf::clone(&cx.server.libraries.shelf());
-    shelf.add(library, replaces).map_err(error)?;
-    change(cx, shelf);
+    let mut library_set = LibrarySet::clone(&cx.server.libraries.library_set());
+    library_set.add(library, replaces).map_err(error)?;
+    change(cx, library_set);
     cx.reply().bulk(&name);
     Ok(())
 }
 
 fn delete(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let mut shelf = Shelf::clone(&cx.server.libraries.shelf());
-    if !shelf.remove(args.at(2)) {
+    let mut library_set = LibrarySet::clone(&cx.server.libraries.library_set());
+    if !library_set.remove(args.at(2)) {
         return Err(CommandError::text("ERR Library not found"));
     }
-    change(cx, shelf);
+    change(cx, library_set);
     cx.reply().ok();
     Ok(())
 }
@@ -134,15 +134,15 @@ fn flush(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() == 3 && !args.is(2, "SYNC") && !args.is(2, "ASYNC") {
         return Err(CommandError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
-    change(cx, Shelf::default());
+    change(cx, LibrarySet::default());
     cx.reply().ok();
     Ok(())
 }
 
 fn dump_all(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let shelf = cx.server.libraries.shelf();
+    let library_set = cx.server.libraries.library_set();
     let mut payload = Vec::new();
-    let codes = shelf.libraries().map(|library| &*library.source);
+    let codes = library_set.libraries().map(|library| &*library.source);
     dump::encode_functions(&mut payload, codes, &WriteOptions::default());
     cx.reply().bulk(&payload);
     Ok(())
@@ -171,17 +171,18 @@ fn restore(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         _ if args.at(2).first() != Some(&LIBRARY) => CommandError::text("ERR given type is not a function"),
         _ => CommandError::text("ERR failed loading functions from payload"),
     })?;
-    let mut shelf = if flushes { Shelf::default() } else { Shelf::clone(&cx.server.libraries.shelf()) };
+    let mut library_set =
+        if flushes { LibrarySet::default() } else { LibrarySet::clone(&cx.server.libraries.library_set()) };
     let mut reader = Reader::new(options(&cx.server.config.load()));
     for code in codes {
         let library = reader.read(&code).map_err(error)?;
-        shelf.add(library, replaces).map_err(|taken| match taken {
+        library_set.add(library, replaces).map_err(|taken| match taken {
             // Unlike the error of LOAD, this one has no quotes around the name.
             Taken::Library(name) => error(format_args!("Library {name} already exists")),
             taken @ Taken::Function(_) => error(taken),
         })?;
     }
-    change(cx, shelf);
+    change(cx, library_set);
     cx.reply().ok();
     Ok(())
 }
@@ -201,10 +202,10 @@ fn list(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         }
         at += 1;
     }
-    let shelf = cx.server.libraries.shelf();
+    let library_set = cx.server.libraries.library_set();
     let is_meant =
         |library: &&Arc<Library>| pattern.is_none_or(|pattern| glob_matches(pattern, &library.name, Case::Insensitive));
-    let shown: Vec<_> = shelf.libraries().filter(is_meant).collect();
+    let shown: Vec<_> = library_set.libraries().filter(is_meant).collect();
     let mut reply = cx.reply();
     reply.array(shown.len());
     for library in shown {
@@ -243,7 +244,7 @@ fn describe(reply: &mut ReplyWriter<'_>, library: &Library, with_code: bool) {
 }
 
 fn stats(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let shelf = cx.server.libraries.shelf();
+    let library_set = cx.server.libraries.library_set();
     let busy = cx.server.scripts.busy_function();
     let mut reply = cx.reply();
     reply.map(2);
@@ -268,9 +269,9 @@ fn stats(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     reply.bulk(b"LUA");
     reply.map(2);
     reply.bulk(b"libraries_count");
-    reply.int(shelf.libraries().len() as i64);
+    reply.int(library_set.libraries().len() as i64);
     reply.bulk(b"functions_count");
-    reply.int(shelf.functions() as i64);
+    reply.int(library_set.functions() as i64);
     Ok(())
 }
 

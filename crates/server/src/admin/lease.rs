@@ -46,7 +46,7 @@ static FUNCTIONS: [(&str, ServerRun); 2] = [("confirm", confirm), ("help", help)
 /// # Errors
 /// An argument is invalid.
 pub fn take_confirmation(server: &Server, args: Args<'_>) -> Result<(ReplId, Mono), CommandError> {
-    let by = monitor(args)?;
+    let by = sentinel(args)?;
     let number = |index| {
         let number =
             args.int_within(index, 0, i64::MAX, CommandError::text("ERR value is not an integer or out of range"));
@@ -54,7 +54,7 @@ pub fn take_confirmation(server: &Server, args: Args<'_>) -> Result<(ReplId, Mon
     };
     let confirmation = Confirmation {
         by,
-        monitors: u32::try_from(number(3)?).unwrap_or(u32::MAX),
+        sentinels: u32::try_from(number(3)?).unwrap_or(u32::MAX),
         term: Duration::from_millis(number(4)?),
         timeout: Duration::from_millis(number(5)?),
         stamp: Mono(number(6)?),
@@ -63,7 +63,7 @@ pub fn take_confirmation(server: &Server, args: Args<'_>) -> Result<(ReplId, Mon
     Ok((by, server.mono()))
 }
 
-fn monitor(args: Args<'_>) -> Result<ReplId, CommandError> {
+fn sentinel(args: Args<'_>) -> Result<ReplId, CommandError> {
     ReplId::parse(args.at(2)).ok_or(CommandError::text("ERR monitor-id must have 40 hexadecimal digits"))
 }
 

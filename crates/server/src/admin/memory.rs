@@ -129,7 +129,7 @@ fn report(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let server = cx.server;
     let clients = server.clients.lock().len() as u64 * size_of::<crate::data::clients::client::Session>() as u64;
     let scripts = server.scripts.bytes() + server.scripts.vm_bytes();
-    let functions = server.libraries.shelf().bytes() + server.scripts.function_vm_bytes();
+    let functions = server.libraries.library_set().bytes() + server.scripts.function_vm_bytes();
     let backlog = server.replog.heap_bytes() as u64;
     let databases: Vec<(usize, u64, u64)> = (0..server.space.databases())
         .map(|number| {

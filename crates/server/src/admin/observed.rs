@@ -61,7 +61,7 @@ fn run(asked: &Asked<'_>, command: &Command, args: Args<'_>, out: &mut Vec<u8>) 
         }
         "lease|confirm" | "tenure|confirm" => match lease::take_confirmation(server, args) {
             Ok((by, stamp)) => {
-                asked.monitor.set(Some(by));
+                asked.sentinel.set(Some(by));
                 reply.int(stamp.0 as i64);
             }
             Err(error) => return Some(Err(error)),
@@ -113,7 +113,7 @@ fn ailment(server: &Server, args: Args<'_>) -> Option<CommandError> {
             "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.",
         ));
     }
-    if let Some(error) = server.settlement.complaint(server) {
+    if let Some(error) = server.commit_point.complaint(server) {
         return Some(error);
     }
     if let Some(error) = resolve(args).ok().and_then(|command| refuse_write(server, &published, command, false)) {

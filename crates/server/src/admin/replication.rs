@@ -200,7 +200,7 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
         return Err(CommandError::text("ERR PSYNC can't be part of a transaction"));
     }
     let introduction = cx.session.introduction.as_deref().cloned().unwrap_or_default();
-    if !cx.server.settlement.admits(cx.server, &introduction, needs_all(cx.server, &asks)) {
+    if !cx.server.commit_point.admits(cx.server, &introduction, needs_all(cx.server, &asks)) {
         // The replica keeps its data, and asks again.
         return Err(CommandError::text(KEEP_YOUR_DATA));
     }
@@ -262,7 +262,7 @@ fn replconf(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         Ok(Replconf::Acked { applied, fsynced }) => {
             let Some(link) = cx.server.replicas.get(cx.client.id) else { return Ok(()) };
             link.acknowledge(applied, fsynced, cx.now.mono);
-            cx.server.settlement.on_acked(cx.server);
+            cx.server.commit_point.on_acked(cx.server);
             let acked = primary::Input::Acked { replica: PeerId(cx.client.id.0), applied, fsynced };
             cx.server.control.submit(cx.server, Input::Primary(acked));
         }

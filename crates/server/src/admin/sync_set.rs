@@ -83,7 +83,7 @@ fn info(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let thread = thread(cx)?;
     let own = thread.member();
     let view = thread.view();
-    let closed = cx.server.settlement.closed();
+    let closed = cx.server.commit_point.closed();
     let mut reply = cx.reply();
     reply.map(8);
     reply.bulk(b"id");

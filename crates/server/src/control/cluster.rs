@@ -16,6 +16,7 @@
 //! to disk. An operator's command doesn't wait: as in Redis, it answers when it is in force, and nodes.conf is written
 //! afterwards.
 
+mod authentication;
 mod bus;
 mod drops;
 mod export;
@@ -23,7 +24,6 @@ mod file;
 pub mod import;
 mod isolation;
 mod load;
-mod seals;
 mod seeds;
 mod settings;
 
@@ -65,7 +65,7 @@ pub struct Node {
     wants_occupied: AtomicBool,
     /// nodes.conf, which is locked while the node runs.
     saved: Mutex<Saved>,
-    seals: ArcSwap<seals::Seals>,
+    authenticator: ArcSwap<authentication::Authenticator>,
     /// The names in `cluster-join` are being resolved.
     finds_seeds: AtomicBool,
     /// Slots that are being sent to other nodes.
@@ -138,7 +138,7 @@ impl Node {
             persisted: AtomicU64::new(0),
             wants_occupied: AtomicBool::new(false),
             saved: Mutex::new(saved),
-            seals: ArcSwap::from_pointee(seals::Seals::of(&server.config.load())),
+            authenticator: ArcSwap::from_pointee(authentication::Authenticator::of(&server.config.load())),
             finds_seeds: AtomicBool::new(false),
             exports: Mutex::default(),
             sources: Mutex::default(),
@@ -220,7 +220,7 @@ impl Node {
     }
 
     fn configure(&self, server: &Server, config: &quorate_config::Config) {
-        self.seals.store(Arc::new(seals::Seals::of(config)));
+        self.authenticator.store(Arc::new(authentication::Authenticator::of(config)));
         self.submit(server, Input::Configure(Box::new(settings::of(config))));
     }
 
@@ -405,7 +405,7 @@ impl Inner {
         let syncs = counts.full.load(Ordering::Relaxed) + counts.partial.load(Ordering::Relaxed);
         let followers = isolation::followers(server);
         let is_member = server.sync_set.as_ref().is_some_and(|set| set.is_member());
-        let lacks_writes = server.settlement.lacks_writes(server);
+        let lacks_writes = server.commit_point.lacks_writes(server);
         let status = ReplicaStatus {
             is_member,
             lacks_writes,

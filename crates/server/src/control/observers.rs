@@ -75,7 +75,7 @@ pub struct Asked<'a> {
     pub protocol: Protocol,
     pub is_subscriber: bool,
     /// ID of the Sentinel that confirms our leader lease (`tenure`) on this connection.
-    pub monitor: &'a Cell<Option<ReplId>>,
+    pub sentinel: &'a Cell<Option<ReplId>>,
 }
 
 /// Answers a request of an observer. Returns false, and does nothing, if a network thread has to run it.
@@ -92,7 +92,7 @@ pub struct Visit {
     is_subscriber: bool,
     write_blocked: bool,
     /// ID of the Sentinel that confirms our leader lease on this connection.
-    monitor: Cell<Option<ReplId>>,
+    sentinel: Cell<Option<ReplId>>,
 }
 
 /// The next step for a connection that was served.
@@ -203,7 +203,7 @@ impl Observers {
         let _ = visit.socket.source().deregister(self.poll.registry());
         if ended {
             visit.socket.shut();
-            if let Some(by) = visit.monitor.get() {
+            if let Some(by) = visit.sentinel.get() {
                 self.server.lease.submit(&self.server, lease::Input::Closed { by });
             }
         }
@@ -237,7 +237,7 @@ impl Visit {
             protocol: session.protocol,
             is_subscriber: session.is_subscriber(),
             write_blocked: false,
-            monitor: Cell::new(None),
+            sentinel: Cell::new(None),
         })
     }
 
@@ -298,7 +298,7 @@ impl Visit {
                 client: &self.client,
                 protocol: self.protocol,
                 is_subscriber: self.is_subscriber,
-                monitor: &self.monitor,
+                sentinel: &self.sentinel,
             };
             all_answered = words.is_empty() || answer(&asked, Args::new(&words), &mut self.out);
             drop(words);

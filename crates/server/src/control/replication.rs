@@ -159,7 +159,7 @@ impl Control {
             Start { saved: loaded.replication, held: loaded.tail.len() as u64, follow: settings::primary(&config) };
         inner.tail.clone_from(&loaded.tail);
         inner.machine =
-            Replication::new(settings::of(&config, server.settlement.identity()), start, seed, server.now());
+            Replication::new(settings::of(&config, server.commit_point.identity()), start, seed, server.now());
         self.history.store(Arc::new(inner.machine.view(server.now()).history));
     }
 
@@ -374,7 +374,7 @@ impl Control {
         if server.replog.backlog().is_some() {
             server.replog.set_backlog(config.replication.backlog_size);
         }
-        self.submit(server, Input::Configure(Box::new(settings::of(config, server.settlement.identity()))));
+        self.submit(server, Input::Configure(Box::new(settings::of(config, server.commit_point.identity()))));
     }
 
     pub(crate) fn wake(&self) {

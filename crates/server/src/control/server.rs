@@ -35,8 +35,8 @@ use crate::data::push::maintenance::Maintenance;
 use crate::data::push::monitors::Monitors;
 use crate::data::push::pubsub::PubSub;
 use crate::data::push::tracking::Trackers;
+use crate::data::replication::commit_point::CommitPoint;
 use crate::data::replication::replicas::Replicas;
-use crate::data::replication::settlement::Settlement;
 use crate::data::request::blocked::Waiters;
 use crate::data::request::migrations::Migrations;
 use crate::data::scripts::Scripts;
@@ -110,7 +110,7 @@ pub struct Server {
     /// The leader lease, which says whether a primary may accept writes.
     pub lease: LeaseGuard,
     /// `sync-replication`: which replies may be sent.
-    pub settlement: Settlement,
+    pub commit_point: CommitPoint,
     /// The thread that runs the machine of the sync set; `None` without `sync-replication`.
     pub sync_set: Option<SyncSetThread>,
     /// Votes in the sync sets of other servers while `sync_set` is `None`.
@@ -165,8 +165,8 @@ impl Server {
         let now = Now { mono: Mono(0), unix: unix_now() };
         let leads = config.replication.primary.is_none();
         let sync_set = SyncSetThread::new(&config, seed);
-        let settlement = Settlement::new(sync_set.as_ref().map(SyncSetThread::member), leads);
-        let settings = crate::control::replication::settings::of(&config, settlement.identity());
+        let commit_point = CommitPoint::new(sync_set.as_ref().map(SyncSetThread::member), leads);
+        let settings = crate::control::replication::settings::of(&config, commit_point.identity());
         let start = Start { follow: crate::control::replication::settings::primary(&config), ..Start::default() };
         let lease = LeaseGuard::new(leads, config.replication.lease);
         Server {
@@ -205,7 +205,7 @@ impl Server {
             observers: OnceLock::new(),
             relay: Relay::default(),
             lease,
-            settlement,
+            commit_point,
             sync_set,
             witness: Witness::new(crate::control::sync_set::FILE.into()),
             progress: Mutex::default(),
@@ -339,7 +339,7 @@ impl Server {
         // Only a primary that hands over becomes a replica while writes wait.
         let hands_over = self.node().is_none() && self.published().handover;
         let relays_until = hands_over.then(|| self.mono() + config.replication.relay_time);
-        Following { read_only, serves_stale, link_up: false, has_history: false, relays_until, is_calm: false }
+        Following { read_only, serves_stale, link_up: false, has_history: false, relays_until, gates_open: false }
     }
 
     /// Lets a network thread apply our primary's stream. `early` contains the bytes that were already read.
@@ -404,9 +404,9 @@ fn published_at_start(config: &Config) -> Published {
     if config.replication.primary.is_some() {
         let replication = &config.replication;
         let (read_only, serves_stale) = (replication.read_only, replication.serve_stale_data);
-        let (link_up, has_history, relays_until, is_calm) = (false, false, None, false);
+        let (link_up, has_history, relays_until, gates_open) = (false, false, None, false);
         published.role =
-            Role::Replica(Following { read_only, serves_stale, link_up, has_history, relays_until, is_calm });
+            Role::Replica(Following { read_only, serves_stale, link_up, has_history, relays_until, gates_open });
         published.settle();
     }
     published

@@ -3,7 +3,7 @@
 //! ```text
 //!   our role, SYNCSET VOTE ───────────┐   inputs    ┌─────────┐  outputs  ┌─► sync-set.conf
 //!   replies of the voters (voters.rs) ┼────────────►│ machine │──────────►│   requests to voters
-//!   timers, the state of the data ────┘             └─────────┘           └─► data/replication/settlement.rs
+//!   timers, the state of the data ────┘             └─────────┘           └─► data/replication/commit_point.rs
 //! ```
 //!
 //! The machine asks for durable state before some outputs. If sync-set.conf can't be written, these outputs wait. So
@@ -188,8 +188,8 @@ struct Driver<'a> {
     voters: Voters,
     /// Outputs that wait for the file.
     blocked: VecDeque<Output>,
-    /// Where each request of another member says that our primary's data are settled.
-    settled: BTreeMap<RequestId, Position>,
+    /// Where each request of another member says that our primary's data are committed.
+    committed: BTreeMap<RequestId, Position>,
     reported_at: Mono,
     /// The steps of each network thread at the last report.
     steps: Vec<i64>,
@@ -217,7 +217,7 @@ impl<'a> Driver<'a> {
             member: server.space.join(),
             voters: Voters::new(server, thread.sender.clone()),
             blocked: VecDeque::new(),
-            settled: BTreeMap::new(),
+            committed: BTreeMap::new(),
             reported_at: Mono(0),
             steps: Vec::new(),
             witnesses: Vec::new(),
@@ -250,8 +250,8 @@ impl<'a> Driver<'a> {
     }
 
     fn take(&mut self, input: Input) {
-        if let Input::Asked { by, request: Request::Propose { settled, .. } } = &input {
-            self.settled.insert(*by, *settled);
+        if let Input::Asked { by, request: Request::Propose { committed, .. } } = &input {
+            self.committed.insert(*by, *committed);
         }
         if matches!(input, Input::Lead { .. } | Input::Follow) {
             self.leader = None;
@@ -304,11 +304,11 @@ impl<'a> Driver<'a> {
             Output::Answer { by, reply } => self.answer(by, &reply),
             Output::Rule(rule) => {
                 self.has_refused = false;
-                Everyone::run(&mut self.member, |_| server.settlement.apply(server, rule));
+                Everyone::run(&mut self.member, |_| server.commit_point.apply(server, rule));
                 // The machine waits for the state of the data under this rule.
                 self.reported_at = Mono(0);
             }
-            Output::Lease { until } => server.settlement.extend(server, until),
+            Output::Lease { until } => server.commit_point.extend(server, until),
             // A cluster tells each node itself which primary to follow.
             Output::Leader { at } if server.node().is_none() => self.leader = Some(at),
             Output::Resume if server.node().is_none() && !server.published().handover => {
@@ -321,15 +321,15 @@ impl<'a> Driver<'a> {
         }
     }
 
-    /// Answers another member. If it leads, its report about settled data is for our clients, too.
+    /// Answers another member. If it leads, its report about committed data is for our clients, too.
     fn answer(&mut self, by: RequestId, reply: &Reply) {
         let server = self.server;
-        let settled = self.settled.remove(&by);
-        if let (Some(settled), Verdict::Accepted { .. }) = (settled, &reply.verdict)
+        let committed = self.committed.remove(&by);
+        if let (Some(committed), Verdict::Accepted { .. }) = (committed, &reply.verdict)
             && server.published().role != Role::Primary
-            && server.control.history.load().id() == settled.history
+            && server.control.history.load().id() == committed.history
         {
-            server.settlement.follow(server, settled.end);
+            server.commit_point.follow(server, committed.end);
         }
         let mut bytes = Vec::new();
         quorate_resp::push_bulk(&mut bytes, reply.to_text().as_bytes());
@@ -356,7 +356,7 @@ impl<'a> Driver<'a> {
             })
         };
         let mut replicas: Vec<Replica> = links.iter().filter_map(replica).collect();
-        for id in server.settlement.take_outdated() {
+        for id in server.commit_point.take_outdated() {
             let Some((_, addr)) = self.machine.view().sync.into_iter().find(|member| member.0 == id) else { continue };
             // After a power failure, its old link may still be open.
             replicas.retain(|replica| replica.id != id);
@@ -364,12 +364,12 @@ impl<'a> Driver<'a> {
         }
         self.steps = steps;
         let at = view.backlog.map(|_| Position { history: view.history.id(), end: view.offset });
-        let settled = server.settlement.settled().unwrap_or(view.offset);
+        let committed = server.commit_point.committed().unwrap_or(view.offset);
         if server.mono().since(self.looked_at) >= LOOK {
             self.looked_at = server.mono();
             self.witnesses = self.find_witnesses();
         }
-        Report { at, settled, replicas, witnesses: self.witnesses.clone(), primary: self.primary() }
+        Report { at, committed, replicas, witnesses: self.witnesses.clone(), primary: self.primary() }
     }
 
     fn primary(&self) -> Option<Addr> {
@@ -408,9 +408,9 @@ impl<'a> Driver<'a> {
     /// Publishes the state. A new shard is also for our primary, to which we name it when we connect.
     fn show(&mut self) {
         let view = self.machine.view();
-        if self.server.settlement.set_shard(view.shard) {
+        if self.server.commit_point.set_shard(view.shard) {
             let config = self.server.config.load();
-            let settings = super::replication::settings::of(&config, self.server.settlement.identity());
+            let settings = super::replication::settings::of(&config, self.server.commit_point.identity());
             self.server.control.submit(self.server, replication::Input::Configure(Box::new(settings)));
         }
         self.thread.view.store(Some(Arc::new(view)));
@@ -418,7 +418,7 @@ impl<'a> Driver<'a> {
 
     /// Lets waiting requests look again once they are to be refused.
     fn refuse_late(&mut self) {
-        if !self.has_refused && self.server.settlement.refusal(self.server).is_some() {
+        if !self.has_refused && self.server.commit_point.refusal(self.server).is_some() {
             self.has_refused = true;
             self.server.mail_all(|| Mail::Resume);
         }

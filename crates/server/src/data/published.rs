@@ -79,13 +79,13 @@ pub struct Published {
     /// Maximum memory of all clients together in bytes (`maxmemory-clients`).
     pub client_memory: Option<u64>,
     /// Whether none of the above can refuse a command of an authenticated client.
-    pub calm: bool,
+    pub gates_open: bool,
     /// The slot map; `None` outside a cluster.
     pub cluster: Option<Arc<Routing>>,
     /// The load of each slot; `None` if it isn't counted.
     pub slot_load: Option<Arc<SlotLoad>>,
-    /// Whether nothing at all can refuse a command of an authenticated client: `calm`, and outside a cluster.
-    pub all_clear: bool,
+    /// Whether nothing at all can refuse a command of an authenticated client: `gates_open`, and outside a cluster.
+    pub fast_path: bool,
 }
 
 /// `client-output-buffer-limit`: when a client that doesn't read its replies is closed.
@@ -122,7 +122,7 @@ pub struct Following {
     /// was no primary before.
     pub relays_until: Option<Mono>,
     /// Whether the link is up and no client was ever relayed. Then a read needs no other check.
-    pub is_calm: bool,
+    pub gates_open: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -181,10 +181,10 @@ impl Published {
             timeout: 0,
             output_limits: [OutputLimit::default(); 3],
             client_memory: None,
-            calm: true,
+            gates_open: true,
             cluster: None,
             slot_load: None,
-            all_clear: true,
+            fast_path: true,
         };
         published.follow(config);
         published.settle();
@@ -256,7 +256,7 @@ impl Published {
     /// Recomputes the fields that follow from others. Call this before the state is published.
     pub fn settle(&mut self) {
         self.needs_auth = !self.users.default_user().needs_no_login();
-        self.calm = self.role == Role::Primary
+        self.gates_open = self.role == Role::Primary
             && self.loading == Loading::No
             && self.memory.max == 0
             && self.min_replicas == 0
@@ -265,9 +265,9 @@ impl Published {
             && !self.held
             && self.append_failure.is_none()
             && !self.refuses_writes_after_failed_save();
-        self.all_clear = self.calm && self.cluster.is_none();
+        self.fast_path = self.gates_open && self.cluster.is_none();
         if let Role::Replica(replica) = &mut self.role {
-            replica.is_calm = replica.link_up && replica.relays_until.is_none();
+            replica.gates_open = replica.link_up && replica.relays_until.is_none();
         }
     }
 
@@ -348,10 +348,10 @@ mod tests {
     #[test]
     fn a_server_with_default_settings_asks_no_gate() {
         let mut published = Published::default();
-        assert!(published.all_clear && published.stop_writes_on_failed_save);
+        assert!(published.fast_path && published.stop_writes_on_failed_save);
         published.save_failed = true;
         published.settle();
-        assert!(!published.all_clear);
+        assert!(!published.fast_path);
     }
 
     #[test]

@@ -41,7 +41,7 @@ use quorate_scripting::{
 use crate::control::server::Server;
 use crate::data::memory::{Memory, Meter};
 use crate::data::push::tracking::Trackers;
-use crate::data::scripts::functions::{Found, Libraries, LoadDeadline, Shelf};
+use crate::data::scripts::functions::{Found, Libraries, LibrarySet, LoadDeadline};
 
 /// Most old values to keep for a script, roughly, in bytes.
 pub const MOST_UNDO: usize = 32 << 10;
@@ -358,8 +358,8 @@ pub struct Interpreter {
     /// The Lua state of functions; made at the first call of one.
     functions: Option<Functions>,
     /// The function libraries, as this thread last saw them.
-    shelf: Arc<Shelf>,
-    shelf_epoch: u64,
+    library_set: Arc<LibrarySet>,
+    library_set_epoch: u64,
     /// The current script, shared with other threads.
     pub run: Arc<Run>,
     epoch: u64,
@@ -375,8 +375,8 @@ impl Interpreter {
             engine: Engine::new(Options { held: run.held.clone(), ..options.clone() }),
             options: Options { held: run.held_by_functions.clone(), ..options },
             functions: None,
-            shelf: Arc::default(),
-            shelf_epoch: 0,
+            library_set: Arc::default(),
+            library_set_epoch: 0,
             run,
             epoch: scripts.epoch.load(Ordering::Acquire),
             loners: HashMap::new(),
@@ -413,13 +413,13 @@ impl Interpreter {
     /// Finds a function by name, ignoring case.
     pub fn find_function(&mut self, libraries: &Libraries, name: &[u8]) -> Option<Found> {
         let epoch = libraries.epoch();
-        if epoch != self.shelf_epoch {
+        if epoch != self.library_set_epoch {
             // Read the epoch first. If the set is newer than the epoch, it is only taken again next time.
-            self.shelf_epoch = epoch;
-            self.shelf = libraries.shelf();
+            self.library_set_epoch = epoch;
+            self.library_set = libraries.library_set();
             self.functions = None;
         }
-        self.shelf.find(name).cloned()
+        self.library_set.find(name).cloned()
     }
 
     /// Compiles a function's library, unless that was done before.

@@ -79,12 +79,12 @@ pub fn step_back() {
 
 /// For long work in small pieces: between two pieces, it lets waiting threads have the processor. Without this, the
 /// kernel may check for them only every few milliseconds.
-pub struct Breather(Instant);
+pub struct Yielder(Instant);
 
-impl Breather {
+impl Yielder {
     /// Call this when the work begins.
-    pub fn begin() -> Breather {
-        Breather(Instant::now())
+    pub fn begin() -> Yielder {
+        Yielder(Instant::now())
     }
 
     /// Call this between two pieces, while the thread holds nothing that others need.

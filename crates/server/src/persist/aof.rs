@@ -14,7 +14,7 @@
 //! - [`syncer`]: the thread that syncs the file to disk.
 //! - [`rewriter`]: the thread that rewrites the file when it has grown too long.
 //! - [`folder`]: the names of the files, and the replacement of the manifest.
-//! - [`spell`]: a base made of requests, for `aof-use-rdb-preamble no`.
+//! - [`as_commands`]: a base made of requests, for `aof-use-rdb-preamble no`.
 //! - [`start`]: loads the files, and opens the one for the first write.
 //! - [`replay`]: runs the requests of a file.
 //! - [`check`]: `quorate check-aof`.
@@ -28,11 +28,11 @@
 //! **Marks.** Offsets of the log start again with another history. So threads that wait for the disk compare *marks*:
 //! numbers of bytes in the log since the process started. Marks never decrease.
 
+pub(super) mod as_commands;
 pub mod check;
 pub mod folder;
 pub mod replay;
 pub mod rewriter;
-pub(super) mod spell;
 pub mod start;
 pub mod syncer;
 #[cfg(test)]

@@ -15,9 +15,9 @@ use quorate_stdx::{Offset, ReplId, Rng, UnixMs};
 
 use super::delay;
 use crate::control::server::{Server, unix_now};
-use crate::data::scripts::functions::{self, Shelf};
+use crate::data::scripts::functions::{self, LibrarySet};
 use crate::os::log;
-use crate::os::process::Breather;
+use crate::os::process::Yielder;
 
 /// Entries that are inserted together.
 const BATCH: usize = 256;
@@ -50,7 +50,7 @@ pub struct Loaded {
     /// The last bytes of the history before that position, as far as they are known.
     pub tail: Vec<u8>,
     /// The snapshot's function libraries. The caller decides whether to use them.
-    pub libraries: Shelf,
+    pub libraries: LibrarySet,
 }
 
 /// Why a snapshot could not be loaded. Entries that were inserted before the error remain.
@@ -132,7 +132,7 @@ pub fn load_exclusively<R: BufRead>(
     drop_expired: bool,
     conflict: Conflict,
 ) -> Result<Loaded, LoadError> {
-    load_beside(server, exclusive, input, drop_expired, conflict, Shelf::default())
+    load_beside(server, exclusive, input, drop_expired, conflict, LibrarySet::default())
 }
 
 /// Like [`load_exclusively`], but adds to the existing `libraries`.
@@ -142,7 +142,7 @@ pub fn load_beside<R: BufRead>(
     input: R,
     drop_expired: bool,
     conflict: Conflict,
-    libraries: Shelf,
+    libraries: LibrarySet,
 ) -> Result<Loaded, LoadError> {
     let mut loader = Loader::new(server, Place::Exclusive(exclusive), conflict);
     loader.loaded.libraries = libraries;
@@ -160,7 +160,7 @@ struct Loader<'a, 'b> {
     history: Option<ReplId>,
     db: Db,
     batch: Vec<(Db, Slot, Entry)>,
-    breather: Breather,
+    yielder: Yielder,
 }
 
 impl<'a, 'b> Loader<'a, 'b> {
@@ -177,7 +177,7 @@ impl<'a, 'b> Loader<'a, 'b> {
             history: None,
             db: Db(0),
             batch: Vec::with_capacity(BATCH),
-            breather: Breather::begin(),
+            yielder: Yielder::begin(),
         }
     }
 
@@ -285,7 +285,7 @@ impl<'a, 'b> Loader<'a, 'b> {
                 }
                 drop(batch);
                 member.leave();
-                self.breather.take();
+                self.yielder.take();
             }
             Place::Exclusive(exclusive) => {
                 let mut view = exclusive.view(&self.scope);

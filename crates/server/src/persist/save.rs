@@ -34,7 +34,7 @@ use quorate_stdx::{Rng, UnixMs};
 
 use super::{delay, replication, write_options};
 use crate::control::server::{Published, Server, unix_now};
-use crate::os::process::Breather;
+use crate::os::process::Yielder;
 
 /// Entries in a step of the walk: few enough that a slot is never locked for long.
 const BITE: usize = 64;
@@ -319,7 +319,7 @@ impl Form {
 
     fn append(&self, out: &mut Vec<u8>, selected: &mut Option<Db>, db: Db, entry: &Record) {
         if self.spelled {
-            return super::aof::spell::entry(out, selected, db, entry);
+            return super::aof::as_commands::entry(out, selected, db, entry);
         }
         if *selected != Some(db) {
             *selected = Some(db);
@@ -397,7 +397,7 @@ impl Sink for Collector {
 /// The beginning of a file for the current dataset.
 fn head(server: &Server, options: &WriteOptions, base: Option<Base>) -> Vec<u8> {
     if base == Some(Base::Requests) {
-        return super::aof::spell::head(server);
+        return super::aof::as_commands::head(server);
     }
     let mut head = preamble(server, options, base.is_some());
     for number in 0..server.space.databases() {
@@ -425,7 +425,7 @@ fn preamble(server: &Server, options: &WriteOptions, aof_base: bool) -> Vec<u8> 
             aof_base,
         },
     );
-    for library in server.libraries.shelf().libraries() {
+    for library in server.libraries.library_set().libraries() {
         rdb::write_function(&mut head, &library.source, options);
     }
     head
@@ -537,7 +537,7 @@ impl Snapshot {
             take(bytes)
         };
         hand(&self.head)?;
-        let mut breather = Breather::begin();
+        let mut yielder = Yielder::begin();
         loop {
             let taken = self.pipe.take()?;
             if taken.is_empty() {
@@ -546,7 +546,7 @@ impl Snapshot {
             // Long values are split, because the kernel may finish a piece before it lets another thread run.
             for piece in taken.iter().flat_map(|bytes| bytes.chunks(PIECE)) {
                 hand(piece)?;
-                breather.take();
+                yielder.take();
             }
         }
         if self.walk.is_cancelled() || self.spelled {
@@ -562,7 +562,7 @@ impl Snapshot {
     fn walk_through(&self, server: &Server, member: &mut Member) {
         let scope = server.published().scope(unix_now(), Rng::new(0));
         let bite = if self.key_delay.is_zero() { BITE } else { 1 };
-        let mut breather = Breather::begin();
+        let mut yielder = Yielder::begin();
         loop {
             server.replog.provide();
             if !self.pipe.await_room() || server.stopping.load(Ordering::Acquire) {
@@ -574,7 +574,7 @@ impl Snapshot {
             if step != Step::More {
                 return self.pipe.complete();
             }
-            breather.take();
+            yielder.take();
             if !self.key_delay.is_zero() {
                 delay(self.key_delay, || self.walk.is_cancelled() || server.stopping.load(Ordering::Acquire));
             }

@@ -30,7 +30,7 @@ pub enum Invocation {
     Lock(Vec<OsString>),
     /// Run `quorate cluster` with these arguments.
     Cluster(Vec<OsString>),
-    /// Run this command of `quorate_view` with these arguments.
+    /// Run this command of `quorate_console` with these arguments.
     View(String, Vec<OsString>),
     /// Write the manual pages to this folder.
     Manual(PathBuf),
@@ -136,7 +136,7 @@ fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
         "demo" => Invocation::Demo(rest.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()),
         "lock" => Invocation::Lock(os_words(rest)),
         "cluster" => Invocation::Cluster(os_words(rest)),
-        view if quorate_view::COMMANDS.contains(&view) => Invocation::View(view.to_owned(), os_words(rest)),
+        view if quorate_console::COMMANDS.contains(&view) => Invocation::View(view.to_owned(), os_words(rest)),
         "-v" | "--version" => Invocation::Say(version()),
         "help" if !rest.is_empty() => {
             // `quorate help up` is `quorate up --help`.

@@ -20,7 +20,7 @@ pub fn start(config: &Config) -> anyhow::Result<()> {
     ensure!(config.network.port > 0, "the dashboard needs a port without TLS: set port to a value above 0");
     let password = config.security.password.as_ref();
     let password = password.map(|secret| String::from_utf8_lossy(secret.reveal()).into_owned());
-    quorate_view::serve_dashboard(address, own_address(config), password)
+    quorate_console::serve_dashboard(address, own_address(config), password)
         .with_context(|| format!("can't serve the dashboard at {address}"))?;
     log::notice(&format!("The dashboard is at http://{address}"));
     Ok(())

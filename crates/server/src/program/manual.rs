@@ -45,7 +45,7 @@ pub fn command() -> Command {
         .subcommand(completions())
         .subcommand(manual());
     let others = [quorate_demo::command(), quorate_lock::command(), quorate_operator::command()];
-    for other in others.into_iter().chain(quorate_view::commands()) {
+    for other in others.into_iter().chain(quorate_console::commands()) {
         // Each is named like a program of its own, such as `quorate lock`.
         let name = other.get_name().trim_start_matches("quorate ").to_owned();
         root = root.subcommand(other.name(name));
@@ -222,7 +222,7 @@ mod tests {
             let said = read(&[b"quorate".to_vec(), name.as_bytes().to_vec(), b"--help".to_vec()]);
             assert!(!matches!(said, Invocation::Refuse(_)), "{name}");
         }
-        for name in quorate_view::COMMANDS {
+        for name in quorate_console::COMMANDS {
             assert!(root.find_subcommand(name).is_some(), "{name}");
         }
     }

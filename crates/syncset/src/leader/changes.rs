@@ -32,7 +32,7 @@ impl Leader {
     }
 
     /// With another first replica, if the founder's first choice has gone before it accepted. Every majority of both
-    /// memberships includes the founder, and nothing is settled yet. So it doesn't matter if the first one holds.
+    /// memberships includes the founder, and nothing is committed yet. So it doesn't matter if the first one holds.
     pub(super) fn with_other_partner(&self, core: &Core) -> Option<Membership> {
         let is_connected = |id: &ReplId| core.replica(*id).is_some_and(|replica| replica.is_online);
         if self.membership.sync.iter().any(|id| *id != core.id() && is_connected(id)) {
@@ -87,11 +87,12 @@ impl Leader {
         (sync.len() < current.len()).then(|| Membership { sync, ..self.successor() })
     }
 
-    /// The second step of joining: the replica has everything that is settled. Its acknowledgements have counted since
+    /// The second step of joining: the replica has everything that is committed. Its acknowledgements have counted since
     /// before the last report, so this remains true.
     fn with_joined(&self, core: &Core, now: Mono) -> Option<Membership> {
-        let is_ready =
-            |replica: &&Replica| replica.is_online && replica.acked >= core.report.settled && self.is_reached(replica);
+        let is_ready = |replica: &&Replica| {
+            replica.is_online && replica.acked >= core.report.committed && self.is_reached(replica)
+        };
         let new = self.joining.iter().filter(|id| !self.membership.sync.contains(*id));
         let replica = new.filter_map(|id| core.replica(*id)).find(is_ready)?;
         let mut next = self.successor();

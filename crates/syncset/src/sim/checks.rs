@@ -42,7 +42,7 @@ impl History {
         let kind = if operation.is_append { "append" } else { "read" };
         if list.len() < operation.floor {
             let (ours, theirs) = (list.len(), operation.floor);
-            return Err(format!("a {kind} shows {ours} values, but {theirs} were settled when it began"));
+            return Err(format!("a {kind} shows {ours} values, but {theirs} were committed when it began"));
         }
         let common = list.len().min(self.shown.len());
         if let Some(at) = (0..common).find(|&at| list[at] != self.shown[at]) {
@@ -92,7 +92,7 @@ mod tests {
         assert_eq!(history.succeed(1, &operation(0, 2), &[1, 2]), Ok(()));
         assert_eq!(history.succeed(2, &operation(0, 1), &[1]), Ok(()), "it began before the other one had succeeded");
         let lost = history.succeed(3, &operation(2, 1), &[1]).unwrap_err();
-        assert!(lost.contains("2 were settled"), "{lost}");
+        assert!(lost.contains("2 were committed"), "{lost}");
         let forked = history.succeed(4, &operation(0, 3), &[1, 3, 4]).unwrap_err();
         assert!(forked.contains("value 3 at 1"), "{forked}");
         assert_eq!(history.shown(), [1, 2]);

@@ -67,7 +67,7 @@ pub(crate) struct Server {
     pub(crate) list: Vec<u32>,
     /// It has dropped its data, and waits for a snapshot.
     pub(crate) is_loading: bool,
-    /// For the faults: it has lost values, and doesn't have all settled ones again.
+    /// For the faults: it has lost values, and doesn't have all committed ones again.
     pub(crate) has_lost: bool,
     /// Whether the disk had everything at the last crash, and the server knows it.
     pub(crate) is_sure: bool,
@@ -79,8 +79,8 @@ pub(crate) struct Server {
     pub(crate) owes_report: bool,
     /// The leader that the machine has named, until this server follows it.
     pub(crate) named: Option<usize>,
-    /// The length of the list that is settled.
-    pub(crate) settled: usize,
+    /// The length of the list that is committed.
+    pub(crate) committed: usize,
     pub(crate) replicas: BTreeMap<usize, Peer>,
     /// The link to its primary.
     pub(crate) upstream: Option<usize>,
@@ -130,7 +130,7 @@ impl Host {
         matches!(self.process, Process::Server(_))
     }
 
-    /// Whether it has every settled value, and its machine knows that.
+    /// Whether it has every committed value, and its machine knows that.
     pub(crate) fn is_whole(&self) -> bool {
         let is_whole = |server: &Server| server.is_sure && !server.has_lost && server.machine.view().is_complete;
         self.has_data() && self.saved.is_complete && is_whole(self.server())
@@ -138,21 +138,21 @@ impl Host {
 }
 
 impl Server {
-    /// Settles the values that all members have.
-    pub(crate) fn settle(&mut self) {
+    /// Commits the values that all members have.
+    pub(crate) fn commit(&mut self) {
         let Rule::Open { replicas, .. } = &self.rule else { return };
         let acked = |id: &ReplId| {
             let peer = self.replicas.values().find(|peer| peer.id == *id && peer.is_online);
             peer.map_or(0, |peer| peer.acked)
         };
         let end = replicas.iter().map(acked).min().unwrap_or(self.list.len());
-        self.settled = self.settled.max(end);
+        self.committed = self.committed.max(end);
     }
 
     /// Takes the next operation whose reply may be sent now.
     pub(crate) fn next_reply(&mut self, now: Mono) -> Option<Operation> {
-        let is_settled = self.waiting.front().is_some_and(|operation| operation.end <= self.settled);
-        if is_settled && now < self.lease { self.waiting.pop_front() } else { None }
+        let is_committed = self.waiting.front().is_some_and(|operation| operation.end <= self.committed);
+        if is_committed && now < self.lease { self.waiting.pop_front() } else { None }
     }
 
     pub(crate) fn report(&mut self, witnesses: Vec<Addr>) -> Report {
@@ -167,7 +167,7 @@ impl Server {
         };
         Report {
             at: (!self.is_loading).then_some(Position { history: self.history, end: Offset(self.list.len() as u64) }),
-            settled: Offset(self.settled as u64),
+            committed: Offset(self.committed as u64),
             replicas: self.replicas.values().map(replica).collect(),
             witnesses,
             // The simulation does not play the rule for a circle of replicas.
@@ -179,7 +179,7 @@ impl Server {
     pub(crate) fn forget_role(&mut self) {
         self.replicas.clear();
         self.waiting.clear();
-        (self.upstream, self.settled, self.is_loading) = (None, 0, false);
+        (self.upstream, self.committed, self.is_loading) = (None, 0, false);
         (self.rule, self.lease) = (Rule::Closed(Closed::Follows), Mono::default());
     }
 

@@ -1,13 +1,13 @@
 //! Draws a deployment and its faults from a seed. Then all faults end, and the shard must serve its clients again.
 //!
-//! A seed begins in peace, until all servers are members. Then it plays one of the plots, and some random faults. No
+//! A seed begins in peace, until all servers are members. Then it plays one of the scenarios, and some random faults. No
 //! fault takes the data of the last member that has everything: such a loss is outside of the promise.
 
 use quorate_stdx::Rng;
 
 use super::host::Loss;
 use super::net::Net;
-use super::plots::{self, PLOTS};
+use super::scenarios::{self, SCENARIOS};
 use super::world::{MS, World};
 use crate::planted::Planted;
 
@@ -30,15 +30,15 @@ pub(crate) fn run_traced(seed: u64, planted: Option<Planted>) -> (Result<(), Str
 
 fn play(seed: u64, planted: Option<Planted>, is_traced: bool) -> (Result<(), String>, String) {
     let mut dice = Rng::new(seed ^ 0x5C5E7);
-    let plot = dice.below(PLOTS.len() as u64 + 2) as usize;
-    let is_split = plot == PLOTS.len();
+    let scenario = dice.below(SCENARIOS.len() as u64 + 2) as usize;
+    let is_split = scenario == SCENARIOS.len();
     let mut world = deploy(&mut dice, planted, is_split);
     world.trace = is_traced.then(String::new);
     found(&mut world, is_split);
     if world.violation.is_none() {
-        match PLOTS.get(plot) {
-            Some(plot) => plot(&mut world, &mut dice),
-            None if is_split => plots::split(&mut world, &mut dice),
+        match SCENARIOS.get(scenario) {
+            Some(scenario) => scenario(&mut world, &mut dice),
+            None if is_split => scenarios::split(&mut world, &mut dice),
             None => {}
         }
         for _ in 0..dice.below(4) {

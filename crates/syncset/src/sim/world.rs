@@ -123,7 +123,7 @@ pub(crate) struct World {
     /// The longest pause between the clients' operations.
     pub(crate) pause: u64,
     pub(crate) are_clients_quiet: bool,
-    /// A primary that gets no appends. So nothing unsettled delays its reads.
+    /// A primary that gets no appends. So nothing uncommitted delays its reads.
     pub(crate) reads_only: Option<usize>,
     values: u32,
     pub(crate) trace: Option<String>,
@@ -200,7 +200,7 @@ impl World {
                 orders: 0,
                 owes_report: false,
                 named: None,
-                settled: 0,
+                committed: 0,
                 replicas: BTreeMap::new(),
                 upstream: None,
                 acked_at: None,
@@ -430,7 +430,7 @@ impl World {
     fn reply_to_clients(&mut self, host: usize) {
         let now = self.clock(host).mono;
         let server = self.hosts[host].server_mut();
-        server.settle();
+        server.commit();
         while let Some(operation) = server.next_reply(now) {
             if let Err(why) = self.history.succeed(self.now, &operation, &server.list[..operation.end]) {
                 let name = self.hosts[host].name;

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 
 use super::Malformed;
 use super::bytes::{Reader, Writer, until_zero};
-use crate::membership::founding::Pledge;
+use crate::membership::bootstrap::AcceptorState;
 use crate::{NodeId, ShardId, text};
 
 const HOSTNAME: u16 = 0;
@@ -21,7 +21,7 @@ const CLIENT_PORT: u16 = 6;
 const CLIENT_TLS_PORT: u16 = 7;
 /// Ours. They are far from the numbers of Redis and Valkey, which count up from 0.
 const ZONE: u16 = 0x5101;
-const PLEDGE: u16 = 0x5102;
+const ACCEPTOR_STATE: u16 = 0x5102;
 
 /// Size of the length, the type and two unused bytes.
 const PREFIX: usize = 8;
@@ -55,7 +55,7 @@ pub enum Extension {
     /// `availability-zone` of the sender.
     Zone(String),
     /// The sender takes part in founding a cluster, or tells of the plan by which its cluster was founded.
-    Pledge(Pledge),
+    AcceptorState(AcceptorState),
     /// An extension that is ignored: its type, and its padded value.
     Unknown(u16, Vec<u8>),
 }
@@ -95,7 +95,7 @@ impl Extension {
             CLIENT_PORT => port().map(Extension::ClientPort),
             CLIENT_TLS_PORT => port().map(Extension::ClientTlsPort),
             ZONE => text::node_name(until_zero(value)?).map(|zone| Extension::Zone(zone.to_owned())),
-            PLEDGE => Pledge::parse(until_zero(value)?).map(Extension::Pledge),
+            ACCEPTOR_STATE => AcceptorState::parse(until_zero(value)?).map(Extension::AcceptorState),
             _ => None,
         }
     }
@@ -109,7 +109,7 @@ impl Extension {
             Extension::ClientPort(port) => (CLIENT_PORT, port.to_be_bytes().to_vec()),
             Extension::ClientTlsPort(port) => (CLIENT_TLS_PORT, port.to_be_bytes().to_vec()),
             Extension::Zone(zone) => (ZONE, terminated(zone)),
-            Extension::Pledge(pledge) => (PLEDGE, terminated(&pledge.to_word())),
+            Extension::AcceptorState(acceptor_state) => (ACCEPTOR_STATE, terminated(&acceptor_state.to_word())),
             Extension::Forgotten { node, seconds } => {
                 (FORGOTTEN, [&node.digits()[..], &seconds.to_be_bytes()].concat())
             }

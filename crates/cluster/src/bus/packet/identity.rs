@@ -1,11 +1,11 @@
 //! The sender's cluster, in 30 bytes of the header that Redis and Valkey don't use. They send zeros and ignore ours.
 //!
 //! ```text
-//! 0 version of this format   1 flags   2 cluster (8)   10 receiver (8)   18 seal (12)
+//! 0 version of this format   1 flags   2 cluster (8)   10 receiver (8)   18 MAC (12)
 //! ```
 //!
-//! The seal proves that the sender knows the cluster's secret. The driver computes and checks it, over the whole packet
-//! with zeros in place of the seal.
+//! The MAC proves that the sender knows the cluster's secret. The driver computes and checks it, over the whole packet
+//! with zeros in place of the MAC.
 
 use std::ops::Range;
 
@@ -17,10 +17,10 @@ const SIZE: usize = 30;
 const VERSION: u8 = 1;
 /// Offset in the packet.
 const START: usize = 2216;
-const SEAT: u8 = 1;
+const VOTE: u8 = 1;
 const WITNESS: u8 = 2;
 const LEAVES: u8 = 4;
-const SEAL: Range<usize> = START + 18..START + SIZE;
+const MAC: Range<usize> = START + 18..START + SIZE;
 
 /// The cluster of a packet's sender. Redis, Valkey and the first release of Quorate send none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -31,7 +31,7 @@ pub struct Identity {
     /// several nodes.
     pub to: Option<u64>,
     /// The sender votes, with and without slots.
-    pub has_seat: bool,
+    pub has_vote: bool,
     /// The sender never holds data.
     pub is_witness: bool,
     /// The sender has announced its departure (CLUSTER LEAVE).
@@ -40,10 +40,10 @@ pub struct Identity {
     pub proof: Proof,
 }
 
-/// Whether a packet's seal proves that the sender knows the cluster's secret.
+/// Whether a packet's MAC proves that the sender knows the cluster's secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Proof {
-    /// There is no seal, or the receiver has no secret.
+    /// There is no MAC, or the receiver has no secret.
     #[default]
     None,
     Valid,
@@ -59,26 +59,26 @@ impl Identity {
         }
         let number = |at: usize| u64::from_be_bytes(std::array::from_fn(|index| bytes[at + index]));
         let to = Some(number(10)).filter(|to| *to != 0);
-        let [has_seat, is_witness, leaves] = [SEAT, WITNESS, LEAVES].map(|flag| bytes[1] & flag != 0);
-        Ok(Some(Identity { cluster: ClusterId::of(number(2)), to, has_seat, is_witness, leaves, proof: Proof::None }))
+        let [has_vote, is_witness, leaves] = [VOTE, WITNESS, LEAVES].map(|flag| bytes[1] & flag != 0);
+        Ok(Some(Identity { cluster: ClusterId::of(number(2)), to, has_vote, is_witness, leaves, proof: Proof::None }))
     }
 }
 
 pub(super) fn encode(identity: Option<Identity>, writer: &mut Writer<'_>) {
     let mut bytes = [0; SIZE];
-    if let Some(Identity { cluster, to, has_seat, is_witness, leaves, .. }) = identity {
+    if let Some(Identity { cluster, to, has_vote, is_witness, leaves, .. }) = identity {
         bytes[0] = VERSION;
-        bytes[1] = u8::from(has_seat) * SEAT + u8::from(is_witness) * WITNESS + u8::from(leaves) * LEAVES;
+        bytes[1] = u8::from(has_vote) * VOTE + u8::from(is_witness) * WITNESS + u8::from(leaves) * LEAVES;
         bytes[2..10].copy_from_slice(&cluster.map_or(0, ClusterId::number).to_be_bytes());
         bytes[10..18].copy_from_slice(&to.unwrap_or(0).to_be_bytes());
     }
     writer.bytes(&bytes);
 }
 
-/// The place of the seal in an encoded packet. `None` if the packet can't have one, because its header is light or its
-/// sender has no identity. An unsealed packet has zeros there.
-pub fn seal_place(packet: &[u8]) -> Option<Range<usize>> {
+/// The place of the MAC in an encoded packet. `None` if the packet can't have one, because its header is light or its
+/// sender has no identity. A packet without a MAC has zeros there.
+pub fn mac_range(packet: &[u8]) -> Option<Range<usize>> {
     let kind = u16::from_be_bytes([*packet.get(12)?, *packet.get(13)?]);
-    let has_identity = packet.get(START) == Some(&VERSION) && packet.len() >= SEAL.end;
-    (has_identity && kind & LIGHT == 0).then_some(SEAL)
+    let has_identity = packet.get(START) == Some(&VERSION) && packet.len() >= MAC.end;
+    (has_identity && kind & LIGHT == 0).then_some(MAC)
 }

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 use quorate_stdx::Rng;
 
 use super::*;
-use crate::membership::founding::Pledge;
+use crate::membership::bootstrap::AcceptorState;
 use crate::{ClusterId, ShardId};
 
 fn id(seed: u64) -> NodeId {
@@ -31,7 +31,7 @@ fn header() -> Header {
         identity: Some(Identity {
             cluster: ClusterId::of(0x0a0b),
             to: Some(0x0c0d),
-            has_seat: true,
+            has_vote: true,
             is_witness: false,
             leaves: true,
             proof: Proof::None,
@@ -59,8 +59,8 @@ fn full(body: Body) -> Packet {
 /// One packet of each type.
 fn samples() -> Vec<Packet> {
     let published = |sharded| Published { sharded, channel: b"news".to_vec(), message: vec![0; 300] };
-    let pledge = format!("2:{}:1:{}:00000000000000ff:{},{};{}", id(1), id(2), id(3), id(4), id(5));
-    let pledge = Pledge::parse(pledge.as_bytes()).expect("it is written like ours");
+    let acceptor_state = format!("2:{}:1:{}:00000000000000ff:{},{};{}", id(1), id(2), id(3), id(4), id(5));
+    let acceptor_state = AcceptorState::parse(acceptor_state.as_bytes()).expect("it is written like ours");
     let extensions = vec![
         Extension::Hostname("a.example".into()),
         Extension::HumanName("one".into()),
@@ -71,7 +71,7 @@ fn samples() -> Vec<Packet> {
         Extension::ClientPort(7002),
         Extension::ClientTlsPort(7003),
         Extension::Zone("eu-1b".into()),
-        Extension::Pledge(pledge),
+        Extension::AcceptorState(acceptor_state),
         Extension::Unknown(999, vec![1; 16]),
     ];
     let heartbeat = |kind| Body::Heartbeat { kind, entries: vec![entry(2), entry(3)], extensions: extensions.clone() };
@@ -133,18 +133,18 @@ fn each_field_has_its_place() {
 }
 
 #[test]
-fn only_a_full_header_with_an_identity_has_a_place_for_a_seal() {
+fn only_a_full_header_with_an_identity_has_a_place_for_a_mac() {
     for packet in samples() {
         let place = packet.header.is_some().then_some(2234..2246);
-        assert_eq!(seal_place(&encoded(&packet)), place, "{packet:?}");
+        assert_eq!(mac_range(&encoded(&packet)), place, "{packet:?}");
     }
     // A message may have any bytes there.
     let published = Published { sharded: false, channel: Vec::new(), message: vec![1; 3000] };
-    assert_eq!(seal_place(&encoded(&Packet { header: None, body: Body::Publish(published) })), None);
+    assert_eq!(mac_range(&encoded(&Packet { header: None, body: Body::Publish(published) })), None);
     let header = Header { identity: None, ..header() };
     let foreign = encoded(&Packet { header: Some(Box::new(header)), body: Body::AuthAck });
-    assert_eq!((&foreign[2216..2246], seal_place(&foreign)), (&[0; 30][..], None));
-    assert_eq!(seal_place(b"RCmb"), None);
+    assert_eq!((&foreign[2216..2246], mac_range(&foreign)), (&[0; 30][..], None));
+    assert_eq!(mac_range(b"RCmb"), None);
 }
 
 #[test]

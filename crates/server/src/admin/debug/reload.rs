@@ -4,7 +4,7 @@ use quorate_commands::{Args, CommandError, Outcome};
 use quorate_keyspace::Db;
 
 use crate::data::request::call::Cx;
-use crate::data::scripts::functions::Shelf;
+use crate::data::scripts::functions::LibrarySet;
 use crate::os::log;
 use crate::persist::load::{Conflict, load_beside};
 use crate::persist::{aof, boot};
@@ -40,7 +40,7 @@ pub(super) fn reload(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         }
     }
     let drop_expired = cx.local.published.role == crate::control::server::Role::Primary;
-    let libraries = if flush { Shelf::default() } else { Shelf::clone(&server.libraries.shelf()) };
+    let libraries = if flush { LibrarySet::default() } else { LibrarySet::clone(&server.libraries.library_set()) };
     let loaded = load_beside(server, exclusive, input, drop_expired, conflict, libraries);
     let loaded = loaded.map_err(|error| failed(error.to_string()))?;
     server.took_over(&loaded);

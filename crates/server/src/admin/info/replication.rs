@@ -35,10 +35,10 @@ pub(super) fn section(lines: &mut Lines, server: &Arc<Server>) {
 
 /// Writes the fields of `sync-replication`. docs/durable.md explains them.
 fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
-    let (settlement, view) = (&server.settlement, set.view());
+    let (commit_point, view) = (&server.commit_point, set.view());
     let members = |view: &SyncSetView| (view.sync.len(), view.lagging.len());
     let (count, lagging) = view.as_deref().map_or((0, 0), members);
-    let reason = match settlement.closed() {
+    let reason = match commit_point.closed() {
         Some(why) => word(why),
         None if lagging > 0 => "lagging_member",
         None => "none",
@@ -48,7 +48,7 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
         lines.field("sync_repl_members", count);
         lines.field("sync_repl_lagging_members", lagging);
     }
-    let committed = settlement.settled().unwrap_or_else(|| server.replog.end());
+    let committed = commit_point.committed().unwrap_or_else(|| server.replog.end());
     lines.field("sync_repl_committed_offset", committed.0);
     lines.field("sync_repl_waiting_clients", server.sum(|stats| stats.gauges.held.get()));
     lines.field("sync_repl_waits", server.sum(|stats| stats.replica_waits.get()));

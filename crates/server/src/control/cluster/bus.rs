@@ -321,7 +321,7 @@ impl Bus {
         let Some(link) = self.links.get_mut(&token) else { return };
         let start = link.output.len();
         packet.encode(&mut link.output);
-        Bus::node(&self.server).seals.load().put(&mut link.output[start..]);
+        Bus::node(&self.server).authenticator.load().put(&mut link.output[start..]);
         let limit = self.server.config.load().cluster.link_limit;
         if limit > 0 && (link.output.len() - link.sent) as u64 > limit {
             Bus::node(&self.server).links.closed.fetch_add(1, Ordering::Relaxed);
@@ -455,7 +455,7 @@ impl Bus {
             let rest = &link.input[at..];
             let decoded = match packet::length(rest) {
                 Ok(Some(length)) if length <= rest.len() => {
-                    let proof = Bus::node(&self.server).seals.load().check(&rest[..length]);
+                    let proof = Bus::node(&self.server).authenticator.load().check(&rest[..length]);
                     Packet::decode(&rest[..length]).map(|packet| (length, packet.map(|packet| packet.proven(proof))))
                 }
                 Ok(_) => {

@@ -12,7 +12,7 @@ use quorate_stdx::Rng;
 
 use crate::control::server::{Role, Server, unix_now};
 use crate::os::log;
-use crate::os::process::{self, Breather};
+use crate::os::process::{self, Yielder};
 
 /// Most keys to delete before other threads have their turn.
 const BITE: usize = 64;
@@ -59,14 +59,14 @@ impl Drops {
 
 fn run(server: &Arc<Server>) {
     process::step_back();
-    let mut breather = Breather::begin();
+    let mut yielder = Yielder::begin();
     let drops = &server.node().expect("only a node has slots").drops;
     let mut member = server.space.join();
     while let Some(slots) = drops.next() {
         for slot in slots.iter().filter_map(|slot| Slot::new(usize::from(slot))) {
             let goes_on = || !server.stopping.load(std::sync::atomic::Ordering::Acquire);
             while goes_on() && drop_some(server, &mut member, slot) {
-                breather.take();
+                yielder.take();
             }
         }
     }

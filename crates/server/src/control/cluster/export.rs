@@ -41,7 +41,7 @@ use valkey::Stage;
 
 use crate::control::server::{Server, unix_now};
 use crate::os::log;
-use crate::os::process::{self, Breather};
+use crate::os::process::{self, Yielder};
 
 /// Most steps of a batch's scan, and bytes after which the batch ends.
 const BITE: usize = 64;
@@ -448,7 +448,7 @@ fn establish(pipe: &mut Pipe, job: &Job, orders: &Receiver<Go>) -> Result<(), En
 
 impl Work<'_> {
     fn run(&mut self, orders: &Receiver<Go>) -> Result<(), End> {
-        let mut breather = Breather::begin();
+        let mut yielder = Yielder::begin();
         loop {
             match orders.try_recv() {
                 Ok(Go::Drain(upto)) => self.drain = Some(upto),
@@ -467,7 +467,7 @@ impl Work<'_> {
                 self.advance()?;
             }
             self.report();
-            breather.take();
+            yielder.take();
         }
     }
 

@@ -1,6 +1,6 @@
 //! Translates the configuration for the cluster machine.
 
-use quorate_cluster::{Announce, BalanceSettings, ClientAddress, Config as Settings, Franchise, Measure};
+use quorate_cluster::{Announce, BalanceSettings, ClientAddress, Config as Settings, Measure, VotePolicy};
 use quorate_config::{BalanceBy, Config, Text, Vote};
 
 /// Distance of the bus port from the client port, unless `cluster-port` is set.
@@ -28,10 +28,10 @@ pub(super) fn of(config: &Config) -> Settings {
         shards: cluster.shards.into(),
         replicas: cluster.replicas.into(),
         is_durable: config.replication.sync,
-        franchise: match cluster.vote {
-            Vote::Primary => Franchise::Primary,
-            Vote::Always => Franchise::Always,
-            Vote::Witness => Franchise::Witness,
+        vote_policy: match cluster.vote {
+            Vote::Primary => VotePolicy::Primary,
+            Vote::Always => VotePolicy::Always,
+            Vote::Witness => VotePolicy::Witness,
         },
         balance: (cluster.balance && cluster.vote != Vote::Witness).then(|| balance(config)),
         announce: Announce {

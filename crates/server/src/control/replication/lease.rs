@@ -84,7 +84,7 @@ impl LeaseGuard {
     /// The state of the lease, and the number of Sentinels whose silence would be noticed.
     pub fn standing(&self) -> (Standing, usize) {
         let machine = self.machine.lock();
-        (machine.standing(), machine.monitors())
+        (machine.standing(), machine.sentinels())
     }
 }
 

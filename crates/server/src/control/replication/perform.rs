@@ -43,7 +43,7 @@ impl Inner {
         match output {
             Output::OpenLog { at } => {
                 server.aof.before_restart(server);
-                server.settlement.on_new_log();
+                server.commit_point.on_new_log();
                 let tail = std::mem::take(&mut self.tail);
                 server.replog.open_behind(at, &tail, server.config.load().replication.backlog_size);
                 server.aof.after_restart(server);
@@ -90,7 +90,7 @@ impl Inner {
         let was_replica = server.published().role != PublishedRole::Primary;
         let leads = published == PublishedRole::Primary;
         server.lease.submit(server, lease::Input::Role { leads });
-        server.settlement.on_role(server, leads);
+        server.commit_point.on_role(server, leads);
         if let Some(set) = &server.sync_set {
             set.on_role(leads, was_replica);
         }

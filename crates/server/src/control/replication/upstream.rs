@@ -10,7 +10,7 @@
 //! The thread reports to the machine what it reads, and waits where the machine has to decide. Ending the link closes
 //! the channel and the socket, and this ends the thread wherever it is.
 
-mod rehearsal;
+mod dry_run;
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, Write};
 use std::net::ToSocketAddrs;
@@ -371,7 +371,7 @@ fn from_file(
     if job.server.keys() > 0 && had_trouble(job.server) {
         received.file.rewind()?;
         let source = Watched::new(job, BufReader::with_capacity(PIECE, &received.file));
-        rehearsal::check(job, source).map_err(|error| corrupt(format!("{error}; this replica keeps its data")))?;
+        dry_run::check(job, source).map_err(|error| corrupt(format!("{error}; this replica keeps its data")))?;
     }
     if !is_wanted(job, orders, theirs) {
         return Ok(None);

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use quorate_cluster::SLOTS;
 use quorate_config::{Config, Secret, ShutdownOptions};
+use quorate_console::Login;
 use quorate_replication::lease::Standing;
-use quorate_view::Login;
 
 use crate::control::server::{Loading, Role, Server};
 use crate::data::network::listen::own_address;
@@ -105,7 +105,7 @@ fn begin(server: &Arc<Server>) -> Handover {
     let needs_coordinator = !config.shutdown.on_sigterm.failover && is_coordinated(server);
     let work = move || {
         let tell = |line: &str| log::notice(&format!("Handover: {line}"));
-        if let Err(error) = quorate_view::step_down(address, login, within, needs_coordinator, &tell) {
+        if let Err(error) = quorate_console::step_down(address, login, within, needs_coordinator, &tell) {
             log::warning(&format!("No replica has taken over before the shutdown: {error:#}"));
         }
     };

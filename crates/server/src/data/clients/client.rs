@@ -17,11 +17,11 @@ use quorate_stdx::{Mono, Offset};
 
 use crate::control::server::Published;
 use crate::data::clients::sessions::{Owner, SessionCell};
-use crate::data::network::listen::Seat;
+use crate::data::network::listen::ConnectionPermit;
 use crate::data::push::maintenance::Endpoint;
 use crate::data::push::tracking::Tracking;
 use crate::data::replication::apply_buffer::ApplyBuffer;
-use crate::data::replication::settlement::Held;
+use crate::data::replication::commit_point::Held;
 use crate::data::request::table::Command;
 pub use crate::os::socket::Socket;
 
@@ -226,7 +226,7 @@ pub struct Session {
     pub socket: Socket,
     pub peer: Peer,
     /// Its place among `maxclients`; `None` if it needs none.
-    pub seat: Option<Seat>,
+    pub permit: Option<ConnectionPermit>,
     pub since: Mono,
     /// When the server last read from it.
     pub active_at: Mono,
@@ -252,7 +252,7 @@ pub struct Session {
     pub waits: Option<bool>,
     /// Unsent replies from before its last choice wait all the same.
     pub still_waits: bool,
-    /// Number of changes of our role when it connected or last got data (`Settlement::may_serve`).
+    /// Number of changes of our role when it connected or last got data (`CommitPoint::may_serve`).
     pub roles: u64,
     /// The client closed its side while its replies were held back. The socket may hold requests that were not
     /// run.
@@ -344,7 +344,7 @@ impl Session {
         Session {
             socket,
             peer,
-            seat: None,
+            permit: None,
             since: now,
             active_at: now,
             input: Vec::new(),

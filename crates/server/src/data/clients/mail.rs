@@ -11,7 +11,7 @@ use quorate_keyspace::Ticket;
 use crate::control::observers::{Back, Visit};
 use crate::control::replication::upstream::Upstream;
 use crate::data::clients::client::{ClientId, Peer, Socket};
-use crate::data::network::listen::Seat;
+use crate::data::network::listen::ConnectionPermit;
 use crate::data::push::maintenance::Notice;
 use crate::data::push::pubsub::Message;
 use crate::data::push::tracking::Note;
@@ -24,7 +24,7 @@ pub enum Mail {
         socket: Socket,
         peer: Peer,
         /// Its place among `maxclients`, if it needs one.
-        seat: Option<Seat>,
+        permit: Option<ConnectionPermit>,
         /// Error to send before the connection is closed. With TLS that is possible only after the handshake.
         refusal: Option<&'static str>,
     },

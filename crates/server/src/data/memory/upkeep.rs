@@ -21,7 +21,7 @@ use crate::data::push::tracking;
 use crate::data::request::blocked;
 use crate::data::request::call::{Access, Local, log_notices};
 use crate::data::stats::Statistics;
-use crate::os::process::{self, Breather};
+use crate::os::process::{self, Yielder};
 
 /// Longest time to work without a pause.
 const BITE: Duration = Duration::from_millis(1);
@@ -97,8 +97,8 @@ pub fn start_reclaiming(server: &Arc<Server>) -> std::io::Result<JoinHandle<()>>
     let server = Arc::clone(server);
     let run = move || {
         process::step_back();
-        let mut breather = Breather::begin();
-        server.space.reclaim().run(|| server.stopping.load(Ordering::Acquire), || breather.take());
+        let mut yielder = Yielder::begin();
+        server.space.reclaim().run(|| server.stopping.load(Ordering::Acquire), || yielder.take());
     };
     std::thread::Builder::new().name("lazyfree".to_owned()).spawn(run)
 }

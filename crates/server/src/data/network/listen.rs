@@ -36,9 +36,9 @@ NOTE: You only need to do one of the above things in order for the server to sta
 \r\n";
 
 /// A client's place within `maxclients`, released when dropped.
-pub struct Seat(Arc<AtomicUsize>);
+pub struct ConnectionPermit(Arc<AtomicUsize>);
 
-impl Drop for Seat {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -203,7 +203,7 @@ impl Listeners {
         let config = server.config.load();
         server.connections.fetch_add(1, Ordering::Relaxed);
         let before = self.taken.fetch_add(1, Ordering::Relaxed);
-        let seat = Seat(Arc::clone(&self.taken));
+        let permit = ConnectionPermit(Arc::clone(&self.taken));
         if before >= config.clients.max as usize {
             server.rejected_connections.fetch_add(1, Ordering::Relaxed);
             refuse(&socket, "-ERR max number of clients reached\r\n");
@@ -223,7 +223,7 @@ impl Listeners {
         self.next_worker = server.progress().next_thread(self.next_worker, workers, server.mono());
         server.mail(
             self.next_worker,
-            Mail::Adopt { socket, peer, seat: Some(seat), refusal: is_denied.then_some(DENIED) },
+            Mail::Adopt { socket, peer, permit: Some(permit), refusal: is_denied.then_some(DENIED) },
         );
     }
 }

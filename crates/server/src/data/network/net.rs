@@ -31,7 +31,7 @@ use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::{Neighbours, Owner, SessionMut};
 use crate::data::network::worker::inbox::Inbox;
 use crate::data::push::tracking::{self, Note};
-use crate::data::replication::settlement::Fate;
+use crate::data::replication::commit_point::Fate;
 use crate::data::replication::stream;
 use crate::data::request::call::{Access, Cx, Local, write_error};
 use crate::data::request::dispatch::{refuse, refuse_unresolved, resolve};
@@ -107,7 +107,7 @@ impl Net {
             Kind::Primary => session.trust(),
             _ => session.greet(&server.published()),
         }
-        session.roles = server.settlement.roles();
+        session.roles = server.commit_point.roles();
         let id = server.next_client_id();
         if let Err(error) = self.listen_to(id, &mut session) {
             crate::os::log::warning(&format!("Error registering fd event for the new client: {error}"));
@@ -162,9 +162,9 @@ impl Net {
     ) {
         while let Some(mail) = self.fresh_mail(server) {
             match mail {
-                Mail::Adopt { socket, peer, seat, refusal } => {
+                Mail::Adopt { socket, peer, permit, refusal } => {
                     let mut session = Session::new(socket, peer, now.mono);
-                    session.seat = seat;
+                    session.permit = permit;
                     session.refuse(refusal);
                     self.register(server, session);
                 }
@@ -184,13 +184,13 @@ impl Net {
         }
         let mark = *self.answered_at.get_or_insert_with(|| server.aof.mark(&server.replog));
         let is_on_disk = server.aof.has(mark);
-        let by_default = server.settlement.is_on();
-        let is_settled = server.settlement.lets(server, server.replog.end());
+        let by_default = server.commit_point.is_on();
+        let is_committed = server.commit_point.lets(server, server.replog.end());
         // Input that was read but not run comes before the bytes that are still in the sockets.
         self.inbox.put_back(&mut sessions);
         for client in self.clients.values() {
             let Some(mut session) = sessions.session(client) else { continue };
-            if session.held.is_some_and(|held| server.settlement.judge(server, held) == Fate::Send) {
+            if session.held.is_some_and(|held| server.commit_point.judge(server, held) == Fate::Send) {
                 // The thread handles the mail about this only after the script.
                 session.held = None;
                 session.blocked.take_if(|blocked| matches!(blocked, Blocked::OnDisk));
@@ -200,7 +200,7 @@ impl Net {
                 stream::read_ahead(server, &mut session, &local.stats, now, &mut vec![0; READ], false);
                 self.follows_on = Some(Arc::clone(client));
             }
-            let may_flush = is_on_disk && (is_settled || !session.awaits_replicas(by_default));
+            let may_flush = is_on_disk && (is_committed || !session.awaits_replicas(by_default));
             let is_served = session.kind == Kind::Normal
                 && session.blocked.is_none()
                 && session.closing.is_none()

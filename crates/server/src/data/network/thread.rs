@@ -97,7 +97,7 @@ impl Thread {
         }
         let (server, now) = (&self.server, self.now.mono);
         let may_be_cut_off = || server.node().is_some_and(|node| node.holds_writes(server, now));
-        let holds = server.lease.holds(server, now) || server.settlement.holds_writes() || may_be_cut_off();
+        let holds = server.lease.holds(server, now) || server.commit_point.holds_writes() || may_be_cut_off();
         if holds != self.local.published.held {
             self.hold_or_release();
         }

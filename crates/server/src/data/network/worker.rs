@@ -40,7 +40,7 @@ use quorate_stdx::Mono;
 use crate::control::server::Server;
 use crate::data::clients::client::{Blocked, Client, ClientId, Kind, Peer, Session, Socket};
 use crate::data::clients::mail::{Mail, Mailbox};
-use crate::data::network::listen::Seat;
+use crate::data::network::listen::ConnectionPermit;
 use crate::data::network::thread::Thread;
 use crate::data::push::tracking::{self, Note};
 use crate::data::request::blocked;
@@ -59,9 +59,9 @@ const READ: usize = 64 << 10;
 /// Interval between two sweeps over the thread's clients.
 const SWEEP: Duration = Duration::from_millis(100);
 /// The same on a thread that is almost idle.
-const CALM_SWEEP: Duration = Duration::from_secs(1);
+const QUIET_SWEEP: Duration = Duration::from_secs(1);
 /// A thread with at most this many commands since the last sweep is almost idle: each replica reports once a second.
-const CALM: i64 = 2;
+const QUIET_COMMANDS: i64 = 2;
 
 /// A network thread with the state of its loop.
 pub struct Worker {
@@ -162,8 +162,9 @@ impl Worker {
         if self.thread.net.follows_on.is_some() || self.thread.net.has_postponed() {
             return Duration::ZERO;
         }
-        let is_calm = !self.restless && self.thread.local.stats.processed.get() - self.swept_commands <= CALM;
-        let sweep = if is_calm { CALM_SWEEP } else { SWEEP };
+        let is_quiet =
+            !self.restless && self.thread.local.stats.processed.get() - self.swept_commands <= QUIET_COMMANDS;
+        let sweep = if is_quiet { QUIET_SWEEP } else { SWEEP };
         match self.deadlines.first() {
             None => sweep,
             Some((at, _)) => {
@@ -176,7 +177,7 @@ impl Worker {
         self.thread.enter();
         self.thread.local.stats.steps.add(1);
         self.thread.refresh();
-        let roles = self.thread.server.settlement.roles();
+        let roles = self.thread.server.commit_point.roles();
         while let Some(mail) = self.thread.net.mail(&self.thread.server) {
             self.deliver(mail);
         }
@@ -205,7 +206,7 @@ impl Worker {
             self.follow_on(&client, false);
         }
         // A change of role here would make the outcome of all durable requests of this turn unknown.
-        if !self.thread.server.settlement.is_on() {
+        if !self.thread.server.commit_point.is_on() {
             self.thread.make_way();
         }
         self.give_up();
@@ -239,7 +240,7 @@ impl Worker {
 
     fn deliver(&mut self, mail: Mail) {
         match mail {
-            Mail::Adopt { socket, peer, seat, refusal } => self.adopt(socket, peer, seat, refusal),
+            Mail::Adopt { socket, peer, permit, refusal } => self.adopt(socket, peer, permit, refusal),
             Mail::Message { clients, message } => self.pass_message(&clients, &message),
             Mail::Maintenance(notice) => self.pass_notice(&notice),
             Mail::Stale { client, note } => self.tell_stale_by_mail(client, note),
@@ -315,10 +316,10 @@ impl Worker {
         self.queue_write(&client);
     }
 
-    fn adopt(&mut self, socket: Socket, peer: Peer, seat: Option<Seat>, refusal: Option<&'static str>) {
+    fn adopt(&mut self, socket: Socket, peer: Peer, permit: Option<ConnectionPermit>, refusal: Option<&'static str>) {
         let mut session = Session::new(socket, peer, self.thread.now.mono);
         session.authenticated = !self.thread.local.published.needs_auth;
-        session.seat = seat;
+        session.permit = permit;
         session.refuse(refusal);
         if let Some(client) = self.thread.net.register(&self.thread.server, session) {
             self.queue_write(&client);

@@ -580,7 +580,7 @@ impl Cx<'_, '_> {
         else {
             return self.answer_busy();
         };
-        if !self.local.published.all_clear
+        if !self.local.published.fast_path
             && let Some(error) =
                 redirect::absent_here(self.local, &view, self.origin, self.command, &self.session, args)
         {
@@ -595,7 +595,7 @@ impl Cx<'_, '_> {
             tracking::remember(&mut view, self.client, &self.session, self.command, args);
         }
         log_effects(self.server, &mut view, self.local, db, args, raw);
-        if !self.local.published.all_clear && self.local.effects.dirty() > 0 {
+        if !self.local.published.fast_path && self.local.effects.dirty() > 0 {
             own_expiries::note(self.server, self.local, &view, self.origin, db, spec.keys_of(args));
         }
         if let End::Blocks(block) = &end {

@@ -214,7 +214,7 @@ fn run(
 ) {
     let Parts { server, local, scope, now, net } = parts;
     let Request { command, args, raw, place } = request;
-    if !local.published.all_clear
+    if !local.published.fast_path
         && let Some(error) = redirect::absent_exclusively(&local.published, &mut access, scope, &session, command, args)
     {
         if command.spec.name == "exec" {

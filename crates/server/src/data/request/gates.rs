@@ -86,7 +86,7 @@ pub fn pass(
         return refused;
     }
     // On a healthy primary there is usually nothing else to check.
-    if published.all_clear && !session.is_subscriber() && session.kind == Kind::Normal {
+    if published.fast_path && !session.is_subscriber() && session.kind == Kind::Normal {
         return Gate::Open;
     }
     if let Some(routing) = &published.cluster
@@ -181,7 +181,7 @@ fn pass_in_cluster(
         Verdict::Held => return Gate::Wait,
         Verdict::Refused(error) => return Gate::Elsewhere(error),
     };
-    if published.calm && !session.is_subscriber() && session.kind == Kind::Normal {
+    if published.gates_open && !session.is_subscriber() && session.kind == Kind::Normal {
         return open;
     }
     match pass_slowly(server, published, session, command, asked) {
@@ -235,7 +235,7 @@ fn pass_slowly(server: &Server, published: &Published, session: &Session, comman
         ))));
     }
     if let Role::Replica(replica) = &published.role
-        && !replica.is_calm
+        && !replica.gates_open
     {
         if let Some(diverted) = relay::divert(server, published, session, command, writes) {
             return diverted;
@@ -257,7 +257,7 @@ fn pass_slowly(server: &Server, published: &Published, session: &Session, comman
     // Clients whose replies don't wait may read old data.
     if published.held
         && (writes || (session.waits != Some(false) && has(Flags::READONLY)))
-        && let Some(error) = server.settlement.refusal(server)
+        && let Some(error) = server.commit_point.refusal(server)
     {
         return Gate::Refused(error);
     }

@@ -124,7 +124,7 @@ pub fn judge(server: &Server, routing: &Routing, session: &mut Session, command:
     }
     let may_write = asked.writes || spec.flags.has(Flags::MAY_REPLICATE);
     // The target may have the slot already. Durable writes promise that no read is old.
-    let may_wait = may_write || server.settlement.is_on();
+    let may_wait = may_write || server.commit_point.is_on();
     match decide(routing, command, slot, asked, routing.speaks_otherwise(session)) {
         Verdict::Here if may_wait && routing.map.is_held(slot.index() as u16) => Verdict::Held,
         verdict => verdict,

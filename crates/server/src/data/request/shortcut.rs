@@ -25,7 +25,7 @@ pub(super) struct Shortcut<'a> {
 impl Outlet for Shortcut<'_> {
     fn send(&self, pieces: [&[u8]; 3]) -> usize {
         let server = self.server;
-        let may_wait = server.settlement.is_on() || *self.waits == Some(true);
+        let may_wait = server.commit_point.is_on() || *self.waits == Some(true);
         if may_wait || self.socket.is_encrypted() || !server.aof.has_written(&server.replog) {
             return 0;
         }

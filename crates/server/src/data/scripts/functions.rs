@@ -1,6 +1,6 @@
 //! The function libraries of the server: one store for all threads. Snapshots save it, and replicas copy it.
 //!
-//! A set of libraries (`Shelf`) never changes. Each change makes a new set and increments the store's epoch. A thread
+//! A set of libraries (`LibrarySet`) never changes. Each change makes a new set and increments the store's epoch. A thread
 //! keeps the set that it saw last. When the epoch has changed, it takes the new set and makes a new interpreter. Only a
 //! thread that has exclusive access or loads a snapshot changes the libraries.
 
@@ -22,13 +22,13 @@ const LOADING_TIME: Duration = Duration::from_millis(500);
 
 /// A set of libraries, with an index of their functions.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub struct Shelf {
+pub struct LibrarySet {
     libraries: BTreeMap<Vec<u8>, Arc<Library>>,
     /// Keyed by name in lower case, because FCALL ignores case.
     functions: HashMap<SmallVec<[u8; 32]>, Found>,
 }
 
-/// The key of a function in `Shelf::functions`.
+/// The key of a function in `LibrarySet::functions`.
 fn lower(name: &[u8]) -> SmallVec<[u8; 32]> {
     let mut name = SmallVec::from_slice(name);
     name.make_ascii_lowercase();
@@ -60,7 +60,7 @@ pub enum Taken {
     Function(String),
 }
 
-impl Shelf {
+impl LibrarySet {
     /// Adds a library. If `replaces`, it may take the place of one with the same name. An error changes nothing.
     pub fn add(&mut self, library: Library, replaces: bool) -> Result<(), Taken> {
         let shown = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
@@ -115,23 +115,23 @@ impl Shelf {
 /// The current set of libraries, shared by all threads.
 #[derive(Default)]
 pub struct Libraries {
-    shelf: Mutex<Arc<Shelf>>,
+    library_set: Mutex<Arc<LibrarySet>>,
     epoch: AtomicU64,
 }
 
 impl Libraries {
-    pub fn shelf(&self) -> Arc<Shelf> {
-        Arc::clone(&self.shelf.lock())
+    pub fn library_set(&self) -> Arc<LibrarySet> {
+        Arc::clone(&self.library_set.lock())
     }
 
     /// Replaces the current set.
-    pub fn set(&self, shelf: Shelf) {
-        *self.shelf.lock() = Arc::new(shelf);
+    pub fn set(&self, library_set: LibrarySet) {
+        *self.library_set.lock() = Arc::new(library_set);
         self.epoch.fetch_add(1, Ordering::Release);
     }
 
     pub fn flush(&self) {
-        self.set(Shelf::default());
+        self.set(LibrarySet::default());
     }
 
     /// A number that changes with each change of the libraries.
@@ -216,18 +216,18 @@ mod tests {
 
     #[test]
     fn a_library_is_replaced_only_if_that_is_wanted_and_never_takes_anothers_function() {
-        let mut shelf = Shelf::default();
-        shelf.add(library("a", &["f", "g"]), false).unwrap();
-        shelf.add(library("b", &["h"]), false).unwrap();
-        assert_eq!(shelf.add(library("a", &["f"]), false), Err(Taken::Library("a".to_owned())));
-        assert_eq!(shelf.add(library("b", &["f"]), true), Err(Taken::Function("f".to_owned())));
-        assert_eq!((shelf.libraries().len(), shelf.functions()), (2, 3));
-        shelf.add(library("a", &["g"]), true).unwrap();
-        assert!(shelf.find(b"f").is_none());
-        assert_eq!(shelf.find(b"g").unwrap().function().name, b"g");
-        assert_eq!(shelf.find(b"G"), shelf.find(b"g"));
-        assert_eq!(shelf.add(library("c", &["H"]), false), Err(Taken::Function("H".to_owned())));
-        assert!(shelf.remove(b"a") && !shelf.remove(b"a"));
-        assert_eq!((shelf.libraries().len(), shelf.functions()), (1, 1));
+        let mut library_set = LibrarySet::default();
+        library_set.add(library("a", &["f", "g"]), false).unwrap();
+        library_set.add(library("b", &["h"]), false).unwrap();
+        assert_eq!(library_set.add(library("a", &["f"]), false), Err(Taken::Library("a".to_owned())));
+        assert_eq!(library_set.add(library("b", &["f"]), true), Err(Taken::Function("f".to_owned())));
+        assert_eq!((library_set.libraries().len(), library_set.functions()), (2, 3));
+        library_set.add(library("a", &["g"]), true).unwrap();
+        assert!(library_set.find(b"f").is_none());
+        assert_eq!(library_set.find(b"g").unwrap().function().name, b"g");
+        assert_eq!(library_set.find(b"G"), library_set.find(b"g"));
+        assert_eq!(library_set.add(library("c", &["H"]), false), Err(Taken::Function("H".to_owned())));
+        assert!(library_set.remove(b"a") && !library_set.remove(b"a"));
+        assert_eq!((library_set.libraries().len(), library_set.functions()), (1, 1));
     }
 }

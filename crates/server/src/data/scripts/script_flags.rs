@@ -12,7 +12,9 @@ use crate::data::request::table::Command;
 /// other commands, and for scripts without such a line.
 pub fn flags_of(server: &Server, command: &Command, args: Args<'_>) -> Option<Flags> {
     let source = match command.spec.name {
-        "fcall" | "fcall_ro" => return Some(flags_for(server.libraries.shelf().find(args.at(1))?.function().flags)),
+        "fcall" | "fcall_ro" => {
+            return Some(flags_for(server.libraries.library_set().find(args.at(1))?.function().flags));
+        }
         "eval" | "eval_ro" => Arc::from(args.at(1)),
         "evalsha" | "evalsha_ro" => server.scripts.source(&ScriptId::parse(args.at(1))?)?,
         _ => return None,

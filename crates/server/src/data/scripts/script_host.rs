@@ -285,7 +285,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         }
         let published = &self.local.published;
         // Commands from our primary or an append-only file have already passed these checks.
-        if published.all_clear || self.session.kind == crate::data::clients::client::Kind::Primary {
+        if published.fast_path || self.session.kind == crate::data::clients::client::Kind::Primary {
             return None;
         }
         // A script that has begun to write may continue.
@@ -474,7 +474,7 @@ impl Host for ScriptHost<'_, '_> {
             Ok(command) => command,
             Err(error) => return write_error(reply, 0, &error, &self.local.stats),
         };
-        if !self.local.published.all_clear
+        if !self.local.published.fast_path
             && let Some(error) = self.elsewhere(command, args)
         {
             self.local.stats.rejected(command);

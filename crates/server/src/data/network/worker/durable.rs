@@ -17,7 +17,7 @@ use crate::data::clients::client::{Blocked, Closing, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
-use crate::data::replication::settlement::Fate;
+use crate::data::replication::commit_point::Fate;
 use crate::data::stats::Statistics;
 
 /// The error for requests whose outcome is unknown.
@@ -27,7 +27,7 @@ impl Worker {
     /// Whether a reply of this thread may have to wait for replicas.
     #[inline]
     pub(super) fn may_await_replicas(&self) -> bool {
-        self.thread.server.settlement.is_on() || self.thread.local.stats.gauges.cautious.get() > 0
+        self.thread.server.commit_point.is_on() || self.thread.local.stats.gauges.cautious.get() > 0
     }
 
     /// Holds the replies of this turn back if they must wait. `roles` is the number of changes of our role before the turn.
@@ -35,19 +35,19 @@ impl Worker {
     pub(super) fn hold_replies(&mut self, roles: u64) {
         let server = Arc::clone(&self.thread.server);
         let mark = server.aof.holds().then(|| server.aof.mark(&server.replog)).filter(|mark| !server.aof.has(*mark));
-        let (by_default, may_wait) = (server.settlement.is_on(), self.may_await_replicas());
-        let end = may_wait.then(|| server.replog.end()).filter(|end| !server.settlement.lets(&server, *end));
+        let (by_default, may_wait) = (server.commit_point.is_on(), self.may_await_replicas());
+        let end = may_wait.then(|| server.replog.end()).filter(|end| !server.commit_point.lets(&server, *end));
         if self.writes.is_empty() || (mark.is_none() && !may_wait) {
             return;
         }
         let now = server.mono();
         // A replica in a cluster redirects clients. But replies of this turn may be from its time as the primary.
-        let redirects = server.node().is_some() && roles == server.settlement.roles();
+        let redirects = server.node().is_some() && roles == server.commit_point.roles();
         let leads = self.thread.local.published.role == Role::Primary || redirects;
         let (mut goes, mut asks) = (Vec::new(), false);
         for client in std::mem::take(&mut self.writes) {
             let mut session = self.thread.presence.session(&client);
-            if session.awaits_replicas(by_default) && !server.settlement.may_serve(&mut session.roles, leads) {
+            if session.awaits_replicas(by_default) && !server.commit_point.may_serve(&mut session.roles, leads) {
                 disclaim(&self.thread.local.stats, &mut session);
                 session.closing.get_or_insert(Closing::AfterReplies);
                 session.shows_data = false;
@@ -65,7 +65,7 @@ impl Worker {
             session.blocked.get_or_insert(Blocked::OnDisk);
             // Output that comes while a client waits is held back again when the first part has been sent.
             if session.held.is_none() {
-                session.held = Some(server.settlement.hold(now, mark, end, session.out.len()));
+                session.held = Some(server.commit_point.hold(now, mark, end, session.out.len()));
                 self.held.push(client);
                 asks |= end.is_some() && !by_default;
             }
@@ -87,7 +87,7 @@ impl Worker {
         let server = Arc::clone(&self.thread.server);
         let (worker, may_wait) = (self.thread.local.worker, self.may_await_replicas());
         if may_wait {
-            server.settlement.wait(worker);
+            server.commit_point.wait(worker);
         }
         let is_late = mark.is_some_and(|mark| !server.aof.await_durable(worker, mark));
         // The disk or a replica may have caught up since the replies were held. No mail would tell us: it was sent
@@ -101,7 +101,7 @@ impl Worker {
         let Thread { server, presence, .. } = &mut self.thread;
         self.held.iter().any(|client| {
             let held = presence.session(client).held;
-            held.is_none_or(|held| server.settlement.judge(server, held) != Fate::Wait)
+            held.is_none_or(|held| server.commit_point.judge(server, held) != Fate::Wait)
         })
     }
 
@@ -113,7 +113,7 @@ impl Worker {
         for client in std::mem::take(&mut self.held) {
             let (stats, mut session) = (&self.thread.local.stats, self.thread.presence.session(&client));
             let (held, mut later) = (session.held, Vec::new());
-            match held.map_or(Fate::Send, |held| server.settlement.judge(&server, held)) {
+            match held.map_or(Fate::Send, |held| server.commit_point.judge(&server, held)) {
                 Fate::Wait => {
                     latest = latest.max(held.and_then(|held| held.disk));
                     self.held.push(client);
@@ -122,7 +122,7 @@ impl Worker {
                 Fate::Unknown => disclaim(stats, &mut session),
                 Fate::Send => later = take_later(&mut session),
             }
-            if let Some(held) = held.filter(|held| held.settled.is_some()) {
+            if let Some(held) = held.filter(|held| held.committed.is_some()) {
                 stats.replica_waits.add(1);
                 stats.replica_wait_micros.add(now.since(held.since).as_micros() as i64);
             }

@@ -43,7 +43,7 @@ impl Worker {
                 return self.close(client);
             }
             if !has_more || applied >= TURN {
-                if self.thread.server.settlement.is_on() {
+                if self.thread.server.commit_point.is_on() {
                     self.acknowledge(client);
                 }
                 self.thread.net.follows_on = has_more.then(|| Arc::clone(client));

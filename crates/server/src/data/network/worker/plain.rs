@@ -22,7 +22,7 @@ const MOST_WORDS: usize = 8;
 #[inline(always)]
 pub(super) fn run_plain(parts: Parts<'_>, session: &mut Session, locker: &mut Locker, next: &Next<'_>) -> bool {
     let Some(place) = next.place.filter(|place| place.db == session.db) else { return false };
-    if !parts.local.published.all_clear || parts.local.saw_busy || !session.is_plain() {
+    if !parts.local.published.fast_path || parts.local.saw_busy || !session.is_plain() {
         return false;
     }
     let mut words = [&[][..]; MOST_WORDS];

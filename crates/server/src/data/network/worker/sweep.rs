@@ -110,7 +110,7 @@ impl Worker {
         local.stats.gauges.client_bytes.add(-(std::mem::take(&mut session.weight) as i64));
         // Other threads may hold the client for another moment, but no longer need its buffers.
         (session.input, session.out, session.sent) = (Vec::new(), Vec::new(), 0);
-        session.seat = None;
+        session.permit = None;
         // Requests that were read but not run are dropped.
         session.closing = Some(Closing::Now);
         session.socket.shut();

@@ -29,37 +29,37 @@ fn term(watch: &Watch) -> Duration {
 }
 
 impl Primary {
-    pub(crate) fn confirm_tenure(&mut self, core: &mut Core) {
+    pub(crate) fn confirm_lease(&mut self, core: &mut Core) {
         let term = term(&self.watch);
-        let voted_for_another = self.hold_until.is_some_and(|until| !core.due(until, Timer::Tenure));
+        let voted_for_another = self.hold_until.is_some_and(|until| !core.due(until, Timer::Lease));
         let may_be_replaced = self.is_unconfirmed
             || self.newcomer_until.is_some()
-            || !core.due(self.confirms_from, Timer::Tenure)
+            || !core.due(self.confirms_from, Timer::Lease)
             || voted_for_another
             || self.o_down.is_some()
             || self.server.node.down.is_some()
             || !self.failover.is_none();
-        let wants = self.server.says_it_leads && self.server.info.as_ref().is_some_and(|info| info.has_tenure);
-        let talk = self.server.node.link.tenure;
+        let wants = self.server.says_it_leads && self.server.info.as_ref().is_some_and(|info| info.has_lease);
+        let talk = self.server.node.link.lease;
         if !wants || may_be_replaced || talk.waits || self.server.node.link.commands.up().is_none() {
             return;
         }
-        if talk.confirmed.is_some_and(|at| !core.due(at + term / 4, Timer::Tenure)) {
+        if talk.confirmed.is_some_and(|at| !core.due(at + term / 4, Timer::Lease)) {
             return;
         }
-        let (monitors, timeout) = (self.voters(), self.watch.down_after / 2);
+        let (sentinels, timeout) = (self.voters(), self.watch.down_after / 2);
         let words = [
             "TENURE".to_owned(),
             "CONFIRM".to_owned(),
             core.my_id.to_string(),
-            monitors.to_string(),
+            sentinels.to_string(),
             term.as_millis().to_string(),
             timeout.as_millis().to_string(),
             talk.stamp.max(0).to_string(),
         ];
         let watch = self.watch.clone();
-        if self.server.node.send(core, Tag::Tenure, words.to_vec(), &watch) {
-            let talk = &mut self.server.node.link.tenure;
+        if self.server.node.send(core, Tag::Lease, words.to_vec(), &watch) {
+            let talk = &mut self.server.node.link.lease;
             (talk.confirmed, talk.waits) = (Some(core.mono()), true);
         }
     }

@@ -22,7 +22,7 @@ pub(in crate::persist) fn head(server: &Server) -> Vec<u8> {
     if let Some((id, offset)) = server.control.position(server) {
         Annotation::Position(id, offset).write(&mut head);
     }
-    for library in server.libraries.shelf().libraries() {
+    for library in server.libraries.library_set().libraries() {
         encode_request(&mut head, &[&b"FUNCTION"[..], b"LOAD", &library.source]);
     }
     head

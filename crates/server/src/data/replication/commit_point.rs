@@ -1,14 +1,14 @@
 //! Decides when a reply may be sent with `sync-replication`.
 //!
-//! A reply may show writes that only this server has. So it waits until they are *settled*: until all replicas of the
+//! A reply may show writes that only this server has. So it waits until they are *committed*: until all replicas of the
 //! sync set have them. It also waits while the lease of this server has expired, because another server may lead and
 //! have newer data. The machine of the sync set names the replicas and renews the lease (`control/sync_set.rs`). This
 //! file only compares offsets.
 //!
 //! The replicas change only with exclusive access. So each reply is judged by the replicas that counted when it was
-//! sent, and everything that earlier replies have shown is settled.
+//! sent, and everything that earlier replies have shown is committed.
 //!
-//! A replica's answers wait too: until its primary reports that the shown writes are settled.
+//! A replica's answers wait too: until its primary reports that the shown writes are committed.
 //!
 //! With CLIENT SYNC-REPLICATION, a client chooses otherwise for its own replies. Without the directive, they can wait
 //! until any replica has everything that they show.
@@ -33,18 +33,18 @@ pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
 const REFUSED_AFTER: Duration = Duration::from_secs(1);
 /// A refused replica asks again within this time.
 const ASKS_AGAIN: Duration = Duration::from_secs(5);
-/// The value of `settled` while no replica is needed.
+/// The value of `committed` while no replica is needed.
 const ALL: u64 = u64::MAX;
 
 /// See the module's text.
 #[derive(Default)]
-pub struct Settlement {
+pub struct CommitPoint {
     /// `sync-replication`: our id in the sync set.
     member: Option<ReplId>,
     /// The id of the shard whose data this server has.
     shard: Mutex<Option<ReplId>>,
-    /// Everything before this offset of the log is settled.
-    settled: AtomicU64,
+    /// Everything before this offset of the log is committed.
+    committed: AtomicU64,
     /// Replies may be sent until then, in microseconds of the server's clock.
     lease: AtomicU64,
     /// The replicas whose acknowledgements count; `None` while this server may not lead.
@@ -70,11 +70,11 @@ pub struct Settlement {
 pub struct Held {
     /// The disk must have the replication log up to this mark (`persist::aof`).
     pub disk: Option<u64>,
-    /// The log must be settled up to here.
-    pub settled: Option<Offset>,
+    /// The log must be committed up to here.
+    pub committed: Option<Offset>,
     /// The length of the output when it was held back. Everything behind it has come later.
     pub output: usize,
-    /// [`Settlement::roles`] when the replies were made.
+    /// [`CommitPoint::roles`] when the replies were made.
     roles: u64,
     pub since: Mono,
 }
@@ -88,14 +88,14 @@ pub enum Fate {
     Unknown,
 }
 
-impl Settlement {
+impl CommitPoint {
     /// `member` is our id in the sync set; `None` if `sync-replication` is off. `leads` says whether the server starts
     /// as a primary.
-    pub fn new(member: Option<ReplId>, leads: bool) -> Settlement {
+    pub fn new(member: Option<ReplId>, leads: bool) -> CommitPoint {
         let waits = member.is_some() && leads;
         let lease = if leads { 0 } else { u64::MAX };
         let (holds_writes, lease, leads) = (waits.into(), lease.into(), leads.into());
-        Settlement { member, holds_writes, lease, leads, ..Settlement::default() }
+        CommitPoint { member, holds_writes, lease, leads, ..CommitPoint::default() }
     }
 
     #[inline]
@@ -141,9 +141,9 @@ impl Settlement {
         self.is_on() && self.holds_writes.load(Ordering::Relaxed)
     }
 
-    /// Everything before this offset is settled; `None` if no replica is needed.
-    pub fn settled(&self) -> Option<Offset> {
-        Some(self.settled.load(Ordering::Acquire)).filter(|upto| *upto != ALL).map(Offset)
+    /// Everything before this offset is committed; `None` if no replica is needed.
+    pub fn committed(&self) -> Option<Offset> {
+        Some(self.committed.load(Ordering::Acquire)).filter(|upto| *upto != ALL).map(Offset)
     }
 
     /// Whether replies may be sent that show the log up to `end`.
@@ -152,7 +152,7 @@ impl Settlement {
             // The primary of a replica has the same data.
             return !self.leads.load(Ordering::Acquire) || server.replicas.count_acked(end) > 0;
         }
-        self.settled.load(Ordering::Acquire) >= end.0 && server.mono().0 < self.lease.load(Ordering::Acquire)
+        self.committed.load(Ordering::Acquire) >= end.0 && server.mono().0 < self.lease.load(Ordering::Acquire)
     }
 
     /// Number of changes of our role so far.
@@ -171,13 +171,13 @@ impl Settlement {
     }
 
     /// The hold for replies made now. `output` is their length, with everything that is sent before them.
-    pub fn hold(&self, now: Mono, disk: Option<u64>, settled: Option<Offset>, output: usize) -> Held {
-        Held { disk, settled, output, roles: self.roles.load(Ordering::Acquire), since: now }
+    pub fn hold(&self, now: Mono, disk: Option<u64>, committed: Option<Offset>, output: usize) -> Held {
+        Held { disk, committed, output, roles: self.roles.load(Ordering::Acquire), since: now }
     }
 
     /// Decides about replies that were held back.
     pub fn judge(&self, server: &Server, held: Held) -> Fate {
-        if let Some(end) = held.settled {
+        if let Some(end) = held.committed {
             if held.roles != self.roles.load(Ordering::Acquire) {
                 return Fate::Unknown;
             }
@@ -227,22 +227,22 @@ impl Settlement {
             own.map(|link| if on_disk { link.fsynced() } else { link.acked() }).max().unwrap_or_default()
         };
         let upto = needed.iter().map(has).min().unwrap_or_default().0;
-        if self.settled.fetch_max(upto, Ordering::AcqRel) < upto {
+        if self.committed.fetch_max(upto, Ordering::AcqRel) < upto {
             self.wake(server);
         }
     }
 
     /// Puts a rule in force. The calling thread has exclusive access.
     pub fn apply(&self, server: &Server, rule: Rule) {
-        let before = self.settled.load(Ordering::Acquire);
+        let before = self.committed.load(Ordering::Acquire);
         // While no replica was needed, replies may have shown everything.
         let shown = if before == ALL { server.replog.end().0 } else { before };
-        let (settled, replicas, closed) = match rule {
+        let (committed, replicas, closed) = match rule {
             Rule::Open { replicas, .. } if replicas.is_empty() => (ALL, Some(replicas), None),
             Rule::Open { replicas, .. } => (shown, Some(replicas), None),
             Rule::Closed(why) => (shown, None, Some(why)),
         };
-        self.settled.store(settled, Ordering::Release);
+        self.committed.store(committed, Ordering::Release);
         self.replicas.store(replicas.map(std::sync::Arc::new));
         if closed.is_some() {
             let follows = closed == Some(Closed::Follows);
@@ -269,9 +269,9 @@ impl Settlement {
         }
     }
 
-    /// Our primary reports that everything before `upto` is settled.
+    /// Our primary reports that everything before `upto` is committed.
     pub fn follow(&self, server: &Server, upto: Offset) {
-        if self.settled.fetch_max(upto.0, Ordering::AcqRel) < upto.0 {
+        if self.committed.fetch_max(upto.0, Ordering::AcqRel) < upto.0 {
             self.wake(server);
         }
     }
@@ -290,8 +290,8 @@ impl Settlement {
 
     /// The log begins anew with another history. The calling thread has exclusive access.
     pub fn on_new_log(&self) {
-        if self.settled.load(Ordering::Acquire) != ALL {
-            self.settled.store(0, Ordering::Release);
+        if self.committed.load(Ordering::Acquire) != ALL {
+            self.committed.store(0, Ordering::Release);
         }
     }
 

@@ -1,6 +1,6 @@
-//! The story of the last failover, or of the last failure without one, for SENTINEL EXPLAIN.
+//! The timeline of the last failover, or of the last failure without one, for SENTINEL EXPLAIN.
 //!
-//! A story begins with the first suspicion after a quiet time, and ends when everything is quiet again. It contains the
+//! A timeline begins with the first suspicion after a quiet time, and ends when everything is quiet again. It contains the
 //! announced events, and between them the observations and decisions, each with the time since the beginning.
 
 use std::collections::VecDeque;
@@ -8,36 +8,36 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Now, UnixMs};
 
-/// Maximum number of lines in a story. Beyond it, the oldest lines except the first are removed.
+/// Maximum number of lines in a timeline. Beyond it, the oldest lines except the first are removed.
 const LINES_MAX: usize = 256;
-/// Quiet time after which a new story begins.
+/// Quiet time after which a new timeline begins.
 const QUIET: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
-pub(crate) struct Story {
+pub(crate) struct Timeline {
     began: Option<Now>,
     last: Mono,
-    /// Whether the failover has ended. Then a new story begins after one quiet second.
+    /// Whether the failover has ended. Then a new timeline begins after one quiet second.
     has_ended: bool,
     lines: VecDeque<(Duration, String)>,
 }
 
-impl Story {
-    /// Begins a story, unless the current one continues.
+impl Timeline {
+    /// Begins a timeline, unless the current one continues.
     pub(crate) fn begin(&mut self, now: Now) {
         let is_over = self.has_ended && now.mono.since(self.last) > Duration::from_secs(1);
         if self.began.is_none() || is_over || now.mono.since(self.last) > QUIET {
-            *self = Story { began: Some(now), last: now.mono, ..Story::default() };
+            *self = Timeline { began: Some(now), last: now.mono, ..Timeline::default() };
         }
     }
 
-    /// Adds an observation or a decision. Begins a story if necessary.
+    /// Adds an observation or a decision. Begins a timeline if necessary.
     pub(crate) fn note(&mut self, now: Now, line: String) {
         self.begin(now);
         self.tell(now, line);
     }
 
-    /// Adds a line to the current story, if there is one.
+    /// Adds a line to the current timeline, if there is one.
     pub(crate) fn tell(&mut self, now: Now, line: String) {
         let Some(began) = self.began else { return };
         if self.has_ended && now.mono.since(self.last) > QUIET {
@@ -50,7 +50,7 @@ impl Story {
         self.lines.push_back((now.mono.since(began.mono), line));
     }
 
-    /// Marks the failover as ended. Lines that follow at once still belong to this story.
+    /// Marks the failover as ended. Lines that follow at once still belong to this timeline.
     pub(crate) fn end(&mut self, now: Now) {
         (self.has_ended, self.last) = (true, now.mono);
     }
@@ -86,27 +86,27 @@ mod tests {
         Now { mono: Mono(seconds * 1_000_000), unix: UnixMs(0) }
     }
 
-    fn lines(story: &Story) -> Vec<(u64, String)> {
-        let told = story.lines().map(|(_, lines)| lines.map(|(after, line)| (after.as_secs(), line.to_owned())));
+    fn lines(timeline: &Timeline) -> Vec<(u64, String)> {
+        let told = timeline.lines().map(|(_, lines)| lines.map(|(after, line)| (after.as_secs(), line.to_owned())));
         told.map(Iterator::collect).unwrap_or_default()
     }
 
     #[test]
-    fn a_story_is_told_until_a_quiet_time_and_the_next_replaces_it() {
-        let mut story = Story::default();
-        story.tell(at(1), "a line without a story".to_owned());
-        assert_eq!(lines(&story), []);
-        story.note(at(5), "a".to_owned());
-        story.tell(at(7), "b".to_owned());
-        story.end(at(7));
-        story.tell(at(8), "c".to_owned());
-        assert_eq!(lines(&story), [(0, "a".to_owned()), (2, "b".to_owned()), (3, "c".to_owned())]);
-        story.note(at(20), "d".to_owned());
-        assert_eq!(lines(&story), [(0, "d".to_owned())]);
-        (0..1000).for_each(|n| story.tell(at(21), n.to_string()));
-        assert_eq!(lines(&story).len(), LINES_MAX);
-        assert_eq!(lines(&story)[0].1, "d");
-        story.tell(at(22), "+odown master m".to_owned());
-        assert_eq!(story.summary(), "odown 2000 ms");
+    fn a_timeline_is_told_until_a_quiet_time_and_the_next_replaces_it() {
+        let mut timeline = Timeline::default();
+        timeline.tell(at(1), "a line without a story".to_owned());
+        assert_eq!(lines(&timeline), []);
+        timeline.note(at(5), "a".to_owned());
+        timeline.tell(at(7), "b".to_owned());
+        timeline.end(at(7));
+        timeline.tell(at(8), "c".to_owned());
+        assert_eq!(lines(&timeline), [(0, "a".to_owned()), (2, "b".to_owned()), (3, "c".to_owned())]);
+        timeline.note(at(20), "d".to_owned());
+        assert_eq!(lines(&timeline), [(0, "d".to_owned())]);
+        (0..1000).for_each(|n| timeline.tell(at(21), n.to_string()));
+        assert_eq!(lines(&timeline).len(), LINES_MAX);
+        assert_eq!(lines(&timeline)[0].1, "d");
+        timeline.tell(at(22), "+odown master m".to_owned());
+        assert_eq!(timeline.summary(), "odown 2000 ms");
     }
 }

@@ -9,9 +9,9 @@ use super::host::Loss;
 use super::world::{MS, World};
 use crate::Rule;
 
-pub(crate) type Plot = fn(&mut World, &mut Rng);
+pub(crate) type Scenario = fn(&mut World, &mut Rng);
 
-pub(crate) const PLOTS: [Plot; 13] =
+pub(crate) const SCENARIOS: [Scenario; 13] =
     [usurp, freeze, lag, remove, rejoin, outsider, amnesia, duel, strand, rebirth, blackout, forget, crawl];
 
 /// The leader, and another server.
@@ -30,7 +30,7 @@ fn replace(world: &mut World, old: usize, new: usize) {
     }
 }
 
-/// Stops appends at the leader, and waits until everything is settled. Then nothing delays its reads.
+/// Stops appends at the leader, and waits until everything is committed. Then nothing delays its reads.
 fn calm(world: &mut World, old: usize) {
     world.reads_only = Some(old);
     world.run(15 * MS);

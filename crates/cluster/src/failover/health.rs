@@ -31,7 +31,7 @@ const SHORTEST: Duration = Duration::from_secs(1);
 const INSISTENCE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Fitness {
+pub(crate) struct HealthCheck {
     /// No command has made progress for the node timeout.
     pub(crate) hangs: bool,
     /// Links with heartbeats that this node has not answered because it hangs.
@@ -41,10 +41,10 @@ pub(crate) struct Fitness {
     said: Option<Mono>,
 }
 
-impl Fitness {
+impl HealthCheck {
     /// `led`: this node was a primary with slots before it restarted.
-    pub(crate) fn starting(led: bool, until: Mono) -> Fitness {
-        Fitness { yields_until: led.then_some(until), ..Fitness::default() }
+    pub(crate) fn starting(led: bool, until: Mono) -> HealthCheck {
+        HealthCheck { yields_until: led.then_some(until), ..HealthCheck::default() }
     }
 
     /// Whether the machine has to tick often.
@@ -57,15 +57,15 @@ impl Cluster {
     /// `rests_for`: how long no network thread has made progress.
     pub(crate) fn note_rest(&mut self, rests_for: Duration) {
         let hangs = rests_for >= self.config.node_timeout.max(SHORTEST);
-        if hangs == self.fitness.hangs {
+        if hangs == self.health_check.hangs {
             return;
         }
         self.announce(if hangs { Event::DataPlaneHangs } else { Event::DataPlaneGetsOn });
         if hangs && self.myself().leads_shard() {
             self.broadcast(Body::Fail(self.me), |_| true);
         }
-        self.fitness.hangs = hangs;
-        for link in std::mem::take(&mut self.fitness.owing) {
+        self.health_check.hangs = hangs;
+        for link in std::mem::take(&mut self.health_check.owing) {
             let asker = self.inbound.get(&link).and_then(|inbound| self.nodes.get(inbound.node?));
             let (from, knows_extensions) = (asker.map(|node| node.id), asker.is_some_and(Node::knows_extensions));
             self.answer_heartbeat(link, from, knows_extensions);
@@ -74,8 +74,8 @@ impl Cluster {
 
     /// Answers a heartbeat, or postpones the answer while this node hangs: the other node does not ask twice.
     pub(crate) fn answer_heartbeat(&mut self, link: LinkId, from: Option<NodeId>, knows_extensions: bool) {
-        if self.fitness.hangs {
-            self.fitness.owing.insert(link);
+        if self.health_check.hangs {
+            self.health_check.owing.insert(link);
             return;
         }
         let mut answer = self.heartbeat(Heartbeat::Pong, from);
@@ -89,32 +89,32 @@ impl Cluster {
     /// Whether a replica should replace this node, which has no data.
     pub(crate) fn yields(&self) -> bool {
         let has_something = |node: &Node| !node.is_failed() && node.offset > 0;
-        self.fitness.yields_until.is_some()
+        self.health_check.yields_until.is_some()
             && !self.status.has_data
             && self.myself().leads_shard()
             && self.replicas(self.me).any(has_something)
     }
 
     /// Runs at each tick.
-    pub(crate) fn tend_fitness(&mut self) {
+    pub(crate) fn tend_health_check(&mut self) {
         let now = self.now.mono;
-        let is_due = self.fitness.said.is_none_or(|said| now.since(said) >= INSISTENCE);
+        let is_due = self.health_check.said.is_none_or(|said| now.since(said) >= INSISTENCE);
         let has_successor = || self.replicas(self.me).any(|node| node.is_fine() && node.offset > 0);
         if is_due && self.status.lacks_writes && self.myself().leads_shard() && has_successor() {
-            self.fitness.said = Some(now);
+            self.health_check.said = Some(now);
             self.broadcast(Body::Fail(self.me), |_| true);
         }
-        let is_over = self.fitness.yields_until.is_some_and(|until| now >= until);
+        let is_over = self.health_check.yields_until.is_some_and(|until| now >= until);
         if is_over || self.status.has_data || !self.myself().is_primary() {
             if is_over && self.yields() {
                 self.announce(Event::LeadsNothing);
             }
-            self.fitness.yields_until = None;
+            self.health_check.yields_until = None;
         } else if self.yields() && is_due {
-            if self.fitness.said.is_none() {
+            if self.health_check.said.is_none() {
                 self.announce(Event::CameBackEmpty);
             }
-            self.fitness.said = Some(now);
+            self.health_check.said = Some(now);
             self.broadcast(Body::Fail(self.me), |_| true);
         }
     }

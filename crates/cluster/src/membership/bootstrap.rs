@@ -43,22 +43,22 @@ impl Plan {
 
 /// What a node has promised and accepted. It must be on disk before another node hears of it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Pledge {
+pub struct AcceptorState {
     /// The node accepts no plan of an earlier ballot.
     pub(crate) promised: Option<Ballot>,
     /// The last accepted plan, with its ballot.
     pub(crate) accepted: Option<(Ballot, Plan)>,
 }
 
-impl Pledge {
+impl AcceptorState {
     /// Begins a new ballot.
     pub(crate) fn begin(&mut self, me: NodeId) {
         let round = self.promised.map_or(0, |ballot| ballot.round).saturating_add(1);
         self.promised = Some(Ballot { round, by: me });
     }
 
-    /// Processes the pledge of another node. Returns whether our own one has changed.
-    pub(crate) fn hear(&mut self, other: &Pledge) -> bool {
+    /// Processes the acceptor state of another node. Returns whether our own one has changed.
+    pub(crate) fn hear(&mut self, other: &AcceptorState) -> bool {
         let mut has_changed = false;
         if let Some((ballot, _)) = &other.accepted
             && Some(*ballot) >= self.promised
@@ -74,22 +74,22 @@ impl Pledge {
         has_changed
     }
 
-    /// Continues our own ballot: once a quorum has promised it, accepts a plan. `pledges` are those of all nodes, with
-    /// ours. Returns whether our pledge has changed.
+    /// Continues our own ballot: once a quorum has promised it, accepts a plan. `acceptor_states` are those of all nodes, with
+    /// ours. Returns whether our acceptor state has changed.
     pub(crate) fn propose(
         &mut self,
         me: NodeId,
-        pledges: &BTreeMap<NodeId, Pledge>,
+        acceptor_states: &BTreeMap<NodeId, AcceptorState>,
         is_quorum: impl Fn(&BTreeSet<NodeId>) -> bool,
         plan: impl FnOnce() -> Plan,
     ) -> bool {
         let Some(ballot) = self.promised.filter(|ballot| ballot.by == me) else { return false };
         let has_proposed = self.accepted.as_ref().is_some_and(|(accepted, _)| *accepted == ballot);
-        let promising = holders(pledges, |pledge| pledge.promised == Some(ballot));
+        let promising = holders(acceptor_states, |acceptor_state| acceptor_state.promised == Some(ballot));
         if has_proposed || !is_quorum(&promising) {
             return false;
         }
-        let earlier = promising.iter().filter_map(|node| pledges[node].accepted.as_ref());
+        let earlier = promising.iter().filter_map(|node| acceptor_states[node].accepted.as_ref());
         let plan = earlier.max_by_key(|(ballot, _)| *ballot).map_or_else(plan, |(_, plan)| plan.clone());
         self.accepted = Some((ballot, plan));
         true
@@ -108,10 +108,10 @@ impl Pledge {
         word
     }
 
-    /// The inverse of [`Pledge::to_word`]; `None` for anything else.
-    pub(crate) fn parse(word: &[u8]) -> Option<Pledge> {
+    /// The inverse of [`AcceptorState::to_word`]; `None` for anything else.
+    pub(crate) fn parse(word: &[u8]) -> Option<AcceptorState> {
         if word.is_empty() {
-            return Some(Pledge::default());
+            return Some(AcceptorState::default());
         }
         let parts: Vec<&str> = std::str::from_utf8(word).ok()?.split(':').collect();
         let name = |digits: &str| NodeId::parse(digits.as_bytes());
@@ -127,22 +127,27 @@ impl Pledge {
             _ => return None,
         };
         let has_slots_for_all = accepted.as_ref().is_none_or(|(_, plan)| plan.shards.len() <= usize::from(SLOTS));
-        has_slots_for_all.then_some(Pledge { promised: Some(promised), accepted })
+        has_slots_for_all.then_some(AcceptorState { promised: Some(promised), accepted })
     }
 }
 
-fn holders(pledges: &BTreeMap<NodeId, Pledge>, is_so: impl Fn(&Pledge) -> bool) -> BTreeSet<NodeId> {
-    pledges.iter().filter(|(_, pledge)| is_so(pledge)).map(|(node, _)| *node).collect()
+fn holders(
+    acceptor_states: &BTreeMap<NodeId, AcceptorState>,
+    is_so: impl Fn(&AcceptorState) -> bool,
+) -> BTreeSet<NodeId> {
+    acceptor_states.iter().filter(|(_, acceptor_state)| is_so(acceptor_state)).map(|(node, _)| *node).collect()
 }
 
 /// The plan that a quorum has accepted in one ballot, with this ballot.
 pub(crate) fn chosen(
-    pledges: &BTreeMap<NodeId, Pledge>,
+    acceptor_states: &BTreeMap<NodeId, AcceptorState>,
     is_quorum: impl Fn(&BTreeSet<NodeId>) -> bool,
 ) -> Option<(Ballot, Plan)> {
-    let accepted = || pledges.values().filter_map(|pledge| pledge.accepted.as_ref());
+    let accepted = || acceptor_states.values().filter_map(|acceptor_state| acceptor_state.accepted.as_ref());
     let has_won = |ballot: &Ballot| {
-        is_quorum(&holders(pledges, |pledge| pledge.accepted.as_ref().is_some_and(|(accepted, _)| accepted == ballot)))
+        is_quorum(&holders(acceptor_states, |acceptor_state| {
+            acceptor_state.accepted.as_ref().is_some_and(|(accepted, _)| accepted == ballot)
+        }))
     };
     accepted().find(|(ballot, _)| has_won(ballot)).cloned()
 }
@@ -153,36 +158,36 @@ mod tests {
 
     use super::*;
 
-    fn pledge(rng: &mut Rng) -> Pledge {
-        let mut pledge = Pledge::default();
-        pledge.begin(NodeId::random(rng));
+    fn acceptor_state(rng: &mut Rng) -> AcceptorState {
+        let mut acceptor_state = AcceptorState::default();
+        acceptor_state.begin(NodeId::random(rng));
         if rng.below(2) == 0 {
             let mut nodes = || (0..=rng.below(3)).map(|_| NodeId::random(rng)).collect::<Vec<_>>();
             let shards = vec![nodes(), nodes()];
-            let ballot = pledge.promised.expect("it has just begun");
-            pledge.accepted = Some((ballot, Plan { cluster: ClusterId::random(rng), shards }));
+            let ballot = acceptor_state.promised.expect("it has just begun");
+            acceptor_state.accepted = Some((ballot, Plan { cluster: ClusterId::random(rng), shards }));
         }
-        pledge
+        acceptor_state
     }
 
     #[test]
-    fn a_pledge_is_read_as_it_was_written_and_damage_is_no_pledge() {
+    fn a_acceptor_state_is_read_as_it_was_written_and_damage_is_no_acceptor_state() {
         let mut rng = Rng::new(1);
         for _ in 0..2000 {
-            let pledge = pledge(&mut rng);
-            let mut word = pledge.to_word().into_bytes();
-            assert_eq!(Pledge::parse(&word), Some(pledge));
+            let acceptor_state = acceptor_state(&mut rng);
+            let mut word = acceptor_state.to_word().into_bytes();
+            assert_eq!(AcceptorState::parse(&word), Some(acceptor_state));
             let place = rng.below(word.len() as u64) as usize;
             word[place] = rng.below(256) as u8;
-            if let Some(read) = Pledge::parse(&word) {
-                assert_eq!(Pledge::parse(read.to_word().as_bytes()), Some(read));
+            if let Some(read) = AcceptorState::parse(&word) {
+                assert_eq!(AcceptorState::parse(read.to_word().as_bytes()), Some(read));
             }
         }
-        assert_eq!(Pledge::parse(b""), Some(Pledge::default()));
-        assert_eq!(Pledge::parse(b"1"), None);
+        assert_eq!(AcceptorState::parse(b""), Some(AcceptorState::default()));
+        assert_eq!(AcceptorState::parse(b"1"), None);
     }
 
-    fn age(state: &Pledge) -> (Option<Ballot>, Option<Ballot>) {
+    fn age(state: &AcceptorState) -> (Option<Ballot>, Option<Ballot>) {
         (state.promised, state.accepted.as_ref().map(|(ballot, _)| *ballot))
     }
 
@@ -191,33 +196,33 @@ mod tests {
     fn found(seed: u64) -> BTreeSet<ClusterId> {
         let rng = &mut Rng::new(seed);
         let ids: Vec<NodeId> = (0..5).map(|_| NodeId::random(rng)).collect();
-        let mut own = vec![Pledge::default(); 5];
+        let mut own = vec![AcceptorState::default(); 5];
         // The last state of each node that each other one has heard.
-        let mut heard: Vec<BTreeMap<NodeId, Pledge>> = vec![BTreeMap::new(); 5];
-        let mut sent: Vec<(NodeId, Pledge)> = Vec::new();
+        let mut heard: Vec<BTreeMap<NodeId, AcceptorState>> = vec![BTreeMap::new(); 5];
+        let mut sent: Vec<(NodeId, AcceptorState)> = Vec::new();
         let mut founded = BTreeSet::new();
         let is_quorum = |nodes: &BTreeSet<NodeId>| nodes.len() > 2;
         for _ in 0..400 {
             let node = rng.below(5) as usize;
-            let (me, pledge) = (ids[node], &mut own[node]);
+            let (me, acceptor_state) = (ids[node], &mut own[node]);
             if rng.below(40) == 0 {
-                pledge.begin(me);
+                acceptor_state.begin(me);
             } else if !sent.is_empty() {
                 let latest = sent.len().saturating_sub(20);
                 let (from, state) = &sent[latest + rng.below((sent.len() - latest) as u64) as usize];
-                pledge.hear(state);
+                acceptor_state.hear(state);
                 // Links keep the order of messages.
                 let last = heard[node].entry(*from).or_default();
                 if age(state) > age(last) {
                     last.clone_from(state);
                 }
             }
-            heard[node].insert(me, pledge.clone());
+            heard[node].insert(me, acceptor_state.clone());
             let cluster = ClusterId::random(rng);
-            pledge.propose(me, &heard[node], is_quorum, || Plan { cluster, shards: vec![vec![me]] });
-            heard[node].insert(me, pledge.clone());
+            acceptor_state.propose(me, &heard[node], is_quorum, || Plan { cluster, shards: vec![vec![me]] });
+            heard[node].insert(me, acceptor_state.clone());
             founded.extend(chosen(&heard[node], is_quorum).map(|(_, plan)| plan.cluster));
-            sent.push((me, pledge.clone()));
+            sent.push((me, acceptor_state.clone()));
         }
         founded
     }
@@ -234,27 +239,27 @@ mod tests {
     fn found_twice(forgets: bool) -> [ClusterId; 2] {
         let mut ids = [1, 2, 3].map(|seed| NodeId::random(&mut Rng::new(seed)));
         ids.sort_unstable();
-        let mut helper = Pledge::default();
-        [ids[0], ids[2]].map(|founder| {
-            let mut ours = Pledge::default();
-            ours.begin(founder);
-            let cluster = ClusterId::of(founder.start()).expect("it is random");
+        let mut helper = AcceptorState::default();
+        [ids[0], ids[2]].map(|proposer| {
+            let mut ours = AcceptorState::default();
+            ours.begin(proposer);
+            let cluster = ClusterId::of(proposer.start()).expect("it is random");
             let plan = || Plan { cluster, shards: vec![ids.into()] };
             let is_quorum = |nodes: &BTreeSet<NodeId>| nodes.len() > 1;
             helper.hear(&ours);
-            let pledges = BTreeMap::from([(founder, ours.clone()), (ids[1], helper.clone())]);
-            assert!(ours.propose(founder, &pledges, is_quorum, plan));
+            let acceptor_states = BTreeMap::from([(proposer, ours.clone()), (ids[1], helper.clone())]);
+            assert!(ours.propose(proposer, &acceptor_states, is_quorum, plan));
             helper.hear(&ours);
-            let pledges = BTreeMap::from([(founder, ours), (ids[1], helper.clone())]);
+            let acceptor_states = BTreeMap::from([(proposer, ours), (ids[1], helper.clone())]);
             if forgets {
-                helper = Pledge::default();
+                helper = AcceptorState::default();
             }
-            chosen(&pledges, is_quorum).expect("both have accepted it").1.cluster
+            chosen(&acceptor_states, is_quorum).expect("both have accepted it").1.cluster
         })
     }
 
     #[test]
-    fn a_second_founder_repeats_the_plan_of_the_first_unless_a_node_forgets_its_pledge() {
+    fn a_second_proposer_repeats_the_plan_of_the_first_unless_a_node_forgets_its_acceptor_state() {
         let [first, second] = found_twice(false);
         assert_eq!(first, second);
         let [first, second] = found_twice(true);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_stdx::Mono;
 
-use super::balancer::{Act, Balancer};
+use super::balancer::{Balancer, BalancerOutput};
 use super::change::{Change, ChangeKind, Measure, SavedBalance, Steering};
 use super::message::{Message, Report};
 use super::plan::{self, Table};
@@ -87,7 +87,7 @@ impl Cluster {
             false if balancer.run != 0 => {
                 balancer.run = 0;
                 balancer.rest();
-                self.perform_acts();
+                self.perform_outputs();
             }
             _ => {}
         }
@@ -108,7 +108,7 @@ impl Cluster {
         }
         let (own, scene) = (self.own_state(&settings), self.scene());
         self.balance.balancer.tick(now, &own, &scene, &settings);
-        self.perform_acts();
+        self.perform_outputs();
     }
 
     /// Another node has sent the message of a module.
@@ -116,15 +116,15 @@ impl Cluster {
         let Some(settings) = self.balance_settings() else { return };
         let (now, before) = (self.now.mono, self.balance.to_saved());
         match Message::decode(data) {
-            Some(Message::Beacon(beacon)) => {
+            Some(Message::Heartbeat(heartbeat)) => {
                 let own = self.own_state(&settings);
-                self.balance.balancer.on_beacon(now, &own, sender, &beacon);
+                self.balance.balancer.on_heartbeat(now, &own, sender, &heartbeat);
             }
-            Some(Message::News(news)) => self.balance.balancer.on_news(now, sender, &news),
+            Some(Message::StatusReport(status)) => self.balance.balancer.on_status_report(now, sender, &status),
             None => return,
         }
         self.is_conf_dirty |= self.balance.to_saved() != before;
-        self.perform_acts();
+        self.perform_outputs();
     }
 
     pub(crate) fn on_load(&mut self, load: NodeLoad) {
@@ -217,12 +217,14 @@ impl Cluster {
 
     // ---- changes ----------------------------------------------------------------------------------------
 
-    fn perform_acts(&mut self) {
-        while let Some(act) = self.balance.balancer.poll_act() {
-            match act {
-                Act::Tell(to, message) if self.nodes.has(to) => self.send(to, Body::Module(message.encode())),
-                Act::Tell(..) => {}
-                Act::Begin(change) => {
+    fn perform_outputs(&mut self) {
+        while let Some(output) = self.balance.balancer.poll_act() {
+            match output {
+                BalancerOutput::Tell(to, message) if self.nodes.has(to) => {
+                    self.send(to, Body::Module(message.encode()))
+                }
+                BalancerOutput::Tell(..) => {}
+                BalancerOutput::Begin(change) => {
                     self.balance.begun = self.now.mono;
                     if let Err(why) = self.begin_change(&change) {
                         self.announce(Event::Balance(format!("Balance: {change}: {why}")));
@@ -230,10 +232,10 @@ impl Cluster {
                     }
                     self.is_conf_dirty |= self.has_news;
                 }
-                Act::Cancel(Change::Move { .. }) => self.cancel_exports_of(&self.balance.moving.clone()),
+                BalancerOutput::Cancel(Change::Move { .. }) => self.cancel_exports_of(&self.balance.moving.clone()),
                 // A replica goes on with its copy, and a failover with its election. Neither does harm.
-                Act::Cancel(_) => {}
-                Act::Log(line) => self.announce(Event::Balance(line)),
+                BalancerOutput::Cancel(_) => {}
+                BalancerOutput::Log(line) => self.announce(Event::Balance(line)),
             }
         }
     }
@@ -293,14 +295,16 @@ impl Cluster {
     fn balance_state(&self) -> &'static str {
         let Some(settings) = &self.config.balance else { return "off" };
         let (now, balancer) = (self.now, &self.balance.balancer);
-        let Some(office) = balancer.office.as_ref().filter(|office| office.leads_since.is_some()) else {
+        let Some(coordinating) =
+            balancer.coordinating.as_ref().filter(|coordinating| coordinating.leads_since.is_some())
+        else {
             return if balancer.coordinator(now.mono).is_some() { "coordinated" } else { "no-coordinator" };
         };
-        let wishes = office.wishes(settings, &balancer.limits);
-        let table = Table::new(&office.seats, &wishes);
-        if office.is_new(now.mono) {
+        let wishes = coordinating.wishes(settings, &balancer.limits);
+        let table = Table::new(&coordinating.planned, &wishes);
+        if coordinating.is_new(now.mono) {
             "starting"
-        } else if office.task.is_some() {
+        } else if coordinating.task.is_some() {
             "changing"
         } else if balancer.limits.is_paused(now.unix) {
             "paused"
@@ -316,7 +320,7 @@ impl Cluster {
         let (now, balancer) = (self.now, &self.balance.balancer);
         let limits = &balancer.limits;
         let forbidden = ChangeKind::ALL.into_iter().filter(|kind| limits.forbids(*kind)).map(ChangeKind::word);
-        let office = balancer.office.as_ref().filter(|office| office.leads_since.is_some());
+        let coordinating = balancer.coordinating.as_ref().filter(|coordinating| coordinating.leads_since.is_some());
         let mut view = BalanceView {
             state: self.balance_state(),
             coordinator: balancer.coordinator(now.mono).filter(|_| self.config.balance.is_some()),
@@ -327,23 +331,25 @@ impl Cluster {
                 (true, false) => "announced",
                 (true, true) => "ready",
             },
-            change: office.and_then(|office| office.task.as_ref()).map(|ordered| ordered.task.change.to_string()),
+            change: coordinating
+                .and_then(|coordinating| coordinating.task.as_ref())
+                .map(|ordered| ordered.task.change.to_string()),
             plan: Vec::new(),
             lacks: Vec::new(),
         };
-        if let (false, "paused" | "waiting", Some(office), Some(settings)) =
-            (has_plan, view.state, office, &self.config.balance)
+        if let (false, "paused" | "waiting", Some(coordinating), Some(settings)) =
+            (has_plan, view.state, coordinating, &self.config.balance)
         {
-            let next = Table::new(&office.seats, &office.wishes(settings, limits)).next_change();
+            let next = Table::new(&coordinating.planned, &coordinating.wishes(settings, limits)).next_change();
             view.plan.extend(next.map(|change| change.to_string()));
         }
-        if let (true, Some(office), Some(settings)) = (has_plan, office, &self.config.balance) {
-            let wishes = office.wishes(settings, limits);
-            view.plan = plan::outlook(office.seats.clone(), &wishes).iter().map(Change::to_string).collect();
+        if let (true, Some(coordinating), Some(settings)) = (has_plan, coordinating, &self.config.balance) {
+            let wishes = coordinating.wishes(settings, limits);
+            view.plan = plan::outlook(coordinating.planned.clone(), &wishes).iter().map(Change::to_string).collect();
             // Slots move in several steps.
             view.plan.dedup();
-            view.lacks = Table::new(&office.seats, &wishes).lacks();
-            if office.measure != settings.measure && !office.seats.is_empty() {
+            view.lacks = Table::new(&coordinating.planned, &wishes).lacks();
+            if coordinating.measure != settings.measure && !coordinating.planned.is_empty() {
                 let word = settings.measure.word();
                 view.lacks.push(format!(
                     "each slot counts the same, because not all primaries measure the {word} of their slots. Set \

@@ -1,4 +1,4 @@
-//! The coordinator's knowledge: the news of all nodes, the change that is under way, and how fast it may go on.
+//! The coordinator's knowledge: the status reports of all nodes, the change that is under way, and how fast it may go on.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -6,12 +6,12 @@ use std::time::Duration;
 use quorate_stdx::Mono;
 
 use super::change::{Change, Limits, Measure, Task, TaskId};
-use super::message::{News, Report};
-use super::plan::{Presence, Seat, WHOLE, Wishes};
+use super::message::{Report, StatusReport};
+use super::plan::{PlannedNode, Presence, WHOLE, Wishes};
 use super::{BalanceSettings, Known, Own, Scene};
 use crate::NodeId;
 
-/// Interval between two beacons, in a small cluster and in a large one.
+/// Interval between two heartbeats, in a small cluster and in a large one.
 const BEATS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(1));
 /// Number of nodes from which on a cluster is large.
 const LARGE: usize = 100;
@@ -34,27 +34,27 @@ const SETBACK: Duration = Duration::from_secs(1);
 const USUAL_MOVE: Duration = Duration::from_secs(2);
 /// The part of an average shard that moves first, of [`WHOLE`].
 const FIRST_PACE: u64 = WHOLE / 16;
-/// A node that does not answer gets this many beacons after its start, and later only every sixteenth.
+/// A node that does not answer gets this many heartbeats after its start, and later only every sixteenth.
 const TRIES: u64 = 40;
 
 /// A node as the coordinator knows it.
 #[derive(Debug, Clone)]
 pub(super) struct Member {
-    /// The process that the news are from.
+    /// The process that the status reports are from.
     pub(super) run: u64,
-    /// The node's clock in its latest news.
+    /// The node's clock in its latest status reports.
     pub(super) sent: Mono,
     heard: Mono,
     /// Since when it has answered without a gap.
     since: Mono,
-    /// When this node sent the latest beacon with which the other one has backed it.
+    /// When this node sent the latest heartbeat with which the other one has backed it.
     backed_at: Option<Mono>,
     report: Report,
 }
 
-/// The observations of a node that don't come from its news.
+/// The observations of a node that don't come from its status reports.
 #[derive(Debug, Clone, Copy)]
-struct Sight {
+struct Liveness {
     is_up: bool,
     /// Since when it has been up or down.
     since: Mono,
@@ -73,7 +73,7 @@ pub(super) struct Ordered {
 
 /// The state of a coordinator, or of a candidate.
 #[derive(Debug)]
-pub(super) struct Office {
+pub(super) struct CoordinatorState {
     pub(super) term: u64,
     /// Since when a majority has backed this node.
     pub(super) leads_since: Option<Mono>,
@@ -84,7 +84,7 @@ pub(super) struct Office {
     /// Number of changes in this term.
     number: u64,
     pub(super) members: BTreeMap<NodeId, Member>,
-    sights: BTreeMap<NodeId, Sight>,
+    liveness: BTreeMap<NodeId, Liveness>,
     pub(super) task: Option<Ordered>,
     pub(super) rests_until: Mono,
     /// Number of failed changes in a row.
@@ -92,16 +92,16 @@ pub(super) struct Office {
     /// The part of an average shard that may move at a time, of [`WHOLE`].
     pace: u64,
     /// The state of the nodes when the plan was last made.
-    pub(super) seats: Vec<Seat>,
+    pub(super) planned: Vec<PlannedNode>,
     /// The measure of their weights.
     pub(super) measure: Measure,
     /// Nodes that may stop.
     pub(super) released: BTreeSet<NodeId>,
 }
 
-impl Office {
-    pub(super) fn new(term: u64, now: Mono) -> Office {
-        Office {
+impl CoordinatorState {
+    pub(super) fn new(term: u64, now: Mono) -> CoordinatorState {
+        CoordinatorState {
             term,
             leads_since: None,
             tried_at: now,
@@ -109,12 +109,12 @@ impl Office {
             beats: 0,
             number: 0,
             members: BTreeMap::new(),
-            sights: BTreeMap::new(),
+            liveness: BTreeMap::new(),
             task: None,
             rests_until: now,
             setbacks: 0,
             pace: FIRST_PACE,
-            seats: Vec::new(),
+            planned: Vec::new(),
             measure: Measure::Slots,
             released: BTreeSet::new(),
         }
@@ -135,23 +135,23 @@ impl Office {
         voters().filter(backs).count() > voters().count() / 2
     }
 
-    // ---- beacons and news -------------------------------------------------------------------------------
+    // ---- heartbeats and status reports -------------------------------------------------------------------------------
 
-    /// The nodes that get the next beacon.
+    /// The nodes that get the next heartbeat.
     pub(super) fn receivers(&mut self, now: Mono, me: NodeId, scene: &Scene) -> Vec<NodeId> {
         self.next_beat = now + if scene.nodes.len() < LARGE { BEATS.0 } else { BEATS.1 };
         self.beats += 1;
         // Those that are silent for long have switched the balance off, or are down.
         self.members.retain(|id, member| scene.has(*id) && now.since(member.heard) <= LOSS);
-        self.sights.retain(|id, _| scene.has(*id));
+        self.liveness.retain(|id, _| scene.has(*id));
         let mut receivers = Vec::new();
         for known in scene.nodes.iter().filter(|known| known.id != me) {
-            let new = Sight { is_up: known.is_up, since: now, beat: self.beats };
-            let sight = self.sights.entry(known.id).or_insert(new);
-            if sight.is_up != known.is_up {
-                *sight = new;
+            let new = Liveness { is_up: known.is_up, since: now, beat: self.beats };
+            let seen = self.liveness.entry(known.id).or_insert(new);
+            if seen.is_up != known.is_up {
+                *seen = new;
             }
-            let is_worth_it = self.beats - sight.beat < TRIES || self.beats.is_multiple_of(16);
+            let is_worth_it = self.beats - seen.beat < TRIES || self.beats.is_multiple_of(16);
             if is_worth_it || self.members.contains_key(&known.id) {
                 receivers.push(known.id);
             }
@@ -159,18 +159,18 @@ impl Office {
         receivers
     }
 
-    pub(super) fn on_news(&mut self, now: Mono, from: NodeId, news: &News) {
+    pub(super) fn on_status_report(&mut self, now: Mono, from: NodeId, status: &StatusReport) {
         let known = self.members.get(&from);
-        let is_same = known.is_some_and(|member| member.run == news.run);
-        if is_same && known.is_some_and(|member| news.sent < member.sent) {
+        let is_same = known.is_some_and(|member| member.run == status.run);
+        if is_same && known.is_some_and(|member| status.sent < member.sent) {
             return;
         }
         let lasts = known.filter(|member| is_same && now.since(member.heard) <= LEASE);
         let since = lasts.map_or(now, |member| member.since);
-        let backed_at = if news.backs { Some(news.echo) } else { known.and_then(|member| member.backed_at) };
-        let (run, sent, report) = (news.run, news.sent, news.report.clone());
+        let backed_at = if status.backs { Some(status.echo) } else { known.and_then(|member| member.backed_at) };
+        let (run, sent, report) = (status.run, status.sent, status.report.clone());
         self.members.insert(from, Member { run, sent, heard: now, since, backed_at, report });
-        self.follow_task(now, from, news);
+        self.follow_task(now, from, status);
     }
 
     /// Takes over a change that was ordered before this node led.
@@ -180,14 +180,14 @@ impl Office {
         }
     }
 
-    /// Learns from the news how far the change is that is under way.
-    fn follow_task(&mut self, now: Mono, from: NodeId, news: &News) {
-        self.adopt(now, news.doing);
+    /// Learns from the status reports how far the change is that is under way.
+    fn follow_task(&mut self, now: Mono, from: NodeId, status: &StatusReport) {
+        self.adopt(now, status.doing);
         let Some(ordered) = self.task.as_mut().filter(|ordered| ordered.task.by == from) else { return };
         let id = ordered.task.id;
-        if let Some(done) = news.done.filter(|done| done.id == id) {
+        if let Some(done) = status.done.filter(|done| done.id == id) {
             self.end_task(now, done.succeeded);
-        } else if news.doing.is_some_and(|task| task.id == id) {
+        } else if status.doing.is_some_and(|task| task.id == id) {
             ordered.has_begun = true;
         } else if ordered.has_begun {
             // The executor has restarted.
@@ -250,7 +250,7 @@ impl Office {
     }
 
     /// Updates the state of all nodes for the plan. `leaving` are those that have announced their departure.
-    pub(super) fn take_seats(
+    pub(super) fn plan_nodes(
         &mut self,
         now: Mono,
         own: &Own,
@@ -266,16 +266,16 @@ impl Office {
         let is_other = |report: &Report| report.measure != wanted;
         let differs = scene.nodes.iter().any(|known| known.is_voter() && report(known.id).is_some_and(is_other));
         let measure = if differs { Measure::Slots } else { wanted };
-        let seat = |known: &Known| {
+        let entry = |known: &Known| {
             let member = self.members.get(&known.id);
             let is_heard = known.id == own.id || member.is_none_or(|member| now.since(member.heard) <= LEASE);
             let has_told = report(known.id).map_or_else(|| leaving.contains(&known.id), |report| report.leaves);
             let has_been = |is_up: bool, time: Duration| {
-                let sight = self.sights.get(&known.id).filter(|sight| sight.is_up == is_up);
-                sight.is_some_and(|sight| now.since(sight.since) >= time)
+                let seen = self.liveness.get(&known.id).filter(|seen| seen.is_up == is_up);
+                seen.is_some_and(|seen| now.since(seen.since) >= time)
             };
             let (weight, lightest) = report(known.id).map_or((0, 0), |report| (report.weight, report.lightest));
-            Seat {
+            PlannedNode {
                 id: known.id,
                 of: known.of,
                 slots: known.slots,
@@ -297,7 +297,7 @@ impl Office {
                 zone: report(known.id).map(|report| report.zone.clone()).unwrap_or_default(),
             }
         };
-        let seats = scene.nodes.iter().map(seat).collect();
-        (self.seats, self.measure) = (seats, measure);
+        let planned = scene.nodes.iter().map(entry).collect();
+        (self.planned, self.measure) = (planned, measure);
     }
 }

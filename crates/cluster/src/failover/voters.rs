@@ -1,15 +1,15 @@
 //! Votes of nodes without slots (`cluster-vote`): replicas and witnesses.
 //!
-//! A primary with slots always votes. Any other node votes while it holds a *seat*. It takes and leaves the seat itself,
-//! and shows it in the header of each packet. A seat lasts through failovers and restarts, so neither changes the
-//! majority. The others count the seat of a dead node until they forget the node.
+//! A primary with slots always votes. Any other node votes while it holds a *vote*. It takes and leaves the vote itself,
+//! and shows it in the header of each packet. A vote lasts through failovers and restarts, so neither changes the
+//! majority. The others count the vote of a dead node until they forget the node.
 //!
-//! - **Only the majority grows.** A node takes a seat only while it hears from a majority of the present voters. So
+//! - **Only the majority grows.** A node takes a vote only while it hears from a majority of the present voters. So
 //!   new nodes can't turn the smaller side of a partition into a second majority.
 //! - **All nodes must count alike.** Redis, Valkey and the first release of Quorate count only primaries with slots. A
-//!   node that hears from one of them leaves its seat.
+//!   node that hears from one of them leaves its vote.
 //!
-//! Like the first slot of a primary, a new seat is announced to all nodes at once, and no vote confirms it.
+//! Like the first slot of a primary, a new vote is announced to all nodes at once, and no vote confirms it.
 
 use crate::bus::packet::Header;
 use crate::cluster::Cluster;
@@ -19,7 +19,7 @@ use crate::{NodeId, Order, SlotOrder};
 
 /// `cluster-vote`
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Franchise {
+pub enum VotePolicy {
     /// This node votes while it has slots, as in Redis.
     #[default]
     Primary,
@@ -32,7 +32,7 @@ pub enum Franchise {
 impl Cluster {
     /// A node that has slots or a primary already keeps its task.
     pub(crate) fn is_witness(&self) -> bool {
-        self.config.franchise == Franchise::Witness && self.myself().is_primary() && self.myself().slots.is_empty()
+        self.config.vote_policy == VotePolicy::Witness && self.myself().is_primary() && self.myself().slots.is_empty()
     }
 
     /// Whether this node must refuse an order, because it would get data by it.
@@ -46,56 +46,56 @@ impl Cluster {
         gives_data && self.is_witness()
     }
 
-    /// Processes the seat in the header of a known node.
-    pub(crate) fn note_seat(&mut self, sender: NodeId, header: &Header) {
-        let has_seat = header.identity.is_some_and(|identity| identity.has_seat);
+    /// Processes the vote in the header of a known node.
+    pub(crate) fn note_voter(&mut self, sender: NodeId, header: &Header) {
+        let has_vote = header.identity.is_some_and(|identity| identity.has_vote);
         let node = self.node_mut(sender);
-        node.counts_seats = Some(header.identity.is_some());
-        if std::mem::replace(&mut node.has_seat, has_seat) != has_seat {
+        node.counts_all_voters = Some(header.identity.is_some());
+        if std::mem::replace(&mut node.has_vote, has_vote) != has_vote {
             self.state.is_stale = true;
             self.has_news = true;
         }
     }
 
     /// Runs at each tick.
-    pub(crate) fn tend_seat(&mut self) {
+    pub(crate) fn tend_vote(&mut self) {
         // The vote of a node that has left would be missed until the others forget it.
-        if self.config.franchise == Franchise::Primary || self.balance.is_released() {
-            return self.set_seat(false);
+        if self.config.vote_policy == VotePolicy::Primary || self.balance.is_released() {
+            return self.set_vote(false);
         }
-        let stranger = self.nodes.iter().find(|node| node.counts_seats == Some(false)).map(|node| node.id);
+        let stranger = self.nodes.iter().find(|node| node.counts_all_voters == Some(false)).map(|node| node.id);
         if std::mem::replace(&mut self.stranger, stranger).is_none()
             && let Some(node) = stranger
         {
-            self.announce(Event::Member(MemberEvent::CountsNoSeats(node)));
+            self.announce(Event::Member(MemberEvent::CountsOnlyPrimaries(node)));
         }
-        self.set_seat(stranger.is_none() && (self.myself().has_seat || self.may_take_seat()));
+        self.set_vote(stranger.is_none() && (self.myself().has_vote || self.may_take_vote()));
     }
 
-    fn may_take_seat(&self) -> bool {
+    fn may_take_vote(&self) -> bool {
         let me = self.myself();
         let has_task = self.is_witness() || me.leads_shard() || me.is_replica();
-        // A node that has never been heard may be one of Redis, or have a seat.
+        // A node that has never been heard may be one of Redis, or have a vote.
         let is_known = |node: &Node| {
-            node.id == self.me || node.is_in_handshake() || node.is_failed() || node.counts_seats.is_some()
+            node.id == self.me || node.is_in_handshake() || node.is_failed() || node.counts_all_voters.is_some()
         };
         #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::TakesSeatInMinority) {
+        if self.config.planted == Some(crate::config::Planted::TakesVoteInMinority) {
             return has_task;
         }
         let answers =
-            |node: &&Node| node.id == self.me || (node.counts_seats.is_some() && node.is_fine() && !node.is_late);
+            |node: &&Node| node.id == self.me || (node.counts_all_voters.is_some() && node.is_fine() && !node.is_late);
         let has_majority =
             || self.nodes.iter().filter(|node| node.is_voter()).filter(answers).count() >= self.majority();
         has_task && self.nodes.iter().all(is_known) && has_majority()
     }
 
-    fn set_seat(&mut self, has_seat: bool) {
-        if self.myself().has_seat == has_seat {
+    fn set_vote(&mut self, has_vote: bool) {
+        if self.myself().has_vote == has_vote {
             return;
         }
-        self.myself_mut().has_seat = has_seat;
-        self.announce(Event::Member(MemberEvent::Seat { is_taken: has_seat }));
+        self.myself_mut().has_vote = has_vote;
+        self.announce(Event::Member(MemberEvent::Seat { is_taken: has_vote }));
         self.state.is_stale = true;
         self.persist();
         self.tell(|_| true);
