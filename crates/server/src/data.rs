@@ -1,6 +1,7 @@
 //! The data plane: network threads, connections, the way of a command, the log.
 
 pub mod clients;
+pub mod drivers;
 pub mod knobs;
 pub mod lock_quarantine;
 pub mod memory;
@@ -10,4 +11,5 @@ pub mod push;
 pub mod replication;
 pub mod request;
 pub mod scripts;
+pub mod state;
 pub mod stats;

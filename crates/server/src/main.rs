@@ -3,8 +3,8 @@
 use std::any::Any;
 use std::process::ExitCode;
 
-use quorate_server::control::server::unix_now;
 use quorate_server::os::allocator::Jemalloc;
+use quorate_server::os::clock::unix_now;
 use quorate_server::os::log;
 use quorate_server::persist;
 use quorate_server::program::command_line::{self, Invocation};

@@ -1,6 +1,8 @@
 //! The operating system: the process, its log, its allocator and its sockets. Nothing here knows the server.
 
 pub mod allocator;
+pub mod clock;
+pub mod dial;
 pub mod log;
 pub mod partition;
 pub mod process;

@@ -25,6 +25,7 @@ pub mod saver;
 mod tests;
 
 use std::ffi::OsStr;
+use std::ops::Deref;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -39,7 +40,9 @@ use quorate_stdx::UnixMs;
 pub use load::{LoadError, Loaded, load};
 pub use save::Snapshot;
 
-use crate::control::server::{Server, unix_now};
+use self::aof::Aof;
+use crate::data::state::Data;
+use crate::os::clock::unix_now;
 
 /// The path of the RDB file. It is relative to `dir`, the process's working directory.
 pub(crate) fn path(config: &Config) -> PathBuf {
@@ -142,8 +145,8 @@ impl Default for Persistence {
 
 impl Persistence {
     /// The format of snapshots, from the configuration.
-    pub fn write_options(&self, server: &Server) -> WriteOptions {
-        write_options(&server.config.load())
+    pub fn write_options(&self, storage: &Storage) -> WriteOptions {
+        write_options(&storage.config.load())
     }
 
     /// Whether a snapshot is under way, for a file, a replica or the append-only file.
@@ -162,9 +165,9 @@ impl Persistence {
         state.expired_at_load = loaded.expired;
     }
 
-    pub fn figures(&self, server: &Server) -> Figures {
-        let walking = self.is_walking() && !server.aof.has_current();
-        let rewrite = server.aof.progress();
+    pub fn figures(&self, storage: &Storage) -> Figures {
+        let walking = self.is_walking() && !storage.aof.has_current();
+        let rewrite = storage.aof.progress();
         let state = self.state.lock();
         let seconds = |duration: Duration| duration.as_secs() as i64;
         let progress = state.current.as_ref().map(|current| &current.progress).or(rewrite.as_ref());
@@ -176,7 +179,7 @@ impl Persistence {
             current_fork_perc: progress.map_or(0.0, |progress| progress.percent()),
             current_save_keys_processed: progress.map_or(0, |progress| progress.keys()),
             current_save_keys_total: progress.map_or(0, |progress| progress.keys_total()),
-            rdb_changes_since_last_save: server.changes_since_save(),
+            rdb_changes_since_last_save: storage.changes_since_save(),
             rdb_bgsave_in_progress: walking || state.begun.is_some() || state.current.is_some(),
             rdb_last_save_time: state.last_save.seconds(),
             rdb_last_bgsave_ok: !state.last_failed,
@@ -190,7 +193,26 @@ impl Persistence {
     }
 }
 
-impl Server {
+/// The dataset with its files: the state of this layer.
+pub struct Storage {
+    pub data: Arc<Data>,
+    pub persistence: Persistence,
+    pub aof: Aof,
+}
+
+impl Deref for Storage {
+    type Target = Data;
+
+    fn deref(&self) -> &Data {
+        &self.data
+    }
+}
+
+impl Storage {
+    pub fn new(data: Arc<Data>) -> Storage {
+        Storage { persistence: Persistence::default(), aof: Aof::new(Arc::clone(&data.disk)), data }
+    }
+
     /// Takes over the functions and the counters of a snapshot that has become the dataset.
     pub fn took_over(&self, loaded: &Loaded) {
         self.libraries.set(loaded.libraries.clone());

@@ -182,7 +182,7 @@ fn no_touch(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn sync_replication(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let waits = on_or_off(args, 2)?;
-    cx.session.choose_waits(Some(waits), cx.server.commit_point.is_on());
+    cx.session.choose_waits(Some(waits), cx.data.commit_point.is_on());
     if waits {
         // The next sweep counts exactly.
         cx.local.stats.gauges.cautious.add(1);

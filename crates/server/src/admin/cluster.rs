@@ -175,7 +175,7 @@ fn slot(args: Args<'_>, index: usize) -> Result<u16, CommandError> {
 }
 
 fn asking(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     cx.session.asking = true;
     cx.reply().ok();
     Ok(())
@@ -198,7 +198,7 @@ pub(super) fn debug_link(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let unknown = || error(format!("Unknown node {}", String::from_utf8_lossy(args.at(4))));
     let named = quorate_cluster::NodeId::parse(args.at(4)).ok_or_else(unknown)?;
     let order = quorate_cluster::Order::KillLinks { node: named, to: to || all, from: from || all };
-    match node(cx.server)?.order_later(cx.server, order) {
+    match node(cx.server())?.order_later(cx.server(), order) {
         quorate_cluster::Answer::Refused(why) => return Err(error(why)),
         _ => cx.reply().ok(),
     }
@@ -208,7 +208,7 @@ pub(super) fn debug_link(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 /// DEBUG DROP-CLUSTER-PACKET-FILTER type. It has no effect outside a cluster.
 pub(super) fn debug_drop(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let kind = args.int(2)?;
-    if let Some(node) = cx.server.node() {
+    if let Some(node) = cx.server().node() {
         node.dropped_type.store(kind, std::sync::atomic::Ordering::Relaxed);
     }
     cx.reply().ok();
@@ -216,7 +216,7 @@ pub(super) fn debug_drop(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     let mut lines = Vec::new();
     for spec in SUBCOMMANDS.iter().filter(|spec| spec.name != "help") {
         lines.push(spec.name.to_uppercase());

@@ -4,9 +4,10 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 use quorate_config::{Change, Conditions, Mode, Scope, Source};
 
 use crate::control::apply;
-use crate::control::server::{Loading, Server};
+use crate::control::server::Server;
 use crate::data::clients::client_memory;
 use crate::data::clients::users;
+use crate::data::published::Loading;
 use crate::data::push::tracking;
 use crate::data::request::call::Cx;
 use crate::data::request::table::ServerRun;
@@ -64,7 +65,7 @@ static SUBCOMMANDS: [(&str, ServerRun); 5] =
     [("get", get), ("set", set), ("rewrite", rewrite), ("resetstat", resetstat), ("help", help)];
 
 fn get(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let found = quorate_config::get(&cx.server.config.load(), args.from(2));
+    let found = quorate_config::get(&cx.data.config.load(), args.from(2));
     let mut reply = cx.reply();
     reply.map(found.len());
     for (name, value) in found {
@@ -82,19 +83,19 @@ fn set(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|&[name, value]| (name, value)).collect();
     let conditions =
         Conditions { loading: cx.local.published.loading != Loading::No, local: cx.session.peer.is_local() };
-    let change = Change::of(&cx.server.config.load(), &pairs, conditions);
+    let change = Change::of(&cx.data.config.load(), &pairs, conditions);
     change
-        .and_then(|change| apply::apply(cx.server, &change))
+        .and_then(|change| apply::apply(cx.server(), &change))
         .map_err(|error| CommandError::Bytes(error.to_string().into_bytes()))?;
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass")) {
-        let (server, own) = (cx.server, cx.client.id);
+        let (server, own) = (cx.server(), cx.client.id);
         users::bring_up_to_date(server, &mut cx.everyone(), own, |_| false);
     }
-    let published = cx.server.published();
+    let published = cx.data.published();
     // The new limits must be in force before the client gets its reply.
-    tracking::limit_exclusively(cx.server, cx.access.exclusive(), cx.scope, published.tracked_keys_max);
+    tracking::limit_exclusively(cx.server(), cx.access.exclusive(), cx.scope, published.tracked_keys_max);
     cx.with_output_in_place(|cx| {
-        let (server, now) = (cx.server, cx.now);
+        let (server, now) = (cx.server(), cx.now);
         client_memory::make_room(server, &published, &mut cx.everyone(), now)
     });
     cx.reply().ok();
@@ -102,7 +103,7 @@ fn set(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn rewrite(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    rewrite_file(cx.server, Scope::Changed)?;
+    rewrite_file(cx.server(), Scope::Changed)?;
     cx.reply().ok();
     Ok(())
 }
@@ -135,7 +136,8 @@ pub fn rewrite_file(server: &Server, scope: Scope) -> Outcome {
 }
 
 fn resetstat(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.server.reset_statistics();
+    cx.data.reset_statistics();
+    cx.server().control.counts.reset();
     cx.reply().ok();
     Ok(())
 }

@@ -46,13 +46,13 @@ fn ping(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::Arity("ping".to_owned()));
     }
     if cx.origin == Origin::Replication
-        && let (Some(node), Some(states)) = (cx.server.node(), args.get(1).and_then(SlotStates::parse))
+        && let (Some(node), Some(states)) = (cx.server().node(), args.get(1).and_then(SlotStates::parse))
     {
-        node.note_slot_states(cx.server, states);
+        node.note_slot_states(cx.server(), states);
     }
     // A Sentinel's first PING arrives before its connection is set aside. A PONG would end the failover.
     if cx.session.observes
-        && let Some(error) = cx.server.commit_point.complaint(cx.server)
+        && let Some(error) = cx.data.commit_point.complaint(cx.data)
     {
         return Err(error);
     }
@@ -77,11 +77,11 @@ fn echo(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn select(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let number = args.int32(1)?;
-    if number != 0 && cx.server.node().is_some() {
+    if number != 0 && cx.data.is_clustered {
         return Err(CommandError::text("ERR SELECT is not allowed in cluster mode"));
     }
     match usize::try_from(number) {
-        Ok(index) if index < cx.server.space.databases() => cx.session.db = Db(index as u16),
+        Ok(index) if index < cx.data.space.databases() => cx.session.db = Db(index as u16),
         _ => return Err(CommandError::text("ERR DB index is out of range")),
     }
     cx.reply().ok();
@@ -97,10 +97,10 @@ fn quit(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 /// Authenticates the client if name and password are right. `word` is the name of its command, for the ACL log.
 fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Outcome {
     // In a transaction that changes users, this thread's own copy is outdated.
-    let published = cx.server.published();
+    let published = cx.data.published();
     let Some(known) = published.users.get(user).filter(|known| known.lets_in(password)) else {
         let what = (Reason::Auth, guard::context_of(&cx.session));
-        guard::note(cx.server, cx.client, &cx.session, what, word, user);
+        guard::note(cx.data, cx.client, &cx.session, what, word, user);
         return Err(CommandError::text("WRONGPASS invalid username-password pair or user is disabled."));
     };
     cx.session.let_in(known, &published);
@@ -170,10 +170,10 @@ fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Writes the reply of HELLO.
 fn greet(cx: &mut Cx<'_, '_>) {
-    let is_replica = matches!(cx.local.published.role, crate::control::server::Role::Replica(_));
+    let is_replica = matches!(cx.local.published.role, crate::data::published::Role::Replica(_));
     let (id, protocol) = (cx.client.id.0, cx.session.protocol);
-    let mode: &[u8] = if cx.server.node().is_some() { b"cluster" } else { b"standalone" };
-    let config = cx.server.config.load();
+    let mode: &[u8] = if cx.data.is_clustered { b"cluster" } else { b"standalone" };
+    let config = cx.data.config.load();
     let zone = config.general.availability_zone.as_bytes();
     let mut reply = cx.reply();
     reply.map(7 + usize::from(!zone.is_empty()));
@@ -199,11 +199,11 @@ fn greet(cx: &mut Cx<'_, '_>) {
 
 fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     super::transactions::forget_watched(cx);
-    pubsub::forget(cx.server, cx.client.id, &mut cx.session);
+    pubsub::forget(cx.data, cx.client.id, &mut cx.session);
     super::client::tracking::end(cx);
-    cx.server.maintenance.listen(&mut cx.session, None);
+    cx.data.maintenance.listen(&mut cx.session, None);
     let session = &mut *cx.session;
-    session.choose_waits(None, cx.server.commit_point.is_on());
+    session.choose_waits(None, cx.data.commit_point.is_on());
     session.transaction = None;
     session.db = Db(0);
     session.protocol = Protocol::Resp2;
@@ -215,9 +215,9 @@ fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     session.asking = false;
     if session.kind == Kind::Monitor {
         session.kind = Kind::Normal;
-        cx.server.monitors.remove(cx.client.id);
+        cx.data.monitors.remove(cx.client.id);
     }
-    session.greet(&cx.server.published());
+    session.greet(&cx.data.published());
     cx.reply().simple("RESET");
     Ok(())
 }

@@ -84,7 +84,7 @@ static SUBCOMMANDS: &[Sub] = &[
 
 /// Writes all directives to the configuration file, including those with default values.
 fn rewrite_configuration(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::config::rewrite_file(cx.server, quorate_config::Scope::All)?;
+    super::config::rewrite_file(cx.server(), quorate_config::Scope::All)?;
     cx.reply().ok();
     Ok(())
 }
@@ -92,7 +92,7 @@ fn rewrite_configuration(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 /// DEBUG AOF-FLUSH-SLEEP: delays each write to the append-only file by this number of microseconds.
 fn delay_writes(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let micros = u64::try_from(args.int(2)?).map_err(|_| CommandError::text("ERR value is out of range"))?;
-    cx.server.aof.flush_sleep.store(micros, std::sync::atomic::Ordering::Relaxed);
+    cx.server().aof.flush_sleep.store(micros, std::sync::atomic::Ordering::Relaxed);
     cx.reply().ok();
     Ok(())
 }
@@ -131,7 +131,7 @@ fn drop_from(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn debug(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // Requests of clients have passed this check already.
-    if let Some(error) = gates::refuse_protected(cx.server, &cx.local.published, &cx.session, cx.command) {
+    if let Some(error) = gates::refuse_protected(cx.server(), &cx.local.published, &cx.session, cx.command) {
         return Err(error);
     }
     let name = args.at(1);
@@ -225,24 +225,24 @@ fn is_on(args: Args<'_>) -> bool {
 }
 
 fn set_active_expire(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    cx.server.knobs.active_expire.store(is_on(args), Ordering::Relaxed);
+    cx.data.knobs.active_expire.store(is_on(args), Ordering::Relaxed);
     accept(cx, args)
 }
 
 fn pause_cron(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    cx.server.knobs.cron_paused.store(is_on(args), Ordering::Relaxed);
+    cx.data.knobs.cron_paused.store(is_on(args), Ordering::Relaxed);
     accept(cx, args)
 }
 
 fn set_skip_checksums(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let skip = is_on(args);
-    cx.server.knobs.skip_checksums.store(skip, Ordering::Relaxed);
-    cx.server.publish(|next| next.settings.skip_checksums = skip);
+    cx.data.knobs.skip_checksums.store(skip, Ordering::Relaxed);
+    cx.data.publish(|next| next.settings.skip_checksums = skip);
     accept(cx, args)
 }
 
 fn set_disable_deny_scripts(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    cx.server.knobs.disable_deny_scripts.store(is_on(args), Ordering::Relaxed);
+    cx.data.knobs.disable_deny_scripts.store(is_on(args), Ordering::Relaxed);
     accept(cx, args)
 }
 
@@ -254,7 +254,7 @@ fn sleep(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn change_history(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     log::notice("Changing replication IDs after receiving change-repl-id");
-    cx.server.control.order(cx.server, &mut cx.everyone(), Order::Rename);
+    cx.server().control.order(cx.server(), &mut cx.everyone(), Order::Rename);
     accept(cx, args)
 }
 
@@ -281,10 +281,10 @@ fn segfault(_: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 
 /// Sends a request to the replicas without running it here, so that their data diverge.
 fn replicate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    if cx.server.replog.is_on() {
+    if cx.data.replog.is_on() {
         let mut wire = Vec::new();
         quorate_resp::encode_request(&mut wire, args.from(2));
-        cx.server.replog.append(cx.session.db, &wire);
+        cx.data.replog.append(cx.session.db, &wire);
     }
     accept(cx, args)
 }
@@ -326,7 +326,7 @@ fn packed_threshold(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     match size.filter(|size| *size <= 4 << 30) {
         None => Err(CommandError::text("ERR argument must be a memory value bigger than 1 and smaller than 4gb")),
         Some(size) => {
-            cx.server.publish(|next| next.settings.limits.list_packed_threshold = size as usize);
+            cx.data.publish(|next| next.settings.limits.list_packed_threshold = size as usize);
             accept(cx, args)
         }
     }

@@ -55,13 +55,13 @@ fn lazily(cx: &Cx<'_, '_>, args: Args<'_>) -> Result<bool, CommandError> {
 /// Removes all keys of `db`.
 fn flush(cx: &mut Cx<'_, '_>, db: Db, lazily: bool) {
     let flushed: Flushed = cx.access.exclusive().flush(db);
-    if cx.server.waiters.anybody_minds_loss() {
+    if cx.data.waiters.anybody_minds_loss() {
         let awaited = cx.access.exclusive().awaited_keys();
         cx.local.ready.extend(awaited.into_iter().filter(|(of, _)| *of == db));
     }
     cx.local.effects.changed(flushed.keys());
     if lazily || cx.origin == Origin::Replication {
-        cx.server.space.reclaim().tables(flushed);
+        cx.data.space.reclaim().tables(flushed);
     } else {
         cx.local.flushed.push(flushed);
     }
@@ -78,13 +78,13 @@ fn flushdb(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn flushall(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let lazily = lazily(cx, args)?;
-    for number in 0..cx.server.space.databases() {
+    for number in 0..cx.data.space.databases() {
         flush(cx, Db(number as u16), lazily);
     }
-    if cx.server.persistence.flushed_all(cx.server, cx.access.exclusive()) {
+    if cx.server().persistence.flushed_all(cx.server(), cx.access.exclusive()) {
         // This command's changes are saved already, but they are counted only when it is done.
         let changed = i64::try_from(cx.local.effects.dirty()).unwrap_or(0);
-        cx.server.saved_dirty.fetch_add(changed, std::sync::atomic::Ordering::Relaxed);
+        cx.data.saved_dirty.fetch_add(changed, std::sync::atomic::Ordering::Relaxed);
     }
     cx.local.effects.force();
     cx.reply().ok();
@@ -105,17 +105,17 @@ fn settle_watched(cx: &mut Cx<'_, '_>, swapped: [Db; 2]) {
         }
     }
     if view.has_notices() {
-        log_notices(cx.server, &mut view, cx.local);
+        log_notices(cx.data, &mut view, cx.local);
     }
 }
 
 fn swapdb(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    if cx.server.node().is_some() {
+    if cx.data.is_clustered {
         return Err(CommandError::text("ERR SWAPDB is not allowed in cluster mode"));
     }
     let first = args.int32(1).map_err(|_| CommandError::text("ERR invalid first DB index"))?;
     let second = args.int32(2).map_err(|_| CommandError::text("ERR invalid second DB index"))?;
-    let databases = cx.server.space.databases();
+    let databases = cx.data.space.databases();
     let database = |number: i32| match usize::try_from(number) {
         Ok(index) if index < databases => Ok(Db(index as u16)),
         _ => Err(CommandError::text("ERR DB index is out of range")),

@@ -83,7 +83,7 @@ static SUBCOMMANDS: [(&str, ServerRun); 9] = [
 
 fn fcall(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     script::with_interpreter(cx, |cx, interpreter| {
-        let found = interpreter.find_function(&cx.server.libraries, args.at(1));
+        let found = interpreter.find_function(&cx.data.libraries, args.at(1));
         let found = found.ok_or(CommandError::text("ERR Function not found"))?;
         let keys = args.int(2).map_err(|_| CommandError::text("ERR Bad number of keys provided"))?;
         let keys = script::check_key_count(keys, args)?;
@@ -98,7 +98,7 @@ fn error(text: impl std::fmt::Display) -> CommandError {
 
 /// Replaces the libraries, and propagates the command.
 fn change(cx: &mut Cx<'_, '_>, library_set: LibrarySet) {
-    cx.server.libraries.set(library_set);
+    cx.data.libraries.set(library_set);
     cx.local.effects.changed(1);
 }
 
@@ -108,9 +108,9 @@ fn load(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() > option + 1 {
         return Err(error(format_args!("Unknown option given: {}", String::from_utf8_lossy(args.at(option)))));
     }
-    let library = Reader::new(options(&cx.server.config.load())).read(args.at(option)).map_err(error)?;
+    let library = Reader::new(options(&cx.data.config.load())).read(args.at(option)).map_err(error)?;
     let name = library.name.clone();
-    let mut library_set = LibrarySet::clone(&cx.server.libraries.library_set());
+    let mut library_set = LibrarySet::clone(&cx.data.libraries.library_set());
     library_set.add(library, replaces).map_err(error)?;
     change(cx, library_set);
     cx.reply().bulk(&name);
@@ -118,7 +118,7 @@ fn load(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn delete(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let mut library_set = LibrarySet::clone(&cx.server.libraries.library_set());
+    let mut library_set = LibrarySet::clone(&cx.data.libraries.library_set());
     if !library_set.remove(args.at(2)) {
         return Err(CommandError::text("ERR Library not found"));
     }
@@ -140,7 +140,7 @@ fn flush(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn dump_all(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let library_set = cx.server.libraries.library_set();
+    let library_set = cx.data.libraries.library_set();
     let mut payload = Vec::new();
     let codes = library_set.libraries().map(|library| &*library.source);
     dump::encode_functions(&mut payload, codes, &WriteOptions::default());
@@ -172,8 +172,8 @@ fn restore(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         _ => CommandError::text("ERR failed loading functions from payload"),
     })?;
     let mut library_set =
-        if flushes { LibrarySet::default() } else { LibrarySet::clone(&cx.server.libraries.library_set()) };
-    let mut reader = Reader::new(options(&cx.server.config.load()));
+        if flushes { LibrarySet::default() } else { LibrarySet::clone(&cx.data.libraries.library_set()) };
+    let mut reader = Reader::new(options(&cx.data.config.load()));
     for code in codes {
         let library = reader.read(&code).map_err(error)?;
         library_set.add(library, replaces).map_err(|taken| match taken {
@@ -202,7 +202,7 @@ fn list(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         }
         at += 1;
     }
-    let library_set = cx.server.libraries.library_set();
+    let library_set = cx.data.libraries.library_set();
     let is_meant =
         |library: &&Arc<Library>| pattern.is_none_or(|pattern| glob_matches(pattern, &library.name, Case::Insensitive));
     let shown: Vec<_> = library_set.libraries().filter(is_meant).collect();
@@ -244,8 +244,8 @@ fn describe(reply: &mut ReplyWriter<'_>, library: &Library, with_code: bool) {
 }
 
 fn stats(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let library_set = cx.server.libraries.library_set();
-    let busy = cx.server.scripts.busy_function();
+    let library_set = cx.data.libraries.library_set();
+    let busy = cx.data.scripts.busy_function();
     let mut reply = cx.reply();
     reply.map(2);
     reply.bulk(b"running_script");

@@ -123,9 +123,9 @@ pub fn everything(server: &Arc<Server>) -> String {
 
 fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // The memory and the CPU time that this thread has not reported yet must be included.
-    cx.local.meter.tell(&cx.server.memory);
+    cx.local.meter.tell(&cx.data.memory);
     cx.local.stats.note_cpu_time();
-    let lines = text(cx.server, args.from(1));
+    let lines = text(cx.server(), args.from(1));
     cx.reply().verbatim(b"txt", lines.as_bytes());
     Ok(())
 }

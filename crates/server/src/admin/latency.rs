@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
-use crate::control::server::{Server, unix_now};
 use crate::data::request::call::Cx;
 use crate::data::request::table::{Command, table};
+use crate::data::state::Data;
 use crate::data::stats::histogram::Sum;
 use crate::data::stats::latency::{Sample, Series};
+use crate::os::clock::unix_now;
 
 const ASKING: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE);
 
@@ -69,7 +70,7 @@ pub(super) static RUNS: [super::Entry; 1] = [(
 )];
 
 fn latest(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let events = cx.server.latency.events();
+    let events = cx.data.latency.events();
     let mut reply = cx.reply();
     reply.array(events.len());
     for (event, series) in events {
@@ -84,7 +85,7 @@ fn latest(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn history(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let samples = cx.server.latency.find(args.at(2)).unwrap_or_default().samples;
+    let samples = cx.data.latency.find(args.at(2)).unwrap_or_default().samples;
     let mut reply = cx.reply();
     reply.array(samples.len());
     for sample in samples {
@@ -96,13 +97,13 @@ fn history(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn reset(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let gone = cx.server.latency.reset(args.from(2));
+    let gone = cx.data.latency.reset(args.from(2));
     cx.reply().count(gone);
     Ok(())
 }
 
 fn graph(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let Some(series) = cx.server.latency.find(args.at(2)) else {
+    let Some(series) = cx.data.latency.find(args.at(2)) else {
         let text = format!("ERR No samples available for event '{}'", String::from_utf8_lossy(args.at(2)));
         return Err(CommandError::Bytes(text.into_bytes()));
     };
@@ -152,10 +153,10 @@ fn age(seconds: i64) -> String {
 }
 
 fn doctor(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let config = cx.server.config.load();
+    let config = cx.data.config.load();
     let text = match config.latency.monitor_threshold {
         None => "Latency monitoring is off. To start it, run CONFIG SET latency-monitor-threshold <ms>.\n".to_owned(),
-        Some(threshold) => report(&cx.server.latency.events(), threshold, config.slow_log.slower_than),
+        Some(threshold) => report(&cx.data.latency.events(), threshold, config.slow_log.slower_than),
     };
     cx.reply().verbatim(b"txt", text.as_bytes());
     Ok(())
@@ -215,7 +216,7 @@ fn histogram(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let mut found: Vec<(&Command, Sum)> = Vec::new();
     for command in wanted {
-        let sum = sum_of(cx.server, command);
+        let sum = sum_of(cx.data, command);
         if sum.total() > 0 && !found.iter().any(|(other, _)| other.index == command.index) {
             found.push((command, sum));
         }
@@ -239,8 +240,8 @@ fn histogram(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 /// The durations of a command, on all threads together.
-pub fn sum_of(server: &Server, command: &Command) -> Sum {
-    Sum::of(server.serving().map(|thread| &thread.stats.of(command).durations))
+pub fn sum_of(data: &Data, command: &Command) -> Sum {
+    Sum::of(data.serving().map(|thread| &thread.stats.of(command).durations))
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {

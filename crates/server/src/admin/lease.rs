@@ -68,7 +68,7 @@ fn sentinel(args: Args<'_>) -> Result<ReplId, CommandError> {
 }
 
 fn confirm(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let (_, stamp) = take_confirmation(cx.server, args)?;
+    let (_, stamp) = take_confirmation(cx.server(), args)?;
     cx.reply().int(stamp.0 as i64);
     Ok(())
 }

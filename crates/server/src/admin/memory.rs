@@ -126,25 +126,23 @@ fn report(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     use Figure::{Count, Ratio};
     let memory = Allocator::sample();
     let process = resident_set();
-    let server = cx.server;
-    let clients = server.clients.lock().len() as u64 * size_of::<crate::data::clients::client::Session>() as u64;
-    let scripts = server.scripts.bytes() + server.scripts.vm_bytes();
-    let functions = server.libraries.library_set().bytes() + server.scripts.function_vm_bytes();
-    let backlog = server.replog.heap_bytes() as u64;
-    let databases: Vec<(usize, u64, u64)> = (0..server.space.databases())
-        .map(|number| {
-            (number, server.space.len(Db(number as u16)) as u64, server.space.volatile(Db(number as u16)) as u64)
-        })
+    let data = cx.data;
+    let clients = data.clients.lock().len() as u64 * size_of::<crate::data::clients::client::Session>() as u64;
+    let scripts = data.scripts.bytes() + data.scripts.vm_bytes();
+    let functions = data.libraries.library_set().bytes() + data.scripts.function_vm_bytes();
+    let backlog = data.replog.heap_bytes() as u64;
+    let databases: Vec<(usize, u64, u64)> = (0..data.space.databases())
+        .map(|number| (number, data.space.len(Db(number as u16)) as u64, data.space.volatile(Db(number as u16)) as u64))
         .filter(|(_, keys, _)| *keys > 0)
         .collect();
     let keys: u64 = databases.iter().map(|(_, keys, _)| keys).sum();
     let tables: u64 = databases.iter().map(|(_, keys, _)| keys * 12).sum();
-    let startup = server.memory_at_start.load(Ordering::Relaxed);
+    let startup = data.memory_at_start.load(Ordering::Relaxed);
     let overhead = startup + backlog + clients + scripts + functions + tables;
-    let data = memory.allocated.saturating_sub(overhead);
+    let dataset = memory.allocated.saturating_sub(overhead);
     let grown = memory.allocated.saturating_sub(startup);
     let figures = [
-        ("peak.allocated", Count(server.memory.peak())),
+        ("peak.allocated", Count(data.memory.peak())),
         ("total.allocated", Count(memory.allocated)),
         ("startup.allocated", Count(startup)),
         ("replication.backlog", Count(backlog)),
@@ -159,9 +157,9 @@ fn report(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         ("overhead.total", Count(overhead)),
         ("keys.count", Count(keys)),
         ("keys.bytes-per-key", Count(grown / keys.max(1))),
-        ("dataset.bytes", Count(data)),
-        ("dataset.percentage", Ratio(100.0 * ratio(data, grown))),
-        ("peak.percentage", Ratio(100.0 * ratio(memory.allocated, server.memory.peak()))),
+        ("dataset.bytes", Count(dataset)),
+        ("dataset.percentage", Ratio(100.0 * ratio(dataset, grown))),
+        ("peak.percentage", Ratio(100.0 * ratio(memory.allocated, data.memory.peak()))),
         ("allocator.allocated", Count(memory.allocated)),
         ("allocator.active", Count(memory.active)),
         ("allocator.resident", Count(memory.resident)),
@@ -195,7 +193,7 @@ fn report(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 
 fn doctor(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let memory = Allocator::sample();
-    let peak = cx.server.memory.peak();
+    let peak = cx.data.memory.peak();
     let mut text = String::new();
     if memory.allocated < 5 << 20 {
         text.push_str("The server uses less than 5 MiB, which is too little for a diagnosis.\n");
@@ -211,7 +209,7 @@ fn doctor(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         if ratio(memory.resident, memory.active) > 1.1 && memory.resident - memory.active > 10 << 20 {
             text.push_str("- The allocator holds many unused pages: run MEMORY PURGE to return them.\n");
         }
-        let scripts = cx.server.scripts.len();
+        let scripts = cx.data.scripts.len();
         if scripts > 1000 {
             text.push_str(
                 "- More than 1,000 scripts are cached: pass variable values as arguments, not in the script.\n",

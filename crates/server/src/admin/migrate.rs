@@ -119,14 +119,14 @@ impl<'a> Request<'a> {
 
 fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut request = Request::parse(args)?;
-    if cx.server.node().is_some() {
+    if cx.data.is_clustered {
         request.restore = b"RESTORE-ASKING";
     }
     let db = cx.session.db;
-    let (server, local) = (cx.server, &mut *cx.local);
+    let (data, local) = (cx.data, &mut *cx.local);
     let slots = || SlotSet::of_keys(request.keys.iter().copied());
-    let gives_up = || cx.origin == Origin::Client && server.scripts.is_busy();
-    let view = cx.access.view_unless(slots(), cx.scope, gives_up).ok_or_else(|| server.scripts.busy_error())?;
+    let gives_up = || cx.origin == Origin::Client && data.scripts.is_busy();
+    let view = cx.access.view_unless(slots(), cx.scope, gives_up).ok_or_else(|| data.scripts.busy_error())?;
     let any = request.keys.iter().any(|key| view.peek(db, key).is_some());
     drop(view);
     if !any {
@@ -134,16 +134,16 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     }
     // Encrypted if the connections between the nodes of a cluster are.
-    let contexts = server.tls.load();
-    let tls = contexts.as_ref().filter(|_| server.config.load().tls.cluster).map(|contexts| contexts.outgoing());
-    let mut link = Link::to(&server.migrations, &request, tls).map_err(Broken::into_error)?;
-    let mut view = cx.access.view_unless(slots(), cx.scope, gives_up).ok_or_else(|| server.scripts.busy_error())?;
-    let parcels = pack(&mut view, server.now().unix, db, request.keys, Version::Ten);
+    let contexts = data.tls.load();
+    let tls = contexts.as_ref().filter(|_| data.config.load().tls.cluster).map(|contexts| contexts.outgoing());
+    let mut link = Link::to(&data.migrations, &request, tls).map_err(Broken::into_error)?;
+    let mut view = cx.access.view_unless(slots(), cx.scope, gives_up).ok_or_else(|| data.scripts.busy_error())?;
+    let parcels = pack(&mut view, data.now().unix, db, request.keys, Version::Ten);
     let mut delivery = link::deliver(&mut link, &request, tls, &parcels);
     if !delivery.unread.is_empty() && delivery.broken.is_none() {
         // Valkey 9 has its own format for hashes with expiring fields.
         let unread: Vec<&[u8]> = delivery.unread.iter().map(|&index| parcels[index].key).collect();
-        let again = pack(&mut view, server.now().unix, db, &unread, Version::Eighty);
+        let again = pack(&mut view, data.now().unix, db, &unread, Version::Eighty);
         delivery.complete(link::deliver(&mut link, &request, tls, &again));
     }
     if !request.keeps {
@@ -152,8 +152,8 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     if cx.origin == Origin::Client {
         // The changes must be in the log before the slots are unlocked.
-        call::log_effects(server, &mut view, local, db, args, None);
-        own_expiries::note(server, local, &view, cx.origin, db, request.keys.iter().copied());
+        call::log_effects(data, &mut view, local, db, args, None);
+        own_expiries::note(data, local, &view, cx.origin, db, request.keys.iter().copied());
         local.effects.clear();
     } else {
         call::gather_notices(&mut view, local);
@@ -163,7 +163,7 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if let Some(broken) = delivery.broken {
         return Err(broken.into_error());
     }
-    link.give_back(&server.migrations, was_refused);
+    link.give_back(&data.migrations, was_refused);
     match delivery.refusal {
         Some(text) => {
             Err(CommandError::Bytes([b"ERR Target instance replied with error: ".as_slice(), &text].concat()))

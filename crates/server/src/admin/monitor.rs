@@ -25,7 +25,7 @@ fn monitor(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     }
     if cx.session.kind == Kind::Normal {
         cx.session.kind = Kind::Monitor;
-        cx.server.monitors.add(Listener { client: cx.client.id, worker: cx.client.worker });
+        cx.data.monitors.add(Listener { client: cx.client.id, worker: cx.client.worker });
     }
     cx.reply().ok();
     Ok(())

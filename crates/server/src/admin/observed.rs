@@ -10,7 +10,8 @@ use quorate_sentinel::hello::{self, CHANNEL, Hello};
 
 use crate::admin::{info, lease, replication, script};
 use crate::control::observers::{Asked, refuse};
-use crate::control::server::{Loading, Role, Server};
+use crate::control::server::Server;
+use crate::data::published::{Loading, Role};
 use crate::data::request::dispatch::resolve;
 use crate::data::request::gates::refuse_write;
 use crate::data::request::guard;

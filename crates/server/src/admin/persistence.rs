@@ -62,11 +62,11 @@ const IN_PROGRESS: CommandError = CommandError::text("ERR Background save alread
 
 fn save(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     // A rewrite of the append-only file is no obstacle.
-    if cx.server.persistence.figures(cx.server).rdb_bgsave_in_progress {
+    if cx.server().persistence.figures(cx.server()).rdb_bgsave_in_progress {
         return Err(IN_PROGRESS);
     }
     // The log has the reason. As in Redis, the client only learns that there was an error.
-    cx.server.persistence.save_now(cx.server, cx.access.exclusive()).map_err(|_| CommandError::text("ERR"))?;
+    cx.server().persistence.save_now(cx.server(), cx.access.exclusive()).map_err(|_| CommandError::text("ERR"))?;
     cx.reply().ok();
     Ok(())
 }
@@ -77,14 +77,14 @@ fn bgsave(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         2 if args.is(1, "SCHEDULE") => true,
         _ => return Err(CommandError::Syntax),
     };
-    let persistence = &cx.server.persistence;
+    let persistence = &cx.server().persistence;
     let waits = cx.origin == Origin::Transaction || (schedule && persistence.is_walking());
     if waits {
         persistence.schedule();
         cx.reply().simple("Background saving scheduled");
-    } else if persistence.begin(cx.server, cx.access.exclusive()) {
+    } else if persistence.begin(cx.server(), cx.access.exclusive()) {
         cx.reply().simple("Background saving started");
-    } else if cx.server.aof.has_current() {
+    } else if cx.server().aof.has_current() {
         return Err(CommandError::text(
             "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in order to schedule a \
              BGSAVE whenever possible.",
@@ -96,7 +96,7 @@ fn bgsave(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn rewrite_append_only_file(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    match cx.server.aof.ask(cx.server, cx.origin == Origin::Transaction) {
+    match cx.server().aof.ask(cx.server(), cx.origin == Origin::Transaction) {
         Asked::Started => cx.reply().simple("Background append only file rewriting started"),
         Asked::Scheduled => cx.reply().simple("Background append only file rewriting scheduled"),
         Asked::Already => {
@@ -107,7 +107,7 @@ fn rewrite_append_only_file(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn last_save(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let seconds = cx.server.persistence.last_save().seconds();
+    let seconds = cx.server().persistence.last_save().seconds();
     cx.reply().int(seconds);
     Ok(())
 }

@@ -61,7 +61,7 @@ fn shutdown(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::Syntax);
     }
     if abort {
-        if !shutdown::abort(cx.server) {
+        if !shutdown::abort(cx.server()) {
             return Err(CommandError::text("ERR No shutdown in progress."));
         }
         cx.reply().ok();
@@ -73,7 +73,7 @@ fn shutdown(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         _ => Saving::IfConfigured,
     };
     cx.session.blocked = Some(Blocked::OnAnswer { until: None });
-    shutdown::begin(cx.server, options, Some(cx.client));
+    shutdown::begin(cx.server(), options, Some(cx.client));
     Ok(())
 }
 

@@ -141,7 +141,7 @@ fn subscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
         if names(&mut cx.session, kind).insert((*name).into()) {
             let listener = Listener { client: cx.client.id, worker: cx.client.worker };
             cx.session.subscribed_bytes += name.len();
-            cx.server.pubsub.subscribe(kind, name, listener);
+            cx.data.pubsub.subscribe(kind, name, listener);
         }
         let count = count(&cx.session, kind);
         let mut reply = cx.reply();
@@ -169,7 +169,7 @@ fn unsubscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
     for name in leaving {
         if names(&mut cx.session, kind).remove(&name) {
             cx.session.subscribed_bytes -= name.len();
-            cx.server.pubsub.unsubscribe(kind, &name, cx.client.id);
+            cx.data.pubsub.unsubscribe(kind, &name, cx.client.id);
         }
         let count = count(&cx.session, kind);
         let mut reply = cx.reply();
@@ -184,16 +184,16 @@ fn unsubscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
 fn publish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // The first hello on a Sentinel's connection comes before the connection is set aside.
     if cx.session.observes && args.at(1) == CHANNEL.as_bytes() {
-        observed::hear(cx.server, args.at(2));
+        observed::hear(cx.server(), args.at(2));
     }
-    let count = cx.server.pubsub.publish(cx.server, args.at(1), args.at(2));
+    let count = cx.data.pubsub.publish(cx.data, args.at(1), args.at(2));
     pass_on(cx, args, false);
     cx.reply().count(count);
     Ok(())
 }
 
 fn spublish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let count = cx.server.pubsub.publish_to_shard(cx.server, args.at(1), args.at(2));
+    let count = cx.data.pubsub.publish_to_shard(cx.data, args.at(1), args.at(2));
     pass_on(cx, args, true);
     cx.reply().count(count);
     Ok(())
@@ -201,8 +201,8 @@ fn spublish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Forwards a message to our replicas, or in a cluster to the other nodes.
 fn pass_on(cx: &mut Cx<'_, '_>, args: Args<'_>, sharded: bool) {
-    match cx.server.node() {
-        Some(node) => node.publish(cx.server, sharded, args.at(1), args.at(2)),
+    match cx.server().node() {
+        Some(node) => node.publish(cx.server(), sharded, args.at(1), args.at(2)),
         None => cx.local.effects.tell(),
     }
 }
@@ -211,7 +211,7 @@ fn channels(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
     if args.len() > 3 {
         return Err(bad_subcommand(args));
     }
-    let mut found = cx.server.pubsub.names(kind);
+    let mut found = cx.data.pubsub.names(kind);
     if let Some(pattern) = args.get(2) {
         found.retain(|name| glob_matches(pattern, name, Case::Sensitive));
     }
@@ -224,7 +224,7 @@ fn channels(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
 }
 
 fn numsub(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
-    let counts: Vec<usize> = args.from(2).iter().map(|name| cx.server.pubsub.listeners(kind, name)).collect();
+    let counts: Vec<usize> = args.from(2).iter().map(|name| cx.data.pubsub.listeners(kind, name)).collect();
     let mut reply = cx.reply();
     reply.array(2 * counts.len());
     for (name, count) in args.from(2).iter().zip(counts) {
@@ -235,7 +235,7 @@ fn numsub(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
 }
 
 fn numpat(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let count = cx.server.pubsub.len(Kind::Pattern);
+    let count = cx.data.pubsub.len(Kind::Pattern);
     cx.reply().count(count);
     Ok(())
 }

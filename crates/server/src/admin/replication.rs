@@ -15,8 +15,9 @@ use quorate_replication::{
 };
 use quorate_resp::ReplyWriter;
 
-use crate::control::server::{Role, Server};
+use crate::control::server::Server;
 use crate::data::clients::client::{Blocked, Kind, Peer};
+use crate::data::published::Role;
 use crate::data::replication::replicas::Link;
 use crate::data::request::call::Cx;
 use crate::persist::aof::Phase;
@@ -79,7 +80,7 @@ pub(super) static RUNS: [super::Entry; 9] = [
 // ---- orders -----------------------------------------------------------------------------------------------
 
 fn replicaof(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    if cx.server.node().is_some() {
+    if cx.data.is_clustered {
         return Err(CommandError::text("ERR REPLICAOF not allowed in cluster mode."));
     }
     let order = if args.is(1, "no") && args.is(2, "one") {
@@ -103,16 +104,16 @@ fn address(args: Args<'_>, host: usize, port: usize) -> Result<Addr, CommandErro
 }
 
 fn give(cx: &mut Cx<'_, '_>, order: Order) -> Outcome {
-    let answer = cx.server.control.order(cx.server, &mut cx.everyone(), order);
+    let answer = cx.server().control.order(cx.server(), &mut cx.everyone(), order);
     // The state of the dataset may have changed with the role. Later commands of this turn must see that.
-    cx.local.published = cx.server.published();
+    cx.local.published = cx.data.published();
     cx.out.extend_from_slice(answer.line().as_bytes());
     cx.out.extend_from_slice(b"\r\n");
     Ok(())
 }
 
 fn failover(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    if cx.server.node().is_some() {
+    if cx.data.is_clustered {
         return Err(CommandError::text("ERR FAILOVER not allowed in cluster mode."));
     }
     let (mut target, mut force, mut timeout, mut abort) = (None, false, None, false);
@@ -142,7 +143,7 @@ fn failover(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn role(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let view = cx.server.control.view(cx.server);
+    let view = cx.server().control.view(cx.server());
     write_role(&mut cx.reply(), &view);
     Ok(())
 }
@@ -200,7 +201,7 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
         return Err(CommandError::text("ERR PSYNC can't be part of a transaction"));
     }
     let introduction = cx.session.introduction.as_deref().cloned().unwrap_or_default();
-    if !cx.server.commit_point.admits(cx.server, &introduction, needs_all(cx.server, &asks)) {
+    if !cx.data.commit_point.admits(cx.server(), &introduction, needs_all(cx.server(), &asks)) {
         // The replica keeps its data, and asks again.
         return Err(CommandError::text(KEEP_YOUR_DATA));
     }
@@ -210,26 +211,26 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
     // Earlier replies that are not sent yet must precede the output of the link.
     let pending = cx.out.split_off(std::mem::take(&mut cx.session.sent));
     cx.out.clear();
-    if let (Some(stream), true) = (cx.session.socket.tcp(), cx.server.config.load().replication.disable_tcp_nodelay) {
+    if let (Some(stream), true) = (cx.session.socket.tcp(), cx.data.config.load().replication.disable_tcp_nodelay) {
         // An error doesn't matter: this only affects the number of packets.
         let _ = stream.set_nodelay(false);
     }
-    let link = Link::new(cx.client, introduction.member, socket, pending, &cx.server.replicas.traffic);
-    cx.server.replicas.add(&link);
+    let link = Link::new(cx.client, introduction.member, socket, pending, &cx.data.replicas.traffic);
+    cx.data.replicas.add(&link);
     cx.session.kind = Kind::Replica;
     let ip = match &cx.session.peer {
         Peer::Inet { remote, .. } => remote.ip().to_string(),
         Peer::Unix(path) => path.clone(),
     };
     let asked = primary::Input::Asked { replica: PeerId(cx.client.id.0), ip, asks, introduction };
-    cx.server.control.submit_exclusively(cx.server, &mut cx.everyone(), Input::Primary(asked));
+    cx.server().control.submit_exclusively(cx.server(), &mut cx.everyone(), Input::Primary(asked));
     Ok(())
 }
 
 /// REPLCONF cluster-primary ID: a replica asks whether this is the node that it should follow. The answer keeps it from
 /// replacing its data by those of a node that only has the same address.
 fn confirm_node(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let id = cx.server.node().map(|node| node.look(|machine| machine.id()).to_string());
+    let id = cx.server().node().map(|node| node.look(|machine| machine.id()).to_string());
     let refusal = match id {
         Some(id) if args.is(2, &id) => {
             cx.reply().ok();
@@ -245,7 +246,7 @@ fn confirm_node(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn needs_all(server: &Server, asks: &Asks) -> bool {
     match asks {
         Asks::Psync(psync) => {
-            let verdict = resync(&server.control.history.load(), server.replog.backlog(), psync);
+            let verdict = resync(&server.history.load(), server.replog.backlog(), psync);
             matches!(verdict, Resync::Full(_))
         }
         Asks::Sync => true,
@@ -260,11 +261,11 @@ fn replconf(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     match introduction.replconf(args.from(1)) {
         Ok(Replconf::Introduced) => cx.reply().ok(),
         Ok(Replconf::Acked { applied, fsynced }) => {
-            let Some(link) = cx.server.replicas.get(cx.client.id) else { return Ok(()) };
+            let Some(link) = cx.data.replicas.get(cx.client.id) else { return Ok(()) };
             link.acknowledge(applied, fsynced, cx.now.mono);
-            cx.server.commit_point.on_acked(cx.server);
+            cx.data.commit_point.on_acked(cx.server());
             let acked = primary::Input::Acked { replica: PeerId(cx.client.id.0), applied, fsynced };
-            cx.server.control.submit(cx.server, Input::Primary(acked));
+            cx.server().control.submit(cx.server(), Input::Primary(acked));
         }
         // Only our primary may ask for this, and its stream is not run here.
         Ok(Replconf::AckWanted) => {}
@@ -276,7 +277,7 @@ fn replconf(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 // ---- waiting ----------------------------------------------------------------------------------------------
 
 fn wait(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    if cx.server.published().role != Role::Primary {
+    if cx.data.published().role != Role::Primary {
         return Err(CommandError::text(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is \
              configured to be writable (which is not the default) writes to replicas are just local and are not \
@@ -287,7 +288,7 @@ fn wait(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let replicas = usize::try_from(args.int(1)?).unwrap_or(0);
     let timeout = timeout(cx, args, 2)?;
     let offset = cx.session.written;
-    let have = cx.server.replicas.count_acked(offset);
+    let have = cx.data.replicas.count_acked(offset);
     if have >= replicas || cx.origin != Origin::Client {
         cx.reply().int(have as i64);
         return Ok(());
@@ -303,18 +304,18 @@ fn waitaof(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let replicas = args.int(2).ok().and_then(|count| usize::try_from(count).ok()).ok_or(CommandError::NotPositive)?;
     let timeout = timeout(cx, args, 3)?;
-    if cx.server.published().role != Role::Primary {
+    if cx.data.published().role != Role::Primary {
         return Err(CommandError::text(
             "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local \
              and are not propagated.",
         ));
     }
-    if local == 1 && cx.server.aof.phase() == Phase::Off {
+    if local == 1 && cx.server().aof.phase() == Phase::Off {
         return Err(CommandError::text("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
     }
     let offset = cx.session.written;
-    let have = cx.server.replicas.count_fsynced(offset);
-    let has = cx.server.aof.durable_offset().is_some_and(|upto| upto >= offset);
+    let have = cx.data.replicas.count_fsynced(offset);
+    let has = cx.server().aof.durable_offset().is_some_and(|upto| upto >= offset);
     if (have >= replicas && (has || local == 0)) || cx.origin != Origin::Client {
         let mut reply = cx.reply();
         reply.array(2);
@@ -339,6 +340,6 @@ fn timeout(cx: &Cx<'_, '_>, args: Args<'_>, index: usize) -> Result<Option<Durat
 
 fn block(cx: &mut Cx<'_, '_>, goal: Goal, timeout: Option<Duration>) {
     cx.session.blocked = Some(Blocked::OnAnswer { until: None });
-    let deadline = timeout.map(|timeout| cx.server.mono() + timeout);
-    cx.server.control.wait(cx.server, cx.client.id, goal, deadline);
+    let deadline = timeout.map(|timeout| cx.data.mono() + timeout);
+    cx.server().control.wait(cx.server(), cx.client.id, goal, deadline);
 }

@@ -8,7 +8,7 @@ use quorate_commands::{
 use quorate_keyspace::SlotSet;
 use quorate_scripting::{Call, Flags as Declared, Outcome as End, ScriptId};
 
-use crate::control::server::{Role, Server};
+use crate::data::published::Role;
 use crate::data::request::blocked;
 use crate::data::request::call::{Access, After, Cx, log_total};
 use crate::data::request::table::ServerRun;
@@ -16,6 +16,7 @@ pub(super) use crate::data::scripts::Program;
 use crate::data::scripts::functions::options;
 use crate::data::scripts::script_host::{Keys, Own, Rules, ScriptHost};
 use crate::data::scripts::{Interpreter, Kill, Kind};
+use crate::data::state::Data;
 
 const RUNNING: Flags = Flags::NO_SCRIPT.and(Flags::STALE).and(Flags::SKIP_MONITOR).and(Flags::MOVABLE_KEYS);
 
@@ -121,7 +122,7 @@ fn eval(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let keys = key_count(args)?;
     with_interpreter(cx, |cx, interpreter| {
         let id = interpreter
-            .load(&cx.server.scripts, args.at(1))
+            .load(&cx.data.scripts, args.at(1))
             .map_err(|error| CommandError::Bytes(format!("ERR {error}").into_bytes()))?;
         run(cx, interpreter, &Program::Script(id), args, keys)
     })
@@ -132,7 +133,7 @@ fn evalsha(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let id = ScriptId::parse(args.at(1)).ok_or(NO_SCRIPT)?;
     let keys = key_count(args)?;
     with_interpreter(cx, |cx, interpreter| {
-        if !interpreter.find(&cx.server.scripts, &id) {
+        if !interpreter.find(&cx.data.scripts, &id) {
             return Err(NO_SCRIPT);
         }
         run(cx, interpreter, &Program::Script(id), args, keys)
@@ -146,7 +147,7 @@ pub(super) fn with_interpreter(
 ) -> Outcome {
     let mut interpreter = match cx.local.interpreter.take() {
         Some(interpreter) => interpreter,
-        None => Box::new(Interpreter::new(&cx.server.scripts, options(&cx.server.config.load()))),
+        None => Box::new(Interpreter::new(&cx.data.scripts, options(&cx.data.config.load()))),
     };
     let outcome = work(cx, &mut interpreter);
     cx.local.interpreter = Some(interpreter);
@@ -158,7 +159,7 @@ fn refused_by(cx: &Cx<'_, '_>, reads_only: bool, flags: Option<Declared>) -> Opt
     if reads_only && flags.is_some_and(|flags| !flags.no_writes) {
         return Some(CommandError::text("ERR Can not execute a script with write flag using *_ro command."));
     }
-    if flags.is_some_and(|flags| flags.no_cluster) && cx.server.node().is_some() {
+    if flags.is_some_and(|flags| flags.no_cluster) && cx.data.is_clustered {
         return Some(CommandError::text("ERR Can not run script on cluster, 'no-cluster' flag is set."));
     }
     if let Role::Replica(replica) = &cx.local.published.role
@@ -210,14 +211,14 @@ pub(super) fn run(
     interpreter.run.begin(program.kind());
     let (command, origin) = (cx.command, cx.origin);
     let Some(mut host) = ScriptHost::new(cx, args, declared, rules, Arc::clone(&interpreter.run)) else {
-        interpreter.end(&cx.server.memory, &mut cx.local.meter, &cx.server.trackers);
+        interpreter.end(&cx.data.memory, &mut cx.local.meter, &cx.data.trackers);
         cx.local.script_reply = reply;
-        return Err(cx.server.scripts.busy_error());
+        return Err(cx.data.scripts.busy_error());
     };
     host.show(command, args, origin);
     let end = interpreter.execute(program, &call, &mut host, &mut reply);
     let outcome = finish(host, own, is_loner.then_some(&id), interpreter);
-    interpreter.end(&cx.server.memory, &mut cx.local.meter, &cx.server.trackers);
+    interpreter.end(&cx.data.memory, &mut cx.local.meter, &cx.data.trackers);
     match outcome {
         Finished::Again => {
             interpreter.note_loner(id);
@@ -226,7 +227,7 @@ pub(super) fn run(
         Finished::Done { later } => {
             answer(cx, end, &reply);
             if !later.is_empty() {
-                blocked::serve_later(cx.server, cx.local, cx.access.reborrow(), cx.scope, later);
+                blocked::serve_later(cx.data, cx.local, cx.access.reborrow(), cx.scope, later);
             }
             cx.local.effects.clear();
         }
@@ -257,11 +258,11 @@ fn finish(mut host: ScriptHost<'_, '_>, own: Own, loner: Option<&ScriptId>, inte
         interpreter.note_harmless(id);
     }
     host.reveal();
-    let ScriptHost { server, local, keys, .. } = host;
+    let ScriptHost { data, local, keys, .. } = host;
     match keys {
         Keys::Held(mut view) => {
-            log_total(server, local);
-            Finished::Done { later: blocked::serve(server, local, &mut view) }
+            log_total(data, local);
+            Finished::Done { later: blocked::serve(data, local, &mut view) }
         }
         Keys::Exclusive(_) => Finished::Done { later: Vec::new() },
     }
@@ -279,14 +280,14 @@ fn answer(cx: &mut Cx<'_, '_>, end: End, reply: &[u8]) {
     }
     // A script that ran with exclusive access is logged here. Within a transaction, the transaction does this.
     if cx.origin == Origin::Client && matches!(cx.access, Access::Exclusive(_)) {
-        log_total(cx.server, cx.local);
+        log_total(cx.data, cx.local);
     }
 }
 
 fn load(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     with_interpreter(cx, |cx, interpreter| {
         let id = interpreter
-            .load(&cx.server.scripts, args.at(2))
+            .load(&cx.data.scripts, args.at(2))
             .map_err(|error| CommandError::Bytes(format!("ERR {error}").into_bytes()))?;
         cx.reply().bulk(&id.hex());
         Ok(())
@@ -295,7 +296,7 @@ fn load(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn exists(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let found: Vec<bool> =
-        args.from(2).iter().map(|name| ScriptId::parse(name).is_some_and(|id| cx.server.scripts.exists(&id))).collect();
+        args.from(2).iter().map(|name| ScriptId::parse(name).is_some_and(|id| cx.data.scripts.exists(&id))).collect();
     let mut reply = cx.reply();
     reply.array(found.len());
     for found in found {
@@ -305,7 +306,7 @@ fn exists(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn show(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let source = ScriptId::parse(args.at(2)).and_then(|id| cx.server.scripts.source(&id));
+    let source = ScriptId::parse(args.at(2)).and_then(|id| cx.data.scripts.source(&id));
     let source = source.ok_or(CommandError::text("NOSCRIPT No matching script."))?;
     cx.reply().bulk(&source);
     Ok(())
@@ -315,7 +316,7 @@ fn flush(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if !(args.len() == 2 || args.len() == 3 && (args.is(2, "SYNC") || args.is(2, "ASYNC"))) {
         return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
-    cx.server.scripts.flush();
+    cx.data.scripts.flush();
     cx.reply().ok();
     Ok(())
 }
@@ -326,17 +327,17 @@ fn kill(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 
 /// Answers SCRIPT KILL and FUNCTION KILL.
 pub(super) fn end_those(cx: &mut Cx<'_, '_>, kind: Kind) -> Outcome {
-    end(cx.server, kind)?;
+    end(cx.data, kind)?;
     cx.reply().ok();
     Ok(())
 }
 
 /// Ends the scripts of this kind that may be ended.
-pub fn end(server: &Server, kind: Kind) -> Outcome {
-    match server.scripts.kill(kind) {
+pub fn end(data: &Data, kind: Kind) -> Outcome {
+    match data.scripts.kill(kind) {
         Kill::Done => Ok(()),
         Kill::NoneRuns => Err(CommandError::text("NOTBUSY No scripts in execution right now.")),
-        Kill::OtherKind => Err(server.scripts.busy_error()),
+        Kill::OtherKind => Err(data.scripts.busy_error()),
         Kill::Unkillable => Err(CommandError::text(
             "UNKILLABLE Sorry the script already executed write commands against the dataset. You can either wait the \
              script termination or kill the server in a hard way using the SHUTDOWN NOSAVE command.",

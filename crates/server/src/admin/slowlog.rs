@@ -99,7 +99,7 @@ fn get(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(bad_subcommand(args));
     }
     let most = if args.len() == 3 { most(args, 2)? } else { 10 };
-    let entries = cx.server.slow_log.latest(cx.server, most);
+    let entries = cx.data.slow_log.latest(cx.data, most);
     write(cx, &entries);
     Ok(())
 }
@@ -107,7 +107,7 @@ fn get(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn get_of_kind(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let most = most(args, 2)?;
     let entries = match Kind::parse(args.at(3))? {
-        Kind::Slow => cx.server.slow_log.latest(cx.server, most),
+        Kind::Slow => cx.data.slow_log.latest(cx.data, most),
         Kind::Large => Vec::new(),
     };
     write(cx, &entries);
@@ -132,7 +132,7 @@ fn write(cx: &mut Cx<'_, '_>, entries: &[Entry]) {
 }
 
 fn len(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let len = cx.server.slow_log.len(cx.server);
+    let len = cx.data.slow_log.len(cx.data);
     cx.reply().count(len);
     Ok(())
 }
@@ -148,7 +148,7 @@ fn len_of_kind(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.server.slow_log.clear();
+    cx.data.slow_log.clear();
     cx.reply().ok();
     Ok(())
 }

@@ -40,7 +40,7 @@ pub(super) static RUNS: [super::Entry; 1] = [(&SYNCSET, &FUNCTIONS)];
 static FUNCTIONS: [(&str, ServerRun); 4] = [("force", force), ("help", help), ("info", info), ("vote", vote)];
 
 fn thread<'a>(cx: &Cx<'a, '_>) -> Result<&'a SyncSetThread, CommandError> {
-    cx.server.sync_set.as_ref().ok_or(CommandError::text("ERR sync-replication is off on this server"))
+    cx.server().sync_set.as_ref().ok_or(CommandError::text("ERR sync-replication is off on this server"))
 }
 
 fn vote(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -50,7 +50,7 @@ fn vote(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if cx.origin != Origin::Client {
         return Err(CommandError::text("ERR SYNCSET VOTE can't be part of a transaction"));
     }
-    match &cx.server.sync_set {
+    match &cx.server().sync_set {
         Some(thread) => thread.ask(cx.client.id, request),
         None => ask_witness(cx, request)?,
     }
@@ -59,7 +59,7 @@ fn vote(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn ask_witness(cx: &Cx<'_, '_>, request: Request) -> Outcome {
-    let (server, client) = (Arc::clone(cx.server), cx.client.id);
+    let (server, client) = (Arc::clone(cx.server()), cx.client.id);
     let answer = move |answer: Result<String, String>| {
         let mut reply = Vec::new();
         // Texts and errors are the same in both protocols.
@@ -70,7 +70,7 @@ fn ask_witness(cx: &Cx<'_, '_>, request: Request) -> Outcome {
         }
         server.mail_client(client, |client| Mail::Answer { client, reply });
     };
-    cx.server.witness.ask(request, answer).map_err(|error| CommandError::Bytes(error.into_bytes()))
+    cx.server().witness.ask(request, answer).map_err(|error| CommandError::Bytes(error.into_bytes()))
 }
 
 fn force(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -83,7 +83,7 @@ fn info(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let thread = thread(cx)?;
     let own = thread.member();
     let view = thread.view();
-    let closed = cx.server.commit_point.closed();
+    let closed = cx.data.commit_point.closed();
     let mut reply = cx.reply();
     reply.map(8);
     reply.bulk(b"id");

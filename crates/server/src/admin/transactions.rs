@@ -9,7 +9,6 @@ use quorate_commands::{
 };
 use quorate_keyspace::SlotSet;
 
-use crate::control::server::Server;
 use crate::data::clients::client::{Client, Queued, Session, Transaction};
 use crate::data::push::monitors;
 use crate::data::push::tracking;
@@ -18,6 +17,7 @@ use crate::data::request::call::{After, Cx, End, Job, gather_effects, log_notice
 use crate::data::request::guard;
 use crate::data::request::nested::run_nested;
 use crate::data::request::table::{Command, Runner};
+use crate::data::state::Data;
 use crate::data::stats::Verdict;
 use crate::data::stats::slowlog;
 use crate::os::ticks::nanos;
@@ -116,9 +116,9 @@ fn watch(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let db = cx.session.db;
     let watch = cx.session.watch.get_or_insert_default();
     let slots = SlotSet::of_keys(args.from(1).iter().copied());
-    let busy = || cx.server.scripts.is_busy();
+    let busy = || cx.data.scripts.is_busy();
     let Some(mut view) = cx.access.view_unless(slots, cx.scope, busy) else {
-        return Err(cx.server.scripts.busy_error());
+        return Err(cx.data.scripts.busy_error());
     };
     for key in args.from(1) {
         if watch.keys.iter().any(|(at, name, _)| *at == db && **name == **key) {
@@ -133,7 +133,7 @@ fn watch(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         watch.bytes += key.len();
     }
     if view.has_notices() {
-        log_notices(cx.server, &mut view, cx.local);
+        log_notices(cx.data, &mut view, cx.local);
     }
     drop(view);
     cx.reply().ok();
@@ -201,8 +201,8 @@ fn nested(outer: Origin) -> Origin {
 /// Runs data commands under one view of all their slots.
 fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
     let watch = cx.session.watch.take();
-    let (server, local, session) = (cx.server, &mut *cx.local, &mut *cx.session);
-    let gives_up = || matches!(cx.origin, Origin::Client | Origin::Replication) && server.scripts.is_busy();
+    let (data, local, session) = (cx.data, &mut *cx.local, &mut *cx.session);
+    let gives_up = || matches!(cx.origin, Origin::Client | Origin::Replication) && data.scripts.is_busy();
     let Some(mut view) = cx.access.view_unless(slots, cx.scope, gives_up) else {
         session.watch = watch;
         if cx.origin == Origin::Replication {
@@ -210,7 +210,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
             local.after = After::Again;
             return;
         }
-        let busy = server.scripts.busy_error();
+        let busy = data.scripts.busy_error();
         let text = format!("EXECABORT Transaction discarded because of: {busy}");
         return write_error(cx.out, cx.out.len(), &CommandError::Bytes(text.into_bytes()), &local.stats);
     };
@@ -231,7 +231,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
         let args = Args::new(&words);
         let Runner::Data(run) = queued.command.runner else { unreachable!("only plain commands come here") };
-        if let Some(error) = denied(server, cx.client, session, queued.command, args) {
+        if let Some(error) = denied(data, cx.client, session, queued.command, args) {
             write_error(cx.out, cx.out.len(), &error, &local.stats);
             continue;
         }
@@ -251,35 +251,29 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         let verdict = if matches!(end, End::Failed) { Verdict::Failed } else { Verdict::Done };
         let elapsed = nanos(started.elapsed());
         local.called(queued.command, elapsed, verdict);
-        slowlog::note(server, session, local, queued.command, args, elapsed);
-        monitors::show(server, session, queued.command, args, Origin::Transaction);
+        slowlog::note(data, session, local, queued.command, args, elapsed);
+        monitors::show(data, session, queued.command, args, Origin::Transaction);
         local.stats.dirty.add(local.effects.dirty() as i64);
         gather_effects(&mut view, local, session.db, args);
     }
-    log_total(server, local);
-    let later = blocked::serve(server, local, &mut view);
+    log_total(data, local);
+    let later = blocked::serve(data, local, &mut view);
     drop(view);
     local.effects.clear();
     if !later.is_empty() {
-        blocked::serve_later(server, local, cx.access.reborrow(), cx.scope, later);
+        blocked::serve_later(data, local, cx.access.reborrow(), cx.scope, later);
         local.effects.clear();
     }
 }
 
 /// The error if the client's user may not run the command any more. Its rights may have changed after the command was
 /// queued.
-fn denied(
-    server: &Server,
-    client: &Client,
-    session: &Session,
-    command: &Command,
-    args: Args<'_>,
-) -> Option<CommandError> {
+fn denied(data: &Data, client: &Client, session: &Session, command: &Command, args: Args<'_>) -> Option<CommandError> {
     if session.unrestricted {
         return None;
     }
     let refusal = guard::judge(session, command, args)?;
-    Some(guard::explain(server, client, session, command, args, (refusal, Context::Multi)))
+    Some(guard::explain(data, client, session, command, args, (refusal, Context::Multi)))
 }
 
 /// Whether a watched key has changed, or expired since it was watched.
@@ -309,11 +303,11 @@ fn exec_exclusively(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
     for queued in queue {
         let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
         let (origin, args) = (nested(cx.origin), Args::new(&words));
-        match denied(cx.server, cx.client, &cx.session, queued.command, args) {
+        match denied(cx.data, cx.client, &cx.session, queued.command, args) {
             Some(error) => write_error(cx.out, cx.out.len(), &error, &cx.local.stats),
             None => run_nested(cx, queued.command, args, origin, true),
         }
     }
-    log_total(cx.server, cx.local);
+    log_total(cx.data, cx.local);
     cx.local.effects.clear();
 }

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use quorate_config::{Apply, Change, ChangeError, Config};
 use quorate_tls::Contexts;
 
-use crate::control::server::{Role, Server};
+use crate::control::server::Server;
 use crate::data::network::listen::Which;
+use crate::data::published::Role;
 use crate::os::log;
 use crate::os::process;
 
@@ -145,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_change_is_published_and_told_to_those_who_listen() {
-        let server = Server::new(Config::default(), 1);
+        let server = Server::new(Config::default(), None, 1);
         let heard = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
         let ears = std::sync::Arc::clone(&heard);
         server.on_config_change(move |change| {
@@ -160,7 +161,7 @@ mod tests {
 
     #[test]
     fn after_an_error_nothing_has_changed() {
-        let server = Server::new(Config::default(), 1);
+        let server = Server::new(Config::default(), None, 1);
         let change = change(&server, &[("maxmemory", "1mb"), ("maxclients", "4000000000")]);
         let error = apply(&server, &change).unwrap_err().to_string();
         assert!(error.contains("(possibly related to argument 'maxclients')"), "{error}");

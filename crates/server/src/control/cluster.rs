@@ -42,10 +42,11 @@ use quorate_keyspace::{Db, Slot};
 use quorate_replication as replication;
 use quorate_stdx::{Machine as _, Mono, ReplId};
 
-use crate::control::server::{Role, Server};
+use crate::control::server::Server;
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
 use crate::data::published::Loading;
+use crate::data::published::Role;
 use crate::data::push::maintenance::Event;
 use crate::data::request::route::Routing;
 use crate::os::log;
@@ -292,7 +293,7 @@ impl Node {
                     server.maintenance.compare(server, before, &routing);
                 }
                 server.publish(|next| next.cluster = Some(routing));
-                crate::data::request::route::after_change(server);
+                crate::data::request::route::after_change(&server.data);
                 if held_some {
                     server.mail_all(|| Mail::Resume);
                 }

@@ -25,23 +25,21 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Token};
-use parking_lot::MutexGuard;
 use quorate_commands::Args;
 use quorate_replication::lease;
 use quorate_resp::{Limits, Parsed, Protocol, ReplyWriter, RequestParser};
 use quorate_stdx::ReplId;
 use smallvec::SmallVec;
 
-use crate::control::server::{Server, WorkerHandle};
-use crate::data::clients::client::{Client, ClientId, Session, Socket};
+use crate::control::server::Server;
+use crate::data::clients::client::{Client, ClientId, Socket};
+use crate::data::clients::handoff::{ObserverHandoff, ReturnHandoff};
 use crate::data::clients::mail::Mail;
-use crate::data::network::progress::{Pace, Progress};
 use crate::data::network::worker::Worker;
 use crate::data::push::pubsub::Message;
+use crate::data::state::WorkerHandle;
 use crate::data::stats::Statistics;
 
-/// Identifies this thread where the number of a network thread is expected.
-pub const OBSERVERS: usize = usize::MAX;
 /// How often to check the data plane while connections are set aside.
 const TICK: Duration = Duration::from_millis(100);
 /// Bytes to read at a time.
@@ -63,7 +61,7 @@ pub fn start(server: &Arc<Server>, answer: Answer) -> std::io::Result<JoinHandle
     let handle = WorkerHandle { mailbox, stats: Arc::new(Statistics::default()) };
     assert!(server.observers.set(handle).is_ok(), "the thread is started once");
     let server = Arc::clone(server);
-    let run = move || Observers { server, poll, answer, visits: BTreeMap::new() }.run();
+    let run = move || Observers { server, poll, answer, connections: BTreeMap::new() }.run();
     std::thread::Builder::new().name("observers".to_owned()).spawn(run)
 }
 
@@ -82,7 +80,7 @@ pub struct Asked<'a> {
 pub type Answer = fn(&Asked<'_>, Args<'_>, &mut Vec<u8>) -> bool;
 
 /// A connection that is set aside.
-pub struct Visit {
+struct Connection {
     client: Arc<Client>,
     socket: Socket,
     parser: RequestParser,
@@ -109,7 +107,7 @@ struct Observers {
     server: Arc<Server>,
     poll: Poll,
     answer: Answer,
-    visits: BTreeMap<ClientId, Visit>,
+    connections: BTreeMap<ClientId, Connection>,
 }
 
 impl Observers {
@@ -128,9 +126,9 @@ impl Observers {
             for event in &events {
                 let id = ClientId(event.token().0 as u64);
                 if event.is_writable()
-                    && let Some(visit) = self.visits.get_mut(&id)
+                    && let Some(connection) = self.connections.get_mut(&id)
                 {
-                    visit.write_blocked = false;
+                    connection.write_blocked = false;
                 }
                 self.serve(id);
             }
@@ -139,7 +137,7 @@ impl Observers {
 
     /// How long the thread may sleep. It checks the data plane more often while Sentinels are connected.
     fn timeout(&self) -> Duration {
-        let longest = if self.visits.is_empty() { self.server.progress().timeout() } else { TICK };
+        let longest = if self.connections.is_empty() { self.server.progress().timeout() } else { TICK };
         let due = self.server.lease.poll_timeout().map(|(at, _)| at.since(self.server.mono()));
         due.map_or(longest, |due| due.min(longest).max(Duration::from_millis(1)))
     }
@@ -147,7 +145,7 @@ impl Observers {
     fn take_mail(&mut self) {
         while let Some(mail) = self.server.observers.get().and_then(|own| own.mailbox.take()) {
             match mail {
-                Mail::Observe(visit) => self.admit(*visit),
+                Mail::Observe(handoff) => self.admit(Connection::new(*handoff)),
                 Mail::Message { clients, message } => {
                     clients.into_iter().for_each(|client| self.tell(client, &message));
                 }
@@ -162,12 +160,12 @@ impl Observers {
         Arc::clone(&self.server.observers.get().expect("it was set before the thread was started").stats)
     }
 
-    fn admit(&mut self, mut visit: Visit) {
-        let id = visit.client.id;
+    fn admit(&mut self, mut connection: Connection) {
+        let id = connection.client.id;
         let token = Token(id.0 as usize);
         let registered =
-            visit.socket.source().register(self.poll.registry(), token, Interest::READABLE | Interest::WRITABLE);
-        self.visits.insert(id, visit);
+            connection.socket.source().register(self.poll.registry(), token, Interest::READABLE | Interest::WRITABLE);
+        self.connections.insert(id, connection);
         match registered {
             Ok(()) => self.serve(id),
             Err(_) => self.give_back(id, false),
@@ -176,16 +174,16 @@ impl Observers {
 
     /// Writes a message to a subscriber.
     fn tell(&mut self, client: ClientId, message: &Message) {
-        let Some(visit) = self.visits.get_mut(&client) else { return };
-        message.write(&mut visit.out, visit.protocol);
+        let Some(connection) = self.connections.get_mut(&client) else { return };
+        message.write(&mut connection.out, connection.protocol);
         self.serve(client);
     }
 
     /// Reads, answers and writes.
     fn serve(&mut self, id: ClientId) {
         let stats = self.stats();
-        let Some(visit) = self.visits.get_mut(&id) else { return };
-        let next = match visit.serve(&self.server, &stats, self.answer) {
+        let Some(connection) = self.connections.get_mut(&id) else { return };
+        let next = match connection.serve(&self.server, &stats, self.answer) {
             Ok(next) => next,
             Err(_) => Next::Ended,
         };
@@ -198,47 +196,35 @@ impl Observers {
 
     /// Returns a connection to its network thread, with unanswered requests and unsent replies.
     fn give_back(&mut self, id: ClientId, ended: bool) {
-        let Some(mut visit) = self.visits.remove(&id) else { return };
+        let Some(mut connection) = self.connections.remove(&id) else { return };
         // An error means that the socket was never registered.
-        let _ = visit.socket.source().deregister(self.poll.registry());
+        let _ = connection.socket.source().deregister(self.poll.registry());
         if ended {
-            visit.socket.shut();
-            if let Some(by) = visit.sentinel.get() {
+            connection.socket.shut();
+            if let Some(by) = connection.sentinel.get() {
                 self.server.lease.submit(&self.server, lease::Input::Closed { by });
             }
         }
-        let back = Back { input: visit.input, out: visit.out, ended };
-        self.server.mail(visit.client.worker, Mail::Back { client: id, back });
+        let back = ReturnHandoff { input: connection.input, out: connection.out, ended };
+        self.server.mail(connection.client.worker, Mail::Back { client: id, back });
     }
 }
 
-/// State of a connection that returns to its network thread.
-pub struct Back {
-    /// Requests that were not answered.
-    pub input: Vec<u8>,
-    /// Replies that were not sent.
-    pub out: Vec<u8>,
-    /// The connection is closed.
-    pub ended: bool,
-}
-
-impl Visit {
-    /// Copies a client's descriptor and the parts of its session that are needed here.
-    ///
-    /// # Errors
-    /// The process has no descriptor left.
-    pub fn of(client: &Arc<Client>, session: &Session) -> std::io::Result<Visit> {
-        Ok(Visit {
-            client: Arc::clone(client),
-            socket: session.socket.try_clone()?,
-            parser: RequestParser::default(),
-            input: Vec::new(),
-            out: Vec::new(),
-            protocol: session.protocol,
-            is_subscriber: session.is_subscriber(),
+impl Connection {
+    fn new(handoff: ObserverHandoff) -> Connection {
+        let ObserverHandoff { client, socket, protocol, is_subscriber } = handoff;
+        let (input, out, parser) = (Vec::new(), Vec::new(), RequestParser::default());
+        Connection {
+            client,
+            socket,
+            parser,
+            input,
+            out,
+            protocol,
+            is_subscriber,
             write_blocked: false,
             sentinel: Cell::new(None),
-        })
+        }
     }
 
     fn serve(&mut self, server: &Arc<Server>, stats: &Statistics, answer: Answer) -> std::io::Result<Next> {
@@ -334,21 +320,6 @@ impl Visit {
 pub fn refuse(out: &mut Vec<u8>, protocol: Protocol, stats: &Statistics, text: &[u8]) {
     stats.error(text);
     ReplyWriter::new(out, protocol).error(text);
-}
-
-impl Server {
-    /// Checks the steps of all network threads, and returns the result.
-    pub fn progress(&self) -> MutexGuard<'_, Progress> {
-        let threads = self
-            .workers
-            .get()
-            .into_iter()
-            .flatten()
-            .map(|worker| Pace { steps: worker.stats.steps.get(), idles: worker.stats.idles.get() != 0 });
-        let mut progress = self.progress.lock();
-        progress.look(self.mono(), threads);
-        progress
-    }
 }
 
 #[cfg(test)]

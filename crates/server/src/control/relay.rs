@@ -26,16 +26,15 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use mio::{Events, Interest, Poll, Token, Waker};
 use parking_lot::Mutex;
-use quorate_config::{Config, Primary};
-use quorate_keyspace::Db;
-use quorate_resp::{Protocol, Reply, encode_request, parse_reply};
+use quorate_config::Primary;
+use quorate_resp::{Reply, parse_reply};
 
 use self::exchange::Exchange;
-use crate::control::observers::Back;
 use crate::control::server::Server;
-use crate::data::clients::client::{Client, Session, Socket};
+use crate::data::clients::client::{Client, Socket};
+use crate::data::clients::handoff::{RelayHandoff, ReturnHandoff};
 use crate::data::clients::mail::Mail;
-use crate::data::network::listen;
+use crate::os::dial;
 use crate::os::log;
 
 const WAKE: Token = Token(usize::MAX);
@@ -69,104 +68,22 @@ pub struct Relay {
 }
 
 struct Handle {
-    arrivals: Sender<Passage>,
+    arrivals: Sender<RelayHandoff>,
     waker: Waker,
 }
 
-/// A client on its way from its network thread to the relay.
-pub struct Passage {
-    client: Arc<Client>,
-    near: Socket,
-    /// Its requests that were not run.
-    input: Vec<u8>,
-    /// Replies that were not sent yet.
-    unsent: Vec<u8>,
-    greeting: Vec<u8>,
-    /// For each request of the greeting: whether the new primary must accept it.
-    steps: VecDeque<bool>,
-    /// The greeting opens a transaction.
-    has_transaction: bool,
+fn give_back(handoff: RelayHandoff, server: &Server) {
+    return_client(server, &handoff.client, ReturnHandoff { input: handoff.input, out: handoff.unsent, ended: false });
 }
 
-impl Passage {
-    /// Takes the connection and its buffers out of a session.
-    ///
-    /// # Errors
-    /// The process has no descriptor left.
-    pub fn of(client: &Arc<Client>, session: &mut Session, server: &Server) -> io::Result<Passage> {
-        let near = session.socket.try_clone()?;
-        let (greeting, steps) = greet(&server.config.load(), session);
-        let unsent = session.out.split_off(session.sent);
-        (session.out, session.sent) = (Vec::new(), 0);
-        let input = std::mem::take(&mut session.input);
-        let has_transaction = session.transaction.is_some();
-        Ok(Passage { client: Arc::clone(client), near, input, unsent, greeting, steps, has_transaction })
-    }
-
-    fn give_back(self, server: &Server) {
-        return_client(server, &self.client, Back { input: self.input, out: self.unsent, ended: false });
-    }
-}
-
-/// The requests that give a connection the state of a session. For each, whether the session depends on it.
-fn greet(config: &Config, session: &Session) -> (Vec<u8>, VecDeque<bool>) {
-    let (mut requests, mut steps) = (Vec::new(), VecDeque::new());
-    let mut ask = |words: &[&[u8]], is_needed: bool| {
-        encode_request(&mut requests, words);
-        steps.push_back(is_needed);
-    };
-    match (&config.replication.user, &config.replication.password) {
-        (Some(user), Some(password)) => ask(&[b"AUTH", user.as_bytes(), password.reveal()], true),
-        (None, Some(password)) => ask(&[b"AUTH", password.reveal()], true),
-        (_, None) => {}
-    }
-    // Without any other request, its reply shows that the new primary answers.
-    ask(&[b"PING"], true);
-    if session.protocol == Protocol::Resp3 {
-        ask(&[b"HELLO", b"3"], true);
-    }
-    if session.db != Db(0) {
-        ask(&[b"SELECT", session.db.0.to_string().as_bytes()], true);
-    }
-    if !session.name.is_empty() {
-        ask(&[b"CLIENT", b"SETNAME", &session.name], false);
-    }
-    for (option, value) in [("LIB-NAME", &session.lib_name), ("LIB-VER", &session.lib_version)] {
-        if !value.is_empty() {
-            ask(&[b"CLIENT", b"SETINFO", option.as_bytes(), value], false);
-        }
-    }
-    for (option, is_set) in [("NO-EVICT", session.no_evict), ("NO-TOUCH", session.no_touch)] {
-        if is_set {
-            ask(&[b"CLIENT", option.as_bytes(), b"ON"], false);
-        }
-    }
-    if let Some(waits) = session.waits {
-        let choice: &[u8] = if waits { b"ON" } else { b"OFF" };
-        // A client that relies on durable replies must not lose them.
-        ask(&[b"CLIENT", b"SYNC-REPLICATION", choice], waits);
-    }
-    if let Some(endpoint) = session.maintenance {
-        let word = endpoint.word().as_bytes();
-        ask(&[b"CLIENT", b"MAINT_NOTIFICATIONS", b"ON", b"moving-endpoint-type", word], false);
-    }
-    if let Some(transaction) = &session.transaction {
-        ask(&[b"MULTI"], true);
-        for queued in &transaction.queue {
-            ask(&queued.words.iter().map(Vec::as_slice).collect::<Vec<_>>(), true);
-        }
-    }
-    (requests, steps)
-}
-
-fn return_client(server: &Server, client: &Client, back: Back) {
+fn return_client(server: &Server, client: &Client, back: ReturnHandoff) {
     server.relay.clients.fetch_sub(1, Ordering::Relaxed);
     server.mail(client.worker, Mail::Back { client: client.id, back });
 }
 
 impl Relay {
     /// Connects a client to the new primary.
-    pub fn take(&self, server: &Arc<Server>, passage: Passage) {
+    pub fn take(&self, server: &Arc<Server>, handoff: RelayHandoff) {
         self.clients.fetch_add(1, Ordering::Relaxed);
         self.total.fetch_add(1, Ordering::Relaxed);
         let mut thread = self.thread.lock();
@@ -176,9 +93,9 @@ impl Relay {
                 Err(error) => log::warning(&format!("Can't start the relay to the new primary: {error}")),
             }
         }
-        let Some(handle) = &*thread else { return passage.give_back(server) };
+        let Some(handle) = &*thread else { return give_back(handoff, server) };
         // The thread ends only with the process.
-        let _ = handle.arrivals.send(passage);
+        let _ = handle.arrivals.send(handoff);
         let _ = handle.waker.wake();
     }
 
@@ -228,7 +145,7 @@ enum Next {
 struct RelayThread {
     server: Arc<Server>,
     poll: Poll,
-    arriving: Receiver<Passage>,
+    arriving: Receiver<RelayHandoff>,
     /// The sockets of client `n` have the tokens `2n` (near) and `2n + 1` (far).
     clients: BTreeMap<usize, Relayed>,
     next: usize,
@@ -244,8 +161,8 @@ impl RelayThread {
                 assert!(error.kind() == ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
                 continue;
             }
-            while let Ok(passage) = self.arriving.try_recv() {
-                self.admit(passage);
+            while let Ok(handoff) = self.arriving.try_recv() {
+                self.admit(handoff);
             }
             for event in events.iter().filter(|event| event.token() != WAKE) {
                 self.serve(event.token().0 / 2);
@@ -267,34 +184,34 @@ impl RelayThread {
         self.clients.values().any(|client| !client.steps.is_empty()).then_some(TIMEOUT / 10)
     }
 
-    fn admit(&mut self, mut passage: Passage) {
+    fn admit(&mut self, mut handoff: RelayHandoff) {
         let number = self.next;
         self.next += 1;
-        match self.connect(&mut passage, number) {
+        match self.connect(&mut handoff, number) {
             Ok(far) => {
-                self.clients.insert(number, Relayed::new(passage, far));
+                self.clients.insert(number, Relayed::new(handoff, far));
                 self.serve(number);
             }
             Err(error) => {
                 self.note_refusal(&error);
                 // An error means that it was not registered.
-                let _ = passage.near.source().deregister(self.poll.registry());
-                passage.give_back(&self.server);
+                let _ = handoff.near.source().deregister(self.poll.registry());
+                give_back(handoff, &self.server);
             }
         }
     }
 
     /// Begins to connect to the new primary, and registers both sockets with the poll.
-    fn connect(&mut self, passage: &mut Passage, number: usize) -> io::Result<Socket> {
+    fn connect(&mut self, handoff: &mut RelayHandoff, number: usize) -> io::Result<Socket> {
         let config = self.server.config.load_full();
         let primary = config.replication.primary.as_ref().ok_or(ErrorKind::NotConnected)?;
         let address = self.resolve(primary)?;
-        let stream = listen::begin_to_connect(address, config.network.source_address.as_ref())?;
+        let stream = dial::begin_to_connect(address, config.network.source_address.as_ref())?;
         stream.set_nodelay(true)?;
         let mut far = self.server.outgoing(stream, config.tls.replication)?;
         let (registry, interest) = (self.poll.registry(), Interest::READABLE | Interest::WRITABLE);
         far.source().register(registry, Token(2 * number + 1), interest)?;
-        passage.near.source().register(registry, Token(2 * number), interest)?;
+        handoff.near.source().register(registry, Token(2 * number), interest)?;
         Ok(far)
     }
 
@@ -350,7 +267,7 @@ impl RelayThread {
             self.note_refusal(why);
         }
         let out = client.down.bytes.split_off(client.down.sent);
-        return_client(&self.server, &client.client, Back { input: client.input, out, ended });
+        return_client(&self.server, &client.client, ReturnHandoff { input: client.input, out, ended });
     }
 
     fn note_refusal(&self, why: &io::Error) {
@@ -371,7 +288,7 @@ struct Relayed {
     since: Instant,
     /// Requests that the new primary gets after the greeting.
     input: Vec<u8>,
-    /// Requests of the greeting that were not answered; see [`Passage::steps`].
+    /// Requests of the greeting that were not answered; see [`RelayHandoff::steps`].
     steps: VecDeque<bool>,
     /// A part of the answers to the greeting.
     answers: Vec<u8>,
@@ -384,8 +301,8 @@ struct Relayed {
 }
 
 impl Relayed {
-    fn new(passage: Passage, far: Socket) -> Relayed {
-        let Passage { client, near, input, unsent, greeting, steps, has_transaction } = passage;
+    fn new(handoff: RelayHandoff, far: Socket) -> Relayed {
+        let RelayHandoff { client, near, input, unsent, greeting, steps, has_transaction } = handoff;
         let now = Instant::now();
         Relayed {
             client,
@@ -551,8 +468,8 @@ mod tests {
         let owned = Private::new(session).split().0.clone();
         let (greeting, steps) = (b"greeting".to_vec(), [true, false].into());
         let (input, unsent) = (b"first".to_vec(), Vec::new());
-        let passage = Passage { client: owned, near, input, unsent, greeting, steps, has_transaction: false };
-        (Relayed::new(passage, far), client, primary)
+        let handoff = RelayHandoff { client: owned, near, input, unsent, greeting, steps, has_transaction: false };
+        (Relayed::new(handoff, far), client, primary)
     }
 
     fn read(from: &mut UnixStream, expected: &str) {

@@ -1,4 +1,4 @@
-//! The control plane owns the replication machine and performs its outputs.
+//! Owns the replication machine and performs its outputs.
 //!
 //! ```text
 //!   network threads ── REPLCONF ACK, WAIT, link closed ──┐
@@ -7,8 +7,6 @@
 //!   threads that send snapshots ─────────────────────────┤             └─────────┘
 //!   the control thread: timers ──────────────────────────┘
 //! ```
-//!
-//! It decides nothing: an `if` about the protocol would be in the wrong place here.
 //!
 //! **Which thread runs the machine.** Any thread that has an input, under one lock. The lock is held for microseconds,
 //! and never during a wait. Some outputs (a new role, another history, the start of a snapshot) need the data plane to
@@ -30,7 +28,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 use quorate_keyspace::{Db, Member};
@@ -39,7 +36,7 @@ use quorate_replication::{
     Answer, BacklogView, Config, History, Input, Order, OrderId, Output, PeerId, Replication, RoleView, SnapshotId,
     Start, View, WaitId,
 };
-use quorate_stdx::{Machine, Mono, Offset, ReplId};
+use quorate_stdx::{Machine, Mono, Offset};
 
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
@@ -58,8 +55,6 @@ pub struct Control {
     inner: Mutex<Inner>,
     nudge: Sender<()>,
     nudged: Receiver<()>,
-    /// The replication ID and its predecessor, for snapshots and INFO.
-    pub history: ArcSwap<History>,
     /// How replicas were synchronised.
     pub counts: Counts,
 }
@@ -73,6 +68,14 @@ pub struct Counts {
     pub partial: AtomicU64,
     /// `sync_partial_err`
     pub refused: AtomicU64,
+}
+
+impl Counts {
+    pub fn reset(&self) {
+        for count in [&self.full, &self.partial, &self.refused] {
+            count.store(0, Ordering::Relaxed);
+        }
+    }
 }
 
 /// The machine, its next inputs, and its outputs that are not performed yet.
@@ -125,7 +128,6 @@ impl Control {
     pub fn new(config: Config, start: Start, seed: u64, now: quorate_stdx::Now) -> Control {
         let machine = Replication::new(config, start, seed, now);
         let (nudge, nudged) = bounded(1);
-        let history = ArcSwap::from_pointee(machine.view(now).history);
         let inner = Inner {
             machine,
             inputs: VecDeque::new(),
@@ -142,7 +144,12 @@ impl Control {
             sleeps_until: Mono(0),
             tail: Vec::new(),
         };
-        Control { inner: Mutex::new(inner), nudge, nudged, history, counts: Counts::default() }
+        Control { inner: Mutex::new(inner), nudge, nudged, counts: Counts::default() }
+    }
+
+    /// The machine's replication ID and its predecessor.
+    pub fn history(&self, now: quorate_stdx::Now) -> History {
+        self.inner.lock().machine.view(now).history
     }
 
     /// Replaces the machine by one that continues from the loaded snapshot, if that names its history and offset. Call
@@ -160,7 +167,7 @@ impl Control {
         inner.tail.clone_from(&loaded.tail);
         inner.machine =
             Replication::new(settings::of(&config, server.commit_point.identity()), start, seed, server.now());
-        self.history.store(Arc::new(inner.machine.view(server.now()).history));
+        server.history.store(Arc::new(inner.machine.view(server.now()).history));
     }
 
     /// Performs the first outputs: the role, the log, the first attempt to reach a primary. Loading has skipped the
@@ -363,11 +370,6 @@ impl Control {
             }
         }
         view
-    }
-
-    /// The history and offset of the dataset; None while there is no log. Exact only with exclusive access.
-    pub fn position(&self, server: &Server) -> Option<(ReplId, Offset)> {
-        server.replog.backlog().map(|held| (self.history.load().id(), held.end))
     }
 
     fn configure(&self, server: &Arc<Server>, config: &quorate_config::Config) {

@@ -1,427 +1,149 @@
-//! The state that all threads of a server share.
+//! A whole server: the state of the request path, its files, and the drivers of its machines.
 
+use std::any::Any;
+use std::ops::Deref;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, Ordering};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::sync::{Arc, OnceLock};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
-use parking_lot::Mutex;
-use quorate_config::{Change, Config};
-use quorate_keyspace::{Db, Keyspace};
-use quorate_replication::Start;
-use quorate_stdx::{Mono, Now, ReplId, Rng, UnixMs};
+use quorate_cluster::TransferId;
+use quorate_config::Config;
+use quorate_replication::{Input, Start};
+use quorate_stdx::{Mono, Now, Offset};
 
 use crate::control::acceptor::AcceptorHandle;
-use crate::control::observers::OBSERVERS;
+use crate::control::cluster::Node;
 use crate::control::relay::Relay;
-use crate::control::replication::Control;
 use crate::control::replication::lease::LeaseGuard;
-use crate::control::sync_set::SyncSetThread;
+use crate::control::replication::{Control, settings};
 use crate::control::sync_set::witness::Witness;
-use crate::data::clients::client::{Client, ClientId, Peer, Socket};
-use crate::data::clients::mail::{Mail, Mailbox};
-use crate::data::knobs::Knobs;
-use crate::data::memory::Memory;
-use crate::data::memory::defrag::Defrag;
-use crate::data::memory::evict::Evictor;
-use crate::data::memory::own_expiries::OwnExpiries;
-use crate::data::memory::upkeep::ActiveExpiry;
-use crate::data::network::idle::IdleBackoff;
-use crate::data::network::progress::Progress;
-pub use crate::data::published::{Following, Loading, OutputLimit, Pause, Published, Role};
-use crate::data::push::maintenance::Maintenance;
-use crate::data::push::monitors::Monitors;
-use crate::data::push::pubsub::PubSub;
-use crate::data::push::tracking::Trackers;
+use crate::control::sync_set::{self, SyncSetThread};
+use crate::data::clients::client::ClientId;
+use crate::data::clients::handoff::RelayHandoff;
+use crate::data::drivers::Drivers;
 use crate::data::replication::commit_point::CommitPoint;
-use crate::data::replication::replicas::Replicas;
-use crate::data::request::blocked::Waiters;
-use crate::data::request::migrations::Migrations;
-use crate::data::scripts::Scripts;
-use crate::data::scripts::functions::Libraries;
-use crate::data::stats::Statistics;
-use crate::data::stats::latency::Latency;
-use crate::data::stats::slowlog::SlowLog;
-use crate::os::socket;
-use crate::persist::Persistence;
-use crate::persist::aof::Aof;
-use quorate_replog::ReplicationLog;
+use crate::data::request::call::Cx;
+use crate::data::state::Data;
+use crate::os::clock::unix_now;
+use crate::persist::Storage;
 
-/// A network thread, as other threads see it.
-pub struct WorkerHandle {
-    pub mailbox: Mailbox,
-    pub stats: Arc<Statistics>,
-}
-
-/// A function that is called after each change of the configuration; see [`Server::on_config_change`].
-type ConfigListener = Box<dyn Fn(&Change) + Send + Sync>;
-
+/// Each layer's state dereferences to that of the layer below: `Server` to [`Storage`], and that to [`Data`].
 pub struct Server {
-    pub space: Arc<Keyspace>,
-    /// The replication log.
-    pub replog: ReplicationLog,
-    pub pubsub: PubSub,
-    pub scripts: Scripts,
-    /// The libraries of FUNCTION.
-    pub libraries: Libraries,
-    /// The clients that have sent MONITOR.
-    pub monitors: Monitors,
-    pub slow_log: SlowLog,
-    /// ACL LOG: the denied requests.
-    pub acl_log: Mutex<quorate_acl::Log>,
-    /// The data of LATENCY.
-    pub latency: Latency,
-    /// Clients that wait for keys, for example in BLPOP.
-    pub waiters: Waiters,
-    /// Clients that hold copies of keys (CLIENT TRACKING).
-    pub trackers: Trackers,
-    /// Clients that listen to maintenance notifications.
-    pub maintenance: Maintenance,
+    pub storage: Arc<Storage>,
     pub control: Control,
     /// The cluster node of this server; unset outside a cluster.
-    pub cluster: OnceLock<crate::control::cluster::Node>,
-    /// The clock by which keys expire.
-    pub ttl_clock: crate::data::memory::ttl_clock::Clock,
-    pub lock_quarantine: crate::data::lock_quarantine::Quarantine,
-    pub replicas: Replicas,
-    /// [`Server::configure`] changes it.
-    pub config: ArcSwap<Config>,
-    /// The TLS settings from which encrypted connections are made; `None` without TLS.
-    pub tls: ArcSwapOption<quorate_tls::Contexts>,
+    pub cluster: OnceLock<Node>,
     /// The absolute path of the configuration file.
     pub config_file: Option<PathBuf>,
-    config_listeners: Mutex<Vec<ConfigListener>>,
     /// The main thread, for requests of other threads.
     pub acceptor: AcceptorHandle,
-    pub clients: Mutex<std::collections::BTreeMap<ClientId, Arc<Client>>>,
-    next_client: AtomicU64,
-    published: ArcSwap<Published>,
-    /// Number of changes of `published`.
-    pub generation: AtomicU64,
-    /// Time at which our primary's stream last began or ended, in microseconds of the server's clock; 0 for never.
-    pub streamed_at: AtomicU64,
-    pub workers: OnceLock<Vec<WorkerHandle>>,
-    /// The thread that serves the connections of Sentinels.
-    pub observers: OnceLock<WorkerHandle>,
     /// The relay from a former primary to the new one.
     pub relay: Relay,
     /// The leader lease, which says whether a primary may accept writes.
     pub lease: LeaseGuard,
-    /// `sync-replication`: which replies may be sent.
-    pub commit_point: CommitPoint,
     /// The thread that runs the machine of the sync set; `None` without `sync-replication`.
     pub sync_set: Option<SyncSetThread>,
     /// Votes in the sync sets of other servers while `sync_set` is `None`.
     pub witness: Witness,
-    /// The last observed progress of the network threads.
-    pub(crate) progress: Mutex<Progress>,
-    /// The idle backoff of the polling threads.
-    pub idle: IdleBackoff,
-    pub started: Instant,
-    /// The start time by the wall clock.
-    pub started_unix: UnixMs,
-    /// 40 hexadecimal digits, new at each start.
-    pub run_id: ReplId,
-    /// Set when all threads must end.
-    pub stopping: AtomicBool,
-    /// Bytes in use when the server had started and held no data.
-    pub memory_at_start: AtomicU64,
-    pub memory: Memory,
-    /// Evicts keys when the memory limit is exceeded.
-    pub evictor: Evictor,
-    /// The upkeep thread, so that others can wake it early.
-    pub upkeep: OnceLock<std::thread::Thread>,
-    /// The switches of DEBUG.
-    pub knobs: Knobs,
-    pub persistence: Persistence,
-    pub aof: Aof,
-    /// Number of accepted connections, including those that were then refused.
-    pub connections: AtomicU64,
-    /// Number of refused connections.
-    pub rejected_connections: AtomicU64,
-    /// Number of connections closed because of `maxmemory-clients` (`evicted_clients`).
-    pub evicted_clients: AtomicU64,
-    /// Number of changes up to the last save.
-    pub saved_dirty: AtomicI64,
-    /// The statistics of active expiry.
-    pub expiry: ActiveExpiry,
-    pub defrag: Defrag,
-    /// The database that our primary's stream has selected.
-    stream_db: AtomicU16,
-    /// Number of bytes of that stream that were read but not applied yet.
-    pub stream_unapplied: AtomicU64,
-    /// Keys with an expiry that clients have written to this replica.
-    pub own_expiries: OwnExpiries,
-    /// The connections of MIGRATE.
-    pub migrations: Migrations,
 }
 
 impl Server {
-    /// Creates a server without threads.
-    pub fn new(config: Config, seed: u64) -> Server {
-        let published = published_at_start(&config);
+    /// Creates a server without threads. It lives until the process ends, because its [`Data`] refers back to it.
+    pub fn new(config: Config, config_file: Option<PathBuf>, seed: u64) -> Arc<Server> {
         let now = Now { mono: Mono(0), unix: unix_now() };
         let leads = config.replication.primary.is_none();
         let sync_set = SyncSetThread::new(&config, seed);
         let commit_point = CommitPoint::new(sync_set.as_ref().map(SyncSetThread::member), leads);
-        let settings = crate::control::replication::settings::of(&config, commit_point.identity());
-        let start = Start { follow: crate::control::replication::settings::primary(&config), ..Start::default() };
+        let start = Start { follow: settings::primary(&config), ..Start::default() };
+        let control = Control::new(settings::of(&config, commit_point.identity()), start, seed, now);
         let lease = LeaseGuard::new(leads, config.replication.lease);
-        Server {
-            // In a cluster, a slot belongs to one node as a whole. So each key name can exist in only one database.
-            space: Arc::new(Keyspace::new(if config.cluster.enabled { 1 } else { config.general.databases as usize })),
-            replog: ReplicationLog::default(),
-            pubsub: PubSub::default(),
-            scripts: Scripts::default(),
-            libraries: Libraries::default(),
-            monitors: Monitors::default(),
-            slow_log: SlowLog::default(),
-            acl_log: Mutex::default(),
-            latency: Latency::default(),
-            waiters: Waiters::default(),
-            trackers: Trackers::default(),
-            maintenance: Maintenance::default(),
-            control: Control::new(settings, start, seed, now),
+        let data = Data::new(config, commit_point, control.history(now), seed);
+        let server = Arc::new(Server {
+            storage: Arc::new(Storage::new(Arc::new(data))),
+            control,
             cluster: OnceLock::new(),
-            stream_db: AtomicU16::new(0),
-            own_expiries: OwnExpiries::default(),
-            migrations: Migrations::default(),
-            ttl_clock: crate::data::memory::ttl_clock::Clock::default(),
-            lock_quarantine: crate::data::lock_quarantine::Quarantine::default(),
-            replicas: Replicas::default(),
-            config: ArcSwap::from_pointee(config),
-            tls: ArcSwapOption::empty(),
-            config_file: None,
-            config_listeners: Mutex::default(),
+            config_file,
             acceptor: AcceptorHandle::default(),
-            clients: Mutex::default(),
-            next_client: AtomicU64::new(0),
-            published: ArcSwap::from_pointee(published),
-            generation: AtomicU64::new(1),
-            streamed_at: AtomicU64::new(0),
-            workers: OnceLock::new(),
-            observers: OnceLock::new(),
             relay: Relay::default(),
             lease,
-            commit_point,
             sync_set,
-            witness: Witness::new(crate::control::sync_set::FILE.into()),
-            progress: Mutex::default(),
-            idle: IdleBackoff::default(),
-            started: Instant::now(),
-            started_unix: now.unix,
-            run_id: ReplId::random(&mut Rng::new(seed)),
-            stopping: AtomicBool::new(false),
-            memory_at_start: AtomicU64::new(0),
-            memory: Memory::default(),
-            evictor: Evictor::default(),
-            defrag: Defrag::default(),
-            upkeep: OnceLock::new(),
-            knobs: Knobs::default(),
-            persistence: Persistence::default(),
-            aof: Aof::default(),
-            connections: AtomicU64::new(0),
-            rejected_connections: AtomicU64::new(0),
-            evicted_clients: AtomicU64::new(0),
-            stream_unapplied: AtomicU64::new(0),
-            saved_dirty: AtomicI64::new(0),
-            expiry: ActiveExpiry::default(),
-        }
-    }
-
-    /// Publishes a changed state. The calling thread must have exclusive access, or the other threads not started yet.
-    pub fn publish(&self, change: impl FnOnce(&mut Published)) {
-        let mut next = Published::clone(&self.published.load());
-        change(&mut next);
-        next.settle();
-        if next.memory.max > 0 {
-            // Threads report their memory from now on. The initial value comes from the allocator.
-            self.memory.sample(&self.trackers);
-        }
-        self.published.store(Arc::new(next));
-        self.generation.fetch_add(1, Ordering::Release);
-        self.idle.on_change(self);
-    }
-
-    pub fn published(&self) -> Arc<Published> {
-        self.published.load_full()
-    }
-
-    pub fn next_client_id(&self) -> ClientId {
-        ClientId(self.next_client.fetch_add(1, Ordering::Relaxed) + 1)
-    }
-
-    /// Sends mail to a network thread and wakes it.
-    pub fn mail(&self, worker: usize, mail: Mail) {
-        let handle = match worker {
-            OBSERVERS => self.observers.get().expect("the observers' thread starts before any client is set aside"),
-            worker => &self.workers.get().expect("threads run only after they are all known")[worker],
-        };
-        handle.mailbox.send(mail);
-    }
-
-    /// All threads that answer clients.
-    pub fn serving(&self) -> impl Iterator<Item = &WorkerHandle> {
-        self.workers.get().into_iter().flatten().chain(self.observers.get())
-    }
-
-    /// The monotonic clock, and the clock by which keys expire.
-    pub fn now(&self) -> Now {
-        let mono = self.mono();
-        Now { mono, unix: self.ttl_clock.unix(mono) }
-    }
-
-    /// The monotonic clock: microseconds since the server started.
-    pub fn mono(&self) -> Mono {
-        Mono(self.started.elapsed().as_micros() as u64)
-    }
-
-    /// The sum of one statistic over all threads that answer clients.
-    pub fn sum(&self, pick: impl Fn(&Statistics) -> i64) -> i64 {
-        self.serving().map(|thread| pick(&thread.stats)).sum()
-    }
-
-    /// Wakes the upkeep thread before its next round.
-    pub fn wake_upkeep(&self) {
-        if let Some(thread) = self.upkeep.get() {
-            thread.unpark();
-        }
-    }
-
-    /// Sets the statistics of INFO to zero. The calling thread must have exclusive access.
-    pub fn reset_statistics(&self) {
-        for worker in self.workers.get().into_iter().flatten() {
-            worker.stats.reset();
-        }
-        if self.observers.get().is_some() {
-            // The observers' thread isn't stopped now, so it resets its statistics itself.
-            self.mail(OBSERVERS, Mail::ResetStatistics);
-        }
-        let counts = &self.control.counts;
-        self.replicas.traffic.reset();
-        let of_replicas = [&counts.full, &counts.partial, &counts.refused, &self.replicas.overflows];
-        let of_clients = [&self.connections, &self.rejected_connections, &self.evicted_clients];
-        for count in of_clients.into_iter().chain(of_replicas) {
-            count.store(0, Ordering::Relaxed);
-        }
-        self.space.reset_counters();
-        self.space.reclaim().reset();
-        self.evictor.reset();
-        self.expiry.reset();
-        self.defrag.reset();
-        self.memory.reset_peak();
-        self.acl_log.lock().reset_counts();
-        if let Some(load) = &self.published().slot_load {
-            load.forget(|_| false);
-        }
-    }
-
-    /// The number of keys in all databases.
-    pub fn keys(&self) -> u64 {
-        (0..self.space.databases()).map(|number| self.space.len(Db(number as u16)) as u64).sum()
-    }
-
-    /// The database that our primary's stream has selected.
-    pub fn stream_db(&self) -> Db {
-        Db(self.stream_db.load(Ordering::Relaxed))
-    }
-
-    pub fn set_stream_db(&self, db: Db) {
-        self.stream_db.store(db.0, Ordering::Relaxed);
-    }
-
-    /// The state that clients of a replica see before its primary has answered.
-    pub fn following(&self) -> Following {
-        let config = self.config.load();
-        let (read_only, serves_stale) = (config.replication.read_only, config.replication.serve_stale_data);
-        // Only a primary that hands over becomes a replica while writes wait.
-        let hands_over = self.node().is_none() && self.published().handover;
-        let relays_until = hands_over.then(|| self.mono() + config.replication.relay_time);
-        Following { read_only, serves_stale, link_up: false, has_history: false, relays_until, gates_open: false }
-    }
-
-    /// Lets a network thread apply our primary's stream. `early` contains the bytes that were already read.
-    pub fn follow(
-        self: &Arc<Server>,
-        socket: Socket,
-        early: Vec<u8>,
-        upstream: Arc<crate::control::replication::upstream::Upstream>,
-    ) -> std::io::Result<()> {
-        let Some(tcp) = socket.tcp() else { return Err(std::io::ErrorKind::Unsupported.into()) };
-        let peer = Peer::Inet { remote: tcp.peer_addr()?, local: tcp.local_addr()? };
-        let threads = self.workers.get().map_or(1, Vec::len);
-        let worker = upstream.link.0 as usize % threads;
-        self.mail(worker, Mail::Follow { socket, peer, input: early, upstream });
-        Ok(())
-    }
-
-    /// Wraps a connection that another process has opened. If it is encrypted, the TLS handshake is still to come.
-    ///
-    /// # Errors
-    /// It must be encrypted, but TLS is not configured or fails.
-    pub fn incoming(&self, stream: mio::net::TcpStream, encrypted: bool) -> std::io::Result<Socket> {
-        socket::incoming(self.tls.load().as_deref(), stream, encrypted)
-    }
-
-    /// Wraps a connection that we have opened. If it is encrypted, the TLS handshake is still to come.
-    ///
-    /// # Errors
-    /// It must be encrypted, but TLS is not configured or fails.
-    pub fn outgoing(&self, stream: mio::net::TcpStream, encrypted: bool) -> std::io::Result<Socket> {
-        socket::outgoing(self.tls.load().as_deref(), stream, encrypted)
-    }
-
-    /// Puts a changed configuration in force, publishes it to the network threads, and calls the listeners. The calling
-    /// thread must have exclusive access, or the other threads not started yet.
-    pub fn configure(&self, change: &Change) {
-        let config = Arc::new(change.config.clone());
-        self.config.store(Arc::clone(&config));
-        let is_password_new = change.changed.iter().any(|spec| spec.name == "requirepass");
-        self.publish(|published| {
-            published.follow(&config);
-            if is_password_new {
-                let password = config.security.password.as_ref().map(quorate_config::Secret::reveal);
-                crate::data::clients::users::set_password(Arc::make_mut(&mut published.users), password);
-            }
+            witness: Witness::new(sync_set::FILE.into()),
         });
-        for listener in &*self.config_listeners.lock() {
-            listener(change);
+        server.set_drivers(Box::new(Arc::clone(&server)));
+        server
+    }
+
+    /// The server to which `data` belongs.
+    pub fn of(data: &Data) -> &Arc<Server> {
+        let drivers: &dyn Any = data.drivers();
+        drivers.downcast_ref().expect("only a server sets the drivers")
+    }
+}
+
+impl Deref for Server {
+    type Target = Storage;
+
+    fn deref(&self) -> &Storage {
+        &self.storage
+    }
+}
+
+impl<'a> Cx<'a, '_> {
+    /// The whole server. Commands that need only `data` don't pay for this call.
+    pub fn server(&self) -> &'a Arc<Server> {
+        Server::of(self.data)
+    }
+}
+
+impl Drivers for Arc<Server> {
+    fn submit(&self, input: Input) {
+        self.control.submit(self, input);
+    }
+
+    fn abandon_wait(&self, client: ClientId) {
+        self.control.abandon_wait(self, client);
+    }
+
+    fn holds_writes(&self, now: Mono) -> bool {
+        self.lease.holds(self, now) || self.node().is_some_and(|node| node.holds_writes(self, now))
+    }
+
+    fn wake_pollers(&self) {
+        self.control.wake();
+        self.persistence.wake();
+        if let Some(node) = self.node() {
+            node.wake();
         }
     }
 
-    /// Calls `listener` after each change of the configuration. The calling thread has exclusive access then, so the
-    /// listener must be quick and must not wait for a network thread.
-    pub fn on_config_change(&self, listener: impl Fn(&Change) + Send + Sync + 'static) {
-        self.config_listeners.lock().push(Box::new(listener));
+    fn relay(&self, handoff: RelayHandoff) {
+        self.relay.take(self, handoff);
     }
-}
 
-/// The published state before the first decision of the replication machine.
-fn published_at_start(config: &Config) -> Published {
-    let mut published = Published::of(config);
-    if config.replication.primary.is_some() {
-        let replication = &config.replication;
-        let (read_only, serves_stale) = (replication.read_only, replication.serve_stale_data);
-        let (link_up, has_history, relays_until, gates_open) = (false, false, None, false);
-        published.role =
-            Role::Replica(Following { read_only, serves_stale, link_up, has_history, relays_until, gates_open });
-        published.settle();
+    fn write_log(&self) {
+        self.aof.hand_on(self);
     }
-    published
-}
 
-/// The wall clock, including the offset of `wall-clock-offset`.
-pub fn unix_now() -> UnixMs {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    UnixMs(i64::try_from(since.as_millis()).unwrap_or(i64::MAX).saturating_add(WALL_OFFSET.load(Ordering::Relaxed)))
-}
+    fn durable_offset(&self) -> Option<Offset> {
+        self.aof.durable_offset()
+    }
 
-/// Milliseconds that tests add to the wall clock (`wall-clock-offset`).
-static WALL_OFFSET: AtomicI64 = AtomicI64::new(0);
+    fn on_disk_moved(&self) {
+        self.control.disk_moved(self);
+    }
 
-/// Sets the offset of the wall clock in milliseconds.
-pub(crate) fn set_wall_offset(ms: i64) {
-    WALL_OFFSET.store(ms, Ordering::Relaxed);
+    fn is_cluster_replica(&self) -> bool {
+        self.node().is_some_and(|node| node.look(|cluster| cluster.is_replica()))
+    }
+
+    fn publish_to_cluster(&self, is_sharded: bool, channel: &[u8], payload: &[u8]) {
+        if let Some(node) = self.node() {
+            node.publish(self, is_sharded, channel, payload);
+        }
+    }
+
+    fn on_import_closed(&self, id: TransferId) {
+        if let Some(node) = self.node() {
+            node.import_closed(self, id);
+        }
+    }
 }

@@ -15,10 +15,12 @@ use quorate_config::{Saving, ShutdownOptions};
 use quorate_replication::PeerView;
 use quorate_stdx::UnixMs;
 
-use crate::control::server::{Loading, Pause, Server, unix_now};
+use crate::control::server::Server;
 use crate::data::clients::client::Client;
 use crate::data::clients::mail::Mail;
+use crate::data::published::{Loading, Pause};
 use crate::data::push::maintenance::Event;
+use crate::os::clock::unix_now;
 use crate::os::log;
 use crate::os::process;
 use crate::persist::aof::Phase;
@@ -221,7 +223,7 @@ fn save(server: &Arc<Server>) -> bool {
 fn saved(server: &Arc<Server>, mut shutdown: Shutdown) -> Step {
     let saving = shutdown.saving.take();
     if saving.is_some_and(|saving| saving.join().unwrap_or(false)) {
-        crate::data::lock_quarantine::leave_proof(server);
+        crate::data::lock_quarantine::leave_proof(&server.config.load(), &crate::persist::path(&server.config.load()));
         return Step::End;
     }
     log::warning("Error trying to save the DB, can't exit.");
@@ -293,7 +295,7 @@ mod tests {
 
     fn server(lines: &str) -> Arc<Server> {
         let config: Config = load(Mode::Server, &[Source::Text(lines.as_bytes().to_vec())]).unwrap().config;
-        Arc::new(Server::new(config, 1))
+        Server::new(config, None, 1)
     }
 
     #[test]

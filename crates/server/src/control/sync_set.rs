@@ -33,10 +33,11 @@ use quorate_syncset::{
     Verdict, View,
 };
 
-use crate::control::server::{Following, Loading, Role, Server};
+use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
+use crate::data::published::{Following, Loading, Role};
 use crate::os::log;
 use voters::Voters;
 
@@ -327,7 +328,7 @@ impl<'a> Driver<'a> {
         let committed = self.committed.remove(&by);
         if let (Some(committed), Verdict::Accepted { .. }) = (committed, &reply.verdict)
             && server.published().role != Role::Primary
-            && server.control.history.load().id() == committed.history
+            && server.history.load().id() == committed.history
         {
             server.commit_point.follow(server, committed.end);
         }
@@ -351,7 +352,7 @@ impl<'a> Driver<'a> {
                 id: link.member?,
                 addr: Addr { host: peer.addr.host.clone(), port: peer.addr.port },
                 is_online: link.is_online() && !link.is_broken(),
-                acked: if server.aof.holds() { link.fsynced() } else { link.acked() },
+                acked: if server.disk.holds() { link.fsynced() } else { link.acked() },
                 is_heard: has_moved(link.worker),
             })
         };

@@ -4,6 +4,8 @@ pub mod client;
 pub mod client_list;
 pub mod client_memory;
 pub mod client_table;
+pub mod handoff;
 pub mod mail;
+pub mod permit;
 pub mod sessions;
 pub mod users;

@@ -15,7 +15,6 @@ use std::time::Duration;
 use quorate_config::Config;
 use quorate_stdx::Mono;
 
-use crate::control::server::Server;
 use crate::os::log;
 
 #[derive(Debug, Default)]
@@ -25,6 +24,23 @@ pub struct Quarantine {
 }
 
 impl Quarantine {
+    /// Begins the quarantine if there is no proof beside `snapshot`. Returns whether it has begun; the caller publishes
+    /// that.
+    pub fn begin(&self, config: &Config, snapshot: &Path, now: Mono) -> bool {
+        let is_proven = take_proof(snapshot);
+        let time = config.locks.quarantine;
+        if time.is_zero() || is_proven {
+            return false;
+        }
+        let until = now + time.max(Duration::from_micros(1));
+        self.until.store(until.0, Ordering::Relaxed);
+        log::warning(&format!(
+            "Locks may have been lost before this start: this server refuses locks for {} ms (lock-quarantine)",
+            time.as_millis()
+        ));
+        true
+    }
+
     /// Whether it has ended, or the configuration has disabled it.
     pub fn is_over(&self, config: &Config, mono: Mono) -> bool {
         let until = self.until.load(Ordering::Relaxed);
@@ -38,32 +54,13 @@ impl Quarantine {
     }
 }
 
-/// Begins the quarantine if there is no proof. Call this before the threads start.
-pub fn begin(server: &Server) {
-    let config = server.config.load_full();
-    let is_proven = take_proof(&crate::persist::path(&config));
-    let time = config.locks.quarantine;
-    if time.is_zero() || is_proven {
-        return;
-    }
-    let until = server.mono() + time.max(Duration::from_micros(1));
-    server.lock_quarantine.until.store(until.0, Ordering::Relaxed);
-    server.publish(|published| published.settings.refuses_locks = true);
-    log::warning(&format!(
-        "Locks may have been lost before this start: this server refuses locks for {} ms (lock-quarantine)",
-        time.as_millis()
-    ));
-}
-
 /// Writes the proof that the snapshot contains everything. Call this when no more writes are possible.
-pub fn leave_proof(server: &Server) {
-    let config = server.config.load_full();
+pub fn leave_proof(config: &Config, snapshot: &Path) {
     if config.locks.quarantine.is_zero() {
         return;
     }
-    let snapshot = crate::persist::path(&config);
-    let written = name_of(&snapshot).and_then(|name| {
-        let mut file = File::create(proof_of(&snapshot))?;
+    let written = name_of(snapshot).and_then(|name| {
+        let mut file = File::create(proof_of(snapshot))?;
         file.write_all(name.as_bytes())?;
         file.sync_all()
     });

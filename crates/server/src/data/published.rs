@@ -10,10 +10,13 @@ use quorate_keyspace::{AccessPolicy, Expiry, Lazy, Scope};
 use quorate_stdx::{Mono, Rng, UnixMs};
 use quorate_values::Limits;
 
-use crate::control::server::unix_now;
 use crate::data::request::route::Routing;
 use crate::data::stats::slot_load::SlotLoad;
+use crate::os::clock::unix_now;
 use crate::os::ticks::nanos;
+
+/// The lowest effective `maxmemory-clients`, bytes. Below it hardly any client could stay connected.
+const CLIENT_MEMORY_MIN: u64 = 128 << 10;
 
 /// The state that network threads need besides the data. It is replaced as a whole while all of them are quiet.
 #[derive(Clone)]
@@ -36,7 +39,7 @@ pub struct Published {
     /// Whether clients must authenticate first.
     pub needs_auth: bool,
     /// Whether another thread frees large values that expire or are replaced (`lazyfree-lazy-expire`,
-    /// `lazyfree-lazy-server-del`).
+    /// `lazyfree-lazy-data-del`).
     pub lazy: Lazy,
     /// The same for evicted values (`lazyfree-lazy-eviction`).
     pub lazy_eviction: bool,
@@ -238,7 +241,8 @@ impl Published {
             soft: limit.soft as usize,
             seconds: limit.soft_time.as_secs(),
         });
-        self.client_memory = crate::data::clients::client_memory::limit(config);
+        self.client_memory =
+            config.clients.memory_max.bytes(config.memory.max).map(|limit| limit.max(CLIENT_MEMORY_MIN));
         let counts_load = config.cluster.enabled && config.cluster.slot_stats;
         self.slot_load = counts_load.then(|| self.slot_load.take().unwrap_or_default());
         if let Role::Replica(following) = &mut self.role {

@@ -2,5 +2,6 @@
 
 pub mod apply_buffer;
 pub mod commit_point;
+pub mod disk_marks;
 pub mod replicas;
 pub mod stream;

@@ -38,10 +38,10 @@ use quorate_scripting::{
     Call, Engine, Flags, Functions, Held, Host, LibraryError, LoadError, Options, Outcome, ScriptId,
 };
 
-use crate::control::server::Server;
 use crate::data::memory::{Memory, Meter};
 use crate::data::push::tracking::Trackers;
 use crate::data::scripts::functions::{Found, Libraries, LibrarySet, LoadDeadline};
+use crate::data::state::Data;
 
 /// Most old values to keep for a script, roughly, in bytes.
 pub const MOST_UNDO: usize = 32 << 10;
@@ -306,15 +306,15 @@ impl Run {
 }
 
 /// Marks a script as busy until it is dropped: see `net.rs`.
-pub struct Busy(Arc<Server>, Arc<Run>);
+pub struct Busy(Arc<Data>, Arc<Run>);
 
 impl Busy {
     /// From now on, clients that have to wait for the script get -BUSY.
-    pub fn begin(server: Arc<Server>, run: Arc<Run>, what: BusyScript) -> Busy {
+    pub fn begin(data: Arc<Data>, run: Arc<Run>, what: BusyScript) -> Busy {
         *run.busy.lock() = Some(what);
-        *server.scripts.busy.write() += 1;
-        server.scripts.any_busy.store(true, Ordering::Relaxed);
-        Busy(server, run)
+        *data.scripts.busy.write() += 1;
+        data.scripts.any_busy.store(true, Ordering::Relaxed);
+        Busy(data, run)
     }
 }
 

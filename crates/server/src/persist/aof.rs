@@ -24,9 +24,6 @@
 //! threads that ended before it began. With the other policies, the kernel has the bytes before the replies leave, so a
 //! killed process loses nothing. The exception is an fsync that began less than two seconds ago: a write would have to
 //! wait for it, so it is postponed.
-//!
-//! **Marks.** Offsets of the log start again with another history. So threads that wait for the disk compare *marks*:
-//! numbers of bytes in the log since the process started. Marks never decrease.
 
 pub(super) mod as_commands;
 pub mod check;
@@ -39,38 +36,30 @@ pub mod syncer;
 mod tests;
 mod writer;
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::thread::Thread;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use quorate_config::Fsync;
-use quorate_replog::ReplicationLog;
 use quorate_stdx::{Mono, Offset};
 
 use self::folder::Folder;
 use self::writer::Writer;
-use crate::control::server::{Role, Server};
 use crate::data::clients::mail::Mail;
+use crate::data::published::Role;
+use crate::data::replication::disk_marks::DiskMarks;
 use crate::os::log;
+use crate::persist::Storage;
 use quorate_formats::aof::Manifest;
 
 /// How long writes are postponed because of an fsync that is under way.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// See the module's text.
+#[derive(Default)]
 pub struct Aof {
-    /// Whether the log is written to a file.
-    follows: AtomicBool,
-    /// Whether replies wait for the disk.
-    holds: AtomicBool,
-    /// The mark up to which the log is written to the file.
-    written: AtomicU64,
-    /// The mark up to which the log is on disk.
-    durable: AtomicU64,
-    /// Added to an offset of the log, wrapping, to get its mark. Changes only while a thread has exclusive access.
-    shift: AtomicU64,
+    marks: Arc<DiskMarks>,
     /// Start of the current fsync, in microseconds of the server's clock; 0 if none is under way.
     syncing_since: AtomicU64,
     /// Writes that no longer waited for an fsync (`aof_delayed_fsync`).
@@ -78,9 +67,6 @@ pub struct Aof {
     /// Delay of each write in microseconds (DEBUG AOF-FLUSH-SLEEP).
     pub flush_sleep: AtomicU64,
     writer: Mutex<Option<Writer>>,
-    /// Network threads that keep replies until more of the log is on disk.
-    waiting: Mutex<Vec<usize>>,
-    syncer: OnceLock<Thread>,
     state: Mutex<State>,
     /// Wakes the rewriting thread.
     wake: Condvar,
@@ -147,74 +133,29 @@ pub struct Figures {
     pub aof_delayed_fsync: u64,
 }
 
-impl Default for Aof {
-    fn default() -> Aof {
-        Aof {
-            follows: AtomicBool::new(false),
-            holds: AtomicBool::new(false),
-            written: AtomicU64::new(0),
-            durable: AtomicU64::new(0),
-            shift: AtomicU64::new(0),
-            syncing_since: AtomicU64::new(0),
-            delayed: AtomicU64::new(0),
-            flush_sleep: AtomicU64::new(0),
-            writer: Mutex::new(None),
-            waiting: Mutex::default(),
-            syncer: OnceLock::new(),
-            state: Mutex::default(),
-            wake: Condvar::new(),
-            failure: Mutex::default(),
-            size: AtomicU64::new(0),
-            base_size: AtomicU64::new(0),
-        }
-    }
-}
-
 impl Aof {
-    /// Whether the log is written to a file. If not, network threads have nothing to do for it.
-    #[inline]
-    pub fn follows(&self) -> bool {
-        self.follows.load(Ordering::Relaxed)
-    }
-
-    #[inline]
-    pub fn holds(&self) -> bool {
-        self.holds.load(Ordering::Relaxed)
-    }
-
-    /// The mark of the log's end.
-    pub fn mark(&self, replog: &ReplicationLog) -> u64 {
-        replog.end().0.wrapping_add(self.shift.load(Ordering::Relaxed))
-    }
-
-    /// The mark up to which the log is on disk.
-    pub fn durable(&self) -> u64 {
-        self.durable.load(Ordering::Acquire)
+    pub fn new(marks: Arc<DiskMarks>) -> Aof {
+        Aof { marks, ..Aof::default() }
     }
 
     /// The offset up to which the log is on disk; `None` while the files do not hold the dataset.
     pub fn durable_offset(&self) -> Option<Offset> {
         let is_on = self.state.lock().phase == Phase::On;
-        is_on.then(|| Offset(self.durable().wrapping_sub(self.shift.load(Ordering::Relaxed))))
+        is_on.then(|| Offset(self.marks.durable().wrapping_sub(self.marks.shift.load(Ordering::Relaxed))))
     }
 
     /// Makes sure that the log is written or synced. A network thread calls this at the end of a turn, before it sends
     /// replies.
     #[cold]
-    pub fn hand_on(&self, server: &Server) {
-        let mark = self.mark(&server.replog);
-        if self.holds() {
-            if self.durable() < mark {
-                self.wake_syncer();
+    pub fn hand_on(&self, storage: &Storage) {
+        let mark = self.marks.mark(&storage.replog);
+        if self.marks.holds() {
+            if self.marks.durable() < mark {
+                self.marks.wake_syncer();
             }
-        } else if self.written.load(Ordering::Acquire) < mark && self.may_write(server.mono()) {
-            self.write(server);
+        } else if self.marks.written.load(Ordering::Acquire) < mark && self.may_write(storage.mono()) {
+            self.write(storage);
         }
-    }
-
-    /// Whether a reply could be sent now: the file has the whole log, and replies don't wait for the disk.
-    pub fn has_written(&self, replog: &ReplicationLog) -> bool {
-        !self.holds() && (!self.follows() || self.written.load(Ordering::Acquire) >= self.mark(replog))
     }
 
     /// Whether to write now. A write is postponed while it would have to wait for an fsync, but for at most
@@ -231,17 +172,17 @@ impl Aof {
     }
 
     /// Writes the new part of the log to the file. Returns whether that worked.
-    fn write(&self, server: &Server) -> bool {
+    fn write(&self, storage: &Storage) -> bool {
         let mut writer = self.writer.lock();
         let Some(writer) = &mut *writer else { return true };
         let sleep = self.flush_sleep.load(Ordering::Relaxed);
         if sleep > 0 {
             std::thread::sleep(Duration::from_micros(sleep));
         }
-        let timestamps = server.config.load().append_only.timestamps;
-        let result = writer.write(&server.replog, timestamps.then(crate::control::server::unix_now));
-        let shift = self.shift.load(Ordering::Relaxed);
-        self.written.store(writer.upto().0.wrapping_add(shift), Ordering::Release);
+        let timestamps = storage.config.load().append_only.timestamps;
+        let result = writer.write(&storage.replog, timestamps.then(crate::os::clock::unix_now));
+        let shift = self.marks.shift.load(Ordering::Relaxed);
+        self.marks.written.store(writer.upto().0.wrapping_add(shift), Ordering::Release);
         self.size.store(writer.total_size(), Ordering::Relaxed);
         match result {
             Ok(()) => true,
@@ -258,128 +199,102 @@ impl Aof {
         if failure.is_none() {
             log::warning(line);
             *failure = Some(crate::os::process::plain(error));
-            self.wake_syncer();
+            self.marks.wake_syncer();
         }
-    }
-
-    fn wake_syncer(&self) {
-        if let Some(thread) = self.syncer.get() {
-            thread.unpark();
-        }
-    }
-
-    /// Registers a network thread that keeps replies until the log is on disk up to `mark`. Returns false if it needn't
-    /// wait any more.
-    #[must_use = "if it returns false, the thread must send its replies itself"]
-    pub fn await_durable(&self, worker: usize, mark: u64) -> bool {
-        let mut waiting = self.waiting.lock();
-        if !waiting.contains(&worker) {
-            waiting.push(worker);
-        }
-        drop(waiting);
-        self.wake_syncer();
-        // The order matters: the syncing thread publishes its progress first, and then reads the list of waiting
-        // threads.
-        self.holds() && self.durable() < mark
-    }
-
-    /// Whether replies that wait for `mark` may be sent.
-    pub fn has(&self, mark: u64) -> bool {
-        self.durable() >= mark || !self.holds()
     }
 
     /// Tells the waiting network threads to check their replies again.
-    fn tell(&self, server: &Server) {
-        for worker in std::mem::take(&mut *self.waiting.lock()) {
-            server.mail(worker, Mail::Durable);
+    fn tell(&self, storage: &Storage) {
+        for worker in self.marks.take_waiting() {
+            storage.mail(worker, Mail::Durable);
         }
     }
 
     /// Decides whether replies wait for the disk, by the configuration and the phase.
-    fn settle(&self, server: &Server) {
-        let config = server.config.load();
+    fn settle(&self, storage: &Storage) {
+        let config = storage.config.load();
         let is_on = self.state.lock().phase == Phase::On;
-        let held = self.holds.swap(is_on && config.append_only.fsync == Fsync::Always, Ordering::AcqRel);
-        if held && !self.holds() {
-            self.tell(server);
+        let held = self.marks.holds.swap(is_on && config.append_only.fsync == Fsync::Always, Ordering::AcqRel);
+        if held && !self.marks.holds() {
+            self.tell(storage);
         }
-        self.wake_syncer();
+        self.marks.wake_syncer();
     }
 
     /// Writes the rest of the log before another history begins in it, or before it ends. The calling thread has
     /// exclusive access.
-    pub fn before_restart(&self, server: &Server) {
-        if self.follows() {
-            self.write(server);
-            if self.holds() {
-                self.sync(server);
+    pub fn before_restart(&self, storage: &Storage) {
+        if self.marks.follows() {
+            self.write(storage);
+            if self.marks.holds() {
+                self.sync(storage);
             }
         }
     }
 
     /// Follows the log from its new beginning. The calling thread has exclusive access.
-    pub fn after_restart(&self, server: &Server) {
-        let replog = &server.replog;
+    pub fn after_restart(&self, storage: &Storage) {
+        let replog = &storage.replog;
         let mut slot = self.writer.lock();
         if let Some(writer) = &mut *slot {
-            let mark = self.written.load(Ordering::Relaxed);
-            self.shift.store(mark.wrapping_sub(replog.end().0), Ordering::Relaxed);
-            writer.restart(replog, server.control.position(server));
+            let mark = self.marks.written.load(Ordering::Relaxed);
+            self.marks.shift.store(mark.wrapping_sub(replog.end().0), Ordering::Relaxed);
+            writer.restart(replog, storage.position());
         }
         drop(slot);
-        self.write(server);
+        self.write(storage);
         if self.state.lock().phase == Phase::Awaited {
-            self.begin(server);
+            self.begin(storage);
         }
     }
 
     /// Records the new replication ID in the file. The calling thread has exclusive access.
-    pub fn renamed(&self, server: &Server) {
-        if !self.follows() {
+    pub fn renamed(&self, storage: &Storage) {
+        if !self.marks.follows() {
             return;
         }
-        self.write(server);
+        self.write(storage);
         if let Some(writer) = &mut *self.writer.lock() {
-            writer.note_position(server.control.position(server));
+            writer.note_position(storage.position());
         }
-        self.write(server);
+        self.write(storage);
     }
 
     /// Stops writing to the files because the dataset is about to be replaced. Their content stays. The calling thread
     /// has exclusive access.
-    pub fn suspend(&self, server: &Server) {
+    pub fn suspend(&self, storage: &Storage) {
         let mut state = self.state.lock();
         if matches!(state.phase, Phase::Begun | Phase::On) {
             state.phase = Phase::Awaited;
             drop(state);
-            self.before_restart(server);
-            self.stop_following(server);
+            self.before_restart(storage);
+            self.stop_following(storage);
         }
     }
 
-    fn stop_following(&self, server: &Server) {
+    fn stop_following(&self, storage: &Storage) {
         if let Some(current) = &self.state.lock().current {
             log::notice("Killing AOF child: the current rewrite is cancelled");
             current.cancel();
         }
         if let Some(writer) = self.writer.lock().take() {
-            writer.end(&server.replog);
+            writer.end(&storage.replog);
         }
-        server.replog.keep_notes(false);
-        self.follows.store(false, Ordering::Release);
-        self.settle(server);
-        self.tell(server);
+        storage.replog.keep_notes(false);
+        self.marks.follows.store(false, Ordering::Release);
+        self.settle(storage);
+        self.tell(storage);
     }
 
     /// Starts to keep the dataset in files. The first base is written as soon as possible.
-    fn begin(&self, server: &Server) {
+    fn begin(&self, storage: &Storage) {
         let mut state = self.state.lock();
         // A primary without a log soon opens one, and the base waits for that. A replica's dataset already belongs to a
         // history.
-        let is_counted = server.replog.backlog().is_some() || server.published().role != Role::Primary;
+        let is_counted = storage.replog.backlog().is_some() || storage.published().role != Role::Primary;
         state.phase = if is_counted { Phase::Begun } else { Phase::Awaited };
         (state.wanted, state.nudged) = (true, true);
-        state.scheduled = server.persistence.is_walking();
+        state.scheduled = storage.persistence.is_walking();
         state.not_before = None;
         drop(state);
         self.wake.notify_all();
@@ -398,32 +313,32 @@ impl Aof {
     }
 
     /// Applies a changed configuration. The calling thread has exclusive access.
-    pub fn configured(&self, server: &Server, config: &quorate_config::Config) {
+    pub fn configured(&self, storage: &Storage, config: &quorate_config::Config) {
         self.tidy(config);
         let phase = self.state.lock().phase;
         match (config.append_only.enabled, phase) {
-            (true, Phase::Off) => self.begin(server),
+            (true, Phase::Off) => self.begin(storage),
             (false, Phase::Begun | Phase::On | Phase::Awaited) => {
-                if self.follows() {
-                    self.write(server);
-                    self.sync(server);
+                if self.marks.follows() {
+                    self.write(storage);
+                    self.sync(storage);
                 }
                 let mut state = self.state.lock();
                 state.phase = Phase::Off;
                 (state.wanted, state.scheduled) = (false, false);
                 drop(state);
-                self.stop_following(server);
-                self.recovered(server);
+                self.stop_following(storage);
+                self.recovered(storage);
             }
-            _ => self.settle(server),
+            _ => self.settle(storage),
         }
     }
 
     /// Forgets the last write error, and accepts clients' writes again.
-    fn recovered(&self, server: &Server) {
+    fn recovered(&self, storage: &Storage) {
         *self.failure.lock() = None;
-        if server.published().append_failure.is_some() {
-            server.publish(|next| next.append_failure = None);
+        if storage.published().append_failure.is_some() {
+            storage.publish(|next| next.append_failure = None);
         }
     }
 
@@ -438,19 +353,19 @@ impl Aof {
     }
 
     /// Writes and syncs the rest of the log before the process ends. Returns whether that worked; an error is logged.
-    pub fn flush(&self, server: &Server) -> bool {
-        if !self.follows() {
+    pub fn flush(&self, storage: &Storage) -> bool {
+        if !self.marks.follows() {
             return true;
         }
         log::notice("Calling fsync() on the AOF file.");
-        self.write(server) && self.sync(server)
+        self.write(storage) && self.sync(storage)
     }
 
-    pub fn figures(&self, server: &Server) -> Figures {
+    pub fn figures(&self, storage: &Storage) -> Figures {
         let state = self.state.lock();
         let seconds = |duration: Duration| duration.as_secs() as i64;
-        let buffered = match self.follows() {
-            true => self.mark(&server.replog).saturating_sub(self.written.load(Ordering::Acquire)),
+        let buffered = match self.marks.follows() {
+            true => self.marks.mark(&storage.replog).saturating_sub(self.marks.written.load(Ordering::Acquire)),
             false => 0,
         };
         Figures {
@@ -475,7 +390,7 @@ impl Aof {
         }
     }
 
-    fn folder(server: &Server) -> Folder {
-        Folder::of(&server.config.load())
+    fn folder(storage: &Storage) -> Folder {
+        Folder::of(&storage.config.load())
     }
 }

@@ -16,8 +16,10 @@ use super::aof::replay::Standing;
 use super::aof::start::Files;
 use super::load::{LoadError, Loaded, load};
 use super::{aof, path};
-use crate::control::server::{Loading, Role, Server, unix_now};
+use crate::data::published::{Loading, Role};
+use crate::os::clock::unix_now;
 use crate::os::log;
+use crate::persist::Storage;
 
 /// The files that hold the dataset.
 pub enum Source {
@@ -36,24 +38,24 @@ pub enum Source {
 
 /// Finds the dataset's files. If there are any, or with `appendonly yes`, clients get the error LOADING from now on,
 /// until [`open_doors`] is called. Call this before the threads start.
-pub fn prepare(server: &Server) -> Result<Option<Source>, String> {
-    if server.config.load().append_only.enabled {
-        let files = aof::start::find(server)?;
+pub fn prepare(storage: &Storage) -> Result<Option<Source>, String> {
+    if storage.config.load().append_only.enabled {
+        let files = aof::start::find(storage)?;
         // This also happens without files: no client may write before the append-only file is open.
-        begin(server, files.as_ref().map_or(0, |files| files.bytes));
+        begin(storage, files.as_ref().map_or(0, |files| files.bytes));
         if files.is_none() {
-            keep_unloaded(&path(&server.config.load()))?;
+            keep_unloaded(&path(&storage.config.load()))?;
         }
         return Ok(files.map(Source::AppendOnly));
     }
-    let path = std::path::absolute(path(&server.config.load())).unwrap_or_default();
+    let path = std::path::absolute(path(&storage.config.load())).unwrap_or_default();
     let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
     let (bytes, file) = match opened {
         Ok(opened) => opened,
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(format!("Fatal error loading the DB: {}: {error}. Exiting.", path.display())),
     };
-    begin(server, bytes);
+    begin(storage, bytes);
     Ok(Some(Source::Snapshot { file, bytes, path }))
 }
 
@@ -101,38 +103,38 @@ fn second_name(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Publishes that `bytes` bytes are being loaded.
-fn begin(server: &Server, bytes: u64) {
-    let progress = &server.persistence.loading;
+fn begin(storage: &Storage, bytes: u64) {
+    let progress = &storage.persistence.loading;
     progress.total.store(bytes, Ordering::Relaxed);
     progress.loaded.store(0, Ordering::Relaxed);
     progress.since.store(unix_now().seconds().max(1), Ordering::Relaxed);
-    server.publish(|published| published.loading = Loading::Blocking);
+    storage.publish(|published| published.loading = Loading::Blocking);
 }
 
 /// Loads the dataset. Call [`open_doors`] afterwards. The error is a text for the log; the process then ends.
-pub fn finish(server: &Arc<Server>, source: Source) -> Result<Standing, String> {
+pub fn finish(storage: &Arc<Storage>, source: Source) -> Result<Standing, String> {
     match source {
         Source::AppendOnly(files) => {
-            let standing = files.load(server)?;
-            server.persistence.note_loaded(&standing.loaded);
+            let standing = files.load(storage)?;
+            storage.persistence.note_loaded(&standing.loaded);
             Ok(standing)
         }
         Source::Snapshot { file, bytes, path } => {
-            let loaded = finish_snapshot(server, file, bytes, &path)?;
+            let loaded = finish_snapshot(storage, file, bytes, &path)?;
             Ok(Standing::of(loaded))
         }
     }
 }
 
-fn finish_snapshot(server: &Server, file: File, bytes: u64, path: &Path) -> Result<Loaded, String> {
+fn finish_snapshot(storage: &Storage, file: File, bytes: u64, path: &Path) -> Result<Loaded, String> {
     let began = Instant::now();
-    let mut member = server.space.join();
+    let mut member = storage.space.join();
     // A cluster node's role is in nodes.conf, and takes effect only after loading.
-    let follows = server.node().is_some_and(|node| node.look(|cluster| cluster.is_replica()));
-    let drop_expired = server.published().role == Role::Primary && !follows;
-    let result = load(server, &mut member, BufReader::with_capacity(1 << 20, file), drop_expired);
+    let follows = storage.drivers().is_cluster_replica();
+    let drop_expired = storage.published().role == Role::Primary && !follows;
+    let result = load(storage, &mut member, BufReader::with_capacity(1 << 20, file), drop_expired);
     let loaded = result.map_err(|error| explain(&error, &path.display().to_string(), bytes))?;
-    server.took_over(&loaded);
+    storage.took_over(&loaded);
     let mut made =
         format!("Loading RDB produced by version {}", if loaded.writer.is_empty() { "?" } else { &loaded.writer });
     if let Some(created) = loaded.created {
@@ -152,10 +154,10 @@ fn finish_snapshot(server: &Server, file: File, bytes: u64, path: &Path) -> Resu
 }
 
 /// Lets clients in. Before this, it must be decided which history new writes continue.
-pub fn open_doors(server: &Server) {
-    server.space.join().exclusively(|_| {
-        server.persistence.loading.since.store(0, Ordering::Relaxed);
-        server.publish(|published| published.loading = Loading::No);
+pub fn open_doors(storage: &Storage) {
+    storage.space.join().exclusively(|_| {
+        storage.persistence.loading.since.store(0, Ordering::Relaxed);
+        storage.publish(|published| published.loading = Loading::No);
     });
 }
 
@@ -178,8 +180,8 @@ fn explain(error: &LoadError, path: &str, bytes: u64) -> String {
 }
 
 /// Opens the RDB file, for DEBUG RELOAD.
-pub fn open(server: &Server) -> io::Result<BufReader<File>> {
-    Ok(BufReader::with_capacity(1 << 20, File::open(path(&server.config.load()))?))
+pub fn open(storage: &Storage) -> io::Result<BufReader<File>> {
+    Ok(BufReader::with_capacity(1 << 20, File::open(path(&storage.config.load()))?))
 }
 
 #[cfg(test)]

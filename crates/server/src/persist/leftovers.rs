@@ -12,8 +12,8 @@ use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use crate::control::server::Server;
 use crate::os::log;
+use crate::persist::Storage;
 use crate::persist::aof::folder::Folder;
 
 /// Length in bytes of a complete snapshot's end: the opcode EOF and the checksum.
@@ -107,8 +107,8 @@ pub fn clean_append_only(folder: &Folder) {
 /// Removes incomplete snapshots from the working directory after the dataset has been loaded. One stays if it may be
 /// the only copy of data. This is a complete one that is newer than the dataset's files, or any if there are no such
 /// files.
-pub fn clean_snapshots(server: &Server) {
-    let config = server.config.load();
+pub fn clean_snapshots(storage: &Storage) {
+    let config = storage.config.load();
     let append_only = fs::read_dir(Folder::of(&config).path()).into_iter().flatten().flatten();
     let files = append_only.filter(|entry| !entry.file_name().as_bytes().starts_with(b"temp-"));
     let files = files.map(|entry| entry.path()).chain([super::path(&config)]);

@@ -14,10 +14,11 @@ use quorate_keyspace::{
 use quorate_stdx::{Offset, ReplId, Rng, UnixMs};
 
 use super::delay;
-use crate::control::server::{Server, unix_now};
 use crate::data::scripts::functions::{self, LibrarySet};
+use crate::os::clock::unix_now;
 use crate::os::log;
 use crate::os::process::Yielder;
+use crate::persist::Storage;
 
 /// Entries that are inserted together.
 const BATCH: usize = 256;
@@ -116,41 +117,41 @@ enum Place<'a, 'b> {
 /// Loads a snapshot into a keyspace that no other thread writes to. `drop_expired` leaves out expired keys; a replica
 /// keeps them until its primary removes them. The member is quiet.
 pub fn load<R: BufRead>(
-    server: &Server,
+    storage: &Storage,
     member: &mut Member,
     input: R,
     drop_expired: bool,
 ) -> Result<Loaded, LoadError> {
-    Loader::new(server, Place::Member(member), Conflict::Refuse).run(input, drop_expired)
+    Loader::new(storage, Place::Member(member), Conflict::Refuse).run(input, drop_expired)
 }
 
 /// Like [`load`], with exclusive access.
 pub fn load_exclusively<R: BufRead>(
-    server: &Server,
+    storage: &Storage,
     exclusive: &mut Exclusive<'_>,
     input: R,
     drop_expired: bool,
     conflict: Conflict,
 ) -> Result<Loaded, LoadError> {
-    load_beside(server, exclusive, input, drop_expired, conflict, LibrarySet::default())
+    load_beside(storage, exclusive, input, drop_expired, conflict, LibrarySet::default())
 }
 
 /// Like [`load_exclusively`], but adds to the existing `libraries`.
 pub fn load_beside<R: BufRead>(
-    server: &Server,
+    storage: &Storage,
     exclusive: &mut Exclusive<'_>,
     input: R,
     drop_expired: bool,
     conflict: Conflict,
     libraries: LibrarySet,
 ) -> Result<Loaded, LoadError> {
-    let mut loader = Loader::new(server, Place::Exclusive(exclusive), conflict);
+    let mut loader = Loader::new(storage, Place::Exclusive(exclusive), conflict);
     loader.loaded.libraries = libraries;
     loader.run(input, drop_expired)
 }
 
 struct Loader<'a, 'b> {
-    server: &'a Server,
+    storage: &'a Storage,
     place: Place<'a, 'b>,
     conflict: Conflict,
     scope: Scope,
@@ -164,15 +165,15 @@ struct Loader<'a, 'b> {
 }
 
 impl<'a, 'b> Loader<'a, 'b> {
-    fn new(server: &'a Server, place: Place<'a, 'b>, conflict: Conflict) -> Loader<'a, 'b> {
-        let mut scope = server.published().scope(unix_now(), Rng::new(0));
+    fn new(storage: &'a Storage, place: Place<'a, 'b>, conflict: Conflict) -> Loader<'a, 'b> {
+        let mut scope = storage.published().scope(unix_now(), Rng::new(0));
         scope.expiry = Expiry::Ignore;
         Loader {
-            server,
+            storage,
             place,
             conflict,
             scope,
-            pause: server.config.load().testing.key_load_delay,
+            pause: storage.config.load().testing.key_load_delay,
             loaded: Loaded::default(),
             history: None,
             db: Db(0),
@@ -182,15 +183,15 @@ impl<'a, 'b> Loader<'a, 'b> {
     }
 
     fn run<R: BufRead>(mut self, input: R, drop_expired: bool) -> Result<Loaded, LoadError> {
-        let server = self.server;
-        let skip = !server.config.load().snapshots.checksum || server.knobs.skip_checksums.load(Ordering::Relaxed);
+        let storage = self.storage;
+        let skip = !storage.config.load().snapshots.checksum || storage.knobs.skip_checksums.load(Ordering::Relaxed);
         let options = ReadOptions {
-            limits: server.published().settings.limits,
+            limits: storage.published().settings.limits,
             sanitize: Sanitize::No,
             checksums: if skip { Checksums::Ignore } else { Checksums::Verify },
         };
         let mut reader = Reader::new(input, options)?;
-        let mut libraries = functions::Reader::new(functions::options(&server.config.load()));
+        let mut libraries = functions::Reader::new(functions::options(&storage.config.load()));
         loop {
             let at = reader.position();
             match reader.next()? {
@@ -252,21 +253,21 @@ impl<'a, 'b> Loader<'a, 'b> {
     }
 
     fn database(&self, number: u32, at: u64) -> Result<Db, LoadError> {
-        let databases = self.server.space.databases();
+        let databases = self.storage.space.databases();
         let found = u16::try_from(number).ok().filter(|number| usize::from(*number) < databases);
         found.map(Db).ok_or(LoadError::Database { at, number, databases })
     }
 
     /// Inserts the batch into the keyspace.
     fn put(&mut self, at: u64) -> Result<(), LoadError> {
-        let server = self.server;
+        let storage = self.storage;
         self.loaded.keys += self.batch.len() as u64;
-        server.persistence.loading.loaded.store(at, Ordering::Relaxed);
-        if server.stopping.load(Ordering::Acquire) {
+        storage.persistence.loading.loaded.store(at, Ordering::Relaxed);
+        if storage.stopping.load(Ordering::Acquire) {
             return Err(LoadError::Stopping);
         }
         if !self.pause.is_zero() {
-            delay(self.pause, || server.stopping.load(Ordering::Acquire));
+            delay(self.pause, || storage.stopping.load(Ordering::Acquire));
         }
         let mut twice = None;
         match &mut self.place {

@@ -33,8 +33,10 @@ use quorate_keyspace::{AccessPolicy, Db, Exclusive, Member, Record, Sink, Step, 
 use quorate_stdx::{Rng, UnixMs};
 
 use super::{delay, replication, write_options};
-use crate::control::server::{Published, Server, unix_now};
+use crate::data::published::Published;
+use crate::os::clock::unix_now;
 use crate::os::process::Yielder;
+use crate::persist::Storage;
 
 /// Entries in a step of the walk: few enough that a slot is never locked for long.
 const BITE: usize = 64;
@@ -395,24 +397,24 @@ impl Sink for Collector {
 }
 
 /// The beginning of a file for the current dataset.
-fn head(server: &Server, options: &WriteOptions, base: Option<Base>) -> Vec<u8> {
+fn head(storage: &Storage, options: &WriteOptions, base: Option<Base>) -> Vec<u8> {
     if base == Some(Base::Requests) {
-        return super::aof::as_commands::head(server);
+        return super::aof::as_commands::head(storage);
     }
-    let mut head = preamble(server, options, base.is_some());
-    for number in 0..server.space.databases() {
+    let mut head = preamble(storage, options, base.is_some());
+    for number in 0..storage.space.databases() {
         let db = Db(number as u16);
-        let keys = server.space.len(db);
+        let keys = storage.space.len(db);
         if keys > 0 {
             rdb::write_select_db(&mut head, u32::from(db.0));
-            rdb::write_resize_db(&mut head, keys as u64, server.space.volatile(db) as u64);
+            rdb::write_resize_db(&mut head, keys as u64, storage.space.volatile(db) as u64);
         }
     }
     head
 }
 
 /// The part of an RDB file before the keys.
-fn preamble(server: &Server, options: &WriteOptions, aof_base: bool) -> Vec<u8> {
+fn preamble(storage: &Storage, options: &WriteOptions, aof_base: bool) -> Vec<u8> {
     let mut head = Vec::new();
     rdb::write_header(&mut head, options.version);
     rdb::write_preamble(
@@ -420,12 +422,12 @@ fn preamble(server: &Server, options: &WriteOptions, aof_base: bool) -> Vec<u8> 
         &Preamble {
             redis_version: crate::REDIS_VERSION,
             created: unix_now(),
-            used_memory: server.memory.used(),
-            replication: replication::point(server),
+            used_memory: storage.memory.used(),
+            replication: replication::point(storage),
             aof_base,
         },
     );
-    for library in server.libraries.library_set().libraries() {
+    for library in storage.libraries.library_set().libraries() {
         rdb::write_function(&mut head, &library.source, options);
     }
     head
@@ -436,41 +438,41 @@ impl Snapshot {
     ///
     /// # Panics
     /// If another snapshot is under way: see [`super::Persistence::is_walking`].
-    pub fn begin(server: &Server, exclusive: &mut Exclusive<'_>) -> Snapshot {
-        Snapshot::begin_as(server, exclusive, WriteOptions::default().version, None)
+    pub fn begin(storage: &Storage, exclusive: &mut Exclusive<'_>) -> Snapshot {
+        Snapshot::begin_as(storage, exclusive, WriteOptions::default().version, None)
     }
 
     /// Like [`Snapshot::begin`], for replicas that read this version of the format.
-    pub fn begin_for_replicas(server: &Server, exclusive: &mut Exclusive<'_>, version: Version) -> Snapshot {
-        Snapshot::begin_as(server, exclusive, version, None)
+    pub fn begin_for_replicas(storage: &Storage, exclusive: &mut Exclusive<'_>, version: Version) -> Snapshot {
+        Snapshot::begin_as(storage, exclusive, version, None)
     }
 
     /// Like [`Snapshot::begin`], for the base of an append-only file.
-    pub fn begin_base(server: &Server, exclusive: &mut Exclusive<'_>, base: Base) -> Snapshot {
-        Snapshot::begin_as(server, exclusive, WriteOptions::default().version, Some(base))
+    pub fn begin_base(storage: &Storage, exclusive: &mut Exclusive<'_>, base: Base) -> Snapshot {
+        Snapshot::begin_as(storage, exclusive, WriteOptions::default().version, Some(base))
     }
 
-    fn begin_as(server: &Server, exclusive: &mut Exclusive<'_>, version: Version, base: Option<Base>) -> Snapshot {
-        let config = server.config.load();
+    fn begin_as(storage: &Storage, exclusive: &mut Exclusive<'_>, version: Version, base: Option<Base>) -> Snapshot {
+        let config = storage.config.load();
         let options = WriteOptions { version, ..write_options(&config) };
         let pipe = Arc::new(Pipe::new());
-        let databases = server.space.databases() as u16;
-        let keys_total = (0..databases).map(|number| server.space.len(Db(number)) as u64).sum();
+        let databases = storage.space.databases() as u16;
+        let keys_total = (0..databases).map(|number| storage.space.len(Db(number)) as u64).sum();
         let progress = Arc::new(Progress { keys_total, ..Progress::default() });
         let sink = Collector {
             pipe: Arc::clone(&pipe),
             progress: Arc::clone(&progress),
-            form: Form::new(&server.published(), options, unix_now(), base),
+            form: Form::new(&storage.published(), options, unix_now(), base),
             walked: Mutex::default(),
         };
         let walk = Walk::begin(exclusive, Box::new(sink));
-        server.persistence.walking.store(true, Ordering::Release);
+        storage.persistence.walking.store(true, Ordering::Release);
         Snapshot {
             walk,
             pipe,
             checksum: options.checksum,
             spelled: base == Some(Base::Requests),
-            head: head(server, &options, base),
+            head: head(storage, &options, base),
             progress,
             key_delay: config.testing.key_save_delay,
         }
@@ -497,14 +499,14 @@ impl Snapshot {
     /// returns, also after an error.
     pub fn run(
         self,
-        server: &Server,
+        storage: &Storage,
         member: &mut Member,
         take: &mut dyn FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         let result = std::thread::scope(|scope| {
             let walker = std::thread::Builder::new()
                 .name("snapshot".to_owned())
-                .spawn_scoped(scope, || self.walk_through(server, &mut *member));
+                .spawn_scoped(scope, || self.walk_through(storage, &mut *member));
             let taken = match walker {
                 Ok(_) => self.hand_out(take),
                 Err(error) => Err(error),
@@ -517,7 +519,7 @@ impl Snapshot {
         });
         member.exclusively(|exclusive| {
             Walk::end(exclusive);
-            server.persistence.walking.store(false, Ordering::Release);
+            storage.persistence.walking.store(false, Ordering::Release);
         });
         if self.walk.is_cancelled() && result.is_ok() {
             return Err(io::Error::new(
@@ -559,13 +561,13 @@ impl Snapshot {
     }
 
     /// The work of the walking thread.
-    fn walk_through(&self, server: &Server, member: &mut Member) {
-        let scope = server.published().scope(unix_now(), Rng::new(0));
+    fn walk_through(&self, storage: &Storage, member: &mut Member) {
+        let scope = storage.published().scope(unix_now(), Rng::new(0));
         let bite = if self.key_delay.is_zero() { BITE } else { 1 };
         let mut yielder = Yielder::begin();
         loop {
-            server.replog.provide();
-            if !self.pipe.await_room() || server.stopping.load(Ordering::Acquire) {
+            storage.replog.provide();
+            if !self.pipe.await_room() || storage.stopping.load(Ordering::Acquire) {
                 self.walk.cancel();
             }
             member.enter();
@@ -576,16 +578,16 @@ impl Snapshot {
             }
             yielder.take();
             if !self.key_delay.is_zero() {
-                delay(self.key_delay, || self.walk.is_cancelled() || server.stopping.load(Ordering::Acquire));
+                delay(self.key_delay, || self.walk.is_cancelled() || storage.stopping.load(Ordering::Acquire));
             }
         }
     }
 }
 
 /// An RDB file with the function libraries and no keys, for replicas that read this version of the format.
-pub fn without_keys(server: &Server, version: Version) -> Vec<u8> {
-    let options = WriteOptions { version, ..write_options(&server.config.load()) };
-    let mut bytes = preamble(server, &options, false);
+pub fn without_keys(storage: &Storage, version: Version) -> Vec<u8> {
+    let options = WriteOptions { version, ..write_options(&storage.config.load()) };
+    let mut bytes = preamble(storage, &options, false);
     let mut digest = options.checksum.then(Digest::new);
     if let Some(digest) = &mut digest {
         digest.update(&bytes);
@@ -595,18 +597,18 @@ pub fn without_keys(server: &Server, version: Version) -> Vec<u8> {
 }
 
 /// Writes the whole dataset at once, with exclusive access.
-pub fn write_exclusively(server: &Server, exclusive: &mut Exclusive<'_>, output: &mut dyn Write) -> io::Result<()> {
-    write_exclusively_as(server, exclusive, output, None)
+pub fn write_exclusively(storage: &Storage, exclusive: &mut Exclusive<'_>, output: &mut dyn Write) -> io::Result<()> {
+    write_exclusively_as(storage, exclusive, output, None)
 }
 
 /// Like [`write_exclusively`]. `base` is the format for a base of the append-only file; `None` for an RDB file.
 pub fn write_exclusively_as(
-    server: &Server,
+    storage: &Storage,
     exclusive: &mut Exclusive<'_>,
     output: &mut dyn Write,
     base: Option<Base>,
 ) -> io::Result<()> {
-    let config = server.config.load();
+    let config = storage.config.load();
     let options = write_options(&config);
     let pause = config.testing.key_save_delay;
     let mut digest = options.checksum.then(Digest::new);
@@ -616,18 +618,18 @@ pub fn write_exclusively_as(
         }
         output.write_all(bytes)
     };
-    put(&head(server, &options, base))?;
-    let published = server.published();
+    put(&head(storage, &options, base))?;
+    let published = storage.published();
     let scope = published.scope(unix_now(), Rng::new(0));
     let form = Form::new(&published, options, scope.now, base);
     let mut bytes = Vec::new();
-    for number in 0..server.space.databases() as u16 {
+    for number in 0..storage.space.databases() as u16 {
         let (db, mut selected, mut cursor) = (Db(number), None, 0);
         loop {
             cursor = exclusive.view(&scope).scan_raw(db, cursor, 1024, |entry| {
                 form.append(&mut bytes, &mut selected, db, entry);
                 if !pause.is_zero() {
-                    delay(pause, || server.stopping.load(Ordering::Acquire));
+                    delay(pause, || storage.stopping.load(Ordering::Acquire));
                 }
             });
             put(&bytes)?;

@@ -19,9 +19,11 @@ use quorate_keyspace::{Exclusive, Member, Walk};
 use super::file::Pending;
 use super::save::{Progress, write_exclusively};
 use super::{Persistence, Snapshot, path};
-use crate::control::server::{Loading, Server, unix_now};
+use crate::data::published::Loading;
+use crate::os::clock::unix_now;
 use crate::os::log;
 use crate::os::process;
+use crate::persist::Storage;
 
 /// How often to check the rules while keys change.
 const TICK: Duration = Duration::from_millis(100);
@@ -68,11 +70,11 @@ impl Current {
 
 impl Persistence {
     /// Begins a snapshot for the RDB file. Returns false if another one is under way, for any purpose.
-    pub fn begin(&self, server: &Server, exclusive: &mut Exclusive<'_>) -> bool {
+    pub fn begin(&self, storage: &Storage, exclusive: &mut Exclusive<'_>) -> bool {
         if self.is_walking() {
             return false;
         }
-        let snapshot = Snapshot::begin(server, exclusive);
+        let snapshot = Snapshot::begin(storage, exclusive);
         let current = Arc::new(Current {
             since: Instant::now(),
             progress: Arc::clone(snapshot.progress()),
@@ -83,7 +85,7 @@ impl Persistence {
         state.scheduled = false;
         state.last_try = unix_now();
         state.current = Some(Arc::clone(&current));
-        state.begun = Some(Begun { snapshot, changes: server.changes(), current });
+        state.begun = Some(Begun { snapshot, changes: storage.changes(), current });
         self.wake.notify_all();
         true
     }
@@ -101,37 +103,37 @@ impl Persistence {
 
     /// Cancels the background save after FLUSHALL, because its dataset is gone. If there are `save` rules, it saves the
     /// empty dataset at once, and returns whether that worked.
-    pub fn flushed_all(&self, server: &Server, exclusive: &mut Exclusive<'_>) -> bool {
+    pub fn flushed_all(&self, storage: &Storage, exclusive: &mut Exclusive<'_>) -> bool {
         self.drop_current();
         // An error is logged. The flush has succeeded anyway.
-        !server.config.load().snapshots.save.is_empty() && self.save_now(server, exclusive).is_ok()
+        !storage.config.load().snapshots.save.is_empty() && self.save_now(storage, exclusive).is_ok()
     }
 
     /// Saves while all clients wait (SAVE, SHUTDOWN, DEBUG RELOAD). A background save is cancelled.
-    pub fn save_now(&self, server: &Server, exclusive: &mut Exclusive<'_>) -> io::Result<()> {
+    pub fn save_now(&self, storage: &Storage, exclusive: &mut Exclusive<'_>) -> io::Result<()> {
         self.drop_current();
-        let result = self.write_now(server, exclusive);
+        let result = self.write_now(storage, exclusive);
         match &result {
             Ok(()) => {
                 log::notice("DB saved on disk");
-                server.saved_dirty.store(server.changes(), Ordering::Relaxed);
+                storage.saved_dirty.store(storage.changes(), Ordering::Relaxed);
                 let mut state = self.state.lock();
                 state.last_save = unix_now();
                 state.last_failed = false;
                 state.saves += 1;
                 drop(state);
-                note_outcome(server, false);
+                note_outcome(storage, false);
             }
-            Err(error) => log::warning(&why(&server.config.load(), error)),
+            Err(error) => log::warning(&why(&storage.config.load(), error)),
         }
         result
     }
 
-    fn write_now(&self, server: &Server, exclusive: &mut Exclusive<'_>) -> io::Result<()> {
-        let config = server.config.load();
+    fn write_now(&self, storage: &Storage, exclusive: &mut Exclusive<'_>) -> io::Result<()> {
+        let config = storage.config.load();
         let pending = Pending::create(&path(&config), config.snapshots.incremental_fsync)?;
         let mut file = io::BufWriter::with_capacity(1 << 20, pending);
-        write_exclusively(server, exclusive, &mut file)?;
+        write_exclusively(storage, exclusive, &mut file)?;
         file.into_inner().map_err(io::IntoInnerError::into_error)?.finish()
     }
 
@@ -145,9 +147,9 @@ impl Persistence {
 
 /// Publishes whether the last save has failed, for `stop-writes-on-bgsave-error`. The calling thread has exclusive
 /// access.
-fn note_outcome(server: &Server, failed: bool) {
-    if server.published().save_failed != failed {
-        server.publish(|published| published.save_failed = failed);
+fn note_outcome(storage: &Storage, failed: bool) {
+    if storage.published().save_failed != failed {
+        storage.publish(|published| published.save_failed = failed);
     }
 }
 
@@ -160,27 +162,27 @@ fn why(config: &Config, error: &io::Error) -> String {
 }
 
 /// Starts the thread. It ends soon after the server's `stopping` is set.
-pub fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
-    let server = Arc::clone(server);
-    let run = move || Saver { member: server.space.join(), server }.run();
+pub fn start(storage: &Arc<Storage>) -> io::Result<JoinHandle<()>> {
+    let storage = Arc::clone(storage);
+    let run = move || Saver { member: storage.space.join(), storage }.run();
     std::thread::Builder::new().name("saver".to_owned()).spawn(run)
 }
 
 struct Saver {
-    server: Arc<Server>,
+    storage: Arc<Storage>,
     member: Member,
 }
 
 impl Saver {
     fn run(mut self) {
         process::step_back();
-        let server = Arc::clone(&self.server);
-        let persistence = &server.persistence;
-        while !server.stopping.load(Ordering::Acquire) {
+        let storage = Arc::clone(&self.storage);
+        let persistence = &storage.persistence;
+        while !storage.stopping.load(Ordering::Acquire) {
             let begun = {
                 let mut state = persistence.state.lock();
                 if state.begun.is_none() {
-                    persistence.wake.wait_for(&mut state, server.idle.period(TICK));
+                    persistence.wake.wait_for(&mut state, storage.idle.period(TICK));
                 }
                 state.begun.take()
             };
@@ -194,23 +196,23 @@ impl Saver {
 
     /// Begins a snapshot if one is due.
     fn tick(&mut self) {
-        let server = &self.server;
-        if server.knobs.cron_paused.load(Ordering::Relaxed)
-            || server.published().loading != Loading::No
-            || server.persistence.is_walking()
+        let storage = &self.storage;
+        if storage.knobs.cron_paused.load(Ordering::Relaxed)
+            || storage.published().loading != Loading::No
+            || storage.persistence.is_walking()
             || !self.is_due()
         {
             return;
         }
-        self.member.exclusively(|exclusive| server.persistence.begin(server, exclusive));
+        self.member.exclusively(|exclusive| storage.persistence.begin(storage, exclusive));
     }
 
     fn is_due(&self) -> bool {
-        let config = self.server.config.load();
-        let changes = self.server.changes_since_save();
+        let config = self.storage.config.load();
+        let changes = self.storage.changes_since_save();
         let now = unix_now();
         let since = |then: quorate_stdx::UnixMs| Duration::from_millis(u64::try_from(now.0 - then.0).unwrap_or(0));
-        let state = self.server.persistence.state.lock();
+        let state = self.storage.persistence.state.lock();
         if state.last_failed && since(state.last_try) <= RETRY {
             return false;
         }
@@ -232,12 +234,12 @@ impl Saver {
     /// Writes a snapshot to its file, and records the result.
     fn save(&mut self, begun: Begun) {
         let Begun { snapshot, changes, current } = begun;
-        let server = Arc::clone(&self.server);
-        let config = server.config.load_full();
+        let storage = Arc::clone(&self.storage);
+        let config = storage.config.load_full();
         log::notice("Background saving started");
         let result = self.write(snapshot, &current, &config);
         let mut outcome = None;
-        let mut state = server.persistence.state.lock();
+        let mut state = storage.persistence.state.lock();
         state.current = None;
         state.last_old_bytes = current.progress.old_bytes();
         match result {
@@ -246,7 +248,7 @@ impl Saver {
                 state.last_took = Some(current.since.elapsed());
                 state.last_failed = false;
                 state.saves += 1;
-                server.saved_dirty.store(changes, Ordering::Relaxed);
+                storage.saved_dirty.store(changes, Ordering::Relaxed);
                 outcome = Some(false);
                 log::notice("DB saved on disk");
                 log::notice("Background saving terminated with success");
@@ -266,8 +268,8 @@ impl Saver {
             }
         }
         drop(state);
-        if let Some(failed) = outcome.filter(|failed| server.published().save_failed != *failed) {
-            self.member.exclusively(|_| note_outcome(&server, failed));
+        if let Some(failed) = outcome.filter(|failed| storage.published().save_failed != *failed) {
+            self.member.exclusively(|_| note_outcome(&storage, failed));
         }
     }
 
@@ -282,7 +284,7 @@ impl Saver {
         };
         // The walk must be ended even if there is no file.
         let mut failure = file.as_ref().err().map(|error| io::Error::new(error.kind(), error.to_string()));
-        snapshot.run(&self.server, &mut self.member, &mut |bytes| match &mut file {
+        snapshot.run(&self.storage, &mut self.member, &mut |bytes| match &mut file {
             Ok(file) => file.write_all(bytes),
             Err(_) => Err(failure.take().unwrap_or_else(|| io::Error::other("the file could not be created"))),
         })?;

@@ -23,7 +23,7 @@ type Dataset = BTreeMap<(u32, Vec<u8>), i64>;
 fn server(file: &Path) -> Arc<Server> {
     let mut config = Config::default();
     config.snapshots.file_name = file.to_str().unwrap().into();
-    Arc::new(Server::new(config, 1))
+    Server::new(config, None, 1)
 }
 
 fn scope(server: &Server) -> Scope {
@@ -326,11 +326,11 @@ fn a_background_save_becomes_the_file_and_is_loaded_again() {
 
     let second = self::server(&file);
     let source = boot::prepare(&second).unwrap().expect("there is a file");
-    assert_ne!(second.published().loading, crate::control::server::Loading::No);
+    assert_ne!(second.published().loading, crate::data::published::Loading::No);
     let loaded = boot::finish(&second, source).unwrap().loaded;
     assert_eq!((loaded.keys, loaded.expired), (3_000, 0));
     boot::open_doors(&second);
-    assert_eq!(second.published().loading, crate::control::server::Loading::No);
+    assert_eq!(second.published().loading, crate::data::published::Loading::No);
     let mut member = second.space.join();
     let mut bytes = Vec::new();
     member.exclusively(|exclusive| super::save::write_exclusively(&second, exclusive, &mut bytes)).unwrap();

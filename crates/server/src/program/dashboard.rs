@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use anyhow::{Context as _, ensure};
 use quorate_config::Config;
 
-use crate::data::network::listen::own_address;
+use crate::os::dial::own_address;
 use crate::os::log;
 
 /// Starts the page if it is configured.

@@ -19,7 +19,7 @@ use quorate_topology::{Facts, Info, Question};
 
 use crate::admin;
 use crate::control::server::Server;
-use crate::data::network::listen::own_address;
+use crate::os::dial::own_address;
 use crate::os::log;
 
 /// Time for a Sentinel to answer its own endpoint.

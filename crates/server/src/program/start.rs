@@ -11,14 +11,16 @@ use quorate_acl::{Terms, Users};
 use quorate_config::{Config, Kept, Mode, ParseError, Rename};
 
 use crate::control::acceptor::Acceptor;
-use crate::control::observers::OBSERVERS;
-use crate::control::server::{Server, WorkerHandle};
+use crate::control::server::Server;
+use crate::data::clients::handoff::OBSERVERS;
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
 use crate::data::clients::users;
 use crate::data::network::worker::Worker;
 use crate::data::request::table;
+use crate::data::state::{Data, WorkerHandle};
 use crate::data::stats::Statistics;
+use crate::os::clock::set_wall_offset;
 use crate::os::log;
 use crate::os::process::{self, Supervisor, plain};
 use crate::persist;
@@ -156,13 +158,10 @@ fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> any
     };
     let contexts = contexts(&config)?;
     let users = users_of(&config, user_lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
-    let mut server = Server::new(config, seed);
+    let server = Server::new(config, options.file.clone(), seed);
     server.publish(|published| published.users = Arc::new(users));
-    server.config_file.clone_from(&options.file);
     server.tls.store(contexts.map(Arc::new));
-    let server = Arc::new(server);
-    crate::data::memory::ttl_clock::begin(&server);
-    crate::data::lock_quarantine::begin(&server);
+    protect_locks(&server);
     let source = persist::boot::prepare(&server).map_err(|error| {
         // Scripts that wait for the server's pid must find it, although the start fails.
         say_hello(&server);
@@ -172,17 +171,18 @@ fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> any
     let bus = crate::control::cluster::open(&server, seed)?;
     let mut acceptor = Acceptor::open(&server)?;
     process::write_pid_file(&server.config.load());
-    let mut threads = start_workers(&server, threads, seed)?;
-    threads.push(crate::data::memory::upkeep::start(&server, !seed).context("can't start the upkeep thread")?);
-    threads.push(crate::data::memory::upkeep::start_reclaiming(&server).context("can't start the freeing thread")?);
-    threads.push(crate::data::memory::defrag::start(&server).context("can't start the defragmenting thread")?);
-    threads.push(persist::saver::start(&server).context("can't start the saving thread")?);
+    let mut threads = start_workers(&server.data, threads, seed)?;
+    threads.push(crate::data::memory::upkeep::start(&server.data, !seed).context("can't start the upkeep thread")?);
+    threads
+        .push(crate::data::memory::upkeep::start_reclaiming(&server.data).context("can't start the freeing thread")?);
+    threads.push(crate::data::memory::defrag::start(&server.data).context("can't start the defragmenting thread")?);
+    threads.push(persist::saver::start(&server.storage).context("can't start the saving thread")?);
     threads.push(
         crate::control::observers::start(&server, crate::admin::observed::answer)
             .context("can't start the observers' thread")?,
     );
-    threads.push(persist::aof::syncer::start(&server).context("can't start the syncing thread")?);
-    threads.push(persist::aof::rewriter::start(&server).context("can't start the rewriting thread")?);
+    threads.push(persist::aof::syncer::start(&server.storage).context("can't start the syncing thread")?);
+    threads.push(persist::aof::rewriter::start(&server.storage).context("can't start the rewriting thread")?);
     server.memory.sample(&server.trackers);
     server.memory_at_start.store(server.memory.used(), Ordering::Relaxed);
     crate::program::metrics::of_server(&server)?;
@@ -203,6 +203,17 @@ fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> any
         thread.join().map_err(|_| anyhow::anyhow!("a thread panicked"))?;
     }
     Ok(())
+}
+
+/// Sets the clock by which keys expire, and refuses locks if some may have been lost. No thread has started yet.
+fn protect_locks(data: &Data) {
+    let config = data.config.load();
+    set_wall_offset(config.testing.wall_offset);
+    data.on_config_change(|change| set_wall_offset(change.config.testing.wall_offset));
+    data.ttl_clock.tick(config.locks.clock, data.mono());
+    if data.lock_quarantine.begin(&config, &persist::path(&config), data.mono()) {
+        data.publish(|published| published.settings.refuses_locks = true);
+    }
 }
 
 /// Tells all threads to end, and wakes them for it.
@@ -234,7 +245,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
         let (mut left_out, mut standing) = (Vec::new(), None);
         if let Some(source) = source {
             process::notify("STATUS=Redis is loading...");
-            match persist::boot::finish(&server, source) {
+            match persist::boot::finish(&server.storage, source) {
                 Ok(mut found) => {
                     server.control.loaded(&server, &found.loaded, seed);
                     left_out = std::mem::take(&mut found.loaded.left_out);
@@ -318,7 +329,7 @@ fn say_ready(server: &Server) {
     process::notify(status);
 }
 
-fn start_workers(server: &Arc<Server>, count: usize, seed: u64) -> anyhow::Result<Vec<JoinHandle<()>>> {
+fn start_workers(data: &Arc<Data>, count: usize, seed: u64) -> anyhow::Result<Vec<JoinHandle<()>>> {
     let mut polls = Vec::new();
     let mut handles = Vec::new();
     for _ in 0..count {
@@ -326,16 +337,16 @@ fn start_workers(server: &Arc<Server>, count: usize, seed: u64) -> anyhow::Resul
         polls.push(poll);
         handles.push(WorkerHandle { mailbox, stats: Arc::new(Statistics::default()) });
     }
-    assert!(server.workers.set(handles).is_ok(), "threads are started once");
+    assert!(data.workers.set(handles).is_ok(), "threads are started once");
     polls
         .into_iter()
         .enumerate()
         .map(|(index, poll)| {
-            let server = Arc::clone(server);
+            let data = Arc::clone(data);
             let name = format!("net-{index}");
             let run = move || {
                 process::step_forward();
-                Worker::new(server, index, poll, seed.wrapping_add(index as u64)).run();
+                Worker::new(data, index, poll, seed.wrapping_add(index as u64)).run();
             };
             std::thread::Builder::new().name(name).spawn(run).context("can't start a network thread")
         })

@@ -11,7 +11,7 @@ use quorate_sentinel::wire::{self, Tag};
 use quorate_sentinel::{ConnId, Input, LostReason, hello};
 use quorate_tls::Contexts;
 
-use crate::data::network::listen::begin_to_connect;
+use crate::os::dial::begin_to_connect;
 use crate::os::log;
 use crate::os::socket::{self, Socket};
 

@@ -23,20 +23,20 @@ fn error(parts: &[&[u8]]) -> CommandError {
 
 /// Puts other users in force; see [`users::put_in_force`].
 fn put_in_force(cx: &mut Cx<'_, '_>, users: Users, ended: impl Fn(&User) -> bool) {
-    let (server, own) = (cx.server, cx.client.id);
-    users::put_in_force(server, &mut cx.everyone(), own, users, ended);
+    let (data, own) = (cx.data, cx.client.id);
+    users::put_in_force(data, &mut cx.everyone(), own, users, ended);
 }
 
 pub(super) fn setuser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let terms = users::terms(&cx.server.config.load());
-    let users = with_user(&cx.server.published().users, args, terms)?;
+    let terms = users::terms(&cx.data.config.load());
+    let users = with_user(&cx.data.published().users, args, terms)?;
     put_in_force(cx, users, |_| false);
     cx.reply().ok();
     Ok(())
 }
 
 pub(super) fn deluser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let (users, count) = without_users(&cx.server.published().users, args)?;
+    let (users, count) = without_users(&cx.data.published().users, args)?;
     if count > 0 {
         put_in_force(cx, users, |_| false);
     }
@@ -73,7 +73,7 @@ pub(crate) fn without_users(users: &Users, args: Args<'_>) -> Result<(Users, usi
 }
 
 pub(super) fn load(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let config = cx.server.config.load_full();
+    let config = cx.data.config.load_full();
     let users = read_file(&config, users::terms(&config))?;
     // This disconnects the clients of all users but `default`, because their passwords may have changed.
     put_in_force(cx, users, |_| true);
@@ -82,8 +82,8 @@ pub(super) fn load(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 pub(super) fn save(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let config = cx.server.config.load_full();
-    let users = Arc::clone(&cx.server.published().users);
+    let config = cx.data.config.load_full();
+    let users = Arc::clone(&cx.data.published().users);
     write_file(&config, &users)?;
     cx.reply().ok();
     Ok(())

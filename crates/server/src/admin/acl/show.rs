@@ -4,11 +4,11 @@ use quorate_acl::{CommandId, Denied, Entry, Log, Selector, User, Users};
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_resp::ReplyWriter;
 
-use crate::control::server::unix_now;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::{bad_subcommand, resolve};
 use crate::data::request::guard;
 use crate::data::request::table::table;
+use crate::os::clock::unix_now;
 
 /// Number of entries that ACL LOG returns by default.
 const ENTRIES: usize = 10;
@@ -24,19 +24,19 @@ pub(super) fn whoami(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 pub(super) fn users(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let users = cx.server.published().users.clone();
+    let users = cx.data.published().users.clone();
     write_names(&mut cx.reply(), &users);
     Ok(())
 }
 
 pub(super) fn list(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let users = cx.server.published().users.clone();
+    let users = cx.data.published().users.clone();
     write_lines(&mut cx.reply(), &users);
     Ok(())
 }
 
 pub(super) fn getuser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let users = cx.server.published().users.clone();
+    let users = cx.data.published().users.clone();
     write_user(&mut cx.reply(), users.get(args.at(2)).map(|user| &**user));
     Ok(())
 }
@@ -95,7 +95,7 @@ fn describe(reply: &mut ReplyWriter<'_>, selector: &Selector) {
 }
 
 pub(super) fn dryrun(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let Some(user) = cx.server.published().users.get(args.at(2)).cloned() else {
+    let Some(user) = cx.data.published().users.get(args.at(2)).cloned() else {
         let text = [b"ERR User '", args.at(2), b"' not found"].concat();
         return Err(CommandError::Bytes(text));
     };
@@ -120,7 +120,7 @@ pub(super) fn dryrun(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 pub(super) fn log(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let mut log = cx.server.acl_log.lock();
+    let mut log = cx.data.acl_log.lock();
     answer_log(&mut ReplyWriter::new(cx.out, cx.session.protocol), &mut log, args)
 }
 

@@ -7,9 +7,9 @@ use quorate_keyspace::Db;
 use quorate_stdx::Now;
 use quorate_values::parse_i64;
 
-use crate::control::server::Server;
 use crate::data::clients::client::{Client, Kind, Peer, Session};
 use crate::data::clients::client_list::describe;
+use crate::data::state::Data;
 
 /// The letters of the field `flags` in CLIENT LIST, here or in Valkey.
 const FLAGS: &[u8] = b"AbBcdeEiIMNoOPrRStTuUx";
@@ -80,7 +80,7 @@ impl<'a> Filter<'a> {
 
     /// Parses the arguments from `from` on. `not_a_number` is the error for an ID that is no integer.
     pub(super) fn parse(
-        server: &Server,
+        data: &Data,
         args: Args<'a>,
         from: usize,
         not_a_number: &CommandError,
@@ -107,7 +107,7 @@ impl<'a> Filter<'a> {
                     2
                 }
                 _ => {
-                    filter.add(Condition { property: Property::parse(server, name, value, is_negated)?, is_negated });
+                    filter.add(Condition { property: Property::parse(data, name, value, is_negated)?, is_negated });
                     2
                 }
             };
@@ -135,10 +135,10 @@ impl<'a> Filter<'a> {
 
 impl<'a> Property<'a> {
     /// Parses a filter. `name` is in upper case and without NOT-.
-    fn parse(server: &Server, name: &[u8], value: &'a [u8], is_negated: bool) -> Result<Property<'a>, CommandError> {
+    fn parse(data: &Data, name: &[u8], value: &'a [u8], is_negated: bool) -> Result<Property<'a>, CommandError> {
         Ok(match name {
             b"TYPE" => Property::Type(Type::parse(value)?),
-            b"USER" if server.published().users.get(value).is_none() => {
+            b"USER" if data.published().users.get(value).is_none() => {
                 return Err(CommandError::Bytes([b"ERR No such user '", value, b"'"].concat()));
             }
             b"USER" => Property::User(value),
@@ -150,7 +150,7 @@ impl<'a> Property<'a> {
             b"LIB-VER" => Property::LibraryVersion(value),
             b"FLAGS" => Property::Flags(letters(value, FLAGS, ("flags", "NOT-FLAGS"), is_negated)?),
             b"CAPA" => Property::Capabilities(letters(value, CAPABILITIES, ("capa", "NOT-CAPA"), is_negated)?),
-            b"DB" => Property::Database(database(server, value, if is_negated { "NOT-DB" } else { "DB" })?),
+            b"DB" => Property::Database(database(data, value, if is_negated { "NOT-DB" } else { "DB" })?),
             b"MAXAGE" if !is_negated => Property::Age(seconds(value, "maxage")?),
             b"IDLE" if !is_negated => Property::Idle(seconds(value, "idle")?),
             _ => return Err(CommandError::Syntax),
@@ -236,9 +236,9 @@ fn seconds(value: &[u8], name: &str) -> Result<u64, CommandError> {
     seconds.ok_or_else(|| error(format_args!("{name} should be greater than 0")))
 }
 
-fn database(server: &Server, value: &[u8], name: &str) -> Result<Db, CommandError> {
+fn database(data: &Data, value: &[u8], name: &str) -> Result<Db, CommandError> {
     let number = parse_i64(value).ok_or_else(|| error(format_args!("{name} is not an integer or out of range")))?;
-    let count = server.space.databases();
+    let count = data.space.databases();
     let number = u16::try_from(number).ok().filter(|number| usize::from(*number) < count);
     number.map(Db).ok_or_else(|| error(format_args!("{name} number should be between 0 and {}", count - 1)))
 }

@@ -14,7 +14,7 @@ use crate::data::request::call::Cx;
 /// exclusive access.
 fn each(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, mut work: impl FnMut(&Arc<Client>, &mut Session)) {
     let now = cx.now;
-    let clients: Vec<Arc<Client>> = cx.server.clients.lock().values().cloned().collect();
+    let clients: Vec<Arc<Client>> = cx.data.clients.lock().values().cloned().collect();
     let mut everyone = cx.everyone();
     for client in clients {
         let mut session = everyone.session(&client);
@@ -25,7 +25,7 @@ fn each(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, mut work: impl FnMut(&Arc<Clie
 }
 
 pub(super) fn list(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let filter = Filter::parse(cx.server, args, 2, &CommandError::text("ERR Invalid client ID"))?;
+    let filter = Filter::parse(cx.data, args, 2, &CommandError::text("ERR Invalid client ID"))?;
     let (now, own) = (cx.now, cx.client.id);
     let mut text = String::new();
     let mut describe = |client: &Arc<Client>, session: &mut Session| {
@@ -45,7 +45,7 @@ pub(super) fn kill(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let old_form = args.len() == 3;
     let filter = match old_form {
         true => Filter::of_address(args.at(2)),
-        false => Filter::parse(cx.server, args, 2, &INVALID_ID)?,
+        false => Filter::parse(cx.data, args, 2, &INVALID_ID)?,
     };
     let killed = end(cx, &filter, filter.skips_me.unwrap_or(!old_form));
     if !old_form {
@@ -77,6 +77,6 @@ fn end(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, spares_me: bool) -> usize {
         }
     });
     // They leave all lists now, before their threads close them.
-    users::dismiss(cx.server, victims);
+    users::dismiss(cx.data, victims);
     killed
 }

@@ -21,7 +21,7 @@ pub(super) fn maint_notifications(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcom
     if on && cx.session.protocol != Protocol::Resp3 {
         return Err(CommandError::text("ERR Maintenance notifications need RESP3: send HELLO 3 first"));
     }
-    cx.server.maintenance.listen(&mut cx.session, on.then_some(endpoint));
+    cx.data.maintenance.listen(&mut cx.session, on.then_some(endpoint));
     cx.reply().ok();
     Ok(())
 }

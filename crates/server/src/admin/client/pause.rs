@@ -3,9 +3,9 @@
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_stdx::UnixMs;
 
-use crate::control::server::Pause;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::mail::Mail;
+use crate::data::published::Pause;
 use crate::data::request::call::Cx;
 
 pub(super) fn pause(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -23,15 +23,15 @@ pub(super) fn pause(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::text("ERR timeout is negative"));
     }
     let until = cx.now.unix.0.checked_add(millis).ok_or(CommandError::text("ERR timeout is out of range"))?;
-    cx.server.publish(|published| published.pause = Some(Pause { until: UnixMs(until), all }));
+    cx.data.publish(|published| published.pause = Some(Pause { until: UnixMs(until), all }));
     cx.reply().ok();
     Ok(())
 }
 
 pub(super) fn unpause(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    cx.server.publish(|published| published.pause = None);
-    for worker in 0..cx.server.workers.get().map_or(0, Vec::len) {
-        cx.server.mail(worker, Mail::Resume);
+    cx.data.publish(|published| published.pause = None);
+    for worker in 0..cx.data.workers.get().map_or(0, Vec::len) {
+        cx.data.mail(worker, Mail::Resume);
     }
     cx.reply().ok();
     Ok(())
@@ -46,7 +46,8 @@ pub(super) fn unblock(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     };
     let id = ClientId(u64::try_from(args.int(2)?).unwrap_or(0));
     let error = with_error.then_some(UNBLOCKED);
-    let unblocked = cx.server.waiters.unblock(cx.server, id, error) || cx.server.control.end_wait(cx.server, id, error);
+    let unblocked =
+        cx.data.waiters.unblock(cx.server(), id, error) || cx.server().control.end_wait(cx.server(), id, error);
     cx.reply().int(i64::from(unblocked));
     Ok(())
 }

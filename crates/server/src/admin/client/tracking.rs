@@ -30,7 +30,7 @@ impl Options {
                 }
                 let id = ClientId(args.int(at)? as u64);
                 // The client must exist now. It may still disconnect later.
-                if !cx.server.clients.lock().contains_key(&id) {
+                if !cx.data.clients.lock().contains_key(&id) {
                     return Err(CommandError::text("ERR The client ID you want redirect to does not exist"));
                 }
                 options.redirect = Some(id);
@@ -129,7 +129,7 @@ pub(super) fn tracking(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
                 cx.local.after = After::Again;
                 return Ok(());
             };
-            cx.server.publish(|published| published.broadcasts = true);
+            cx.data.publish(|published| published.broadcasts = true);
         }
         prefixes.extend(options.prefixes);
         if prefixes.is_empty() {
@@ -141,7 +141,7 @@ pub(super) fn tracking(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let caching = before.is_some_and(|tracking| tracking.caching);
     let (redirect, noloop) = (options.redirect, options.noloop);
     let tracking = Box::new(Tracking { mode, redirect, broken: false, noloop, caching, prefixes });
-    cx.server.trackers.begin(cx.client, &tracking);
+    cx.data.trackers.begin(cx.client, &tracking);
     cx.session.tracking = Some(tracking);
     cx.reply().ok();
     Ok(())
@@ -150,7 +150,7 @@ pub(super) fn tracking(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 /// Ends the client's tracking.
 pub fn end(cx: &mut Cx<'_, '_>) {
     if let Some(tracking) = cx.session.tracking.take() {
-        cx.server.trackers.end(cx.client.id, &tracking);
+        cx.data.trackers.end(cx.client.id, &tracking);
     }
 }
 

@@ -13,7 +13,7 @@ const LONGEST_PAUSE: i64 = 3_000_000_000;
 
 /// BALANCE. Only the coordinator knows the change that is under way, the plan and what the cluster lacks.
 pub(super) fn show(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let view = node(cx.server)?.look(|machine| machine.balance_view(true));
+    let view = node(cx.server())?.look(|machine| machine.balance_view(true));
     let BalanceView { state, coordinator, paused_until, forbidden, departure, change, plan, lacks } = view;
     let mut reply = cx.reply();
     reply.map(8);
@@ -40,7 +40,7 @@ fn list(reply: &mut ReplyWriter<'_>, name: &str, items: &[impl AsRef<str>]) {
 }
 
 fn steer(cx: &Cx<'_, '_>, order: Steering) -> Result<(), CommandError> {
-    match node(cx.server)?.order_later(cx.server, Order::Steer(order)) {
+    match node(cx.server())?.order_later(cx.server(), Order::Steer(order)) {
         Answer::Refused(why) => Err(error(why)),
         Answer::Ok | Answer::Word(_) | Answer::Outdated(_) => Ok(()),
     }
@@ -54,7 +54,7 @@ pub(super) fn set(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             4 => {
                 let refusal = CommandError::text("ERR Invalid length of the pause, in seconds");
                 let seconds = args.int_within(3, 1, LONGEST_PAUSE, refusal)?;
-                Some(cx.server.now().unix + seconds * 1000)
+                Some(cx.data.now().unix + seconds * 1000)
             }
             _ => None,
         };

@@ -15,7 +15,7 @@ const BITE: usize = 1024;
 pub(super) fn flush_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // A replica of a cluster's node may itself run outside of any cluster.
     if cx.origin != Origin::Replication {
-        node(cx.server)?;
+        node(cx.server())?;
     }
     if args.len() > 4 {
         return Err(bad_subcommand(args));
@@ -28,7 +28,7 @@ pub(super) fn flush_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         _ => return Err(CommandError::Syntax),
     };
     let mut view = cx.access.exclusive().view(cx.scope);
-    for number in 0..cx.server.space.databases() {
+    for number in 0..cx.data.space.databases() {
         let db = Db(number as u16);
         for keys in view.keys_in(db, slot, usize::MAX).chunks(BITE) {
             let mut words: Vec<&[u8]> = vec![b"DEL"];

@@ -12,7 +12,7 @@ use crate::data::request::call::Cx;
 
 /// SLOTSRANGE start end [start end ...] NODE id [SLOTSRANGE ... NODE id ...]
 pub(super) fn begin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     let mut offers: Vec<(Slots, NodeId)> = Vec::new();
     let mut at = 2;
     while at < args.len() {
@@ -61,12 +61,12 @@ fn ranges(args: Args<'_>, mut at: usize) -> Result<(Slots, usize), CommandError>
 }
 
 pub(super) fn cancel(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     give(cx, Order::CancelExports)
 }
 
 pub(super) fn list(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let views = node(cx.server)?.look(|machine| machine.transfers());
+    let views = node(cx.server())?.look(|machine| machine.transfers());
     let mut reply = cx.reply();
     reply.array(views.len());
     for view in views {
@@ -112,7 +112,7 @@ pub(super) fn needs_exclusive(args: Args<'_>) -> bool {
 
 /// SYNCSLOTS ESTABLISH|VERDICT name source SLOTSRANGE ..., MARK, TAKE name epoch
 pub(super) fn sync(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     if let Some(outcome) = import::sync(cx, args) {
         return outcome;
     }
@@ -165,7 +165,7 @@ fn take(cx: &mut Cx<'_, '_>, id: TransferId, epoch: Epoch) -> Outcome {
     if cx.session.import != Some(id) {
         return Err(error("There is no such migration"));
     }
-    match node(cx.server)?.order_later(cx.server, Order::Granted { id, epoch }) {
+    match node(cx.server())?.order_later(cx.server(), Order::Granted { id, epoch }) {
         Answer::Outdated(epoch) => Err(CommandError::Bytes(format!("EPOCH {epoch}").into_bytes())),
         Answer::Refused(why) => Err(error(why)),
         Answer::Ok | Answer::Word(_) => Ok(()),

@@ -8,9 +8,9 @@ use super::{error, node, slot};
 use crate::data::request::call::Cx;
 
 pub(super) fn give(cx: &mut Cx<'_, '_>, order: Order) -> Outcome {
-    let answer = node(cx.server)?.order(cx.server, &mut cx.everyone(), order);
+    let answer = node(cx.server())?.order(cx.server(), &mut cx.everyone(), order);
     // Later commands of this turn must see the change.
-    cx.local.published = cx.server.published();
+    cx.local.published = cx.data.published();
     match answer {
         Answer::Ok => cx.reply().ok(),
         Answer::Word(word) => cx.reply().simple(&word),
@@ -28,7 +28,7 @@ fn named(args: Args<'_>, index: usize, otherwise: &str) -> Result<NodeId, Comman
 
 /// ADDSLOTS, ADDSLOTSRANGE, DELSLOTS and DELSLOTSRANGE.
 pub(super) fn add_slots(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     let name = cx.command.spec.name;
     let mut slots = Slots::none();
     let mut add = |slot: u16| match slots.insert(slot) {
@@ -63,23 +63,23 @@ pub(super) fn save_config(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 pub(super) fn flush_slots(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let is_empty = cx.server.space.is_empty();
+    let is_empty = cx.data.space.is_empty();
     give(cx, Order::FlushSlots { is_empty })
 }
 
 pub(super) fn set_config_epoch(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     give(cx, Order::SetConfigEpoch(args.int(2)?))
 }
 
 pub(super) fn forget(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     give(cx, Order::Forget(named(args, 2, "Unknown node")?))
 }
 
 pub(super) fn replicate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    node(cx.server)?;
-    let is_empty = cx.server.space.is_empty();
+    node(cx.server())?;
+    let is_empty = cx.data.space.is_empty();
     give(cx, Order::Replicate { primary: named(args, 2, "Unknown node")?, is_empty })
 }
 
@@ -100,12 +100,12 @@ pub(super) fn reset(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         3 if args.is(2, "soft") => false,
         _ => return Err(CommandError::Syntax),
     };
-    let is_empty = cx.server.space.is_empty();
+    let is_empty = cx.data.space.is_empty();
     give(cx, Order::Reset { hard, is_empty })
 }
 
 pub(super) fn meet(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     let shown = |index: usize| String::from_utf8_lossy(args.at(index)).into_owned();
     if args.len() > 5 {
         return Err(CommandError::Arity(cx.command.full_name.clone()));
@@ -124,7 +124,7 @@ pub(super) fn meet(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 pub(super) fn set_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     let number = slot(args, 2)?;
     let unknown = "I don't know about node";
     let order = if args.is(3, "stable") && args.len() == 4 {

@@ -17,25 +17,25 @@ use crate::data::request::call::Cx;
 use crate::data::request::route::Routing;
 
 pub(super) fn my_id(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let id = node(cx.server)?.look(|machine| machine.id());
+    let id = node(cx.server())?.look(|machine| machine.id());
     cx.reply().bulk(&id.digits());
     Ok(())
 }
 
 pub(super) fn my_shard_id(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let id = node(cx.server)?.look(|machine| machine.shard_id());
+    let id = node(cx.server())?.look(|machine| machine.shard_id());
     cx.reply().bulk(&id.digits());
     Ok(())
 }
 
 pub(super) fn key_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     cx.reply().count(Slot::of(args.at(2)).index());
     Ok(())
 }
 
 pub(super) fn count_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     let number = args.int(2)?;
     let slot = usize::try_from(number).ok().and_then(Slot::new).ok_or_else(|| error("Invalid slot"))?;
     let count = cx.view(std::iter::empty()).count_in(Db(0), slot);
@@ -44,7 +44,7 @@ pub(super) fn count_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 pub(super) fn get_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     let (number, most) = (args.int(2)?, args.int(3)?);
     let slot = usize::try_from(number).ok().and_then(Slot::new);
     let (Some(slot), Ok(most)) = (slot, usize::try_from(most)) else {
@@ -61,7 +61,7 @@ pub(super) fn get_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 pub(super) fn count_failure_reports(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let named = NodeId::parse(args.at(2));
-    let count = node(cx.server)?.look(|machine| named.and_then(|named| machine.failure_reports(named)));
+    let count = node(cx.server())?.look(|machine| named.and_then(|named| machine.failure_reports(named)));
     let unknown = || error(format!("Unknown node {}", String::from_utf8_lossy(args.at(2))));
     let count = count.ok_or_else(unknown)?;
     cx.reply().count(count);
@@ -69,22 +69,22 @@ pub(super) fn count_failure_reports(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outc
 }
 
 pub(super) fn nodes(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let lines = node(cx.server)?.look(|machine| machine.lines());
-    let reach = reach(&*routing(cx.server)?, &cx.session);
+    let lines = node(cx.server())?.look(|machine| machine.lines());
+    let reach = reach(&*routing(cx.server())?, &cx.session);
     let text: String = lines.iter().map(|line| line.to_line_for(reach) + "\n").collect();
     cx.reply().verbatim(b"txt", text.as_bytes());
     Ok(())
 }
 
 pub(super) fn replicas(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let lines = node(cx.server)?.look(|machine| machine.lines());
+    let lines = node(cx.server())?.look(|machine| machine.lines());
     let named = NodeId::parse(args.at(2)).and_then(|id| lines.iter().find(|line| line.id == id));
     let unknown = || error(format!("Unknown node {}", String::from_utf8_lossy(args.at(2))));
     let primary = named.ok_or_else(unknown)?;
     if primary.primary.is_some() {
         return Err(error("The specified node is not a master"));
     }
-    let reach = reach(&*routing(cx.server)?, &cx.session);
+    let reach = reach(&*routing(cx.server())?, &cx.session);
     let replicas = lines.iter().filter(|line| line.primary == Some(primary.id));
     let replicas: Vec<String> = replicas.map(|line| line.to_line_for(reach)).collect();
     let mut reply = cx.reply();
@@ -96,7 +96,7 @@ pub(super) fn replicas(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 pub(super) fn info(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let text = info_of(node(cx.server)?);
+    let text = info_of(node(cx.server())?);
     cx.reply().verbatim(b"txt", text.as_bytes());
     Ok(())
 }
@@ -144,9 +144,9 @@ pub(crate) fn info_of(node: &Node) -> String {
 }
 
 pub(super) fn links(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let now = cx.server.now();
-    let links = node(cx.server)?.look(|machine| machine.link_views(now));
-    let waiting = node(cx.server)?.links.waiting.lock().clone();
+    let now = cx.data.now();
+    let links = node(cx.server())?.look(|machine| machine.link_views(now));
+    let waiting = node(cx.server())?.links.waiting.lock().clone();
     let mut reply = cx.reply();
     reply.array(links.len());
     for link in links {
@@ -188,8 +188,8 @@ fn ip_for(view: &View, reach: Reach) -> Cow<'_, str> {
 
 /// CLUSTER SLOTS: ranges of slots, each with its primary and its working replicas.
 pub(super) fn slots(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let views = node(cx.server)?.look(|machine| machine.views());
-    let routing = routing(cx.server)?;
+    let views = node(cx.server())?.look(|machine| machine.views());
+    let routing = routing(cx.server())?;
     let reach = reach(&routing, &cx.session);
     let mut ranges: Vec<(u16, u16, &View)> = Vec::new();
     for primary in views.iter().filter(|view| !view.is_replica) {
@@ -243,8 +243,8 @@ fn write_place(reply: &mut ReplyWriter<'_>, routing: &Routing, view: &View, reac
 }
 
 pub(super) fn shards(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let shards = node(cx.server)?.look(|machine| machine.shards());
-    let routing = routing(cx.server)?;
+    let shards = node(cx.server())?.look(|machine| machine.shards());
+    let routing = routing(cx.server())?;
     let reach = reach(&routing, &cx.session);
     let mut reply = cx.reply();
     reply.array(shards.len());

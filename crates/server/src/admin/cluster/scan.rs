@@ -145,7 +145,7 @@ fn tag_of(slot: Slot) -> &'static str {
 }
 
 pub(super) fn cluster_scan(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     let options = Options::parse(args)?;
     let (next, keys) = if args.at(1) == b"0" {
         (options.first(), Vec::new())
@@ -185,9 +185,9 @@ fn scan(cx: &mut Cx<'_, '_>, options: &Options<'_>, cursor: Cursor) -> Result<Pa
     let (mut keys, mut left) = (Vec::new(), options.count);
     let mut next = Some(cursor);
     while let Some(Cursor { slot, position }) = next.filter(|_| left > 0) {
-        let busy = || cx.server.scripts.is_busy();
+        let busy = || cx.data.scripts.is_busy();
         let Some(view) = cx.access.view_unless(SlotSet::One(slot), cx.scope, busy) else {
-            return Err(cx.server.scripts.busy_error());
+            return Err(cx.data.scripts.busy_error());
         };
         let position = view.scan_slot(db, slot, position, left, |entry| {
             left = left.saturating_sub(1);
@@ -204,7 +204,7 @@ fn scan(cx: &mut Cx<'_, '_>, options: &Options<'_>, cursor: Cursor) -> Result<Pa
         next = if position > 0 {
             Some(Cursor { slot, position })
         } else {
-            let occupied = cx.server.space.next_occupied(db, slot.index() + 1).filter(|slot| slot.index() < end);
+            let occupied = cx.data.space.next_occupied(db, slot.index() + 1).filter(|slot| slot.index() < end);
             occupied.map(|slot| Cursor { slot, position: 0 })
         };
     }

@@ -15,7 +15,7 @@ type Row = (u16, [u64; METRICS.len()]);
 
 /// SLOTSRANGE first last, or ORDERBY metric [LIMIT count] [ASC|DESC]
 pub(super) fn slot_stats(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    node(cx.server)?;
+    node(cx.server())?;
     let kept = if cx.local.published.slot_load.is_some() { METRICS.len() } else { 1 };
     let rows = if args.is(2, "slotsrange") && args.len() == 5 {
         let (first, last) = (slot(args, 3)?, slot(args, 4)?);
@@ -44,7 +44,7 @@ pub(super) fn slot_stats(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// The metrics of those slots in a range that this node serves.
 fn rows(cx: &mut Cx<'_, '_>, first: u16, last: u16) -> Result<Vec<Row>, CommandError> {
-    let routing = cx.server.published().cluster.clone().ok_or(super::DISABLED)?;
+    let routing = cx.data.published().cluster.clone().ok_or(super::DISABLED)?;
     let load = cx.local.published.slot_load.clone();
     let mut view = cx.view(std::iter::empty());
     let served = (first..=last).filter(|slot| routing.map.is_held_here(*slot));

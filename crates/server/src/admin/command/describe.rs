@@ -54,7 +54,7 @@ fn specifications(spec: &Spec) -> Vec<(Place, Access)> {
         ];
     }
     // A shard channel is no key, but clients of a cluster must send the command to the node that serves its slot.
-    let other = redirect::routed_otherwise(spec).map(|keys| (keys, Access::of(&["not_key"])));
+    let other = route::routed_otherwise(spec).map(|keys| (keys, Access::of(&["not_key"])));
     spec.keys.iter().copied().chain(other).map(|(keys, access)| (Place::Of(keys), access)).collect()
 }
 

@@ -23,7 +23,7 @@ pub(super) fn reload(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             return Err(CommandError::text("ERR DEBUG RELOAD only supports the MERGE, NOFLUSH and NOSAVE options."));
         }
     }
-    let server = cx.server;
+    let server = cx.server();
     let exclusive = cx.access.exclusive();
     if save {
         server.persistence.save_now(server, exclusive).map_err(|_| CommandError::text("ERR"))?;
@@ -39,7 +39,7 @@ pub(super) fn reload(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             server.space.reclaim().tables(exclusive.flush(Db(number)));
         }
     }
-    let drop_expired = cx.local.published.role == crate::control::server::Role::Primary;
+    let drop_expired = cx.local.published.role == crate::data::published::Role::Primary;
     let libraries = if flush { LibrarySet::default() } else { LibrarySet::clone(&server.libraries.library_set()) };
     let loaded = load_beside(server, exclusive, input, drop_expired, conflict, libraries);
     let loaded = loaded.map_err(|error| failed(error.to_string()))?;
@@ -51,8 +51,8 @@ pub(super) fn reload(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// DEBUG LOADAOF
 pub(super) fn append_only_file(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let server = cx.server;
-    if let Err(error) = aof::start::reload(server, cx.access.exclusive()) {
+    let server = cx.server();
+    if let Err(error) = aof::start::reload(&server.storage, cx.access.exclusive()) {
         log::warning(&format!("DEBUG LOADAOF: {error}"));
         return Err(CommandError::text("ERR Error trying to load the AOF files, check server logs."));
     }

@@ -27,7 +27,7 @@ pub(super) fn object(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(bad_subcommand(args));
     }
     let now = cx.scope.now;
-    let options = cx.server.persistence.write_options(cx.server);
+    let options = cx.server().persistence.write_options(cx.server());
     let limits = cx.local.published.settings.limits;
     let text = look(cx, args.at(2), |entry| {
         let mut payload = Vec::new();
@@ -152,10 +152,10 @@ pub(super) fn string_sizes(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 /// DEBUG HTSTATS db
 pub(super) fn table_of_database(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let number = args.int(2)?;
-    let databases = cx.server.space.databases();
+    let databases = cx.data.space.databases();
     let db = u16::try_from(number).ok().filter(|number| usize::from(*number) < databases).map(Db);
     let db = db.ok_or(CommandError::text("ERR Out of range database"))?;
-    let (keys, volatile) = (cx.server.space.len(db), cx.server.space.volatile(db));
+    let (keys, volatile) = (cx.data.space.len(db), cx.data.space.volatile(db));
     let text = format!("[Dictionary HT]\n{}[Expires HT]\n{}", table_text(keys, None), table_text(volatile, None));
     cx.reply().verbatim(b"txt", text.as_bytes());
     Ok(())

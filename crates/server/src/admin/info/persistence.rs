@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use super::Lines;
-use crate::control::server::{Loading, Server, unix_now};
+use crate::control::server::Server;
+use crate::data::published::Loading;
+use crate::os::clock::unix_now;
 
 pub(super) fn persistence(lines: &mut Lines, server: &Arc<Server>) {
     let figures = server.persistence.figures(server);

@@ -9,8 +9,9 @@ use quorate_stdx::{Offset, ReplId};
 use quorate_syncset::{Closed, View as SyncSetView};
 
 use super::Lines;
-use crate::control::server::{Role, Server};
+use crate::control::server::Server;
 use crate::control::sync_set::SyncSetThread;
+use crate::data::published::Role;
 
 /// Writes the section with the current state.
 pub(super) fn section(lines: &mut Lines, server: &Arc<Server>) {

@@ -10,7 +10,9 @@ use rustix::system::uname;
 
 use super::Lines;
 use crate::control::cluster::Node;
-use crate::control::server::{Published, Server, unix_now};
+use crate::control::server::Server;
+use crate::data::published::Published;
+use crate::os::clock::unix_now;
 use crate::os::process::Supervisor;
 
 /// A process, as INFO server describes it.
@@ -58,7 +60,7 @@ pub(crate) fn identity(lines: &mut Lines, config: &Config, process: &Identity<'_
 pub(super) fn server(lines: &mut Lines, server: &Arc<Server>) {
     let config = server.config.load();
     let process = Identity {
-        mode: if server.node().is_some() { "cluster" } else { "standalone" },
+        mode: if server.is_clustered { "cluster" } else { "standalone" },
         run_id: server.run_id.as_str(),
         started: server.started,
         config_file: server.config_file.as_deref().unwrap_or(Path::new("")),

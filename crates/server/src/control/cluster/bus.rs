@@ -284,8 +284,7 @@ impl Bus {
 
     fn connect(&mut self, link: LinkId, address: io::Result<SocketAddr>) {
         let source = self.server.config.load().network.source_address.clone();
-        let connected =
-            address.and_then(|address| crate::data::network::listen::begin_to_connect(address, source.as_ref()));
+        let connected = address.and_then(|address| crate::os::dial::begin_to_connect(address, source.as_ref()));
         let is_encrypted = self.server.config.load().tls.cluster;
         let connected = connected.and_then(|stream| self.server.outgoing(stream, is_encrypted));
         match connected.and_then(|stream| self.add(link, stream, false)) {

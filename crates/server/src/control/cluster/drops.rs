@@ -10,7 +10,9 @@ use quorate_cluster::Slots;
 use quorate_keyspace::{Db, Member, Scope, Slot, SlotSet};
 use quorate_stdx::Rng;
 
-use crate::control::server::{Role, Server, unix_now};
+use crate::control::server::Server;
+use crate::data::published::Role;
+use crate::os::clock::unix_now;
 use crate::os::log;
 use crate::os::process::{self, Yielder};
 

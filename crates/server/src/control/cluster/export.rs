@@ -39,7 +39,8 @@ use copy::{Pace, Partial};
 use tail::{Progress, Unmovable};
 use valkey::Stage;
 
-use crate::control::server::{Server, unix_now};
+use crate::control::server::Server;
+use crate::os::clock::unix_now;
 use crate::os::log;
 use crate::os::process::{self, Yielder};
 
@@ -223,7 +224,7 @@ impl Pipe {
     fn open(server: &Server, job: &Job) -> io::Result<Pipe> {
         let config = server.config.load();
         let address = (&*job.ip, job.port).to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
-        let socket = crate::data::network::listen::connect(address, config.network.source_address.as_ref(), TIMEOUT)?;
+        let socket = crate::os::dial::connect(address, config.network.source_address.as_ref(), TIMEOUT)?;
         socket.set_nodelay(true)?;
         let tls = server.tls.load();
         let tls = tls.as_ref().filter(|_| config.tls.cluster).map(|contexts| contexts.outgoing());

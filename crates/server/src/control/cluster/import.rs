@@ -43,7 +43,7 @@ pub fn sync(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Option<Outcome> {
     }
     let Some(id) = cx.session.import else { return Some(Err(error("There is no such migration"))) };
     let Some(answer) = answer else { return Some(take(cx, id)) };
-    if let Some(node) = cx.server.node() {
+    if let Some(node) = cx.server().node() {
         let source = Source { client: cx.client.id, worker: cx.client.worker, told: cx.now.mono };
         node.sources.lock().insert(id, source);
     }
@@ -103,14 +103,14 @@ fn establish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if cx.session.kind != Kind::Normal {
         return Err(error("This connection serves another purpose"));
     }
-    let Some(node) = cx.server.node() else { return Err(error("This instance has cluster support disabled")) };
+    let Some(node) = cx.server().node() else { return Err(error("This instance has cluster support disabled")) };
     let mut view = cx.view(std::iter::empty());
     let numbers = slots.iter().filter_map(|slot| Slot::new(usize::from(slot)));
     let is_empty = numbers.into_iter().all(|slot| view.count_in(Db(0), slot) == 0);
     drop(view);
     let order = Order::ImportSlots { id, from, slots, is_empty };
-    let answer = node.order(cx.server, &mut cx.everyone(), order);
-    cx.local.published = cx.server.published();
+    let answer = node.order(cx.server(), &mut cx.everyone(), order);
+    cx.local.published = cx.data.published();
     if let Answer::Refused(why) = answer {
         return Err(error(why));
     }
@@ -123,10 +123,10 @@ fn establish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Claims the slots, with a greater epoch than any that this node knows. The source hears of it on the bus.
 fn take(cx: &mut Cx<'_, '_>, id: TransferId) -> Outcome {
-    let Some(node) = cx.server.node() else { return Ok(()) };
+    let Some(node) = cx.server().node() else { return Ok(()) };
     let mut epoch = Epoch(0);
     loop {
-        match node.order_later(cx.server, Order::Granted { id, epoch }) {
+        match node.order_later(cx.server(), Order::Granted { id, epoch }) {
             Answer::Outdated(greatest) => epoch = Epoch(greatest.0 + 1),
             Answer::Ok | Answer::Word(_) => return Ok(()),
             Answer::Refused(why) => {

@@ -7,8 +7,9 @@ use quorate_cluster::{Input, Measure, NodeLoad, SLOTS};
 use quorate_keyspace::{Db, Scope, Slot, SlotSet};
 use quorate_stdx::{Mono, Rng};
 
-use crate::control::server::{Server, unix_now};
+use crate::control::server::Server;
 use crate::data::stats::slot_load::{Load, SlotLoad};
+use crate::os::clock::unix_now;
 use crate::os::log;
 use crate::os::process;
 

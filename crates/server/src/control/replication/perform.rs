@@ -9,10 +9,11 @@ use quorate_replication::{Event, FullReason, Input, Output, PeerEvent, Role, Wai
 
 use super::upstream::{self, Go};
 use super::{Inner, LinkState};
-use crate::control::server::{Role as PublishedRole, Server};
+use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
+use crate::data::published::Role as PublishedRole;
 use crate::data::push::maintenance::Event as Planned;
 use crate::os::log;
 
@@ -54,7 +55,7 @@ impl Inner {
             }
             Output::Role(role) => self.publish_role(server, &role),
             Output::Adopt(history) => {
-                server.control.history.store(Arc::new(history));
+                server.history.store(Arc::new(history));
                 server.aof.renamed(server);
             }
             Output::PauseWrites => {
@@ -312,30 +313,4 @@ pub(super) fn wait_reply(goal: Goal, local: bool, replicas: usize) -> Vec<u8> {
     }
     quorate_resp::push_int(&mut reply, replicas as i64);
     reply
-}
-
-impl Server {
-    /// Asks the thread that owns a client to close it.
-    pub fn condemn(&self, client: ClientId) {
-        let found = self.clients.lock().get(&client).cloned();
-        if let Some(found) = found {
-            found.condemn();
-            self.mail(found.worker, Mail::Look(client));
-        }
-    }
-
-    /// Sends mail to the thread of a client; does nothing if the client is gone.
-    pub fn mail_client(&self, client: ClientId, mail: impl FnOnce(ClientId) -> Mail) {
-        let worker = self.clients.lock().get(&client).map(|client| client.worker);
-        if let Some(worker) = worker {
-            self.mail(worker, mail(client));
-        }
-    }
-
-    /// Sends mail to every network thread.
-    pub fn mail_all(&self, mail: impl Fn() -> Mail) {
-        for worker in 0..self.workers.get().map_or(0, Vec::len) {
-            self.mail(worker, mail());
-        }
-    }
 }

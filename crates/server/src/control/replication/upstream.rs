@@ -28,12 +28,15 @@ use quorate_replication::wire::{Framing, Origin, PsyncReply, Reply, Request};
 use quorate_replication::{Addr, Input, LinkId, RoleView, replica};
 use rustix::event::{PollFd, PollFlags};
 
-use crate::control::server::{Loading, Server, unix_now};
-use crate::data::clients::client::{Client, Closing, Socket};
+use crate::control::server::Server;
+use crate::data::clients::client::{Closing, Socket};
+use crate::data::clients::handoff::UpstreamHandle;
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
+use crate::data::published::Loading;
 use crate::data::replication::stream;
 use crate::data::stats::Traffic;
+use crate::os::clock::unix_now;
 use crate::os::log;
 use crate::persist::load;
 
@@ -63,13 +66,11 @@ pub struct Upstream {
     pub link: LinkId,
     go: Mutex<Option<Sender<Go>>>,
     socket: OnceLock<Socket>,
-    ended: AtomicBool,
+    handle: Arc<UpstreamHandle>,
     /// The machine has said that the stream begins.
     streams: AtomicBool,
     /// The reply to INFO is due, so the next bulk string is not a snapshot.
     awaits_info: AtomicBool,
-    /// The client that applies the stream; set when a network thread has taken the socket.
-    client: OnceLock<Arc<Client>>,
 }
 
 /// Starts the thread of a link.
@@ -82,10 +83,9 @@ pub(super) fn connect(server: &Arc<Server>, link: LinkId, to: Addr) -> io::Resul
         link,
         go: Mutex::new(Some(go)),
         socket: OnceLock::new(),
-        ended: AtomicBool::new(false),
+        handle: Arc::new(UpstreamHandle::new(link)),
         streams: AtomicBool::new(false),
         awaits_info: AtomicBool::new(false),
-        client: OnceLock::new(),
     });
     let (server, shared) = (Arc::clone(server), Arc::clone(&upstream));
     let work = move || {
@@ -106,13 +106,7 @@ impl Upstream {
     }
 
     pub fn has_ended(&self) -> bool {
-        self.ended.load(Ordering::Acquire)
-    }
-
-    /// Sets the client that applies the stream.
-    pub fn adopted(&self, client: &Arc<Client>) {
-        // This succeeds: a link's socket is given away only once.
-        let _ = self.client.set(Arc::clone(client));
+        self.handle.has_ended()
     }
 
     /// Gives the thread its next order.
@@ -149,24 +143,24 @@ impl Upstream {
 
     /// Stops receiving or loading a snapshot.
     pub(super) fn abort(&self) {
-        self.ended.store(true, Ordering::Release);
+        self.handle.end();
     }
 
     /// Applies the received and unread part of the stream, if it flows: see [`stream::drain`].
     pub(super) fn drain(&self, server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, more_may_come: bool) {
-        if let Some(client) = self.client.get().filter(|_| self.streams() && !self.has_ended()) {
-            stream::drain(server, everyone, client, more_may_come);
+        if let Some(client) = self.handle.client.get().filter(|_| self.streams() && !self.has_ended()) {
+            stream::drain(&server.data, everyone, client, more_may_come);
         }
     }
 
     /// Ends the link. If the stream flows, this needs exclusive access. No byte is applied after this.
     pub(super) fn end(&self, server: &Server, everyone: Option<&mut Everyone<'_, '_>>) {
-        self.ended.store(true, Ordering::Release);
+        self.handle.end();
         *self.go.lock() = None;
         if let Some(socket) = self.socket.get() {
             socket.shut();
         }
-        if let Some(client) = self.client.get() {
+        if let Some(client) = self.handle.client.get() {
             let everyone = everyone.expect("a link whose stream flows is ended with exclusive access");
             everyone.session(client).closing = Some(Closing::Now);
             client.condemn();
@@ -207,7 +201,7 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
     loop {
         let reply = read_reply(&mut input, upstream)?;
         if let PsyncReply::FullResync { id, .. } = PsyncReply::parse(&reply) {
-            related = server.control.history.load().knows(id);
+            related = server.history.load().knows(id);
         }
         let decides = match &reply {
             Reply::Snapshot(_) => true,
@@ -242,7 +236,7 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
         }
     }
     let early = input.buffer().to_vec();
-    server.follow(input.into_inner().0, early, Arc::clone(upstream))
+    server.follow(input.into_inner().0, early, Arc::clone(&upstream.handle))
 }
 
 /// Whether a snapshot failed because the connection was lost.
@@ -267,7 +261,7 @@ fn dial(server: &Server, to: &Addr) -> io::Result<Socket> {
     let source = config.network.source_address.as_ref();
     let mut last = None;
     for address in (to.host.as_str(), to.port).to_socket_addrs()? {
-        match crate::data::network::listen::connect(address, source, TIMEOUT) {
+        match crate::os::dial::connect(address, source, TIMEOUT) {
             Ok(socket) => {
                 socket.set_nodelay(true)?;
                 socket.set_nonblocking(true)?;

@@ -12,8 +12,9 @@ use quorate_config::{Config, Secret, ShutdownOptions};
 use quorate_console::Login;
 use quorate_replication::lease::Standing;
 
-use crate::control::server::{Loading, Role, Server};
-use crate::data::network::listen::own_address;
+use crate::control::server::Server;
+use crate::data::published::{Loading, Role};
+use crate::os::dial::own_address;
 use crate::os::log;
 use crate::os::process;
 

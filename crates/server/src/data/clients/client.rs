@@ -15,9 +15,9 @@ use quorate_replication::{Introduction, LinkId};
 use quorate_resp::{Protocol, ReplyWriter, RequestParser};
 use quorate_stdx::{Mono, Offset};
 
-use crate::control::server::Published;
+use crate::data::clients::permit::ConnectionPermit;
 use crate::data::clients::sessions::{Owner, SessionCell};
-use crate::data::network::listen::ConnectionPermit;
+use crate::data::published::Published;
 use crate::data::push::maintenance::Endpoint;
 use crate::data::push::tracking::Tracking;
 use crate::data::replication::apply_buffer::ApplyBuffer;

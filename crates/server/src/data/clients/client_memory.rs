@@ -13,23 +13,16 @@ use std::sync::atomic::Ordering;
 use quorate_resp::RequestParser;
 use quorate_stdx::Now;
 
-use crate::control::server::{Published, Server};
 use crate::data::clients::client::{Client, Closing, Kind, Session};
 use crate::data::clients::client_list::describe;
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
+use crate::data::published::Published;
+use crate::data::state::Data;
 use crate::os::log;
 
 /// Growth of a thread's clients after which it compares the sum of all with the limit, bytes.
 pub const STEP: usize = 16 << 10;
-
-/// The lowest effective limit, bytes. Below it hardly any client could stay connected.
-const LEAST: u64 = 128 << 10;
-
-/// The effective limit, bytes; `None` if there is none.
-pub fn limit(config: &quorate_config::Config) -> Option<u64> {
-    config.clients.memory_max.bytes(config.memory.max).map(|limit| limit.max(LEAST))
-}
 
 /// Whether a client's memory counts. Replicas and our primary have limits of their own.
 pub fn counts(session: &Session) -> bool {
@@ -42,53 +35,53 @@ fn is_evictable(client: &Client, session: &Session) -> bool {
 }
 
 /// Memory of all clients as last reported by their threads, bytes.
-pub fn held(server: &Server) -> u64 {
-    u64::try_from(server.sum(|stats| stats.gauges.client_bytes.get())).unwrap_or(0)
+pub fn held(data: &Data) -> u64 {
+    u64::try_from(data.sum(|stats| stats.gauges.client_bytes.get())).unwrap_or(0)
 }
 
-pub fn exceeds(server: &Server, published: &Published) -> bool {
-    published.client_memory.is_some_and(|limit| held(server) > limit)
+pub fn exceeds(data: &Data, published: &Published) -> bool {
+    published.client_memory.is_some_and(|limit| held(data) > limit)
 }
 
 /// Closes clients until the others fit the limit. Returns whether that was possible.
-pub fn make_room(server: &Server, published: &Published, everyone: &mut Everyone<'_, '_>, now: Now) -> bool {
+pub fn make_room(data: &Data, published: &Published, everyone: &mut Everyone<'_, '_>, now: Now) -> bool {
     let Some(limit) = published.client_memory else { return true };
-    let clients: Vec<Arc<Client>> = server.clients.lock().values().cloned().collect();
+    let clients: Vec<Arc<Client>> = data.clients.lock().values().cloned().collect();
     let mut victims = Vec::new();
     for client in &clients {
         let mut session = everyone.session(client);
-        weigh(server, client, &mut session);
+        weigh(data, client, &mut session);
         if is_evictable(client, &session) {
             victims.push((session.weight, client));
         }
     }
     victims.sort_by_key(|(weight, _)| std::cmp::Reverse(*weight));
     for (_, client) in victims {
-        if held(server) <= limit {
+        if held(data) <= limit {
             return true;
         }
-        evict(server, client, &mut everyone.session(client), now);
+        evict(data, client, &mut everyone.session(client), now);
     }
-    held(server) <= limit
+    held(data) <= limit
 }
 
-fn evict(server: &Server, client: &Arc<Client>, session: &mut Session, now: Now) {
+fn evict(data: &Data, client: &Arc<Client>, session: &mut Session, now: Now) {
     log::notice(&format!("Evicting client: {}", describe(client, session, now, 0)));
     session.closing = Some(Closing::Now);
     (session.out, session.sent) = (Vec::new(), 0);
     (session.input, session.parser) = (Vec::new(), RequestParser::default());
-    weigh(server, client, session);
+    weigh(data, client, session);
     client.condemn();
     session.socket.shut();
-    server.evicted_clients.fetch_add(1, Ordering::Relaxed);
+    data.evicted_clients.fetch_add(1, Ordering::Relaxed);
     // Remove it from the list now, before its thread has closed it.
-    server.clients.lock().remove(&client.id);
-    server.mail(client.worker, Mail::Look(client.id));
+    data.clients.lock().remove(&client.id);
+    data.mail(client.worker, Mail::Look(client.id));
 }
 
 /// Updates the client's weight and the sum of its thread. Called by that thread, or by one with exclusive access.
-pub fn weigh(server: &Server, client: &Client, session: &mut Session) {
-    let Some(worker) = server.workers.get().and_then(|workers| workers.get(client.worker)) else { return };
+pub fn weigh(data: &Data, client: &Client, session: &mut Session) {
+    let Some(worker) = data.workers.get().and_then(|workers| workers.get(client.worker)) else { return };
     let weight = if counts(session) && session.closing != Some(Closing::Now) { session.heap_bytes() } else { 0 };
     worker.stats.gauges.client_bytes.add(weight as i64 - session.weight as i64);
     session.weight = weight;

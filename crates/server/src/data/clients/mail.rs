@@ -8,10 +8,9 @@ use mio::Waker;
 use quorate_acl::{Reason, User};
 use quorate_keyspace::Ticket;
 
-use crate::control::observers::{Back, Visit};
-use crate::control::replication::upstream::Upstream;
 use crate::data::clients::client::{ClientId, Peer, Socket};
-use crate::data::network::listen::ConnectionPermit;
+use crate::data::clients::handoff::{ObserverHandoff, ReturnHandoff, UpstreamHandle};
+use crate::data::clients::permit::ConnectionPermit;
 use crate::data::push::maintenance::Notice;
 use crate::data::push::pubsub::Message;
 use crate::data::push::tracking::Note;
@@ -76,7 +75,7 @@ pub enum Mail {
         peer: Peer,
         /// Bytes of the stream that have been read already.
         input: Vec<u8>,
-        upstream: Arc<Upstream>,
+        upstream: Arc<UpstreamHandle>,
     },
     /// One of its clients asked to be a replica, and was refused.
     NoReplica {
@@ -100,13 +99,13 @@ pub enum Mail {
     /// so that it reaches the new primary.
     Again(Arc<Waiter>),
     /// For the observers' thread: a Sentinel's connection that it serves from now on.
-    Observe(Box<Visit>),
+    Observe(Box<ObserverHandoff>),
     /// The observers' thread returns a Sentinel's connection: it needs its network thread, or has ended. The relay
     /// returns connections in the same way.
     Back {
         client: ClientId,
         /// Its unread input and unsent output.
-        back: Back,
+        back: ReturnHandoff,
     },
     /// For the observers' thread: its statistics start again (CONFIG RESETSTAT).
     ResetStatistics,

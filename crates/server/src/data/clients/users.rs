@@ -1,6 +1,6 @@
 //! The users of a running server: where they are defined, how a change takes effect, and where they are stored.
 //!
-//! They are published state ([`Published::users`](crate::control::server::Published)). Each session also has its user, and a
+//! They are published state ([`Published::users`](crate::data::published::Published)). Each session also has its user, and a
 //! flag that says whether any check is necessary. So a request of an unrestricted user costs one look at the session.
 //! The thread that changes users has exclusive access, and updates every session before another thread continues.
 
@@ -10,12 +10,12 @@ use std::sync::Arc;
 use quorate_acl::{Terms, User, Users};
 use quorate_config::{Config, DefaultChannels, Kept, ParseError, UserLines, replace};
 
-use crate::control::server::Server;
 use crate::data::clients::client::{Client, ClientId, Closing, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
 use crate::data::request::guard;
 use crate::data::request::table::table;
+use crate::data::state::Data;
 use crate::os::process::plain;
 
 /// The context of ACL rules on this server.
@@ -125,25 +125,20 @@ pub fn save(config: &Config, users: &Users) -> std::io::Result<()> {
 /// This closes all clients whose user no longer exists, or is one of `ended` and not the default user. It also closes
 /// clients with a subscription that their user may no longer have.
 pub fn put_in_force(
-    server: &Server,
+    data: &Data,
     everyone: &mut Everyone<'_, '_>,
     own: ClientId,
     users: Users,
     ended: impl Fn(&User) -> bool,
 ) {
     let users = Arc::new(users);
-    server.publish(|published| published.users = Arc::clone(&users));
-    bring_up_to_date(server, everyone, own, ended);
+    data.publish(|published| published.users = Arc::clone(&users));
+    bring_up_to_date(data, everyone, own, ended);
 }
 
 /// Updates every session to the users in force; see [`put_in_force`].
-pub fn bring_up_to_date(
-    server: &Server,
-    everyone: &mut Everyone<'_, '_>,
-    own: ClientId,
-    ended: impl Fn(&User) -> bool,
-) {
-    let published = server.published();
+pub fn bring_up_to_date(data: &Data, everyone: &mut Everyone<'_, '_>, own: ClientId, ended: impl Fn(&User) -> bool) {
+    let published = data.published();
     let is_over = |session: &Session, name: &[u8], user: Option<&Arc<User>>| {
         let Some(user) = user else { return true };
         session.user.as_deref().is_some_and(&ended) && name != quorate_acl::DEFAULT || listens_to_more(session, user)
@@ -157,10 +152,10 @@ pub fn bring_up_to_date(
         session.user = user.cloned();
         session.judge(published.needs_auth);
         *client.limits.lock() = guard::limits_of(session);
-        server.waiters.set_user(client.id, session.user.as_ref());
+        data.waiters.set_user(client.id, session.user.as_ref());
         false
     };
-    let clients: Vec<Arc<Client>> = server.clients.lock().values().cloned().collect();
+    let clients: Vec<Arc<Client>> = data.clients.lock().values().cloned().collect();
     let mut victims = Vec::new();
     for client in &clients {
         let mut session = everyone.session(client);
@@ -176,14 +171,14 @@ pub fn bring_up_to_date(
         session.socket.shut();
         victims.push(client.id);
     }
-    dismiss(server, victims);
+    dismiss(data, victims);
 }
 
 /// Removes clients from the list, and lets their threads close them.
-pub fn dismiss(server: &Server, victims: Vec<ClientId>) {
+pub fn dismiss(data: &Data, victims: Vec<ClientId>) {
     for id in victims {
-        let Some(client) = server.clients.lock().remove(&id) else { continue };
-        server.mail(client.worker, Mail::Look(id));
+        let Some(client) = data.clients.lock().remove(&id) else { continue };
+        data.mail(client.worker, Mail::Look(id));
     }
 }
 

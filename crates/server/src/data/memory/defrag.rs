@@ -20,7 +20,8 @@ use quorate_keyspace::{Member, Moved, Record, Relocation, Scope, Slot, SlotSet};
 use quorate_stdx::Rng;
 use tikv_jemalloc_ctl::raw;
 
-use crate::control::server::{Loading, Server};
+use crate::data::published::Loading;
+use crate::data::state::Data;
 use crate::os::allocator::Allocator;
 use crate::os::process;
 
@@ -96,18 +97,18 @@ fn effort(limits: &Limits, used: u64, wasted: u64) -> Option<u32> {
 }
 
 /// Starts the thread. It ends soon after the server's `stopping` is set and [`Defrag::wake`] is called.
-pub fn start(server: &Arc<Server>) -> std::io::Result<JoinHandle<()>> {
-    let weak = Arc::downgrade(server);
-    server.on_config_change(move |_| {
-        if let Some(server) = weak.upgrade() {
-            server.defrag.wake();
+pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
+    let weak = Arc::downgrade(data);
+    data.on_config_change(move |_| {
+        if let Some(data) = weak.upgrade() {
+            data.defrag.wake();
         }
     });
-    let server = Arc::clone(server);
+    let data = Arc::clone(data);
     std::thread::Builder::new().name("defrag".to_owned()).spawn(move || {
         process::step_back();
         keep_nothing_at_hand();
-        Mover { member: server.space.join(), settled: None, arena: Cell::new(u32::MAX), server }.run();
+        Mover { member: data.space.join(), settled: None, arena: Cell::new(u32::MAX), data }.run();
     })
 }
 
@@ -139,7 +140,7 @@ fn allocate_beside(entry: &Record, arena: &Cell<u32>) {
 }
 
 struct Mover {
-    server: Arc<Server>,
+    data: Arc<Data>,
     member: Member,
     /// Bytes that were still wasted after the last pass, and until when that counts as unavoidable.
     settled: Option<(u64, Instant)>,
@@ -149,67 +150,67 @@ struct Mover {
 
 impl Mover {
     fn run(mut self) {
-        while !self.server.stopping.load(Ordering::Acquire) {
+        while !self.data.stopping.load(Ordering::Acquire) {
             if let Some(effort) = self.look() {
-                self.server.defrag.running.store(effort, Ordering::Relaxed);
+                self.data.defrag.running.store(effort, Ordering::Relaxed);
                 let began = Instant::now();
                 let is_done = self.move_all(effort);
                 self.settled = is_done.then(|| (wasted().1, Instant::now() + TRUST * began.elapsed().max(LOOK)));
-                self.server.defrag.running.store(0, Ordering::Relaxed);
+                self.data.defrag.running.store(0, Ordering::Relaxed);
             }
-            let mut since = self.server.defrag.since.lock();
-            if self.server.stopping.load(Ordering::Acquire) {
+            let mut since = self.data.defrag.since.lock();
+            if self.data.stopping.load(Ordering::Acquire) {
                 return;
             }
-            match self.server.config.load().defrag.active {
-                true => _ = self.server.defrag.changed.wait_for(&mut since, LOOK),
-                false => self.server.defrag.changed.wait(&mut since),
+            match self.data.config.load().defrag.active {
+                true => _ = self.data.defrag.changed.wait_for(&mut since, LOOK),
+                false => self.data.defrag.changed.wait(&mut since),
             }
         }
     }
 
     /// The share of a processor's time to use now, percent; `None` if there is nothing to do.
     fn look(&mut self) -> Option<u32> {
-        let config = self.server.config.load();
-        if !config.defrag.active || self.server.published().loading != Loading::No {
-            self.server.defrag.note(false);
+        let config = self.data.config.load();
+        if !config.defrag.active || self.data.published().loading != Loading::No {
+            self.data.defrag.note(false);
             return None;
         }
         let (used, wasted) = wasted();
         let effort = effort(&config.defrag, used, wasted);
-        self.server.defrag.note(effort.is_some());
+        self.data.defrag.note(effort.is_some());
         let settled = self.settled.filter(|(_, until)| Instant::now() < *until).map_or(0, |(bytes, _)| bytes);
         effort.filter(|_| wasted > settled + settled / 10)
     }
 
     /// Moves all slots' entries once. Returns false if it was told to stop.
     fn move_all(&mut self, effort: u32) -> bool {
-        let server = Arc::clone(&self.server);
-        let goes_on = || server.config.load().defrag.active && !server.stopping.load(Ordering::Acquire);
+        let data = Arc::clone(&self.data);
+        let goes_on = || data.config.load().defrag.active && !data.stopping.load(Ordering::Acquire);
         let mut cycle = Cycle { worked: Duration::ZERO, effort };
-        let scope = server.published().scope(server.now().unix, Rng::new(0));
+        let scope = data.published().scope(data.now().unix, Rng::new(0));
         for slot in Slot::all().take_while(|_| goes_on()) {
             let mut relocation = Relocation::new(slot);
             while !self.bite(&mut relocation, &scope, &mut cycle).finished && goes_on() {}
         }
-        server.scripts.relocate(|took| cycle.add(took));
+        data.scripts.relocate(|took| cycle.add(took));
         goes_on()
     }
 
     fn bite(&mut self, relocation: &mut Relocation, scope: &Scope, cycle: &mut Cycle) -> Moved {
-        let server = &self.server;
+        let data = &self.data;
         let began = Instant::now();
         self.member.enter();
         let slots = SlotSet::One(relocation.slot());
-        let view = self.member.view_unless(slots, scope, || server.scripts.is_busy());
+        let view = self.member.view_unless(slots, scope, || data.scripts.is_busy());
         let moved =
             view.map(|mut view| view.relocate(relocation, ENTRIES, |entry| allocate_beside(entry, &self.arena)));
         self.member.leave();
         let took = began.elapsed();
         if let Some(moved) = moved {
-            server.latency.note(server, "active-defrag-cycle", took);
-            server.defrag.moved.fetch_add(moved.entries as u64, Ordering::Relaxed);
-            server.defrag.left.fetch_add(moved.left as u64, Ordering::Relaxed);
+            data.latency.note(&data.config.load(), "active-defrag-cycle", took);
+            data.defrag.moved.fetch_add(moved.entries as u64, Ordering::Relaxed);
+            data.defrag.left.fetch_add(moved.left as u64, Ordering::Relaxed);
         }
         cycle.add(took);
         moved.unwrap_or_default()

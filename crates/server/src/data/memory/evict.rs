@@ -19,10 +19,11 @@ use quorate_config::Policy;
 use quorate_keyspace::{Db, Locker, Record, Scope, Slot, SlotSet};
 use quorate_stdx::UnixMs;
 
-use crate::control::server::{Published, Role, Server};
+use crate::data::published::{Published, Role};
 use crate::data::push::pubsub;
 use crate::data::push::tracking;
 use crate::data::request::call::Local;
+use crate::data::state::Data;
 
 /// Candidates to keep from draw to draw.
 const POOL: usize = 16;
@@ -132,16 +133,16 @@ impl Evictor {
 
 /// Makes room before a command runs, if memory is over the limit. The thread must be active and hold no slot.
 #[inline]
-pub fn make_room(server: &Arc<Server>, locker: &mut Locker, local: &mut Local, scope: &Scope) -> Room {
+pub fn make_room(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, scope: &Scope) -> Room {
     let limit = local.published.memory.max;
-    if limit == 0 || local.meter.used(&server.memory) <= limit {
+    if limit == 0 || local.meter.used(&data.memory) <= limit {
         return Room::Enough;
     }
-    make_room_slowly(server, locker, local, scope)
+    make_room_slowly(data, locker, local, scope)
 }
 
 #[cold]
-fn make_room_slowly(server: &Arc<Server>, locker: &mut Locker, local: &mut Local, scope: &Scope) -> Room {
+fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, scope: &Scope) -> Room {
     let published = Arc::clone(&local.published);
     if published.role != Role::Primary && published.memory.replica_ignores_max {
         return Room::Enough;
@@ -150,61 +151,61 @@ fn make_room_slowly(server: &Arc<Server>, locker: &mut Locker, local: &mut Local
     if published.role == Role::Primary && published.is_paused(true) {
         return Room::Enough;
     }
-    let mut state = server.evictor.state.lock();
+    let mut state = data.evictor.state.lock();
     let began = Instant::now();
     let time_limit = time_limit(published.memory.eviction_tenacity);
-    let mut left = excess(server, local, &published);
+    let mut left = excess(data, local, &published);
     let room = loop {
-        left = left.min(excess(server, local, &published));
+        left = left.min(excess(data, local, &published));
         if left == 0 {
             break Room::Enough;
         }
         if published.memory.policy == Policy::NoEviction {
             break Room::None;
         }
-        server.evictor.note(&mut state, true);
+        data.evictor.note(&mut state, true);
         let mut evicted = false;
         for _ in 0..BATCH {
-            let Some(bytes) = evict_one(server, locker, local, scope, &published, &mut state.pool) else { break };
+            let Some(bytes) = evict_one(data, locker, local, scope, &published, &mut state.pool) else { break };
             evicted = true;
-            left = left.saturating_sub(bytes as u64).min(excess(server, local, &published));
+            left = left.saturating_sub(bytes as u64).min(excess(data, local, &published));
             if left == 0 {
                 break;
             }
         }
         if !evicted && left > 0 {
             // Memory that the freeing thread is about to free also counts as room.
-            break if server.space.reclaim().pending() > 0 { Room::Soon } else { Room::None };
+            break if data.space.reclaim().pending() > 0 { Room::Soon } else { Room::None };
         }
         if time_limit.is_some_and(|time_limit| began.elapsed() >= time_limit) && left > 0 {
             break Room::Soon;
         }
     };
-    server.evictor.note(&mut state, room != Room::Enough);
+    data.evictor.note(&mut state, room != Room::Enough);
     // Events hold keys' names. If this thread kept them, the next one would evict keys to make up for that memory.
     if !local.events.is_empty() {
-        pubsub::publish_events(server, &mut local.events);
-        local.meter.tell(&server.memory);
+        pubsub::publish_events(data, &mut local.events);
+        local.meter.tell(&data.memory);
     }
-    tracking::pass_on(server);
+    tracking::pass_on(data);
     drop(state);
     if room == Room::Soon {
-        server.wake_upkeep();
+        data.wake_upkeep();
     }
     room
 }
 
 /// Bytes in use over the limit. Output that replicas have not read does not count. Nor do unsent invalidation messages,
 /// because evicting keys makes more of them. Nor does the memory of running scripts, which is freed when they end.
-fn excess(server: &Server, local: &mut Local, published: &Published) -> u64 {
-    let unsent = server.replog.excess_bytes() + server.memory.waited().max(server.trackers.unsent() as u64);
-    let passing = unsent + server.scripts.passing_bytes();
-    local.meter.used(&server.memory).saturating_sub(passing).saturating_sub(published.memory.max)
+fn excess(data: &Data, local: &mut Local, published: &Published) -> u64 {
+    let unsent = data.replog.excess_bytes() + data.memory.waited().max(data.trackers.unsent() as u64);
+    let passing = unsent + data.scripts.passing_bytes();
+    local.meter.used(&data.memory).saturating_sub(passing).saturating_sub(published.memory.max)
 }
 
 /// Evicts one key. Returns its size in bytes, or `None` if there is no key to evict.
 fn evict_one(
-    server: &Server,
+    data: &Data,
     locker: &mut Locker,
     local: &mut Local,
     scope: &Scope,
@@ -213,12 +214,12 @@ fn evict_one(
 ) -> Option<usize> {
     let (among, by) = meaning(published.memory.policy)?;
     for _ in 0..DRAWS_MAX {
-        draw(server, locker, scope, published.memory.samples as usize, among, by, pool);
+        draw(data, locker, scope, published.memory.samples as usize, among, by, pool);
         while let Some(candidate) = pool.pop() {
             // Skip a slot that a busy script holds. All clients that need room wait for this thread, perhaps also the
             // one that wants to kill the script.
             let slot = Slot::of(&candidate.key);
-            let Some(mut view) = locker.view_of(slot, scope, || server.scripts.is_busy()) else { continue };
+            let Some(mut view) = locker.view_of(slot, scope, || data.scripts.is_busy()) else { continue };
             let still = |entry: &Record| {
                 let score = score(entry, by, scope);
                 score.is_some_and(|score| score >= candidate.score)
@@ -229,12 +230,12 @@ fn evict_one(
             let bytes = record.map_or(0, |record| record.heap_bytes());
             let freed_later = record.filter(|_| lazily).map_or(0, Record::lazy_bytes);
             if view.evict(candidate.db, &candidate.key, lazily, still) {
-                server.memory.forgive(freed_later);
-                pass_on(server, local, published, candidate.db, &candidate.key);
+                data.memory.forgive(freed_later);
+                pass_on(data, local, published, candidate.db, &candidate.key);
                 return Some(bytes);
             }
         }
-        if is_empty(server, among) {
+        if is_empty(data, among) {
             return None;
         }
     }
@@ -242,28 +243,28 @@ fn evict_one(
 }
 
 /// Reports an eviction to replicas and subscribers. The key's slot is still locked.
-fn pass_on(server: &Server, local: &mut Local, published: &Published, db: Db, key: &[u8]) {
-    if published.role == Role::Primary && server.replog.is_on() {
+fn pass_on(data: &Data, local: &mut Local, published: &Published, db: Db, key: &[u8]) {
+    if published.role == Role::Primary && data.replog.is_on() {
         let name: &[u8] = if published.lazy_eviction { b"UNLINK" } else { b"DEL" };
         let mut wire = Vec::new();
         quorate_resp::encode_request(&mut wire, &[name, key]);
-        server.replog.append(db, &wire);
+        data.replog.append(db, &wire);
     }
     local.events.note(Class::EVICTED, "evicted", db, key);
 }
 
-fn databases(server: &Server) -> impl Iterator<Item = Db> + '_ {
-    (0..server.space.databases()).map(|number| Db(number as u16))
+fn databases(data: &Data) -> impl Iterator<Item = Db> + '_ {
+    (0..data.space.databases()).map(|number| Db(number as u16))
 }
 
-fn is_empty(server: &Server, among: Among) -> bool {
-    databases(server).all(|db| count(server, db, among) == 0)
+fn is_empty(data: &Data, among: Among) -> bool {
+    databases(data).all(|db| count(data, db, among) == 0)
 }
 
-fn count(server: &Server, db: Db, among: Among) -> usize {
+fn count(data: &Data, db: Db, among: Among) -> usize {
     match among {
-        Among::AllKeys => server.space.len(db),
-        Among::Volatile => server.space.volatile(db),
+        Among::AllKeys => data.space.len(db),
+        Among::Volatile => data.space.volatile(db),
     }
 }
 
@@ -278,7 +279,7 @@ fn score(entry: &Record, by: By, scope: &Scope) -> Option<u64> {
 
 /// Draws random entries of each database, and puts the good ones into the pool.
 fn draw(
-    server: &Server,
+    data: &Data,
     locker: &mut Locker,
     scope: &Scope,
     samples: usize,
@@ -288,8 +289,8 @@ fn draw(
 ) {
     // For a random choice, one entry is as good as the best of many.
     let samples = if by == By::Random { 1 } else { samples.max(1) };
-    for db in databases(server) {
-        if count(server, db, among) == 0 {
+    for db in databases(data) {
+        if count(data, db, among) == 0 {
             continue;
         }
         let mut view = locker.view(SlotSet::None, scope);
@@ -297,7 +298,7 @@ fn draw(
             db,
             among == Among::Volatile,
             samples,
-            || server.scripts.is_busy(),
+            || data.scripts.is_busy(),
             |entry| {
                 if let Some(score) = score(entry, by, scope) {
                     enter(pool, score, db, entry.key());

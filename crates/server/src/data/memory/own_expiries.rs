@@ -11,8 +11,9 @@ use parking_lot::Mutex;
 use quorate_commands::Origin;
 use quorate_keyspace::{Db, KeyView, Member, Scope, SlotSet};
 
-use crate::control::server::{Role, Server};
+use crate::data::published::Role;
 use crate::data::request::call::Local;
+use crate::data::state::Data;
 
 /// Keys to check in one sweep.
 const BITE: usize = 256;
@@ -82,7 +83,7 @@ impl OwnExpiries {
 /// Records the keys that a command has written, if this is a replica and the command is not from its primary.
 #[cold]
 pub fn note<'k>(
-    server: &Server,
+    data: &Data,
     local: &Local,
     view: &KeyView<'_>,
     origin: Origin,
@@ -94,8 +95,8 @@ pub fn note<'k>(
     }
     for key in keys {
         if view.peek_raw(db, key).is_some_and(|entry| entry.expiry().is_some()) {
-            server.own_expiries.keys.lock().insert((db, key.into()));
-            server.own_expiries.any.store(true, Ordering::Relaxed);
+            data.own_expiries.keys.lock().insert((db, key.into()));
+            data.own_expiries.any.store(true, Ordering::Relaxed);
         }
     }
 }

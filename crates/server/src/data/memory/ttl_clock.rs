@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use quorate_config::TtlClock;
 use quorate_stdx::{Mono, UnixMs};
 
-use crate::control::server::{Server, set_wall_offset, unix_now};
+use crate::os::clock::unix_now;
 use crate::os::log;
 
 /// The offset that stands for the wall clock itself.
@@ -79,14 +79,6 @@ impl Clock {
 fn slew(behind: i64, elapsed: u64) -> i64 {
     let most = i64::try_from(elapsed / SLEW).unwrap_or(i64::MAX);
     behind.clamp(-most, most)
-}
-
-/// Sets the clock. Call this before the threads start.
-pub fn begin(server: &Server) {
-    let config = server.config.load();
-    set_wall_offset(config.testing.wall_offset);
-    server.on_config_change(|change| set_wall_offset(change.config.testing.wall_offset));
-    server.ttl_clock.tick(config.locks.clock, server.mono());
 }
 
 #[cfg(test)]

@@ -14,13 +14,15 @@ use parking_lot::Mutex;
 use quorate_keyspace::{Counters, Db, Expiry, Member, Scope, SlotSet, Sweep};
 use quorate_stdx::{Rng, UnixMs};
 
-use crate::control::server::{Loading, Server, unix_now};
 use crate::data::clients::mail::Mail;
 use crate::data::memory::evict::{self, Room};
+use crate::data::published::Loading;
 use crate::data::push::tracking;
 use crate::data::request::blocked;
 use crate::data::request::call::{Access, Local, log_notices};
+use crate::data::state::Data;
 use crate::data::stats::Statistics;
+use crate::os::clock::unix_now;
 use crate::os::process::{self, Yielder};
 
 /// Longest time to work without a pause.
@@ -87,24 +89,24 @@ impl ActiveExpiry {
 }
 
 /// Starts the thread. It ends soon after the server's `stopping` is set.
-pub fn start(server: &Arc<Server>, seed: u64) -> std::io::Result<JoinHandle<()>> {
-    let server = Arc::clone(server);
-    std::thread::Builder::new().name("upkeep".to_owned()).spawn(move || Upkeep::new(server, seed).run())
+pub fn start(data: &Arc<Data>, seed: u64) -> std::io::Result<JoinHandle<()>> {
+    let data = Arc::clone(data);
+    std::thread::Builder::new().name("upkeep".to_owned()).spawn(move || Upkeep::new(data, seed).run())
 }
 
 /// Starts the thread that frees large values (lazy freeing).
-pub fn start_reclaiming(server: &Arc<Server>) -> std::io::Result<JoinHandle<()>> {
-    let server = Arc::clone(server);
+pub fn start_reclaiming(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
+    let data = Arc::clone(data);
     let run = move || {
         process::step_back();
         let mut yielder = Yielder::begin();
-        server.space.reclaim().run(|| server.stopping.load(Ordering::Acquire), || yielder.take());
+        data.space.reclaim().run(|| data.stopping.load(Ordering::Acquire), || yielder.take());
     };
     std::thread::Builder::new().name("lazyfree".to_owned()).spawn(run)
 }
 
 struct Upkeep {
-    server: Arc<Server>,
+    data: Arc<Data>,
     member: Member,
     local: Local,
     scope: Scope,
@@ -124,95 +126,95 @@ struct Round {
 }
 
 impl Upkeep {
-    fn new(server: Arc<Server>, seed: u64) -> Upkeep {
-        let generation = server.generation.load(Ordering::Acquire);
-        let published = server.published();
+    fn new(data: Arc<Data>, seed: u64) -> Upkeep {
+        let generation = data.generation.load(Ordering::Acquire);
+        let published = data.published();
         Upkeep {
-            member: server.space.join(),
+            member: data.space.join(),
             // These statistics are never shown. The thread runs no commands, and the member counts the keys.
             local: Local::new(Arc::clone(&published), Arc::new(Statistics::default()), usize::MAX),
-            scope: published.scope(server.now().unix, Rng::new(seed)),
+            scope: published.scope(data.now().unix, Rng::new(seed)),
             generation,
             sweep: None,
             next: 0,
-            server,
+            data,
         }
     }
 
     fn run(mut self) {
-        let known = self.server.upkeep.set(std::thread::current());
+        let known = self.data.upkeep.set(std::thread::current());
         assert!(known.is_ok(), "the upkeep thread is started once");
-        while !self.server.stopping.load(Ordering::Acquire) {
+        while !self.data.stopping.load(Ordering::Acquire) {
             let period = Duration::from_secs(1) / self.local.published.hz.max(1);
-            self.server.idle.on_round();
+            self.data.idle.on_round();
             let began = Instant::now();
-            self.local.meter.tell(&self.server.memory);
-            self.server.memory.sample_regularly(&self.server.trackers);
-            self.server.migrations.close_idle();
+            self.local.meter.tell(&self.data.memory);
+            self.data.memory.sample_regularly(&self.data.trackers);
+            self.data.migrations.close_idle();
             self.make_room();
             self.end_pause();
             self.look_after_locks();
             self.look_after_copies();
-            if !self.server.knobs.cron_paused.load(Ordering::Relaxed) {
+            if !self.data.knobs.cron_paused.load(Ordering::Relaxed) {
                 self.expire(period);
             }
-            if !self.server.own_expiries.is_empty() {
-                self.active(|this| this.server.own_expiries.sweep(&mut this.member, &this.scope));
+            if !self.data.own_expiries.is_empty() {
+                self.active(|this| this.data.own_expiries.sweep(&mut this.member, &this.scope));
             }
             // If memory is short, the thread is woken earlier.
-            let period = if self.may_be_idle() { self.server.idle.period(period) } else { period };
+            let period = if self.may_be_idle() { self.data.idle.period(period) } else { period };
             std::thread::park_timeout(period.saturating_sub(began.elapsed()).max(BITE));
         }
     }
 
     /// Whether nothing can become due without a change by a client.
     fn may_be_idle(&self) -> bool {
-        let server = &self.server;
-        let published = server.published();
-        let has_due = self.volatile() > 0 || !server.own_expiries.is_empty() || published.pause.is_some();
-        !has_due && published.memory.max == 0 && !published.settings.refuses_locks && server.migrations.count() == 0
+        let data = &self.data;
+        let published = data.published();
+        let has_due = self.volatile() > 0 || !data.own_expiries.is_empty() || published.pause.is_some();
+        !has_due && published.memory.max == 0 && !published.settings.refuses_locks && data.migrations.count() == 0
     }
 
     /// Ends a CLIENT PAUSE whose time is over, so that commands no longer check it.
     fn end_pause(&mut self) {
-        let is_over = |server: &Server| server.published().pause.is_some_and(|pause| pause.until <= unix_now());
-        if !is_over(&self.server) {
+        let is_over = |data: &Data| data.published().pause.is_some_and(|pause| pause.until <= unix_now());
+        if !is_over(&self.data) {
             return;
         }
-        let server = &self.server;
+        let data = &self.data;
         self.member.exclusively(|_| {
             // A client may have started another pause meanwhile.
-            if is_over(server) {
-                server.publish(|published| published.pause = None);
+            if is_over(data) {
+                data.publish(|published| published.pause = None);
             }
         });
-        server.mail_all(|| Mail::Resume);
+        data.mail_all(|| Mail::Resume);
     }
 
     /// Updates the clock for expiry, and ends the quarantine of locks when it is over.
     fn look_after_locks(&mut self) {
-        let server = &self.server;
-        let config = server.config.load();
-        server.ttl_clock.tick(config.locks.clock, server.mono());
-        if server.lock_quarantine.is_over(&config, server.mono()) {
-            self.member.exclusively(|_| server.publish(|published| published.settings.refuses_locks = false));
-            server.lock_quarantine.end();
+        let data = &self.data;
+        let config = data.config.load();
+        data.ttl_clock.tick(config.locks.clock, data.mono());
+        if data.lock_quarantine.is_over(&config, data.mono()) {
+            self.member.exclusively(|_| data.publish(|published| published.settings.refuses_locks = false));
+            data.lock_quarantine.end();
         }
     }
 
     /// Passes on invalidation messages that no other thread has sent, and enforces the limit of recorded keys.
     fn look_after_copies(&mut self) {
-        tracking::pass_on(&self.server);
+        tracking::pass_on(&self.data);
         let most = self.local.published.tracked_keys_max;
-        if tracking::are_too_many(&self.server, most) {
-            self.active(|this| tracking::limit(&this.server, &mut this.member, &this.scope, most));
+        if tracking::are_too_many(&self.data, most) {
+            self.active(|this| tracking::limit(&this.data, &mut this.member, &this.scope, most));
         }
-        if self.local.published.broadcasts && self.server.trackers.prefixes() == 0 {
-            let server = &self.server;
+        if self.local.published.broadcasts && self.data.trackers.prefixes() == 0 {
+            let data = &self.data;
             // A client may have switched to broadcast mode meanwhile.
             self.member.exclusively(|_| {
-                if server.trackers.prefixes() == 0 {
-                    server.publish(|published| published.broadcasts = false);
+                if data.trackers.prefixes() == 0 {
+                    data.publish(|published| published.broadcasts = false);
                 }
             });
         }
@@ -221,13 +223,13 @@ impl Upkeep {
     /// Evicts keys until there is room or no key to evict.
     fn make_room(&mut self) {
         let mut room = Room::Soon;
-        while room == Room::Soon && !self.server.stopping.load(Ordering::Acquire) {
-            self.active(|this| room = evict::make_room(&this.server, &mut this.member, &mut this.local, &this.scope));
-            if room == Room::Soon && self.server.space.reclaim().pending() > 0 {
+        while room == Room::Soon && !self.data.stopping.load(Ordering::Acquire) {
+            self.active(|this| room = evict::make_room(&this.data, &mut this.member, &mut this.local, &this.scope));
+            if room == Room::Soon && self.data.space.reclaim().pending() > 0 {
                 // Give the freeing thread time to work.
                 std::thread::sleep(BITE);
-                self.local.meter.tell(&self.server.memory);
-                self.server.memory.sample(&self.server.trackers);
+                self.local.meter.tell(&self.data.memory);
+                self.data.memory.sample(&self.data.trackers);
             }
         }
     }
@@ -238,19 +240,19 @@ impl Upkeep {
         self.refresh();
         work(self);
         self.member.leave();
-        self.server.replicas.flush(&self.server.replog);
-        tracking::pass_on(&self.server);
+        self.data.replicas.flush(&self.data.replog);
+        tracking::pass_on(&self.data);
         if !self.local.events.is_empty() {
-            crate::data::push::pubsub::publish_events(&self.server, &mut self.local.events);
+            crate::data::push::pubsub::publish_events(&self.data, &mut self.local.events);
         }
     }
 
     fn refresh(&mut self) {
-        self.scope.now = self.server.now().unix;
-        let generation = self.server.generation.load(Ordering::Acquire);
+        self.scope.now = self.data.now().unix;
+        let generation = self.data.generation.load(Ordering::Acquire);
         if generation != self.generation {
             self.generation = generation;
-            let published = self.server.published();
+            let published = self.data.published();
             published.update(&mut self.scope);
             self.local.adopt(published);
         }
@@ -261,7 +263,7 @@ impl Upkeep {
         self.scope.expiry == Expiry::Remove
             && self.local.published.loading == Loading::No
             && !self.local.published.is_paused(true)
-            && self.server.knobs.active_expire.load(Ordering::Relaxed)
+            && self.data.knobs.active_expire.load(Ordering::Relaxed)
     }
 
     /// Runs one round of active expiry. It goes through the slots at most once, within its share of the period.
@@ -269,11 +271,11 @@ impl Upkeep {
         let percent = share_percent(self.local.published.memory.expire_effort);
         let limit = period * percent / 100;
         let volatile = self.volatile();
-        let now = self.server.now().unix;
-        let mut round = Round { due_slots: self.server.space.count_due(now), ..Round::default() };
+        let now = self.data.now().unix;
+        let mut round = Round { due_slots: self.data.space.count_due(now), ..Round::default() };
         let mut spent = Duration::ZERO;
         let mut more = volatile > 0;
-        while more && spent < limit && !self.server.stopping.load(Ordering::Acquire) {
+        while more && spent < limit && !self.data.stopping.load(Ordering::Acquire) {
             let began = Instant::now();
             self.active(|this| more = this.bite(&mut round));
             let took = began.elapsed();
@@ -283,7 +285,7 @@ impl Upkeep {
                 std::thread::sleep(took * (100 - percent) / percent);
             }
         }
-        let figures = &self.server.expiry;
+        let figures = &self.data.expiry;
         figures.nanos.fetch_add(spent.as_nanos() as u64, Ordering::Relaxed);
         if more {
             figures.cut_short.fetch_add(1, Ordering::Relaxed);
@@ -294,12 +296,12 @@ impl Upkeep {
 
     /// Samples the time to live of a few keys in each database.
     fn sample_ttls(&mut self) {
-        for db in (0..self.server.space.databases()).map(|number| Db(number as u16)) {
+        for db in (0..self.data.space.databases()).map(|number| Db(number as u16)) {
             let (mut sum, mut count) = (0, 0);
-            if self.server.space.volatile(db) > 0 {
+            if self.data.space.volatile(db) > 0 {
                 self.active(|this| {
                     let now = this.scope.now;
-                    let gives_up = || this.server.scripts.is_busy();
+                    let gives_up = || this.data.scripts.is_busy();
                     this.member.view(SlotSet::None, &this.scope).sample(db, true, TTLS, gives_up, |entry| {
                         let left = entry.expiry().map_or(0, |at| at.0.saturating_sub(now.0));
                         sum += i128::from(left.max(0));
@@ -308,12 +310,12 @@ impl Upkeep {
                 });
             }
             let mean = (count > 0).then(|| i64::try_from(sum / count).unwrap_or(i64::MAX));
-            self.server.expiry.note_ttl(db, mean);
+            self.data.expiry.note_ttl(db, mean);
         }
     }
 
     fn volatile(&self) -> usize {
-        let space = &self.server.space;
+        let space = &self.data.space;
         let of = |counters: &Counters| counters.expires.iter().chain(&*counters.fielded).map(|tally| tally.get()).sum();
         usize::try_from(space.sum(of)).unwrap_or(0)
     }
@@ -326,19 +328,19 @@ impl Upkeep {
             let mut view = self.member.view(SlotSet::One(sweep.slot()), &self.scope);
             let bite = view.sweep(&mut sweep, ENTRIES);
             if view.has_notices() {
-                log_notices(&self.server, &mut view, &mut self.local);
+                log_notices(&self.data, &mut view, &mut self.local);
             }
             // A client that reads a stream as a group's consumer must hear that the stream is gone.
-            let later = blocked::serve(&self.server, &mut self.local, &mut view);
+            let later = blocked::serve(&self.data, &mut self.local, &mut view);
             drop(view);
             if !later.is_empty() {
                 let access = Access::Active(&mut self.member);
-                blocked::serve_later(&self.server, &mut self.local, access, &self.scope, later);
+                blocked::serve_later(&self.data, &mut self.local, access, &self.scope, later);
             }
             let took = began.elapsed();
             if took > BITE {
                 // Freeing a large value took long. Record it before another thread can ask for it.
-                self.server.latency.note(&self.server, "expire-cycle", took);
+                self.data.latency.note(&self.data.config.load(), "expire-cycle", took);
             }
             round.removed += bite.removed;
             if bite.finished {
@@ -347,7 +349,7 @@ impl Upkeep {
                 self.sweep = Some(sweep);
             }
             self.member.pause();
-            if self.server.generation.load(Ordering::Relaxed) != self.generation {
+            if self.data.generation.load(Ordering::Relaxed) != self.generation {
                 self.refresh();
             }
             if took >= BITE {
@@ -359,7 +361,7 @@ impl Upkeep {
 
     /// The next slot with expired keys, starting again at the first slot after the last.
     fn next_sweep(&mut self, now: UnixMs) -> Option<Sweep> {
-        let space = &self.server.space;
+        let space = &self.data.space;
         let slot = space.next_due(self.next, now).or_else(|| space.next_due(0, now))?;
         self.next = slot.index() + 1;
         Some(Sweep::new(slot))

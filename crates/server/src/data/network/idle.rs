@@ -19,8 +19,6 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use crate::control::server::Server;
-
 /// Time for which idle threads sleep.
 pub const IDLE_PERIOD: Duration = Duration::from_secs(1);
 
@@ -34,24 +32,11 @@ pub struct IdleBackoff {
 }
 
 impl IdleBackoff {
-    /// Handles a change. Wakes the polling threads if they are idle.
+    /// Handles a change. Returns whether the polling threads are idle, so that the caller must wake them.
     #[inline]
-    pub fn on_change(&self, server: &Server) {
-        if self.state.load(Ordering::Relaxed) != ACTIVE {
-            self.end(server);
-        }
-    }
-
-    #[cold]
-    fn end(&self, server: &Server) {
-        if self.state.swap(ACTIVE, Ordering::AcqRel) == IDLE {
-            server.wake_upkeep();
-            server.control.wake();
-            server.persistence.wake();
-            if let Some(node) = server.node() {
-                node.wake();
-            }
-        }
+    #[must_use]
+    pub fn on_change(&self) -> bool {
+        self.state.load(Ordering::Relaxed) != ACTIVE && self.state.swap(ACTIVE, Ordering::AcqRel) == IDLE
     }
 
     /// Handles a round of the upkeep thread.
@@ -82,11 +67,11 @@ mod tests {
 
     #[test]
     fn threads_are_idle_after_two_rounds_without_a_change() {
-        let (backoff, server) = (IdleBackoff::default(), Server::new(quorate_config::Config::default(), 1));
+        let backoff = IdleBackoff::default();
         let active = Duration::from_millis(100);
         let mut period = |has_changed: bool| {
             if has_changed {
-                backoff.on_change(&server);
+                assert_eq!(backoff.is_idle(), backoff.on_change());
             }
             backoff.on_round();
             backoff.period(active)

@@ -18,9 +18,10 @@ use quorate_acl::Users;
 use quorate_config::{Config, Text};
 use socket2::{Domain, Protocol, SockRef, Socket as RawSocket, TcpKeepalive, Type};
 
-use crate::control::server::Server;
 use crate::data::clients::client::{Peer, Socket};
 use crate::data::clients::mail::Mail;
+use crate::data::clients::permit::ConnectionPermit;
+use crate::data::state::Data;
 use crate::os::log;
 use crate::os::process::plain;
 
@@ -34,15 +35,6 @@ setting the protected mode option to 'no', and then restarting the server. 3) If
 testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. \
 NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\
 \r\n";
-
-/// A client's place within `maxclients`, released when dropped.
-pub struct ConnectionPermit(Arc<AtomicUsize>);
-
-impl Drop for ConnectionPermit {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
 
 enum Listener {
     Tcp(TcpListener),
@@ -152,17 +144,17 @@ impl Listeners {
 
     /// Accepts all connections that wait at one listener, or at all listeners if `only` is `None`. Returns true if some
     /// may be left because of an error, such as a lack of file descriptors.
-    pub fn accept(&mut self, server: &Server, only: Option<Token>) -> bool {
+    pub fn accept(&mut self, data: &Data, only: Option<Token>) -> bool {
         let mut left = false;
         for index in 0..self.open.len() {
             if only.is_none_or(|token| token == self.open[index].0) {
-                left |= self.accept_all(server, index);
+                left |= self.accept_all(data, index);
             }
         }
         left
     }
 
-    fn accept_all(&mut self, server: &Server, index: usize) -> bool {
+    fn accept_all(&mut self, data: &Data, index: usize) -> bool {
         let inet = |(stream, remote): (TcpStream, SocketAddr)| {
             let local = stream.local_addr().unwrap_or(remote);
             (Socket::Tcp(stream), Peer::Inet { remote, local })
@@ -171,7 +163,7 @@ impl Listeners {
             let accepted = match &self.open[index].1 {
                 Listener::Tcp(listener) => listener.accept().map(inet),
                 Listener::Tls(listener) => match listener.accept().map(inet) {
-                    Ok((Socket::Tcp(stream), peer)) => match server.incoming(stream, true) {
+                    Ok((Socket::Tcp(stream), peer)) => match data.incoming(stream, true) {
                         Ok(socket) => Ok((socket, peer)),
                         Err(error) => {
                             log::warning(&format!("Error accepting a client connection: {error}"));
@@ -185,7 +177,7 @@ impl Listeners {
                 }
             };
             match accepted {
-                Ok((socket, peer)) => self.admit(server, socket, peer),
+                Ok((socket, peer)) => self.admit(data, socket, peer),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // This client has already disconnected, but the next one may be waiting.
@@ -199,19 +191,17 @@ impl Listeners {
     }
 
     /// Passes a connection to a network thread, or refuses it.
-    fn admit(&mut self, server: &Server, socket: Socket, peer: Peer) {
-        let config = server.config.load();
-        server.connections.fetch_add(1, Ordering::Relaxed);
-        let before = self.taken.fetch_add(1, Ordering::Relaxed);
-        let permit = ConnectionPermit(Arc::clone(&self.taken));
-        if before >= config.clients.max as usize {
-            server.rejected_connections.fetch_add(1, Ordering::Relaxed);
+    fn admit(&mut self, data: &Data, socket: Socket, peer: Peer) {
+        let config = data.config.load();
+        data.connections.fetch_add(1, Ordering::Relaxed);
+        let Some(permit) = ConnectionPermit::take(&self.taken, config.clients.max as usize) else {
+            data.rejected_connections.fetch_add(1, Ordering::Relaxed);
             refuse(&socket, "-ERR max number of clients reached\r\n");
             return;
-        }
-        let is_denied = is_denied(&config, &server.published().users, &peer);
+        };
+        let is_denied = is_denied(&config, &data.published().users, &peer);
         if is_denied {
-            server.rejected_connections.fetch_add(1, Ordering::Relaxed);
+            data.rejected_connections.fetch_add(1, Ordering::Relaxed);
             if !socket.is_shaking_hands() {
                 return refuse(&socket, DENIED);
             }
@@ -219,9 +209,9 @@ impl Listeners {
         if let Some(stream) = socket.tcp() {
             tune(stream, config.network.keepalive);
         }
-        let workers = server.workers.get().map_or(1, Vec::len);
-        self.next_worker = server.progress().next_thread(self.next_worker, workers, server.mono());
-        server.mail(
+        let workers = data.workers.get().map_or(1, Vec::len);
+        self.next_worker = data.progress().next_thread(self.next_worker, workers, data.mono());
+        data.mail(
             self.next_worker,
             Mail::Adopt { socket, peer, permit: Some(permit), refusal: is_denied.then_some(DENIED) },
         );
@@ -301,50 +291,6 @@ pub fn bind_name(name: &Text, port: u16, config: &Config) -> io::Result<Vec<TcpL
         }
     }
     Ok(listeners)
-}
-
-/// The address at which this process can connect to itself. Its port is `tls-port` if `port` is 0.
-pub fn own_address(config: &Config) -> SocketAddr {
-    let host = config.network.bind.iter().find_map(|name| std::str::from_utf8(name.as_bytes()).ok()?.parse().ok());
-    // A process that listens on all addresses also listens on this one.
-    let host = host.filter(|host: &std::net::IpAddr| !host.is_unspecified()).unwrap_or([127, 0, 0, 1].into());
-    let port = if config.network.port > 0 { config.network.port } else { config.tls.port };
-    SocketAddr::new(host, port)
-}
-
-/// Connects to `address` within `timeout`. `source` is the local address, if it is given.
-///
-/// # Errors
-/// No process accepts the connection, or this machine doesn't have the address `source`.
-pub fn connect(address: SocketAddr, source: Option<&Text>, timeout: Duration) -> io::Result<std::net::TcpStream> {
-    let socket = outgoing(address, source)?;
-    socket.connect_timeout(&address.into(), timeout)?;
-    Ok(socket.into())
-}
-
-/// Begins to connect without waiting for the result. `source` is the local address, if it is given.
-///
-/// # Errors
-/// There is no route to the address, or this machine doesn't have the address `source`.
-pub fn begin_to_connect(address: SocketAddr, source: Option<&Text>) -> io::Result<mio::net::TcpStream> {
-    let socket = outgoing(address, source)?;
-    socket.set_nonblocking(true)?;
-    match socket.connect(&address.into()) {
-        Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
-        _ => Ok(mio::net::TcpStream::from_std(socket.into())),
-    }
-}
-
-fn outgoing(address: SocketAddr, source: Option<&Text>) -> io::Result<RawSocket> {
-    let socket = RawSocket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    if let Some(source) = source {
-        let mut own = (source.to_string().as_str(), 0).to_socket_addrs()?;
-        let Some(own) = own.find(|own| own.is_ipv4() == address.is_ipv4()) else {
-            return Err(io::Error::from_raw_os_error(libc::EADDRNOTAVAIL));
-        };
-        socket.bind(&own.into())?;
-    }
-    Ok(socket)
 }
 
 /// Whether this machine doesn't have the address or its address family.

@@ -23,10 +23,9 @@ use quorate_resp::{Limits, Parsed};
 use quorate_stdx::Now;
 use smallvec::SmallVec;
 
-use crate::control::replication::upstream::Upstream;
-use crate::control::server::Server;
 use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Kind, Peer, ReplyMode, Session, Socket};
 use crate::data::clients::client_table::ClientTable;
+use crate::data::clients::handoff::UpstreamHandle;
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::{Neighbours, Owner, SessionMut};
 use crate::data::network::worker::inbox::Inbox;
@@ -38,6 +37,7 @@ use crate::data::request::dispatch::{refuse, refuse_unresolved, resolve};
 use crate::data::request::gates;
 use crate::data::request::guard;
 use crate::data::request::table::{Command, Runner};
+use crate::data::state::Data;
 
 /// Bytes to read from one client before the others have their turn.
 const READ: usize = 16 << 10;
@@ -75,15 +75,15 @@ impl Net {
     }
 
     /// Takes the next mail, postponed mail first.
-    pub fn mail(&mut self, server: &Server) -> Option<Mail> {
-        self.postponed.pop_front().or_else(|| self.fresh_mail(server))
+    pub fn mail(&mut self, data: &Data) -> Option<Mail> {
+        self.postponed.pop_front().or_else(|| self.fresh_mail(data))
     }
 
     /// Takes the invalidation messages from the mailbox, and postpones all other mail.
     #[cold]
-    pub fn news_of_copies(&mut self, server: &Server) -> Vec<(ClientId, Arc<Note>)> {
+    pub fn news_of_copies(&mut self, data: &Data) -> Vec<(ClientId, Arc<Note>)> {
         let mut news = Vec::new();
-        while let Some(mail) = self.fresh_mail(server) {
+        while let Some(mail) = self.fresh_mail(data) {
             match mail {
                 Mail::Stale { client, note } => news.push((client, note)),
                 other => self.postponed.push_back(other),
@@ -97,24 +97,24 @@ impl Net {
         !self.postponed.is_empty()
     }
 
-    fn fresh_mail(&self, server: &Server) -> Option<Mail> {
-        server.workers.get().expect("all threads are known")[self.index].mailbox.take()
+    fn fresh_mail(&self, data: &Data) -> Option<Mail> {
+        data.workers.get().expect("all threads are known")[self.index].mailbox.take()
     }
 
     /// Makes a client of a connection. Returns `None`, after a warning in the log, if the poll refuses its socket.
-    pub fn register(&mut self, server: &Server, mut session: Session) -> Option<Arc<Client>> {
+    pub fn register(&mut self, data: &Data, mut session: Session) -> Option<Arc<Client>> {
         match session.kind {
             Kind::Primary => session.trust(),
-            _ => session.greet(&server.published()),
+            _ => session.greet(&data.published()),
         }
-        session.roles = server.commit_point.roles();
-        let id = server.next_client_id();
+        session.roles = data.commit_point.roles();
+        let id = data.next_client_id();
         if let Err(error) = self.listen_to(id, &mut session) {
             crate::os::log::warning(&format!("Error registering fd event for the new client: {error}"));
             return None;
         }
         let client = Client::new(id, self.index, self.owner, session);
-        server.clients.lock().insert(id, Arc::clone(&client));
+        data.clients.lock().insert(id, Arc::clone(&client));
         self.clients.insert(&client);
         Some(client)
     }
@@ -123,11 +123,11 @@ impl Net {
     /// Returns `None` if the link has ended meanwhile.
     pub fn follow(
         &mut self,
-        server: &Server,
+        data: &Data,
         socket: Socket,
         peer: Peer,
         early: Vec<u8>,
-        upstream: &Upstream,
+        upstream: &UpstreamHandle,
         now: Now,
     ) -> Option<Arc<Client>> {
         if upstream.has_ended() {
@@ -137,10 +137,11 @@ impl Net {
         session.kind = Kind::Primary;
         session.authenticated = true;
         session.replies = ReplyMode::Off;
-        session.db = server.stream_db();
+        session.db = data.stream_db();
         session.upstream = Some(stream::upstream(upstream.link, now.mono, early));
-        let client = self.register(server, session)?;
-        upstream.adopted(&client);
+        let client = self.register(data, session)?;
+        // This succeeds: a link's socket is given away only once.
+        let _ = upstream.client.set(Arc::clone(&client));
         Some(client)
     }
 
@@ -154,50 +155,50 @@ impl Net {
     #[cold]
     pub fn serve_busy(
         &mut self,
-        server: &Arc<Server>,
+        data: &Arc<Data>,
         mut sessions: Neighbours<'_>,
         local: &mut Local,
         scope: &Scope,
         now: Now,
     ) {
-        while let Some(mail) = self.fresh_mail(server) {
+        while let Some(mail) = self.fresh_mail(data) {
             match mail {
                 Mail::Adopt { socket, peer, permit, refusal } => {
                     let mut session = Session::new(socket, peer, now.mono);
                     session.permit = permit;
                     session.refuse(refusal);
-                    self.register(server, session);
+                    self.register(data, session);
                 }
                 // Read its stream now: it must not stay in the connection's buffers until the script ends.
                 Mail::Follow { socket, peer, input, upstream } => {
-                    self.follows_on = self.follow(server, socket, peer, input, &upstream, now);
+                    self.follows_on = self.follow(data, socket, peer, input, &upstream, now);
                 }
                 other => self.postponed.push_back(other),
             }
         }
         // Replies from before the script was busy are sent below. As always, the replicas and the disk get the writes
         // first.
-        server.replicas.flush(&server.replog);
-        tracking::pass_on(server);
-        if server.aof.follows() {
-            server.aof.hand_on(server);
+        data.replicas.flush(&data.replog);
+        tracking::pass_on(data);
+        if data.disk.follows() {
+            data.drivers().write_log();
         }
-        let mark = *self.answered_at.get_or_insert_with(|| server.aof.mark(&server.replog));
-        let is_on_disk = server.aof.has(mark);
-        let by_default = server.commit_point.is_on();
-        let is_committed = server.commit_point.lets(server, server.replog.end());
+        let mark = *self.answered_at.get_or_insert_with(|| data.disk.mark(&data.replog));
+        let is_on_disk = data.disk.has(mark);
+        let by_default = data.commit_point.is_on();
+        let is_committed = data.commit_point.lets(data, data.replog.end());
         // Input that was read but not run comes before the bytes that are still in the sockets.
         self.inbox.put_back(&mut sessions);
         for client in self.clients.values() {
             let Some(mut session) = sessions.session(client) else { continue };
-            if session.held.is_some_and(|held| server.commit_point.judge(server, held) == Fate::Send) {
+            if session.held.is_some_and(|held| data.commit_point.judge(data, held) == Fate::Send) {
                 // The thread handles the mail about this only after the script.
                 session.held = None;
                 session.blocked.take_if(|blocked| matches!(blocked, Blocked::OnDisk));
             }
             // The stream of our primary must not stay in the connection's buffers.
             if session.kind == Kind::Primary {
-                stream::read_ahead(server, &mut session, &local.stats, now, &mut vec![0; READ], false);
+                stream::read_ahead(data, &mut session, &local.stats, now, &mut vec![0; READ], false);
                 self.follows_on = Some(Arc::clone(client));
             }
             let may_flush = is_on_disk && (is_committed || !session.awaits_replicas(by_default));
@@ -206,7 +207,7 @@ impl Net {
                 && session.closing.is_none()
                 && !session.aside;
             let goes_on = !is_served
-                || serve(server, client, &mut session, local, scope, now) && (!may_flush || flush(&mut session));
+                || serve(data, client, &mut session, local, scope, now) && (!may_flush || flush(&mut session));
             if !goes_on {
                 // The thread closes it after the script.
                 client.condemn();
@@ -217,7 +218,7 @@ impl Net {
 
 /// Reads and answers requests. Returns false if the connection has ended.
 fn serve(
-    server: &Arc<Server>,
+    data: &Arc<Data>,
     client: &Arc<Client>,
     session: &mut SessionMut<'_>,
     local: &mut Local,
@@ -249,7 +250,7 @@ fn serve(
                 {
                     let words: SmallVec<[&[u8]; 8]> = parser.arguments(&input[used..]).collect();
                     if !words.is_empty() {
-                        answer(server, client, session, local, scope, now, Args::new(&words));
+                        answer(data, client, session, local, scope, now, Args::new(&words));
                     }
                 }
                 parser.clear();
@@ -292,7 +293,7 @@ fn flush(session: &mut Session) -> bool {
 
 /// Runs one of the few commands that need no data, or refuses.
 fn answer(
-    server: &Arc<Server>,
+    data: &Arc<Data>,
     client: &Arc<Client>,
     session: &mut SessionMut<'_>,
     local: &mut Local,
@@ -311,7 +312,7 @@ fn answer(
     session.last_command = Some(command);
     let run = match command.runner {
         Runner::Server(run) if is_possible(session, command, args) => run,
-        _ => return refuse(local, session, Some(command), &server.scripts.busy_error()),
+        _ => return refuse(local, session, Some(command), &data.scripts.busy_error()),
     };
     if !session.unrestricted {
         if let Some(error) = gates::turn_away(&local.published, session, command) {
@@ -319,17 +320,17 @@ fn answer(
         }
         if let Some(refusal) = guard::judge(session, command, args) {
             let context = guard::context_of(session);
-            let error = guard::explain(server, client, session, command, args, (refusal, context));
+            let error = guard::explain(data, client, session, command, args, (refusal, context));
             return refuse(local, session, Some(command), &error);
         }
     }
     if command.spec.name == "shutdown" {
-        server.scripts.end_all();
+        data.scripts.end_all();
     }
     let mut out = std::mem::take(&mut session.out);
     let start = out.len();
     let mut cx = Cx {
-        server,
+        data,
         client,
         session: session.reborrow(),
         access: Access::Withheld,

@@ -9,11 +9,12 @@ use mio::Poll;
 use quorate_keyspace::Scope;
 use quorate_stdx::{Now, Rng};
 
-use crate::control::server::{Published, Server};
 use crate::data::clients::client::{Client, ClientId};
 use crate::data::clients::sessions::{Everyone, Presence};
 use crate::data::network::net::Net;
+use crate::data::published::Published;
 use crate::data::request::call::{Local, Parts};
+use crate::data::state::Data;
 
 /// How long a thread waits for its turn before it serves its clients beside a busy script.
 const TIMEOUT: Duration = Duration::from_millis(50);
@@ -22,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_millis(50);
 const SHORTLY: Duration = Duration::from_millis(1);
 
 pub struct Thread {
-    pub server: Arc<Server>,
+    pub data: Arc<Data>,
     pub presence: Presence,
     pub local: Local,
     pub scope: Scope,
@@ -36,15 +37,15 @@ pub struct Thread {
 }
 
 impl Thread {
-    /// `index` is the thread's place in `Server::workers`. `seed` is for its random numbers.
-    pub fn new(server: Arc<Server>, index: usize, poll: Poll, seed: u64) -> Thread {
+    /// `index` is the thread's place in `Data::workers`. `seed` is for its random numbers.
+    pub fn new(data: Arc<Data>, index: usize, poll: Poll, seed: u64) -> Thread {
         // Read the generation before the published state. Then the first turn adopts a state that is published in
         // between. In the other order, a thread that starts while the dataset loads could keep the old state for good.
-        let generation = server.generation.load(Ordering::Acquire);
-        let published = server.published();
-        let now = server.now();
-        let stats = Arc::clone(&server.workers.get().expect("all threads are known")[index].stats);
-        let presence = Presence::new(server.space.join());
+        let generation = data.generation.load(Ordering::Acquire);
+        let published = data.published();
+        let now = data.now();
+        let stats = Arc::clone(&data.workers.get().expect("all threads are known")[index].stats);
+        let presence = Presence::new(data.space.join());
         Thread {
             net: Net::new(index, presence.owner(), poll),
             presence,
@@ -53,7 +54,7 @@ impl Thread {
             now,
             generation,
             interrupted: false,
-            server,
+            data,
         }
     }
 
@@ -65,11 +66,11 @@ impl Thread {
     /// Becomes active. While a busy script prevents that, the thread answers its clients with -BUSY.
     pub fn enter(&mut self) {
         while !self.presence.enter_within(TIMEOUT) {
-            self.now = self.server.now();
-            if let Some(busy) = self.server.scripts.while_busy() {
+            self.now = self.data.now();
+            if let Some(busy) = self.data.scripts.while_busy() {
                 self.presence.rest_beside(busy);
                 let clients = self.presence.neighbours();
-                self.net.serve_busy(&self.server, clients, &mut self.local, &self.scope, self.now);
+                self.net.serve_busy(&self.data, clients, &mut self.local, &self.scope, self.now);
             }
         }
     }
@@ -85,19 +86,18 @@ impl Thread {
     /// Adopts the time and the published state. Called when the thread has become active or a new state is published.
     #[inline]
     pub fn refresh(&mut self) {
-        self.now = self.server.now();
+        self.now = self.data.now();
         self.scope.now = self.now.unix;
-        self.local.saw_busy = self.server.scripts.is_busy();
-        let generation = self.server.generation.load(Ordering::Acquire);
+        self.local.saw_busy = self.data.scripts.is_busy();
+        let generation = self.data.generation.load(Ordering::Acquire);
         if generation != self.generation {
             self.generation = generation;
-            let published = self.server.published();
+            let published = self.data.published();
             published.update(&mut self.scope);
             self.local.adopt(published);
         }
-        let (server, now) = (&self.server, self.now.mono);
-        let may_be_cut_off = || server.node().is_some_and(|node| node.holds_writes(server, now));
-        let holds = server.lease.holds(server, now) || server.commit_point.holds_writes() || may_be_cut_off();
+        let (data, now) = (&self.data, self.now.mono);
+        let holds = data.commit_point.holds_writes() || data.drivers().holds_writes(now);
         if holds != self.local.published.held {
             self.hold_or_release();
         }
@@ -106,7 +106,7 @@ impl Thread {
     /// Adopts a new published state, if there is one.
     #[inline]
     pub fn keep_up(&mut self) {
-        if self.server.generation.load(Ordering::Relaxed) != self.generation {
+        if self.data.generation.load(Ordering::Relaxed) != self.generation {
             self.refresh();
         }
     }
@@ -143,15 +143,15 @@ impl Thread {
     ) -> Option<R> {
         // The wait for the other threads does not count as the command's duration.
         self.local.ended = None;
-        let (server, local, scope, now) = (&self.server, &mut self.local, &mut self.scope, self.now);
+        let (data, local, scope, now) = (&self.data, &mut self.local, &mut self.scope, self.now);
         let (generation, net) = (&mut self.generation, &mut self.net);
-        let gives_up = || may_give_up && server.scripts.is_busy();
+        let gives_up = || may_give_up && data.scripts.is_busy();
         let result = self.presence.exclusively_unless(gives_up, |everyone| {
             // The command must see all that is published by now.
-            *generation = server.generation.load(Ordering::Acquire);
-            local.adopt(server.published());
+            *generation = data.generation.load(Ordering::Acquire);
+            local.adopt(data.published());
             local.published.update(scope);
-            work(Parts { server, local, scope, now, net: Some(net) }, everyone)
+            work(Parts { data, local, scope, now, net: Some(net) }, everyone)
         });
         self.local.flushed.clear();
         self.local.ended = None;
@@ -171,7 +171,7 @@ impl Thread {
             return true;
         }
         while !self.presence.enter_within(SHORTLY) {
-            if let Some(busy) = self.server.scripts.while_busy() {
+            if let Some(busy) = self.data.scripts.while_busy() {
                 self.presence.rest_beside(busy);
                 self.interrupted = true;
                 return false;

@@ -37,15 +37,15 @@ use mio::{Events as MioEvents, Poll, Token, Waker};
 use quorate_keyspace::{SlotSet, Ticket};
 use quorate_stdx::Mono;
 
-use crate::control::server::Server;
 use crate::data::clients::client::{Blocked, Client, ClientId, Kind, Peer, Session, Socket};
 use crate::data::clients::mail::{Mail, Mailbox};
-use crate::data::network::listen::ConnectionPermit;
+use crate::data::clients::permit::ConnectionPermit;
 use crate::data::network::thread::Thread;
 use crate::data::push::tracking::{self, Note};
 use crate::data::request::blocked;
 use crate::data::request::dispatch;
 use crate::data::request::route;
+use crate::data::state::Data;
 use crate::data::stats::Rate;
 use crate::os::log;
 use ahead::Ahead;
@@ -111,13 +111,13 @@ impl Worker {
         Ok((poll, Mailbox::new(waker)))
     }
 
-    /// `index` is the thread's place in `Server::workers`. `seed` is for its random numbers.
-    pub fn new(server: Arc<Server>, index: usize, poll: Poll, seed: u64) -> Worker {
-        let ring = server.config.load().network.io_uring.then(Ring::open);
+    /// `index` is the thread's place in `Data::workers`. `seed` is for its random numbers.
+    pub fn new(data: Arc<Data>, index: usize, poll: Poll, seed: u64) -> Worker {
+        let ring = data.config.load().network.io_uring.then(Ring::open);
         if let (0, Some(Err(error))) = (index, &ring) {
             log::verbose(&format!("Can't use io_uring: {error}. Each read and write is a system call of its own"));
         }
-        let thread = Thread::new(server, index, poll, seed);
+        let thread = Thread::new(data, index, poll, seed);
         Worker {
             ring: ring.and_then(Result::ok),
             batch: Vec::with_capacity(ring::BATCH),
@@ -144,7 +144,7 @@ impl Worker {
 
     pub fn run(mut self) {
         let mut events = MioEvents::with_capacity(1024);
-        while !self.thread.server.stopping.load(Ordering::Acquire) {
+        while !self.thread.data.stopping.load(Ordering::Acquire) {
             let timeout = self.timeout();
             self.thread.local.stats.idles.set(1);
             let polled = self.thread.net.poll.poll(&mut events, Some(timeout));
@@ -168,7 +168,7 @@ impl Worker {
         match self.deadlines.first() {
             None => sweep,
             Some((at, _)) => {
-                sweep.min(Duration::from_millis(u64::try_from(at - self.thread.server.now().unix.0).unwrap_or(0)))
+                sweep.min(Duration::from_millis(u64::try_from(at - self.thread.data.now().unix.0).unwrap_or(0)))
             }
         }
     }
@@ -177,8 +177,8 @@ impl Worker {
         self.thread.enter();
         self.thread.local.stats.steps.add(1);
         self.thread.refresh();
-        let roles = self.thread.server.commit_point.roles();
-        while let Some(mail) = self.thread.net.mail(&self.thread.server) {
+        let roles = self.thread.data.commit_point.roles();
+        while let Some(mail) = self.thread.net.mail(&self.thread.data) {
             self.deliver(mail);
         }
         for event in events.iter() {
@@ -206,18 +206,18 @@ impl Worker {
             self.follow_on(&client, false);
         }
         // A change of role here would make the outcome of all durable requests of this turn unknown.
-        if !self.thread.server.commit_point.is_on() {
+        if !self.thread.data.commit_point.is_on() {
             self.thread.make_way();
         }
         self.give_up();
         self.sweep();
-        let server = &self.thread.server;
-        if server.aof.follows() {
-            server.aof.hand_on(server);
+        let data = &self.thread.data;
+        if data.disk.follows() {
+            data.drivers().write_log();
         }
-        server.replicas.flush(&server.replog);
-        tracking::pass_on(server);
-        let may_hold = server.aof.holds() || self.may_await_replicas();
+        data.replicas.flush(&data.replog);
+        tracking::pass_on(data);
+        let may_hold = data.disk.holds() || self.may_await_replicas();
         self.put_off_early_notes();
         if may_hold {
             self.hold_replies(roles);
@@ -229,12 +229,12 @@ impl Worker {
         if self.thread.local.published.memory.max > 0 {
             // Report the memory of incomplete requests now. It would be in the next sample, and be counted twice if
             // reported later.
-            self.thread.local.meter.used(&self.thread.server.memory);
+            self.thread.local.meter.used(&self.thread.data.memory);
         }
         self.thread.presence.leave();
         let changes = self.thread.local.stats.dirty.get();
         if std::mem::replace(&mut self.changes, changes) != changes {
-            self.thread.server.idle.on_change(&self.thread.server);
+            self.thread.data.on_change();
         }
     }
 
@@ -245,13 +245,13 @@ impl Worker {
             Mail::Maintenance(notice) => self.pass_notice(&notice),
             Mail::Stale { client, note } => self.tell_stale_by_mail(client, note),
             Mail::Redirected { client, keys } => {
-                let server = Arc::clone(&self.thread.server);
-                self.with(client, |session| tracking::tell_redirected(&server, session, keys.as_deref()));
+                let data = Arc::clone(&self.thread.data);
+                self.with(client, |session| tracking::tell_redirected(&data, session, keys.as_deref()));
             }
             Mail::Output { client, bytes } => self.with(client, |session| session.out.extend_from_slice(&bytes)),
             Mail::Follow { socket, peer, input, upstream } => {
                 if let Some(client) =
-                    self.thread.net.follow(&self.thread.server, socket, peer, input, &upstream, self.thread.now)
+                    self.thread.net.follow(&self.thread.data, socket, peer, input, &upstream, self.thread.now)
                 {
                     self.follow_on(&client, false);
                 }
@@ -321,7 +321,7 @@ impl Worker {
         session.authenticated = !self.thread.local.published.needs_auth;
         session.permit = permit;
         session.refuse(refusal);
-        if let Some(client) = self.thread.net.register(&self.thread.server, session) {
+        if let Some(client) = self.thread.net.register(&self.thread.data, session) {
             self.queue_write(&client);
             self.read(&client, false);
         }
@@ -343,7 +343,7 @@ impl Worker {
         let mut session = self.thread.presence.session(&client);
         session.shows_data = true;
         let redirection = (session.redirect && reply == blocked::UNBLOCKED)
-            .then(|| redirect::to_primary(&self.thread.server))
+            .then(|| route::to_primary(&self.thread.data))
             .flatten()
             .map(|error| [b"-", &*error.wire(), b"\r\n"].concat());
         let reply = redirection.as_deref().unwrap_or(reply);
@@ -378,7 +378,7 @@ impl Worker {
             view.forget(key, ticket);
         }
         drop(view);
-        self.thread.server.waiters.remove(ticket);
+        self.thread.data.waiters.remove(ticket);
     }
 
     /// Answers blocked clients that have timed out.
@@ -391,7 +391,7 @@ impl Worker {
             let Some(client) = self.thread.client(id) else { continue };
             let mut session = self.thread.presence.session(&client);
             let reply = match &session.blocked {
-                Some(Blocked::OnKeys { ticket, .. }) => match self.thread.server.waiters.get(*ticket) {
+                Some(Blocked::OnKeys { ticket, .. }) => match self.thread.data.waiters.get(*ticket) {
                     Some(waiter) if waiter.claim() => waiter.vain_reply(),
                     // Another thread is serving it, or is about to find that it can't.
                     Some(_) => {

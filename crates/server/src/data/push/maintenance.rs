@@ -31,10 +31,11 @@ use quorate_cluster::Slots;
 use quorate_commands::Flags;
 use quorate_resp::{Protocol, ReplyWriter};
 
-use crate::control::server::{Published, Role, Server};
 use crate::data::clients::client::{Peer, Session};
 use crate::data::clients::mail::Mail;
+use crate::data::published::{Published, Role};
 use crate::data::request::route::Routing;
+use crate::data::state::Data;
 
 /// The duration that messages announce, seconds. Clients use it as an upper limit only.
 const DURATION: i64 = 10;
@@ -266,48 +267,48 @@ impl Maintenance {
     }
 
     /// Sends the message about an event to all clients that listen.
-    pub fn announce(&self, server: &Server, event: Event) {
+    pub fn announce(&self, data: &Data, event: Event) {
         if matches!(event, Event::Migrating | Event::FailingOver) {
             self.operations.fetch_add(1, Ordering::Relaxed);
         }
         if self.listeners() == 0 {
             return;
         }
-        let shard = format!("[\"{}\"]", server.run_id.as_str());
+        let shard = format!("[\"{}\"]", data.run_id.as_str());
         let notice = Arc::new(Notice { sequence: self.next_number(), event, shard });
-        server.mail_all(|| Mail::Maintenance(Arc::clone(&notice)));
+        data.mail_all(|| Mail::Maintenance(Arc::clone(&notice)));
     }
 
     /// Announces the end of a failover that this server has allowed. If it has succeeded, clients should connect to the
     /// new primary.
-    pub fn end_failover(&self, server: &Server) {
+    pub fn end_failover(&self, data: &Data) {
         *self.failed_over_at.lock() = Some(Instant::now());
-        self.announce(server, Event::FailedOver);
-        let config = server.config.load();
+        self.announce(data, Event::FailedOver);
+        let config = data.config.load();
         // In a cluster, redirections lead clients to the new primary.
-        let primary = config.replication.primary.as_ref().filter(|_| server.node().is_none());
-        if let Some(primary) = primary.filter(|_| server.published().role != Role::Primary) {
+        let primary = config.replication.primary.as_ref().filter(|_| !data.is_clustered);
+        if let Some(primary) = primary.filter(|_| data.published().role != Role::Primary) {
             let (host, port, is_encrypted) = (primary.host.to_string(), primary.port, config.tls.replication);
-            self.announce(server, Event::Moving(Destination { host, port, is_encrypted }));
+            self.announce(data, Event::Moving(Destination { host, port, is_encrypted }));
         }
     }
 
     /// Announces the changes between two slot maps of this cluster node.
-    pub fn compare(&self, server: &Server, old: &Routing, new: &Routing) {
+    pub fn compare(&self, data: &Data, old: &Routing, new: &Routing) {
         if self.listeners() == 0 {
             return;
         }
-        let fails_over = server.published().handover;
+        let fails_over = data.published().handover;
         let moved = if fails_over { Vec::new() } else { slots::moved(old, new) };
-        let events = self.moves.lock().on_change(server.mono(), moved, slots::leaving(new));
-        events.into_iter().for_each(|event| self.announce(server, event));
+        let events = self.moves.lock().on_change(data.mono(), moved, slots::leaving(new));
+        events.into_iter().for_each(|event| self.announce(data, event));
     }
 
     /// Announces moves of slots that had to wait. The control thread calls this regularly.
-    pub fn catch_up(&self, server: &Server) {
-        let due = self.moves.lock().due(server.mono());
+    pub fn catch_up(&self, data: &Data) {
+        let due = self.moves.lock().due(data.mono());
         if let Some(event) = due {
-            self.announce(server, event);
+            self.announce(data, event);
         }
     }
 

@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use quorate_commands::{Args, Flags, Origin};
 use quorate_keyspace::Db;
 
-use crate::control::server::Server;
 use crate::data::clients::client::{ClientId, Peer, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::push::pubsub::Listener;
 use crate::data::request::table::Command;
+use crate::data::state::Data;
 use crate::data::stats::secrets::is_secret;
 
 /// The clients that use MONITOR. Without any, this costs one load per command.
@@ -43,19 +43,19 @@ impl Monitors {
     }
 
     /// Sends a line to all clients that use MONITOR.
-    pub fn send(&self, server: &Server, line: &[u8]) {
+    pub fn send(&self, data: &Data, line: &[u8]) {
         let bytes: Arc<[u8]> = line.into();
         for listener in &*self.all.lock() {
-            server.mail(listener.worker, Mail::Output { client: listener.client, bytes: Arc::clone(&bytes) });
+            data.mail(listener.worker, Mail::Output { client: listener.client, bytes: Arc::clone(&bytes) });
         }
     }
 }
 
 /// Shows a command that was run to the clients that use MONITOR.
 #[inline]
-pub fn show(server: &Server, session: &Session, command: &Command, args: Args<'_>, origin: Origin) {
-    if server.monitors.any() && !command.spec.flags.any(Flags::SKIP_MONITOR.and(Flags::ADMIN)) {
-        server.monitors.send(server, &line(session, command, args, origin));
+pub fn show(data: &Data, session: &Session, command: &Command, args: Args<'_>, origin: Origin) {
+    if data.monitors.any() && !command.spec.flags.any(Flags::SKIP_MONITOR.and(Flags::ADMIN)) {
+        data.monitors.send(data, &line(session, command, args, origin));
     }
 }
 

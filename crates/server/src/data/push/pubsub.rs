@@ -13,10 +13,10 @@ use quorate_resp::{Protocol, ReplyWriter};
 use quorate_values::{Case, glob_matches};
 use smallvec::SmallVec;
 
-use crate::control::server::Server;
 use crate::data::clients::client::{ClientId, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
+use crate::data::state::Data;
 
 type Name = Box<[u8]>;
 
@@ -131,24 +131,24 @@ impl PubSub {
     }
 
     /// Publishes to the subscribers of the channel and of matching patterns. Returns the number of receivers.
-    pub fn publish(&self, server: &Server, channel: &[u8], payload: &[u8]) -> usize {
+    pub fn publish(&self, data: &Data, channel: &[u8], payload: &[u8]) -> usize {
         let mut count = 0;
         if let Some(listeners) = self.channels.read().get(channel) {
-            count += send(server, listeners, None, channel, payload, false);
+            count += send(data, listeners, None, channel, payload, false);
         }
         let patterns = self.patterns.read();
         for (pattern, listeners) in patterns.iter() {
             if glob_matches(pattern, channel, Case::Sensitive) {
-                count += send(server, listeners, Some(pattern), channel, payload, false);
+                count += send(data, listeners, Some(pattern), channel, payload, false);
             }
         }
         count
     }
 
     /// Publishes to the subscribers of a shard channel. Returns the number of receivers.
-    pub fn publish_to_shard(&self, server: &Server, channel: &[u8], payload: &[u8]) -> usize {
+    pub fn publish_to_shard(&self, data: &Data, channel: &[u8], payload: &[u8]) -> usize {
         match self.shard_channels.read().get(channel) {
-            Some(listeners) => send(server, listeners, None, channel, payload, true),
+            Some(listeners) => send(data, listeners, None, channel, payload, true),
             None => 0,
         }
     }
@@ -180,7 +180,7 @@ impl PubSub {
 }
 
 fn send(
-    server: &Server,
+    data: &Data,
     listeners: &[Listener],
     pattern: Option<&Name>,
     channel: &[u8],
@@ -198,7 +198,7 @@ fn send(
         }
     }
     for (thread, clients) in of_threads {
-        server.mail(thread, Mail::Message { clients, message: Arc::clone(&message) });
+        data.mail(thread, Mail::Message { clients, message: Arc::clone(&message) });
     }
     listeners.len()
 }
@@ -213,49 +213,49 @@ pub fn names(session: &mut Session, kind: Kind) -> &mut HashSet<Box<[u8]>> {
 }
 
 /// Ends all subscriptions of a client that disconnects or is reset.
-pub fn forget(server: &Server, client: ClientId, session: &mut Session) {
+pub fn forget(data: &Data, client: ClientId, session: &mut Session) {
     for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
         for name in names(session, kind).drain() {
-            server.pubsub.unsubscribe(kind, &name, client);
+            data.pubsub.unsubscribe(kind, &name, client);
         }
     }
     session.subscribed_bytes = 0;
 }
 
 /// Ends the subscriptions to shard channels that another node serves now, and informs their subscribers.
-pub fn end_shard_channels(server: &Server, everyone: &mut Everyone<'_, '_>, is_elsewhere: impl Fn(&[u8]) -> bool) {
-    if server.pubsub.len(Kind::Shard) == 0 {
+pub fn end_shard_channels(data: &Data, everyone: &mut Everyone<'_, '_>, is_elsewhere: impl Fn(&[u8]) -> bool) {
+    if data.pubsub.len(Kind::Shard) == 0 {
         return;
     }
-    let clients: Vec<_> = server.clients.lock().values().cloned().collect();
+    let clients: Vec<_> = data.clients.lock().values().cloned().collect();
     for client in clients {
         let mut session = everyone.session(&client);
         let gone: Vec<Name> = session.shard_channels.iter().filter(|name| is_elsewhere(name)).cloned().collect();
         for name in gone {
             session.shard_channels.remove(&name);
-            server.pubsub.unsubscribe(Kind::Shard, &name, client.id);
+            data.pubsub.unsubscribe(Kind::Shard, &name, client.id);
             let mut bytes = Vec::new();
             let mut reply = ReplyWriter::new(&mut bytes, session.protocol);
             reply.push(3);
             reply.bulk(b"sunsubscribe");
             reply.bulk(&name);
             reply.count(session.shard_channels.len());
-            server.mail(client.worker, Mail::Output { client: client.id, bytes: bytes.into() });
+            data.mail(client.worker, Mail::Output { client: client.id, bytes: bytes.into() });
         }
     }
 }
 
 #[cold]
-pub fn publish_events(server: &Server, events: &mut Events) {
+pub fn publish_events(data: &Data, events: &mut Events) {
     let mask = events.mask;
     for event in events.take() {
         if mask.intersects(Class::KEYSPACE) {
             let channel = [format!("__keyspace@{}__:", event.db.0).as_bytes(), &event.key].concat();
-            server.pubsub.publish(server, &channel, event.name.as_bytes());
+            data.pubsub.publish(data, &channel, event.name.as_bytes());
         }
         if mask.intersects(Class::KEYEVENT) {
             let channel = format!("__keyevent@{}__:{}", event.db.0, event.name);
-            server.pubsub.publish(server, channel.as_bytes(), &event.key);
+            data.pubsub.publish(data, channel.as_bytes(), &event.key);
         }
     }
 }

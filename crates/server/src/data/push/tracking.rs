@@ -25,10 +25,10 @@ use quorate_commands::{Args, Flags, Group};
 use quorate_keyspace::{Holder, KeyView, Locker, Scope, SlotSet, Stale};
 use quorate_resp::{Protocol, ReplyWriter};
 
-use crate::control::server::Server;
 use crate::data::clients::client::{Client, ClientId, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::request::table::Command;
+use crate::data::state::Data;
 
 /// The Pub/Sub channel on which a RESP2 client gets invalidation messages for another client.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
@@ -190,13 +190,13 @@ impl Note {
 
 /// Writes the message that these keys are stale; `None` means all keys. Writes nothing to a client whose protocol has
 /// no such message.
-fn write(server: &Server, session: &mut Session, is_redirected: bool, keys: Option<&[&[u8]]>) {
+fn write(data: &Data, session: &mut Session, is_redirected: bool, keys: Option<&[&[u8]]>) {
     let before = session.out.capacity();
     let about = (session.protocol, session.is_subscriber());
     write_to(&mut session.out, about, is_redirected, keys);
     let grown = session.out.capacity() - before;
     session.stale_bytes += grown;
-    server.trackers.unsent.fetch_add(grown, Ordering::Relaxed);
+    data.trackers.unsent.fetch_add(grown, Ordering::Relaxed);
 }
 
 fn write_to(out: &mut Vec<u8>, (protocol, subscribes): (Protocol, bool), is_redirected: bool, keys: Option<&[&[u8]]>) {
@@ -223,7 +223,7 @@ fn write_to(out: &mut Vec<u8>, (protocol, subscribes): (Protocol, bool), is_redi
 }
 
 /// Tells a client of this thread which keys are stale. With REDIRECT it tells the thread of the other client.
-pub fn tell(server: &Server, client: &Client, session: &mut Session, note: &Note) {
+pub fn tell(data: &Data, client: &Client, session: &mut Session, note: &Note) {
     let protocol = session.protocol;
     let Some(tracking) = &mut session.tracking else { return };
     let keys = note.of_interest(client.id, tracking);
@@ -231,13 +231,13 @@ pub fn tell(server: &Server, client: &Client, session: &mut Session, note: &Note
         return;
     }
     let Some(target) = tracking.redirect else {
-        return write(server, session, false, keys.as_deref());
+        return write(data, session, false, keys.as_deref());
     };
-    let target = server.clients.lock().get(&target).cloned();
+    let target = data.clients.lock().get(&target).cloned();
     match target {
         Some(target) => {
             let keys = keys.map(|keys| keys.into_iter().map(Box::from).collect());
-            server.mail(target.worker, Mail::Redirected { client: target.id, keys });
+            data.mail(target.worker, Mail::Redirected { client: target.id, keys });
         }
         None => {
             tracking.broken = true;
@@ -253,25 +253,25 @@ pub fn tell(server: &Server, client: &Client, session: &mut Session, note: &Note
 }
 
 /// Writes a message that concerns another client, for which this client gets the messages (REDIRECT).
-pub fn tell_redirected(server: &Server, session: &mut Session, keys: Option<&[Box<[u8]>]>) {
+pub fn tell_redirected(data: &Data, session: &mut Session, keys: Option<&[Box<[u8]>]>) {
     let keys: Option<Vec<&[u8]>> = keys.map(|keys| keys.iter().map(|key| &**key).collect());
-    write(server, session, true, keys.as_deref());
+    write(data, session, true, keys.as_deref());
 }
 
 /// Passes the queued invalidation messages on.
 #[inline]
-pub fn pass_on(server: &Server) {
-    let tracking = server.space.tracking();
+pub fn pass_on(data: &Data) {
+    let tracking = data.space.tracking();
     if tracking.has_stale() {
-        tracking.pass_on(|stale| send(server, stale, |thread, client, note| mail(server, thread, client, note)));
+        tracking.pass_on(|stale| send(data, stale, |thread, client, note| mail(data, thread, client, note)));
     }
 }
 
 /// Tells a client right behind its reply which of its own copies the request has made stale. The other queued messages
 /// are passed on too.
 #[cold]
-pub fn tell_own(server: &Server, client: &Client, session: &mut Session) {
-    let tracking = server.space.tracking();
+pub fn tell_own(data: &Data, client: &Client, session: &mut Session) {
+    let tracking = data.space.tracking();
     let collects = session.tracking.as_ref().is_some_and(|tracking| tracking.mode == Mode::Broadcast);
     // A blocked client has no reply yet.
     if collects || session.blocked.is_some() || !tracking.has_stale() {
@@ -279,25 +279,25 @@ pub fn tell_own(server: &Server, client: &Client, session: &mut Session) {
     }
     let mut own = Vec::new();
     tracking.pass_on(|stale| {
-        send(server, stale, |thread, other, note| match other == client.id {
+        send(data, stale, |thread, other, note| match other == client.id {
             true => own.push(note),
-            false => mail(server, thread, other, note),
+            false => mail(data, thread, other, note),
         });
     });
     for note in own {
-        tell(server, client, session, &note);
+        tell(data, client, session, &note);
     }
 }
 
 /// Sends a message to the thread of a client.
-pub fn mail(server: &Server, thread: usize, client: ClientId, note: Arc<Note>) {
-    server.trackers.mailed(&note);
-    server.mail(thread, Mail::Stale { client, note });
+pub fn mail(data: &Data, thread: usize, client: ClientId, note: Arc<Note>) {
+    data.trackers.mailed(&note);
+    data.mail(thread, Mail::Stale { client, note });
 }
 
 /// Makes messages of stale copies, and passes each to `deliver` with its client and the client's thread.
 #[cold]
-fn send(server: &Server, stale: Vec<Stale>, mut deliver: impl FnMut(usize, ClientId, Arc<Note>)) {
+fn send(data: &Data, stale: Vec<Stale>, mut deliver: impl FnMut(usize, ClientId, Arc<Note>)) {
     let mut changed = BTreeMap::new();
     for stale in stale {
         match stale {
@@ -314,23 +314,23 @@ fn send(server: &Server, stale: Vec<Stale>, mut deliver: impl FnMut(usize, Clien
                 }
             }
             Stale::All => {
-                broadcast(server, std::mem::take(&mut changed));
+                broadcast(data, std::mem::take(&mut changed));
                 let note = Arc::new(Note::All);
-                for (&client, &thread) in &*server.trackers.clients.lock() {
+                for (&client, &thread) in &*data.trackers.clients.lock() {
                     deliver(thread, client, Arc::clone(&note));
                 }
             }
         }
     }
-    broadcast(server, changed);
+    broadcast(data, changed);
 }
 
 /// Tells the clients in broadcast mode.
-fn broadcast(server: &Server, changed: BTreeMap<Box<[u8]>, u64>) {
+fn broadcast(data: &Data, changed: BTreeMap<Box<[u8]>, u64>) {
     if changed.is_empty() {
         return;
     }
-    for (prefix, threads) in &*server.trackers.prefixes.read() {
+    for (prefix, threads) in &*data.trackers.prefixes.read() {
         let matching = changed.iter().filter(|(key, _)| key.starts_with(prefix));
         let keys: Vec<_> = matching.map(|(key, by)| (key.clone(), *by)).collect();
         if keys.is_empty() {
@@ -338,7 +338,7 @@ fn broadcast(server: &Server, changed: BTreeMap<Box<[u8]>, u64>) {
         }
         let note = Arc::new(Note::Changed(keys));
         for (&client, &thread) in threads {
-            mail(server, thread, client, Arc::clone(&note));
+            mail(data, thread, client, Arc::clone(&note));
         }
     }
 }
@@ -365,16 +365,16 @@ pub fn remember_keys(view: &mut KeyView<'_>, client: &Client, session: &Session,
 }
 
 /// Whether more keys are recorded than `tracking-table-max-keys` allows.
-pub fn are_too_many(server: &Server, most: usize) -> bool {
-    most > 0 && server.space.tracking().keys() > most
+pub fn are_too_many(data: &Data, most: usize) -> bool {
+    most > 0 && data.space.tracking().keys() > most
 }
 
 /// Drops the records of random keys until the limit is met, but of at most [`MOST_FORGOTTEN`] keys. `visit` drops the
 /// record of one key in a slot.
-fn forget(server: &Server, scope: &Scope, most: usize, mut visit: impl FnMut(quorate_keyspace::Slot) -> bool) {
-    let tracking = server.space.tracking();
+fn forget(data: &Data, scope: &Scope, most: usize, mut visit: impl FnMut(quorate_keyspace::Slot) -> bool) {
+    let tracking = data.space.tracking();
     for _ in 0..MOST_FORGOTTEN {
-        if !are_too_many(server, most) {
+        if !are_too_many(data, most) {
             return;
         }
         let from = scope.rng.borrow_mut().below(quorate_keyspace::SLOTS as u64) as usize;
@@ -384,17 +384,17 @@ fn forget(server: &Server, scope: &Scope, most: usize, mut visit: impl FnMut(quo
 }
 
 /// Enforces `tracking-table-max-keys`.
-pub fn limit(server: &Server, locker: &mut Locker, scope: &Scope, most: usize) {
-    if are_too_many(server, most) {
-        forget(server, scope, most, |slot| locker.view(SlotSet::One(slot), scope).forget_some(slot));
+pub fn limit(data: &Data, locker: &mut Locker, scope: &Scope, most: usize) {
+    if are_too_many(data, most) {
+        forget(data, scope, most, |slot| locker.view(SlotSet::One(slot), scope).forget_some(slot));
     }
 }
 
 /// As [`limit`], for a thread with exclusive access. It continues until the limit is met.
-pub fn limit_exclusively(server: &Server, exclusive: &mut quorate_keyspace::Exclusive<'_>, scope: &Scope, most: usize) {
-    while are_too_many(server, most) && server.space.tracking().next_slot(0).is_some() {
+pub fn limit_exclusively(data: &Data, exclusive: &mut quorate_keyspace::Exclusive<'_>, scope: &Scope, most: usize) {
+    while are_too_many(data, most) && data.space.tracking().next_slot(0).is_some() {
         let mut view = exclusive.view(scope);
-        forget(server, scope, most, |slot| view.forget_some(slot));
+        forget(data, scope, most, |slot| view.forget_some(slot));
     }
 }
 

@@ -24,8 +24,8 @@ use quorate_replication::Introduction;
 use quorate_stdx::{Mono, Offset, ReplId};
 use quorate_syncset::{Closed, Rule};
 
-use crate::control::server::Server;
 use crate::data::clients::mail::Mail;
+use crate::data::state::Data;
 
 /// After this time, a reply that still waits becomes an error, so that clients learn that the outcome is unknown.
 pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
@@ -115,14 +115,14 @@ impl CommitPoint {
 
     /// Whether a replica may follow this server now. `needs_all` means that a snapshot would replace its data. They may
     /// be the last copy of acknowledged writes, unless this server leads and the replica has left the sync set.
-    pub fn admits(&self, server: &Server, replica: &Introduction, needs_all: bool) -> bool {
+    pub fn admits(&self, data: &Data, replica: &Introduction, needs_all: bool) -> bool {
         let Some(id) = replica.member.filter(|_| self.is_on()) else { return true };
         let is_ours = replica.shard.is_none() || replica.shard == *self.shard.lock();
         let replicas = self.replicas.load();
         let is_member = replicas.as_deref().is_some_and(|replicas| replicas.contains(&id));
-        let leads = replicas.is_some() && server.mono().0 < self.lease.load(Ordering::Acquire);
+        let leads = replicas.is_some() && data.mono().0 < self.lease.load(Ordering::Acquire);
         if !is_ours {
-            *self.refused_at.lock() = Some(server.mono());
+            *self.refused_at.lock() = Some(data.mono());
         }
         if is_ours && is_member && needs_all {
             self.outdated.lock().insert(id);
@@ -147,12 +147,12 @@ impl CommitPoint {
     }
 
     /// Whether replies may be sent that show the log up to `end`.
-    pub fn lets(&self, server: &Server, end: Offset) -> bool {
+    pub fn lets(&self, data: &Data, end: Offset) -> bool {
         if !self.is_on() {
             // The primary of a replica has the same data.
-            return !self.leads.load(Ordering::Acquire) || server.replicas.count_acked(end) > 0;
+            return !self.leads.load(Ordering::Acquire) || data.replicas.count_acked(end) > 0;
         }
-        self.committed.load(Ordering::Acquire) >= end.0 && server.mono().0 < self.lease.load(Ordering::Acquire)
+        self.committed.load(Ordering::Acquire) >= end.0 && data.mono().0 < self.lease.load(Ordering::Acquire)
     }
 
     /// Number of changes of our role so far.
@@ -176,18 +176,18 @@ impl CommitPoint {
     }
 
     /// Decides about replies that were held back.
-    pub fn judge(&self, server: &Server, held: Held) -> Fate {
+    pub fn judge(&self, data: &Data, held: Held) -> Fate {
         if let Some(end) = held.committed {
             if held.roles != self.roles.load(Ordering::Acquire) {
                 return Fate::Unknown;
             }
-            if !self.lets(server, end) {
-                let is_late = server.mono().since(held.since) >= UNKNOWN_AFTER;
+            if !self.lets(data, end) {
+                let is_late = data.mono().since(held.since) >= UNKNOWN_AFTER;
                 return if is_late { Fate::Unknown } else { Fate::Wait };
             }
         }
         match held.disk {
-            Some(mark) if !server.aof.has(mark) => Fate::Wait,
+            Some(mark) if !data.disk.has(mark) => Fate::Wait,
             _ => Fate::Send,
         }
     }
@@ -201,42 +201,42 @@ impl CommitPoint {
     }
 
     /// Makes the waiting network threads check their replies.
-    fn wake(&self, server: &Server) {
+    fn wake(&self, data: &Data) {
         for worker in std::mem::take(&mut *self.waiting.lock()) {
-            server.mail(worker, Mail::Durable);
+            data.mail(worker, Mail::Durable);
         }
     }
 
     /// A replica has reported how much it has.
-    pub fn on_acked(&self, server: &Server) {
+    pub fn on_acked(&self, data: &Data) {
         if self.is_on() {
-            self.count(server);
+            self.count(data);
         } else {
-            self.wake(server);
+            self.wake(data);
         }
     }
 
     /// Counts the acknowledgements of the replicas. The calling thread is active, so the rule doesn't change meanwhile.
-    fn count(&self, server: &Server) {
+    fn count(&self, data: &Data) {
         let replicas = self.replicas.load();
         let Some(needed) = replicas.as_deref().filter(|needed| !needed.is_empty()) else { return };
-        let links = server.replicas.all();
-        let on_disk = server.aof.holds();
+        let links = data.replicas.all();
+        let on_disk = data.disk.holds();
         let has = |id: &ReplId| {
             let own = links.iter().filter(|link| link.member == Some(*id) && link.is_online());
             own.map(|link| if on_disk { link.fsynced() } else { link.acked() }).max().unwrap_or_default()
         };
         let upto = needed.iter().map(has).min().unwrap_or_default().0;
         if self.committed.fetch_max(upto, Ordering::AcqRel) < upto {
-            self.wake(server);
+            self.wake(data);
         }
     }
 
     /// Puts a rule in force. The calling thread has exclusive access.
-    pub fn apply(&self, server: &Server, rule: Rule) {
+    pub fn apply(&self, data: &Data, rule: Rule) {
         let before = self.committed.load(Ordering::Acquire);
         // While no replica was needed, replies may have shown everything.
-        let shown = if before == ALL { server.replog.end().0 } else { before };
+        let shown = if before == ALL { data.replog.end().0 } else { before };
         let (committed, replicas, closed) = match rule {
             Rule::Open { replicas, .. } if replicas.is_empty() => (ALL, Some(replicas), None),
             Rule::Open { replicas, .. } => (shown, Some(replicas), None),
@@ -251,41 +251,41 @@ impl CommitPoint {
         let holds = closed.is_some_and(|why| why != Closed::Follows);
         let held = self.holds_writes.swap(holds, Ordering::AcqRel);
         let mut state = self.closed.lock();
-        let since = state.filter(|(why, _)| *why != Closed::Follows).map_or_else(|| server.mono(), |(_, since)| since);
+        let since = state.filter(|(why, _)| *why != Closed::Follows).map_or_else(|| data.mono(), |(_, since)| since);
         *state = closed.map(|why| (why, since));
         drop(state);
-        self.count(server);
-        self.wake(server);
+        self.count(data);
+        self.wake(data);
         if held && !holds {
-            server.mail_all(|| Mail::Resume);
+            data.mail_all(|| Mail::Resume);
         }
     }
 
     /// Lets replies be sent until `until`.
-    pub fn extend(&self, server: &Server, until: Mono) {
+    pub fn extend(&self, data: &Data, until: Mono) {
         let before = self.lease.fetch_max(until.0, Ordering::AcqRel);
-        if before <= server.mono().0 {
-            self.wake(server);
+        if before <= data.mono().0 {
+            self.wake(data);
         }
     }
 
     /// Our primary reports that everything before `upto` is committed.
-    pub fn follow(&self, server: &Server, upto: Offset) {
+    pub fn follow(&self, data: &Data, upto: Offset) {
         if self.committed.fetch_max(upto.0, Ordering::AcqRel) < upto.0 {
-            self.wake(server);
+            self.wake(data);
         }
     }
 
     /// Our role has changed. The calling thread has exclusive access.
-    pub fn on_role(&self, server: &Server, leads: bool) {
+    pub fn on_role(&self, data: &Data, leads: bool) {
         if self.leads.swap(leads, Ordering::AcqRel) != leads {
             self.roles.fetch_add(1, Ordering::AcqRel);
         }
         if !self.is_on() {
-            return self.wake(server);
+            return self.wake(data);
         }
         // Until the machine has decided, a new primary answers nothing.
-        self.apply(server, Rule::Closed(if leads { Closed::NoMajority } else { Closed::Follows }));
+        self.apply(data, Rule::Closed(if leads { Closed::NoMajority } else { Closed::Follows }));
     }
 
     /// The log begins anew with another history. The calling thread has exclusive access.
@@ -302,23 +302,23 @@ impl CommitPoint {
 
     /// The error for a Sentinel's PING. A server that has lost its folder must be replaced if replicas take it for their
     /// primary. Otherwise it must look healthy, or no Sentinel would tell it which primary to follow.
-    pub fn complaint(&self, server: &Server) -> Option<CommandError> {
-        let is_wanted = || self.refused_at.lock().is_some_and(|at| server.mono().since(at) < ASKS_AGAIN);
-        self.refusal(server).filter(|_| self.closed() != Some(Closed::NeedsReplica) || is_wanted())
+    pub fn complaint(&self, data: &Data) -> Option<CommandError> {
+        let is_wanted = || self.refused_at.lock().is_some_and(|at| data.mono().since(at) < ASKS_AGAIN);
+        self.refusal(data).filter(|_| self.closed() != Some(Closed::NeedsReplica) || is_wanted())
     }
 
     /// Whether this primary refuses requests because another server has newer data.
-    pub fn lacks_writes(&self, server: &Server) -> bool {
+    pub fn lacks_writes(&self, data: &Data) -> bool {
         self.is_on()
             && matches!(self.closed(), Some(Closed::Incomplete | Closed::Deposed))
-            && self.refusal(server).is_some()
+            && self.refusal(data).is_some()
     }
 
     /// The error for requests about data, if this primary has not been able to accept a write for a while.
     #[cold]
-    pub fn refusal(&self, server: &Server) -> Option<CommandError> {
+    pub fn refusal(&self, data: &Data) -> Option<CommandError> {
         let (why, since) = (*self.closed.lock())?;
-        let is_passing = server.mono().since(since) < REFUSED_AFTER;
+        let is_passing = data.mono().since(since) < REFUSED_AFTER;
         let text = match why {
             Closed::Follows => return None,
             _ if is_passing => return None,

@@ -255,7 +255,7 @@ impl Link {
     }
 
     /// Whether the backlog exceeds the hard limit, or has exceeded the soft limit for too long.
-    pub fn exceeds(&self, replog: &ReplicationLog, limit: &crate::control::server::OutputLimit, now: Mono) -> bool {
+    pub fn exceeds(&self, replog: &ReplicationLog, limit: &crate::data::published::OutputLimit, now: Mono) -> bool {
         let behind = usize::try_from(self.backlog(replog)).unwrap_or(usize::MAX);
         if limit.hard > 0 && behind > limit.hard {
             return true;

@@ -23,7 +23,6 @@ use quorate_resp::{Limits, Parsed, RequestParser};
 use quorate_stdx::{Now, Offset, Rng};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::control::server::Server;
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session, Socket, Upstream};
 use crate::data::clients::sessions::Everyone;
 use crate::data::network::thread::Thread;
@@ -32,6 +31,7 @@ use crate::data::request::call::{Access, Local, Parts, Request};
 use crate::data::request::dispatch::{self, Step};
 use crate::data::request::gates;
 use crate::data::request::table::Command;
+use crate::data::state::Data;
 use crate::data::stats::Statistics;
 use crate::os::log;
 
@@ -53,12 +53,12 @@ const NEWS: Duration = Duration::from_secs(1);
 /// Applies one request of the stream; `raw` is the request as it came, including blank lines. CLIENT PAUSE also pauses
 /// the stream: it is still read, and applied afterwards.
 pub fn request(thread: &mut Thread, client: &Arc<Client>, words: &[&[u8]], raw: &[u8]) -> Step {
-    let (server, mut session) = (&thread.server, thread.presence.session(client));
+    let (data, mut session) = (&thread.data, thread.presence.session(client));
     if words.is_empty() {
-        append(server, &mut session, raw, Matter::Aside);
+        append(data, &mut session, raw, Matter::Aside);
         return Step::Done;
     }
-    if !is_of_a_primary(server, raw, &mut session) {
+    if !is_of_a_primary(data, raw, &mut session) {
         return Step::Done;
     }
     let args = Args::new(words);
@@ -66,19 +66,19 @@ pub fn request(thread: &mut Thread, client: &Arc<Client>, words: &[&[u8]], raw: 
         Ok(command) => {
             let request = Request { command, args, raw: Some(raw), place: None };
             // A busy script delays the stream as a pause does, but does not block the thread.
-            if gates::holds_stream(server, &thread.local.published, &session, command, args)
+            if gates::holds_stream(data, &thread.local.published, &session, command, args)
                 || dispatch::replicated(thread, client, request) == Step::Postponed
             {
                 thread.presence.session(client).blocked = Some(Blocked::OnPause);
                 return Step::Postponed;
             }
         }
-        Err(error) => on_unresolved(server, &mut session, args, &error, raw),
+        Err(error) => on_unresolved(data, &mut session, args, &error, raw),
     }
     if is_getack(words)
         && let Some(upstream) = &thread.presence.session(client).upstream
     {
-        thread.server.control.submit(&thread.server, Input::Replica(replica::Input::AckWanted { link: upstream.link }));
+        thread.data.drivers().submit(Input::Replica(replica::Input::AckWanted { link: upstream.link }));
     }
     Step::Done
 }
@@ -88,7 +88,7 @@ pub fn request(thread: &mut Thread, client: &Arc<Client>, words: &[&[u8]], raw: 
 ///
 /// It waits for more bytes if `more_may_come`. If the primary's process is dead, its system still sends the rest as
 /// soon as there is room for it here. A living primary would never stop sending, so `DRAINS_FOR` limits the whole.
-pub fn drain(server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, client: &Arc<Client>, more_may_come: bool) {
+pub fn drain(data: &Arc<Data>, everyone: &mut Everyone<'_, '_>, client: &Arc<Client>, more_may_come: bool) {
     let timeout = if more_may_come { MOMENT } else { Duration::ZERO };
     let mut session = everyone.session(client);
     if session.kind != Kind::Primary || session.closing.is_some() {
@@ -98,10 +98,10 @@ pub fn drain(server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, client: &Arc
     // The owning thread may be in the middle of these bytes. It will find that the link is closed.
     let mut input = upstream.unapplied.rest().to_vec();
     upstream.unapplied.advance(input.len());
-    let published = server.published();
+    let published = data.published();
     let limits = Limits::authenticated(published.settings.max_string);
-    let scope = published.scope(server.now().unix, Rng::new(rand::random()));
-    let stats = Arc::clone(&server.workers.get().expect("all threads are known")[client.worker].stats);
+    let scope = published.scope(data.now().unix, Rng::new(rand::random()));
+    let stats = Arc::clone(&data.workers.get().expect("all threads are known")[client.worker].stats);
     let mut local = Local::new(published, stats, client.worker);
     let (mut parser, mut at, mut applied) = (RequestParser::default(), 0, 0);
     let deadline = Instant::now() + DRAINS_FOR;
@@ -110,7 +110,7 @@ pub fn drain(server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, client: &Arc
             Parsed::Request(len) => {
                 let raw = &input[at..at + len];
                 let words: Vec<&[u8]> = parser.arguments(raw).collect();
-                let parts = Parts { server, local: &mut local, scope: &scope, now: server.now(), net: None };
+                let parts = Parts { data, local: &mut local, scope: &scope, now: data.now(), net: None };
                 apply_exclusively(parts, everyone, client, &words, raw);
                 if everyone.session(client).closing.is_some() {
                     break;
@@ -126,7 +126,7 @@ pub fn drain(server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, client: &Arc
                 }
             }
             Parsed::Error(error) => {
-                give_up_unread(server, &mut everyone.session(client), &error);
+                give_up_unread(data, &mut everyone.session(client), &error);
                 break;
             }
         }
@@ -146,11 +146,11 @@ fn apply_exclusively(
     words: &[&[u8]],
     raw: &[u8],
 ) {
-    let (server, (mut session, exclusive)) = (parts.server, everyone.split(client));
+    let (data, (mut session, exclusive)) = (parts.data, everyone.split(client));
     if words.is_empty() {
-        return append(server, &mut session, raw, Matter::Aside);
+        return append(data, &mut session, raw, Matter::Aside);
     }
-    if !is_of_a_primary(server, raw, &mut session) {
+    if !is_of_a_primary(data, raw, &mut session) {
         return;
     }
     let args = Args::new(words);
@@ -160,7 +160,7 @@ fn apply_exclusively(
             let step = dispatch::apply(parts, client, session, Access::Exclusive(exclusive), request);
             debug_assert!(step == Step::Done, "nothing is in the way of who is alone");
         }
-        Err(error) => on_unresolved(server, &mut session, args, &error, raw),
+        Err(error) => on_unresolved(data, &mut session, args, &error, raw),
     }
 }
 
@@ -187,29 +187,29 @@ fn read_more(socket: &Socket, input: &mut Vec<u8>, moment: Duration) -> bool {
 
 /// Ends the link at a request that can't be applied. Later requests may depend on it, so none of them is applied.
 #[cold]
-pub fn give_up(server: &Arc<Server>, session: &mut Session, failure: Failure) {
+pub fn give_up(data: &Arc<Data>, session: &mut Session, failure: Failure) {
     session.closing = Some(Closing::Now);
     let Some(upstream) = &mut session.upstream else { return };
     // The beginning of a transaction was not applied either.
     (upstream.held, upstream.selects) = (Vec::new(), Vec::new());
     let (link, Failure { why, partly }) = (upstream.link, failure);
-    server.control.submit(server, Input::Replica(replica::Input::Unapplied { link, why, partly }));
+    data.drivers().submit(Input::Replica(replica::Input::Unapplied { link, why, partly }));
 }
 
 /// Ends the link because the primary has sent bytes that are no request.
 #[cold]
-pub fn give_up_unread(server: &Arc<Server>, session: &mut Session, error: &impl std::fmt::Display) {
-    give_up(server, session, Failure::new("(no request)", error.to_string().as_bytes()));
+pub fn give_up_unread(data: &Arc<Data>, session: &mut Session, error: &impl std::fmt::Display) {
+    give_up(data, session, Failure::new("(no request)", error.to_string().as_bytes()));
 }
 
 /// Handles a request that names no command, or has the wrong form for it.
 #[cold]
-fn on_unresolved(server: &Arc<Server>, session: &mut Session, args: Args<'_>, error: &CommandError, raw: &[u8]) {
+fn on_unresolved(data: &Arc<Data>, session: &mut Session, args: Args<'_>, error: &CommandError, raw: &[u8]) {
     match failure::of_unresolved(args, error) {
-        Some(failure) => give_up(server, session, failure),
+        Some(failure) => give_up(data, session, failure),
         None => {
             pass_over(&String::from_utf8_lossy(args.at(0)), &error.wire());
-            append(server, session, raw, Matter::Aside);
+            append(data, session, raw, Matter::Aside);
         }
     }
 }
@@ -249,17 +249,17 @@ fn is_getack(words: &[&[u8]]) -> bool {
 /// Whether a request is an array, as every request of a primary is. Any other form ends the link before it has an
 /// effect. These very bytes go into our replication log, and so into the append-only file and to our replicas, which
 /// could not read another form there.
-fn is_of_a_primary(server: &Arc<Server>, raw: &[u8], session: &mut Session) -> bool {
+fn is_of_a_primary(data: &Arc<Data>, raw: &[u8], session: &mut Session) -> bool {
     let is_array = raw.first() == Some(&b'*');
     if !is_array && session.closing.is_none() {
-        give_up(server, session, Failure::new("(inline)", b"a primary never sends inline requests"));
+        give_up(data, session, Failure::new("(inline)", b"a primary never sends inline requests"));
     }
     is_array && session.closing.is_none()
 }
 
 /// Appends a request that has been applied or queued to the replication log. No other thread may have had exclusive
 /// access since it was applied.
-pub fn append(server: &Server, session: &mut Session, raw: &[u8], matter: Matter) {
+pub fn append(data: &Data, session: &mut Session, raw: &[u8], matter: Matter) {
     let db = session.db;
     let in_transaction = session.transaction.is_some();
     let Some(upstream) = &mut session.upstream else { return };
@@ -272,27 +272,20 @@ pub fn append(server: &Server, session: &mut Session, raw: &[u8], matter: Matter
     }
     if upstream.held.is_empty() {
         match matter {
-            Matter::Data => server.replog.append_raw(raw),
-            Matter::Select => server.replog.append_selecting(raw, &[0]),
-            Matter::Aside => server.replog.append_aside(raw),
+            Matter::Data => data.replog.append_raw(raw),
+            Matter::Select => data.replog.append_selecting(raw, &[0]),
+            Matter::Aside => data.replog.append_aside(raw),
         };
     } else {
-        server.replog.append_selecting(&upstream.held, &upstream.selects);
+        data.replog.append_selecting(&upstream.held, &upstream.selects);
         (upstream.held, upstream.selects) = (Vec::new(), Vec::new());
     }
-    server.set_stream_db(db);
+    data.set_stream_db(db);
 }
 
 /// Reads the stream from the socket until it is empty or enough is buffered; `ended` is true if the primary has closed
 /// its side. Only the thread that owns the client may call this. It provides `room`, a buffer to read into.
-pub fn read_ahead(
-    server: &Arc<Server>,
-    session: &mut Session,
-    stats: &Statistics,
-    now: Now,
-    room: &mut [u8],
-    ended: bool,
-) {
+pub fn read_ahead(data: &Arc<Data>, session: &mut Session, stats: &Statistics, now: Now, room: &mut [u8], ended: bool) {
     let Some(upstream) = &mut session.upstream else { return };
     let mut came = 0;
     while !upstream.ended && upstream.unapplied.len() < READ_AHEAD {
@@ -315,22 +308,22 @@ pub fn read_ahead(
     if came > 0 {
         session.bytes_in += came as u64;
         session.active_at = now.mono;
-        server.replicas.traffic.received.fetch_add(came as u64, Ordering::Relaxed);
+        data.replicas.traffic.received.fetch_add(came as u64, Ordering::Relaxed);
         if now.mono.since(upstream.noted_at) >= NEWS {
             upstream.noted_at = now.mono;
-            server.control.submit(server, Input::Replica(replica::Input::Heard { link: upstream.link, read: 0 }));
+            data.drivers().submit(Input::Replica(replica::Input::Heard { link: upstream.link, read: 0 }));
         }
     }
-    note_unapplied(server, upstream);
+    note_unapplied(data, upstream);
 }
 
 /// Tells our primary how much of its stream we have. Its clients wait for that with `sync-replication`, so it can't wait
 /// for the next regular acknowledgement.
-pub fn acknowledge(server: &Server, session: &mut Session) {
+pub fn acknowledge(data: &Data, session: &mut Session) {
     let Some(upstream) = &mut session.upstream else { return };
-    let applied = server.replog.end();
-    let fsynced = if server.aof.follows() { server.aof.durable_offset() } else { None };
-    let news = if server.aof.holds() { fsynced.unwrap_or_default() } else { applied };
+    let applied = data.replog.end();
+    let fsynced = if data.disk.follows() { data.drivers().durable_offset() } else { None };
+    let news = if data.disk.holds() { fsynced.unwrap_or_default() } else { applied };
     if std::mem::replace(&mut upstream.acked, news) == news {
         return;
     }
@@ -343,8 +336,8 @@ pub fn acknowledge(server: &Server, session: &mut Session) {
 }
 
 /// Publishes for INFO how many bytes of the stream were read and not applied yet.
-pub fn note_unapplied(server: &Server, upstream: &Upstream) {
-    server.stream_unapplied.store(upstream.unapplied.len() as u64, Ordering::Relaxed);
+pub fn note_unapplied(data: &Data, upstream: &Upstream) {
+    data.stream_unapplied.store(upstream.unapplied.len() as u64, Ordering::Relaxed);
 }
 
 /// The initial state of a link; `early` is the beginning of the stream, which has been read already.

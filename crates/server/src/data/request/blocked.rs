@@ -20,13 +20,14 @@ use quorate_keyspace::{Db, Exclusive, Holder, KeyView, Scope, SlotSet, Ticket};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_values::ValueRef;
 
-use crate::control::server::{Role, Server};
 use crate::data::clients::client::{Blocked, Client, ClientId, Session};
 use crate::data::clients::mail::Mail;
+use crate::data::published::Role;
 use crate::data::request::call::{Access, End, Job, Local, log_effects, log_notices, run_data};
 use crate::data::request::guard;
 use crate::data::request::route::relay;
 use crate::data::request::table::{Command, Runner};
+use crate::data::state::Data;
 use crate::data::stats::slowlog;
 use crate::os::ticks::nanos;
 
@@ -164,14 +165,14 @@ impl Waiters {
 
     /// Ends the wait of `client` early (CLIENT UNBLOCK): with `error`, a whole reply, or else as if its timeout had
     /// passed. Returns whether it was blocked on keys.
-    pub fn unblock(&self, server: &Server, client: ClientId, error: Option<&[u8]>) -> bool {
+    pub fn unblock(&self, data: &Data, client: ClientId, error: Option<&[u8]>) -> bool {
         loop {
             let waiter = self.all.lock().values().find(|waiter| waiter.client == client).map(Arc::clone);
             let Some(waiter) = waiter else { return false };
             if waiter.claim() {
                 self.remove(waiter.ticket);
                 let reply = error.map_or_else(|| waiter.vain_reply(), <[u8]>::to_vec);
-                server.mail(waiter.worker, Mail::Served { client, ticket: waiter.ticket, reply });
+                data.mail(waiter.worker, Mail::Served { client, ticket: waiter.ticket, reply });
                 return true;
             }
             // Another thread is serving the request, or about to find that it can't. That thread needs nothing that
@@ -184,7 +185,7 @@ impl Waiters {
 /// Blocks a client on the keys of `block`. The locks under which its command found nothing are still held.
 #[cold]
 pub fn begin(
-    server: &Server,
+    data: &Data,
     client: &Client,
     session: &mut Session,
     command: &'static Command,
@@ -192,7 +193,7 @@ pub fn begin(
     block: &Block,
     view: &mut KeyView<'_>,
 ) {
-    let ticket = Ticket(server.waiters.next.fetch_add(1, Ordering::Relaxed));
+    let ticket = Ticket(data.waiters.next.fetch_add(1, Ordering::Relaxed));
     let slots = SlotSet::of_keys(command.spec.keys_of(args));
     let waiter = Arc::new(Waiter {
         ticket,
@@ -215,9 +216,9 @@ pub fn begin(
             .map(|_| Holder { client: client.id.0, thread: client.worker }),
         user: Mutex::new(session.user.clone()),
     });
-    server.waiters.all.lock().insert(ticket, waiter);
+    data.waiters.all.lock().insert(ticket, waiter);
     if block.wakes_on_loss {
-        server.waiters.minding_loss.fetch_add(1, Ordering::Relaxed);
+        data.waiters.minding_loss.fetch_add(1, Ordering::Relaxed);
     }
     for key in &block.keys {
         view.wait(session.db, key, ticket);
@@ -233,14 +234,14 @@ pub fn begin(
 /// Serves the clients that wait for keys which the current command has made ready. Returns the requests that need other
 /// slots too, for [`serve_later`].
 #[inline]
-pub fn serve(server: &Arc<Server>, local: &mut Local, view: &mut KeyView<'_>) -> Vec<Late> {
+pub fn serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>) -> Vec<Late> {
     let ready = view.take_ready();
-    if ready.is_empty() { Vec::new() } else { serve_ready(server, local, view, ready) }
+    if ready.is_empty() { Vec::new() } else { serve_ready(data, local, view, ready) }
 }
 
 #[cold]
 fn serve_ready(
-    server: &Arc<Server>,
+    data: &Arc<Data>,
     local: &mut Local,
     view: &mut KeyView<'_>,
     mut ready: smallvec::SmallVec<[(Db, Box<[u8]>); 1]>,
@@ -252,19 +253,19 @@ fn serve_ready(
             // Remove the key now if it has expired meanwhile, and not at the next access.
             view.settle(db, &key);
             if view.has_notices() {
-                log_notices(server, view, local);
+                log_notices(data, view, local);
             }
             for ticket in view.waiters(db, &key) {
                 // The key is gone, so that the clients behind get nothing. But some may have to report the loss.
-                if view.peek(db, &key).is_none() && !server.waiters.anybody_minds_loss() {
+                if view.peek(db, &key).is_none() && !data.waiters.anybody_minds_loss() {
                     break;
                 }
-                let Some(waiter) = server.waiters.get(ticket) else {
+                let Some(waiter) = data.waiters.get(ticket) else {
                     view.forget(&key, ticket);
                     continue;
                 };
                 if view.covers(&waiter.slots) {
-                    try_serve(server, local, view, &waiter, &key);
+                    try_serve(data, local, view, &waiter, &key);
                 } else {
                     later.push(Late { ticket, key: key.clone() });
                 }
@@ -278,34 +279,28 @@ fn serve_ready(
 /// Serves the clients that wait for keys which a transaction, a script or SWAPDB has made ready. Its effects must be in
 /// the replication log already.
 #[cold]
-pub fn serve_noted(server: &Arc<Server>, local: &mut Local, exclusive: &mut Exclusive<'_>, scope: &Scope) {
+pub fn serve_noted(data: &Arc<Data>, local: &mut Local, exclusive: &mut Exclusive<'_>, scope: &Scope) {
     // Time stood still during all of it, however long it took. A blocked client must not get a key that has expired
     // since.
-    let scope = Scope { now: server.now().unix, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
+    let scope = Scope { now: data.now().unix, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
     let mut view = exclusive.view(&scope);
     for (db, key) in std::mem::take(&mut local.ready) {
         view.signal(db, &key);
     }
-    let later = serve(server, local, &mut view);
+    let later = serve(data, local, &mut view);
     debug_assert!(later.is_empty(), "a view of everything covers every waiter's slots");
     local.effects.clear();
 }
 
 /// Serves requests that need other slots than were locked before.
 #[cold]
-pub fn serve_later(
-    server: &Arc<Server>,
-    local: &mut Local,
-    mut access: Access<'_, '_>,
-    scope: &Scope,
-    later: Vec<Late>,
-) {
+pub fn serve_later(data: &Arc<Data>, local: &mut Local, mut access: Access<'_, '_>, scope: &Scope, later: Vec<Late>) {
     let mut queue: std::collections::VecDeque<Late> = later.into();
     while let Some(Late { ticket, key }) = queue.pop_front() {
-        let Some(waiter) = server.waiters.get(ticket) else { continue };
+        let Some(waiter) = data.waiters.get(ticket) else { continue };
         let mut view = access.view(waiter.slots.clone(), scope);
-        try_serve(server, local, &mut view, &waiter, &key);
-        queue.extend(serve(server, local, &mut view));
+        try_serve(data, local, &mut view, &waiter, &key);
+        queue.extend(serve(data, local, &mut view));
     }
 }
 
@@ -314,9 +309,9 @@ pub const UNBLOCKED: &[u8] =
     b"-UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)\r\n";
 
 /// Unblocks all clients, because the role has changed. After a handover, their requests go on at the new primary.
-pub fn release_all(server: &Server) {
-    let relays = matches!(&server.published().role, Role::Replica(replica) if replica.relays_until.is_some());
-    let waiters: Vec<_> = server.waiters.all.lock().values().cloned().collect();
+pub fn release_all(data: &Data) {
+    let relays = matches!(&data.published().role, Role::Replica(replica) if replica.relays_until.is_some());
+    let waiters: Vec<_> = data.waiters.all.lock().values().cloned().collect();
     for waiter in waiters {
         if waiter.claim() {
             let (client, ticket, worker) = (waiter.client, waiter.ticket, waiter.worker);
@@ -324,29 +319,29 @@ pub fn release_all(server: &Server) {
                 true => Mail::Again(waiter),
                 false => Mail::Served { client, ticket, reply: UNBLOCKED.to_vec() },
             };
-            server.mail(worker, mail);
+            data.mail(worker, mail);
         }
     }
 }
 
 /// Unblocks the clients that wait for keys which another node serves now. `elsewhere` makes the error for a set of
 /// slots; its second argument is true for clients that use TLS.
-pub fn redirect(server: &Server, elsewhere: impl Fn(&SlotSet, bool) -> Option<CommandError>) {
-    let waiters: Vec<_> = server.waiters.all.lock().values().cloned().collect();
+pub fn redirect(data: &Data, elsewhere: impl Fn(&SlotSet, bool) -> Option<CommandError>) {
+    let waiters: Vec<_> = data.waiters.all.lock().values().cloned().collect();
     for waiter in waiters {
         let Some(error) = elsewhere(&waiter.slots, waiter.is_encrypted) else { continue };
         if waiter.claim() {
             let mut reply = Vec::new();
             ReplyWriter::new(&mut reply, waiter.protocol).error(&error.wire());
             let (client, ticket) = (waiter.client, waiter.ticket);
-            server.mail(waiter.worker, Mail::Served { client, ticket, reply });
+            data.mail(waiter.worker, Mail::Served { client, ticket, reply });
         }
     }
 }
 
 /// Refuses a blocked request, because its user may no longer run it.
 #[cold]
-fn turn_away(server: &Server, local: &Local, waiter: &Waiter, user: &Arc<User>, denied: Denied) {
+fn turn_away(data: &Data, local: &Local, waiter: &Waiter, user: &Arc<User>, denied: Denied) {
     let (reason, object) = match denied {
         Denied::Command => (Reason::Command, waiter.command.full_name.as_bytes()),
         Denied::Key(index) => (Reason::Key, &*waiter.words[index]),
@@ -354,17 +349,17 @@ fn turn_away(server: &Server, local: &Local, waiter: &Waiter, user: &Arc<User>, 
     };
     // The client's own thread adds the entry to ACL LOG, because it knows the client.
     let (client, object, of) = (waiter.client, object.into(), Arc::clone(user));
-    server.mail(waiter.worker, Mail::Denied { client, reason, object, user: of });
+    data.mail(waiter.worker, Mail::Denied { client, reason, object, user: of });
     let sentence = guard::sentence(denied, user.name(), &waiter.command.full_name, None);
     let (text, mut reply) = ([b"NOPERM ", &*sentence].concat(), Vec::new());
     local.stats.error(&text);
     ReplyWriter::new(&mut reply, waiter.protocol).error(&text);
-    server.waiters.remove(waiter.ticket);
-    server.mail(waiter.worker, Mail::Served { client: waiter.client, ticket: waiter.ticket, reply });
+    data.waiters.remove(waiter.ticket);
+    data.mail(waiter.worker, Mail::Served { client: waiter.client, ticket: waiter.ticket, reply });
 }
 
 /// Runs a blocked request again because of `key`. If that serves it, sends the reply to its client.
-fn try_serve(server: &Arc<Server>, local: &mut Local, view: &mut KeyView<'_>, waiter: &Arc<Waiter>, key: &[u8]) {
+fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter: &Arc<Waiter>, key: &[u8]) {
     let Runner::Data(run) = waiter.command.runner else { unreachable!("only data commands wait for keys") };
     if !waiter.is_served_by(view, key) || !waiter.claim() {
         return;
@@ -375,7 +370,7 @@ fn try_serve(server: &Arc<Server>, local: &mut Local, view: &mut KeyView<'_>, wa
     if let Some(user) = user
         && let Err(denied) = guard::check(&user, waiter.command, args)
     {
-        return turn_away(server, local, waiter, &user, denied);
+        return turn_away(data, local, waiter, &user, denied);
     }
     let job =
         Job { spec: waiter.command.spec, run, args, db: waiter.db, protocol: waiter.protocol, origin: Origin::Client };
@@ -388,16 +383,16 @@ fn try_serve(server: &Arc<Server>, local: &mut Local, view: &mut KeyView<'_>, wa
         waiter.command.spec.keys_of(args).for_each(|key| view.remember(key, holder));
     }
     // Even a request that waits on may have changed something (a consumer of a group).
-    log_effects(server, view, local, waiter.db, args, None);
+    log_effects(data, view, local, waiter.db, args, None);
     if let End::Blocks(_) = end {
         // It could not be served now, and keeps its place in the queue.
         waiter.over.store(false, Ordering::Release);
         return;
     }
-    slowlog::note_served(server, local, (waiter.command, args), nanos(began.elapsed()), &waiter.whose);
+    slowlog::note_served(data, local, (waiter.command, args), nanos(began.elapsed()), &waiter.whose);
     if let End::Failed = end {
         local.stats.failed_at_last(waiter.command);
     }
-    server.waiters.remove(waiter.ticket);
-    server.mail(waiter.worker, Mail::Served { client: waiter.client, ticket: waiter.ticket, reply });
+    data.waiters.remove(waiter.ticket);
+    data.mail(waiter.worker, Mail::Served { client: waiter.client, ticket: waiter.ticket, reply });
 }

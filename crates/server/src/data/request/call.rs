@@ -14,12 +14,12 @@ use quorate_keyspace::{Db, Exclusive, Expired, Flushed, KeyView, Locker, Notice,
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_stdx::{Now, Offset};
 
-use crate::control::server::{Published, Server};
 use crate::data::clients::client::{Client, Session};
 use crate::data::clients::sessions::{Everyone, SessionMut};
 use crate::data::memory::own_expiries;
 use crate::data::memory::{Memory, Meter};
 use crate::data::network::net::Net;
+use crate::data::published::Published;
 use crate::data::push::monitors;
 use crate::data::push::tracking;
 use crate::data::request::blocked;
@@ -27,6 +27,7 @@ use crate::data::request::route;
 use crate::data::request::shortcut::Shortcut;
 use crate::data::request::table::{Command, DataRun, Runner};
 use crate::data::scripts::Interpreter;
+use crate::data::state::Data;
 use crate::data::stats::slot_load::{self, Load};
 use crate::data::stats::slowlog;
 use crate::data::stats::{Statistics, Verdict};
@@ -195,7 +196,7 @@ impl<'b> Access<'_, 'b> {
 
 /// The parts of a thread that a command uses, besides sessions and keys.
 pub struct Parts<'a> {
-    pub server: &'a Arc<Server>,
+    pub data: &'a Arc<Data>,
     pub local: &'a mut Local,
     /// The time and the rules of expiry for the current batch of commands.
     pub scope: &'a Scope,
@@ -217,7 +218,7 @@ pub struct Request<'r> {
 
 /// The context of a command of the server.
 pub struct Cx<'a, 'b> {
-    pub server: &'a Arc<Server>,
+    pub data: &'a Arc<Data>,
     pub client: &'a Arc<Client>,
     pub session: SessionMut<'a>,
     pub access: Access<'a, 'b>,
@@ -339,62 +340,55 @@ pub fn write_error(out: &mut Vec<u8>, start: usize, error: &CommandError, stats:
 /// Appends a command's effects to the replication log while its slots are still locked. `raw` is the request as it
 /// came; `None` if it has to be encoded again.
 #[inline]
-pub fn log_effects(
-    server: &Server,
-    view: &mut KeyView<'_>,
-    local: &mut Local,
-    db: Db,
-    args: Args<'_>,
-    raw: Option<&[u8]>,
-) {
+pub fn log_effects(data: &Data, view: &mut KeyView<'_>, local: &mut Local, db: Db, args: Args<'_>, raw: Option<&[u8]>) {
     if view.has_notices() {
-        log_notices(server, view, local);
+        log_notices(data, view, local);
     }
     let dirty = local.effects.dirty();
     if dirty > 0 {
         local.stats.dirty.add(dirty as i64);
     }
-    if !server.replog.is_on() {
+    if !data.replog.is_on() {
         return;
     }
     if local.effects.is_verbatim() {
         match raw {
-            Some(raw) => local.appended = server.replog.append(db, raw),
+            Some(raw) => local.appended = data.replog.append(db, raw),
             None => {
                 let mut wire = Vec::new();
                 quorate_resp::encode_request(&mut wire, args.words());
-                local.appended = server.replog.append(db, &wire);
+                local.appended = data.replog.append(db, &wire);
             }
         }
     } else if local.effects.recorded().len() > 0 {
-        local.appended = server.replog.append_all(local.effects.recorded());
+        local.appended = data.replog.append_all(local.effects.recorded());
     } else if local.effects.is_told() {
-        tell(server, local, args, raw);
+        tell(data, local, args, raw);
     }
 }
 
 /// Appends a command that changes no data to the replication log.
 #[cold]
-fn tell(server: &Server, local: &mut Local, args: Args<'_>, raw: Option<&[u8]>) {
+fn tell(data: &Data, local: &mut Local, args: Args<'_>, raw: Option<&[u8]>) {
     local.appended = match raw {
-        Some(raw) => server.replog.append_aside(raw),
+        Some(raw) => data.replog.append_aside(raw),
         None => {
             let mut wire = Vec::new();
             quorate_resp::encode_request(&mut wire, args.words());
-            server.replog.append_aside(&wire)
+            data.replog.append_aside(&wire)
         }
     };
 }
 
 /// Propagates the removal of expired keys, and reports their events and those of new keys.
 #[cold]
-pub fn log_notices(server: &Server, view: &mut KeyView<'_>, local: &mut Local) {
+pub fn log_notices(data: &Data, view: &mut KeyView<'_>, local: &mut Local) {
     let name: &[u8] = if local.published.lazy.expire { b"UNLINK" } else { b"DEL" };
     for gone in tell_notices(view, local) {
-        if server.replog.is_on() {
+        if data.replog.is_on() {
             let mut wire = Vec::new();
             quorate_resp::encode_request(&mut wire, &gone.words(name));
-            server.replog.append(gone.db, &wire);
+            data.replog.append(gone.db, &wire);
         }
     }
 }
@@ -468,9 +462,9 @@ pub fn gather(local: &mut Local, db: Db, args: Args<'_>) {
 }
 
 /// Appends the effects of a transaction or script to the replication log, as a whole.
-pub fn log_total(server: &Server, local: &mut Local) {
-    if server.replog.is_on() && local.total.recorded().len() > 0 {
-        local.appended = server.replog.append_all(local.total.recorded());
+pub fn log_total(data: &Data, local: &mut Local) {
+    if data.replog.is_on() && local.total.recorded().len() > 0 {
+        local.appended = data.replog.append_all(local.total.recorded());
     }
     local.total.clear();
 }
@@ -485,7 +479,7 @@ struct Began {
 /// nanoseconds.
 #[inline]
 fn account(
-    server: &Arc<Server>,
+    data: &Arc<Data>,
     session: &mut Session,
     local: &mut Local,
     (command, args, origin): (&'static Command, Args<'_>, Origin),
@@ -499,10 +493,10 @@ fn account(
     if local.appended != began.appended {
         session.written = local.appended;
     }
-    monitors::show(server, session, command, args, origin);
-    slowlog::note(server, session, local, command, args, nanos);
+    monitors::show(data, session, command, args, origin);
+    slowlog::note(data, session, local, command, args, nanos);
     if !local.events.is_empty() {
-        crate::data::push::pubsub::publish_events(server, &mut local.events);
+        crate::data::push::pubsub::publish_events(data, &mut local.events);
     }
     nanos
 }
@@ -517,17 +511,17 @@ pub fn call_plain(
     run: DataRun,
     (request, place): (Request<'_>, Place),
 ) -> bool {
-    let Parts { server, local, scope, .. } = parts;
+    let Parts { data, local, scope, .. } = parts;
     let Request { command, args, raw, .. } = request;
     let started = local.ended.take().unwrap_or_else(|| local.ticker.now());
     let began = Began { started, appended: local.appended };
-    let Some(mut view) = locker.view_of(place.slot, scope, || server.scripts.is_busy()) else { return false };
+    let Some(mut view) = locker.view_of(place.slot, scope, || data.scripts.is_busy()) else { return false };
     view.set_known_hash(args.at(1), place);
     let (spec, db, protocol, origin) = (command.spec, session.db, session.protocol, Origin::Client);
     // A new log reader gets this change from its snapshot, which needs this slot's lock first.
-    local.effects.set_heard(server.replog.is_on());
+    local.effects.set_heard(data.replog.is_on());
     let Session { socket, waits, out, .. } = session;
-    let shortcut = Shortcut { server, socket, waits, written: Cell::new(0) };
+    let shortcut = Shortcut { data, socket, waits, written: Cell::new(0) };
     let outlet = out.is_empty().then_some::<&dyn Outlet>(&shortcut);
     let end = run_with_outlet(&mut view, local, &Job { spec, run, args, db, protocol, origin }, out, outlet);
     if let written @ 1.. = shortcut.written.get() {
@@ -538,20 +532,20 @@ pub fn call_plain(
     local.effects.set_heard(true);
     let is_ordinary = view.is_ordinary();
     if !is_ordinary || !local.effects.is_none() {
-        log_effects(server, &mut view, local, db, args, raw);
+        log_effects(data, &mut view, local, db, args, raw);
     }
     session.shows_data = true;
     if is_ordinary {
         view.end();
     } else {
-        let later = blocked::serve(server, local, &mut view);
+        let later = blocked::serve(data, local, &mut view);
         view.end();
         if !later.is_empty() {
-            blocked::serve_later(server, local, Access::Active(locker), scope, later);
+            blocked::serve_later(data, local, Access::Active(locker), scope, later);
         }
     }
     let verdict = if matches!(end, End::Failed) { Verdict::Failed } else { Verdict::Done };
-    account(server, session, local, (command, args, origin), began, verdict);
+    account(data, session, local, (command, args, origin), began, verdict);
     true
 }
 
@@ -576,13 +570,12 @@ impl Cx<'_, '_> {
         };
         let job = Job { spec, run, args, db, protocol: self.session.protocol, origin: self.origin };
         let waits = !matches!(self.origin, Origin::Client | Origin::Replication);
-        let Some(mut view) = self.access.view_unless(slots, self.scope, || !waits && self.server.scripts.is_busy())
+        let Some(mut view) = self.access.view_unless(slots, self.scope, || !waits && self.data.scripts.is_busy())
         else {
             return self.answer_busy();
         };
         if !self.local.published.fast_path
-            && let Some(error) =
-                redirect::absent_here(self.local, &view, self.origin, self.command, &self.session, args)
+            && let Some(error) = route::absent_here(self.local, &view, self.origin, self.command, &self.session, args)
         {
             write_error(self.out, self.out.len(), &error, &self.local.stats);
             return End::Failed;
@@ -594,21 +587,21 @@ impl Cx<'_, '_> {
         if self.session.tracking.is_some() {
             tracking::remember(&mut view, self.client, &self.session, self.command, args);
         }
-        log_effects(self.server, &mut view, self.local, db, args, raw);
+        log_effects(self.data, &mut view, self.local, db, args, raw);
         if !self.local.published.fast_path && self.local.effects.dirty() > 0 {
-            own_expiries::note(self.server, self.local, &view, self.origin, db, spec.keys_of(args));
+            own_expiries::note(self.data, self.local, &view, self.origin, db, spec.keys_of(args));
         }
         if let End::Blocks(block) = &end {
-            blocked::begin(self.server, self.client, &mut self.session, self.command, args, block, &mut view);
+            blocked::begin(self.data, self.client, &mut self.session, self.command, args, block, &mut view);
         }
-        let later = blocked::serve(self.server, self.local, &mut view);
+        let later = blocked::serve(self.data, self.local, &mut view);
         let overdue = if spec.keys.is_empty() { view.take_overdue() } else { Vec::new() };
         drop(view);
         for expired in overdue {
             self.settle(&expired);
         }
         if !later.is_empty() {
-            blocked::serve_later(self.server, self.local, self.access.reborrow(), self.scope, later);
+            blocked::serve_later(self.data, self.local, self.access.reborrow(), self.scope, later);
         }
         end
     }
@@ -617,12 +610,12 @@ impl Cx<'_, '_> {
     #[cold]
     fn settle(&mut self, expired: &Expired) {
         let slots = SlotSet::of_keys(std::iter::once(&*expired.key));
-        let Some(mut view) = self.access.view_unless(slots, self.scope, || self.server.scripts.is_busy()) else {
+        let Some(mut view) = self.access.view_unless(slots, self.scope, || self.data.scripts.is_busy()) else {
             return;
         };
         view.settle(expired.db, &expired.key);
         if view.has_notices() {
-            log_notices(self.server, &mut view, self.local);
+            log_notices(self.data, &mut view, self.local);
         }
     }
 
@@ -634,7 +627,7 @@ impl Cx<'_, '_> {
             return End::Failed;
         }
         let start = self.out.len();
-        write_error(self.out, start, &self.server.scripts.busy_error(), &self.local.stats);
+        write_error(self.out, start, &self.data.scripts.busy_error(), &self.local.stats);
         End::Failed
     }
 
@@ -665,7 +658,7 @@ impl Cx<'_, '_> {
             return;
         }
         let (began, called) = (Began { started, appended }, (self.command, args, self.origin));
-        let nanos = account(self.server, &mut self.session, self.local, called, began, verdict);
+        let nanos = account(self.data, &mut self.session, self.local, called, began, verdict);
         if let Some(load) = &self.local.published.slot_load {
             let bytes_in = raw.map_or_else(|| slot_load::request_bytes(args), <[u8]>::len) as u64;
             let bytes_out = self.out.len().saturating_sub(start) as u64;
@@ -713,14 +706,14 @@ impl Cx<'_, '_> {
         };
         if matches!(self.access, Access::Exclusive(_)) {
             // The statistics must follow the settings that the command has just published.
-            self.local.adopt(self.server.published());
+            self.local.adopt(self.data.published());
         }
         if self.origin == Origin::Client {
             let mut view = self.access.view(SlotSet::None, self.scope);
-            log_effects(self.server, &mut view, self.local, db, args, raw);
+            log_effects(self.data, &mut view, self.local, db, args, raw);
             drop(view);
             if !self.local.ready.is_empty() {
-                blocked::serve_noted(self.server, self.local, self.access.exclusive(), self.scope);
+                blocked::serve_noted(self.data, self.local, self.access.exclusive(), self.scope);
             }
         }
         verdict

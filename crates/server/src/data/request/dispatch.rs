@@ -7,7 +7,6 @@ use std::sync::Arc;
 use quorate_commands::{Args, CommandError, Flags, Origin};
 use quorate_keyspace::{Place, Scope, SlotSet};
 
-use crate::control::server::Server;
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, Queued, ReplyMode, Session, Watch};
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::SessionMut;
@@ -20,6 +19,7 @@ use crate::data::request::gates::{self, Asked, Gate};
 use crate::data::request::guard;
 use crate::data::request::route;
 use crate::data::request::table::{Command, Runner, table};
+use crate::data::state::Data;
 
 pub use replicated::{apply, replicated};
 
@@ -42,7 +42,7 @@ pub fn request(
     raw: Option<&[u8]>,
     place: Option<Place>,
 ) -> Step {
-    let Thread { server, presence, local, scope, now, net, .. } = thread;
+    let Thread { data, presence, local, scope, now, net, .. } = thread;
     let (mut session, locker) = presence.split(client);
     let args = Args::new(words);
     let command = match resolve(args) {
@@ -58,13 +58,13 @@ pub fn request(
     session.commands += 1;
     session.last_command = Some(command);
     if local.saw_busy
-        && let Some(error) = kept_by_busy_script(server, command, args)
+        && let Some(error) = kept_by_busy_script(data, command, args)
     {
         return reject(local, &mut session, command, &error);
     }
-    let no_room = evict::make_room(server, locker, local, scope) == Room::None;
+    let no_room = evict::make_room(data, locker, local, scope) == Room::None;
     local.no_room = no_room;
-    let if_present = match admit(server, client, local, &mut session, command, args) {
+    let if_present = match admit(data, client, local, &mut session, command, args) {
         Ok(if_present) => if_present,
         Err(step) => {
             if step == Step::Done && command.spec.name == "exec" {
@@ -79,7 +79,7 @@ pub fn request(
     }
     let request = Request { command, args, raw, place };
     if !needs_exclusive(&session, command, args) && !if_present {
-        let parts = Parts { server, local, scope, now: *now, net: Some(net) };
+        let parts = Parts { data, local, scope, now: *now, net: Some(net) };
         run(parts, client, session, Access::Active(locker), request);
         if thread.local.after != After::Again {
             return Step::Done;
@@ -88,7 +88,7 @@ pub fn request(
     }
     if !run_exclusively(thread, client, request) {
         let mut session = thread.presence.session(client);
-        refuse(&mut thread.local, &mut session, Some(command), &thread.server.scripts.busy_error());
+        refuse(&mut thread.local, &mut session, Some(command), &thread.data.scripts.busy_error());
     }
     Step::Done
 }
@@ -97,7 +97,7 @@ pub fn request(
 /// is answered or postponed.
 #[inline]
 fn admit(
-    server: &Server,
+    data: &Data,
     client: &Client,
     local: &mut Local,
     session: &mut Session,
@@ -106,14 +106,14 @@ fn admit(
 ) -> Result<bool, Step> {
     // Hardly any command has these flags, and those that the configuration can forbid have both.
     if command.spec.flags.has(Flags::ADMIN.and(Flags::NO_SCRIPT))
-        && let Some(error) = gates::refuse_protected(server, &local.published, session, command)
+        && let Some(error) = gates::refuse_protected(data, &local.published, session, command)
     {
         return Err(reject(local, session, command, &error));
     }
     let asked = Asked { args, no_room: local.no_room };
-    match gates::pass(server, &local.published, session, command, asked) {
+    match gates::pass(data, &local.published, session, command, asked) {
         Gate::Open => Ok(false),
-        Gate::OpenIfPresent => Ok(!redirect::looks_itself(command)),
+        Gate::OpenIfPresent => Ok(!route::looks_itself(command)),
         Gate::Elsewhere(error) => {
             local.stats.rejected(command);
             send_elsewhere(local, session, command, &error);
@@ -122,17 +122,17 @@ fn admit(
         Gate::Refused(error) => Err(reject(local, session, command, &error)),
         Gate::Denied(refusal) => {
             let what = (refusal, guard::context_of(session));
-            let error = guard::explain(server, client, session, command, args, what);
+            let error = guard::explain(data, client, session, command, args, what);
             Err(reject(local, session, command, &error))
         }
         Gate::Wait => {
-            server.maintenance.note_wait(&local.published);
+            data.maintenance.note_wait(&local.published);
             session.blocked = Some(Blocked::OnPause);
             Err(Step::Postponed)
         }
         Gate::Relay => {
             session.blocked = Some(Blocked::OnPause);
-            server.mail(client.worker, Mail::Relay(client.id));
+            data.mail(client.worker, Mail::Relay(client.id));
             Err(Step::Postponed)
         }
     }
@@ -180,10 +180,10 @@ pub(crate) fn refuse_unresolved(
 /// The BUSY error for a client, if a script is busy. Only commands with `ALLOW_BUSY` still run, and SHUTDOWN NOSAVE,
 /// which ends the scripts.
 #[cold]
-fn kept_by_busy_script(server: &Server, command: &Command, args: Args<'_>) -> Option<CommandError> {
+fn kept_by_busy_script(data: &Data, command: &Command, args: Args<'_>) -> Option<CommandError> {
     let is_shutdown = command.spec.name == "shutdown";
     let is_free = ends_scripts(command, args) || (command.spec.flags.has(Flags::ALLOW_BUSY) && !is_shutdown);
-    (!is_free && server.scripts.is_busy()).then(|| server.scripts.busy_error())
+    (!is_free && data.scripts.is_busy()).then(|| data.scripts.busy_error())
 }
 
 fn ends_scripts(command: &Command, args: Args<'_>) -> bool {
@@ -194,7 +194,7 @@ fn ends_scripts(command: &Command, args: Args<'_>) -> bool {
 fn run_exclusively(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>) -> bool {
     let ends_scripts = ends_scripts(request.command, request.args);
     if ends_scripts {
-        thread.server.scripts.end_all();
+        thread.data.scripts.end_all();
     }
     let ran = thread.exclusively(!ends_scripts, |parts, everyone| {
         let (session, exclusive) = everyone.split(client);
@@ -212,10 +212,10 @@ fn run(
     mut access: Access<'_, '_>,
     request: Request<'_>,
 ) {
-    let Parts { server, local, scope, now, net } = parts;
+    let Parts { data, local, scope, now, net } = parts;
     let Request { command, args, raw, place } = request;
     if !local.published.fast_path
-        && let Some(error) = redirect::absent_exclusively(&local.published, &mut access, scope, &session, command, args)
+        && let Some(error) = route::absent_exclusively(&local.published, &mut access, scope, &session, command, args)
     {
         if command.spec.name == "exec" {
             forget_watched(&mut session, &mut access, scope);
@@ -236,7 +236,7 @@ fn run(
     };
     let origin = Origin::Client;
     let own = session.reborrow();
-    Cx { server, client, session: own, access, scope, local: &mut *local, net, out: &mut out, now, origin, command }
+    Cx { data, client, session: own, access, scope, local: &mut *local, net, out: &mut out, now, origin, command }
         .call_at(args, raw, place);
     if local.after == After::Again {
         session.out = out;
@@ -265,7 +265,7 @@ fn run(
     }
     session.out = out;
     if session.tracking.is_some() {
-        tracking::tell_own(server, client, &mut session);
+        tracking::tell_own(data, client, &mut session);
     }
 }
 

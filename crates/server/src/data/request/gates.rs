@@ -9,13 +9,15 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quorate_commands::{Args, CommandError, Flags};
 
-use crate::control::server::{Loading, Published, Role, Server, unix_now};
 use crate::data::clients::client::{Closing, Kind, Queued, Session};
+use crate::data::published::{Loading, Published, Role};
 use crate::data::request::guard::{self, Refusal};
 use crate::data::request::route::relay;
 use crate::data::request::route::{self, Routing, Verdict};
 use crate::data::request::table::Command;
 use crate::data::scripts::script_flags::flags_of;
+use crate::data::state::Data;
+use crate::os::clock::unix_now;
 
 /// Bytes sent to an unauthenticated client before it is disconnected. That is enough for about a hundred thousand
 /// NOAUTH errors. A client that reads none of them can't leave more than that in the sockets on the way.
@@ -73,13 +75,7 @@ pub struct Asked<'a> {
 
 /// Runs all checks.
 #[inline]
-pub fn pass(
-    server: &Server,
-    published: &Published,
-    session: &mut Session,
-    command: &Command,
-    asked: Asked<'_>,
-) -> Gate {
+pub fn pass(data: &Data, published: &Published, session: &mut Session, command: &Command, asked: Asked<'_>) -> Gate {
     if !session.unrestricted
         && let Some(refused) = pass_guard(published, session, command, asked)
     {
@@ -92,16 +88,16 @@ pub fn pass(
     if let Some(routing) = &published.cluster
         && session.kind != Kind::Primary
     {
-        return pass_in_cluster(server, published, routing, session, command, asked);
+        return pass_in_cluster(data, published, routing, session, command, asked);
     }
     if session.redirect {
-        match redirect::judge_on_replica(server, published, session, command, asked.args) {
+        match route::judge_on_replica(data, published, session, command, asked.args) {
             Verdict::Refused(error) => return Gate::Elsewhere(error),
             Verdict::Held => return Gate::Wait,
             Verdict::Here | Verdict::IfPresent => {}
         }
     }
-    pass_slowly(server, published, session, command, asked)
+    pass_slowly(data, published, session, command, asked)
 }
 
 /// The error for a command that a directive forbids.
@@ -124,7 +120,7 @@ const MODULE_NOT_ALLOWED: &str = not_allowed!("MODULE", "enable-module-command")
 /// The error if the configuration forbids the command to this client.
 #[cold]
 pub fn refuse_protected(
-    server: &Server,
+    data: &Data,
     published: &Published,
     session: &Session,
     command: &Command,
@@ -132,7 +128,7 @@ pub fn refuse_protected(
     let (permission, text) = match command.full_name.as_str() {
         "debug" => (published.debug_command, DEBUG_NOT_ALLOWED),
         "module|load" | "module|loadex" | "module|unload" => {
-            (server.config.load().general.module_command, MODULE_NOT_ALLOWED)
+            (data.config.load().general.module_command, MODULE_NOT_ALLOWED)
         }
         _ => return None,
     };
@@ -165,7 +161,7 @@ fn pass_guard(published: &Published, session: &mut Session, command: &Command, a
 
 /// Checks on a node of a cluster: first, which node serves the request's slot.
 fn pass_in_cluster(
-    server: &Server,
+    data: &Data,
     published: &Published,
     routing: &Routing,
     session: &mut Session,
@@ -173,9 +169,9 @@ fn pass_in_cluster(
     asked: Asked<'_>,
 ) -> Gate {
     if session.kind == Kind::Importer {
-        return pass_import(server, published, routing, session, command, asked);
+        return pass_import(data, published, routing, session, command, asked);
     }
-    let open = match redirect::judge(server, routing, session, command, asked.args) {
+    let open = match route::judge(data, routing, session, command, asked.args) {
         Verdict::Here => Gate::Open,
         Verdict::IfPresent => Gate::OpenIfPresent,
         Verdict::Held => return Gate::Wait,
@@ -184,7 +180,7 @@ fn pass_in_cluster(
     if published.gates_open && !session.is_subscriber() && session.kind == Kind::Normal {
         return open;
     }
-    match pass_slowly(server, published, session, command, asked) {
+    match pass_slowly(data, published, session, command, asked) {
         Gate::Open => open,
         other => other,
     }
@@ -192,28 +188,28 @@ fn pass_in_cluster(
 
 /// Checks for a node that sends us slots: the migration must still be under way.
 fn pass_import(
-    server: &Server,
+    data: &Data,
     published: &Published,
     routing: &Routing,
     session: &Session,
     command: &Command,
     asked: Asked<'_>,
 ) -> Gate {
-    match redirect::refuse_import(routing, session, command, asked.args) {
+    match route::refuse_import(routing, session, command, asked.args) {
         Some(error) => Gate::Refused(error),
-        None => pass_slowly(server, published, session, command, asked),
+        None => pass_slowly(data, published, session, command, asked),
     }
 }
 
 #[cold]
-fn pass_slowly(server: &Server, published: &Published, session: &Session, command: &Command, asked: Asked<'_>) -> Gate {
+fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &Command, asked: Asked<'_>) -> Gate {
     if session.kind == Kind::Primary {
         return Gate::Open;
     }
     let Asked { args, no_room } = asked;
-    let declared = flags_of(server, command, args);
+    let declared = flags_of(data, command, args);
     let flags = declared.unwrap_or(command.spec.flags);
-    let has = |flag| flags.has(flag) || sets_off(server, session, command, flag);
+    let has = |flag| flags.has(flag) || sets_off(data, session, command, flag);
     let writes = has(Flags::WRITE);
     if matches!(session.kind, Kind::Monitor | Kind::Replica)
         && !flags.any(Flags::ADMIN)
@@ -224,8 +220,8 @@ fn pass_slowly(server: &Server, published: &Published, session: &Session, comman
     if no_room && needs_memory(session, command, flags) {
         return Gate::Refused(CommandError::text("OOM command not allowed when used memory > 'maxmemory'."));
     }
-    if let Some(error) = refuse_write(server, published, command, writes) {
-        return relay::divert(server, published, session, command, writes).unwrap_or(Gate::Refused(error));
+    if let Some(error) = refuse_write(data, published, command, writes) {
+        return relay::divert(data, published, session, command, writes).unwrap_or(Gate::Refused(error));
     }
     if session.protocol == quorate_resp::Protocol::Resp2 && session.is_subscriber() && !allowed_in_subscription(command)
     {
@@ -237,7 +233,7 @@ fn pass_slowly(server: &Server, published: &Published, session: &Session, comman
     if let Role::Replica(replica) = &published.role
         && !replica.gates_open
     {
-        if let Some(diverted) = relay::divert(server, published, session, command, writes) {
+        if let Some(diverted) = relay::divert(data, published, session, command, writes) {
             return diverted;
         }
         if !replica.link_up && !replica.serves_stale && !always_has(session, command, flags, Flags::STALE) {
@@ -257,7 +253,7 @@ fn pass_slowly(server: &Server, published: &Published, session: &Session, comman
     // Clients whose replies don't wait may read old data.
     if published.held
         && (writes || (session.waits != Some(false) && has(Flags::READONLY)))
-        && let Some(error) = server.commit_point.refusal(server)
+        && let Some(error) = data.commit_point.refusal(data)
     {
         return Gate::Refused(error);
     }
@@ -272,25 +268,19 @@ fn pass_slowly(server: &Server, published: &Published, session: &Session, comman
 /// Whether CLIENT PAUSE holds our primary's stream back at this command. A failover doesn't: a server that hands over
 /// has no primary.
 #[inline]
-pub fn holds_stream(
-    server: &Server,
-    published: &Published,
-    session: &Session,
-    command: &Command,
-    args: Args<'_>,
-) -> bool {
+pub fn holds_stream(data: &Data, published: &Published, session: &Session, command: &Command, args: Args<'_>) -> bool {
     let Some(pause) = published.pause else { return false };
-    let declared = flags_of(server, command, args);
+    let declared = flags_of(data, command, args);
     let flags = declared.unwrap_or(command.spec.flags);
-    let has = |flag| flags.has(flag) || sets_off(server, session, command, flag);
+    let has = |flag| flags.has(flag) || sets_off(data, session, command, flag);
     unix_now() < pause.until && (pause.all || has(Flags::WRITE) || has(Flags::MAY_REPLICATE))
 }
 
 /// Whether EXEC would run a command with this flag. Scripts may declare that they don't write.
-fn sets_off(server: &Server, session: &Session, command: &Command, flag: Flags) -> bool {
+fn sets_off(data: &Data, session: &Session, command: &Command, flag: Flags) -> bool {
     let has = |queued: &Queued| {
         let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
-        let declared = flags_of(server, queued.command, Args::new(&words));
+        let declared = flags_of(data, queued.command, Args::new(&words));
         declared.unwrap_or(queued.command.spec.flags).has(flag)
     };
     let transaction = session.transaction.as_ref().filter(|_| command.spec.name == "exec");
@@ -315,7 +305,7 @@ fn needs_memory(session: &Session, command: &Command, flags: Flags) -> bool {
 }
 
 pub(crate) fn refuse_write(
-    server: &Server,
+    data: &Data,
     published: &Published,
     command: &Command,
     writes: bool,
@@ -334,7 +324,7 @@ pub(crate) fn refuse_write(
     {
         return Some(CommandError::Text(Cow::Owned(format!("MISCONF Errors writing to the AOF file: {why}"))));
     }
-    if is_primary && writes && published.min_replicas > 0 && server.replicas.good() < published.min_replicas {
+    if is_primary && writes && published.min_replicas > 0 && data.replicas.good() < published.min_replicas {
         return Some(CommandError::text("NOREPLICAS Not enough good replicas to write."));
     }
     if let Role::Replica(replica) = &published.role

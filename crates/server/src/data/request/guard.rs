@@ -9,10 +9,11 @@ use quorate_acl::{Channel, CommandId, Context, Denied, Key, Need, Reason, Reques
 use quorate_commands::{Access, Args, CommandError, Flags};
 use smallvec::SmallVec;
 
-use crate::control::server::{Server, unix_now};
 use crate::data::clients::client::{Client, Session};
 use crate::data::clients::client_list::describe;
 use crate::data::request::table::{Command, table};
+use crate::data::state::Data;
+use crate::os::clock::unix_now;
 
 /// The reason why a request is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +119,7 @@ fn reaches_too_far(user: &User, command: &Command, args: Args<'_>) -> Option<&'s
 /// The error for the client, in the words that fit the context. Also adds an entry to ACL LOG.
 #[cold]
 pub fn explain(
-    server: &Server,
+    data: &Data,
     client: &Client,
     session: &Session,
     command: &Command,
@@ -135,7 +136,7 @@ pub fn explain(
         Denied::Key(index) => (Reason::Key, args.at(index)),
         Denied::Channel(index) => (Reason::Channel, args.at(index)),
     };
-    note(server, client, session, (reason, context), object, session.user_name());
+    note(data, client, session, (reason, context), object, session.user_name());
     let user = session.user_name();
     CommandError::Bytes(match context {
         Context::TopLevel => [b"NOPERM ", &*sentence(denied, user, name, None)].concat(),
@@ -175,11 +176,11 @@ pub fn sentence(denied: Denied, user: &[u8], command: &str, object: Option<&[u8]
 }
 
 /// Adds an entry to ACL LOG, and counts it.
-pub fn note(server: &Server, client: &Client, session: &Session, what: (Reason, Context), object: &[u8], user: &[u8]) {
-    let description = describe(client, session, server.now(), 0);
-    let most = usize::try_from(server.config.load().security.acl_log_len_max).unwrap_or(usize::MAX);
+pub fn note(data: &Data, client: &Client, session: &Session, what: (Reason, Context), object: &[u8], user: &[u8]) {
+    let description = describe(client, session, data.now(), 0);
+    let most = usize::try_from(data.config.load().security.acl_log_len_max).unwrap_or(usize::MAX);
     let now = u64::try_from(unix_now().0).unwrap_or(0);
-    server.acl_log.lock().note(what, object, user, description, now, most);
+    data.acl_log.lock().note(what, object, user, description, now, most);
 }
 
 /// The ACL LOG context of this session.

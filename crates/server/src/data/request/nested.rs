@@ -58,6 +58,6 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
     }
     let elapsed = nanos(started.elapsed());
     cx.local.called(command, elapsed, verdict);
-    slowlog::note(cx.server, &cx.session, cx.local, command, args, elapsed);
-    monitors::show(cx.server, &cx.session, command, args, origin);
+    slowlog::note(cx.data, &cx.session, cx.local, command, args, elapsed);
+    monitors::show(cx.data, &cx.session, command, args, origin);
 }

@@ -15,11 +15,12 @@ use quorate_commands::{Args, CommandError, Flags, Indices, Keys, Origin, Spec};
 use quorate_config::{Config, EndpointKind};
 use quorate_keyspace::{KeyView, Scope, Slot};
 
-use crate::control::server::{Published, Role, Server};
 use crate::data::clients::client::{Kind, Session};
+use crate::data::published::{Published, Role};
 use crate::data::request::call::{Access, Local};
 use crate::data::request::table::{Command, Runner};
 use crate::data::scripts::script_flags::flags_of;
+use crate::data::state::Data;
 
 /// The slot map, with the settings for its use.
 #[derive(Debug)]
@@ -90,7 +91,7 @@ const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot"
 const TRY_AGAIN: &str = "TRYAGAIN Multiple keys request during rehashing of slot";
 
 /// Routes a client's request by the slot map. Clears the client's ASKING flag.
-pub fn judge(server: &Server, routing: &Routing, session: &mut Session, command: &Command, args: Args<'_>) -> Verdict {
+pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Command, args: Args<'_>) -> Verdict {
     let spec = command.spec;
     let asking = session.asking || spec.flags.has(Flags::ASKING);
     let ends_transaction = matches!(command.full_name.as_str(), "exec" | "discard" | "reset");
@@ -98,7 +99,7 @@ pub fn judge(server: &Server, routing: &Routing, session: &mut Session, command:
         session.asking = false;
     }
     let mut asked = Asked {
-        writes: writes(server, command, args),
+        writes: writes(data, command, args),
         readonly: session.readonly,
         asking,
         moves_keys: spec.name == "migrate",
@@ -112,7 +113,7 @@ pub fn judge(server: &Server, routing: &Routing, session: &mut Session, command:
     if spec.name == "exec" {
         for queued in session.transaction.iter().flat_map(|transaction| &transaction.queue) {
             let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
-            asked.writes |= writes(server, queued.command, Args::new(&words));
+            asked.writes |= writes(data, queued.command, Args::new(&words));
             routed_keys(queued.command, Args::new(&words)).into_iter().for_each(|index| note(words[index]));
         }
     } else {
@@ -124,7 +125,7 @@ pub fn judge(server: &Server, routing: &Routing, session: &mut Session, command:
     }
     let may_write = asked.writes || spec.flags.has(Flags::MAY_REPLICATE);
     // The target may have the slot already. Durable writes promise that no read is old.
-    let may_wait = may_write || server.commit_point.is_on();
+    let may_wait = may_write || data.commit_point.is_on();
     match decide(routing, command, slot, asked, routing.speaks_otherwise(session)) {
         Verdict::Here if may_wait && routing.map.is_held(slot.index() as u16) => Verdict::Held,
         verdict => verdict,
@@ -134,7 +135,7 @@ pub fn judge(server: &Server, routing: &Routing, session: &mut Session, command:
 /// Routes a request of a client that has sent CLIENT CAPA redirect, outside of a cluster. A replica sends it to the
 /// primary: writes always, and reads unless the client has sent READONLY.
 pub fn judge_on_replica(
-    server: &Server,
+    data: &Data,
     published: &Published,
     session: &Session,
     command: &Command,
@@ -144,7 +145,7 @@ pub fn judge_on_replica(
         return Verdict::Here;
     }
     let belongs_there = |command: &Command, args: Args<'_>| {
-        writes(server, command, args) || (command.spec.flags.has(Flags::READONLY) && !session.readonly)
+        writes(data, command, args) || (command.spec.flags.has(Flags::READONLY) && !session.readonly)
     };
     let is_for_primary = match &session.transaction {
         Some(transaction) if command.spec.name == "exec" => transaction.queue.iter().any(|queued| {
@@ -160,12 +161,12 @@ pub fn judge_on_replica(
     if published.handover {
         return Verdict::Held;
     }
-    to_primary(server).map_or(Verdict::Here, Verdict::Refused)
+    to_primary(data).map_or(Verdict::Here, Verdict::Refused)
 }
 
 /// The redirection from a replica outside of a cluster to its primary.
-pub fn to_primary(server: &Server) -> Option<CommandError> {
-    let config = server.config.load();
+pub fn to_primary(data: &Data) -> Option<CommandError> {
+    let config = data.config.load();
     let primary = config.replication.primary.as_ref()?;
     let text = format!("REDIRECT {}:{}", primary.host, primary.port);
     Some(CommandError::Text(Cow::Owned(text)))
@@ -173,9 +174,9 @@ pub fn to_primary(server: &Server) -> Option<CommandError> {
 
 /// Whether a request writes, as far as that is known before it runs. A function, or a script whose first line declares
 /// flags, writes unless it declares `no-writes`.
-fn writes(server: &Server, command: &Command, args: Args<'_>) -> bool {
+fn writes(data: &Data, command: &Command, args: Args<'_>) -> bool {
     let flags = command.spec.flags;
-    let declared = flags.has(Flags::MAY_REPLICATE).then(|| flags_of(server, command, args));
+    let declared = flags.has(Flags::MAY_REPLICATE).then(|| flags_of(data, command, args));
     declared.flatten().unwrap_or(flags).has(Flags::WRITE)
 }
 
@@ -374,14 +375,14 @@ pub fn elsewhere_for_script(
 
 /// Unblocks the clients that wait for keys which another node serves now, and all clients if the cluster is down.
 /// Called after a change of the map.
-pub fn after_change(server: &Arc<Server>) {
-    let published = server.published();
+pub fn after_change(data: &Arc<Data>) {
+    let published = data.published();
     let Some(routing) = &published.cluster else { return };
     let is_down = !routing.map.is_ok && !routing.reads_when_down;
     // A primary that is about to follow its successor redirects all. The change of role would end them with an error.
     let stays =
         |slot| if published.role == Role::Primary { routing.map.is_ours(slot) } else { routing.map.is_held_here(slot) };
-    crate::data::request::blocked::redirect(server, |slots, is_encrypted| {
+    crate::data::request::blocked::redirect(data, |slots, is_encrypted| {
         if is_down {
             return Some(CommandError::text("CLUSTERDOWN The cluster is down"));
         }

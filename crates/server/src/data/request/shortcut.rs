@@ -9,12 +9,12 @@ use std::io::IoSlice;
 
 use quorate_commands::Outlet;
 
-use crate::control::server::Server;
 use crate::data::clients::client::Socket;
+use crate::data::state::Data;
 
 /// The way to the socket of a client that has no other reply pending.
 pub(super) struct Shortcut<'a> {
-    pub(super) server: &'a Server,
+    pub(super) data: &'a Data,
     pub(super) socket: &'a Socket,
     /// The client's own choice whether its replies wait for replicas.
     pub(super) waits: &'a Option<bool>,
@@ -24,17 +24,17 @@ pub(super) struct Shortcut<'a> {
 
 impl Outlet for Shortcut<'_> {
     fn send(&self, pieces: [&[u8]; 3]) -> usize {
-        let server = self.server;
-        let may_wait = server.commit_point.is_on() || *self.waits == Some(true);
-        if may_wait || self.socket.is_encrypted() || !server.aof.has_written(&server.replog) {
+        let data = self.data;
+        let may_wait = data.commit_point.is_on() || *self.waits == Some(true);
+        if may_wait || self.socket.is_encrypted() || !data.disk.has_written(&data.replog) {
             return 0;
         }
-        let limit = server.published().output_limits[0].hard;
+        let limit = data.published().output_limits[0].hard;
         if limit > 0 && pieces.iter().map(|piece| piece.len()).sum::<usize>() > limit {
             // The client is closed without a reply.
             return 0;
         }
-        server.replicas.flush(&server.replog);
+        data.replicas.flush(&data.replog);
         // The write at the end of the turn meets an error again, and handles it.
         let written = self.socket.write_pieces(&pieces.map(IoSlice::new)).unwrap_or(0);
         self.written.set(written);

@@ -17,6 +17,8 @@ use quorate_scripting::{
 };
 use smallvec::SmallVec;
 
+use crate::os::log;
+
 /// How long a library's code may run while it is loaded.
 const LOADING_TIME: Duration = Duration::from_millis(500);
 
@@ -188,7 +190,7 @@ impl Host for LoadDeadline {
     fn set_protocol(&mut self, _: Protocol) {}
 
     fn log(&mut self, level: LogLevel, message: &[u8]) {
-        super::script_host::write_log(level, message);
+        write_log(level, message);
     }
 
     fn set_replication(&mut self, _: Replicate) {}
@@ -199,6 +201,17 @@ impl Host for LoadDeadline {
 
     fn should_stop(&mut self) -> Option<Stop> {
         (Instant::now() >= self.until).then_some(Stop::LoadTimeout)
+    }
+}
+
+/// Writes a script's message to the server's log.
+pub(super) fn write_log(level: LogLevel, message: &[u8]) {
+    let text = String::from_utf8_lossy(message);
+    match level {
+        LogLevel::Debug => log::debug(&text),
+        LogLevel::Verbose => log::verbose(&text),
+        LogLevel::Notice => log::notice(&text),
+        LogLevel::Warning => log::warning(&text),
     }
 }
 

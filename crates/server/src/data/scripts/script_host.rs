@@ -13,11 +13,11 @@ use quorate_resp::{Protocol, ReplyWriter};
 use quorate_scripting::{Host, LogLevel, Replicate, Stop};
 use quorate_stdx::Now;
 
-use crate::control::server::{Role, Server};
 use crate::data::clients::client::{Client, Session};
 use crate::data::clients::sessions::SessionMut;
 use crate::data::network::net::Net;
 use crate::data::network::progress;
+use crate::data::published::Role;
 use crate::data::push::monitors;
 use crate::data::push::tracking;
 use crate::data::request::call::{Access, Cx, End, Job, Local, gather, gather_effects, run_data, write_error};
@@ -27,7 +27,9 @@ use crate::data::request::guard;
 use crate::data::request::nested::run_nested;
 use crate::data::request::route;
 use crate::data::request::table::{Command, Runner};
+use crate::data::scripts::functions::write_log;
 use crate::data::scripts::{Busy, BusyScript, Kind, MOST_UNDO, Run};
+use crate::data::state::Data;
 use crate::data::stats::Verdict;
 use crate::data::stats::slowlog;
 use crate::os::ticks::nanos;
@@ -55,7 +57,7 @@ pub struct Rules {
 
 /// The host of one script.
 pub struct ScriptHost<'h, 'b> {
-    pub server: &'h Arc<Server>,
+    pub data: &'h Arc<Data>,
     /// The client that runs the script.
     pub client: &'h Arc<Client>,
     /// The client's session. While the script runs, database and protocol are the script's own.
@@ -124,8 +126,8 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     ) -> Option<ScriptHost<'h, 'b>> {
         let keys = match &mut cx.access {
             Access::Active(member) => {
-                let server = cx.server;
-                let gives_up = || cx.origin == Origin::Client && server.scripts.is_busy();
+                let data = cx.data;
+                let gives_up = || cx.origin == Origin::Client && data.scripts.is_busy();
                 let mut view = member.view_unless(declared.clone(), cx.scope, gives_up)?;
                 view.keep_undo();
                 Keys::Held(view)
@@ -138,7 +140,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         let short_of_memory = cx.local.published.memory.max > 0 && cx.local.no_room;
         cx.session.protocol = Protocol::Resp2;
         Some(ScriptHost {
-            server: cx.server,
+            data: cx.data,
             client: cx.client,
             session: cx.session.reborrow(),
             local: cx.local,
@@ -152,7 +154,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             net: cx.net.as_deref_mut(),
             state: State {
                 started: Instant::now(),
-                threshold: cx.server.config.load().busy_reply_threshold.0,
+                threshold: cx.data.config.load().busy_reply_threshold.0,
                 busy: None,
                 looked_at: None,
                 replicates: true,
@@ -194,18 +196,16 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             self.local.called(command, elapsed, verdict);
         }
         for line in held_back.lines {
-            self.server.monitors.send(self.server, &line);
+            self.data.monitors.send(self.data, &line);
         }
         for message in held_back.messages {
             let Message { channel, payload, shard } = &message;
             if *shard {
-                self.server.pubsub.publish_to_shard(self.server, channel, payload);
+                self.data.pubsub.publish_to_shard(self.data, channel, payload);
             } else {
-                self.server.pubsub.publish(self.server, channel, payload);
+                self.data.pubsub.publish(self.data, channel, payload);
             }
-            if let Some(node) = self.server.node() {
-                node.publish(self.server, *shard, channel, payload);
-            }
+            self.data.drivers().publish_to_cluster(*shard, channel, payload);
         }
     }
 
@@ -225,25 +225,25 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 words: self.call.words().iter().map(|word| word.to_vec()).collect(),
                 since: self.state.started,
             };
-            self.state.busy = Some(Busy::begin(Arc::clone(self.server), Arc::clone(&self.run), what));
+            self.state.busy = Some(Busy::begin(Arc::clone(self.data), Arc::clone(&self.run), what));
         }
         let is_time = self.state.looked_at.is_none_or(|at| at.elapsed() >= Duration::from_millis(20));
         if let Some(net) = &mut self.net
             && is_time
         {
-            let now = self.server.now();
-            net.serve_busy(self.server, self.session.neighbours(), self.local, self.scope, now);
+            let now = self.data.now();
+            net.serve_busy(self.data, self.session.neighbours(), self.local, self.scope, now);
             self.state.looked_at = Some(Instant::now());
         }
     }
 
     /// Shows the command that runs the script to MONITOR, before the script's own commands.
     pub fn show(&mut self, command: &'static Command, args: Args<'_>, origin: Origin) {
-        if self.server.monitors.any() {
+        if self.data.monitors.any() {
             let line = monitors::line(&self.session, command, args, origin);
             match self.keys {
                 Keys::Held(_) => self.state.held_back.lines.push(line),
-                Keys::Exclusive(_) => self.server.monitors.send(self.server, &line),
+                Keys::Exclusive(_) => self.data.monitors.send(self.data, &line),
             }
         }
     }
@@ -271,13 +271,13 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             return None;
         }
         let refusal = guard::judge(&self.session, command, args)?;
-        Some(guard::explain(self.server, self.client, &self.session, command, args, (refusal, Context::Lua)))
+        Some(guard::explain(self.data, self.client, &self.session, command, args, (refusal, Context::Lua)))
     }
 
     fn refuse(&self, command: &'static Command) -> Option<CommandError> {
         let flags = command.spec.flags;
         let writes = flags.has(Flags::WRITE);
-        if flags.has(Flags::NO_SCRIPT) && !self.server.knobs.disable_deny_scripts.load(Ordering::Relaxed) {
+        if flags.has(Flags::NO_SCRIPT) && !self.data.knobs.disable_deny_scripts.load(Ordering::Relaxed) {
             return Some(CommandError::text("ERR This Redis command is not allowed from script"));
         }
         if self.rules.read_only && flags.any(Flags::WRITE.and(Flags::MAY_REPLICATE)) {
@@ -291,7 +291,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         // A script that has begun to write may continue.
         if writes
             && !self.state.wrote
-            && let Some(error) = gates::refuse_write(self.server, published, command, true)
+            && let Some(error) = gates::refuse_write(self.data, published, command, true)
         {
             return Some(error);
         }
@@ -311,13 +311,13 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             return None;
         }
         let single = self.rules.single_slot.then_some(&mut self.state.slot);
-        if let Some(error) = redirect::elsewhere_for_script(&routing, &self.session, command, args, single) {
+        if let Some(error) = route::elsewhere_for_script(&routing, &self.session, command, args, single) {
             return Some(error);
         }
         // A script has exclusive access if its slot is being migrated.
         let Keys::Exclusive(exclusive) = &mut self.keys else { return None };
         let keys = command.spec.keys_of(args);
-        redirect::absent(&routing, &exclusive.view(self.scope), &self.session, keys).map(|_| redirect::NOT_LOCAL)
+        route::absent(&routing, &exclusive.view(self.scope), &self.session, keys).map(|_| route::NOT_LOCAL)
     }
 
     /// Whether the script could run a command while other threads run too.
@@ -391,9 +391,9 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
 
     fn publish_later(&mut self, args: Args<'_>, shard: bool, reply: &mut Vec<u8>) {
         let (channel, payload) = (args.at(1).to_vec(), args.at(2).to_vec());
-        let count = self.server.pubsub.receivers(&channel, shard);
+        let count = self.data.pubsub.receivers(&channel, shard);
         self.state.held_back.messages.push(Message { channel, payload, shard });
-        if self.server.node().is_none() {
+        if !self.data.is_clustered {
             self.local.effects.force();
         }
         ReplyWriter::new(reply, self.session.protocol).count(count);
@@ -405,7 +405,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             Keys::Exclusive(exclusive) => Access::Exclusive(exclusive),
         };
         Cx {
-            server: self.server,
+            data: self.data,
             client: self.client,
             session: self.session.reborrow(),
             access,
@@ -460,8 +460,8 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 self.local.called(command, elapsed, verdict);
             }
         }
-        slowlog::note(self.server, &self.session, self.local, command, args, elapsed);
-        if self.server.monitors.any() && !command.spec.flags.any(Flags::SKIP_MONITOR.and(Flags::ADMIN)) {
+        slowlog::note(self.data, &self.session, self.local, command, args, elapsed);
+        if self.data.monitors.any() && !command.spec.flags.any(Flags::SKIP_MONITOR.and(Flags::ADMIN)) {
             self.state.held_back.lines.push(monitors::line(&self.session, command, args, Origin::Script));
         }
     }
@@ -536,18 +536,7 @@ impl Host for ScriptHost<'_, '_> {
         if self.run.is_ended() {
             return Some(Stop::Shutdown);
         }
-        self.server.stopping.load(Ordering::Relaxed).then_some(Stop::Shutdown)
-    }
-}
-
-/// Writes a script's message to the server's log.
-pub(super) fn write_log(level: LogLevel, message: &[u8]) {
-    let text = String::from_utf8_lossy(message);
-    match level {
-        LogLevel::Debug => crate::os::log::debug(&text),
-        LogLevel::Verbose => crate::os::log::verbose(&text),
-        LogLevel::Notice => crate::os::log::notice(&text),
-        LogLevel::Warning => crate::os::log::warning(&text),
+        self.data.stopping.load(Ordering::Relaxed).then_some(Stop::Shutdown)
     }
 }
 

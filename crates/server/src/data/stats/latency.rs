@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_config::Config;
 
-use crate::control::server::{Server, unix_now};
+use crate::os::clock::unix_now;
 
 /// Most samples to keep of an event.
 pub const MOST_SAMPLES: usize = 160;
@@ -48,8 +49,8 @@ impl Series {
 
 impl Latency {
     /// Records an event that took at least `latency-monitor-threshold`.
-    pub fn note(&self, server: &Server, event: &'static str, took: Duration) {
-        let threshold = server.config.load().latency.monitor_threshold;
+    pub fn note(&self, config: &Config, event: &'static str, took: Duration) {
+        let threshold = config.latency.monitor_threshold;
         if threshold.is_some_and(|threshold| took >= threshold) {
             let sample = Sample { at: unix_now().0 / 1000, took: took.as_millis() as u64 };
             self.0.lock().entry(event).or_default().add(sample);

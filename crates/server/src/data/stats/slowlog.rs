@@ -7,11 +7,12 @@ use parking_lot::Mutex;
 use quorate_commands::{Args, Flags};
 use quorate_stdx::UnixMs;
 
-use crate::control::server::{Server, unix_now};
 use crate::data::clients::client::{Blocked, Session};
 use crate::data::request::call::Local;
 use crate::data::request::table::Command;
+use crate::data::state::Data;
 use crate::data::stats::secrets::is_secret;
+use crate::os::clock::unix_now;
 
 /// Most arguments to keep of a command.
 const MOST_ARGUMENTS: usize = 32;
@@ -33,16 +34,16 @@ struct List {
 
 impl SlowLog {
     /// The latest entries, at most `most`.
-    pub fn latest(&self, server: &Server, most: usize) -> Vec<Entry> {
+    pub fn latest(&self, data: &Data, most: usize) -> Vec<Entry> {
         let mut list = self.0.lock();
-        list.catch_up(longest(server));
+        list.catch_up(longest(data));
         list.entries.iter().take(most).cloned().collect()
     }
 
     /// Number of entries.
-    pub fn len(&self, server: &Server) -> usize {
+    pub fn len(&self, data: &Data) -> usize {
         let list = self.0.lock();
-        (list.entries.len() + list.late.len()).min(longest(server))
+        (list.entries.len() + list.late.len()).min(longest(data))
     }
 
     pub fn clear(&self) {
@@ -82,29 +83,29 @@ pub struct Entry {
 
 /// Records a command for SLOWLOG and LATENCY, if it was slow. `nanos` is its duration in nanoseconds.
 #[inline]
-pub fn note(server: &Server, session: &Session, local: &Local, command: &Command, args: Args<'_>, nanos: u64) {
+pub fn note(data: &Data, session: &Session, local: &Local, command: &Command, args: Args<'_>, nanos: u64) {
     if nanos >= local.published.notable {
-        note_slow(server, session, command, args, Duration::from_nanos(nanos));
+        note_slow(data, session, command, args, Duration::from_nanos(nanos));
     }
 }
 
 #[cold]
-fn note_slow(server: &Server, session: &Session, command: &Command, args: Args<'_>, elapsed: Duration) {
+fn note_slow(data: &Data, session: &Session, command: &Command, args: Args<'_>, elapsed: Duration) {
     // A command that begins to wait is recorded when it has been served.
     if matches!(session.blocked, Some(Blocked::OnKeys { .. })) {
         return;
     }
     let whose = (session.peer.remote(), session.name.clone());
-    let Some(entry) = slow(server, command, args, elapsed, whose) else { return };
-    let mut list = server.slow_log.0.lock();
-    let most = longest(server);
+    let Some(entry) = slow(data, command, args, elapsed, whose) else { return };
+    let mut list = data.slow_log.0.lock();
+    let most = longest(data);
     list.push(entry, most);
     list.catch_up(most);
 }
 
 /// Records a request that had waited, if serving it was slow. `whose` contains the client's address and name.
 pub fn note_served(
-    server: &Server,
+    data: &Data,
     local: &Local,
     (command, args): (&Command, Args<'_>),
     nanos: u64,
@@ -113,31 +114,31 @@ pub fn note_served(
     if nanos < local.published.notable {
         return;
     }
-    let Some(entry) = slow(server, command, args, Duration::from_nanos(nanos), whose.clone()) else { return };
-    let mut list = server.slow_log.0.lock();
+    let Some(entry) = slow(data, command, args, Duration::from_nanos(nanos), whose.clone()) else { return };
+    let mut list = data.slow_log.0.lock();
     list.late.push(entry);
-    let most = longest(server);
+    let most = longest(data);
     if list.late.len() > most {
         list.catch_up(most);
     }
 }
 
 /// Most entries to keep.
-fn longest(server: &Server) -> usize {
-    usize::try_from(server.config.load().slow_log.len_max).unwrap_or(usize::MAX)
+fn longest(data: &Data) -> usize {
+    usize::try_from(data.config.load().slow_log.len_max).unwrap_or(usize::MAX)
 }
 
 /// Records the latency of a command. Returns its entry if it was slow.
 fn slow(
-    server: &Server,
+    data: &Data,
     command: &Command,
     args: Args<'_>,
     elapsed: Duration,
     (address, name): (String, Vec<u8>),
 ) -> Option<Entry> {
     let event = if command.spec.flags.has(Flags::FAST) { "fast-command" } else { "command" };
-    server.latency.note(server, event, elapsed);
-    let config = server.config.load();
+    data.latency.note(&data.config.load(), event, elapsed);
+    let config = data.config.load();
     let is_slow = config.slow_log.slower_than.is_some_and(|limit| elapsed >= limit);
     let is_kept = is_slow && !command.spec.flags.has(Flags::SKIP_SLOWLOG) && config.slow_log.len_max > 0;
     is_kept.then(|| Entry { id: 0, at: unix_now(), elapsed, words: cut(command, args), address, name })

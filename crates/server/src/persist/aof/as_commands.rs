@@ -7,22 +7,23 @@ use quorate_keyspace::{Db, Record};
 use quorate_resp::encode_request;
 use quorate_values::{ValueRef, write_double_17g};
 
-use crate::control::server::{Server, unix_now};
+use crate::os::clock::unix_now;
+use crate::persist::Storage;
 
 /// Most elements of a collection in one request.
 const TOGETHER: usize = 64;
 
 /// The beginning of a base: its position in the replication history, and the functions. The caller has exclusive
 /// access.
-pub(in crate::persist) fn head(server: &Server) -> Vec<u8> {
+pub(in crate::persist) fn head(storage: &Storage) -> Vec<u8> {
     let mut head = Vec::new();
-    if server.config.load().append_only.timestamps {
+    if storage.config.load().append_only.timestamps {
         Annotation::Time(unix_now().seconds()).write(&mut head);
     }
-    if let Some((id, offset)) = server.control.position(server) {
+    if let Some((id, offset)) = storage.position() {
         Annotation::Position(id, offset).write(&mut head);
     }
-    for library in server.libraries.library_set().libraries() {
+    for library in storage.libraries.library_set().libraries() {
         encode_request(&mut head, &[&b"FUNCTION"[..], b"LOAD", &library.source]);
     }
     head

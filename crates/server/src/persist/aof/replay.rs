@@ -17,14 +17,15 @@ use quorate_formats::rdb;
 use quorate_keyspace::{Exclusive, Member, Scope};
 use quorate_stdx::{Offset, ReplId, Rng};
 
-use crate::control::server::{Server, unix_now};
 use crate::data::clients::client::{Kind, Peer, ReplyMode, Session, Socket};
 use crate::data::clients::sessions::Private;
 use crate::data::replication::stream;
 use crate::data::request::call::{Access, After, Cx, Local};
 use crate::data::request::dispatch;
 use crate::data::stats::Statistics;
+use crate::os::clock::unix_now;
 use crate::os::log;
+use crate::persist::Storage;
 use crate::persist::delay;
 use crate::persist::load::{Conflict, LoadError, Loaded, load, load_exclusively};
 
@@ -99,7 +100,7 @@ pub enum Place<'a, 'b> {
 
 /// Loads files, one after the other.
 pub struct Player<'a, 'b> {
-    server: &'a Arc<Server>,
+    storage: &'a Arc<Storage>,
     place: Place<'a, 'b>,
     client: Private,
     local: Local,
@@ -114,23 +115,23 @@ pub struct Player<'a, 'b> {
 
 impl<'a, 'b> Player<'a, 'b> {
     /// Creates an internal client that will run the requests.
-    pub fn new(server: &'a Arc<Server>, place: Place<'a, 'b>) -> io::Result<Player<'a, 'b>> {
+    pub fn new(storage: &'a Arc<Storage>, place: Place<'a, 'b>) -> io::Result<Player<'a, 'b>> {
         let (socket, other_end) = UnixStream::pair()?;
-        let mut session = Session::new(Socket::Unix(socket), Peer::Unix(String::new()), server.mono());
+        let mut session = Session::new(Socket::Unix(socket), Peer::Unix(String::new()), storage.mono());
         session.kind = Kind::Primary;
         session.trust();
         session.replies = ReplyMode::Off;
-        let mut scope = server.published().scope(unix_now(), Rng::new(0));
+        let mut scope = storage.published().scope(unix_now(), Rng::new(0));
         scope.expiry = stream::EXPIRY;
         Ok(Player {
-            server,
+            storage,
             place,
             client: Private::new(session),
             // These commands were counted when clients ran them, so their statistics go to a throwaway copy.
-            local: Local::new(server.published(), Arc::new(Statistics::default()), 0),
+            local: Local::new(storage.published(), Arc::new(Statistics::default()), 0),
             scope,
-            pause: server.config.load().testing.key_load_delay,
-            backlog: usize::try_from(server.config.load().replication.backlog_size).unwrap_or(usize::MAX),
+            pause: storage.config.load().testing.key_load_delay,
+            backlog: usize::try_from(storage.config.load().replication.backlog_size).unwrap_or(usize::MAX),
             _other_end: other_end,
             standing: Standing::default(),
         })
@@ -174,17 +175,17 @@ impl<'a, 'b> Player<'a, 'b> {
 
     /// Loads the snapshot at the beginning of a file. Returns its length in bytes.
     fn play_snapshot(&mut self, input: &mut BufReader<File>) -> Result<u64, Trouble> {
-        let server = self.server;
+        let storage = self.storage;
         // Expired keys are loaded too: later requests may use them, and remove them.
         let loaded = match &mut self.place {
-            Place::Member(member) => load(server, member, &mut *input, false),
-            Place::Exclusive(exclusive) => load_exclusively(server, exclusive, &mut *input, false, Conflict::Refuse),
+            Place::Member(member) => load(storage, member, &mut *input, false),
+            Place::Exclusive(exclusive) => load_exclusively(storage, exclusive, &mut *input, false, Conflict::Refuse),
         };
         let loaded = loaded.map_err(|error| match error {
             LoadError::Stopping => Trouble::Stopping,
             other => Trouble::Snapshot(other),
         })?;
-        server.libraries.set(loaded.libraries.clone());
+        storage.libraries.set(loaded.libraries.clone());
         let bytes = loaded.bytes;
         self.standing.position = loaded.replication;
         self.standing.stream_db = loaded.stream_db;
@@ -271,8 +272,8 @@ impl<'a, 'b> Player<'a, 'b> {
 
     /// Updates the progress, lets other threads have their turn, and checks whether the server is stopping.
     fn look_around(&mut self, at: u64) -> Result<(), Trouble> {
-        self.server.persistence.loading.loaded.store(self.standing.read + at, Ordering::Relaxed);
-        let stops = || self.server.stopping.load(Ordering::Acquire);
+        self.storage.persistence.loading.loaded.store(self.standing.read + at, Ordering::Relaxed);
+        let stops = || self.storage.stopping.load(Ordering::Acquire);
         if let Place::Member(member) = &mut self.place {
             member.pause();
         }
@@ -302,13 +303,13 @@ impl<'a, 'b> Player<'a, 'b> {
             return Ok(());
         }
         let needs_exclusive = dispatch::needs_exclusive(&session, command, args);
-        let (server, scope, own, local) = (self.server, &self.scope, &mut self.client, &mut self.local);
+        let (storage, scope, own, local) = (self.storage, &self.scope, &mut self.client, &mut self.local);
         let mut call = |access: Access<'_, '_>| {
             let mut replies = Vec::new();
             let (client, session) = own.split();
-            let (now, origin) = (server.now(), Origin::Replication);
+            let (now, origin) = (storage.now(), Origin::Replication);
             Cx {
-                server,
+                data: &storage.data,
                 client,
                 session,
                 access,

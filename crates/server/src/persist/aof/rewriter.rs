@@ -20,10 +20,11 @@ use quorate_keyspace::{Exclusive, Member, Walk};
 use super::folder::{Folder, Trouble};
 use super::writer::Writer;
 use super::{Aof, Phase, State};
-use crate::control::server::{Loading, Role, Server};
+use crate::data::published::{Loading, Role};
 use crate::os::log;
 use crate::os::process;
 use crate::persist::Snapshot;
+use crate::persist::Storage;
 use crate::persist::file::Pending;
 use crate::persist::save::{Base, Progress};
 
@@ -72,8 +73,8 @@ pub enum Asked {
 
 impl Aof {
     /// Requests a rewrite. `later` says that it can't begin before the caller has finished its work.
-    pub fn ask(&self, server: &Server, later: bool) -> Asked {
-        let is_walking = server.persistence.is_walking();
+    pub fn ask(&self, storage: &Storage, later: bool) -> Asked {
+        let is_walking = storage.persistence.is_walking();
         let mut state = self.state.lock();
         if state.current.is_some() || (state.wanted && !state.scheduled) {
             return Asked::Already;
@@ -114,51 +115,51 @@ impl Aof {
     pub fn wake_threads(&self) {
         self.state.lock().nudged = true;
         self.wake.notify_all();
-        self.wake_syncer();
+        self.marks.wake_syncer();
     }
 }
 
 /// Starts the thread. It ends soon after the server's `stopping` is set.
-pub fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
-    let server = Arc::clone(server);
-    let run = move || Rewriter { member: server.space.join(), server }.run();
+pub fn start(storage: &Arc<Storage>) -> io::Result<JoinHandle<()>> {
+    let storage = Arc::clone(storage);
+    let run = move || Rewriter { member: storage.space.join(), storage }.run();
     std::thread::Builder::new().name("aof-rewrite".to_owned()).spawn(run)
 }
 
 struct Rewriter {
-    server: Arc<Server>,
+    storage: Arc<Storage>,
     member: Member,
 }
 
 impl Rewriter {
     fn run(mut self) {
         process::step_back();
-        let server = Arc::clone(&self.server);
-        while !server.stopping.load(Ordering::Acquire) {
+        let storage = Arc::clone(&self.storage);
+        while !storage.stopping.load(Ordering::Acquire) {
             if let Some(current) = self.take_up() {
                 self.rewrite(&current);
                 continue;
             }
-            let mut state = server.aof.state.lock();
+            let mut state = storage.aof.state.lock();
             if std::mem::take(&mut state.nudged) {
                 continue;
             }
             if state.phase == Phase::Off && !state.wanted {
-                server.aof.wake.wait(&mut state);
+                storage.aof.wake.wait(&mut state);
             } else {
-                server.aof.wake.wait_for(&mut state, TICK);
+                storage.aof.wake.wait_for(&mut state, TICK);
             }
         }
     }
 
     /// Takes up a rewrite if one is due and can begin.
     fn take_up(&self) -> Option<Arc<Current>> {
-        let server = &self.server;
-        if server.published().loading != Loading::No || server.stopping.load(Ordering::Acquire) {
+        let storage = &self.storage;
+        if storage.published().loading != Loading::No || storage.stopping.load(Ordering::Acquire) {
             return None;
         }
-        let aof = &server.aof;
-        let is_walking = server.persistence.is_walking();
+        let aof = &storage.aof;
+        let is_walking = storage.persistence.is_walking();
         let mut state = aof.state.lock();
         let is_early = state.not_before.is_some_and(|at| Instant::now() < at);
         if !state.wanted && !is_walking && !is_early && self.has_grown(&state) {
@@ -168,7 +169,7 @@ impl Rewriter {
             drop(state);
             return None;
         }
-        let is_put_off = state.scheduled && server.knobs.cron_paused.load(Ordering::Relaxed);
+        let is_put_off = state.scheduled && storage.knobs.cron_paused.load(Ordering::Relaxed);
         if is_walking || is_put_off {
             state.scheduled = true;
             return None;
@@ -182,14 +183,14 @@ impl Rewriter {
 
     /// Whether the files have grown enough since the last rewrite for another one.
     fn has_grown(&self, state: &State) -> bool {
-        let aof = &self.server.aof;
-        let settings = self.server.config.load();
+        let aof = &self.storage.aof;
+        let settings = self.storage.config.load();
         let (percentage, least) = (settings.append_only.rewrite_percentage, settings.append_only.rewrite_min_size);
         let size = aof.size.load(Ordering::Relaxed);
         if state.phase != Phase::On || percentage == 0 || size <= least {
             return false;
         }
-        if self.server.knobs.cron_paused.load(Ordering::Relaxed) {
+        if self.storage.knobs.cron_paused.load(Ordering::Relaxed) {
             return false;
         }
         let base = aof.base_size.load(Ordering::Relaxed).max(1);
@@ -202,8 +203,8 @@ impl Rewriter {
     }
 
     fn rewrite(&mut self, current: &Arc<Current>) {
-        let server = Arc::clone(&self.server);
-        let aof = &server.aof;
+        let storage = Arc::clone(&self.storage);
+        let aof = &storage.aof;
         log::notice("Background append only file rewriting started");
         let result = self.attempt(current);
         let mut state = aof.state.lock();
@@ -234,19 +235,19 @@ impl Rewriter {
         let is_begun = state.phase == Phase::Begun;
         drop(state);
         if is_begun {
-            aof.stop_following(&server);
+            aof.stop_following(&storage);
         }
         if is_fruitless {
-            remove_first_increment(&Aof::folder(&server));
+            remove_first_increment(&Aof::folder(&storage));
         }
     }
 
     fn attempt(&mut self, current: &Arc<Current>) -> io::Result<()> {
-        let server = Arc::clone(&self.server);
-        let config = server.config.load_full();
+        let storage = Arc::clone(&self.storage);
+        let config = storage.config.load_full();
         let folder = Folder::of(&config);
         folder.create()?;
-        let phase = server.aof.phase();
+        let phase = storage.aof.phase();
         let begun = match phase {
             Phase::On => self.begin_another(&folder, current)?,
             Phase::Begun => self.begin_first(&folder, current)?,
@@ -254,10 +255,10 @@ impl Rewriter {
             Phase::Awaited => return Err(io::Error::other("the dataset is being replaced")),
         };
         let snapshot_first = config.append_only.snapshot_first;
-        let part = server.aof.state.lock().manifest.next_base(folder.prefix(), snapshot_first);
+        let part = storage.aof.state.lock().manifest.next_base(folder.prefix(), snapshot_first);
         let path = folder.part(&part);
         let size = self.write(begun, current, &path, config.append_only.incremental_fsync)?;
-        let folded = server.aof.fold(&server, &folder, phase, part, size);
+        let folded = storage.aof.fold(&storage, &folder, phase, part, size);
         if folded.is_err() {
             // No manifest names this file.
             let _ = fs::remove_file(&path);
@@ -267,18 +268,18 @@ impl Rewriter {
 
     /// Begins a snapshot. From its moment on, writes go to a new increment.
     fn begin_another(&mut self, folder: &Folder, current: &Current) -> io::Result<Snapshot> {
-        let server = Arc::clone(&self.server);
-        let mut manifest = server.aof.state.lock().manifest.clone();
+        let storage = Arc::clone(&self.storage);
+        let mut manifest = storage.aof.state.lock().manifest.clone();
         let part = manifest.next_increment(folder.prefix());
         log::notice(&format!("Creating AOF incr file {} on background rewrite", String::from_utf8_lossy(&part.name)));
         let mut file = Some(folder.create_file(&folder.part(&part))?);
         let path = folder.part(&part);
         manifest.add_increment(part);
         folder.store(&manifest).inspect_err(|_| drop(fs::remove_file(path)))?;
-        server.aof.state.lock().manifest = manifest;
-        self.at_the_moment(current, |server, writer| {
+        storage.aof.state.lock().manifest = manifest;
+        self.at_the_moment(current, |storage, writer| {
             let Some(writer) = writer else { return Err(io::Error::other("the append-only file is no longer open")) };
-            let has_position = server.control.position(server).is_some();
+            let has_position = storage.position().is_some();
             writer.switch(file.take().expect("the moment comes once"), has_position);
             Ok(())
         })
@@ -286,29 +287,29 @@ impl Rewriter {
 
     /// Begins the first snapshot. From its moment on, the log is written to a file.
     fn begin_first(&mut self, folder: &Folder, current: &Current) -> io::Result<Snapshot> {
-        let server = Arc::clone(&self.server);
+        let storage = Arc::clone(&self.storage);
         let manifest = match folder.read() {
             Ok(manifest) => manifest.unwrap_or_default(),
             Err(Trouble::Io(error)) => return Err(error),
             Err(Trouble::Manifest(error)) => return Err(io::Error::new(ErrorKind::InvalidData, error)),
         };
-        server.aof.state.lock().manifest = manifest;
+        storage.aof.state.lock().manifest = manifest;
         let mut file = Some(folder.create_file(&folder.first_increment())?);
-        self.at_the_moment(current, |server, writer| {
+        self.at_the_moment(current, |storage, writer| {
             let file = file.take().expect("the moment comes once");
             let before = writer.take();
-            let mut next = Writer::new(&server.replog, file, 0, 0);
-            if server.control.position(server).is_some() {
+            let mut next = Writer::new(&storage.replog, file, 0, 0);
+            if storage.position().is_some() {
                 next.has_position();
             }
             if let Some(before) = before {
-                before.end(&server.replog);
+                before.end(&storage.replog);
             }
             *writer = Some(next);
-            let mark = server.aof.mark(&server.replog);
-            server.aof.written.store(mark, Ordering::Release);
-            server.aof.durable.store(mark, Ordering::Release);
-            server.aof.follows.store(true, Ordering::Release);
+            let mark = storage.disk.mark(&storage.replog);
+            storage.disk.written.store(mark, Ordering::Release);
+            storage.disk.durable.store(mark, Ordering::Release);
+            storage.disk.follows.store(true, Ordering::Release);
             Ok(())
         })
     }
@@ -320,7 +321,7 @@ impl Rewriter {
             Err(Trouble::Io(error)) => return Err(error),
             Err(Trouble::Manifest(error)) => return Err(io::Error::new(ErrorKind::InvalidData, error)),
         };
-        self.server.aof.state.lock().manifest = manifest;
+        self.storage.aof.state.lock().manifest = manifest;
         self.at_the_moment(current, |_, _| Ok(()))
     }
 
@@ -328,24 +329,24 @@ impl Rewriter {
     fn at_the_moment(
         &mut self,
         current: &Current,
-        mut turn: impl FnMut(&Server, &mut Option<Writer>) -> io::Result<()>,
+        mut turn: impl FnMut(&Storage, &mut Option<Writer>) -> io::Result<()>,
     ) -> io::Result<Snapshot> {
-        let server = Arc::clone(&self.server);
-        let base = match server.config.load().append_only.snapshot_first {
+        let storage = Arc::clone(&self.storage);
+        let base = match storage.config.load().append_only.snapshot_first {
             true => Base::Snapshot,
             false => Base::Requests,
         };
-        let phase = server.aof.phase();
+        let phase = storage.aof.phase();
         loop {
             let begun = self.member.exclusively(|exclusive| {
-                if server.persistence.is_walking() {
+                if storage.persistence.is_walking() {
                     return None;
                 }
-                Some(moment(&server, exclusive, current, phase, base, &mut turn))
+                Some(moment(&storage, exclusive, current, phase, base, &mut turn))
             });
             match begun {
                 Some(begun) => return begun,
-                None if current.is_cancelled() || server.stopping.load(Ordering::Acquire) => {
+                None if current.is_cancelled() || storage.stopping.load(Ordering::Acquire) => {
                     return Err(ErrorKind::Interrupted.into());
                 }
                 None => std::thread::sleep(Duration::from_millis(5)),
@@ -359,7 +360,7 @@ impl Rewriter {
         // The walk must be ended even if there is no file.
         let mut failure = pending.as_ref().err().map(|error| io::Error::new(error.kind(), error.to_string()));
         let mut size = 0;
-        snapshot.run(&self.server, &mut self.member, &mut |bytes| {
+        snapshot.run(&self.storage, &mut self.member, &mut |bytes| {
             if current.is_cancelled() {
                 return Err(ErrorKind::Interrupted.into());
             }
@@ -380,34 +381,34 @@ impl Rewriter {
 /// Begins the snapshot with exclusive access. The order matters: first, the log up to here is written to the previous
 /// file.
 fn moment(
-    server: &Server,
+    storage: &Storage,
     exclusive: &mut Exclusive<'_>,
     current: &Current,
     phase: Phase,
     base: Base,
-    turn: &mut dyn FnMut(&Server, &mut Option<Writer>) -> io::Result<()>,
+    turn: &mut dyn FnMut(&Storage, &mut Option<Writer>) -> io::Result<()>,
 ) -> io::Result<Snapshot> {
-    let aof = &server.aof;
+    let aof = &storage.aof;
     if aof.phase() != phase || current.is_cancelled() {
         return Err(ErrorKind::Interrupted.into());
     }
-    if aof.follows() && !aof.write(server) {
+    if aof.marks.follows() && !aof.write(storage) {
         return Err(io::Error::other("can't write to the append-only file; an earlier log line has the reason"));
     }
     let mut writer = aof.writer.lock();
-    turn(server, &mut writer)?;
+    turn(storage, &mut writer)?;
     if let Some(writer) = &mut *writer {
-        match server.published().role {
+        match storage.published().role {
             // A file is always read from database 0 on.
-            Role::Primary => server.replog.force_select(),
-            Role::Replica(_) if server.stream_db().0 != 0 => {
-                writer.select(server.stream_db().0, server.control.position(server));
+            Role::Primary => storage.replog.force_select(),
+            Role::Replica(_) if storage.stream_db().0 != 0 => {
+                writer.select(storage.stream_db().0, storage.position());
             }
             Role::Replica(_) => {}
         }
     }
     drop(writer);
-    let snapshot = Snapshot::begin_base(server, exclusive, base);
+    let snapshot = Snapshot::begin_base(storage, exclusive, base);
     *current.under_way.lock() = Some((Arc::clone(snapshot.walk()), Arc::clone(snapshot.progress())));
     Ok(snapshot)
 }
@@ -442,8 +443,8 @@ fn remove_first_increment(folder: &Folder) {
 
 impl Aof {
     /// Stores a manifest with the complete new base. It keeps only the increments that follow the base.
-    fn fold(&self, server: &Arc<Server>, folder: &Folder, phase: Phase, base: Part, size: u64) -> io::Result<()> {
-        let config = server.config.load();
+    fn fold(&self, storage: &Arc<Storage>, folder: &Folder, phase: Phase, base: Part, size: u64) -> io::Result<()> {
+        let config = storage.config.load();
         let mut manifest = self.state.lock().manifest.clone();
         match phase {
             Phase::On => manifest.rebase(base, 1),
@@ -451,7 +452,7 @@ impl Aof {
                 manifest.rebase(base, 0);
                 let part = manifest.next_increment(folder.prefix());
                 // The manifest will name this increment together with the base, so both must be on disk.
-                if !self.sync(server) {
+                if !self.sync(storage) {
                     return Err(io::Error::other("can't sync the first increment to disk"));
                 }
                 manifest.add_increment(part);
@@ -480,8 +481,8 @@ impl Aof {
             self.size.store(total, Ordering::Relaxed);
             self.base_size.store(total, Ordering::Relaxed);
         }
-        self.settle(server);
-        server.control.disk_moved(server);
+        self.settle(storage);
+        storage.drivers().on_disk_moved();
         if !config.append_only.keep_history {
             // An error here doesn't endanger the dataset.
             if let Err(error) = folder.clear_history(&mut manifest) {

@@ -15,9 +15,10 @@ use super::folder::{self, Folder};
 use super::replay::{Place, Player, Standing, Trouble};
 use super::writer::Writer;
 use super::{Aof, Phase};
-use crate::control::server::{Role, Server};
+use crate::data::published::Role;
 use crate::os::log;
 use crate::os::process::plain;
+use crate::persist::Storage;
 use crate::persist::file::Pending;
 use crate::persist::leftovers;
 use crate::persist::load::LoadError;
@@ -32,13 +33,13 @@ pub struct Files {
 }
 
 /// Finds the files to load; `None` if there are none. The error is a text for the log.
-pub fn find(server: &Server) -> Result<Option<Files>, String> {
-    let folder = Aof::folder(server);
+pub fn find(storage: &Storage) -> Result<Option<Files>, String> {
+    let folder = Aof::folder(storage);
     let manifest = read_manifest(&folder)?;
     let manifest = upgrade(&folder, manifest)?;
     let bytes = length(&folder, &manifest)?;
     let is_empty = manifest.parts().next().is_none();
-    server.aof.state.lock().manifest = manifest.clone();
+    storage.aof.state.lock().manifest = manifest.clone();
     Ok((!is_empty).then_some(Files { folder, manifest, bytes }))
 }
 
@@ -98,15 +99,15 @@ fn upgrade(folder: &Folder, manifest: Manifest) -> Result<Manifest, String> {
 
 impl Files {
     /// Loads the files. Meanwhile clients get the error LOADING. The error is a text for the log.
-    pub fn load(&self, server: &Arc<Server>) -> Result<Standing, String> {
-        let mut member = server.space.join();
-        self.play(server, Place::Member(&mut member))
+    pub fn load(&self, storage: &Arc<Storage>) -> Result<Standing, String> {
+        let mut member = storage.space.join();
+        self.play(storage, Place::Member(&mut member))
     }
 
-    fn play(&self, server: &Arc<Server>, place: Place<'_, '_>) -> Result<Standing, String> {
+    fn play(&self, storage: &Arc<Storage>, place: Place<'_, '_>) -> Result<Standing, String> {
         let began = Instant::now();
         let mut player =
-            Player::new(server, place).map_err(|error| format!("Fatal error loading the AOF: {}", plain(&error)))?;
+            Player::new(storage, place).map_err(|error| format!("Fatal error loading the AOF: {}", plain(&error)))?;
         let last = self.manifest.parts().count();
         for (index, part) in self.manifest.parts().enumerate() {
             let since = Instant::now();
@@ -114,7 +115,7 @@ impl Files {
             let (path, kind) = (self.folder.part(part), if is_base { "base" } else { "incr" });
             let name = String::from_utf8_lossy(&part.name);
             let result = player.play(&path, is_base);
-            self.judge(server, result, &path, &name, index + 1 == last)?;
+            self.judge(storage, result, &path, &name, index + 1 == last)?;
             log::notice(&format!("DB loaded from {kind} file {name}: {:.3} seconds", since.elapsed().as_secs_f64()));
         }
         log::notice(&format!("DB loaded from append only file: {:.3} seconds", began.elapsed().as_secs_f64()));
@@ -124,7 +125,7 @@ impl Files {
     /// Decides whether to continue after loading a file. An incomplete end may be cut off.
     fn judge(
         &self,
-        server: &Server,
+        storage: &Storage,
         result: Result<(), Trouble>,
         path: &Path,
         name: &str,
@@ -140,7 +141,7 @@ impl Files {
                 if in_transaction {
                     log::warning(&format!("Revert incomplete MULTI/EXEC transaction from AOF file {name}"));
                 }
-                if server.config.load().append_only.load_truncated && is_last {
+                if storage.config.load().append_only.load_truncated && is_last {
                     return shorten(path, name, valid);
                 }
                 if is_last {
@@ -193,20 +194,20 @@ fn shorten(path: &Path, name: &str, valid: u64) -> Result<(), String> {
 
 /// Starts to write the log to the files, which hold the current dataset. Call it with exclusive access, after it is
 /// decided which history new writes continue. The error is a text for the log.
-pub fn open(server: &Server, exclusive: &mut Exclusive<'_>, standing: Option<&Standing>) -> Result<(), String> {
-    let folder = Aof::folder(server);
-    let config = server.config.load();
+pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, standing: Option<&Standing>) -> Result<(), String> {
+    let folder = Aof::folder(storage);
+    let config = storage.config.load();
     let failed = |what: &str, error: io::Error| format!("Can't {what}: {}", plain(&error));
     folder.create().map_err(|error| failed("open or create append-only dir", error))?;
     leftovers::clean_append_only(&folder);
-    let mut manifest = server.aof.state.lock().manifest.clone();
+    let mut manifest = storage.aof.state.lock().manifest.clone();
     let before = manifest.clone();
     let mut position_known = standing.is_some_and(|standing| standing.position.is_some());
     if manifest.parts().next().is_none() {
         let base = manifest.next_base(folder.prefix(), config.append_only.snapshot_first);
         log::notice(&format!("Creating AOF base file {} on server start", String::from_utf8_lossy(&base.name)));
-        write_base(server, exclusive, &folder, &base).map_err(|error| failed("create the AOF base file", error))?;
-        position_known = config.append_only.snapshot_first && server.control.position(server).is_some();
+        write_base(storage, exclusive, &folder, &base).map_err(|error| failed("create the AOF base file", error))?;
+        position_known = config.append_only.snapshot_first && storage.position().is_some();
         manifest.rebase(base, 0);
     }
     let part = match manifest.increments.last() {
@@ -233,61 +234,61 @@ pub fn open(server: &Server, exclusive: &mut Exclusive<'_>, standing: Option<&St
             .and_then(|()| folder.store(&manifest))
             .map_err(|error| failed("write the AOF manifest", error))?;
     }
-    follow(server, Writer::new(&server.replog, file, size, total - size), standing, position_known);
+    follow(storage, Writer::new(&storage.replog, file, size, total - size), standing, position_known);
     let base_size = manifest.base.as_ref().map_or(0, length);
-    server.aof.size.store(total, Ordering::Relaxed);
-    server.aof.base_size.store(base_size, Ordering::Relaxed);
+    storage.aof.size.store(total, Ordering::Relaxed);
+    storage.aof.base_size.store(base_size, Ordering::Relaxed);
     if !config.append_only.keep_history {
         folder.clear_history(&mut manifest).map_err(|error| failed("write the AOF manifest", error))?;
     }
     {
-        let mut state = server.aof.state.lock();
+        let mut state = storage.aof.state.lock();
         state.manifest = manifest;
         state.phase = Phase::On;
     }
-    server.aof.settle(server);
+    storage.aof.settle(storage);
     Ok(())
 }
 
-fn follow(server: &Server, mut writer: Writer, standing: Option<&Standing>, position_known: bool) {
+fn follow(storage: &Storage, mut writer: Writer, standing: Option<&Standing>, position_known: bool) {
     if position_known {
         writer.has_position();
     }
-    let now = server.control.position(server);
-    if server.published().role == Role::Primary {
-        server.replog.force_select();
-    } else if writer.is_empty() && server.stream_db().0 != 0 {
+    let now = storage.position();
+    if storage.published().role == Role::Primary {
+        storage.replog.force_select();
+    } else if writer.is_empty() && storage.stream_db().0 != 0 {
         // A file is always read from database 0 on.
-        writer.select(server.stream_db().0, now);
+        writer.select(storage.stream_db().0, now);
     }
     // Nothing needs to be written if the file already ends at this position.
     if position_known && now.is_some() && standing.is_some_and(|standing| standing.position != now) {
         writer.note_position(now);
     }
-    *server.aof.writer.lock() = Some(writer);
-    let mark = server.aof.mark(&server.replog);
-    server.aof.written.store(mark, Ordering::Release);
-    server.aof.durable.store(mark, Ordering::Release);
-    server.aof.follows.store(true, Ordering::Release);
-    server.aof.write(server);
+    *storage.aof.writer.lock() = Some(writer);
+    let mark = storage.disk.mark(&storage.replog);
+    storage.disk.written.store(mark, Ordering::Release);
+    storage.disk.durable.store(mark, Ordering::Release);
+    storage.disk.follows.store(true, Ordering::Release);
+    storage.aof.write(storage);
 }
 
 /// Writes the first base, before any client writes to the dataset.
-fn write_base(server: &Server, exclusive: &mut Exclusive<'_>, folder: &Folder, part: &Part) -> io::Result<()> {
-    let config = server.config.load();
+fn write_base(storage: &Storage, exclusive: &mut Exclusive<'_>, folder: &Folder, part: &Part) -> io::Result<()> {
+    let config = storage.config.load();
     let base = if config.append_only.snapshot_first { Base::Snapshot } else { Base::Requests };
     let pending = Pending::create(&folder.part(part), config.append_only.incremental_fsync)?;
     let mut file = io::BufWriter::with_capacity(1 << 20, pending);
-    write_exclusively_as(server, exclusive, &mut file, Some(base))?;
+    write_exclusively_as(storage, exclusive, &mut file, Some(base))?;
     file.into_inner().map_err(io::IntoInnerError::into_error)?.finish()
 }
 
 /// Replaces the dataset by the content of the files (DEBUG LOADAOF). The error is a text for the log.
-pub fn reload(server: &Arc<Server>, exclusive: &mut Exclusive<'_>) -> Result<(), String> {
-    if server.aof.follows() && !server.aof.write(server) {
+pub fn reload(storage: &Arc<Storage>, exclusive: &mut Exclusive<'_>) -> Result<(), String> {
+    if storage.disk.follows() && !storage.aof.write(storage) {
         return Err("can't write to the append-only file; an earlier log line has the reason".to_owned());
     }
-    let folder = Aof::folder(server);
+    let folder = Aof::folder(storage);
     let manifest = read_manifest(&folder)?;
     // Without files to load, the dataset must not be emptied.
     if manifest.parts().next().is_none() {
@@ -296,11 +297,11 @@ pub fn reload(server: &Arc<Server>, exclusive: &mut Exclusive<'_>) -> Result<(),
     let bytes = length(&folder, &manifest)?;
     let files = Files { folder, manifest, bytes };
     // The requests to load are already in the log.
-    server.replog.set_leading(false);
-    for number in 0..server.space.databases() as u16 {
-        server.space.reclaim().tables(exclusive.flush(quorate_keyspace::Db(number)));
+    storage.replog.set_leading(false);
+    for number in 0..storage.space.databases() as u16 {
+        storage.space.reclaim().tables(exclusive.flush(quorate_keyspace::Db(number)));
     }
-    let result = files.play(server, Place::Exclusive(exclusive));
-    server.replog.set_leading(server.published().role == Role::Primary);
+    let result = files.play(storage, Place::Exclusive(exclusive));
+    storage.replog.set_leading(storage.published().role == Role::Primary);
     result.map(drop)
 }

@@ -11,8 +11,8 @@ use quorate_config::Fsync;
 use quorate_keyspace::Member;
 
 use super::Aof;
-use crate::control::server::Server;
 use crate::os::log;
+use crate::persist::Storage;
 
 /// How often to check for unwritten parts of the log.
 const TICK: Duration = Duration::from_millis(100);
@@ -20,93 +20,93 @@ const TICK: Duration = Duration::from_millis(100);
 const IDLE: Duration = Duration::from_secs(1);
 
 /// Starts the thread. It ends soon after the server's `stopping` is set.
-pub fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
-    let server = Arc::clone(server);
+pub fn start(storage: &Arc<Storage>) -> io::Result<JoinHandle<()>> {
+    let storage = Arc::clone(storage);
     let run = move || {
         // Only this thread sets it.
-        let _ = server.aof.syncer.set(std::thread::current());
-        Syncer { member: server.space.join(), server, synced_at: Instant::now() }.run();
+        let _ = storage.disk.syncer.set(std::thread::current());
+        Syncer { member: storage.space.join(), storage, synced_at: Instant::now() }.run();
     };
     std::thread::Builder::new().name("aof-sync".to_owned()).spawn(run)
 }
 
 struct Syncer {
-    server: Arc<Server>,
+    storage: Arc<Storage>,
     member: Member,
     synced_at: Instant,
 }
 
 impl Syncer {
     fn run(mut self) {
-        let server = Arc::clone(&self.server);
-        let aof = &server.aof;
-        while !server.stopping.load(Ordering::Acquire) {
-            if aof.follows() {
+        let storage = Arc::clone(&self.storage);
+        let aof = &storage.aof;
+        while !storage.stopping.load(Ordering::Acquire) {
+            if aof.marks.follows() {
                 self.turn();
             }
-            let due = aof.holds() && aof.durable() < aof.mark(&server.replog);
+            let due = aof.marks.holds() && aof.marks.durable() < aof.marks.mark(&storage.replog);
             if !due {
-                std::thread::park_timeout(if aof.follows() { TICK } else { IDLE });
+                std::thread::park_timeout(if aof.marks.follows() { TICK } else { IDLE });
             }
         }
     }
 
     fn turn(&mut self) {
-        let server = Arc::clone(&self.server);
-        let aof = &server.aof;
-        let settings = server.config.load().append_only.clone();
+        let storage = Arc::clone(&self.storage);
+        let aof = &storage.aof;
+        let settings = storage.config.load().append_only.clone();
         let mut fine = true;
-        if aof.written.load(Ordering::Acquire) < aof.mark(&server.replog) {
-            fine = aof.write(&server);
+        if aof.marks.written.load(Ordering::Acquire) < aof.marks.mark(&storage.replog) {
+            fine = aof.write(&storage);
         }
-        let is_behind = aof.durable() < aof.written.load(Ordering::Acquire);
+        let is_behind = aof.marks.durable() < aof.marks.written.load(Ordering::Acquire);
         let is_due = match settings.fsync {
             Fsync::Always => is_behind,
             Fsync::EverySecond => is_behind && self.synced_at.elapsed() >= Duration::from_secs(1),
             Fsync::No => false,
         };
-        let is_spared = settings.no_fsync_on_rewrite && server.persistence.is_walking();
-        if fine && is_due && is_spared && aof.holds() {
+        let is_spared = settings.no_fsync_on_rewrite && storage.persistence.is_walking();
+        if fine && is_due && is_spared && aof.marks.holds() {
             // With `no-appendfsync-on-rewrite`, replies wait only until the log is written.
-            aof.durable.fetch_max(aof.written.load(Ordering::Acquire), Ordering::AcqRel);
-            aof.tell(&server);
+            aof.marks.durable.fetch_max(aof.marks.written.load(Ordering::Acquire), Ordering::AcqRel);
+            aof.tell(&storage);
         } else if fine && is_due && !is_spared {
             self.synced_at = Instant::now();
-            fine = aof.sync(&server);
-            server.control.disk_moved(&server);
+            fine = aof.sync(&storage);
+            storage.drivers().on_disk_moved();
         }
         self.report(fine);
     }
 
     /// Reacts to a write error: blocks clients' writes until writing works again. With `always` the process exits.
     fn report(&mut self, fine: bool) {
-        let aof = &self.server.aof;
+        let aof = &self.storage.aof;
         let failure = aof.failure.lock().clone();
         let Some(failure) = failure else { return };
-        if aof.holds() {
+        if aof.marks.holds() {
             log::warning("Can't recover from AOF write error when the AOF fsync policy is 'always'. Exiting...");
             std::process::exit(1);
         }
-        let server = &self.server;
+        let storage = &self.storage;
         if fine {
             log::warning("AOF write error looks solved, Redis can write again.");
-            self.member.exclusively(|_| aof.recovered(server));
-        } else if server.published().append_failure.is_none() {
-            self.member.exclusively(|_| server.publish(|next| next.append_failure = Some(failure.into())));
+            self.member.exclusively(|_| aof.recovered(storage));
+        } else if storage.published().append_failure.is_none() {
+            self.member.exclusively(|_| storage.publish(|next| next.append_failure = Some(failure.into())));
         }
     }
 }
 
 impl Aof {
     /// Syncs the written part of the log, and tells the waiting threads. Returns whether that worked.
-    pub(super) fn sync(&self, server: &Server) -> bool {
+    pub(super) fn sync(&self, storage: &Storage) -> bool {
         let writer = self.writer.lock();
         let Some((files, written)) =
-            writer.as_ref().map(|writer| (writer.unsynced(), self.written.load(Ordering::Acquire)))
+            writer.as_ref().map(|writer| (writer.unsynced(), self.marks.written.load(Ordering::Acquire)))
         else {
             return true;
         };
-        self.syncing_since.store(server.mono().0.max(1), Ordering::Release);
+        self.syncing_since.store(storage.mono().0.max(1), Ordering::Release);
         drop(writer);
         let result = files.iter().try_for_each(|file| file.sync_data());
         self.syncing_since.store(0, Ordering::Release);
@@ -115,8 +115,8 @@ impl Aof {
                 if let Some(writer) = &mut *self.writer.lock() {
                     writer.synced(&files);
                 }
-                self.durable.fetch_max(written, Ordering::AcqRel);
-                self.tell(server);
+                self.marks.durable.fetch_max(written, Ordering::AcqRel);
+                self.tell(storage);
                 true
             }
             Err(error) => {

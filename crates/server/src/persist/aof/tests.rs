@@ -22,7 +22,7 @@ fn server(folder: &Path, change: impl FnOnce(&mut Config)) -> Arc<Server> {
     config.append_only.fsync = Fsync::EverySecond;
     config.snapshots.checksum = false;
     change(&mut config);
-    Arc::new(Server::new(config, 1))
+    Server::new(config, None, 1)
 }
 
 /// Starts as a server does: loads the files, and follows the log from there.
@@ -120,8 +120,8 @@ fn what_the_log_holds_comes_back_and_goes_on_behind_it() {
     start(&third).unwrap();
     assert_eq!(dataset(&third).len(), 5);
     // Its history continues the second server's where that ended, including the bytes of PINGs.
-    let (previous, limit) = third.control.history.load().previous().expect("it continues a history");
-    assert_eq!((previous, limit), (second.control.history.load().id(), second.replog.end()));
+    let (previous, limit) = third.history.load().previous().expect("it continues a history");
+    assert_eq!((previous, limit), (second.history.load().id(), second.replog.end()));
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn what_another_server_has_written_behind_the_log_is_loaded_and_is_not_of_the_hi
         fs::write(&path, bytes).unwrap();
         let server = server(copied.path(), |_| {});
         start(&server).unwrap();
-        let continues = server.control.history.load().previous().is_some();
+        let continues = server.history.load().previous().is_some();
         // After our next write, the position is still known, or still unknown.
         log(&server, 2, &["SET", "y", "25"]);
         assert!(server.aof.write(&server));
@@ -277,16 +277,16 @@ fn marks_go_on_when_the_log_starts_over() {
     let server = server(folder.path(), |_| {});
     start(&server).unwrap();
     log(&server, 0, &["SET", "a", "1"]);
-    let before = server.aof.mark(&server.replog);
+    let before = server.disk.mark(&server.replog);
     server.space.join().exclusively(|_| {
         server.aof.before_restart(&server);
         server.replog.restart_at(Offset(7));
         server.aof.after_restart(&server);
     });
-    assert!(server.aof.mark(&server.replog) >= before);
+    assert!(server.disk.mark(&server.replog) >= before);
     log(&server, 0, &["SET", "b", "2"]);
     assert!(server.aof.write(&server) && server.aof.sync(&server));
-    assert_eq!(server.aof.durable(), server.aof.mark(&server.replog));
+    assert_eq!(server.disk.durable(), server.disk.mark(&server.replog));
     assert_eq!(server.aof.durable_offset(), Some(server.replog.end()));
     let again = self::server(folder.path(), |_| {});
     start(&again).unwrap();
@@ -326,7 +326,7 @@ fn a_dataset_that_is_replaced_leaves_the_files_as_they_are_until_there_is_anothe
         server.aof.suspend(&server);
         server.replog.close();
     });
-    assert_eq!((server.aof.phase(), server.aof.follows()), (Phase::Awaited, false));
+    assert_eq!((server.aof.phase(), server.disk.follows()), (Phase::Awaited, false));
     let path = folder.path().join("appendonly.aof.1.incr.aof");
     assert!(fs::read(&path).unwrap().ends_with(b"$1\r\n1\r\n"), "what had been logged is in the file");
     member.exclusively(|_| {

@@ -6,8 +6,8 @@ use quorate_resp::ReplyWriter;
 
 use super::{Command, Cx, Outcome, client, unknown_subcommand, wrong_number};
 use crate::admin::acl::{HELP_LINES, change, names, password, show};
-use crate::control::server::unix_now;
 use crate::data::request::guard;
+use crate::os::clock::unix_now;
 use crate::sentinel::users::{self, catalog, terms};
 
 /// The subcommands, each with its minimum and maximum number of words; `None` for no maximum.

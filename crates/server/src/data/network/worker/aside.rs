@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::control::observers::{Back, OBSERVERS, Visit};
 use crate::data::clients::client::{Client, ClientId, Kind, ReplyMode, Session};
+use crate::data::clients::handoff::{OBSERVERS, ObserverHandoff, ReturnHandoff};
 use crate::data::clients::mail::Mail;
 use crate::data::network::worker::Worker;
 use crate::data::push::pubsub::{Listener, Message};
@@ -14,25 +14,25 @@ impl Worker {
     #[cold]
     pub(super) fn set_aside(&mut self, client: &Arc<Client>) {
         let mut session = self.thread.presence.session(client);
-        if !is_at_rest(&session) || self.thread.server.observers.get().is_none() {
+        if !is_at_rest(&session) || self.thread.data.observers.get().is_none() {
             return;
         }
-        let Ok(visit) = Visit::of(client, &session) else { return };
+        let Ok(handoff) = ObserverHandoff::of(client, &session) else { return };
         // The poll has known it since it connected.
         let _ = session.socket.source().deregister(self.thread.net.poll.registry());
         session.aside = true;
         *client.limits.lock() = guard::limits_of(&session);
-        self.thread.server.pubsub.relocate(&session, Listener { client: client.id, worker: OBSERVERS });
-        self.thread.server.mail(OBSERVERS, Mail::Observe(Box::new(visit)));
+        self.thread.data.pubsub.relocate(&session, Listener { client: client.id, worker: OBSERVERS });
+        self.thread.data.mail(OBSERVERS, Mail::Observe(Box::new(handoff)));
     }
 
     /// Serves a client again that the observers' thread has returned.
-    pub(super) fn take_back(&mut self, id: ClientId, back: Back) {
+    pub(super) fn take_back(&mut self, id: ClientId, back: ReturnHandoff) {
         // It may have been closed meanwhile.
         let Some(client) = self.thread.client(id) else { return };
         let mut session = self.thread.presence.session(&client);
         session.aside = false;
-        self.thread.server.pubsub.relocate(&session, Listener { client: id, worker: client.worker });
+        self.thread.data.pubsub.relocate(&session, Listener { client: id, worker: client.worker });
         if back.ended || self.thread.net.listen_to(id, &mut session).is_err() {
             return self.close(&client);
         }
@@ -50,7 +50,7 @@ impl Worker {
             let mut session = self.thread.presence.session(&found);
             if session.aside {
                 let (clients, message) = (vec![*client], Arc::clone(message));
-                self.thread.server.mail(OBSERVERS, Mail::Message { clients, message });
+                self.thread.data.mail(OBSERVERS, Mail::Message { clients, message });
                 continue;
             }
             // The message may tell of a change. Sentinels get none of these.

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use quorate_replication::{Input, primary};
 use quorate_resp::{Protocol, Reply, parse_reply};
 
-use crate::control::server::Role;
 use crate::data::clients::client::{Blocked, Closing, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
+use crate::data::published::Role;
 use crate::data::replication::commit_point::Fate;
 use crate::data::stats::Statistics;
 
@@ -27,27 +27,27 @@ impl Worker {
     /// Whether a reply of this thread may have to wait for replicas.
     #[inline]
     pub(super) fn may_await_replicas(&self) -> bool {
-        self.thread.server.commit_point.is_on() || self.thread.local.stats.gauges.cautious.get() > 0
+        self.thread.data.commit_point.is_on() || self.thread.local.stats.gauges.cautious.get() > 0
     }
 
     /// Holds the replies of this turn back if they must wait. `roles` is the number of changes of our role before the turn.
     #[cold]
     pub(super) fn hold_replies(&mut self, roles: u64) {
-        let server = Arc::clone(&self.thread.server);
-        let mark = server.aof.holds().then(|| server.aof.mark(&server.replog)).filter(|mark| !server.aof.has(*mark));
-        let (by_default, may_wait) = (server.commit_point.is_on(), self.may_await_replicas());
-        let end = may_wait.then(|| server.replog.end()).filter(|end| !server.commit_point.lets(&server, *end));
+        let data = Arc::clone(&self.thread.data);
+        let mark = data.disk.holds().then(|| data.disk.mark(&data.replog)).filter(|mark| !data.disk.has(*mark));
+        let (by_default, may_wait) = (data.commit_point.is_on(), self.may_await_replicas());
+        let end = may_wait.then(|| data.replog.end()).filter(|end| !data.commit_point.lets(&data, *end));
         if self.writes.is_empty() || (mark.is_none() && !may_wait) {
             return;
         }
-        let now = server.mono();
+        let now = data.mono();
         // A replica in a cluster redirects clients. But replies of this turn may be from its time as the primary.
-        let redirects = server.node().is_some() && roles == server.commit_point.roles();
+        let redirects = data.is_clustered && roles == data.commit_point.roles();
         let leads = self.thread.local.published.role == Role::Primary || redirects;
         let (mut goes, mut asks) = (Vec::new(), false);
         for client in std::mem::take(&mut self.writes) {
             let mut session = self.thread.presence.session(&client);
-            if session.awaits_replicas(by_default) && !server.commit_point.may_serve(&mut session.roles, leads) {
+            if session.awaits_replicas(by_default) && !data.commit_point.may_serve(&mut session.roles, leads) {
                 disclaim(&self.thread.local.stats, &mut session);
                 session.closing.get_or_insert(Closing::AfterReplies);
                 session.shows_data = false;
@@ -65,7 +65,7 @@ impl Worker {
             session.blocked.get_or_insert(Blocked::OnDisk);
             // Output that comes while a client waits is held back again when the first part has been sent.
             if session.held.is_none() {
-                session.held = Some(server.commit_point.hold(now, mark, end, session.out.len()));
+                session.held = Some(data.commit_point.hold(now, mark, end, session.out.len()));
                 self.held.push(client);
                 asks |= end.is_some() && !by_default;
             }
@@ -73,7 +73,7 @@ impl Worker {
         self.writes = goes;
         if asks {
             // Without `sync-replication`, replicas acknowledge writes only once a second by themselves.
-            server.control.submit(&server, Input::Primary(primary::Input::AcksWanted));
+            data.drivers().submit(Input::Primary(primary::Input::AcksWanted));
         }
         self.await_release(mark);
     }
@@ -84,36 +84,36 @@ impl Worker {
         if self.held.is_empty() {
             return;
         }
-        let server = Arc::clone(&self.thread.server);
+        let data = Arc::clone(&self.thread.data);
         let (worker, may_wait) = (self.thread.local.worker, self.may_await_replicas());
         if may_wait {
-            server.commit_point.wait(worker);
+            data.commit_point.wait(worker);
         }
-        let is_late = mark.is_some_and(|mark| !server.aof.await_durable(worker, mark));
+        let is_late = mark.is_some_and(|mark| !data.disk.await_durable(worker, mark));
         // The disk or a replica may have caught up since the replies were held. No mail would tell us: it was sent
         // before this thread was on the list.
         if (is_late || may_wait) && self.can_release() {
-            server.mail(worker, Mail::Durable);
+            data.mail(worker, Mail::Durable);
         }
     }
 
     fn can_release(&mut self) -> bool {
-        let Thread { server, presence, .. } = &mut self.thread;
+        let Thread { data, presence, .. } = &mut self.thread;
         self.held.iter().any(|client| {
             let held = presence.session(client).held;
-            held.is_none_or(|held| server.commit_point.judge(server, held) != Fate::Wait)
+            held.is_none_or(|held| data.commit_point.judge(data, held) != Fate::Wait)
         })
     }
 
     /// Sends the replies that need not wait any more.
     #[cold]
     pub(super) fn release(&mut self) {
-        let server = Arc::clone(&self.thread.server);
-        let (now, mut latest) = (server.mono(), None);
+        let data = Arc::clone(&self.thread.data);
+        let (now, mut latest) = (data.mono(), None);
         for client in std::mem::take(&mut self.held) {
             let (stats, mut session) = (&self.thread.local.stats, self.thread.presence.session(&client));
             let (held, mut later) = (session.held, Vec::new());
-            match held.map_or(Fate::Send, |held| server.commit_point.judge(&server, held)) {
+            match held.map_or(Fate::Send, |held| data.commit_point.judge(&data, held)) {
                 Fate::Wait => {
                     latest = latest.max(held.and_then(|held| held.disk));
                     self.held.push(client);

@@ -20,12 +20,12 @@ impl Worker {
     pub(super) fn follow_on(&mut self, client: &Arc<Client>, ended: bool) {
         let mut applied = 0;
         loop {
-            let Thread { server, presence, local, now, .. } = &mut self.thread;
+            let Thread { data, presence, local, now, .. } = &mut self.thread;
             let mut session = presence.session(client);
             if is_condemned(client, &session) {
                 return self.close(client);
             }
-            stream::read_ahead(server, &mut session, &local.stats, *now, &mut self.scratch, ended);
+            stream::read_ahead(data, &mut session, &local.stats, *now, &mut self.scratch, ended);
             if session.blocked.is_some() {
                 return;
             }
@@ -43,7 +43,7 @@ impl Worker {
                 return self.close(client);
             }
             if !has_more || applied >= TURN {
-                if self.thread.server.commit_point.is_on() {
+                if self.thread.data.commit_point.is_on() {
                     self.acknowledge(client);
                 }
                 self.thread.net.follows_on = has_more.then(|| Arc::clone(client));
@@ -55,13 +55,13 @@ impl Worker {
     /// Acknowledges the applied part of the stream. With `appendfsync always`, the part on disk follows later.
     #[cold]
     fn acknowledge(&mut self, client: &Arc<Client>) {
-        let server = &self.thread.server;
-        stream::acknowledge(server, &mut self.thread.presence.session(client));
-        if server.aof.holds() {
+        let data = &self.thread.data;
+        stream::acknowledge(data, &mut self.thread.presence.session(client));
+        if data.disk.holds() {
             self.primary = Some(Arc::clone(client));
-            server.aof.hand_on(server);
-            let mark = server.aof.mark(&server.replog);
-            if !server.aof.await_durable(self.thread.local.worker, mark) {
+            data.drivers().write_log();
+            let mark = data.disk.mark(&data.replog);
+            if !data.disk.await_durable(self.thread.local.worker, mark) {
                 self.acknowledge_durable();
             }
         }
@@ -72,13 +72,13 @@ impl Worker {
         let Some(client) = self.primary.take_if(|client| self.thread.net.clients.contains(client.id)) else {
             return;
         };
-        let server = &self.thread.server;
-        let mark = server.aof.mark(&server.replog);
-        if !server.aof.has(mark) && server.aof.await_durable(self.thread.local.worker, mark) {
+        let data = &self.thread.data;
+        let mark = data.disk.mark(&data.replog);
+        if !data.disk.has(mark) && data.disk.await_durable(self.thread.local.worker, mark) {
             self.primary = Some(Arc::clone(&client));
         }
         // This comes last. Otherwise no acknowledgement would follow an fsync that has ended in between.
-        stream::acknowledge(server, &mut self.thread.presence.session(&client));
+        stream::acknowledge(data, &mut self.thread.presence.session(&client));
     }
 
     /// Applies the next requests that wait, about [`PIECE`] bytes. Returns the number of bytes applied.
@@ -88,7 +88,7 @@ impl Worker {
         let bytes = upstream.unapplied.begin(PIECE);
         let used = self.run_requests(client, &bytes, 0, &mut Ahead::default());
         if let Some(upstream) = &self.thread.presence.session(client).upstream {
-            stream::note_unapplied(&self.thread.server, upstream);
+            stream::note_unapplied(&self.thread.data, upstream);
         }
         used
     }

@@ -25,7 +25,7 @@ impl Worker {
 
     /// Updates the figures.
     pub(super) fn update_gauges(&mut self, clients: &[Arc<Client>]) {
-        let Thread { server, presence, local, now, .. } = &mut self.thread;
+        let Thread { data, presence, local, now, .. } = &mut self.thread;
         let elapsed = now.mono.since(self.gauged_at);
         self.gauged_at = now.mono;
         let (mut blocked, mut input, mut output) = (0, 0, 0);
@@ -40,7 +40,7 @@ impl Worker {
             watchers += i64::from(interest.watches);
             cautious += i64::from(session.waits == Some(true) || session.still_waits);
             session.counted = interest;
-            client_memory::weigh(server, client, &mut session);
+            client_memory::weigh(data, client, &mut session);
         }
         let stats = &local.stats;
         stats.gauges.blocked.set(blocked);
@@ -52,7 +52,7 @@ impl Worker {
         stats.gauges.longest_output.set(output as i64);
         stats.sample(&mut self.rates, elapsed);
         if local.worker == 0 {
-            server.replicas.traffic.sample(elapsed);
+            data.replicas.traffic.sample(elapsed);
         }
     }
 }

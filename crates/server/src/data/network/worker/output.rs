@@ -4,13 +4,13 @@ use std::io::{ErrorKind, Write};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
-use crate::control::server::Published;
 use crate::data::clients::client::{Client, Closing, Kind, Session};
 use crate::data::clients::client_list::describe;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::ring::BATCH;
 use crate::data::network::worker::{READ, Worker};
 use crate::data::published::OutputLimit;
+use crate::data::published::Published;
 
 /// Bytes to write to a client before the others have their turn. It is an eighth of the client's output if that is
 /// more.
@@ -109,8 +109,8 @@ impl Worker {
             return self.close(client);
         }
         if session.kind == Kind::Replica {
-            let server = &self.thread.server;
-            server.replicas.writable(client.id, &server.replog);
+            let data = &self.thread.data;
+            data.replicas.writable(client.id, &data.replog);
         }
         self.queue_write(client);
     }
@@ -153,7 +153,7 @@ pub(super) fn is_over_hard_limit(published: &Published, session: &Session) -> bo
 
 /// Writes the output until the socket is full or the others have their turn. Returns false if the connection is broken.
 fn write(thread: &mut Thread, client: &Client) -> bool {
-    let Thread { server, presence, local, .. } = thread;
+    let Thread { data, presence, local, .. } = thread;
     let mut session = presence.session(client);
     let session = &mut *session;
     let mut written = 0;
@@ -181,8 +181,8 @@ fn write(thread: &mut Thread, client: &Client) -> bool {
         if session.out.capacity() > READ || session.stale_bytes > 0 {
             session.out = Vec::new();
             if session.stale_bytes > 0 {
-                local.tell_freed(&server.memory);
-                server.trackers.sent(session);
+                local.tell_freed(&data.memory);
+                data.trackers.sent(session);
             }
         }
     } else if session.sent > session.out.len() / 2 {

@@ -1,12 +1,11 @@
 //! Passes clients of a former primary to the relay; see `data/request/route/relay.rs`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_resp::RequestParser;
 
-use crate::control::relay::Passage;
 use crate::data::clients::client::{Blocked, Client, ClientId};
+use crate::data::clients::handoff::RelayHandoff;
 use crate::data::network::worker::Worker;
 use crate::data::request::blocked::Waiter;
 
@@ -24,15 +23,14 @@ impl Worker {
         session.stays = true;
         session.blocked = None;
         self.thread.local.stats.gauges.blocked.add(-1);
-        let Ok(passage) = Passage::of(&client, &mut session, &self.thread.server) else {
+        let Ok(handoff) = RelayHandoff::of(&client, &mut session, &self.thread.data.config.load()) else {
             return self.go_on(&client);
         };
         // The poll has known it since it connected.
         let _ = session.socket.source().deregister(self.thread.net.poll.registry());
         session.aside = true;
         session.parser = RequestParser::default();
-        let server = Arc::clone(&self.thread.server);
-        server.relay.take(&server, passage);
+        self.thread.data.drivers().relay(handoff);
     }
 
     /// Runs the request of a blocked client again.

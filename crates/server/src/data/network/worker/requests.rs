@@ -98,7 +98,7 @@ impl Worker {
         [given, own]: [&mut Ahead; 2],
     ) -> usize {
         loop {
-            let Thread { server, presence, local, scope, now, .. } = &mut self.thread;
+            let Thread { data, presence, local, scope, now, .. } = &mut self.thread;
             let (mut session, locker) = presence.split(client);
             if at == input.len() || session.blocked.is_some() || session.closing.is_some() {
                 return at;
@@ -108,7 +108,7 @@ impl Worker {
                 next => next,
             };
             scope.no_touch = session.no_touch;
-            let parts = Parts { server, local, scope, now: *now, net: None };
+            let parts = Parts { data, local, scope, now: *now, net: None };
             match next {
                 Some(next) if run_plain(parts, &mut session, locker, &next) => at += next.raw.len(),
                 _ => match self.run_any(client, &input[at..], next) {
@@ -162,7 +162,7 @@ impl Worker {
     /// Parses and runs the request at the start of `input`. Returns its outcome and its length in bytes, or `None` if
     /// it is incomplete or invalid. An invalid request ends the connection.
     fn parse(&mut self, client: &Arc<Client>, parser: &mut RequestParser, input: &[u8]) -> Option<(Step, usize)> {
-        let Thread { server, presence, local, .. } = &mut self.thread;
+        let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let limits = if session.authenticated {
             Limits::authenticated(local.published.settings.max_string)
@@ -189,7 +189,7 @@ impl Worker {
                 }
             }
             Parsed::Error(error) if session.kind == Kind::Primary => {
-                stream::give_up_unread(server, &mut session, &error);
+                stream::give_up_unread(data, &mut session, &error);
             }
             Parsed::Error(error) => {
                 let text = format!("ERR {error}");
@@ -219,8 +219,8 @@ impl Worker {
             }
             Kind::Replica if words.is_empty() => {
                 let replica = quorate_replication::PeerId(client.id.0);
-                let server = &self.thread.server;
-                server.control.submit(server, Input::Primary(primary::Input::Heard { replica }));
+                let data = &self.thread.data;
+                data.drivers().submit(Input::Primary(primary::Input::Heard { replica }));
             }
             _ => {}
         }

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use quorate_replication::{Input, primary, replica};
 use quorate_stdx::Now;
 
-use crate::control::server::Server;
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::{SWEEP, Worker};
 use crate::data::request::call::Access;
 use crate::data::request::dispatch;
+use crate::data::state::Data;
 use crate::os::log;
 
 impl Worker {
@@ -45,12 +45,12 @@ impl Worker {
                 continue;
             }
             if session.socket.is_shaking_hands()
-                && takes_long_to_shake_hands(&self.thread.server, &session, self.thread.now)
+                && takes_long_to_shake_hands(&self.thread.data, &session, self.thread.now)
             {
                 self.close(&client);
                 continue;
             }
-            let node_timeout = || self.thread.server.config.load().cluster.node_timeout.as_secs().max(1);
+            let node_timeout = || self.thread.data.config.load().cluster.node_timeout.as_secs().max(1);
             if session.kind == Kind::Importer && idle > node_timeout() {
                 // A node that sends slots is never silent for long.
                 self.close(&client);
@@ -74,36 +74,36 @@ impl Worker {
         if !self.thread.net.clients.remove(client.id) {
             return;
         }
-        self.thread.server.clients.lock().remove(&client.id);
+        self.thread.data.clients.lock().remove(&client.id);
         if let Some(blocked) = self.thread.presence.session(client).blocked.take() {
             self.unblock(client, blocked);
         }
-        let Thread { server, presence, local, scope, net, .. } = &mut self.thread;
+        let Thread { data, presence, local, scope, net, .. } = &mut self.thread;
         let (mut session, locker) = presence.split(client);
         if let Some(watch) = session.watch.take() {
             dispatch::unwatch(&watch, &mut Access::Active(locker), scope);
         }
-        crate::data::push::pubsub::forget(server, client.id, &mut session);
+        crate::data::push::pubsub::forget(data, client.id, &mut session);
         if let Some(tracking) = session.tracking.take() {
-            server.trackers.end(client.id, &tracking);
+            data.trackers.end(client.id, &tracking);
         }
-        server.trackers.sent(&mut session);
-        server.maintenance.forget(&mut session);
+        data.trackers.sent(&mut session);
+        data.maintenance.forget(&mut session);
         if session.kind == Kind::Monitor {
-            server.monitors.remove(client.id);
+            data.monitors.remove(client.id);
         }
         if session.kind == Kind::Replica {
-            server.replicas.remove(&server.replog, client.id);
+            data.replicas.remove(&data.replog, client.id);
             let left = primary::Input::Left { replica: quorate_replication::PeerId(client.id.0) };
-            server.control.submit(server, Input::Primary(left));
+            data.drivers().submit(Input::Primary(left));
         }
-        if let (Some(id), Some(node)) = (session.import.take(), server.node()) {
-            node.import_closed(server, id);
+        if let Some(id) = session.import.take() {
+            data.drivers().on_import_closed(id);
         }
         if let Some(upstream) = session.upstream.take() {
-            server.stream_unapplied.store(0, Ordering::Relaxed);
+            data.stream_unapplied.store(0, Ordering::Relaxed);
             let down = replica::Input::LinkDown { link: upstream.link, why: "closed".to_owned() };
-            server.control.submit(server, Input::Replica(down));
+            data.drivers().submit(Input::Replica(down));
         }
         // Closing the descriptor removes it from the poll anyway.
         let _ = session.socket.source().deregister(net.poll.registry());
@@ -118,13 +118,13 @@ impl Worker {
 
     /// Ends the wait of a client that is being closed.
     fn unblock(&mut self, client: &Client, blocked: Blocked) {
-        let server = &self.thread.server;
+        let data = &self.thread.data;
         if !matches!(blocked, Blocked::OnDisk) {
             self.thread.local.stats.gauges.blocked.add(-1);
         }
         match blocked {
             Blocked::OnKeys { ticket, until, slots, keys } => {
-                if let Some(waiter) = server.waiters.get(ticket) {
+                if let Some(waiter) = data.waiters.get(ticket) {
                     waiter.claim();
                 }
                 self.leave_queues(client, ticket, until, slots, &keys);
@@ -133,15 +133,15 @@ impl Worker {
                 if let Some(at) = until {
                     self.deadlines.remove(&(at, client.id));
                 }
-                server.control.abandon_wait(server, client.id);
+                data.drivers().abandon_wait(client.id);
             }
             Blocked::OnPause | Blocked::OnDisk => {}
         }
     }
 }
 
-fn takes_long_to_shake_hands(server: &Server, session: &Session, now: Now) -> bool {
-    let timeout = server.config.load().tls.handshake_timeout;
+fn takes_long_to_shake_hands(data: &Data, session: &Session, now: Now) -> bool {
+    let timeout = data.config.load().tls.handshake_timeout;
     let takes_long = now.mono.since(session.since) > timeout;
     if takes_long {
         log::verbose(&format!("Closing a client that exceeded 'tls-handshake-timeout': {}", session.peer.remote()));

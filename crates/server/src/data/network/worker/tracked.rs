@@ -21,11 +21,11 @@ impl Worker {
         let Some(client) = self.thread.client(client) else { return };
         let mut session = self.thread.presence.session(&client);
         if let Some(Blocked::OnKeys { ticket, .. }) = session.blocked
-            && self.thread.server.waiters.is_being_served(ticket)
+            && self.thread.data.waiters.is_being_served(ticket)
         {
             return self.early_notes.push((client.id, Arc::clone(note)));
         }
-        tracking::tell(&self.thread.server, &client, &mut session, note);
+        tracking::tell(&self.thread.data, &client, &mut session, note);
         self.weigh(&client);
         self.queue_write(&client);
     }
@@ -35,7 +35,7 @@ impl Worker {
     #[inline]
     pub(super) fn put_off_early_notes(&mut self) {
         for (client, note) in self.early_notes.drain(..) {
-            tracking::mail(&self.thread.server, self.thread.net.index, client, note);
+            tracking::mail(&self.thread.data, self.thread.net.index, client, note);
         }
     }
 
@@ -45,8 +45,8 @@ impl Worker {
         self.tell_stale(client, &note);
         let bytes = note.mailed_bytes();
         drop(note);
-        self.thread.local.tell_freed(&self.thread.server.memory);
-        self.thread.server.trackers.delivered(bytes);
+        self.thread.local.tell_freed(&self.thread.data.memory);
+        self.thread.data.trackers.delivered(bytes);
     }
 
     /// Makes room for a request, and tells the thread's own clients which of their copies became stale by that. They
@@ -54,10 +54,10 @@ impl Worker {
     /// its messages are in the mailbox by then.
     #[cold]
     fn make_room_first(&mut self) {
-        let Thread { server, presence, local, scope, net, .. } = &mut self.thread;
-        evict::make_room(server, presence.locker(), local, scope);
-        server.evictor.wait();
-        for (client, note) in net.news_of_copies(server) {
+        let Thread { data, presence, local, scope, net, .. } = &mut self.thread;
+        evict::make_room(data, presence.locker(), local, scope);
+        data.evictor.wait();
+        for (client, note) in net.news_of_copies(data) {
             self.tell_stale_by_mail(client, note);
         }
     }
@@ -91,8 +91,8 @@ impl Worker {
         }
         // An interrupted thread is quiet. The next request limits the number of tracked keys.
         if !self.thread.interrupted {
-            let Thread { server, presence, local, scope, .. } = &mut self.thread;
-            tracking::limit(server, presence.locker(), scope, local.published.tracked_keys_max);
+            let Thread { data, presence, local, scope, .. } = &mut self.thread;
+            tracking::limit(data, presence.locker(), scope, local.published.tracked_keys_max);
         }
         step
     }

@@ -32,7 +32,7 @@ impl Worker {
 
     #[cold]
     fn weigh_now(&mut self, client: &Arc<Client>) {
-        let Thread { server, presence, local, .. } = &mut self.thread;
+        let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let before = session.weight;
         if is_over_hard_limit(&local.published, &session) {
@@ -40,8 +40,8 @@ impl Worker {
             // reason.
             return;
         }
-        client_memory::weigh(server, client, &mut session);
-        local.meter.used(&server.memory);
+        client_memory::weigh(data, client, &mut session);
+        local.meter.used(&data.memory);
         self.grown += session.weight.saturating_sub(before);
         if self.grown >= STEP {
             self.evict_clients();
@@ -52,11 +52,11 @@ impl Worker {
     pub(super) fn evict_clients(&mut self) {
         self.grown = 0;
         let is_futile = self.evicted_in_vain_at == Some(self.swept_at);
-        if is_futile || !client_memory::exceeds(&self.thread.server, &self.thread.local.published) {
+        if is_futile || !client_memory::exceeds(&self.thread.data, &self.thread.local.published) {
             return;
         }
         let done = self.thread.exclusively(true, |parts, everyone| {
-            client_memory::make_room(parts.server, &parts.local.published, everyone, parts.now)
+            client_memory::make_room(parts.data, &parts.local.published, everyone, parts.now)
         });
         // If all remaining clients are protected, try again after the next sweep.
         self.evicted_in_vain_at = (done != Some(true)).then_some(self.swept_at);

@@ -15,13 +15,13 @@ use crate::data::request::call::{Access, After, Cx, Parts, Request};
 /// Applies one request of our primary's stream and appends it to the replication log. No gate can refuse it. It is
 /// postponed if a busy script is in the way.
 pub fn replicated(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>) -> Step {
-    let Thread { server, presence, local, scope, now, .. } = thread;
+    let Thread { data, presence, local, scope, now, .. } = thread;
     let (mut session, locker) = presence.split(client);
     let Request { command, args, .. } = request;
     session.commands += 1;
     session.last_command = Some(command);
     if is_queued(&session, command) || !needs_exclusive(&session, command, args) {
-        let parts = Parts { server, local, scope, now: *now, net: None };
+        let parts = Parts { data, local, scope, now: *now, net: None };
         if apply(parts, client, session, Access::Active(locker), request) == Step::Done {
             return Step::Done;
         }
@@ -48,18 +48,18 @@ pub fn apply(
     access: Access<'_, '_>,
     request: Request<'_>,
 ) -> Step {
-    let Parts { server, local, scope, now, .. } = parts;
+    let Parts { data, local, scope, now, .. } = parts;
     let Request { command, args, raw, .. } = request;
     let raw = raw.expect("a request of the stream is kept as it came");
     if is_queued(&session, command) {
         queue(local, &mut session, command, args);
-        stream::append(server, &mut session, raw, stream::Matter::of(command));
+        stream::append(data, &mut session, raw, stream::Matter::of(command));
         return Step::Done;
     }
     let scope = &Scope { expiry: stream::EXPIRY, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
     let mut replies = Vec::new();
     let (own, out, net, origin) = (session.reborrow(), &mut replies, None, Origin::Replication);
-    Cx { server, client, session: own, access, scope, local: &mut *local, net, out, now, origin, command }
+    Cx { data, client, session: own, access, scope, local: &mut *local, net, out, now, origin, command }
         .call(args, None);
     if std::mem::take(&mut local.after) == After::Again {
         return Step::Postponed;
@@ -67,12 +67,12 @@ pub fn apply(
     let transaction = session.upstream.as_ref().map_or(&[][..], |upstream| &upstream.held);
     if let Some(mut failure) = stream::of_reply(command, &replies, transaction) {
         failure.partly |= !local.effects.is_none();
-        stream::give_up(server, &mut session, failure);
+        stream::give_up(data, &mut session, failure);
         return Step::Done;
     }
     if replies.starts_with(b"-") {
         stream::pass_over(&command.full_name, &replies);
     }
-    stream::append(server, &mut session, raw, stream::Matter::of(command));
+    stream::append(data, &mut session, raw, stream::Matter::of(command));
     Step::Done
 }

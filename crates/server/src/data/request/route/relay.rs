@@ -13,23 +13,18 @@ use std::time::Duration;
 use quorate_commands::Flags;
 use quorate_config::Config;
 
-use crate::control::server::{Following, Published, Role, Server};
 use crate::data::clients::client::{Kind, ReplyMode, Session};
+use crate::data::published::{Following, Published, Role};
 use crate::data::request::gates::Gate;
 use crate::data::request::table::Command;
+use crate::data::state::Data;
 
 /// Returns the gate for a request that concerns the new primary; `None` if this replica answers it as usual. `writes`
 /// says whether the request writes.
 #[cold]
-pub fn divert(
-    server: &Server,
-    published: &Published,
-    session: &Session,
-    command: &Command,
-    writes: bool,
-) -> Option<Gate> {
+pub fn divert(data: &Data, published: &Published, session: &Session, command: &Command, writes: bool) -> Option<Gate> {
     let Role::Replica(Following { relays_until: Some(until), .. }) = published.role else { return None };
-    if server.mono() >= until || !concerns_data(session, command, writes) {
+    if data.mono() >= until || !concerns_data(session, command, writes) {
         return None;
     }
     if published.handover {
@@ -41,7 +36,7 @@ pub fn divert(
         watch.flag.store(true, Ordering::Release);
         return session.transaction.is_some().then_some(Gate::Open);
     }
-    may_leave(&server.config.load(), session).then_some(Gate::Relay)
+    may_leave(&data.config.load(), session).then_some(Gate::Relay)
 }
 
 fn concerns_data(session: &Session, command: &Command, writes: bool) -> bool {

@@ -1,0 +1,46 @@
+//! The calls from the request path to the layers above it: persistence and the control plane.
+
+use std::any::Any;
+
+use quorate_cluster::TransferId;
+use quorate_replication::Input;
+use quorate_stdx::{Mono, Offset};
+
+use crate::data::clients::client::ClientId;
+use crate::data::clients::handoff::RelayHandoff;
+
+/// The server implements this. Commands in `admin/` reach the whole server through [`Any`].
+pub trait Drivers: Any + Send + Sync {
+    /// Gives the replication machine an input.
+    fn submit(&self, input: Input);
+
+    /// Ends the WAIT of a client that is gone. The client gets no reply.
+    fn abandon_wait(&self, client: ClientId);
+
+    /// Whether the leader lease or the cluster holds writes back.
+    fn holds_writes(&self, now: Mono) -> bool;
+
+    /// Wakes the threads that poll, after a change has ended their idle backoff.
+    fn wake_pollers(&self);
+
+    /// Connects a client to the new primary.
+    fn relay(&self, handoff: RelayHandoff);
+
+    /// Has the log written to the append-only file, or synced. A network thread calls this before it sends replies.
+    fn write_log(&self);
+
+    /// The offset up to which the log is on disk; `None` while the files do not hold the dataset.
+    fn durable_offset(&self) -> Option<Offset>;
+
+    /// Reports that more of the log is on disk.
+    fn on_disk_moved(&self);
+
+    /// Whether the cluster knows this server as a replica. That role takes effect only after loading.
+    fn is_cluster_replica(&self) -> bool;
+
+    /// Sends a Pub/Sub message to the other nodes of the cluster, or of the shard.
+    fn publish_to_cluster(&self, is_sharded: bool, channel: &[u8], payload: &[u8]);
+
+    /// Reports that the connection of a slot import has closed.
+    fn on_import_closed(&self, id: TransferId);
+}

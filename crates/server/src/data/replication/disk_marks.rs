@@ -1,0 +1,90 @@
+//! How much of the replication log the append-only file has. Network threads read this before they send replies, and
+//! `persist/aof.rs` writes it.
+//!
+//! Offsets of the log start again with another history. So threads that wait for the disk compare *marks*:
+//! numbers of bytes in the log since the process started. Marks never decrease.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::Thread;
+
+use parking_lot::Mutex;
+use quorate_replog::ReplicationLog;
+
+/// See the module's text.
+#[derive(Default)]
+pub struct DiskMarks {
+    /// Whether the log is written to a file.
+    pub follows: AtomicBool,
+    /// Whether replies wait for the disk.
+    pub holds: AtomicBool,
+    /// The mark up to which the log is written to the file.
+    pub written: AtomicU64,
+    /// The mark up to which the log is on disk.
+    pub durable: AtomicU64,
+    /// Added to an offset of the log, wrapping, to get its mark. Changes only while a thread has exclusive access.
+    pub shift: AtomicU64,
+    /// The thread that syncs the file.
+    pub syncer: OnceLock<Thread>,
+    /// Network threads that keep replies until more of the log is on disk.
+    waiting: Mutex<Vec<usize>>,
+}
+
+impl DiskMarks {
+    /// Whether the log is written to a file. If not, network threads have nothing to do for it.
+    #[inline]
+    pub fn follows(&self) -> bool {
+        self.follows.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub fn holds(&self) -> bool {
+        self.holds.load(Ordering::Relaxed)
+    }
+
+    /// The mark of the log's end.
+    pub fn mark(&self, replog: &ReplicationLog) -> u64 {
+        replog.end().0.wrapping_add(self.shift.load(Ordering::Relaxed))
+    }
+
+    /// The mark up to which the log is on disk.
+    pub fn durable(&self) -> u64 {
+        self.durable.load(Ordering::Acquire)
+    }
+
+    /// Whether a reply could be sent now: the file has the whole log, and replies don't wait for the disk.
+    pub fn has_written(&self, replog: &ReplicationLog) -> bool {
+        !self.holds() && (!self.follows() || self.written.load(Ordering::Acquire) >= self.mark(replog))
+    }
+
+    pub fn wake_syncer(&self) {
+        if let Some(thread) = self.syncer.get() {
+            thread.unpark();
+        }
+    }
+
+    /// Registers a network thread that keeps replies until the log is on disk up to `mark`. Returns false if it needn't
+    /// wait any more.
+    #[must_use = "if it returns false, the thread must send its replies itself"]
+    pub fn await_durable(&self, worker: usize, mark: u64) -> bool {
+        let mut waiting = self.waiting.lock();
+        if !waiting.contains(&worker) {
+            waiting.push(worker);
+        }
+        drop(waiting);
+        self.wake_syncer();
+        // The order matters: the syncing thread publishes its progress first, and then reads the list of waiting
+        // threads.
+        self.holds() && self.durable() < mark
+    }
+
+    /// Whether replies that wait for `mark` may be sent.
+    pub fn has(&self, mark: u64) -> bool {
+        self.durable() >= mark || !self.holds()
+    }
+
+    /// Takes the network threads that wait. The caller tells them to check their replies again.
+    pub fn take_waiting(&self) -> Vec<usize> {
+        std::mem::take(&mut *self.waiting.lock())
+    }
+}

@@ -1,0 +1,439 @@
+//! The state of the request path, which all threads of a server share.
+
+use std::sync::Arc;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, Ordering};
+use std::time::Instant;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use parking_lot::{Mutex, MutexGuard};
+use quorate_config::{Change, Config};
+use quorate_keyspace::{Db, Keyspace};
+use quorate_replication::History;
+use quorate_replog::ReplicationLog;
+use quorate_stdx::{Mono, Now, Offset, ReplId, Rng, UnixMs};
+
+use crate::data::clients::client::{Client, ClientId, Peer, Socket};
+use crate::data::clients::handoff::{OBSERVERS, UpstreamHandle};
+use crate::data::clients::mail::{Mail, Mailbox};
+use crate::data::drivers::Drivers;
+use crate::data::knobs::Knobs;
+use crate::data::lock_quarantine::Quarantine;
+use crate::data::memory::Memory;
+use crate::data::memory::defrag::Defrag;
+use crate::data::memory::evict::Evictor;
+use crate::data::memory::own_expiries::OwnExpiries;
+use crate::data::memory::ttl_clock;
+use crate::data::memory::upkeep::ActiveExpiry;
+use crate::data::network::idle::IdleBackoff;
+use crate::data::network::progress::{Pace, Progress};
+use crate::data::published::{Following, Published, Role};
+use crate::data::push::maintenance::Maintenance;
+use crate::data::push::monitors::Monitors;
+use crate::data::push::pubsub::PubSub;
+use crate::data::push::tracking::Trackers;
+use crate::data::replication::commit_point::CommitPoint;
+use crate::data::replication::disk_marks::DiskMarks;
+use crate::data::replication::replicas::Replicas;
+use crate::data::request::blocked::Waiters;
+use crate::data::request::migrations::Migrations;
+use crate::data::scripts::Scripts;
+use crate::data::scripts::functions::Libraries;
+use crate::data::stats::Statistics;
+use crate::data::stats::latency::Latency;
+use crate::data::stats::slowlog::SlowLog;
+use crate::os::clock::unix_now;
+use crate::os::socket;
+
+/// A network thread, as other threads see it.
+pub struct WorkerHandle {
+    pub mailbox: Mailbox,
+    pub stats: Arc<Statistics>,
+}
+
+/// A function that is called after each change of the configuration; see [`Data::on_config_change`].
+type ConfigListener = Box<dyn Fn(&Change) + Send + Sync>;
+
+pub struct Data {
+    pub space: Arc<Keyspace>,
+    /// The replication log.
+    pub replog: ReplicationLog,
+    pub pubsub: PubSub,
+    pub scripts: Scripts,
+    /// The libraries of FUNCTION.
+    pub libraries: Libraries,
+    /// The clients that have sent MONITOR.
+    pub monitors: Monitors,
+    pub slow_log: SlowLog,
+    /// ACL LOG: the denied requests.
+    pub acl_log: Mutex<quorate_acl::Log>,
+    /// The data of LATENCY.
+    pub latency: Latency,
+    /// Clients that wait for keys, for example in BLPOP.
+    pub waiters: Waiters,
+    /// Clients that hold copies of keys (CLIENT TRACKING).
+    pub trackers: Trackers,
+    /// Clients that listen to maintenance notifications.
+    pub maintenance: Maintenance,
+    /// The clock by which keys expire.
+    pub ttl_clock: ttl_clock::Clock,
+    pub lock_quarantine: Quarantine,
+    pub replicas: Replicas,
+    /// [`Data::configure`] changes it.
+    pub config: ArcSwap<Config>,
+    /// The TLS settings from which encrypted connections are made; `None` without TLS.
+    pub tls: ArcSwapOption<quorate_tls::Contexts>,
+    config_listeners: Mutex<Vec<ConfigListener>>,
+    pub clients: Mutex<std::collections::BTreeMap<ClientId, Arc<Client>>>,
+    next_client: AtomicU64,
+    published: ArcSwap<Published>,
+    /// Number of changes of `published`.
+    pub generation: AtomicU64,
+    /// Time at which our primary's stream last began or ended, in microseconds of the server's clock; 0 for never.
+    pub streamed_at: AtomicU64,
+    pub workers: OnceLock<Vec<WorkerHandle>>,
+    /// The thread that serves the connections of Sentinels.
+    pub observers: OnceLock<WorkerHandle>,
+    /// `sync-replication`: which replies may be sent.
+    pub commit_point: CommitPoint,
+    /// The last observed progress of the network threads.
+    progress: Mutex<Progress>,
+    /// The idle backoff of the polling threads.
+    pub idle: IdleBackoff,
+    pub started: Instant,
+    /// The start time by the wall clock.
+    pub started_unix: UnixMs,
+    /// 40 hexadecimal digits, new at each start.
+    pub run_id: ReplId,
+    /// Set when all threads must end.
+    pub stopping: AtomicBool,
+    /// Bytes in use when the server had started and held no data.
+    pub memory_at_start: AtomicU64,
+    pub memory: Memory,
+    /// Evicts keys when the memory limit is exceeded.
+    pub evictor: Evictor,
+    /// The upkeep thread, so that others can wake it early.
+    pub upkeep: OnceLock<std::thread::Thread>,
+    /// The switches of DEBUG.
+    pub knobs: Knobs,
+    /// How much of the replication log the append-only file has.
+    pub disk: Arc<DiskMarks>,
+    /// The replication ID and its predecessor.
+    pub history: ArcSwap<History>,
+    /// Whether this server is a node of a cluster.
+    pub is_clustered: bool,
+    drivers: OnceLock<Box<dyn Drivers>>,
+    /// Number of accepted connections, including those that were then refused.
+    pub connections: AtomicU64,
+    /// Number of refused connections.
+    pub rejected_connections: AtomicU64,
+    /// Number of connections closed because of `maxmemory-clients` (`evicted_clients`).
+    pub evicted_clients: AtomicU64,
+    /// Number of changes up to the last save.
+    pub saved_dirty: AtomicI64,
+    /// The statistics of active expiry.
+    pub expiry: ActiveExpiry,
+    pub defrag: Defrag,
+    /// The database that our primary's stream has selected.
+    stream_db: AtomicU16,
+    /// Number of bytes of that stream that were read but not applied yet.
+    pub stream_unapplied: AtomicU64,
+    /// Keys with an expiry that clients have written to this replica.
+    pub own_expiries: OwnExpiries,
+    /// The connections of MIGRATE.
+    pub migrations: Migrations,
+}
+
+impl Data {
+    /// Creates the state of a server without threads. `history` is the one with which its replication machine starts.
+    pub fn new(config: Config, commit_point: CommitPoint, history: History, seed: u64) -> Data {
+        let published = published_at_start(&config);
+        Data {
+            // In a cluster, a slot belongs to one node as a whole. So each key name can exist in only one database.
+            space: Arc::new(Keyspace::new(if config.cluster.enabled { 1 } else { config.general.databases as usize })),
+            is_clustered: config.cluster.enabled,
+            replog: ReplicationLog::default(),
+            pubsub: PubSub::default(),
+            scripts: Scripts::default(),
+            libraries: Libraries::default(),
+            monitors: Monitors::default(),
+            slow_log: SlowLog::default(),
+            acl_log: Mutex::default(),
+            latency: Latency::default(),
+            waiters: Waiters::default(),
+            trackers: Trackers::default(),
+            maintenance: Maintenance::default(),
+            stream_db: AtomicU16::new(0),
+            own_expiries: OwnExpiries::default(),
+            migrations: Migrations::default(),
+            ttl_clock: ttl_clock::Clock::default(),
+            lock_quarantine: Quarantine::default(),
+            replicas: Replicas::default(),
+            config: ArcSwap::from_pointee(config),
+            tls: ArcSwapOption::empty(),
+            config_listeners: Mutex::default(),
+            clients: Mutex::default(),
+            next_client: AtomicU64::new(0),
+            published: ArcSwap::from_pointee(published),
+            generation: AtomicU64::new(1),
+            streamed_at: AtomicU64::new(0),
+            workers: OnceLock::new(),
+            observers: OnceLock::new(),
+            commit_point,
+            progress: Mutex::default(),
+            idle: IdleBackoff::default(),
+            started: Instant::now(),
+            started_unix: unix_now(),
+            run_id: ReplId::random(&mut Rng::new(seed)),
+            stopping: AtomicBool::new(false),
+            memory_at_start: AtomicU64::new(0),
+            memory: Memory::default(),
+            evictor: Evictor::default(),
+            defrag: Defrag::default(),
+            upkeep: OnceLock::new(),
+            knobs: Knobs::default(),
+            disk: Arc::default(),
+            history: ArcSwap::from_pointee(history),
+            drivers: OnceLock::new(),
+            connections: AtomicU64::new(0),
+            rejected_connections: AtomicU64::new(0),
+            evicted_clients: AtomicU64::new(0),
+            stream_unapplied: AtomicU64::new(0),
+            saved_dirty: AtomicI64::new(0),
+            expiry: ActiveExpiry::default(),
+        }
+    }
+
+    /// Connects the layers above. The server does this once, when it is created.
+    pub fn set_drivers(&self, drivers: Box<dyn Drivers>) {
+        assert!(self.drivers.set(drivers).is_ok(), "a server is created once");
+    }
+
+    pub fn drivers(&self) -> &dyn Drivers {
+        &**self.drivers.get().expect("the server sets them when it is created")
+    }
+
+    /// Publishes a changed state. The calling thread must have exclusive access, or the other threads not started yet.
+    pub fn publish(&self, change: impl FnOnce(&mut Published)) {
+        let mut next = Published::clone(&self.published.load());
+        change(&mut next);
+        next.settle();
+        if next.memory.max > 0 {
+            // Threads report their memory from now on. The initial value comes from the allocator.
+            self.memory.sample(&self.trackers);
+        }
+        self.published.store(Arc::new(next));
+        self.generation.fetch_add(1, Ordering::Release);
+        self.on_change();
+    }
+
+    /// Ends the idle backoff of the polling threads.
+    #[inline]
+    pub fn on_change(&self) {
+        if self.idle.on_change() {
+            self.wake_upkeep();
+            self.drivers().wake_pollers();
+        }
+    }
+
+    pub fn published(&self) -> Arc<Published> {
+        self.published.load_full()
+    }
+
+    pub fn next_client_id(&self) -> ClientId {
+        ClientId(self.next_client.fetch_add(1, Ordering::Relaxed) + 1)
+    }
+
+    /// Sends mail to a network thread and wakes it.
+    pub fn mail(&self, worker: usize, mail: Mail) {
+        let handle = match worker {
+            OBSERVERS => self.observers.get().expect("the observers' thread starts before any client is set aside"),
+            worker => &self.workers.get().expect("threads run only after they are all known")[worker],
+        };
+        handle.mailbox.send(mail);
+    }
+
+    /// Asks the thread that owns a client to close it.
+    pub fn condemn(&self, client: ClientId) {
+        let found = self.clients.lock().get(&client).cloned();
+        if let Some(found) = found {
+            found.condemn();
+            self.mail(found.worker, Mail::Look(client));
+        }
+    }
+
+    /// Sends mail to the thread of a client; does nothing if the client is gone.
+    pub fn mail_client(&self, client: ClientId, mail: impl FnOnce(ClientId) -> Mail) {
+        let worker = self.clients.lock().get(&client).map(|client| client.worker);
+        if let Some(worker) = worker {
+            self.mail(worker, mail(client));
+        }
+    }
+
+    /// Sends mail to every network thread.
+    pub fn mail_all(&self, mail: impl Fn() -> Mail) {
+        for worker in 0..self.workers.get().map_or(0, Vec::len) {
+            self.mail(worker, mail());
+        }
+    }
+
+    /// Checks the steps of all network threads, and returns the result.
+    pub fn progress(&self) -> MutexGuard<'_, Progress> {
+        let threads = self
+            .workers
+            .get()
+            .into_iter()
+            .flatten()
+            .map(|worker| Pace { steps: worker.stats.steps.get(), idles: worker.stats.idles.get() != 0 });
+        let mut progress = self.progress.lock();
+        progress.look(self.mono(), threads);
+        progress
+    }
+
+    /// The history and offset of the dataset; None while there is no log. Exact only with exclusive access.
+    pub fn position(&self) -> Option<(ReplId, Offset)> {
+        self.replog.backlog().map(|held| (self.history.load().id(), held.end))
+    }
+
+    /// All threads that answer clients.
+    pub fn serving(&self) -> impl Iterator<Item = &WorkerHandle> {
+        self.workers.get().into_iter().flatten().chain(self.observers.get())
+    }
+
+    /// The monotonic clock, and the clock by which keys expire.
+    pub fn now(&self) -> Now {
+        let mono = self.mono();
+        Now { mono, unix: self.ttl_clock.unix(mono) }
+    }
+
+    /// The monotonic clock: microseconds since the server started.
+    pub fn mono(&self) -> Mono {
+        Mono(self.started.elapsed().as_micros() as u64)
+    }
+
+    /// The sum of one statistic over all threads that answer clients.
+    pub fn sum(&self, pick: impl Fn(&Statistics) -> i64) -> i64 {
+        self.serving().map(|thread| pick(&thread.stats)).sum()
+    }
+
+    /// Wakes the upkeep thread before its next round.
+    pub fn wake_upkeep(&self) {
+        if let Some(thread) = self.upkeep.get() {
+            thread.unpark();
+        }
+    }
+
+    /// Sets the statistics of INFO to zero. The calling thread must have exclusive access.
+    pub fn reset_statistics(&self) {
+        for worker in self.workers.get().into_iter().flatten() {
+            worker.stats.reset();
+        }
+        if self.observers.get().is_some() {
+            // The observers' thread isn't stopped now, so it resets its statistics itself.
+            self.mail(OBSERVERS, Mail::ResetStatistics);
+        }
+        self.replicas.traffic.reset();
+        let of_clients = [&self.connections, &self.rejected_connections, &self.evicted_clients];
+        for count in of_clients.into_iter().chain([&self.replicas.overflows]) {
+            count.store(0, Ordering::Relaxed);
+        }
+        self.space.reset_counters();
+        self.space.reclaim().reset();
+        self.evictor.reset();
+        self.expiry.reset();
+        self.defrag.reset();
+        self.memory.reset_peak();
+        self.acl_log.lock().reset_counts();
+        if let Some(load) = &self.published().slot_load {
+            load.forget(|_| false);
+        }
+    }
+
+    /// The number of keys in all databases.
+    pub fn keys(&self) -> u64 {
+        (0..self.space.databases()).map(|number| self.space.len(Db(number as u16)) as u64).sum()
+    }
+
+    /// The database that our primary's stream has selected.
+    pub fn stream_db(&self) -> Db {
+        Db(self.stream_db.load(Ordering::Relaxed))
+    }
+
+    pub fn set_stream_db(&self, db: Db) {
+        self.stream_db.store(db.0, Ordering::Relaxed);
+    }
+
+    /// The state that clients of a replica see before its primary has answered.
+    pub fn following(&self) -> Following {
+        let config = self.config.load();
+        let (read_only, serves_stale) = (config.replication.read_only, config.replication.serve_stale_data);
+        // Only a primary that hands over becomes a replica while writes wait.
+        let hands_over = !self.is_clustered && self.published().handover;
+        let relays_until = hands_over.then(|| self.mono() + config.replication.relay_time);
+        Following { read_only, serves_stale, link_up: false, has_history: false, relays_until, gates_open: false }
+    }
+
+    /// Lets a network thread apply our primary's stream. `early` contains the bytes that were already read.
+    pub fn follow(&self, socket: Socket, early: Vec<u8>, upstream: Arc<UpstreamHandle>) -> std::io::Result<()> {
+        let Some(tcp) = socket.tcp() else { return Err(std::io::ErrorKind::Unsupported.into()) };
+        let peer = Peer::Inet { remote: tcp.peer_addr()?, local: tcp.local_addr()? };
+        let threads = self.workers.get().map_or(1, Vec::len);
+        let worker = upstream.link.0 as usize % threads;
+        self.mail(worker, Mail::Follow { socket, peer, input: early, upstream });
+        Ok(())
+    }
+
+    /// Wraps a connection that another process has opened. If it is encrypted, the TLS handshake is still to come.
+    ///
+    /// # Errors
+    /// It must be encrypted, but TLS is not configured or fails.
+    pub fn incoming(&self, stream: mio::net::TcpStream, encrypted: bool) -> std::io::Result<Socket> {
+        socket::incoming(self.tls.load().as_deref(), stream, encrypted)
+    }
+
+    /// Wraps a connection that we have opened. If it is encrypted, the TLS handshake is still to come.
+    ///
+    /// # Errors
+    /// It must be encrypted, but TLS is not configured or fails.
+    pub fn outgoing(&self, stream: mio::net::TcpStream, encrypted: bool) -> std::io::Result<Socket> {
+        socket::outgoing(self.tls.load().as_deref(), stream, encrypted)
+    }
+
+    /// Puts a changed configuration in force, publishes it to the network threads, and calls the listeners. The calling
+    /// thread must have exclusive access, or the other threads not started yet.
+    pub fn configure(&self, change: &Change) {
+        let config = Arc::new(change.config.clone());
+        self.config.store(Arc::clone(&config));
+        let is_password_new = change.changed.iter().any(|spec| spec.name == "requirepass");
+        self.publish(|published| {
+            published.follow(&config);
+            if is_password_new {
+                let password = config.security.password.as_ref().map(quorate_config::Secret::reveal);
+                crate::data::clients::users::set_password(Arc::make_mut(&mut published.users), password);
+            }
+        });
+        for listener in &*self.config_listeners.lock() {
+            listener(change);
+        }
+    }
+
+    /// Calls `listener` after each change of the configuration. The calling thread has exclusive access then, so the
+    /// listener must be quick and must not wait for a network thread.
+    pub fn on_config_change(&self, listener: impl Fn(&Change) + Send + Sync + 'static) {
+        self.config_listeners.lock().push(Box::new(listener));
+    }
+}
+
+/// The published state before the first decision of the replication machine.
+fn published_at_start(config: &Config) -> Published {
+    let mut published = Published::of(config);
+    if config.replication.primary.is_some() {
+        let replication = &config.replication;
+        let (read_only, serves_stale) = (replication.read_only, replication.serve_stale_data);
+        let (link_up, has_history, relays_until, gates_open) = (false, false, None, false);
+        published.role =
+            Role::Replica(Following { read_only, serves_stale, link_up, has_history, relays_until, gates_open });
+        published.settle();
+    }
+    published
+}

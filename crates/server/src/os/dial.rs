@@ -1,0 +1,52 @@
+//! Opens connections to other processes.
+
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::time::Duration;
+
+use quorate_config::{Config, Text};
+use socket2::{Domain, Protocol, Socket as RawSocket, Type};
+
+/// The address at which this process can connect to itself. Its port is `tls-port` if `port` is 0.
+pub fn own_address(config: &Config) -> SocketAddr {
+    let host = config.network.bind.iter().find_map(|name| std::str::from_utf8(name.as_bytes()).ok()?.parse().ok());
+    // A process that listens on all addresses also listens on this one.
+    let host = host.filter(|host: &std::net::IpAddr| !host.is_unspecified()).unwrap_or([127, 0, 0, 1].into());
+    let port = if config.network.port > 0 { config.network.port } else { config.tls.port };
+    SocketAddr::new(host, port)
+}
+
+/// Connects to `address` within `timeout`. `source` is the local address, if it is given.
+///
+/// # Errors
+/// No process accepts the connection, or this machine doesn't have the address `source`.
+pub fn connect(address: SocketAddr, source: Option<&Text>, timeout: Duration) -> io::Result<std::net::TcpStream> {
+    let socket = outgoing(address, source)?;
+    socket.connect_timeout(&address.into(), timeout)?;
+    Ok(socket.into())
+}
+
+/// Begins to connect without waiting for the result. `source` is the local address, if it is given.
+///
+/// # Errors
+/// There is no route to the address, or this machine doesn't have the address `source`.
+pub fn begin_to_connect(address: SocketAddr, source: Option<&Text>) -> io::Result<mio::net::TcpStream> {
+    let socket = outgoing(address, source)?;
+    socket.set_nonblocking(true)?;
+    match socket.connect(&address.into()) {
+        Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => Err(error),
+        _ => Ok(mio::net::TcpStream::from_std(socket.into())),
+    }
+}
+
+fn outgoing(address: SocketAddr, source: Option<&Text>) -> io::Result<RawSocket> {
+    let socket = RawSocket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    if let Some(source) = source {
+        let mut own = (source.to_string().as_str(), 0).to_socket_addrs()?;
+        let Some(own) = own.find(|own| own.is_ipv4() == address.is_ipv4()) else {
+            return Err(io::Error::from_raw_os_error(libc::EADDRNOTAVAIL));
+        };
+        socket.bind(&own.into())?;
+    }
+    Ok(socket)
+}
