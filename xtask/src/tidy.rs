@@ -6,6 +6,7 @@
 
 mod conventions;
 mod folders;
+mod imports;
 mod layers;
 mod links;
 mod machines;
@@ -86,7 +87,7 @@ pub(crate) fn violations() -> Result<Vec<Violation>> {
     let sources = Sources::parse(&tree, &mut found);
     layers::check(&workspace::metadata()?, &mut found)?;
     machines::check(&sources, &mut found);
-    folders::check(&sources, &mut found);
+    folders::check(&imports::Imports::of_server(&sources), &mut found);
     size::check(&tree, &sources, &mut found);
     text::check(&tree, &mut found);
     conventions::check(&sources, &mut found);

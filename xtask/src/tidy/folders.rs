@@ -1,69 +1,92 @@
-//! Checks the direction of imports between the parts of the server: nothing below its commands imports them. Otherwise every file could
-//! depend on every other, and no part could be understood or tested by itself.
+//! Checks the layers of the server: each imports only those below it. Otherwise every file could depend on every other, and no part
+//! could be understood or tested by itself.
 
 use super::Findings;
-use super::source::Sources;
+use super::imports::Imports;
 
-const SERVER: &str = "crates/server/src/";
+/// The layers from the top, each with its folders.
+const LAYERS: &[&[&str]] = &[&["program", "sentinel"], &["admin"], &["control"], &["persist"], &["data"], &["os"]];
 
-/// The parts at the top, which join the others to programs. Everything else is below them and must not import them.
-const TOPS: &[&str] = &["admin", "sentinel", "dashboard", "metrics", "start", "main", "lib"];
+/// Most files in one import cycle. Only the request path in `data/` comes near this.
+const CYCLE_MAX: usize = 45;
 
-pub(super) fn check(sources: &Sources<'_>, found: &mut Findings) {
-    for source in &sources.0 {
-        let Some(rest) = source.path.strip_prefix(SERVER) else { continue };
-        if TOPS.contains(&part(rest)) {
+pub(super) fn check(imports: &Imports<'_>, found: &mut Findings) {
+    for file in imports.files() {
+        let Some(own) = layer(file.module) else {
+            found.push(file.path, 0, "belongs to no layer of the server; see ARCHITECTURE.md");
             continue;
-        }
-        for named in source.named.iter().filter(|named| !source.is_test_line(named.line)) {
-            if let [root, part, ..] = &named.segments[..]
-                && root == "crate"
-                && TOPS.contains(&part.as_str())
-            {
+        };
+        for import in &file.imports {
+            if layer(import.module).is_some_and(|other| other < own) {
                 let what = format!(
-                    "imports crate::{part}, which is above it; move the shared code down, or pass it in at the start"
+                    "imports {}, which is above it; move the shared code down, or add a call to data/drivers.rs",
+                    import.module
                 );
-                found.push(source.path, named.line, what);
+                found.push(file.path, import.line, what);
             }
         }
     }
+    let cycle = imports.largest_cycle();
+    if cycle.len() > CYCLE_MAX {
+        let modules: Vec<&str> = cycle.iter().map(|file| file.module).collect();
+        let what =
+            format!("is in an import cycle of {} files, at most {CYCLE_MAX}: {}", cycle.len(), modules.join(" "));
+        found.push(cycle[0].path, 0, what);
+    }
 }
 
-/// The first folder or file of a path, without `.rs`.
-fn part(path: &str) -> &str {
-    let first = path.split('/').next().unwrap_or(path);
-    first.strip_suffix(".rs").unwrap_or(first)
+/// The index of a module's layer in [`LAYERS`].
+fn layer(module: &str) -> Option<usize> {
+    let folder = module.split('/').next()?;
+    LAYERS.iter().position(|folders| folders.contains(&folder))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tidy::source::Sources;
     use crate::tidy::tree::Tree;
 
-    fn places(path: &str, text: &str) -> Vec<String> {
-        let tree = Tree::of(&[(path, text)]);
+    fn places(files: &[(String, String)]) -> Vec<String> {
+        let paths: Vec<String> = files.iter().map(|(module, _)| format!("crates/server/src/{module}.rs")).collect();
+        let texts = files.iter().map(|(_, text)| text.as_str());
+        let tree = Tree::of(&paths.iter().map(String::as_str).zip(texts).collect::<Vec<_>>());
         let mut found = Findings::default();
-        check(&Sources::parse(&tree, &mut found), &mut found);
+        let sources = Sources::parse(&tree, &mut found);
+        check(&Imports::of_server(&sources), &mut found);
         found.places()
     }
 
     #[test]
-    fn an_import_of_the_commands_from_below_is_found() {
-        let text = "//! x\nuse crate::{admin::slowlog, data};\nfn f() {\n    crate::sentinel::run();\n}\n";
-        assert_eq!(
-            places("crates/server/src/data/request/call.rs", text),
-            ["crates/server/src/data/request/call.rs:2", "crates/server/src/data/request/call.rs:4"]
-        );
-        assert_eq!(places("crates/server/src/data/clients/users.rs", text).len(), 2);
+    fn each_layer_may_import_only_its_own_files_and_those_below() {
+        let order = ["program", "admin", "control", "persist", "data", "os"];
+        for (high, from) in order.iter().enumerate() {
+            for (low, to) in order.iter().enumerate() {
+                for path in [format!("crate::{to}::b"), format!("super::super::{to}::{{b::Thing}}")] {
+                    let files = [(format!("{from}/a"), format!("use {path};")), (format!("{to}/b"), String::new())];
+                    assert_eq!(places(&files).len(), usize::from(low < high), "{from} imports {path}");
+                }
+            }
+        }
     }
 
     #[test]
-    fn commands_programs_and_tests_may_import_them() {
-        let text = "//! x\nuse crate::admin::slowlog;\n";
-        assert!(places("crates/server/src/admin/info.rs", text).is_empty());
-        assert!(places("crates/server/src/program/start.rs", text).is_empty());
-        assert!(places("crates/cluster/src/a.rs", text).is_empty());
-        let text = "//! x\n#[cfg(test)]\nfn commands() {\n    crate::admin::table();\n}\n";
-        assert!(places("crates/server/src/data/request/table.rs", text).is_empty());
+    fn tests_may_import_upward() {
+        let text = "#[cfg(test)]\nfn commands() {\n    crate::admin::table();\n}\n";
+        assert!(places(&[("data/table".into(), text.into()), ("admin".into(), String::new())]).is_empty());
+    }
+
+    #[test]
+    fn a_file_outside_of_the_layers_is_found() {
+        assert_eq!(places(&[("stray".into(), String::new())]), ["crates/server/src/stray.rs:0"]);
+    }
+
+    #[test]
+    fn a_cycle_above_the_limit_is_found() {
+        let ring = |size: usize| -> Vec<(String, String)> {
+            (0..size).map(|at| (format!("data/f{at}"), format!("use super::f{}::Thing;", (at + 1) % size))).collect()
+        };
+        assert!(places(&ring(CYCLE_MAX)).is_empty());
+        assert_eq!(places(&ring(CYCLE_MAX + 1)).len(), 1);
     }
 }
