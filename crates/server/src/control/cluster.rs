@@ -38,7 +38,7 @@ use quorate_cluster::packet::Published;
 use quorate_cluster::{
     Answer, Cluster, Input, LinkId, NodesConf, Order, OrderId, Output, ReplicaStatus, SlotStates, Slots, TransferId,
 };
-use quorate_keyspace::{Db, Slot};
+use quorate_keyspace::{Db, Slot, WriteFence};
 use quorate_replication as replication;
 use quorate_stdx::{Machine as _, Mono, ReplId};
 
@@ -75,7 +75,6 @@ pub struct Node {
     sources: Mutex<BTreeMap<TransferId, import::Source>>,
     drops: drops::Drops,
     rates: Mutex<load::Rates>,
-    guard: Arc<isolation::WriteGuard>,
     /// Output buffers of links.
     pub links: Links,
     /// Packets of this type are dropped on receipt (DEBUG DROP-CLUSTER-PACKET-FILTER); none with -1, all with -2.
@@ -113,14 +112,13 @@ struct Inner {
     has_data: bool,
     /// Number of orders to follow or to lead that replication has not carried out yet.
     turns: usize,
-    guard: Arc<isolation::WriteGuard>,
+    fence: Arc<WriteFence>,
 }
 
 impl Node {
     /// Creates the node from the state in nodes.conf, if there is one.
     pub fn new(server: &Server, saved: Saved, conf: Option<NodesConf>, seed: u64) -> Node {
         let machine = Cluster::new(settings::of(&server.config.load()), conf, seed, server.now());
-        let guard = Arc::<isolation::WriteGuard>::default();
         let inner = Inner {
             machine,
             bus: VecDeque::new(),
@@ -130,7 +128,7 @@ impl Node {
             orders: 0,
             has_data: false,
             turns: 0,
-            guard: Arc::clone(&guard),
+            fence: Arc::clone(&server.fence),
         };
         Node {
             inner: Mutex::new(inner),
@@ -145,7 +143,6 @@ impl Node {
             sources: Mutex::default(),
             drops: drops::Drops::default(),
             rates: Mutex::default(),
-            guard,
             links: Links::default(),
             dropped_type: AtomicI64::new(-1),
         }
@@ -381,7 +378,7 @@ impl Inner {
                 | Output::Announce(_) => self.bus.push_back(output),
             }
         }
-        self.guard.follow(&self.machine);
+        isolation::follow(&self.fence, &self.machine);
     }
 
     /// Tells the machine the state of our data.

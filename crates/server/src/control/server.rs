@@ -7,13 +7,14 @@ use std::sync::{Arc, OnceLock};
 
 use quorate_cluster::TransferId;
 use quorate_config::Config;
-use quorate_replication::{Input, Start};
+use quorate_keyspace::HoldReason;
+use quorate_replication::{Input, Start, lease};
 use quorate_stdx::{Mono, Now, Offset};
 
 use crate::control::acceptor::AcceptorHandle;
 use crate::control::cluster::Node;
 use crate::control::relay::Relay;
-use crate::control::replication::lease::LeaseGuard;
+use crate::control::replication::lease::LeaseDriver;
 use crate::control::replication::{Control, settings};
 use crate::control::sync_set::witness::Witness;
 use crate::control::sync_set::{self, SyncSetThread};
@@ -39,7 +40,7 @@ pub struct Server {
     /// The relay from a former primary to the new one.
     pub relay: Relay,
     /// The leader lease, which says whether a primary may accept writes.
-    pub lease: LeaseGuard,
+    pub lease: LeaseDriver,
     /// The thread that runs the machine of the sync set; `None` without `sync-replication`.
     pub sync_set: Option<SyncSetThread>,
     /// Votes in the sync sets of other servers while `sync_set` is `None`.
@@ -55,8 +56,9 @@ impl Server {
         let commit_point = CommitPoint::new(sync_set.as_ref().map(SyncSetThread::member), leads);
         let start = Start { follow: settings::primary(&config), ..Start::default() };
         let control = Control::new(settings::of(&config, commit_point.identity()), start, seed, now);
-        let lease = LeaseGuard::new(leads, config.replication.lease);
         let data = Data::new(config, commit_point, control.history(now), seed);
+        data.fence.decide(HoldReason::SyncSet, leads && sync_set.is_some(), None);
+        let lease = LeaseDriver::new(&data, leads);
         let server = Arc::new(Server {
             storage: Arc::new(Storage::new(Arc::new(data))),
             control,
@@ -103,8 +105,13 @@ impl Drivers for Arc<Server> {
         self.control.abandon_wait(self, client);
     }
 
-    fn holds_writes(&self, now: Mono) -> bool {
-        self.lease.holds(self, now) || self.node().is_some_and(|node| node.holds_writes(self, now))
+    fn renew_fence(&self, now: Mono) {
+        if self.fence.has_expired(HoldReason::Lease, now) {
+            self.lease.submit(self, lease::Input::Timeout);
+        }
+        if let Some(node) = self.node().filter(|_| self.fence.has_expired(HoldReason::Isolation, now)) {
+            node.decide_again(self);
+        }
     }
 
     fn wake_pollers(&self) {

@@ -17,8 +17,8 @@ pub trait Drivers: Any + Send + Sync {
     /// Ends the WAIT of a client that is gone. The client gets no reply.
     fn abandon_wait(&self, client: ClientId);
 
-    /// Whether the leader lease or the cluster holds writes back.
-    fn holds_writes(&self, now: Mono) -> bool;
+    /// Lets each protocol decide again whose decision in the write fence has expired.
+    fn renew_fence(&self, now: Mono);
 
     /// Wakes the threads that poll, after a change has ended their idle backoff.
     fn wake_pollers(&self);

@@ -8,7 +8,7 @@ use std::time::Instant;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_config::{Change, Config};
-use quorate_keyspace::{Db, Keyspace};
+use quorate_keyspace::{Db, Keyspace, WriteFence};
 use quorate_replication::History;
 use quorate_replog::ReplicationLog;
 use quorate_stdx::{Mono, Now, Offset, ReplId, Rng, UnixMs};
@@ -94,6 +94,8 @@ pub struct Data {
     pub workers: OnceLock<Vec<WorkerHandle>>,
     /// The thread that serves the connections of Sentinels.
     pub observers: OnceLock<WorkerHandle>,
+    /// Whether the writes of clients wait, because this primary may have been replaced.
+    pub fence: Arc<WriteFence>,
     /// `sync-replication`: which replies may be sent.
     pub commit_point: CommitPoint,
     /// The last observed progress of the network threads.
@@ -179,6 +181,7 @@ impl Data {
             streamed_at: AtomicU64::new(0),
             workers: OnceLock::new(),
             observers: OnceLock::new(),
+            fence: Arc::default(),
             commit_point,
             progress: Mutex::default(),
             idle: IdleBackoff::default(),

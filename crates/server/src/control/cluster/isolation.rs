@@ -1,60 +1,28 @@
 //! Holds writes back while this primary may be cut off. The machine decides that (`cluster/failover/isolation.rs`).
 //!
-//! As for the leader lease (`control/replication/lease.rs`), each network thread checks this at the start of its turn, which costs
-//! two loads. If the last decision has expired, the thread lets the machine decide again. So after the process stood
-//! still, the first thread that wakes up already holds writes back.
-//!
 //! Writes are released in order with the published maps. So a client that waited while another node took over is
 //! redirected.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_cluster::{Cluster, Followers};
+use quorate_keyspace::{HoldReason, WriteFence};
 use quorate_replication::{Input, primary};
-use quorate_stdx::Mono;
 
 use super::Node;
 use crate::control::server::Server;
 use crate::data::clients::mail::Mail;
 
-/// The machine's last decision, for network threads.
-pub(super) struct WriteGuard {
-    held: AtomicBool,
-    /// Until when `held` is valid without another input of the machine, in microseconds of the server's clock.
-    good_until: AtomicU64,
-}
-
-impl Default for WriteGuard {
-    fn default() -> WriteGuard {
-        WriteGuard { held: AtomicBool::new(false), good_until: AtomicU64::new(u64::MAX) }
-    }
-}
-
-impl WriteGuard {
-    /// Adopts the machine's decision. This never releases writes.
-    pub(super) fn follow(&self, machine: &Cluster) {
-        if machine.holds_writes() {
-            self.held.store(true, Ordering::Relaxed);
-        }
-        // A thread that reads this value also sees that writes are held.
-        self.good_until.store(machine.writable_until().map_or(u64::MAX, |at| at.0), Ordering::Release);
-    }
+/// Adopts the machine's decision. This never releases writes.
+pub(super) fn follow(fence: &WriteFence, machine: &Cluster) {
+    let holds = machine.holds_writes() || fence.is_held_by(HoldReason::Isolation);
+    fence.decide(HoldReason::Isolation, holds, machine.writable_until());
 }
 
 impl Node {
-    /// Whether writes are held back now, because this primary may be cut off.
-    #[inline]
-    pub fn holds_writes(&self, server: &Server, now: Mono) -> bool {
-        if now.0 >= self.guard.good_until.load(Ordering::Acquire) {
-            self.decide_again(server);
-        }
-        self.guard.held.load(Ordering::Relaxed)
-    }
-
-    #[cold]
-    fn decide_again(&self, server: &Server) {
+    /// Lets the machine decide again whether writes wait.
+    pub fn decide_again(&self, server: &Server) {
         self.inner.lock().tell_status(server);
         self.wake();
     }
@@ -65,7 +33,7 @@ impl Node {
         if inner.machine.holds_writes() {
             return;
         }
-        self.guard.held.store(false, Ordering::Relaxed);
+        server.fence.decide(HoldReason::Isolation, false, inner.machine.writable_until());
         drop(inner);
         server.mail_all(|| Mail::Resume);
     }

@@ -97,7 +97,7 @@ impl Thread {
             self.local.adopt(published);
         }
         let (data, now) = (&self.data, self.now.mono);
-        let holds = data.commit_point.holds_writes() || data.drivers().holds_writes(now);
+        let holds = data.fence.holds(now, || data.drivers().renew_fence(now));
         if holds != self.local.published.held {
             self.hold_or_release();
         }

@@ -20,6 +20,7 @@ use std::time::Duration;
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use quorate_commands::CommandError;
+use quorate_keyspace::HoldReason;
 use quorate_replication::Introduction;
 use quorate_stdx::{Mono, Offset, ReplId};
 use quorate_syncset::{Closed, Rule};
@@ -49,8 +50,6 @@ pub struct CommitPoint {
     lease: AtomicU64,
     /// The replicas whose acknowledgements count; `None` while this server may not lead.
     replicas: ArcSwapOption<BTreeSet<ReplId>>,
-    /// This server is a primary that may not lead, so writes wait.
-    holds_writes: AtomicBool,
     /// Why, and since when.
     closed: Mutex<Option<(Closed, Mono)>>,
     /// This server is a primary.
@@ -92,10 +91,8 @@ impl CommitPoint {
     /// `member` is our id in the sync set; `None` if `sync-replication` is off. `leads` says whether the server starts
     /// as a primary.
     pub fn new(member: Option<ReplId>, leads: bool) -> CommitPoint {
-        let waits = member.is_some() && leads;
         let lease = if leads { 0 } else { u64::MAX };
-        let (holds_writes, lease, leads) = (waits.into(), lease.into(), leads.into());
-        CommitPoint { member, holds_writes, lease, leads, ..CommitPoint::default() }
+        CommitPoint { member, lease: lease.into(), leads: leads.into(), ..CommitPoint::default() }
     }
 
     #[inline]
@@ -133,12 +130,6 @@ impl CommitPoint {
     /// The members that were refused a snapshot since the last call.
     pub fn take_outdated(&self) -> BTreeSet<ReplId> {
         std::mem::take(&mut self.outdated.lock())
-    }
-
-    /// Whether writes wait because this primary may not lead.
-    #[inline]
-    pub fn holds_writes(&self) -> bool {
-        self.is_on() && self.holds_writes.load(Ordering::Relaxed)
     }
 
     /// Everything before this offset is committed; `None` if no replica is needed.
@@ -249,7 +240,7 @@ impl CommitPoint {
             self.lease.store(if follows { u64::MAX } else { 0 }, Ordering::Release);
         }
         let holds = closed.is_some_and(|why| why != Closed::Follows);
-        let held = self.holds_writes.swap(holds, Ordering::AcqRel);
+        let held = data.fence.decide(HoldReason::SyncSet, holds, None);
         let mut state = self.closed.lock();
         let since = state.filter(|(why, _)| *why != Closed::Follows).map_or_else(|| data.mono(), |(_, since)| since);
         *state = closed.map(|why| (why, since));
