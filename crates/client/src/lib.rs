@@ -4,20 +4,18 @@
 //! neither reconnects nor retries. Only a caller that knows how often each request was sent can tell whether a write
 //! was lost.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 pub use quorate_resp::Reply;
-use quorate_resp::{encode_request, parse_reply};
+use quorate_resp::{ReplyReader, encode_request};
 use quorate_tls::{Connection, Outgoing};
 
 #[derive(Debug)]
 pub struct Client {
     connection: Connection,
-    /// Received bytes. Those before `at` have been returned as replies.
-    input: Vec<u8>,
-    at: usize,
+    input: ReplyReader,
     output: Vec<u8>,
 }
 
@@ -32,8 +30,13 @@ impl Client {
     pub fn connect_over(address: SocketAddr, context: Option<&Outgoing>, limit: Duration) -> io::Result<Client> {
         let stream = TcpStream::connect_timeout(&address, limit)?;
         stream.set_nodelay(true)?;
+        Client::over(stream, context, limit)
+    }
+
+    /// Like [`Client::connect_over`], for a stream that is connected already.
+    pub fn over(stream: TcpStream, context: Option<&Outgoing>, limit: Duration) -> io::Result<Client> {
         let connection = Connection::over(stream, context, limit)?;
-        Ok(Client { connection, input: Vec::new(), at: 0, output: Vec::new() })
+        Ok(Client { connection, input: ReplyReader::default(), output: Vec::new() })
     }
 
     /// Sets the time limit for each wait from now on.
@@ -60,20 +63,7 @@ impl Client {
 
     /// Like [`Client::receive`], and also returns the reply as it was sent.
     pub fn receive_with_bytes(&mut self) -> io::Result<(Reply, &[u8])> {
-        loop {
-            let parsed = parse_reply(&self.input[self.at..]);
-            if let Some((reply, length)) = parsed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))? {
-                self.at += length;
-                return Ok((reply, &self.input[self.at - length..self.at]));
-            }
-            self.input.drain(..self.at);
-            self.at = 0;
-            let mut chunk = [0; 16 * 1024];
-            match self.connection.read(&mut chunk)? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                read => self.input.extend_from_slice(&chunk[..read]),
-            }
-        }
+        self.input.receive(&mut self.connection)
     }
 
     /// Sends a request and waits for its reply.
@@ -87,6 +77,7 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::io::Read as _;
     use std::net::TcpListener;
 
     /// A server that sends these pieces to its only client, one after each read, and then closes the connection.

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use quorate_resp::{Reply, encode_request, parse_reply};
+use quorate_resp::{Reply, ReplyReader, encode_request};
 use quorate_topology::{Address, Fault};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -16,9 +16,7 @@ const LONGEST: usize = 16 << 20;
 
 pub(crate) struct NodeConnection {
     stream: MaybeTlsStream,
-    /// The received bytes. Those before `at` are processed.
-    input: Vec<u8>,
-    at: usize,
+    input: ReplyReader,
     limit: Duration,
 }
 
@@ -32,7 +30,7 @@ impl NodeConnection {
         let _ = stream.set_nodelay(true);
         let handshake = MaybeTlsStream::over(stream, options.tls.as_ref());
         let stream = timeout(options.limit, handshake).await.map_err(|_| Fault::Silent)?.map_err(|e| fault(&e))?;
-        let mut connection = NodeConnection { stream, input: Vec::new(), at: 0, limit: options.limit };
+        let mut connection = NodeConnection { stream, input: ReplyReader::default(), limit: options.limit };
         let mut refusal = None;
         for password in &options.passwords {
             let words = [Some("AUTH"), options.user.as_deref(), Some(password)];
@@ -70,14 +68,12 @@ impl NodeConnection {
     /// Waits for the next reply or message, without a time limit.
     pub(crate) async fn receive(&mut self) -> Result<Reply, Fault> {
         loop {
-            let parsed = parse_reply(&self.input[self.at..]);
-            if let Some((reply, length)) = parsed.map_err(|_| self.foreign())? {
-                self.at += length;
-                return Ok(reply);
+            match self.input.take() {
+                Ok(Some((reply, _))) => return Ok(reply),
+                Ok(None) => {}
+                Err(_) => return Err(self.foreign()),
             }
-            self.input.drain(..self.at);
-            self.at = 0;
-            if self.input.len() > LONGEST {
+            if self.input.unread().len() > LONGEST {
                 return Err(Fault::Foreign("its answer is longer than 16 MiB".to_owned()));
             }
             self.read().await?;
@@ -90,14 +86,14 @@ impl NodeConnection {
             if let Err(fault) = self.read().await {
                 return fault;
             }
-            if self.input.len() > LONGEST {
+            if self.input.unread().len() > LONGEST {
                 return Fault::Foreign("it sends data without a request".to_owned());
             }
         }
     }
 
     async fn read(&mut self) -> Result<(), Fault> {
-        match self.stream.read(&mut self.input).await {
+        match self.stream.read(self.input.buffer()).await {
             Ok(0) => Err(Fault::Closed),
             Ok(_) => Ok(()),
             Err(error) => Err(fault(&error)),
@@ -105,7 +101,7 @@ impl NodeConnection {
     }
 
     fn foreign(&self) -> Fault {
-        let rest = &self.input[self.at..];
+        let rest = self.input.unread();
         if rest.starts_with(b"HTTP/") {
             return Fault::Foreign("it speaks HTTP".to_owned());
         }

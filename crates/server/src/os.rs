@@ -3,6 +3,7 @@
 pub mod allocator;
 pub mod clock;
 pub mod dial;
+pub mod link;
 pub mod log;
 pub mod partition;
 pub mod process;

@@ -18,7 +18,7 @@ mod exchange;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use mio::{Events, Interest, Poll, Token, Waker};
 use parking_lot::Mutex;
 use quorate_config::Primary;
-use quorate_resp::{Reply, parse_reply};
+use quorate_resp::{Reply, ReplyReader};
 
 use self::exchange::Exchange;
 use crate::control::server::Server;
@@ -207,7 +207,6 @@ impl RelayThread {
         let primary = config.replication.primary.as_ref().ok_or(ErrorKind::NotConnected)?;
         let address = self.resolve(primary)?;
         let stream = dial::begin_to_connect(address, config.network.source_address.as_ref())?;
-        stream.set_nodelay(true)?;
         let mut far = self.server.outgoing(stream, config.tls.replication)?;
         let (registry, interest) = (self.poll.registry(), Interest::READABLE | Interest::WRITABLE);
         far.source().register(registry, Token(2 * number + 1), interest)?;
@@ -219,8 +218,7 @@ impl RelayThread {
         if let Some((_, address)) = self.resolved.as_ref().filter(|(known, _)| known == primary) {
             return Ok(*address);
         }
-        let mut addresses = (primary.host.to_string(), primary.port).to_socket_addrs()?;
-        let address = addresses.next().ok_or(ErrorKind::NotFound)?;
+        let address = dial::resolve(&primary.host.to_string(), primary.port)?[0];
         self.resolved = Some((primary.clone(), address));
         Ok(address)
     }
@@ -291,7 +289,7 @@ struct Relayed {
     /// Requests of the greeting that were not answered; see [`RelayHandoff::steps`].
     steps: VecDeque<bool>,
     /// A part of the answers to the greeting.
-    answers: Vec<u8>,
+    answers: ReplyReader,
     is_connected: bool,
     up: Flow,
     down: Flow,
@@ -311,7 +309,7 @@ impl Relayed {
             since: now,
             input,
             steps,
-            answers: Vec::new(),
+            answers: ReplyReader::default(),
             is_connected: false,
             up: Flow { bytes: greeting, sent: 0 },
             down: Flow { bytes: unsent, sent: 0 },
@@ -356,10 +354,11 @@ impl Relayed {
         }
         self.far.advance()?;
         self.up.send(&self.far)?;
-        self.read_answers()?;
         while let Some(is_needed) = self.steps.front().copied() {
-            let Some((reply, len)) = parse_reply(&self.answers).map_err(io::Error::other)? else { return Ok(false) };
-            self.answers.drain(..len);
+            let reply = match self.answers.receive(&mut &self.far) {
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
+                received => received?.0,
+            };
             match reply {
                 Reply::Push(_) => continue,
                 Reply::Error(text) if is_needed => {
@@ -369,27 +368,11 @@ impl Relayed {
             };
         }
         self.exchange.on_requests(&self.input);
-        self.exchange.on_replies(&self.answers);
+        self.exchange.on_replies(self.answers.unread());
         self.up = Flow { bytes: std::mem::take(&mut self.input), sent: 0 };
-        self.down.bytes.append(&mut self.answers);
+        self.down.bytes.append(self.answers.buffer());
         self.moved_at = Instant::now();
         Ok(true)
-    }
-
-    fn read_answers(&mut self) -> io::Result<()> {
-        loop {
-            let before = self.answers.len();
-            self.answers.resize(before + READ, 0);
-            let result = (&self.far).read(&mut self.answers[before..]);
-            self.answers.truncate(before + *result.as_ref().unwrap_or(&0));
-            match result {
-                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
-                Ok(_) => {}
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
-                Err(error) => return Err(error),
-            }
-        }
     }
 
     /// Whether the client has got all that it waits for.

@@ -16,14 +16,38 @@ pub fn own_address(config: &Config) -> SocketAddr {
     SocketAddr::new(host, port)
 }
 
-/// Connects to `address` within `timeout`. `source` is the local address, if it is given.
+/// The addresses of a host: at least one. A name may take seconds.
+pub fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let found: Vec<SocketAddr> = (host, port).to_socket_addrs()?.collect();
+    match found.is_empty() {
+        true => Err(io::Error::new(io::ErrorKind::NotFound, format!("{host} has no address"))),
+        false => Ok(found),
+    }
+}
+
+/// Resolves a host on a thread of its own, and passes the first address to `done`.
 ///
 /// # Errors
-/// No process accepts the connection, or this machine doesn't have the address `source`.
-pub fn connect(address: SocketAddr, source: Option<&Text>, timeout: Duration) -> io::Result<std::net::TcpStream> {
-    let socket = outgoing(address, source)?;
-    socket.connect_timeout(&address.into(), timeout)?;
-    Ok(socket.into())
+/// The operating system has no thread left.
+pub fn resolve_in_background(
+    host: String,
+    port: u16,
+    done: impl FnOnce(io::Result<SocketAddr>) + Send + 'static,
+) -> io::Result<()> {
+    let look_up = move || done(resolve(&host, port).map(|found| found[0]));
+    std::thread::Builder::new().name("resolver".to_owned()).spawn(look_up).map(drop)
+}
+
+/// Connects to the first address of `host` that accepts within `timeout`, from `bind-source-addr` if that is set.
+pub fn connect(config: &Config, host: &str, port: u16, timeout: Duration) -> io::Result<std::net::TcpStream> {
+    let mut connected = Err(io::ErrorKind::NotFound.into());
+    for address in resolve(host, port)? {
+        connected = connected.or_else(|_: io::Error| {
+            let socket = outgoing(address, config.network.source_address.as_ref())?;
+            socket.connect_timeout(&address.into(), timeout).map(|()| socket.into())
+        });
+    }
+    connected
 }
 
 /// Begins to connect without waiting for the result. `source` is the local address, if it is given.
@@ -41,6 +65,7 @@ pub fn begin_to_connect(address: SocketAddr, source: Option<&Text>) -> io::Resul
 
 fn outgoing(address: SocketAddr, source: Option<&Text>) -> io::Result<RawSocket> {
     let socket = RawSocket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
+    socket.set_tcp_nodelay(true)?;
     if let Some(source) = source {
         let mut own = (source.to_string().as_str(), 0).to_socket_addrs()?;
         let Some(own) = own.find(|own| own.is_ipv4() == address.is_ipv4()) else {

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::net::ToSocketAddrs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,6 +25,7 @@ use super::votes::Votes;
 use super::webhook::Webhooks;
 use crate::control::sync_set::witness::Answer;
 use crate::os::clock::unix_now;
+use crate::os::dial;
 use crate::os::log;
 use crate::os::process::plain;
 use crate::os::socket;
@@ -384,12 +384,10 @@ impl Shell {
     /// Resolves a host name on a thread of its own, because the resolver may take long.
     fn resolve(&mut self, host: String) {
         let (mail, asked) = (self.mail.clone(), host.clone());
-        let resolver = std::thread::Builder::new().name("resolver".to_owned()).spawn(move || {
-            let found = (asked.as_str(), 0).to_socket_addrs().ok();
-            let ip = found.and_then(|mut found| found.next()).map(|address| address.ip());
-            mail.send(Input::Resolved { host: asked, ip });
-        });
-        if resolver.is_err() {
+        let done = move |found: io::Result<std::net::SocketAddr>| {
+            mail.send(Input::Resolved { host: asked, ip: found.ok().map(|address| address.ip()) });
+        };
+        if dial::resolve_in_background(host.clone(), 0, done).is_err() {
             self.inputs.push_back(Input::Resolved { host, ip: None });
         }
     }

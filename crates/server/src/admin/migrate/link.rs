@@ -4,7 +4,6 @@
 //! Other clients must not act under that name.
 
 use std::io::{self, ErrorKind};
-use std::net::ToSocketAddrs;
 
 use quorate_client::{Client, Reply};
 use quorate_commands::CommandError;
@@ -14,6 +13,7 @@ use quorate_tls::Outgoing;
 
 use super::{Parcel, Request};
 use crate::data::request::migrations::{Connection, Migrations};
+use crate::os::dial;
 
 /// A connection to another server.
 pub(super) struct Link {
@@ -60,7 +60,7 @@ impl Link {
     fn open(request: &Request<'_>, tls: Option<&Outgoing>) -> Result<Link, Broken> {
         let host = std::str::from_utf8(request.host).map_err(|_| Broken::Connecting)?;
         let port = std::str::from_utf8(request.port).ok().and_then(|port| port.parse::<u16>().ok()).unwrap_or(0);
-        let addresses = (host, port).to_socket_addrs().map_err(|_| Broken::Connecting)?;
+        let addresses = dial::resolve(host, port).map_err(|_| Broken::Connecting)?;
         let mut broken = Broken::Connecting;
         for address in addresses {
             match Client::connect_over(address, tls, request.timeout) {

@@ -2,8 +2,8 @@
 //! nodes.conf.
 
 use std::collections::BTreeMap;
-use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::io::{self, Read as _};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -19,9 +19,10 @@ use quorate_stdx::Machine as _;
 use super::{Node, Waiting, export, import, isolation, load, lock, seeds, settings};
 use crate::control::server::Server;
 use crate::data::network::listen;
-use crate::os::log;
+use crate::os::link::Link;
 use crate::os::process::plain;
 use crate::os::socket::Socket;
+use crate::os::{dial, log};
 
 const WAKE: Token = Token(0);
 const FIRST_LISTENER: usize = 1;
@@ -35,7 +36,7 @@ pub struct Bus {
     server: Arc<Server>,
     poll: Poll,
     listeners: Vec<TcpListener>,
-    links: BTreeMap<Token, Link>,
+    links: BTreeMap<Token, Peer>,
     tokens: BTreeMap<LinkId, Token>,
     next_token: usize,
     next_inbound: u64,
@@ -48,14 +49,11 @@ struct Resolved {
     address: io::Result<SocketAddr>,
 }
 
-struct Link {
+struct Peer {
     id: LinkId,
-    stream: Socket,
+    link: Link,
     since: Instant,
-    is_up: bool,
     input: Vec<u8>,
-    output: Vec<u8>,
-    sent: usize,
 }
 
 /// Starts the bus thread.
@@ -138,7 +136,8 @@ impl Bus {
     fn drop_the_slow(&mut self) {
         let tls = &self.server.config.load().tls;
         if tls.cluster {
-            let is_slow = |link: &Link| link.stream.is_shaking_hands() && link.since.elapsed() > tls.handshake_timeout;
+            let is_slow =
+                |peer: &Peer| peer.link.socket.is_shaking_hands() && peer.since.elapsed() > tls.handshake_timeout;
             let slow: Vec<Token> =
                 self.links.iter().filter(|(_, link)| is_slow(link)).map(|(token, _)| *token).collect();
             slow.into_iter().for_each(|token| self.close(token, CloseReason::Unreachable));
@@ -266,25 +265,20 @@ impl Bus {
             return self.connect(link, Ok(SocketAddr::new(ip, port)));
         }
         let answers = self.resolved.0.clone();
-        let server = Arc::downgrade(&self.server);
-        let look_up = move || {
-            let found = (host.as_str(), port)
-                .to_socket_addrs()
-                .and_then(|mut found| found.next().ok_or_else(|| io::Error::from(io::ErrorKind::NotFound)));
+        let server = Arc::clone(&self.server);
+        let done = move |address| {
             // The bus may have ended meanwhile.
-            let _ = answers.send(Resolved { link, address: found });
-            if let Some(server) = server.upgrade() {
-                Bus::node(&server).wake();
-            }
+            let _ = answers.send(Resolved { link, address });
+            Bus::node(&server).wake();
         };
-        if let Err(error) = std::thread::Builder::new().name("resolve".to_owned()).spawn(look_up) {
+        if let Err(error) = dial::resolve_in_background(host, port, done) {
             self.connect(link, Err(error));
         }
     }
 
     fn connect(&mut self, link: LinkId, address: io::Result<SocketAddr>) {
         let source = self.server.config.load().network.source_address.clone();
-        let connected = address.and_then(|address| crate::os::dial::begin_to_connect(address, source.as_ref()));
+        let connected = address.and_then(|address| dial::begin_to_connect(address, source.as_ref()));
         let is_encrypted = self.server.config.load().tls.cluster;
         let connected = connected.and_then(|stream| self.server.outgoing(stream, is_encrypted));
         match connected.and_then(|stream| self.add(link, stream, false)) {
@@ -293,36 +287,29 @@ impl Bus {
         }
     }
 
-    fn add(&mut self, id: LinkId, mut stream: Socket, is_up: bool) -> io::Result<()> {
-        // Without this, a heartbeat could wait to be sent with the next one.
-        let _ = stream.tcp().map(|stream| stream.set_nodelay(true));
+    fn add(&mut self, id: LinkId, socket: Socket, is_open: bool) -> io::Result<()> {
         let token = Token(self.next_token);
         self.next_token += 1;
-        self.poll.registry().register(stream.source(), token, Interest::READABLE | Interest::WRITABLE)?;
-        self.links.insert(
-            token,
-            Link { id, stream, since: Instant::now(), is_up, input: Vec::new(), output: Vec::new(), sent: 0 },
-        );
+        let link = Link::new(socket, is_open, self.poll.registry(), token)?;
+        self.links.insert(token, Peer { id, link, since: Instant::now(), input: Vec::new() });
         self.tokens.insert(id, token);
         Ok(())
     }
 
     fn forget(&mut self, link: LinkId) {
-        if let Some(mut gone) = self.tokens.remove(&link).and_then(|token| self.links.remove(&token)) {
+        if self.tokens.remove(&link).and_then(|token| self.links.remove(&token)).is_some() {
             Bus::node(&self.server).links.waiting.lock().remove(&link);
-            // An error doesn't matter: the socket is closed anyway.
-            let _ = self.poll.registry().deregister(gone.stream.source());
         }
     }
 
     fn send(&mut self, link: LinkId, packet: &Packet) {
         let Some(token) = self.tokens.get(&link).copied() else { return };
-        let Some(link) = self.links.get_mut(&token) else { return };
+        let Some(Peer { link, .. }) = self.links.get_mut(&token) else { return };
         let start = link.output.len();
         packet.encode(&mut link.output);
         Bus::node(&self.server).authenticator.load().put(&mut link.output[start..]);
         let limit = self.server.config.load().cluster.link_limit;
-        if limit > 0 && (link.output.len() - link.sent) as u64 > limit {
+        if limit > 0 && link.unsent() as u64 > limit {
             Bus::node(&self.server).links.closed.fetch_add(1, Ordering::Relaxed);
             log::warning("Freeing outbound cluster link: its output is above cluster-link-sendbuf-limit");
             return self.close(token, CloseReason::Unreachable);
@@ -332,29 +319,12 @@ impl Bus {
 
     /// Writes as much as the socket takes, and records the size of the rest.
     fn flush(&mut self, token: Token) {
-        self.write(token);
-        if let Some(link) = self.links.get(&token) {
-            let waiting = Waiting { allocated: link.output.capacity(), used: link.output.len() - link.sent };
-            Bus::node(&self.server).links.waiting.lock().insert(link.id, waiting);
-        }
-    }
-
-    fn write(&mut self, token: Token) {
-        let Some(link) = self.links.get_mut(&token).filter(|link| link.is_up) else { return };
-        if link.stream.advance().is_err() {
+        let Some(Peer { id, link, .. }) = self.links.get_mut(&token) else { return };
+        if link.flush().is_err() {
             return self.close(token, CloseReason::Broken);
         }
-        while link.sent < link.output.len() {
-            match (&link.stream).write(&link.output[link.sent..]) {
-                Ok(0) => return self.close(token, CloseReason::Broken),
-                Ok(count) => link.sent += count,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(_) => return self.close(token, CloseReason::Broken),
-            }
-        }
-        link.output.clear();
-        link.sent = 0;
+        let waiting = Waiting { allocated: link.output.capacity(), used: link.unsent() };
+        Bus::node(&self.server).links.waiting.lock().insert(*id, waiting);
     }
 
     /// Closes a link, and tells the machine why.
@@ -385,16 +355,19 @@ impl Bus {
     }
 
     fn serve(&mut self, token: Token) {
-        if !self.come_up(token) {
-            return;
+        let Some(peer) = self.links.get_mut(&token) else { return };
+        match (peer.id, peer.link.try_open()) {
+            (link, Ok(Some(local))) => self.hand(Input::Connected { link, local: text(local) }),
+            (_, Ok(None)) => {}
+            (_, Err(error)) => return self.close(token, reason(&error)),
         }
         self.flush(token);
         let mut read = 0;
-        while let Some(link) = self.links.get_mut(&token).filter(|link| link.is_up) {
-            let start = link.input.len();
-            link.input.resize(start + (16 << 10), 0);
-            let outcome = (&link.stream).read(&mut link.input[start..]);
-            link.input.truncate(start + outcome.as_ref().copied().unwrap_or(0));
+        while let Some(peer) = self.links.get_mut(&token).filter(|peer| peer.link.is_open) {
+            let start = peer.input.len();
+            peer.input.resize(start + (16 << 10), 0);
+            let outcome = (&peer.link.socket).read(&mut peer.input[start..]);
+            peer.input.truncate(start + outcome.as_ref().copied().unwrap_or(0));
             match outcome {
                 Ok(0) => return self.close(token, CloseReason::Broken),
                 Ok(count) => {
@@ -419,64 +392,43 @@ impl Bus {
     }
 
     fn announce_again(&mut self, token: Token) {
-        if let Some(link) = self.links.get_mut(&token) {
+        if let Some(peer) = self.links.get_mut(&token) {
             let interest = Interest::READABLE | Interest::WRITABLE;
-            self.poll.registry().reregister(link.stream.source(), token, interest).expect("it is registered");
+            self.poll.registry().reregister(peer.link.socket.source(), token, interest).expect("it is registered");
         }
-    }
-
-    /// Checks a connection that is being made. Returns whether the link is up.
-    fn come_up(&mut self, token: Token) -> bool {
-        let Some(link) = self.links.get_mut(&token) else { return false };
-        if link.is_up {
-            return true;
-        }
-        match link.stream.has_connected() {
-            Ok(true) => {}
-            Ok(false) => return false,
-            Err(error) => {
-                self.close(token, reason(&error));
-                return false;
-            }
-        }
-        link.is_up = true;
-        let local = link.stream.tcp().and_then(|stream| stream.local_addr().ok());
-        let (link, local) = (link.id, local.map(text).unwrap_or_default());
-        self.hand(Input::Connected { link, local });
-        true
     }
 
     /// Gives the machine every complete packet that has arrived.
     fn take_packets(&mut self, token: Token) {
         let mut at = 0;
         loop {
-            let Some(link) = self.links.get_mut(&token) else { return };
-            let rest = &link.input[at..];
+            let Some(peer) = self.links.get_mut(&token) else { return };
+            let rest = &peer.input[at..];
             let decoded = match packet::length(rest) {
                 Ok(Some(length)) if length <= rest.len() => {
                     let proof = Bus::node(&self.server).authenticator.load().check(&rest[..length]);
                     Packet::decode(&rest[..length]).map(|packet| (length, packet.map(|packet| packet.proven(proof))))
                 }
                 Ok(_) => {
-                    link.input.drain(..at);
+                    peer.input.drain(..at);
                     return;
                 }
                 Err(error) => Err(error),
             };
             match decoded {
                 Ok((length, packet)) => {
-                    let kind = packet::kind(&link.input[at..]).map(i64::from);
+                    let kind = packet::kind(&peer.input[at..]).map(i64::from);
                     let dropped = Bus::node(&self.server).dropped_type.load(Ordering::Relaxed);
                     let is_dropped = dropped == -2 || kind == Some(dropped);
                     at += length;
-                    let link = link.id;
+                    let link = peer.id;
                     if let Some(packet) = packet.filter(|_| !is_dropped) {
                         self.hand(Input::Received { link, packet });
                     }
                 }
                 Err(error) => {
-                    let word = packet::word(&link.input[at..]);
-                    let from = link.stream.tcp().and_then(|stream| stream.peer_addr().ok());
+                    let word = packet::word(&peer.input[at..]);
+                    let from = peer.link.socket.tcp().and_then(|stream| stream.peer_addr().ok());
                     let from = from.map(|from| from.to_string()).unwrap_or_default();
                     log::warning(&format!("Bad message of the cluster bus from {from}, closing the link: {error}"));
                     return self.close(token, CloseReason::Malformed(word));

@@ -21,8 +21,7 @@ mod tail;
 mod valkey;
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, Read as _, Write as _};
-use std::net::ToSocketAddrs as _;
+use std::io::{self, ErrorKind as _, Write as _};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -31,7 +30,7 @@ use quorate_cluster::{Epoch, ExportNews, Input, NodeId, Slots, TransferId, is_te
 use quorate_formats::rdb::{Version, WriteOptions};
 use quorate_keyspace::{Db, Expiry, Member, Slot, SlotSet};
 use quorate_replog::Position;
-use quorate_resp::{Limits, Parsed, Reply, RequestParser, encode_request, parse_reply};
+use quorate_resp::{Limits, Parsed, Reply, ReplyReader, RequestParser, encode_request};
 use quorate_stdx::{Offset, Rng};
 use quorate_tls::Connection;
 
@@ -203,7 +202,7 @@ impl Job {
 /// The connection to the target.
 struct Pipe {
     socket: Connection,
-    input: Vec<u8>,
+    input: ReplyReader,
     out: Vec<u8>,
     /// Total bytes sent, and how many of them the target has confirmed.
     sent: u64,
@@ -223,16 +222,14 @@ struct Pipe {
 impl Pipe {
     fn open(server: &Server, job: &Job) -> io::Result<Pipe> {
         let config = server.config.load();
-        let address = (&*job.ip, job.port).to_socket_addrs()?.next().ok_or(ErrorKind::NotFound)?;
-        let socket = crate::os::dial::connect(address, config.network.source_address.as_ref(), TIMEOUT)?;
-        socket.set_nodelay(true)?;
+        let socket = crate::os::dial::connect(&config, &job.ip, job.port, TIMEOUT)?;
         let tls = server.tls.load();
         let tls = tls.as_ref().filter(|_| config.tls.cluster).map(|contexts| contexts.outgoing());
         let socket = Connection::over(socket, tls, TIMEOUT)?;
         let now = Instant::now();
         let mut pipe = Pipe {
             socket,
-            input: Vec::new(),
+            input: ReplyReader::default(),
             out: Vec::new(),
             sent: 0,
             confirmed: 0,
@@ -254,30 +251,16 @@ impl Pipe {
 
     /// Sends a request and waits for its reply, a single line.
     fn call(&mut self, words: &[Vec<u8>]) -> io::Result<String> {
-        encode_request(&mut self.out, words);
-        self.flush()?;
-        loop {
-            if let Some(line) = self.take_line() {
-                return match line.strip_prefix('-') {
-                    Some(error) => Err(io::Error::other(error.trim_start_matches("ERR ").to_owned())),
-                    None => Ok(line[1..].to_owned()),
-                };
-            }
-            self.read()?;
-        }
+        line_of(self.ask(words)?).map_err(|error| io::Error::other(error.trim_start_matches("ERR ")))
     }
 
     /// Sends a request and waits for its reply, which may have any form.
-    fn ask(&mut self, words: &[&[u8]]) -> io::Result<Reply> {
+    fn ask(&mut self, words: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
         encode_request(&mut self.out, words);
         self.flush()?;
-        loop {
-            if let Some((reply, length)) = parse_reply(&self.input).map_err(io::Error::other)? {
-                self.input.drain(..length);
-                return Ok(reply);
-            }
-            self.read()?;
-        }
+        let (reply, _) = self.input.receive(&mut self.socket)?;
+        self.heard = Instant::now();
+        Ok(reply)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -285,27 +268,6 @@ impl Pipe {
         self.sent += self.out.len() as u64;
         self.out.clear();
         Ok(())
-    }
-
-    fn read(&mut self) -> io::Result<()> {
-        let mut chunk = [0; 4096];
-        let count = self.socket.read(&mut chunk)?;
-        self.take_in(&chunk[..count])
-    }
-
-    fn take_in(&mut self, bytes: &[u8]) -> io::Result<()> {
-        if bytes.is_empty() {
-            return Err(ErrorKind::UnexpectedEof.into());
-        }
-        self.heard = Instant::now();
-        self.input.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn take_line(&mut self) -> Option<String> {
-        let end = self.input.iter().position(|&byte| byte == b'\n')?;
-        let line: Vec<u8> = self.input.drain(..=end).collect();
-        Some(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
     }
 
     /// Asks the target to confirm everything sent so far, which covers the log up to `offset`.
@@ -325,19 +287,21 @@ impl Pipe {
     fn listen(&mut self, timeout: Duration) -> Result<(), End> {
         let mut chunk = [0; 4096];
         if let Some(count) = self.socket.read_within(&mut chunk, timeout)? {
-            self.take_in(&chunk[..count])?;
+            self.input.read_from(&mut &chunk[..count])?;
+            self.heard = Instant::now();
         } else if (self.valkey.is_some() || !self.marks.is_empty()) && self.heard.elapsed() > TIMEOUT {
             return Err(io::Error::from(ErrorKind::TimedOut).into());
         }
-        while let Some(line) = self.take_line() {
-            if let Some(error) = line.strip_prefix('-') {
-                match refusal(error) {
-                    // The machine grants a newer epoch, over this connection.
-                    ExportNews::Outdated(epoch) => self.outdated = Some(epoch),
-                    news => return Err(End::Failed(news)),
+        while let Some((reply, _)) = self.input.take()? {
+            let line = match line_of(reply).map_err(|error| refusal(&error)) {
+                Ok(line) => line,
+                // The machine grants a newer epoch, over this connection.
+                Err(ExportNews::Outdated(epoch)) => {
+                    self.outdated = Some(epoch);
+                    continue;
                 }
-                continue;
-            }
+                Err(news) => return Err(End::Failed(news)),
+            };
             self.valkey = self.valkey.map(|stage| stage.after(&line));
             if let Some((bytes, offset)) = self.marks.pop_front() {
                 (self.confirmed, self.reached) = (bytes, offset);
@@ -348,6 +312,16 @@ impl Pipe {
 
     fn is_full(&self) -> bool {
         self.valkey.is_none() && self.sent + self.out.len() as u64 > self.confirmed + WINDOW
+    }
+}
+
+/// The text of a reply or of an error. A Valkey node also sends requests, of which the last word counts.
+fn line_of(reply: Reply) -> Result<String, String> {
+    match reply {
+        Reply::Error(text) => Err(String::from_utf8_lossy(&text).into_owned()),
+        Reply::Simple(text) | Reply::Bulk(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
+        Reply::Array(mut words) => words.pop().map_or(Ok(String::new()), line_of),
+        _ => Ok(String::new()),
     }
 }
 

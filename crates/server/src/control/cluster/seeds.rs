@@ -2,7 +2,6 @@
 //! that, because an answer may take long. Meanwhile, further requests start no other thread.
 
 use std::collections::BTreeSet;
-use std::net::ToSocketAddrs as _;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -11,6 +10,7 @@ use quorate_config::{Config, JoinAddress};
 
 use super::{Node, settings};
 use crate::control::server::Server;
+use crate::os::dial;
 use crate::os::log;
 use crate::os::process::plain;
 
@@ -44,11 +44,11 @@ fn resolve(config: &Config) -> Vec<Seed> {
     let mut seeds = Vec::new();
     for (word, address) in config.cluster.join.iter().enumerate() {
         let (port, bus_port) = ports(config, address);
-        match (address.host.as_str(), port).to_socket_addrs() {
+        match dial::resolve(&address.host, port) {
             Ok(found) => {
                 // A name may list an address twice.
                 let ips: BTreeSet<String> =
-                    found.take(ADDRESSES_MAX).map(|found| found.ip().to_canonical().to_string()).collect();
+                    found.iter().take(ADDRESSES_MAX).map(|found| found.ip().to_canonical().to_string()).collect();
                 let place = |ip: String| Address { ip: Some(ip.into()), port, second_port: 0, bus_port };
                 seeds.extend(ips.into_iter().map(|ip| Seed { word, address: place(ip) }));
             }

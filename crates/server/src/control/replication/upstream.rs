@@ -13,7 +13,6 @@
 mod dry_run;
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, Write};
-use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -258,19 +257,9 @@ fn is_of_link(error: &io::Error) -> bool {
 /// to come.
 fn dial(server: &Server, to: &Addr) -> io::Result<Socket> {
     let config = server.config.load();
-    let source = config.network.source_address.as_ref();
-    let mut last = None;
-    for address in (to.host.as_str(), to.port).to_socket_addrs()? {
-        match crate::os::dial::connect(address, source, TIMEOUT) {
-            Ok(socket) => {
-                socket.set_nodelay(true)?;
-                socket.set_nonblocking(true)?;
-                return server.outgoing(mio::net::TcpStream::from_std(socket), config.tls.replication);
-            }
-            Err(error) => last = Some(error),
-        }
-    }
-    Err(last.unwrap_or_else(|| io::Error::new(ErrorKind::NotFound, format!("{} has no address", to.host))))
+    let socket = crate::os::dial::connect(&config, &to.host, to.port, TIMEOUT)?;
+    socket.set_nonblocking(true)?;
+    server.outgoing(mio::net::TcpStream::from_std(socket), config.tls.replication)
 }
 
 /// A non-blocking socket whose reads block, and are counted.

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,6 +19,7 @@ use quorate_syncset::{Addr, Input, Reply, Request};
 
 use super::{SERVER_USER, UNKNOWN_HOST};
 use crate::control::server::Server;
+use crate::os::dial;
 use crate::os::log;
 
 /// Time for a connection attempt or a reply. The machine repeats its requests.
@@ -143,17 +144,11 @@ fn connect(server: &Server, to: &Addr) -> Result<Link, Failure> {
     let contexts = server.tls.load();
     let tls = contexts.as_ref().filter(|_| config.tls.replication).map(|contexts| contexts.outgoing());
     let is_sentinel = server.sync_set.as_ref().is_some_and(|set| set.is_sentinel(to));
-    let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
-    for address in (to.host.as_str(), to.port).to_socket_addrs()? {
-        match Client::connect_over(address, tls, TIMEOUT) {
-            Ok(mut client) => {
-                let refusal = log_in(&mut client, &config, is_sentinel)?;
-                return Ok(Link { client, own: own_address(address)?, refusal });
-            }
-            Err(error) => last = error,
-        }
-    }
-    Err(Failure::Lost(last))
+    let stream = dial::connect(&config, &to.host, to.port, TIMEOUT)?;
+    let own = own_address(stream.peer_addr()?)?;
+    let mut client = Client::over(stream, tls, TIMEOUT)?;
+    let refusal = log_in(&mut client, &config, is_sentinel)?;
+    Ok(Link { client, own, refusal })
 }
 
 /// Logs in with `masterauth`. Returns the last error if no login works.

@@ -35,7 +35,7 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    /// The stage after a line from the target, which sends its requests as arrays.
+    /// The stage after the last word of a request from the target.
     pub(super) fn after(self, line: &str) -> Stage {
         match line {
             "REQUEST-PAUSE" => self.max(Stage::Following),
