@@ -21,7 +21,7 @@ mod tail;
 mod valkey;
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind as _, Write as _};
+use std::io::{self, ErrorKind, Write as _};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
