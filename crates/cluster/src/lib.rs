@@ -14,22 +14,13 @@
 //! ```
 //!
 //! Reading order: [`packet`] and [`NodesConf`] define the formats. `node` holds the state of one node, `nodes` that of all nodes,
-//! and `cluster` is the machine. Each of its modules has one subject:
+//! and `cluster` is the machine. Its modules are grouped by subject:
 //!
-//! - `identity`: the cluster's ID, and the packets that this node refuses
-//! - `joining` and `bootstrap`: nodes that find each other and form a cluster
-//! - `heartbeat`: the state that nodes exchange
-//! - `failure`: detection of failed nodes
-//! - `health`: whether this node is fit to be a primary
-//! - `isolation`: whether this primary may be cut off, so that its writes must wait
-//! - `claims`: ownership of slots
-//! - `voters`: votes of replicas and witnesses
-//! - `election`: automatic failover
-//! - `manual`: CLUSTER FAILOVER
-//! - `migration`: replicas that move to a primary without any
-//! - `transfer`, `export` and `import`: migration of slots with their keys
+//! - `bus`: packets, links, and the state that nodes exchange in heartbeats
+//! - `membership`: the cluster's ID, nodes that find each other, and the bootstrap of a new cluster
+//! - `failover`: failed nodes, voters, elections, CLUSTER FAILOVER, and primaries that may be cut off
+//! - `slots`: ownership of slots, and their migration as a whole or key by key
 //! - `balance`: a coordinator that gives each node its work
-//! - `reshard`: slots that an operator moves key by key
 //! - `state`: cluster_state
 //! - `orders`: operators' commands
 //!

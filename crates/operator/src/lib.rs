@@ -3,10 +3,10 @@
 //! It works on nodes of Quorate, Redis and Valkey, through their commands. Slots move atomically if both nodes can do that, and key
 //! by key otherwise. Nothing is kept between two runs: each run derives its work from the state of the cluster.
 //!
-//! `cluster_view` reads the state of the nodes, `load` the weights of their slots, and `report` finds problems. `plan` and `level`
-//! make pure decisions. `change`, `repair` and `recover` show a plan and carry it out; `moving` moves slots. `upgrade`,
-//! `backup` and `import` work on whole nodes and their data. `balance` shows and limits the balance that the nodes keep
-//! by themselves. `resharder` lets other programs move slots with their own display and confirmation.
+//! `cluster_view` reads the state of the nodes, `load` the weights of their slots, and `report` finds problems. `plan` and
+//! `weighted_balance` make pure decisions. `change`, `repair` and `recover` show a plan and carry it out; `moving` moves slots.
+//! `upgrade`, `backup` and `import` work on whole nodes and their data. `balance` shows and limits the balance that the nodes keep by
+//! themselves. `resharder` lets other programs move slots with their own display and confirmation.
 
 mod backup;
 mod balance;

@@ -1,7 +1,7 @@
 //! The server: network threads around the keyspace, and everything besides data that commands need.
 //!
-//! `data/` processes requests: read `data/network/worker.rs`, `data/request/dispatch.rs` and `data/request/call.rs` in this order. They append
-//! to the replication log, which is the crate `quorate-replog`. `admin/` contains the commands that need the server.
+//! `data/` processes requests: read `data/network/worker.rs`, `data/request/dispatch.rs` and `data/request/call.rs` in this order. They
+//! append to the replication log, which is the crate `quorate-replog`. `admin/` contains the commands that need the server.
 
 pub mod admin;
 pub mod control;
