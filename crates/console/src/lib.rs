@@ -23,6 +23,7 @@ mod watch;
 
 pub use dashboard::start as serve_dashboard;
 pub use handover::{Login, step_down};
+pub use local::{Deployment, Plan, Strategy};
 
 use std::ffi::OsString;
 use std::process::ExitCode;

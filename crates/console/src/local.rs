@@ -5,12 +5,14 @@
 //! because another process may have got its PID since.
 
 mod chaos;
+mod deployment;
 mod folder;
 mod up;
 
 use std::path::PathBuf;
 
 pub(crate) use chaos::{Chaos, down, play};
+pub use deployment::{Deployment, Plan, Strategy};
 pub(crate) use up::{Up, up};
 
 /// The default folder of a deployment.

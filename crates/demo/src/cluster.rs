@@ -2,21 +2,20 @@
 //! killed, its replica takes over, and the killed node comes back. Then two more nodes join, and slots move to them while the
 //! clients go on.
 //!
-//! `quorate cluster` creates and extends the cluster, as an operator would.
+//! `quorate cluster` extends the cluster, as an operator would.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use quorate_client::Reply;
+use quorate_console::Strategy;
 
 use crate::Options;
-use crate::board::Board;
 use crate::interrupt::{self, until};
 use crate::lane::{Lane, Routes};
+use crate::local::{self, Local};
 use crate::node::Node;
 use crate::replication::{LIMIT, PROBE};
 use crate::screen::Screen;
@@ -27,25 +26,20 @@ const THIRDS: [[u16; 2]; 3] = [[0, 5460], [5461, 10922], [10923, 16383]];
 
 /// Runs the demonstration, and returns the number of acknowledged writes that were lost.
 pub(crate) fn show(options: &Options) -> Result<u64> {
-    let binary = options.program()?;
-    let place = tempfile::Builder::new().prefix("quorate-demo-").tempdir()?;
-    let mut story = Story::begin(&binary, place.path())?;
-    let mut board = Board::open(options.dashboard, story.nodes.iter().map(Node::address), &mut story.screen)?;
+    let mut story = Story::begin(options)?;
     let time = Duration::from_secs(options.seconds);
     story.watch(time)?;
     story.lose_a_primary()?;
     story.watch(time)?;
     story.bring_back()?;
-    story.grow(&binary, place.path())?;
+    story.grow()?;
     story.watch(time)?;
     let lost = story.count()?;
     story.screen.tell();
     println!("\n{lost} acknowledged writes were lost");
     if options.keep {
-        story.nodes.iter_mut().for_each(Node::leave);
-        board.iter_mut().for_each(Board::leave);
-        println!("The cluster is still running: quorate cluster info 127.0.0.1:{}", story.nodes[0].port());
-        println!("Its files are in {}", place.keep().display());
+        println!("The nodes are still running: quorate cluster info 127.0.0.1:{}", story.nodes[0].port());
+        story.local.keep();
     }
     Ok(lost)
 }
@@ -57,31 +51,20 @@ struct Story {
     screen: Screen,
     /// The index of the node that was killed.
     dead: usize,
+    local: Local,
 }
 
 impl Story {
-    fn begin(binary: &Path, place: &Path) -> Result<Story> {
+    fn begin(options: &Options) -> Result<Story> {
         let mut screen = Screen::new();
-        let mut nodes = (0..6).map(|_| Node::start_in_cluster(binary, place)).collect::<Result<Vec<Node>>>()?;
-        for node in &mut nodes {
-            until("a node answers", || Ok(node.is_ready()?.then_some(())))?;
-        }
-        let addresses: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
-        let words: Vec<&str> = addresses.iter().map(String::as_str).chain(["--replicas", "1", "--yes"]).collect();
-        manage("create", &words, || Ok(()))?;
-        for node in &mut nodes {
-            until("the cluster is complete", || {
-                let Reply::Bulk(info) = node.call(&["CLUSTER", "INFO"])? else { return Ok(None) };
-                let view = View::of(node)?;
-                let is_ok = String::from_utf8_lossy(&info).contains("cluster_state:ok");
-                Ok((is_ok && (view.role == Role::Primary || view.is_up())).then_some(()))
-            })?;
-        }
-        screen.event("quorate cluster create joins three primaries and three replicas, at default settings");
+        let local =
+            Local::up(local::plan(Strategy::Cluster, 6, options.binary.as_deref(), options.dashboard), &mut screen)?;
+        let nodes = local.nodes(local.plan.servers());
+        screen.event("three primaries and three replicas form a cluster, at default settings");
         let routes = Arc::new(Routes::learn(nodes.iter().map(Node::port).collect())?);
         let lanes = THIRDS.iter().map(|&[first, last]| Lane::start(&routes, first..=last)).collect();
         screen.event("three clients write numbered values, each to a third of the slots");
-        Ok(Story { nodes, lanes, routes, screen, dead: 0 })
+        Ok(Story { nodes, lanes, routes, screen, dead: 0, local })
     }
 
     fn watch(&mut self, time: Duration) -> Result<()> {
@@ -152,11 +135,11 @@ impl Story {
     }
 
     /// Adds two nodes: a primary, to which slots move, and its replica.
-    fn grow(&mut self, binary: &Path, place: &Path) -> Result<()> {
+    fn grow(&mut self) -> Result<()> {
         let known = self.nodes[(self.dead + 1) % self.nodes.len()].address().to_string();
-        for _ in 0..2 {
-            let mut node = Node::start_in_cluster(binary, place)?;
-            until("a node answers", || Ok(node.is_ready()?.then_some(())))?;
+        for index in 6..8 {
+            let mut node = self.local.add_server(index)?;
+            node.await_ready()?;
             self.routes.add(node.port());
             self.nodes.push(node);
         }

@@ -1,13 +1,13 @@
 //! `quorate demo`: shows on real processes how Quorate behaves under failures.
 //!
-//! The demonstration is an ordinary client. It starts servers as child processes and uses only documented commands (REPLICAOF,
-//! INFO, WAIT, SET, MGET, SENTINEL). So it shows the same as an operator would see, for any server that speaks the protocol
-//! (`--binary redis-server`).
+//! The demonstration is an ordinary client. It starts servers as `quorate up` does, and uses only documented commands
+//! (REPLICAOF, INFO, WAIT, SET, MGET, SENTINEL). So it shows the same as an operator would see, for any server that speaks the
+//! protocol (`--binary redis-server`).
 
-mod board;
 mod cluster;
 mod interrupt;
 mod lane;
+mod local;
 mod node;
 mod redlock;
 mod replication;
@@ -19,7 +19,6 @@ mod writer;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
 use clap::Parser;
 
 #[derive(Parser)]
@@ -70,20 +69,11 @@ struct Options {
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
     /// Serve the dashboard at this port of 127.0.0.1 during the demonstration (without a value: 7379).
-    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = board::PORT)]
+    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "7379")]
     dashboard: Option<u16>,
     /// Length of the writes before the primary dies, and again afterwards, in seconds.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-}
-
-impl Options {
-    fn program(&self) -> Result<PathBuf> {
-        match &self.binary {
-            Some(path) => Ok(path.clone()),
-            None => std::env::current_exe().context("can't find the program file of this process"),
-        }
-    }
 }
 
 /// Let eight clients share a lock on five servers, of which some crash or hang; count violations of the lock.
@@ -93,7 +83,7 @@ struct RedlockOptions {
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
     /// Serve the dashboard at this port of 127.0.0.1 during the demonstration (without a value: 7379).
-    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = board::PORT)]
+    #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "7379")]
     dashboard: Option<u16>,
     /// Length of each part of the demonstration, in seconds.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3600))]

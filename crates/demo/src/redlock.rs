@@ -6,21 +6,22 @@
 //! newest.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use quorate_console::Strategy;
 use quorate_redlock::RedLock;
 
 use crate::RedlockOptions;
-use crate::board::Board;
 use crate::interrupt;
+use crate::local::{self, Local};
 use crate::node::Node;
 use crate::screen::Screen;
 
-const SERVERS: usize = 5;
+const SERVERS: u16 = 5;
 const CONTENDERS: usize = 8;
 const RESOURCE: &str = "counter";
 const TTL: Duration = Duration::from_secs(1);
@@ -108,7 +109,6 @@ async fn contend(who: usize, redlock: RedLock, shared: Arc<Shared>) -> Result<()
 /// Runs the demonstration, and returns the number of violations.
 pub(crate) fn show(options: &RedlockOptions) -> Result<u64> {
     let mut story = Story::begin(options)?;
-    let _board = Board::open(options.dashboard, story.nodes.iter().map(Node::address), &mut story.screen)?;
     let time = Duration::from_secs(options.seconds);
     story.watch("all five servers work", time)?;
     story.nodes[0].kill()?;
@@ -118,7 +118,7 @@ pub(crate) fn show(options: &RedlockOptions) -> Result<u64> {
     story.event(1, "hangs (SIGSTOP)");
     story.watch("one is dead, one hangs", time)?;
     story.nodes[0].start_again()?;
-    story.await_ready(0)?;
+    story.nodes[0].await_ready()?;
     let remark = if story.is_ours { "; it grants no locks until the longest TTL is over" } else { "" };
     story.event(0, &format!("is started again, empty{remark}"));
     story.watch("one restarted empty, one hangs", time)?;
@@ -138,37 +138,24 @@ struct Story {
     parts: Vec<(String, Duration, Vec<Duration>)>,
     /// Whether the servers are Quorate, which knows `--lock-quarantine`.
     is_ours: bool,
-    /// The directory of the servers' files. It is deleted after the servers have ended.
-    _place: tempfile::TempDir,
+    _local: Local,
 }
 
 impl Story {
     fn begin(options: &RedlockOptions) -> Result<Story> {
-        let (binary, is_ours) = match &options.binary {
-            Some(path) => (path.clone(), !is_another(path)),
-            None => (std::env::current_exe().context("can't find the program file of this process")?, true),
-        };
-        let server_options = if is_ours { vec!["--lock-quarantine", QUARANTINE] } else { Vec::new() };
-        let place = tempfile::Builder::new().prefix("quorate-demo-").tempdir()?;
-        let start = |_| Node::start_with(&binary, place.path(), &server_options);
-        let nodes = (0..SERVERS).map(start).collect::<Result<Vec<Node>>>()?;
-        let file = place.path().join("counter");
+        let is_ours = !options.binary.as_deref().is_some_and(local::is_another);
+        let mut plan = local::plan(Strategy::Redlock, SERVERS, options.binary.as_deref(), options.dashboard);
+        if is_ours {
+            plan.directives.extend(["--lock-quarantine", QUARANTINE].map(str::to_owned));
+        }
+        let mut screen = Screen::new();
+        let local = Local::up(plan, &mut screen)?;
+        let (nodes, file) = (local.nodes(local.plan.servers()), local.file("counter"));
         fs::write(&file, "0")?;
         let shared = Arc::new(Shared { tally: Mutex::default(), file, stop: AtomicBool::new(false) });
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        let mut story = Story {
-            nodes,
-            shared,
-            screen: Screen::new(),
-            runtime,
-            contenders: Vec::new(),
-            parts: Vec::new(),
-            is_ours,
-            _place: place,
-        };
-        for index in 0..SERVERS {
-            story.await_ready(index)?;
-        }
+        let mut story =
+            Story { nodes, shared, screen, runtime, contenders: Vec::new(), parts: Vec::new(), is_ours, _local: local };
         story.screen.event(format!("five servers answer: ports {}", story.ports().join(", ")));
         story.contend()?;
         story.await_first_lock()?;
@@ -199,16 +186,6 @@ impl Story {
             self.contenders.push(self.runtime.spawn(contend(who, redlock, Arc::clone(&self.shared))));
         }
         self.screen.event("eight contenders add one to the number in a file, each under the lock");
-        Ok(())
-    }
-
-    fn await_ready(&mut self, index: usize) -> Result<()> {
-        let deadline = Instant::now() + LIMIT;
-        while !self.nodes[index].is_ready()? {
-            interrupt::check()?;
-            ensure!(Instant::now() < deadline, "the server on port {} does not answer", self.nodes[index].port());
-            std::thread::sleep(PROBE);
-        }
         Ok(())
     }
 
@@ -277,10 +254,4 @@ impl Story {
         println!("\n{violations} violations ({lost} additions lost), {} requests refused", tally.refused);
         Ok(violations)
     }
-}
-
-/// Whether the program is Redis or Valkey, which don't know our directives.
-fn is_another(binary: &Path) -> bool {
-    let name = binary.file_name().unwrap_or_default().to_string_lossy();
-    ["redis-server", "valkey-server"].iter().any(|other| name.starts_with(other))
 }

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_client::Reply;
+use quorate_console::Strategy;
 
 use crate::Options;
-use crate::board::Board;
 use crate::interrupt;
+use crate::local::{self, Local};
 use crate::node::Node;
 use crate::screen::Screen;
 use crate::view::{Role, View};
@@ -27,9 +28,7 @@ pub(crate) const BATCH: u64 = 1_000;
 pub(crate) fn show(options: &Options) -> Result<u64> {
     let mut story = Story::begin(options)?;
     let [primary, first, second] = [0, 1, 2];
-    let all = story.nodes.iter().map(Node::address);
-    let mut board = Board::open(options.dashboard, all, &mut story.screen)?;
-    story.form(primary, &[first, second])?;
+    story.start_writing(primary)?;
     story.watch(Duration::from_secs(options.seconds))?;
     story.lose(primary)?;
     let (best, other) = story.choose(first, second)?;
@@ -40,7 +39,6 @@ pub(crate) fn show(options: &Options) -> Result<u64> {
     println!("\n{lost} acknowledged writes were lost");
     if options.keep {
         story.leave(best, other);
-        board.iter_mut().for_each(Board::leave);
     }
     Ok(lost)
 }
@@ -49,25 +47,21 @@ struct Story {
     nodes: Vec<Node>,
     writer: Option<Writer>,
     screen: Screen,
-    /// The directory of the servers' files. It is deleted after the servers have ended.
-    place: tempfile::TempDir,
+    local: Local,
     /// The time of the last display, and the number of acknowledged writes then.
     pace: (Instant, u64),
 }
 
 impl Story {
     fn begin(options: &Options) -> Result<Story> {
-        let binary = options.program()?;
-        let place = tempfile::Builder::new().prefix("quorate-demo-").tempdir()?;
-        let nodes = (0..3).map(|_| Node::start(&binary, place.path())).collect::<Result<Vec<Node>>>()?;
-        let pace = (Instant::now(), 0);
-        let mut story = Story { nodes, writer: None, screen: Screen::new(), place, pace };
-        for index in 0..story.nodes.len() {
-            story.until("a server starts", |story| Ok(story.nodes[index].is_ready()?.then_some(())))?;
-        }
-        let ports: Vec<String> = story.nodes.iter().map(|node| node.port().to_string()).collect();
-        story.screen.event(format!("three servers run on ports {} of 127.0.0.1", ports.join(", ")));
-        Ok(story)
+        let mut screen = Screen::new();
+        let local = Local::up(
+            local::plan(Strategy::Replication, 3, options.binary.as_deref(), options.dashboard),
+            &mut screen,
+        )?;
+        let (nodes, port) = (local.nodes(local.plan.servers()), local.plan.port);
+        screen.event(format!("a primary runs on port {port} of 127.0.0.1, and its two replicas are in sync"));
+        Ok(Story { nodes, writer: None, screen, local, pace: (Instant::now(), 0) })
     }
 
     /// Repeats `ask` until it returns a value, and shows the state meanwhile.
@@ -94,17 +88,7 @@ impl Story {
         self.nodes[index].port()
     }
 
-    /// Makes two servers replicas of `primary`, and starts the writes.
-    fn form(&mut self, primary: usize, replicas: &[usize]) -> Result<()> {
-        let port = self.port(primary).to_string();
-        for &replica in replicas {
-            self.nodes[replica].order(&["REPLICAOF", "127.0.0.1", &port])?;
-        }
-        self.screen.event(format!("REPLICAOF 127.0.0.1 {port} on the other two"));
-        for &replica in replicas {
-            self.until("a replica is in sync", |story| Ok(story.view(replica)?.is_up().then_some(())))?;
-        }
-        self.screen.event("both replicas are in sync");
+    fn start_writing(&mut self, primary: usize) -> Result<()> {
         // Acknowledged writes are safe only once the replicas receive them.
         self.until("both replicas hold a first write", |story| {
             story.nodes[primary].order(&["SET", "demo:first", "0"])?;
@@ -236,13 +220,11 @@ impl Story {
     }
 
     /// Leaves the survivors running, and prints how to connect to them and how to end them.
-    fn leave(mut self, primary: usize, replica: usize) {
+    fn leave(self, primary: usize, replica: usize) {
         println!("\nThese servers are still running:");
         for (index, role) in [(primary, "primary"), (replica, "replica")] {
-            let port = self.port(index);
-            println!("  {role:8} redis-cli -p {port}        (redis-cli -p {port} SHUTDOWN NOSAVE ends it)");
-            self.nodes[index].leave();
+            println!("  {role:8} redis-cli -p {}", self.port(index));
         }
-        println!("Their files are below {}", self.place.keep().display());
+        self.local.keep();
     }
 }

@@ -10,10 +10,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_client::{Client, Reply};
+use quorate_console::Strategy;
 
 use crate::Options;
-use crate::board::Board;
 use crate::interrupt::{self, until};
+use crate::local::{self, Local};
 use crate::node::Node;
 use crate::replication::{BATCH, LIMIT, PROBE};
 use crate::screen::Screen;
@@ -21,7 +22,7 @@ use crate::view::{Role, View};
 use crate::writer::{Writer, key};
 
 /// The name of the primary in the Sentinels' configuration.
-const NAME: &str = "demo";
+const NAME: &str = "mymaster";
 /// The events to show.
 const TOLD: [&str; 9] = [
     "+sdown",
@@ -37,11 +38,7 @@ const TOLD: [&str; 9] = [
 
 /// Runs the demonstration, and returns the number of acknowledged writes that were lost.
 pub(crate) fn show(options: &Options) -> Result<u64> {
-    let binary = options.program()?;
-    let place = tempfile::Builder::new().prefix("quorate-demo-").tempdir()?;
-    let mut story = Story::begin(&binary, place.path())?;
-    let all = story.servers.iter().chain(&story.sentinels).map(Node::address);
-    let mut board = Board::open(options.dashboard, all, &mut story.screen)?;
+    let mut story = Story::begin(options)?;
     story.watch(Duration::from_secs(options.seconds))?;
     let next = story.lose_the_primary()?;
     story.watch(Duration::from_secs(options.seconds))?;
@@ -50,10 +47,8 @@ pub(crate) fn show(options: &Options) -> Result<u64> {
     story.screen.tell();
     println!("\n{lost} acknowledged writes were lost");
     if options.keep {
-        story.servers.iter_mut().chain(&mut story.sentinels).for_each(Node::leave);
-        board.iter_mut().for_each(Board::leave);
         println!("The servers are still running: redis-cli -p {} SENTINEL EXPLAIN {NAME}", story.sentinels[0].port());
-        println!("Their files are in {}", place.keep().display());
+        story.local.keep();
     }
     Ok(lost)
 }
@@ -65,28 +60,17 @@ struct Story {
     screen: Screen,
     events: Receiver<(Instant, String)>,
     started: Instant,
+    local: Local,
 }
 
 impl Story {
-    fn begin(binary: &std::path::Path, place: &std::path::Path) -> Result<Story> {
+    fn begin(options: &Options) -> Result<Story> {
         let started = Instant::now();
         let mut screen = Screen::new();
-        let common = "save \"\"\nrepl-diskless-sync yes\nrepl-diskless-sync-delay 0";
-        let mut servers = vec![Node::start_with_file(binary, place, common, false)?];
+        let local =
+            Local::up(local::plan(Strategy::Sentinel, 3, options.binary.as_deref(), options.dashboard), &mut screen)?;
+        let (servers, mut sentinels) = (local.nodes(local.plan.servers()), local.nodes(local.plan.sentinels()));
         let primary = servers[0].port();
-        for _ in 0..2 {
-            let lines = format!("{common}\nreplicaof 127.0.0.1 {primary}");
-            servers.push(Node::start_with_file(binary, place, &lines, false)?);
-        }
-        let mut sentinels = Vec::new();
-        for number in 1..=3 {
-            // A Sentinel with a configured ID needn't wait for elections of an earlier run to end.
-            let lines = format!("sentinel myid {number:040}\nsentinel monitor {NAME} 127.0.0.1 {primary} 2");
-            sentinels.push(Node::start_with_file(binary, place, &lines, true)?);
-        }
-        for node in servers.iter_mut().chain(&mut sentinels) {
-            until("a process answers", || Ok(node.is_ready()?.then_some(())))?;
-        }
         screen.event(format!("a primary on port {primary}, two replicas, three Sentinels at default settings"));
         for sentinel in &mut sentinels {
             until("the Sentinels know each other and the replicas", || {
@@ -98,15 +82,12 @@ impl Story {
                     .then_some(()))
             })?;
         }
-        for replica in &mut servers[1..] {
-            until("a replica is in sync", || Ok(View::of(replica)?.is_up().then_some(())))?;
-        }
         screen.event("the Sentinels know each other, and the replicas are in sync");
         let events = listen(sentinels[0].address())?;
         let target = ask(&mut sentinels).context("no Sentinel names a primary")?;
         let writer = Writer::start(target);
         screen.event("a client asks a Sentinel for the primary, and writes numbered values there");
-        Ok(Story { servers, sentinels, writer, screen, events, started })
+        Ok(Story { servers, sentinels, writer, screen, events, started, local })
     }
 
     /// Shows the events that the Sentinel has published, with the time since the kill.

@@ -59,7 +59,7 @@ pub(super) const LAYERS: &[Layer] = &[
     // It creates connections from directives.
     layer("quorate-tls", Only(&["quorate-config"])),
     layer("quorate-client", Only(&["quorate-resp", "quorate-tls"])),
-    layer("quorate-demo", Only(&["quorate-client", "quorate-redlock"])),
+    layer("quorate-demo", Only(&["quorate-client", "quorate-console", "quorate-redlock"])),
     layer("quorate-lock", Only(&["quorate-redlock"])),
     // It parses CLUSTER NODES in the same way as a node parses its own file.
     layer("quorate-operator", Only(&["quorate-client", "quorate-cluster", "quorate-tls"])),

@@ -5,8 +5,8 @@ use quorate_resp::Reply;
 use quorate_topology::Fault;
 use rustix::process::Signal;
 
+use super::deployment::{self, BUS};
 use super::folder::{Folder, Process};
-use super::up::{self, BUS};
 use super::{DeploymentFolder, Down};
 use crate::connection::NodeConnection;
 
@@ -143,7 +143,7 @@ async fn heal(node: &Node) -> Result<()> {
         folder.start(name, process.port, process.argv.clone(), process.source.clone())?;
         println!("{name} was restarted");
         if process.source.is_some() {
-            up::ask(process.port, &["PING"]).await?;
+            deployment::ask(process.port, &["PING"]).await?;
         }
     }
     let was_cut_off = process.side != 0;
@@ -181,7 +181,8 @@ async fn divide(folder: &Folder) -> Result<Vec<(&str, Fault)>> {
         let peers = others(folder, process);
         let words: Vec<&str> = ["DEBUG", "DROP-FROM"].into_iter().chain(peers.iter().map(String::as_str)).collect();
         let said = async {
-            let mut connection = NodeConnection::connect(&up::here(process.port), &up::connect_options()).await?;
+            let mut connection =
+                NodeConnection::connect(&deployment::here(process.port), &deployment::connect_options()).await?;
             connection.ask(std::slice::from_ref(&words)).await
         };
         let name = process.name.as_str();

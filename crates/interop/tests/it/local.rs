@@ -47,6 +47,20 @@ fn the_readme_s_one_command_leads_to_a_cluster_and_its_dashboard() {
 }
 
 #[test]
+fn each_server_gets_the_directives_also_after_a_restart() {
+    let local = Local::empty();
+    let base = local.ports.base;
+    local.must(&["up", "sentinel", "--port", &base.to_string(), "--", "--maxmemory", "64mb"]);
+    local.must(&["chaos", "kill", "server-3"]);
+    local.must(&["chaos", "heal", "server-3"]);
+    for port in base..base + 3 {
+        let mut client = Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).unwrap();
+        let expected = ["maxmemory", "67108864"].map(|word| Reply::Bulk(word.into()));
+        assert_eq!(client.call(&["CONFIG", "GET", "maxmemory"]).unwrap(), Reply::Array(expected.to_vec()));
+    }
+}
+
+#[test]
 fn servers_and_sentinels_serve_the_dashboard_of_what_they_belong_to() {
     let port = free_port();
     let options = ["--dashboard", &port.to_string(), "--requirepass", "secret"];
@@ -210,11 +224,10 @@ fn a_taken_port_is_named_with_its_purpose_before_anything_starts() {
 #[test]
 fn a_start_that_fails_leaves_no_process() {
     let local = Local::empty();
-    // There is no redis-sentinel beside this server.
-    let program = local.place().join("redis-server");
-    std::os::unix::fs::symlink(binary(), &program).unwrap();
-    let (port, program) = (local.ports.base.to_string(), program.display().to_string());
-    let output = local.run(&["up", "sentinel", "--port", &port, "--binary", &program]);
+    // Nodes without the command CLUSTER start, but can't be joined.
+    let port = local.ports.base.to_string();
+    let output =
+        local.run(&["up", "cluster", "--nodes", "3", "--port", &port, "--", "--rename-command", "CLUSTER", ""]);
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && errors.contains("All nodes were stopped"), "{errors}");
     require_down(&local, 3);

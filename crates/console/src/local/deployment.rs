@@ -1,0 +1,294 @@
+//! Starts the processes of a local deployment and joins them, for `quorate up` and for the demonstrations.
+
+use std::fs;
+use std::net::TcpListener;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use quorate_resp::Reply;
+use quorate_topology::{Address, Explorer, NO_REPLICA, Pace};
+use rustix::process::Signal;
+
+use super::folder::Folder;
+use crate::connection::NodeConnection;
+use crate::options::ConnectOptions;
+use crate::report;
+use crate::watch::Watch;
+
+/// How long a node may take to answer its first command.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const SLOTS: usize = 16384;
+/// The port of the cluster bus is the port of the node plus this.
+pub(super) const BUS: u16 = 10_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Strategy {
+    /// A primary and its replicas.
+    Replication,
+    /// A primary and its replicas, with three Sentinels.
+    Sentinel,
+    /// A cluster of at least three primaries, and their replicas.
+    Cluster,
+    /// Independent servers, for majority locks.
+    Redlock,
+}
+
+/// The deployment to start.
+#[derive(Debug, Clone)]
+pub struct Plan {
+    pub strategy: Strategy,
+    /// Number of servers.
+    pub nodes: u16,
+    /// Port of the first server. The others follow, and Sentinels begin 1000 ports higher.
+    pub port: u16,
+    pub dashboard: Option<u16>,
+    /// The words that start a server; `None` for this program.
+    pub program: Option<Vec<String>>,
+    /// Further arguments of each server, such as `--appendonly yes`.
+    pub directives: Vec<String>,
+    /// Milliseconds of silence after which a node counts as failed; `None` for the servers' default.
+    pub silence: Option<u32>,
+}
+
+impl Plan {
+    pub fn servers(&self) -> Vec<u16> {
+        (self.port..).take(usize::from(self.nodes)).collect()
+    }
+
+    pub fn sentinels(&self) -> Vec<u16> {
+        (self.port + 1000..).take(if self.strategy == Strategy::Sentinel { 3 } else { 0 }).collect()
+    }
+
+    /// Checks that every port is free that the deployment needs.
+    pub fn require_free_ports(&self) -> Result<()> {
+        let (strategy, ports, sentinels, dashboard) = (self.strategy, self.servers(), self.sentinels(), self.dashboard);
+        let buses =
+            ports.iter().filter(|_| strategy == Strategy::Cluster).map(|port| (port + BUS, "a cluster bus", "--port"));
+        let needed = ports.iter().map(|port| (*port, "a server", "--port"));
+        let needed = needed.chain(buses).chain(sentinels.iter().map(|port| (*port, "a Sentinel", "--port")));
+        for (port, user, option) in needed.chain(dashboard.map(|port| (port, "the dashboard", "--dashboard"))) {
+            if let Err(error) = TcpListener::bind(("127.0.0.1", port)) {
+                bail!("can't listen at port {port}, which {user} needs: {error}; choose another with {option}");
+            }
+        }
+        Ok(())
+    }
+
+    /// The words that start a server, or with `word` = "sentinel" a Sentinel, with the configuration `file`.
+    fn command(&self, word: &str, file: String) -> Result<Vec<String>> {
+        let Some(program) = &self.program else { return Ok(vec![own_program()?, word.to_owned(), file]) };
+        let mode = (word == "sentinel").then(|| "--sentinel".to_owned());
+        Ok(program.iter().cloned().chain([file]).chain(mode).collect())
+    }
+}
+
+/// Processes on this machine, which outlive this value. `quorate down` stops them.
+#[derive(Debug)]
+pub struct Deployment {
+    plan: Plan,
+    pub(super) folder: Folder,
+}
+
+impl Deployment {
+    /// Creates the folder, and starts nothing yet.
+    pub fn create(plan: Plan, path: &Path) -> Result<Deployment> {
+        plan.require_free_ports()?;
+        Ok(Deployment { plan, folder: Folder::create(path)? })
+    }
+
+    /// Starts all nodes, and joins them.
+    pub async fn launch(&mut self) -> Result<()> {
+        let (servers, sentinels) = (self.plan.servers(), self.plan.sentinels());
+        (0..self.plan.nodes).try_for_each(|index| self.start_server(index).map(drop))?;
+        for (index, port) in sentinels.into_iter().enumerate() {
+            // A Sentinel that starts without an ID abstains from votes for a while, because it may have lost its earlier votes.
+            let id = rand::random::<[u8; 20]>().map(|byte| format!("{byte:02x}")).concat();
+            let mut lines = format!(
+                "sentinel myid {id}\nsentinel announce-ip 127.0.0.1\nsentinel monitor mymaster 127.0.0.1 {} 2\n",
+                servers[0]
+            );
+            lines.extend(self.plan.silence.map(|ms| format!("sentinel down-after-milliseconds mymaster {ms}\n")));
+            self.start("sentinel", index, port, &lines)?;
+        }
+        if self.plan.strategy == Strategy::Cluster {
+            form(&servers).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts the server with this index, and returns its port. A further node of a cluster knows no other yet.
+    pub fn start_server(&mut self, index: u16) -> Result<u16> {
+        let Plan { strategy, port: first, silence, .. } = self.plan;
+        let mut lines = "replica-announce-ip 127.0.0.1\n".to_owned();
+        match strategy {
+            Strategy::Cluster => {
+                lines += "cluster-enabled yes\ncluster-announce-ip 127.0.0.1\n";
+                lines.extend(silence.map(|ms| format!("cluster-node-timeout {ms}\n")));
+            }
+            Strategy::Replication | Strategy::Sentinel if index > 0 => {
+                lines += &format!("replicaof 127.0.0.1 {first}\n")
+            }
+            _ => {}
+        }
+        self.start("server", usize::from(index), first + index, &lines)?;
+        Ok(first + index)
+    }
+
+    fn start(&mut self, word: &str, index: usize, port: u16, lines: &str) -> Result<()> {
+        let name = format!("{word}-{}", index + 1);
+        let (home, source) = (self.folder.home(&name)?, source(self.folder.processes.len()));
+        let file = home.join("conf");
+        let text = format!(
+            "port {port}\nbind 127.0.0.1\nprotected-mode no\nbind-source-addr {source}\nenable-debug-command local\ndir \"{}\"\n{lines}",
+            home.display()
+        );
+        fs::write(&file, text).with_context(|| format!("can't write {}", file.display()))?;
+        let mut argv = self.plan.command(word, file.display().to_string())?;
+        argv.extend(self.plan.directives.iter().filter(|_| word == "server").cloned());
+        self.folder.start(&name, port, argv, Some(source))
+    }
+
+    fn seeds(&self) -> Vec<Address> {
+        self.plan.servers().into_iter().chain(self.plan.sentinels()).map(here).collect()
+    }
+
+    /// Waits until the deployment is healthy, for at most the time `within`. Returns whether it is, and its state as
+    /// `quorate status` prints it.
+    pub async fn await_health(&self, within: Duration) -> (bool, String) {
+        let (seeds, nodes) = (self.seeds(), usize::from(self.plan.nodes));
+        // The user may have asked for too few nodes to give each primary a replica.
+        let has_replicas = self.plan.strategy != Strategy::Cluster || nodes >= 2 * primaries(nodes);
+        let mut watch = Watch::new(&seeds, connect_options(), Pace::default());
+        let is_well = |explorer: &Explorer| {
+            let topology = explorer.topology();
+            let is_well = topology.health().problems.iter().all(|problem| !has_replicas && problem.text == NO_REPLICA);
+            explorer.is_settled() && topology.live().count() >= seeds.len() && is_well
+        };
+        // After the time limit, the state is shown as it is.
+        let _ = tokio::time::timeout(within, watch.until("starting the deployment", is_well)).await;
+        let topology = watch.explorer().topology();
+        (is_well(watch.explorer()), report::report(topology, &topology.health()))
+    }
+
+    /// Starts the dashboard, if the plan has one. Returns a line that says where it is.
+    pub async fn serve_dashboard(&mut self) -> Result<Option<String>> {
+        let Some(port) = self.plan.dashboard else { return Ok(None) };
+        let watch = self.seeds().iter().map(Address::to_string).collect::<Vec<_>>().join(",");
+        let (watch, listen) = (format!("--watch={watch}"), format!("--listen=127.0.0.1:{port}"));
+        let argv = [&own_program()?, "dashboard", "--actions", &watch, &listen].map(str::to_owned);
+        self.folder.start("dashboard", port, argv.to_vec(), None)?;
+        let deadline = tokio::time::Instant::now() + TIMEOUT;
+        while tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_err() {
+            ensure!(
+                tokio::time::Instant::now() < deadline,
+                "the dashboard at port {port} does not answer; see its log"
+            );
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        let log = self.folder.home("dashboard")?.join("log");
+        Ok(Some(format!("The dashboard is at http://127.0.0.1:{port}. The token for actions is in {}", log.display())))
+    }
+
+    /// Sends a signal to the process with this port. After SIGKILL it has ended.
+    pub fn signal(&self, port: u16, signal: Signal) -> Result<()> {
+        let process = self.folder.find(&port.to_string())?;
+        self.folder.signal(process, signal)?;
+        if signal == Signal::KILL { process.await_end() } else { Ok(()) }
+    }
+
+    /// Starts the process with this port again, after it has ended.
+    pub fn restart(&mut self, port: u16) -> Result<()> {
+        let process = self.folder.find(&port.to_string())?.clone();
+        self.folder.start(&process.name, port, process.argv, process.source)
+    }
+
+    /// Kills all processes, so that none hands its role over or saves its data.
+    pub fn kill_all(&self) {
+        for process in &self.folder.processes {
+            // It may have ended already.
+            let _ = self.signal(process.port, Signal::KILL);
+        }
+    }
+}
+
+fn own_program() -> Result<String> {
+    Ok(std::env::current_exe().context("can't find the path of this program")?.display().to_string())
+}
+
+pub(super) fn here(port: u16) -> Address {
+    Address { host: "127.0.0.1".to_owned(), port }
+}
+
+/// The source address of a node's connections to others. Each node has its own on the loopback interface, so that it can be cut off
+/// from the other nodes alone.
+fn source(index: usize) -> String {
+    format!("127.0.1.{}", index + 1)
+}
+
+pub(super) fn connect_options() -> ConnectOptions {
+    ConnectOptions { user: None, passwords: Vec::new(), limit: Duration::from_secs(10), tls: None }
+}
+
+/// Sends a command to a node that has just started, and repeats it until the node is ready.
+pub(super) async fn ask(port: u16, words: &[&str]) -> Result<Reply> {
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    loop {
+        let said = match NodeConnection::connect(&here(port), &connect_options()).await {
+            Ok(mut connection) => connection.ask(&[words.to_vec()]).await,
+            Err(fault) => Err(fault),
+        };
+        match said.map(|mut replies| replies.pop()) {
+            Ok(Some(Reply::Error(error))) if !error.starts_with(b"LOADING") => {
+                bail!("the node at port {port} refused {}: {}", words.join(" "), String::from_utf8_lossy(&error))
+            }
+            Ok(Some(reply @ (Reply::Simple(_) | Reply::Bulk(_) | Reply::Verbatim(..)))) => return Ok(reply),
+            said if tokio::time::Instant::now() > deadline => bail!("port {port} is not ready: {said:?}; see its log"),
+            _ => tokio::time::sleep(Duration::from_millis(50)).await,
+        }
+    }
+}
+
+async fn text(port: u16, words: &[&str]) -> Result<String> {
+    match ask(port, words).await? {
+        Reply::Simple(text) | Reply::Bulk(text) | Reply::Verbatim(_, text) => {
+            Ok(String::from_utf8_lossy(&text).into_owned())
+        }
+        other => bail!("unexpected answer from port {port}: {other:?}"),
+    }
+}
+
+/// The number of primaries in a cluster of `nodes` nodes: half of them, but at least three.
+fn primaries(nodes: usize) -> usize {
+    (nodes / 2).max(3)
+}
+
+/// Forms a cluster from new nodes. The nodes that are no primaries become their replicas in turn.
+async fn form(ports: &[u16]) -> Result<()> {
+    let primaries = primaries(ports.len());
+    for (index, port) in ports.iter().enumerate() {
+        ask(*port, &["CLUSTER", "SET-CONFIG-EPOCH", &(index + 1).to_string()]).await?;
+        if index < primaries {
+            let (first, last) = (index * SLOTS / primaries, (index + 1) * SLOTS / primaries - 1);
+            ask(*port, &["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()]).await?;
+        }
+        if index > 0 {
+            let (first, bus) = (ports[0].to_string(), (ports[0] + BUS).to_string());
+            ask(*port, &["CLUSTER", "MEET", "127.0.0.1", &first, &bus]).await?;
+        }
+    }
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    for port in ports {
+        while text(*port, &["CLUSTER", "NODES"]).await?.lines().filter(|line| !line.contains("handshake")).count()
+            < ports.len()
+        {
+            ensure!(tokio::time::Instant::now() < deadline, "port {port} has not found all other nodes; see its log");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
+    for (index, port) in ports.iter().enumerate().skip(primaries) {
+        let id = text(ports[index % primaries], &["CLUSTER", "MYID"]).await?;
+        ask(*port, &["CLUSTER", "REPLICATE", &id]).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! The deployment of a demonstration: that of `quorate up`, on free ports and in a temporary folder.
+
+use std::cell::RefCell;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use anyhow::{Context as _, Result, ensure};
+use quorate_console::{Deployment, Plan, Strategy};
+
+use crate::interrupt;
+use crate::node::Node;
+use crate::replication::{LIMIT, PROBE};
+use crate::screen::Screen;
+
+/// Servers that a demonstration may add later.
+const SPARE: u16 = 2;
+
+/// Its processes end with this value, unless [`Local::keep`] is called.
+pub(crate) struct Local {
+    deployment: Rc<RefCell<Deployment>>,
+    pub(crate) plan: Plan,
+    place: Option<tempfile::TempDir>,
+}
+
+/// A plan for servers that keep their data only in memory, and otherwise have default settings.
+pub(crate) fn plan(strategy: Strategy, nodes: u16, binary: Option<&Path>, dashboard: Option<u16>) -> Plan {
+    let words = |path: &Path| {
+        let word = (!is_another(path)).then(|| "server".to_owned());
+        [path.display().to_string()].into_iter().chain(word).collect()
+    };
+    let directives = ["--save", "", "--repl-diskless-sync-delay", "0"].map(str::to_owned).to_vec();
+    Plan { strategy, nodes, port: 0, dashboard, program: binary.map(words), directives, silence: None }
+}
+
+/// Whether the program is Redis or Valkey, which don't know our directives.
+pub(crate) fn is_another(binary: &Path) -> bool {
+    let name = binary.file_name().unwrap_or_default().to_string_lossy();
+    ["redis-server", "valkey-server"].iter().any(|other| name.starts_with(other))
+}
+
+impl Local {
+    /// Starts the deployment, and waits until it is healthy.
+    pub(crate) fn up(mut plan: Plan, screen: &mut Screen) -> Result<Local> {
+        // Demonstrations that start at the same time begin at different ports. All are below those of outgoing connections.
+        let mut ports = (0..90).map(|step| 1100 + (std::process::id() + step) % 90 * 10).map(|port| port as u16);
+        let wider = |port| Plan { port, nodes: plan.nodes + SPARE, dashboard: None, ..plan.clone() };
+        plan.port = ports.find(|&port| wider(port).require_free_ports().is_ok()).context("found no free ports")?;
+        let place = tempfile::Builder::new().prefix("quorate-demo-").tempdir()?;
+        let mut deployment = Deployment::create(plan.clone(), &place.path().join("nodes"))?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let launched = runtime.block_on(async {
+            tokio::select! {
+                launched = launch(&mut deployment) => launched,
+                error = interrupted() => Err(error),
+            }
+        });
+        let local = Local { deployment: Rc::new(RefCell::new(deployment)), plan, place: Some(place) };
+        launched?.into_iter().for_each(|line| screen.event(line));
+        Ok(local)
+    }
+
+    pub(crate) fn nodes(&self, ports: Vec<u16>) -> Vec<Node> {
+        ports.into_iter().map(|port| Node::new(Rc::clone(&self.deployment), port)).collect()
+    }
+
+    /// Starts the server with this index, behind those of the plan.
+    pub(crate) fn add_server(&self, index: u16) -> Result<Node> {
+        let port = self.deployment.borrow_mut().start_server(index)?;
+        Ok(Node::new(Rc::clone(&self.deployment), port))
+    }
+
+    /// A path in the temporary folder.
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
+        self.place.as_ref().expect("only `keep` takes the folder").path().join(name)
+    }
+
+    /// Leaves the processes running, and prints how to end them.
+    pub(crate) fn keep(mut self) {
+        println!("To stop them and delete their files: quorate down --delete --dir {}", self.file("nodes").display());
+        let _ = self.place.take().map(tempfile::TempDir::keep);
+    }
+}
+
+impl Drop for Local {
+    fn drop(&mut self) {
+        if self.place.is_some() {
+            self.deployment.borrow().kill_all();
+        }
+    }
+}
+
+/// Returns the line about the dashboard, if there is one.
+async fn launch(deployment: &mut Deployment) -> Result<Option<String>> {
+    deployment.launch().await?;
+    let (is_healthy, state) = deployment.await_health(LIMIT).await;
+    ensure!(is_healthy, "the servers are not healthy after {} s:\n{state}", LIMIT.as_secs());
+    deployment.serve_dashboard().await
+}
+
+async fn interrupted() -> anyhow::Error {
+    loop {
+        match interrupt::check() {
+            Ok(()) => tokio::time::sleep(PROBE).await,
+            Err(error) => return error,
+        }
+    }
+}
