@@ -1,15 +1,16 @@
-//! Sends the same random requests to Valkey 9.1, Redis 8.2 and Quorate, and compares their replies.
+//! Sends the same random requests to Valkey 9.1, Redis 8 and Quorate, and compares their replies.
 //!
 //! `syntax` reads the commands and their arguments from COMMAND DOCS of the two references, and `values` has the values
 //! for each kind of argument. `requests` draws requests from these: most are valid, and some have odd or wrong
-//! arguments. There are few keys, so a command often finds data of another type. `comparison` says which replies count
-//! as equal.
+//! arguments. There are few keys, so a command often finds data of another type. `grammar` draws requests from written
+//! cases instead. `comparison` says which replies count as equal.
 //!
 //! A reply counts if both references agree on it. After any difference, the servers may hold different data. So it ends
 //! the session, and the next one begins without data. The same seed gives the same requests, as long as the references
 //! answer alike.
 
 mod comparison;
+mod grammar;
 mod known;
 mod report;
 mod requests;
@@ -21,22 +22,27 @@ use std::time::Duration;
 use quorate_client::{Client, Reply};
 
 use self::comparison::Rule;
+use self::grammar::Grammar;
 use self::requests::{Request, Requests};
 use crate::peers::Newer;
 use crate::server::Server;
 
 pub use self::report::{Difference, Report};
 
-/// The smallest share of equal replies that is accepted, from 0 to 1.
-pub const WANTED: f64 = 0.999;
+/// Where the requests come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// The syntax of all commands that both references have.
+    Syntax,
+    /// The lines of `differential/cases.txt`.
+    Cases,
+}
 
 /// Options of all servers. The limit for strings keeps large offsets from taking much memory. With more cycles a
 /// second, blocked clients get their replies closer to their timeouts.
 const OPTIONS: &[&str] = &["--proto-max-bulk-len", "1048576", "--databases", "4", "--hz", "500"];
 /// Longest wait for a reply. No request needs that long.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Most requests of a session. New sessions also choose the protocol version anew.
-const SESSION: usize = 300;
 
 /// The requests that empty a server before a session. Users and functions outlast FLUSHALL.
 const CLEAN: &[&[&str]] = &[
@@ -51,17 +57,21 @@ const CLEAN: &[&[&str]] = &[
 ///
 /// # Panics
 /// If a server does not start, or does not answer a new client.
-pub fn run(replies: usize, seed: u64) -> Option<Report> {
+pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
     let valkey = Server::start_newer(Newer::Valkey9, OPTIONS, None)?;
     let redis = Server::start_newer(Newer::Redis8, OPTIONS, None)?;
     let mut requests = Requests::new(seed, syntax::common(&mut valkey.connect(), &mut redis.connect()));
     let servers = [valkey, redis, Server::start(OPTIONS)];
     let mut report = Report::default();
+    let mut grammar = (source == Source::Cases).then(|| Grammar::new(seed));
+    let names = grammar.iter().flat_map(|grammar| &grammar.lines).filter_map(|line| line.split(' ').next());
+    report.unreached = names.map(str::to_owned).collect();
     while report.replies < replies {
+        // Each session chooses the version of the protocol anew. Values grow beyond their compact encodings only in a long one.
         let mut session = Session::begin(&servers, requests.begin());
-        let last = replies.min(report.replies + SESSION);
+        let last = replies.min(report.replies + if grammar.is_some() { 5000 } else { 300 });
         while report.replies < last {
-            let request = requests.draw(session.transaction.is_some());
+            let request = grammar.as_mut().map_or_else(|| requests.draw(session.transaction.is_some()), Grammar::draw);
             if !session.compare(request, &mut report) {
                 break;
             }
@@ -98,29 +108,39 @@ impl Session {
     fn compare(&mut self, request: Request, report: &mut Report) -> bool {
         report.replies += 1;
         let [valkey, redis, ours] = self.exchange(&request);
-        let (Some(valkey), Some(redis)) = (valkey, redis) else { return false };
+        let (Some((valkey, sent)), Some((redis, also_sent))) = (valkey, redis) else { return false };
         if !self.are_alike(&request, &valkey, &redis) {
             return false;
         }
         report.agreed += 1;
-        if !ours.as_ref().is_some_and(|ours| self.are_alike(&request, &valkey, ours)) {
-            report.add(&request, &self.past, &valkey, ours.as_ref());
+        // An equal value must also have the same bytes: there are two kinds of null, and many spellings of a number.
+        let is_equal = |(ours, bytes): &(Reply, Vec<u8>)| match *ours == valkey {
+            true => *bytes == sent || *bytes == also_sent,
+            false => self.are_alike(&request, &valkey, ours),
+        };
+        if !ours.as_ref().is_some_and(is_equal) {
+            report.add(&request, &self.past, &valkey, ours.as_ref().map(|(ours, _)| ours));
             return false;
         }
         report.equal += 1;
+        if !matches!(valkey, Reply::Error(_)) {
+            report.unreached.remove(&request.command);
+        }
         self.follow(&request, &valkey);
         self.past.push(request);
         true
     }
 
-    /// The reply of each server; `None` if there is none in time.
-    fn exchange(&mut self, request: &Request) -> [Option<Reply>; 3] {
+    /// The reply of each server with its bytes; `None` if there is none in time.
+    fn exchange(&mut self, request: &Request) -> [Option<(Reply, Vec<u8>)>; 3] {
         for client in &mut self.clients {
             client.push(&request.words);
             // If this fails, there is no reply either.
             let _ = client.flush();
         }
-        self.clients.each_mut().map(|client| client.receive().ok())
+        self.clients
+            .each_mut()
+            .map(|client| client.receive_with_bytes().ok().map(|(reply, bytes)| (reply, bytes.to_vec())))
     }
 
     fn are_alike(&self, request: &Request, one: &Reply, other: &Reply) -> bool {

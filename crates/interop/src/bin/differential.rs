@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser;
-use quorate_interop::differential::{WANTED, run};
+use quorate_interop::differential::{Source, run};
 
 /// Send random requests to Quorate, Valkey and Redis, and show the differences between their replies.
 #[derive(Parser)]
@@ -19,7 +19,8 @@ struct Options {
 
 fn main() -> ExitCode {
     let Options { replies, seed } = Options::parse();
-    let Some(report) = run(replies, seed) else { return ExitCode::SUCCESS };
-    println!("{report}");
-    if report.share() >= WANTED { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let is_good = |source| {
+        run(source, replies, seed).inspect(|report| println!("{report}")).is_some_and(|report| report.is_good())
+    };
+    if [Source::Syntax, Source::Cases].map(is_good) == [true; 2] { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

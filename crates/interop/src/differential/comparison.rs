@@ -15,8 +15,8 @@ pub(super) enum Rule {
     Pairs,
     /// A cursor and elements in any order. Replies count as equal if one of them is only a part.
     Scan,
-    /// Numbers are times, which may differ by 1 %.
-    Times,
+    /// Numbers are times, which may differ by 1 %, and at most by this many units.
+    Times(u64),
     /// As `Exact`, but without the fields that are times.
     Clocks,
     /// Elements are chosen at random, so only their number is compared.
@@ -31,7 +31,8 @@ const RULES: &[(Rule, &[&str])] = &[
     (Rule::AnyOrder, &["pubsub shardchannels"]),
     (Rule::Pairs, &["hgetall", "config get"]),
     (Rule::Scan, &["scan", "hscan", "sscan", "zscan"]),
-    (Rule::Times, &["ttl", "pttl", "expiretime", "pexpiretime", "httl", "hpttl", "hexpiretime", "hpexpiretime"]),
+    (Rule::Times(5), &["ttl", "expiretime", "httl", "hexpiretime"]),
+    (Rule::Times(5000), &["pttl", "pexpiretime", "hpttl", "hpexpiretime"]),
     (Rule::Clocks, &["hello", "xpending", "xinfo consumers", "xinfo groups", "xinfo stream"]),
     (Rule::Random, &["hrandfield", "randomkey", "spop", "srandmember", "zrandmember"]),
     (
@@ -72,7 +73,7 @@ impl Rule {
                 (Some(one), Some(other)) => sorted(one) == sorted(other),
                 _ => discriminant(one) == discriminant(other),
             },
-            Rule::Times => are_near(one, other),
+            Rule::Times(most) => are_near(one, other, most),
             Rule::Clocks => without_clocks(one) == without_clocks(other),
             Rule::Random => discriminant(one) == discriminant(other) && length(one) == length(other),
             Rule::Type => discriminant(one) == discriminant(other),
@@ -136,11 +137,11 @@ fn complete(reply: &Reply) -> Option<&Reply> {
     }
 }
 
-fn are_near(one: &Reply, other: &Reply) -> bool {
+fn are_near(one: &Reply, other: &Reply, most: u64) -> bool {
     match (one, other) {
-        (Reply::Int(one), Reply::Int(other)) => one.abs_diff(*other) <= one.unsigned_abs() / 100,
+        (Reply::Int(one), Reply::Int(other)) => one.abs_diff(*other) <= most.min(one.unsigned_abs() / 100),
         (Reply::Array(one), Reply::Array(other)) => {
-            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| are_near(one, other))
+            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| are_near(one, other, most))
         }
         _ => one == other,
     }

@@ -1,5 +1,6 @@
 //! The result of a comparison: the share of equal replies, and an example of each kind of difference.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use quorate_client::Reply;
@@ -23,6 +24,8 @@ pub struct Report {
     pub equal: usize,
     /// One example of each kind, in the order in which they were found.
     pub differences: Vec<Difference>,
+    /// Commands that never got an equal reply other than an error. Only the cases are counted.
+    pub unreached: BTreeSet<String>,
 }
 
 /// An example of a difference between Quorate and both references.
@@ -47,6 +50,11 @@ impl Report {
     /// The share of equal replies among those on which the references agree, from 0 to 1.
     pub fn share(&self) -> f64 {
         self.equal as f64 / self.agreed.max(1) as f64
+    }
+
+    /// Whether every difference is deliberate, and they are rare.
+    pub fn is_good(&self) -> bool {
+        self.share() >= 0.999 && self.differences.iter().all(|difference| difference.reason.is_some())
     }
 
     /// Adds a difference. `past` has the earlier requests of the session. `given` is `None` if Quorate did not answer.

@@ -207,5 +207,6 @@ pub(super) fn of(syntax: &Syntax, argument: &Argument) -> &'static Values {
 
 /// Whether a word is one of the keys.
 pub(super) fn is_key(word: &[u8]) -> bool {
-    matches!(word, [letter, b'1' | b'2'] if LETTERS.iter().any(|(_, known)| *known == char::from(*letter)))
+    matches!(word, [b'k', b'0'..=b'9'])
+        || matches!(word, [letter, b'1' | b'2'] if LETTERS.iter().any(|(_, known)| *known == char::from(*letter)))
 }

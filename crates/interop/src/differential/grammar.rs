@@ -1,6 +1,6 @@
-//! Makes requests from lines such as `SET K V {NX|XX|GET|EX N|KEEPTTL}*`.
+//! Draws requests from the lines of `cases.txt`, such as `SET K V {NX|XX|GET|EX N|KEEPTTL}*`.
 //!
-//! All words stand for themselves, except:
+//! These requests succeed more often than those from the syntax of the commands, and so build larger values. All words stand for themselves, except:
 //!
 //! | word | becomes |
 //! | --- | --- |
@@ -12,8 +12,12 @@
 
 use quorate_stdx::Rng;
 
-pub(crate) struct Grammar {
+use super::comparison::Rule;
+use super::requests::Request;
+
+pub(super) struct Grammar {
     rng: Rng,
+    pub(super) lines: Vec<&'static str>,
 }
 
 /// Invalid numbers, numbers that are too large, and unusual spellings.
@@ -48,11 +52,33 @@ const ODD: &[&str] = &[
 ];
 
 impl Grammar {
-    pub(crate) fn new(rng: Rng) -> Grammar {
-        Grammar { rng }
+    pub(super) fn new(seed: u64) -> Grammar {
+        let lines = include_str!("cases.txt").lines().filter(|line| !line.starts_with('#'));
+        Grammar { rng: Rng::new(seed), lines: lines.collect() }
     }
 
-    pub(crate) fn below(&mut self, bound: usize) -> usize {
+    pub(super) fn draw(&mut self) -> Request {
+        loop {
+            let index = self.below(self.lines.len());
+            let line = self.lines[index];
+            let (command, words) = (line.split(' ').next().unwrap_or(line), self.request(line));
+            let count = words.get(2).and_then(|word| String::from_utf8_lossy(word).parse::<i64>().ok());
+            let rule = match command {
+                // This would change the data at random, or draw elements for too long.
+                "spop" if words.len() == 2 => continue,
+                "hrandfield" | "srandmember" | "zrandmember" if count.is_some_and(|count| count < -1000) => continue,
+                // Keys that have expired from the start are counted until they are removed in the background.
+                "dbsize" => Rule::Type,
+                // Elements of equal weight have no defined order, and neither do the elements of a set.
+                "sort" if line.contains(" BY ") => Rule::AnyOrder,
+                "spop" => Rule::AnyOrder,
+                _ => Rule::of(command, &words),
+            };
+            return Request { command: command.to_owned(), words, rule };
+        }
+    }
+
+    fn below(&mut self, bound: usize) -> usize {
         self.rng.below(bound as u64) as usize
     }
 
@@ -65,7 +91,7 @@ impl Grammar {
     }
 
     /// Makes a request from a line. One request in ten is spoiled.
-    pub(crate) fn request(&mut self, line: &str) -> Vec<Vec<u8>> {
+    fn request(&mut self, line: &str) -> Vec<Vec<u8>> {
         let mut words = Vec::new();
         self.expand(line, &mut words);
         if self.one_in(10) {
