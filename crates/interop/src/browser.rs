@@ -10,6 +10,18 @@ use crate::peers::has_program;
 use crate::server::{TIMEOUT, free_port, pause};
 use crate::{assert_in_time, http};
 
+/// No window, and no traffic of the browser's own.
+const OPTIONS: &[&str] = &[
+    "--headless=new",
+    "--disable-gpu",
+    "--disable-dev-shm-usage",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+];
+/// Time between two polls of the page. Each takes three processes.
+const POLL: Duration = Duration::from_millis(25);
+
 /// A browser with one window. It ends with the test.
 #[derive(Debug)]
 pub struct Browser {
@@ -24,6 +36,19 @@ impl Browser {
     /// # Panics
     /// If it does not start.
     pub fn start(width: u32, height: u32) -> Option<Browser> {
+        // Without a graphics card, one animation keeps a processor busy.
+        Browser::start_with(width, height, &["--force-prefers-reduced-motion"])
+    }
+
+    /// Like [`Browser::start`], and plays the animations of the page.
+    ///
+    /// # Panics
+    /// If it does not start.
+    pub fn start_animated(width: u32, height: u32) -> Option<Browser> {
+        Browser::start_with(width, height, &[])
+    }
+
+    fn start_with(width: u32, height: u32, options: &[&str]) -> Option<Browser> {
         if !has_program("chromedriver") || !has_program("chromium") {
             return None;
         }
@@ -38,7 +63,9 @@ impl Browser {
             pause();
         }
         let window = format!("--window-size={width},{height}");
-        let arguments = ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", window.as_str()];
+        let mut arguments = [OPTIONS, options, &[&window]].concat();
+        // Chromium refuses to run its sandbox as root.
+        arguments.extend(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
         let wanted = json!({ "capabilities": { "alwaysMatch": {
             "browserName": "chrome",
             "goog:loggingPrefs": { "browser": "ALL" },
@@ -97,15 +124,18 @@ impl Browser {
                 "timed out after 90 s waiting for {script}\n{}",
                 self.run("return document.body.innerText")
             );
-            pause();
+            std::thread::park_timeout(POLL);
         }
     }
 
-    /// Saves a screenshot of the page as PNG.
+    /// Saves a screenshot of the page as PNG, if `UPDATE_DOCS` is set. No test looks at it.
     ///
     /// # Panics
     /// If the file can't be written.
     pub fn save_screenshot(&self, path: &Path) {
+        if std::env::var_os("UPDATE_DOCS").is_none() {
+            return;
+        }
         let picture = self.ask("GET", &format!("/session/{}/screenshot", self.session), &Value::Null);
         std::fs::write(path, decode(picture.as_str().unwrap_or_default())).expect("the screenshot can be written");
     }

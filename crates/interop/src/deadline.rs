@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 /// Time limit for an operation that normally ends at once.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(2);
 
 /// Begins the message of a panic because something took too long.
 pub const MISSED_DEADLINE: &str = "MISSED DEADLINE: ";
@@ -26,7 +27,7 @@ macro_rules! assert_in_time {
 
 /// Waits 2 ms between two polls. A test that polls without a pause takes the processor from the servers.
 pub fn pause() {
-    std::thread::park_timeout(Duration::from_millis(2));
+    std::thread::park_timeout(PAUSE);
 }
 
 /// Waits until `holds` returns true. For keys and values, use [`await_data`].
@@ -48,12 +49,13 @@ pub fn await_data(what: &str, holds: impl FnMut() -> bool) {
 }
 
 fn comes_true(mut holds: impl FnMut() -> bool) -> bool {
-    let deadline = Instant::now() + 2 * TIMEOUT;
+    let start = Instant::now();
     while !holds() {
-        if Instant::now() > deadline {
+        if start.elapsed() > 2 * TIMEOUT {
             return false;
         }
-        pause();
+        // Most polls connect to several servers, so a long wait polls less often.
+        std::thread::park_timeout((start.elapsed() / 50).clamp(PAUSE, 10 * PAUSE));
     }
     true
 }

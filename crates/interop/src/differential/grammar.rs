@@ -1,6 +1,7 @@
 //! Draws requests from the lines of `cases.txt`, such as `SET K V {NX|XX|GET|EX N|KEEPTTL}*`.
 //!
-//! These requests succeed more often than those from the syntax of the commands, and so build larger values. All words stand for themselves, except:
+//! These requests succeed more often than those from the syntax of the commands, and so build larger values.
+//! All words stand for themselves, except:
 //!
 //! | word | becomes |
 //! | --- | --- |

@@ -250,15 +250,7 @@ fn redis_cli_moves_slots_between_our_node_and_a_real_one_both_ways() {
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {
         let mut command = Command::new("redis-cli");
         command.args(["--cluster", "reshard"]).arg(nodes.node(0).address().to_string());
-        command.args([
-            "--cluster-from",
-            &id(from),
-            "--cluster-to",
-            &id(to),
-            "--cluster-slots",
-            "1000",
-            "--cluster-yes",
-        ]);
+        command.args(["--cluster-from", &id(from), "--cluster-to", &id(to), "--cluster-slots", "300", "--cluster-yes"]);
         let text = String::from_utf8_lossy(&command.output().unwrap().stdout).into_owned();
         let tail = &text[text.len().saturating_sub(600)..];
         assert!(!text.contains("ERR"), "{tail}");

@@ -100,6 +100,11 @@ fn redis_cli_moves_the_last_slots_of_a_node_away() {
     let cluster = Cluster::form(3, 1, &[]);
     let keys = fill(&cluster);
     let entry = cluster.node(0).address().to_string();
+    // Each slot takes redis-cli a write of every nodes.conf, so it gets only the last 384.
+    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 10922 15999 NODE {}", cluster.id(1));
+    assert_eq!(call(&mut cluster.node(2).connect(), &order), "OK");
+    cluster
+        .await_all("most slots have moved", |node| call(&mut node.connect(), "CLUSTER NODES").contains(" 16000-16383"));
     let count = call(&mut cluster.node(2).connect(), "CLUSTER NODES");
     let own = count.lines().find(|line| line.contains("myself")).unwrap().rsplit_once(' ').unwrap().1.to_owned();
     let (first, last) = own.split_once('-').unwrap();

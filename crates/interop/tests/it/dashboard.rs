@@ -201,7 +201,7 @@ fn pretend(listener: TcpListener, answer: impl Fn(&[String]) -> String + Send + 
 
 #[test]
 fn two_hundred_nodes_are_drawn_fast_enough() {
-    let Some(browser) = Browser::start(1440, 1100) else { return };
+    let Some(browser) = Browser::start_animated(1440, 1100) else { return };
     let listeners: Vec<TcpListener> = (0..200).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
     let ports: Vec<u16> = listeners.iter().map(|listener| listener.local_addr().unwrap().port()).collect();
     for (own, listener) in listeners.into_iter().enumerate() {
@@ -250,7 +250,7 @@ fn two_hundred_nodes_are_drawn_fast_enough() {
     browser.await_that("return document.querySelectorAll('.graph .node').length === 200");
     browser.await_that("return document.querySelectorAll('#table tbody tr').length === 200");
     browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
-    // Other processes may slow the page down, so one good measurement is enough.
+    // CI runs no other test meanwhile. Other processes may still slow the page down, so one good measurement is enough.
     let rate = "return new Promise(done => { let frames = 0; const start = performance.now();
         const step = () => { frames += 1; const spent = performance.now() - start;
             spent < 2000 ? requestAnimationFrame(step) : done(Math.round(1000 * frames / spent)) };

@@ -17,7 +17,7 @@ use quorate_interop::cluster::slot;
 use quorate_interop::dashboard::{Dashboard, TOKEN, barriers, picture};
 use quorate_interop::deployment::Make;
 use quorate_interop::shards::{self, EVEN};
-use quorate_interop::{Server, assert_in_time, await_that, binary, pause};
+use quorate_interop::{Server, assert_in_time, await_that, binary};
 use quorate_stdx::Rng;
 use serde_json::{Value, json};
 
@@ -265,6 +265,7 @@ fn work(mut client: Client, slots: &RangeInclusive<u16>, is_over: &AtomicBool) {
     let is_ours = |key: &String| slots.contains(&slot(key.as_bytes()));
     let keys: Vec<String> = (0..3000).map(|number| format!("user:{number}")).filter(is_ours).collect();
     let mut rng = Rng::new(u64::from(*slots.start()));
+    let think = Duration::from_micros(if std::env::var_os("UPDATE_DOCS").is_some() { 200 } else { 5000 });
     while !is_over.load(Ordering::Relaxed) {
         let key = &keys[rng.below(keys.len() as u64) as usize];
         match rng.below(10) {
@@ -272,7 +273,7 @@ fn work(mut client: Client, slots: &RangeInclusive<u16>, is_over: &AtomicBool) {
             _ => call(&mut client, &["GET", key]),
         };
         // Clients think between two commands, and the other processes need the processor.
-        std::thread::park_timeout(Duration::from_micros(200));
+        std::thread::park_timeout(think);
     }
 }
 
@@ -307,7 +308,7 @@ fn the_readme_shows_a_cluster_at_work() {
         };
         while known() < samples {
             assert_in_time!(Instant::now() < deadline, "the figures have no latency");
-            pause();
+            std::thread::park_timeout(Duration::from_millis(100));
         }
         browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
         browser.await_that("return document.querySelector('#latency-now').textContent.includes('p99')");

@@ -16,9 +16,9 @@ const TTL: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(300);
 const CONTENDERS: u64 = 4;
 
-/// `QUORATE_SECTIONS` sets the number of critical sections.
-fn sections(most: u64) -> u64 {
-    std::env::var("QUORATE_SECTIONS").ok().and_then(|n| n.parse().ok()).unwrap_or(most)
+/// `QUORATE_SECTIONS` sets the number of critical sections. `cargo xtask long` raises it.
+fn sections() -> u64 {
+    std::env::var("QUORATE_SECTIONS").ok().and_then(|n| n.parse().ok()).unwrap_or(1000)
 }
 
 fn others() -> Vec<(&'static str, Command)> {
@@ -31,23 +31,22 @@ fn others() -> Vec<(&'static str, Command)> {
 fn nobody_meets_anybody_inside_over_real_servers() {
     let servers: Vec<Server> = (0..6).map_while(|_| Server::start_redis(&[], None)).collect();
     if servers.len() == 6 {
-        contend(&servers, 3_000);
+        contend(&servers);
     }
 }
 
 #[test]
 fn nobody_meets_anybody_inside_over_ours() {
     let servers: Vec<Server> = (0..6).map(|_| Server::start(&["--io-threads", "1"])).collect();
-    contend(&servers, 10_000);
+    contend(&servers);
 }
 
-/// Continuous integration has time for `most` critical sections.
-fn contend(servers: &[Server], most: u64) {
+fn contend(servers: &[Server]) {
     let (witness, nodes) = servers.split_first().unwrap();
     let ports: Vec<String> = nodes.iter().map(|node| node.port().to_string()).collect();
     let others = others();
     let parties = others.len() as u64 + 1;
-    let share = sections(most).div_ceil(parties).next_multiple_of(CONTENDERS);
+    let share = sections().div_ceil(parties).next_multiple_of(CONTENDERS);
     let started = Instant::now();
     let mut programs: Vec<(&str, Child)> = Vec::new();
     for (name, mut program) in others {
