@@ -55,7 +55,7 @@ const measures = {
   async contended() {
     const rates = [];
     for (const count of [1, 8, 64]) {
-      const [begun, end] = [now(), now() + 3e6];
+      const end = now() + 3e6;
       let done = 0;
       const contend = async () => {
         while (now() < end) {
@@ -63,7 +63,7 @@ const measures = {
             const [, lock] = await acquire(`js-${count}`);
             if (now() < end) done++;
             await lock.release();
-          } catch (error) {
+          } catch {
             // The library has used up its retries, so the client starts again.
           }
         }

@@ -16,8 +16,8 @@ client.on('error', () => {});
 
 async function main() {
   const deadline = Date.now() + 120000;
-  const counts = new Array(KEYS).fill(0);
-  const errors = new Array(KEYS).fill(0);
+  const counts = Array.from({ length: KEYS }, () => 0);
+  const errors = Array.from({ length: KEYS }, () => 0);
   let turn = 0;
   while (!fs.existsSync(stop) || turn <= KEYS) {
     if (Date.now() > deadline) throw new Error('timed out: the file does not exist');
@@ -27,7 +27,7 @@ async function main() {
       counts[key] += 1;
       if (turn === 0) console.log('writing');
       turn += 1;
-    } catch (error) {
+    } catch {
       errors[key] += 1;
     }
   }

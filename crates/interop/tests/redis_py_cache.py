@@ -52,7 +52,7 @@ changes = [
 for what, change, expected in changes:
     cached.get("k")
     change()
-    wait_until(lambda: cached.get("k") == expected, what)
+    wait_until(lambda expected=expected: cached.get("k") == expected, what)
 
 # While a client increments a key, the values that cached clients read never decrease. At the end, all read the last value.
 plain.set("n", 0)
