@@ -34,6 +34,8 @@ mod tests {
     use std::ops::Range;
     use std::sync::atomic::{AtomicU64, Ordering};
 
+    use quorate_stdx::print_trace;
+
     use super::reshards::{STEPS, TROUBLES, Trouble};
     use super::swarm::{
         run, run_isolation, run_joining, run_merger, run_reshard, run_traced, run_transfers, run_upgrade,
@@ -43,7 +45,7 @@ mod tests {
     use super::world::Fault;
     use crate::config::Planted;
 
-    /// The seeds that a test run tries; `SIM_SEEDS=10000 cargo test -p quorate-cluster` tries more.
+    /// The seeds that a test run tries. `cargo xtask sim cluster::` tries more.
     fn seeds() -> Range<u64> {
         quorate_stdx::seeds(60)
     }
@@ -65,6 +67,7 @@ mod tests {
 
     #[test]
     fn nothing_breaks_under_faults_and_all_agree_when_they_end() {
+        print_trace(|seed| run_traced(seed, None).1);
         for (seed, outcome) in play(seeds(), |seed| run(seed, None)) {
             if let Err(violation) = outcome {
                 panic!("seed {seed}: {violation}\nreplay: SIM_SEED={seed} SIM_SEEDS=1, trace: SIM_TRACE={seed}");
@@ -80,27 +83,29 @@ mod tests {
 
     #[test]
     fn nothing_breaks_when_replicas_vote() {
-        let seeds = seeds();
-        let seeds = seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(4);
-        for (seed, outcome) in play(seeds, |seed| run_with_voters(seed, false).0) {
-            outcome.unwrap_or_else(|violation| panic!("seed {seed}: {violation}\ntrace: SIM_SEATS={seed}"));
+        print_trace(|seed| run_with_voters(seed, true).1);
+        for (seed, outcome) in play(quorate_stdx::seeds(15), |seed| run_with_voters(seed, false).0) {
+            outcome.unwrap_or_else(|violation| panic!("seed {seed}: {violation}\ntrace: SIM_TRACE={seed}"));
         }
     }
 
     #[test]
     fn nothing_breaks_while_slots_move_no_write_is_lost_and_none_doubled() {
         let (mut successes, mut failures) = (0, 0);
-        // Half as many seeds, because each finds less.
-        let seeds = seeds();
-        let seeds = seeds.start..seeds.end - (seeds.end - seeds.start) / 2;
+        print_trace(|seed| run_transfers(seed, true, None).trace);
+        let seeds = quorate_stdx::seeds(30);
+        let is_sample = seeds.end - seeds.start < 30;
         for (seed, outcome) in play(seeds, |seed| run_transfers(seed, false, None)) {
             if let Err(violation) = outcome.result {
-                panic!("seed {seed}: {violation}\nreplay: SIM_SEED={seed} SIM_SEEDS=1, trace: SIM_TRANSFERS={seed}");
+                panic!("seed {seed}: {violation}\nreplay: SIM_SEED={seed} SIM_SEEDS=1, trace: SIM_TRACE={seed}");
             }
             successes += outcome.endings.0;
             failures += outcome.endings.1;
         }
-        assert!(successes > 0 && failures > 0, "{successes} successes, {failures} failures: it tests too little");
+        assert!(
+            is_sample || successes > 0 && failures > 0,
+            "{successes} successes, {failures} failures: it tests too little"
+        );
     }
 
     /// The case that a seed plays: the number of steps of a move, and the trouble after them.
@@ -108,10 +113,11 @@ mod tests {
         (seed as usize / TROUBLES.len() % STEPS, TROUBLES[seed as usize % TROUBLES.len()])
     }
 
-    /// Plays every trouble after every step of a move. Each round has other delays.
-    fn play_reshards(rounds: u64, planted: Option<Planted>) -> Result<(), String> {
-        let cases = (STEPS * TROUBLES.len()) as u64;
-        let outcomes = play(0..rounds * cases, |seed| {
+    /// This many seeds in a row play every trouble after every step of a move. The next ones have other delays.
+    const RESHARDS: u64 = (STEPS * TROUBLES.len()) as u64;
+
+    fn play_reshards(seeds: Range<u64>, planted: Option<Planted>) -> Result<(), String> {
+        let outcomes = play(seeds, |seed| {
             let (steps, trouble) = reshard_of(seed);
             run_reshard(seed, (steps, trouble), false, planted)
                 .0
@@ -122,23 +128,20 @@ mod tests {
 
     #[test]
     fn nothing_breaks_when_a_failover_comes_between_two_steps_of_a_move_key_by_key() {
-        // Each round plays all cases.
-        let rounds = (seeds().end - seeds().start).div_ceil(200);
-        play_reshards(rounds, None).unwrap_or_else(|violation| panic!("{violation}"));
+        print_trace(|seed| run_reshard(seed, reshard_of(seed), true, None).1);
+        play_reshards(quorate_stdx::seeds(RESHARDS), None).unwrap_or_else(|violation| panic!("{violation}"));
     }
 
     #[test]
     fn a_new_primary_that_deletes_keys_which_have_moved_is_caught() {
-        let violation = play_reshards(1, Some(Planted::DeletesStrays)).expect_err("keys are deleted");
+        let violation = play_reshards(0..RESHARDS, Some(Planted::DeletesStrays)).expect_err("keys are deleted");
         assert!(violation.contains("key (0, "), "it was caught as something else: {violation}");
     }
 
     #[test]
     fn nothing_breaks_when_a_primary_fails_before_the_replicas_of_another_shard_have_synced() {
         // Each seed takes long: the simulated cluster runs for as long as a full sync.
-        let seeds = seeds();
-        let seeds = seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(10);
-        for (seed, outcome) in play(seeds, |seed| run_merger(seed, None)) {
+        for (seed, outcome) in play(quorate_stdx::seeds(6), |seed| run_merger(seed, None)) {
             outcome.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         }
     }
@@ -199,9 +202,7 @@ mod tests {
     #[test]
     fn a_cluster_gets_an_id_while_its_nodes_are_upgraded_one_by_one() {
         // Each seed takes long.
-        let seeds = seeds();
-        let seeds = seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(4);
-        for (seed, outcome) in play(seeds, run_upgrade) {
+        for (seed, outcome) in play(quorate_stdx::seeds(15), run_upgrade) {
             outcome.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         }
     }
@@ -243,28 +244,6 @@ mod tests {
         assert!(missed.is_empty(), "never seen: {missed:?}");
     }
 
-    /// Prints the trace of one seed: `SIM_TRACE=7 cargo test -p quorate-cluster prints -- --nocapture`. SIM_TRANSFERS selects a
-    /// seed of the slot migrations, SIM_SEATS one with replicas that vote, and SIM_RESHARD one of the moves key by key.
-    #[test]
-    fn a_named_seed_prints_its_trace() {
-        if let Some(seed) = std::env::var("SIM_SEATS").ok().and_then(|seed| seed.parse().ok()) {
-            let (outcome, trace) = run_with_voters(seed, true);
-            println!("{trace}{outcome:?}");
-        }
-        if let Some(seed) = std::env::var("SIM_TRACE").ok().and_then(|seed| seed.parse().ok()) {
-            let (outcome, trace) = run_traced(seed, None);
-            println!("{trace}{outcome:?}");
-        }
-        if let Some(seed) = std::env::var("SIM_RESHARD").ok().and_then(|seed| seed.parse().ok()) {
-            let (outcome, trace) = run_reshard(seed, reshard_of(seed), true, None);
-            println!("{trace}{outcome:?}");
-        }
-        if let Some(seed) = std::env::var("SIM_TRANSFERS").ok().and_then(|seed| seed.parse().ok()) {
-            let outcome = run_transfers(seed, true, None);
-            println!("{}{:?}", outcome.trace, outcome.result);
-        }
-    }
-
     #[test]
     fn a_process_that_dies_is_replaced_long_before_the_node_timeout() {
         for seed in 0..10 {
@@ -299,7 +278,7 @@ mod tests {
 
     /// Proves that a checker works: with the bug in place, some seed must fail with a text that contains `property`.
     fn is_caught(bug: Planted, property: &str) {
-        let tried = (seeds().end - seeds().start).max(4000);
+        let tried = 4000;
         let caught = (0..tried).find_map(|seed| run(seed, Some(bug)).err().map(|violation| (seed, violation)));
         let Some((seed, violation)) = caught else { panic!("{bug:?} was not caught by {tried} seeds") };
         assert!(violation.contains(property), "{bug:?}, seed {seed}, was caught as something else: {violation}");
@@ -322,14 +301,14 @@ mod tests {
 
     #[test]
     fn new_nodes_get_work_and_one_that_leaves_is_released() {
-        for seed in 0..5 {
+        for seed in quorate_stdx::seeds(5) {
             super::balance::grow_and_shrink(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         }
     }
 
     #[test]
     fn no_node_remembers_those_that_were_replaced() {
-        for seed in 0..50 {
+        for seed in quorate_stdx::seeds(50) {
             super::balance::replace_all(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         }
     }

@@ -32,23 +32,20 @@ pub(crate) enum Planted {
 
 #[cfg(test)]
 mod tests {
-    use std::ops::Range;
-
     use super::Planted;
     use super::swarm::{Outcome, run};
 
-    /// The seeds of a test run. `SIM_SEEDS=1000000 cargo test -p quorate-redlock` tries more.
-    fn seeds() -> Range<u64> {
-        quorate_stdx::seeds(10_000)
-    }
-
-    fn count() -> u64 {
-        seeds().end - seeds().start
-    }
+    /// A planted bug must show within this many seeds.
+    const TRIES: u64 = 10_000;
 
     #[test]
     fn nothing_breaks_under_faults_and_nobody_is_stuck_when_they_end() {
-        let share = |skip| seeds().skip(skip).step_by(2);
+        quorate_stdx::print_trace(|seed| {
+            run(seed, None, true).map_or_else(|violation| violation, |outcome| outcome.trace)
+        });
+        let seeds = quorate_stdx::seeds(10_000);
+        let count = seeds.end - seeds.start;
+        let share = |skip| seeds.clone().skip(skip).step_by(2);
         // Two threads, since most machines have at least two cores, and seeds are independent.
         let mut sum = Outcome::default();
         std::thread::scope(|scope| {
@@ -56,8 +53,8 @@ mod tests {
             sum.add(&run_all(share(0)));
             sum.add(&other.join().unwrap());
         });
-        println!("{} seeds: {sum:?}", count());
-        if count() >= 1000 {
+        println!("{count} seeds: {sum:?}");
+        if count >= 10_000 {
             assert!(sum.reaches_all(), "something was never seen: {sum:?}");
         }
     }
@@ -85,21 +82,10 @@ mod tests {
         }
     }
 
-    /// Prints the trace of one seed: `SIM_TRACE=7 cargo test -p quorate-redlock prints -- --nocapture`.
-    #[test]
-    fn a_named_seed_prints_its_trace() {
-        if let Some(seed) = std::env::var("SIM_TRACE").ok().and_then(|seed| seed.parse().ok()) {
-            match run(seed, None, true) {
-                Ok(outcome) => println!("{}", outcome.trace),
-                Err(violation) => println!("{violation}"),
-            }
-        }
-    }
-
     /// Checks that a checker works: with the planted bug, some seed must fail with this message.
     fn is_caught(bug: Planted, property: &str) {
-        let caught = (0..count()).find_map(|seed| run(seed, Some(bug), false).err().map(|violation| (seed, violation)));
-        let Some((seed, violation)) = caught else { panic!("{bug:?} was not caught by {} seeds", count()) };
+        let caught = (0..TRIES).find_map(|seed| run(seed, Some(bug), false).err().map(|violation| (seed, violation)));
+        let Some((seed, violation)) = caught else { panic!("{bug:?} was not caught by {TRIES} seeds") };
         assert!(violation.contains(property), "{bug:?}, seed {seed}, was caught as something else: {violation}");
         println!("{bug:?}: seed {seed}: {violation}");
     }

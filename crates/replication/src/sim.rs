@@ -17,23 +17,16 @@ pub(crate) mod world;
 
 #[cfg(test)]
 mod tests {
-    use std::ops::Range;
-
     use super::swarm::{run, run_traced};
     use crate::config::Planted;
 
-    /// The seeds of a test run. `SIM_SEEDS=100000 cargo test -p quorate-replication` tries more.
-    fn seeds() -> Range<u64> {
-        quorate_stdx::seeds(3000)
-    }
-
-    fn count() -> u64 {
-        seeds().end - seeds().start
-    }
+    /// A planted bug must show within this many seeds.
+    const TRIES: u64 = 3000;
 
     #[test]
     fn nothing_breaks_under_faults_and_all_converge_when_they_end() {
-        for seed in seeds() {
+        quorate_stdx::print_trace(|seed| run_traced(seed, None).1);
+        for seed in quorate_stdx::seeds(3000) {
             if let Err(violation) = run(seed, None) {
                 panic!("seed {seed}: {violation}\nreplay: SIM_SEED={seed} SIM_SEEDS=1, trace: SIM_TRACE={seed}");
             }
@@ -96,19 +89,10 @@ mod tests {
         assert!(missed.is_empty(), "never seen: {missed:?}");
     }
 
-    /// Prints one seed's trace: `SIM_TRACE=7 cargo test -p quorate-replication prints -- --nocapture`.
-    #[test]
-    fn a_named_seed_prints_its_trace() {
-        if let Some(seed) = std::env::var("SIM_TRACE").ok().and_then(|seed| seed.parse().ok()) {
-            let (outcome, trace) = run_traced(seed, None);
-            println!("{trace}{outcome:?}");
-        }
-    }
-
     /// Shows that a check works: with this bug, a seed must fail, and the message must contain `property`.
     fn is_caught(bug: Planted, property: &str) {
-        let caught = (0..count()).find_map(|seed| run(seed, Some(bug)).err().map(|violation| (seed, violation)));
-        let Some((seed, violation)) = caught else { panic!("{bug:?} was not caught by {} seeds", count()) };
+        let caught = (0..TRIES).find_map(|seed| run(seed, Some(bug)).err().map(|violation| (seed, violation)));
+        let Some((seed, violation)) = caught else { panic!("{bug:?} was not caught by {TRIES} seeds") };
         assert!(violation.contains(property), "{bug:?}, seed {seed}, was caught as something else: {violation}");
     }
 

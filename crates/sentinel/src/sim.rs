@@ -44,6 +44,7 @@ mod tests {
 
     /// Plays all seeds. All processor cores share the work.
     fn play_all(play: Play, all: &Range<u64>) {
+        quorate_stdx::print_trace(|seed| play(seed, None, true).1);
         let threads = std::thread::available_parallelism().map_or(1, |count| count.get());
         let failures: Vec<String> = std::thread::scope(|scope| {
             let work = |thread: usize| {
@@ -54,15 +55,10 @@ mod tests {
             workers.into_iter().filter_map(|worker| worker.join().expect("a seed does not panic")).collect()
         });
         if let Some(failure) = failures.into_iter().next() {
-            let seed: u64 = failure.split([' ', ':']).nth(1).and_then(|text| text.parse().ok()).unwrap_or(0);
-            if std::env::var_os("SIM_TRACE").is_some() {
-                println!("{}", play(seed, None, true).1);
-            }
-            panic!("{failure}\nreplay with a trace: SIM_SEED={seed} SIM_SEEDS=1 SIM_TRACE=1");
+            panic!("{failure}\ntrace: cargo xtask sim NAME --trace SEED");
         }
     }
 
-    /// `SIM_SEEDS` sets the number of seeds, and `SIM_SEED` the first one.
     #[test]
     fn nothing_breaks_under_faults_and_all_agree_when_they_end() {
         play_all(play, &quorate_stdx::seeds(500));

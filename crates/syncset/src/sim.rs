@@ -25,9 +25,13 @@ mod tests {
     use crate::Input;
     use crate::planted::Planted;
 
-    /// `SIM_SEEDS=1000000 cargo test -p quorate-syncset nothing_breaks` tries more. All processor cores share the work.
+    /// All processor cores share the work. `SIM_BUG` plants a bug for a trace.
     #[test]
     fn nothing_breaks() {
+        quorate_stdx::print_trace(|seed| {
+            let bug = std::env::var("SIM_BUG").unwrap_or_default();
+            run_traced(seed, Planted::ALL.into_iter().find(|planted| format!("{planted:?}") == bug)).1
+        });
         let all = quorate_stdx::seeds(10_000);
         let threads = std::thread::available_parallelism().map_or(1, |count| count.get());
         let first_failure = |thread: usize| {
@@ -39,7 +43,7 @@ mod tests {
             workers.into_iter().filter_map(|worker| worker.join().expect("a seed does not panic")).collect()
         });
         if let Some((seed, why)) = failures.into_iter().min() {
-            panic!("seed {seed}: {why}\ntrace: SIM_TRACE={seed} cargo test -p quorate-syncset prints -- --nocapture");
+            panic!("seed {seed}: {why}\ntrace: cargo xtask sim syncset::nothing_breaks --trace {seed}");
         }
     }
 
@@ -90,18 +94,6 @@ mod tests {
         ];
         let missed: Vec<_> = corners.iter().filter(|corner| !traces.contains(**corner)).collect();
         assert!(missed.is_empty(), "never seen: {missed:?}");
-    }
-
-    /// Prints one seed's trace: `SIM_TRACE=7 cargo test -p quorate-syncset prints -- --nocapture`. `SIM_BUG` plants a
-    /// bug.
-    #[test]
-    fn a_named_seed_prints_its_trace() {
-        if let Some(seed) = std::env::var("SIM_TRACE").ok().and_then(|seed| seed.parse().ok()) {
-            let bug = std::env::var("SIM_BUG").unwrap_or_default();
-            let planted = Planted::ALL.into_iter().find(|planted| format!("{planted:?}") == bug);
-            let (outcome, trace) = run_traced(seed, planted);
-            println!("{trace}{outcome:?}");
-        }
     }
 
     /// Two servers and their witnesses, after the shard was founded.
