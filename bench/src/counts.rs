@@ -100,7 +100,7 @@ fn compare(server: &Path) -> Result<Comparison> {
         Err(error) => return skipped(format!("instructions: {error:#}")),
     };
     if let Some(difference) = surroundings::difference(&stored.surroundings, &here) {
-        return skipped(format!("instructions: {difference}; if that is to stay, run {COMMAND}"));
+        return skipped(format!("instructions on this machine: {difference}; if that is to stay, run {COMMAND}"));
     }
     let mut counts = count(server, |_| true)?;
     let has_grown = |(name, now): &(&String, &Count)| {

@@ -4,13 +4,18 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 
-use crate::{ci, workspace};
+use crate::ci::build;
+use crate::workspace;
 
 /// Passes the options on to the benchmark, which explains them.
 pub(crate) fn run(words: &[String]) -> Result<ExitCode> {
     // Instructions are counted in the build of the tests, and don't depend on the benchmark's speed.
-    let counts = words.first().is_some_and(|word| word == "counts");
-    let mut bench = if counts { Command::new(ci::build()?.join("quorate-bench")) } else { optimized()? };
+    let mut bench = if words.first().is_some_and(|word| word == "counts") {
+        build::build(build::PROGRAMS)?;
+        Command::new(build::program("quorate-bench")?)
+    } else {
+        optimized()?
+    };
     let ended = bench.args(words).status().context("can't start the benchmark")?;
     Ok(if ended.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -1,306 +1,141 @@
-//! `cargo xtask ci`: everything that must hold before a change is merged, in the order in which it fails fastest.
+//! `cargo xtask ci`: everything that must hold before a change is merged.
 //!
-//! Every step runs, even if another has failed, and prints how long it took. A step that can't run on this machine prints a line
-//! that begins with SKIPPED. The end of the report repeats these lines. The last line counts the tests of the workspace, the tests
+//! Tests of whole deployments mostly wait, and compilers and simulations only compute. So the steps run in three lanes at the same
+//! time, and the lane that computes gets only the processor time that the others leave. Each step is a process of its own. A step
+//! runs even if another has failed, unless it needs that one's programs.
+//!
+//! The end of the report lists every skip, retry and failure (`tally.rs`). The last line counts the tests of the workspace, the tests
 //! of Redis' suite, and each other check as one.
 
-use std::fs;
-use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode, Stdio};
+pub(crate) mod build;
+mod failure;
+pub(crate) mod runner;
+pub(crate) mod steps;
+pub(crate) mod tally;
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
 use std::sync::OnceLock;
 use std::time::Instant;
 
-use anyhow::{Context, Result, ensure};
-use quick_junit::{Report, TestCaseStatus};
+use anyhow::{Context, Result};
+use clap::builder::PossibleValuesParser;
 
-use crate::workspace::{self, cargo};
-use crate::{compat, peers, tidy};
+use self::steps::{Lane, STEPS, Step};
+use self::tally::Tally;
+use crate::workspace;
 
-/// The result of a step.
-#[derive(Debug, Default, PartialEq)]
-struct Tally {
-    passed: usize,
-    failed: usize,
-    /// Lines for the end of the report: skipped steps and tests, and tests that failed first and passed at a later try.
-    skipped: Vec<String>,
+/// Run all checks that a change must pass before it is merged
+#[derive(clap::Args)]
+pub(crate) struct Options {
+    /// Run only these steps, and those that they need
+    #[arg(value_parser = PossibleValuesParser::new(STEPS.iter().map(|step| step.name)))]
+    steps: Vec<String>,
+    /// Run the steps in this process, and write their result to a file
+    #[arg(long, hide = true)]
+    report: Option<PathBuf>,
 }
 
-impl Tally {
-    fn of(good: bool) -> Tally {
-        Tally { passed: usize::from(good), failed: usize::from(!good), skipped: Vec::new() }
+pub(crate) fn run(options: &Options) -> Result<ExitCode> {
+    let is_named = |step: &&Step| options.steps.iter().any(|name| name == step.name);
+    if let Some(report) = &options.report {
+        let tally: Tally = STEPS.iter().filter(is_named).map(|step| Tally::of_step(step.name, step.run)).sum();
+        fs::write(report, serde_json::to_string(&tally)?)?;
+        return Ok(ExitCode::SUCCESS);
     }
-
-    fn skipped(why: String) -> Tally {
-        println!("{why}");
-        Tally { skipped: vec![why], ..Tally::default() }
-    }
-
-    fn add(&mut self, other: Tally) {
-        self.passed += other.passed;
-        self.failed += other.failed;
-        self.skipped.extend(other.skipped);
-    }
-}
-
-type Step = (&'static str, fn() -> Result<Tally>);
-
-const STEPS: &[Step] = &[
-    ("peers", provide_peers),
-    ("fmt", || checked_with("cargo-fmt", cargo().args(["fmt", "--all", "--check"]))),
-    ("tidy", check_rules),
-    ("clippy", run_clippy),
-    ("test", run_tests),
-    ("seeds", play_seeds),
-    ("doc", run_doc_tests),
-    ("models", check_models),
-    ("deny", check_licences),
-    ("compat", run_suite),
-    ("instructions", compare_instructions),
-];
-
-pub(crate) fn run() -> Result<ExitCode> {
     let start = Instant::now();
-    let mut all = Tally::default();
-    for (name, step) in STEPS {
-        println!("== {name}");
-        let begun = Instant::now();
-        let tally = step().unwrap_or_else(|error| {
-            println!("{error:#}");
-            Tally::of(false)
-        });
-        let verdict = if tally.failed > 0 { "FAILED" } else { "done" };
-        println!("== {name}: {verdict} in {:.1} s", begun.elapsed().as_secs_f64());
-        all.add(tally);
-    }
+    let chosen = if options.steps.is_empty() { STEPS.iter().collect() } else { with_needs(&options.steps) };
+    let all = run_lanes(&chosen, |step| Tally::of_step(step.name, || spawn(step)));
     println!("== all: {:.1} s", start.elapsed().as_secs_f64());
-    for line in &all.skipped {
-        println!("{line}");
-    }
-    println!("{} passed, {} failed", all.passed, all.failed);
-    Ok(if all.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(all.conclude())
 }
 
-fn provide_peers() -> Result<Tally> {
-    Ok(Tally { skipped: peers::provide(true)?, ..Tally::default() })
+/// The named steps and all that they need, in the order of the table.
+fn with_needs(names: &[String]) -> Vec<&'static Step> {
+    let mut chosen: Vec<&Step> = Vec::new();
+    for step in STEPS.iter().rev() {
+        if names.iter().any(|name| name == step.name) || chosen.iter().any(|later| later.needs.contains(&step.name)) {
+            chosen.insert(0, step);
+        }
+    }
+    chosen
 }
 
-fn check_rules() -> Result<Tally> {
-    let violations = tidy::violations()?;
-    for violation in &violations {
-        println!("{violation}");
-    }
-    Ok(Tally::of(violations.is_empty()))
-}
-
-fn checked(command: &mut Command) -> Result<Tally> {
-    Ok(Tally::of(command.status().with_context(|| format!("can't start {command:?}"))?.success()))
-}
-
-/// Runs a subcommand of cargo that may not be installed.
-fn checked_with(program: &str, command: &mut Command) -> Result<Tally> {
-    let name = program.trim_start_matches("cargo-");
-    // rustup installs placeholders for programs that are missing.
-    let answers = cargo().args([name, "--version"]).output().is_ok_and(|out| out.status.success());
-    if !answers {
-        return Ok(Tally::skipped(format!("SKIPPED {name}: {program} is not installed")));
-    }
-    checked(command)
-}
-
-/// Builds the tests and the binaries that they start in one command, so that all use the same features of dependencies. Each other
-/// set of features would compile the workspace anew.
-const EVERYTHING: [&str; 3] = ["build", "--workspace", "--all-targets"];
-
-/// Clippy's compiler, once it has built everything without a warning.
-static CLIPPY_DRIVER: OnceLock<PathBuf> = OnceLock::new();
-
-/// Finds the same problems as `cargo clippy --workspace --all-targets -- -D warnings`, but builds the workspace at the same time:
-/// clippy is a compiler with more checks. A separate check took a fifth of the whole time.
-fn run_clippy() -> Result<Tally> {
-    let sysroot = workspace::output(Command::new("rustc").args(["--print", "sysroot"]))?;
-    let driver = Path::new(sysroot.trim()).join("bin/clippy-driver");
-    if !driver.is_file() {
-        return Ok(Tally::skipped("SKIPPED clippy: clippy-driver is not installed".to_owned()));
-    }
-    let tally = checked(linting(&mut cargo(), &driver).args(EVERYTHING))?;
-    if tally.failed == 0 {
-        CLIPPY_DRIVER.get_or_init(|| driver);
-    }
-    Ok(tally)
-}
-
-/// Makes cargo compile the workspace with clippy, as `cargo clippy` does.
-fn linting<'c>(cargo: &'c mut Command, driver: &Path) -> &'c mut Command {
-    const STRICT: &str = "-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__";
-    cargo.env("RUSTC_WORKSPACE_WRAPPER", driver).env("CLIPPY_ARGS", STRICT)
-}
-
-/// Cargo for the steps that run programs. It reuses the build of the clippy step.
-fn builder() -> Command {
-    let mut command = cargo();
-    if let Some(driver) = CLIPPY_DRIVER.get() {
-        linting(&mut command, driver);
-    }
-    command
-}
-
-fn run_tests() -> Result<Tally> {
-    // Tests that see the server from outside start its binary.
-    if !builder().args(EVERYTHING).status()?.success() {
-        return Ok(Tally::of(false));
-    }
-    if workspace::program("cargo-nextest").is_none() {
-        return count_tests(builder().args([
-            "test",
-            "--workspace",
-            "--all-targets",
-            "--no-fail-fast",
-            "--",
-            "--show-output",
-        ]));
-    }
-    // The path is the same wherever cargo builds.
-    let report = workspace::root().join("target/nextest/ci/junit.xml");
-    let _ = fs::remove_file(&report);
-    let good = builder().args(["nextest", "run", "--workspace", "--profile", "ci"]).status()?.success();
-    let Ok(text) = fs::read_to_string(&report) else {
-        // The tests were not built.
-        return Ok(Tally::of(false));
+/// Runs the steps of each lane in their order, and each after those that it needs.
+fn run_lanes(steps: &[&Step], run: impl Fn(&Step) -> Tally + Sync) -> Tally {
+    let results: HashMap<&str, OnceLock<Tally>> = steps.iter().map(|step| (step.name, OnceLock::new())).collect();
+    let run_lane = |lane: Lane| {
+        for step in steps.iter().filter(|step| step.lane == lane) {
+            let broken = step.needs.iter().find(|need| results[**need].wait().is_broken);
+            results[step.name].get_or_init(|| match broken {
+                Some(need) => Tally::broken(format!("{}: not run, because {need} has failed", step.name)),
+                None => run(step),
+            });
+        }
     };
-    let mut tally = read_junit(&text)?;
-    tally.failed = tally.failed.max(usize::from(!good));
-    for line in &tally.skipped {
-        println!("{line}");
-    }
-    Ok(tally)
-}
-
-/// Plays the simulations with more seeds than the tests of the workspace have time for. The command names the whole workspace,
-/// because a single package would be built anew with other features of its dependencies.
-fn play_seeds() -> Result<Tally> {
-    count_tests(builder().env("SIM_SEEDS", "4000").args(["test", "--workspace", "--lib", "nothing_breaks"]))
-}
-
-fn run_doc_tests() -> Result<Tally> {
-    count_tests(builder().args(["test", "--workspace", "--doc", "--no-fail-fast"]))
-}
-
-/// Checks the locks and the log with loom, in every order of their steps.
-fn check_models() -> Result<Tally> {
-    let mut command = cargo();
-    command.env("RUSTFLAGS", "--cfg loom").args([
-        "test",
-        "--package",
-        "quorate-keyspace",
-        "--package",
-        "quorate-replog",
-    ]);
-    count_tests(command.arg("--target-dir").arg(workspace::scratch("loom")?).args(["--lib", "model"]))
-}
-
-/// Runs tests with libtest's own runner. Prints everything except the tests that passed.
-fn count_tests(command: &mut Command) -> Result<Tally> {
-    let mut child = command.stdout(Stdio::piped()).spawn().with_context(|| format!("can't start {command:?}"))?;
-    let mut tally = Tally::default();
-    for line in BufReader::new(child.stdout.take().context("standard output is a pipe")?).lines() {
-        let line = line?;
-        read_libtest(&line, &mut tally);
-        if !line.is_empty() && !line.ends_with("... ok") {
-            println!("{line}");
+    std::thread::scope(|scope| {
+        for lane in [Lane::Main, Lane::Side, Lane::Idle] {
+            scope.spawn(move || run_lane(lane));
         }
-    }
-    let good = child.wait()?.success();
-    tally.failed = tally.failed.max(usize::from(!good));
-    Ok(tally)
+    });
+    steps.iter().map(|step| results[step.name].wait().clone()).sum()
 }
 
-/// Counts `test result: ok. 3 passed; 0 failed; ...`, and collects the lines of skipped tests.
-fn read_libtest(line: &str, tally: &mut Tally) {
-    if line.starts_with("SKIPPED ") {
-        tally.skipped.push(line.to_owned());
+/// Runs a step as a process. Only the main lane prints at once; the output of the others appears when they end.
+fn spawn(step: &Step) -> Result<Tally> {
+    let [report, log] = ["json", "log"]
+        .map(|ending| workspace::scratch("ci").map(|place| place.join(step.name).with_extension(ending)));
+    let (report, log, start) = (report?, log?, Instant::now());
+    // A report of an earlier run may be there.
+    let _ = fs::remove_file(&report);
+    // The build replaces this program's file.
+    let program = format!("/proc/{}/exe", std::process::id());
+    let mut command = Command::new("nice");
+    command.args(["-n", if step.lane == Lane::Idle { "19" } else { "0" }, &program, "ci", step.name, "--report"]);
+    let out = File::create(&log)?;
+    if step.lane == Lane::Main {
+        println!("== {}", step.name);
+    } else {
+        command.stdout(out.try_clone()?).stderr(out);
     }
-    let Some(counts) = line.strip_prefix("test result: ").and_then(|rest| rest.split_once(". ")) else { return };
-    for count in counts.1.split("; ") {
-        match count.split_once(' ').map(|(number, what)| (number.parse::<usize>(), what)) {
-            Some((Ok(number), "passed")) => tally.passed += number,
-            Some((Ok(number), "failed")) => tally.failed += number,
-            _ => {}
-        }
-    }
-}
-
-/// Counts the tests in nextest's report, which includes the output of tests that passed.
-fn read_junit(text: &str) -> Result<Tally> {
-    let mut tally = Tally::default();
-    for case in Report::deserialize_from_str(text)?.test_suites.iter().flat_map(|suite| &suite.test_cases) {
-        tally.add(Tally::of(matches!(case.status, TestCaseStatus::Success { .. })));
-        let lines = case.system_out.iter().flat_map(|text| text.lines());
-        tally.skipped.extend(lines.filter(|line| line.starts_with("SKIPPED ")).map(str::to_owned));
-    }
-    Ok(tally)
-}
-
-fn check_licences() -> Result<Tally> {
-    // Advisories change without the repository. Maintainers check them separately (cargo deny check advisories).
-    checked_with("cargo-deny", cargo().args(["deny", "check", "licenses", "bans", "sources"]))
-}
-
-/// Runs the quick files of Redis' own suite against the build that the tests used.
-fn run_suite() -> Result<Tally> {
-    let built = builder().args(EVERYTHING).status()?.success();
-    let server = workspace::built(&workspace::metadata()?)?.join("debug/quorate");
-    if !built {
-        return Ok(Tally::of(false));
-    }
-    if !server.is_file() {
-        return Ok(Tally::skipped("SKIPPED compat: the build made no server binary".to_owned()));
-    }
-    if let Err(error) = compat::prepare() {
-        return Ok(Tally::skipped(format!("SKIPPED compat: {error:#}")));
-    }
-    let outcome = compat::measure(&compat::Options::quick(server))?;
-    for complaint in &outcome.below_floor {
-        println!("{complaint}");
-    }
-    Ok(Tally { passed: outcome.total.passed, failed: outcome.below_floor.len(), skipped: Vec::new() })
-}
-
-/// Builds the server as the tests need it, and returns its path. Clippy's compiler makes slower code than rustc, so only its builds
-/// can be compared with each other.
-pub(crate) fn build() -> Result<PathBuf> {
-    if CLIPPY_DRIVER.get().is_none() {
-        run_clippy()?;
-    }
-    ensure!(CLIPPY_DRIVER.get().is_some(), "clippy has not built the server");
-    ensure!(builder().args(EVERYTHING).status()?.success(), "the build of the server failed");
-    Ok(workspace::built(&workspace::metadata()?)?.join("debug"))
-}
-
-/// Compares the instructions per request with those in the repository.
-fn compare_instructions() -> Result<Tally> {
-    if CLIPPY_DRIVER.get().is_none() {
-        return Ok(Tally::skipped("SKIPPED instructions: clippy has not built the server".to_owned()));
-    }
-    checked(Command::new(build()?.join("quorate-bench")).arg("counts"))
+    let status = command.arg(&report).status().context("can't start nice")?;
+    let tally = fs::read(&report).ok().and_then(|text| serde_json::from_slice::<Tally>(&text).ok());
+    let verdict = if tally.as_ref().is_some_and(|tally| tally.failed.is_empty()) { "done" } else { "FAILED" };
+    let printed = fs::read(&log)?;
+    println!(
+        "{}== {}: {verdict} in {:.1} s",
+        String::from_utf8_lossy(&printed),
+        step.name,
+        start.elapsed().as_secs_f64()
+    );
+    tally.with_context(|| format!("it has ended with {status}"))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
+
     use super::*;
 
     #[test]
-    fn the_lines_of_libtest_are_counted() {
-        let mut tally = Tally::default();
-        for line in [
-            "test result: ok. 3 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.1s",
-            "test result: FAILED. 2 passed; 1 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.1s",
-            "test a ... ok",
-            "SKIPPED interop: no redis-server",
-        ] {
-            read_libtest(line, &mut tally);
+    fn a_step_needs_only_earlier_ones_so_that_no_lane_waits_forever() {
+        for (index, step) in STEPS.iter().enumerate() {
+            let is_earlier = |need: &&str| STEPS[..index].iter().any(|earlier| earlier.name == *need);
+            assert!(step.needs.iter().all(is_earlier), "{}", step.name);
         }
-        let skipped = vec!["SKIPPED interop: no redis-server".to_owned()];
-        assert_eq!(tally, Tally { passed: 5, failed: 1, skipped });
+    }
+
+    #[test]
+    fn a_broken_build_stops_only_the_steps_that_need_it() {
+        let ran = Mutex::new(Vec::new());
+        let all = run_lanes(&with_needs(&["fmt".to_owned(), "simulations".to_owned()]), |step| {
+            ran.lock().unwrap().push(step.name);
+            if step.name == "build" { Tally::broken("build".to_owned()) } else { Tally::of(step.name, true) }
+        });
+        let mut ran = ran.into_inner().unwrap();
+        ran.sort_unstable();
+        assert_eq!((ran, all.passed, all.failed.len()), (vec!["build", "fmt"], 1, 3));
     }
 }

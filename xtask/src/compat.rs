@@ -11,6 +11,7 @@ mod sandbox;
 mod score;
 mod source;
 mod transcript;
+mod verdict;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -20,11 +21,12 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 
-use self::record::{Baseline, Exemption, Floor};
-use self::report::Row;
-pub(crate) use self::report::Total;
+use self::record::{Baseline, Exemption};
+use self::report::{Row, Total};
 use self::sandbox::{Run, Sandbox, Server};
 use self::transcript::End;
+use self::verdict::{Verdict, verdict};
+use crate::ci::tally::Tally;
 use crate::process;
 use crate::workspace;
 
@@ -39,15 +41,12 @@ pub(crate) struct Options {
     /// Test Debian's redis-server instead, to check the suite itself
     #[arg(long)]
     real: bool,
-    /// Run only the files in tests/compat/floor.toml, and fail if one passes fewer tests than its floor
+    /// Run only the files that CI runs (tests/compat/expected.toml)
     #[arg(long, conflicts_with = "files")]
     quick: bool,
     /// Run only the cluster tests, which are not in the default because they take long
     #[arg(long, conflicts_with_all = ["files", "quick"])]
     cluster: bool,
-    /// Raise the floor of each file that ran to the number of tests that it passed
-    #[arg(long, conflicts_with = "real")]
-    raise_floor: bool,
     /// Record the tests that passed as the new baseline of the files that ran
     #[arg(long, requires = "real")]
     record: bool,
@@ -70,19 +69,18 @@ pub(crate) struct Options {
 
 impl Options {
     /// The options of `cargo xtask ci`: the quick files against this binary.
-    pub(crate) fn quick(server: PathBuf) -> Options {
+    fn quick(server: PathBuf) -> Options {
         Options {
             files: Vec::new(),
             server: Some(server),
             real: false,
             quick: true,
             cluster: false,
-            raise_floor: false,
             record: false,
             write_docs: false,
             json: None,
-            jobs: 1,
-            timeout: 120,
+            jobs: 3,
+            timeout: 240,
             keep: false,
         }
     }
@@ -100,21 +98,17 @@ impl Options {
     }
 }
 
-/// The result of a run.
-pub(crate) struct Outcome {
-    pub(crate) total: Total,
-    /// A line for each file that passes fewer tests than it must.
-    pub(crate) below_floor: Vec<String>,
+/// Succeeds if every test passes that `tests/compat` requires.
+pub(crate) fn run(options: &Options) -> Result<ExitCode> {
+    Ok(measure(options)?.conclude())
 }
 
-/// Succeeds if all applicable tests pass; of the quick files, if each passes as many as its floor.
-pub(crate) fn run(options: &Options) -> Result<ExitCode> {
-    let Outcome { total, below_floor } = measure(options)?;
-    for complaint in &below_floor {
-        println!("{complaint}");
+/// The step of CI.
+pub(crate) fn run_quick(server: PathBuf) -> Result<Tally> {
+    match prepare() {
+        Ok(()) => measure(&Options::quick(server)),
+        Err(error) => Ok(Tally::skipped("compat", &format!("{error:#}"))),
     }
-    let good = below_floor.is_empty() && (options.quick || total.passed == total.applicable);
-    Ok(if good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Fetches the tools and files that a run needs. The caller can skip the run if this fails.
@@ -124,29 +118,41 @@ pub(crate) fn prepare() -> Result<()> {
 }
 
 /// Runs the selected files and prints a table.
-pub(crate) fn measure(options: &Options) -> Result<Outcome> {
+fn measure(options: &Options) -> Result<Tally> {
     prepare()?;
     let tree = source::unpacked()?;
     let server = options.server()?;
-    let floor = record::floor()?;
+    let mut baseline = record::baseline()?;
+    let expected = record::expected(&baseline)?;
     let files = match (options.quick, options.cluster) {
-        (true, _) => floor.keys().cloned().collect(),
+        (true, _) => expected.quick.clone(),
         (_, true) => files::of_cluster(),
         _ => files::choose(&options.files, &tree)?,
     };
-    let mut baseline = record::baseline()?;
     let exemptions = record::exemptions(&baseline)?;
     process::watch_signals()?;
-    let runs = run_files(options, &tree, &server, &files, |file, run| {
+    let mut tally = Tally::default();
+    let runs = run_files(options, &tree, &server, &files, |file, run, is_first| {
         if options.record && run.transcript.end == End::Finished {
             baseline.insert(file.to_owned(), record::comparable(&run.transcript.passed));
         }
         let row = judge(file, run, &baseline, &exemptions, &server);
         println!("{}", report::line(Some(&row)));
-        if !options.files.is_empty() || options.quick || options.cluster {
+        let verdict = verdict(file, &row.score, run.has_crashed, &expected);
+        if !options.files.is_empty() || verdict != Verdict::Good {
             print!("{}", report::details(&row, run));
         }
-        row
+        let lines = |tests: Vec<String>| tests.into_iter().map(|test| format!("compat {file}: {test}"));
+        match verdict {
+            Verdict::Good => {}
+            Verdict::Late(tests) if is_first => {
+                tally.retried.extend(lines(tests));
+                return None;
+            }
+            Verdict::Late(tests) | Verdict::Bad(tests) => tally.failed.extend(lines(tests)),
+        }
+        tally.passed += row.score.passed;
+        Some(row)
     })?;
     let total = Total::of(&runs);
     if options.record {
@@ -158,12 +164,8 @@ pub(crate) fn measure(options: &Options) -> Result<Outcome> {
     if options.write_docs {
         report::write_docs(&runs, &exemptions, options.cluster)?;
     }
-    if options.raise_floor {
-        record::write_floor(&raised(floor.clone(), &runs))?;
-    }
     println!("{}", report::total_line(&total));
-    let below_floor = if options.real { Vec::new() } else { below_floor(&floor, &runs) };
-    Ok(Outcome { total, below_floor })
+    Ok(tally)
 }
 
 impl Server {
@@ -175,13 +177,14 @@ impl Server {
     }
 }
 
-/// Runs the files in as many sandboxes as there are jobs. `judge` gets each run when it ends, one at a time.
+/// Runs the files in as many sandboxes as there are jobs. `judge` gets each run when it ends, one at a time, and whether it is
+/// the first of its file. If it returns `None`, the file runs again.
 fn run_files(
     options: &Options,
     tree: &Path,
     server: &Server,
     files: &[String],
-    judge: impl FnMut(&str, &Run) -> Row + Send,
+    judge: impl FnMut(&str, &Run, bool) -> Option<Row> + Send,
 ) -> Result<Vec<Row>> {
     println!("{}", report::line(None));
     let next = AtomicUsize::new(0);
@@ -191,11 +194,16 @@ fn run_files(
         loop {
             let index = next.fetch_add(1, Ordering::Relaxed);
             let Some(file) = files.get(index) else { return Ok(()) };
-            let run =
-                sandbox.run(file, Duration::from_secs(options.timeout)).with_context(|| format!("can't run {file}"))?;
-            let mut judged = judged.lock().expect("no judge panics");
-            let row = (judged.0)(file, &run);
-            judged.1.push((index, row));
+            for is_first in [true, false] {
+                let run = sandbox
+                    .run(file, Duration::from_secs(options.timeout))
+                    .with_context(|| format!("can't run {file}"))?;
+                let mut judged = judged.lock().expect("no judge panics");
+                if let Some(row) = (judged.0)(file, &run, is_first) {
+                    judged.1.push((index, row));
+                    break;
+                }
+            }
         }
     };
     std::thread::scope(|scope| -> Result<()> {
@@ -220,22 +228,4 @@ fn judge(file: &str, run: &Run, baseline: &Baseline, exemptions: &[Exemption], s
     let exempt: Vec<&Exemption> = exemptions.iter().filter(applies).collect();
     let score = score::score(&run.transcript, expected, &exempt);
     Row { file: file.to_owned(), seconds: run.took.as_secs_f64(), score }
-}
-
-fn raised(mut floor: Floor, rows: &[Row]) -> Floor {
-    for row in rows {
-        if let Some(least) = floor.get_mut(&row.file) {
-            *least = (*least).max(row.score.passed);
-        }
-    }
-    floor
-}
-
-/// A complaint for each file that passes fewer tests than it must.
-fn below_floor(floor: &Floor, rows: &[Row]) -> Vec<String> {
-    let complaint = |row: &Row| {
-        let (least, passed) = (*floor.get(&row.file)?, row.score.passed);
-        (passed < least).then(|| format!("{}: {passed} tests pass, below the floor of {least}", row.file))
-    };
-    rows.iter().filter_map(complaint).collect()
 }

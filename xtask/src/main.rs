@@ -4,6 +4,7 @@
 //! part of the product, and no crate of the product depends on it.
 
 mod bench;
+mod check;
 mod ci;
 mod cluster;
 mod compat;
@@ -11,13 +12,16 @@ mod differential;
 mod faults;
 mod first_start;
 mod fuzz;
+mod git;
 mod jepsen;
+mod long;
 mod markdown;
 mod package;
 mod peers;
 mod pgo;
 mod process;
 mod sbom;
+mod simulations;
 mod soak;
 mod tidy;
 mod workspace;
@@ -36,8 +40,11 @@ struct Line {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run all checks that a change must pass before it is merged
-    Ci,
+    /// Run the checks for every edit: format, lints, the tests of the changed packages, and a few outside tests
+    Check,
+    Ci(ci::Options),
+    Long(long::Options),
+    Sim(simulations::Options),
     Peers(peers::Options),
     Tidy(tidy::Options),
     Compat(compat::Options),
@@ -77,7 +84,10 @@ fn main() -> ExitCode {
 
 fn run(command: Command) -> Result<ExitCode> {
     match command {
-        Command::Ci => ci::run(),
+        Command::Check => check::run(),
+        Command::Ci(options) => ci::run(&options),
+        Command::Long(options) => long::run(&options),
+        Command::Sim(options) => simulations::run(&options),
         Command::Peers(options) => peers::run(&options),
         Command::Tidy(options) => tidy::run(&options),
         Command::Compat(options) => compat::run(&options),

@@ -83,6 +83,11 @@ const PEERS: &[Peer] = &[
     Peer { name: "dpkg-source", find: any_version, from: Origin::Debian("dpkg-dev") },
     Peer { name: "python3", find: any_version, from: Origin::Debian("python3-venv") },
     Peer { name: "haproxy", find: haproxy, from: Origin::Debian("haproxy") },
+    Peer {
+        name: "ip",
+        find: |peer| program(peer.name).map(|path| (String::new(), path)).context("not installed"),
+        from: Origin::Debian("iproute2"),
+    },
     Peer { name: "valgrind", find: valgrind, from: Origin::Debian("valgrind") },
     Peer { name: "promtool", find: any_version, from: Origin::Debian("prometheus") },
     Peer { name: "redis-py", find: redis_py, from: Origin::Pip },
@@ -137,7 +142,7 @@ pub(crate) fn provide(install: bool) -> Result<Vec<String>> {
     for peer in PEERS {
         match (peer.find)(peer) {
             Ok((version, place)) => println!("{:<15} {version:<12} {}", peer.name, place.display()),
-            Err(error) => skipped.push(format!("SKIPPED peers {}: {error:#}", peer.name)),
+            Err(error) => skipped.push(format!("SKIPPED {}: {error:#}", peer.name)),
         }
     }
     for line in &skipped {

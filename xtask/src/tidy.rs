@@ -12,6 +12,7 @@ mod links;
 mod machines;
 mod manifests;
 mod paths;
+mod simulations;
 mod size;
 mod source;
 mod text;
@@ -94,6 +95,7 @@ pub(crate) fn violations() -> Result<Vec<Violation>> {
     links::check(&tree, &mut found);
     paths::check(&tree, &mut found);
     manifests::check(&tree, &sources, &mut found);
+    simulations::check(&tree, &sources, &mut found);
     found.0.sort();
     Ok(found.0)
 }

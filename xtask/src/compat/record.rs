@@ -1,8 +1,8 @@
-//! Reads and writes the records below `tests/compat`: the baseline, the exemptions, and the floor.
+//! Reads and writes the records below `tests/compat`: the baseline, the exemptions, and the expectations.
 //!
 //! - `baseline.json`: for each file, the names of the tests that Redis 7.0.15 passes. A name is listed once for each pass.
 //! - `not-applicable.toml`: tests that can't apply to this server, with reasons.
-//! - `floor.toml`: the quick files, with the number of tests that must pass. It may only rise.
+//! - `expected.toml`: the quick files, the tests that are known to fail, and those that depend on time.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,10 +15,8 @@ use crate::workspace;
 
 /// The names of the passed tests by file, in the order of the run.
 pub(super) type Baseline = BTreeMap<String, Vec<String>>;
-/// The number of tests that must pass, by file.
-pub(super) type Floor = BTreeMap<String, usize>;
 
-/// Tests of one file that can't apply, all for the same reason.
+/// Tests of one file that are an exception, all for the same reason.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Exemption {
@@ -35,10 +33,21 @@ struct Exemptions {
     group: Vec<Exemption>,
 }
 
-#[derive(Deserialize)]
+impl Exemption {
+    pub(super) fn covers(&self, file: &str, test: &str) -> bool {
+        self.file == file && self.tests.iter().any(|pattern| matches(pattern, test))
+    }
+}
+
+#[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct FloorFile {
-    files: Floor,
+pub(super) struct Expected {
+    /// The files that CI runs.
+    pub(super) quick: Vec<String>,
+    /// Tests that apply, but don't pass, or not dependably.
+    pub(super) failing: Vec<Exemption>,
+    /// Tests that assert how long something takes. Their failure counts as a missed deadline.
+    pub(super) timed: Vec<Exemption>,
 }
 
 fn path(name: &str) -> PathBuf {
@@ -66,7 +75,12 @@ pub(super) fn exemptions(baseline: &Baseline) -> Result<Vec<Exemption>> {
 
 fn parse_exemptions(text: &str, baseline: &Baseline, path: &Path) -> Result<Vec<Exemption>> {
     let parsed: Exemptions = toml::from_str(text).with_context(|| format!("can't read {}", path.display()))?;
-    for Exemption { file, tests, reason } in &parsed.group {
+    check_names(&parsed.group, baseline, path)?;
+    Ok(parsed.group)
+}
+
+fn check_names(groups: &[Exemption], baseline: &Baseline, path: &Path) -> Result<()> {
+    for Exemption { file, tests, reason } in groups {
         let names = baseline.get(file).with_context(|| format!("{}: the baseline has no {file}", path.display()))?;
         ensure!(!tests.is_empty() && !reason.trim().is_empty(), "{}: {file} has no tests or no reason", path.display());
         for pattern in tests {
@@ -74,7 +88,7 @@ fn parse_exemptions(text: &str, baseline: &Baseline, path: &Path) -> Result<Vec<
             ensure!(known, "{}: {pattern:?} matches no test of {file}", path.display());
         }
     }
-    Ok(parsed.group)
+    Ok(())
 }
 
 /// Whether `name` matches `pattern`, in which `*` stands for any text.
@@ -85,27 +99,15 @@ pub(super) fn matches(pattern: &str, name: &str) -> bool {
     ends.any(|at| matches(tail, &rest[at..]))
 }
 
-pub(super) fn floor() -> Result<Floor> {
-    let path = path("floor.toml");
+pub(super) fn expected(baseline: &Baseline) -> Result<Expected> {
+    let path = path("expected.toml");
     let text = fs::read_to_string(&path).with_context(|| format!("can't read {}", path.display()))?;
-    let parsed: FloorFile = toml::from_str(&text).with_context(|| format!("can't read {}", path.display()))?;
-    Ok(parsed.files)
-}
-
-/// Replaces the figures in the file and keeps the rest of it.
-pub(super) fn write_floor(floor: &Floor) -> Result<()> {
-    let path = path("floor.toml");
-    let text = with_figures(&fs::read_to_string(&path)?, floor);
-    fs::write(&path, text).context("can't write the floor")
-}
-
-fn with_figures(text: &str, floor: &Floor) -> String {
-    let figure = |line: &str| {
-        let (quoted, _) = line.split_once(" = ")?;
-        let figure = floor.get(quoted.trim_matches('"'))?;
-        Some(format!("{quoted} = {figure}"))
-    };
-    text.lines().map(|line| figure(line).unwrap_or_else(|| line.to_owned()) + "\n").collect()
+    let expected: Expected = toml::from_str(&text).with_context(|| format!("can't read {}", path.display()))?;
+    check_names(&[&expected.failing[..], &expected.timed].concat(), baseline, &path)?;
+    for file in &expected.quick {
+        ensure!(baseline.contains_key(file), "{}: the baseline has no {file}", path.display());
+    }
+    Ok(expected)
 }
 
 /// Tests that the suite repeats as often as time allows, or as often as it draws a primary by chance.
@@ -222,9 +224,8 @@ mod tests {
     }
 
     #[test]
-    fn raising_the_floor_keeps_comments_and_order() {
-        let text = "# why\n[files]\n\"unit/b\" = 1 # old\n\"unit/a\" = 2\n";
-        let floor = Floor::from([("unit/a".to_owned(), 5), ("unit/b".to_owned(), 1)]);
-        assert_eq!(with_figures(text, &floor), "# why\n[files]\n\"unit/b\" = 1\n\"unit/a\" = 5\n");
+    fn the_records_name_only_tests_of_the_baseline() {
+        let baseline = baseline().unwrap();
+        assert!(!exemptions(&baseline).unwrap().is_empty() && !expected(&baseline).unwrap().quick.is_empty());
     }
 }

@@ -23,12 +23,12 @@ pub(super) struct Row {
 
 /// The sums over all files.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Total {
-    pub(crate) files: usize,
-    pub(crate) applicable: usize,
-    pub(crate) not_applicable: usize,
-    pub(crate) passed: usize,
-    pub(crate) aborted: usize,
+pub(super) struct Total {
+    pub(super) files: usize,
+    pub(super) applicable: usize,
+    pub(super) not_applicable: usize,
+    pub(super) passed: usize,
+    pub(super) aborted: usize,
 }
 
 impl Total {
@@ -45,7 +45,7 @@ impl Total {
     }
 
     /// Percentage of the applicable tests that passed; 100 if none is applicable.
-    pub(crate) fn percent(&self) -> f64 {
+    pub(super) fn percent(&self) -> f64 {
         if self.applicable == 0 { 100.0 } else { 100.0 * self.passed as f64 / self.applicable as f64 }
     }
 }
@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn details_show_the_suites_words_and_where_the_log_is() {
         let transcript = Transcript { passed: Vec::new(), failed: Vec::new(), left_out: 0, end: End::Finished };
-        let run = Run { transcript, took: Duration::ZERO, log: "a.log".into(), kept: None };
+        let run = Run { transcript, took: Duration::ZERO, has_crashed: false, log: "a.log".into(), kept: None };
         assert_eq!(details(&row("unit/a", 1, &["INCR"]), &run), "--- INCR\n    Expected 1\n    (log: a.log)\n");
         assert_eq!(details(&row("unit/a", 1, &[]), &run), "");
     }

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use super::transcript::{End, Transcript, read_instances, read_units};
+use super::verdict::LATE;
 use crate::process::{Ended, end_strays, run_group};
 use crate::workspace::{self, output};
 
@@ -174,6 +175,8 @@ const SENTINELS: u16 = 50;
 const SERVERS: u16 = 250;
 /// The suite's test server listens below the ports of the servers.
 const CONTROL_PORTS: u16 = 50;
+/// Finds the commands by which a condition of the suite reads data, as a regular expression of Tcl.
+const DATA: &str = r"\m(digest|dbsize|[hm]?get|hgetall|exists|keys|[lhx]len|[sz]card|[lxz]range|smembers)\M|_digest";
 /// Longest path of a Unix socket, in bytes.
 const SOCKET_PATH: usize = 107;
 
@@ -190,6 +193,8 @@ pub(super) enum Server {
 pub(super) struct Run {
     pub(super) transcript: Transcript,
     pub(super) took: Duration,
+    /// Whether a server has reported a panic.
+    pub(super) has_crashed: bool,
     pub(super) log: PathBuf,
     /// The servers' directories, if they are kept.
     pub(super) kept: Option<PathBuf>,
@@ -198,7 +203,7 @@ pub(super) struct Run {
 pub(super) struct Sandbox<'a> {
     source: &'a Path,
     server: &'a Server,
-    /// Whether the servers' directories stay until the next run.
+    /// Whether to show where the servers' directories stay until the next run.
     keep: bool,
     tree: PathBuf,
     /// Listens at the first port of the sandbox's range.
@@ -239,7 +244,10 @@ impl<'a> Sandbox<'a> {
             transcript.end = End::Aborted(format!("not finished after {} s", limit.as_secs()));
         }
         let kept = self.keep.then(|| self.tree.join("tests/tmp"));
-        Ok(Run { transcript, took, log, kept })
+        let mut grep = Command::new("grep");
+        grep.args(["-rqs", "--include=std*", "--include=*.txt", "panicked at "]).arg(self.tree.join("tests"));
+        let has_crashed = grep.status().context("can't start grep")?.success();
+        Ok(Run { transcript, took, has_crashed, log, kept })
     }
 
     /// Removes the tree of an earlier run.
@@ -269,6 +277,7 @@ impl<'a> Sandbox<'a> {
             self.change()?;
         }
         self.set_ports()?;
+        self.mark_late_waits()?;
         for tool in TOOLS {
             symlink(debian(tool)?, programs.join(tool))?;
         }
@@ -314,6 +323,20 @@ impl<'a> Sandbox<'a> {
         fs::write(&path, source).with_context(|| format!("can't write {}", path.display()))
     }
 
+    /// Wraps the suite's procedure for waits, so that its failures end with [`LATE`]. A wait for data gets no mark, because a
+    /// lost write would look like a late one.
+    fn mark_late_waits(&self) -> Result<()> {
+        let wrapper = format!(
+            "\nrename wait_for_condition unmarked_wait\n\
+             proc wait_for_condition {{tries delay condition else script}} {{\n\
+             if {{![regexp -nocase {{{DATA}}} $condition]}} {{\n\
+             set script [list try $script on error late_because {{error \"$late_because {LATE}\"}}]\n}}\n\
+             tailcall unmarked_wait $tries $delay $condition $else $script\n}}\n"
+        );
+        let path = self.tree.join("tests/support/test.tcl");
+        Ok(fs::write(&path, fs::read_to_string(&path)? + &wrapper)?)
+    }
+
     fn command(&self, file: &str, limit: Duration) -> Result<Command> {
         let (program, unit) = match file.split_once("/tests/") {
             Some((framework, unit)) => (format!("./runtest-{framework}"), unit),
@@ -325,9 +348,8 @@ impl<'a> Sandbox<'a> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let before = std::iter::once(self.tree.canonicalize()?.join("bin"));
         command.env("PATH", std::env::join_paths(before.chain(std::env::split_paths(&path)))?);
-        if self.keep {
-            command.arg("--dont-clean");
-        }
+        // The logs of the servers are searched for panics afterwards.
+        command.arg("--dont-clean");
         if !is_instances(file) {
             let first = self.ports.local_addr()?.port() + CONTROL_PORTS;
             command.args(["--clients", "1", "--durable"]);

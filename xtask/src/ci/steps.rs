@@ -1,0 +1,174 @@
+//! The steps of `cargo xtask ci`.
+
+use std::process::Command;
+
+use anyhow::{Context, Result};
+
+use super::build::{self, EVERYTHING, PROGRAMS};
+use super::runner::{Suite, has_nextest, run_libtest};
+use super::tally::Tally;
+use crate::workspace::{self, cargo};
+use crate::{compat, peers, simulations, tidy};
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Lane {
+    /// The build, and then the steps that depend on time. They must not disturb each other.
+    Main,
+    /// Short steps beside the build.
+    Side,
+    /// Steps that only compute, with the lowest priority.
+    Idle,
+}
+
+pub(crate) struct Step {
+    pub(crate) name: &'static str,
+    pub(crate) lane: Lane,
+    pub(crate) needs: &'static [&'static str],
+    pub(crate) run: fn() -> Result<Tally>,
+}
+
+const fn step(name: &'static str, lane: Lane, needs: &'static [&'static str], run: fn() -> Result<Tally>) -> Step {
+    Step { name, lane, needs, run }
+}
+
+/// docs/install.md describes them.
+pub(crate) const STEPS: &[Step] = &[
+    step("fmt", Lane::Side, &[], check_format),
+    step("tidy", Lane::Side, &[], check_rules),
+    step("peers", Lane::Side, &[], provide_peers),
+    step("lint", Lane::Side, &["peers"], lint_scripts),
+    step("deny", Lane::Side, &["peers"], check_licences),
+    step("build", Lane::Main, &[], build_programs),
+    step("clippy", Lane::Idle, &["build"], build_everything),
+    step("simulations", Lane::Idle, &["clippy"], simulations::play_for_commit),
+    step("pure", Lane::Idle, &["clippy"], run_pure_tests),
+    step("models", Lane::Idle, &[], check_models),
+    step("outside", Lane::Main, &["peers", "build"], run_outside_tests),
+    step("compat", Lane::Main, &["peers", "build"], || compat::run_quick(build::program("quorate")?)),
+    step("instructions", Lane::Main, &["peers", "build"], compare_instructions),
+    step("unit", Lane::Main, &["peers", "clippy"], run_other_tests),
+    step("doc", Lane::Main, &["peers", "clippy"], || {
+        run_libtest("doc", build::cargo().args(["test", "--workspace", "--doc"]))
+    }),
+];
+
+/// The tests that see the binary from outside, as a filterset of nextest.
+pub(crate) const OUTSIDE: &str = "binary_id(quorate-interop::it)";
+/// The tests that use no clock and no other process, so that they can wait for the processor as long as it takes.
+const PURE: &str =
+    "(kind(lib) & package(/^quorate-(cluster|commands|formats|replication|resp|sentinel|syncset|topology|values)$/))";
+
+fn checked(name: &str, command: &mut Command) -> Result<Tally> {
+    let status = command.current_dir(workspace::root()).status();
+    Ok(Tally::of(name, status.with_context(|| format!("can't start {command:?}"))?.success()))
+}
+
+/// Runs a program below `target/peers`.
+fn checked_by_peer(path: &str, words: &[&str]) -> Result<Tally> {
+    let (program, name) = (workspace::scratch("peers")?.join(path), path.rsplit('/').next().unwrap_or(path));
+    if !program.is_file() {
+        return Ok(Tally::skipped(name, "not installed (cargo xtask peers)"));
+    }
+    checked(name, Command::new(program).args(words))
+}
+
+pub(crate) fn check_format() -> Result<Tally> {
+    // rustup installs placeholders for programs that are missing.
+    if workspace::output(cargo().args(["fmt", "--version"])).is_err() {
+        return Ok(Tally::skipped("fmt", "not installed (rustup component add rustfmt)"));
+    }
+    checked("fmt", cargo().args(["fmt", "--all", "--check"]))
+}
+
+pub(crate) fn check_rules() -> Result<Tally> {
+    let violations = tidy::violations()?;
+    violations.iter().for_each(|violation| println!("{violation}"));
+    Ok(Tally::of("tidy", violations.is_empty()))
+}
+
+fn provide_peers() -> Result<Tally> {
+    let tally = Tally::of_output("peers", &peers::provide(true)?.join("\n"));
+    // The step that needs the suite reports it if this fails, and tries again.
+    let _ = compat::prepare();
+    Ok(tally)
+}
+
+fn lint_scripts() -> Result<Tally> {
+    let mut tally = checked_by_peer("py/bin/ruff", &["check", "--no-cache", "--config", ".config/ruff.toml"])?;
+    tally.add(checked_by_peer("tools/bin/oxlint", &["--deny-warnings", "bench", "crates"])?);
+    Ok(tally)
+}
+
+fn check_licences() -> Result<Tally> {
+    // Advisories change without the repository. `cargo xtask long` checks them.
+    checked_by_peer("tools/bin/cargo-deny", &["check", "--allow", "duplicate", "licenses", "bans", "sources"])
+}
+
+/// Builds only what the outside tests need, so that they can begin early. The step `clippy` counts the warnings.
+fn build_programs() -> Result<Tally> {
+    build::build(PROGRAMS)?;
+    if has_nextest() {
+        Suite::named("outside")?.record(&["--test", "it"])?;
+    }
+    Ok(Tally::default())
+}
+
+pub(crate) fn build_everything() -> Result<Tally> {
+    let lints = build::build(EVERYTHING)?.lints;
+    if has_nextest() {
+        Suite::named("all")?.record(EVERYTHING)?;
+    }
+    Ok(lints)
+}
+
+fn run_outside_tests() -> Result<Tally> {
+    if !has_nextest() {
+        return run_libtest("outside", build::cargo().args(["test", "--workspace", "--test", "it"]));
+    }
+    Suite::named("outside")?.run("outside", OUTSIDE)
+}
+
+fn run_pure_tests() -> Result<Tally> {
+    if !has_nextest() {
+        // The step `unit` runs them.
+        return Ok(Tally::default());
+    }
+    Suite::named("all")?.run("pure", &format!("{PURE} - {}", simulations::filterset()?))
+}
+
+fn run_other_tests() -> Result<Tally> {
+    if !has_nextest() {
+        let mut tally = run_libtest(
+            "unit",
+            build::cargo().args(["test", "--workspace", "--exclude", "quorate-interop", "--tests"]),
+        )?;
+        tally.add(run_libtest("unit", build::cargo().args(["test", "--package", "quorate-interop", "--lib"]))?);
+        return Ok(tally);
+    }
+    Suite::named("all")?.run("unit", &format!("all() - {OUTSIDE} - {PURE} - {}", simulations::filterset()?))
+}
+
+/// Checks the locks and the log with loom, in every order of their steps.
+fn check_models() -> Result<Tally> {
+    let mut command = cargo();
+    // The models run for less time than it takes to optimize them.
+    command.env("CARGO_PROFILE_DEV_OPT_LEVEL", "0");
+    command.env("RUSTFLAGS", "--cfg loom").args([
+        "test",
+        "--package",
+        "quorate-keyspace",
+        "--package",
+        "quorate-replog",
+    ]);
+    run_libtest("models", command.arg("--target-dir").arg(workspace::scratch("loom")?).args(["--lib", "model"]))
+}
+
+/// Compares the instructions per request with those in the repository.
+fn compare_instructions() -> Result<Tally> {
+    let mut counts = Command::new(build::program("quorate-bench")?);
+    let ended =
+        counts.arg("counts").stderr(std::process::Stdio::inherit()).output().context("can't start the benchmark")?;
+    let text = String::from_utf8_lossy(&ended.stdout);
+    print!("{text}");
+    Ok(if ended.status.success() { Tally::of_output("instructions", &text) } else { Tally::of("instructions", false) })
+}
