@@ -44,7 +44,9 @@ pub fn check_log(name: &str, log: &str) {
 /// Prints the end of a log.
 pub fn show_log(name: &str, log: &str) {
     let lines: Vec<&str> = log.lines().collect();
-    println!("---- the end of the log of {name}\n{}", lines[lines.len().saturating_sub(SHOWN)..].join("\n"));
+    if !lines.is_empty() {
+        println!("---- the end of the log of {name}\n{}", lines[lines.len().saturating_sub(SHOWN)..].join("\n"));
+    }
 }
 
 fn report(crash: &str) {

@@ -7,7 +7,8 @@ use ureq::{Agent, Body};
 
 use crate::TIMEOUT;
 
-/// Sends a request such as `GET /live`, with header lines such as `Accept: */*`. The answer may have any status.
+/// Sends a request such as `GET /live`, with header lines such as `Accept: */*`. Only POST has a body. The answer may have
+/// any status.
 ///
 /// # Errors
 /// The server does not answer within 60 s, or not in HTTP.
@@ -46,5 +47,5 @@ fn send_within(
     let request = headers.fold(request, |request, (name, value)| request.header(name, value));
     let config = Agent::config_builder().proxy(None).http_status_as_error(false).timeout_global(Some(limit));
     let agent = config.max_redirects(0).build().new_agent();
-    if method == "GET" { agent.run(request.body(())?) } else { agent.run(request.body(body)?) }
+    if method == "POST" { agent.run(request.body(body)?) } else { agent.run(request.body(())?) }
 }
