@@ -74,7 +74,7 @@ mod tests {
         assert!(!is_forgotten(|machine, [left, _]| machine.node_mut(left).identity = None));
         assert!(!is_forgotten(|machine, [left, _]| machine.node_mut(left).heard = NOW.mono));
         assert!(!is_forgotten(|machine, [left, _]| machine.node_mut(left).address.ip = Some("10.0.0.2".into())));
-        assert!(!is_forgotten(|machine, [left, _]| machine.node_mut(left).has_seat = true));
+        assert!(!is_forgotten(|machine, [left, _]| machine.node_mut(left).has_vote = true));
         assert!(!is_forgotten(|machine, [_, other]| machine.remove_node(other)));
     }
 }
