@@ -155,7 +155,11 @@ impl Hosts {
         let deadline = Instant::now() + LIMIT;
         while !holds() {
             if Instant::now() > deadline {
-                return Err(format!("timed out after 60 s waiting until {what}\n{}", self.logs()));
+                return Err(format!(
+                    "{}timed out waiting until {what}\n{}",
+                    crate::deadline::MISSED_DEADLINE,
+                    self.logs()
+                ));
             }
             // Each question takes a thread and a connection, and must not disturb the measurement.
             std::thread::sleep(Duration::from_millis(25));

@@ -22,7 +22,7 @@ fn play_in(name: &str, is_durable: bool) -> Option<Row> {
     }
     let case = CASES.iter().find(|case| case.name == name).expect("the fault exists");
     let plan = Plan { node_timeout: None, length: Duration::from_secs(4), is_durable };
-    let row = run(case, &plan).unwrap_or_else(|why| panic!("{name}: {why}"));
+    let row = run(case, &plan).unwrap_or_else(|why| panic!("{why}\nin the case {name}"));
     print!("{}", table(std::slice::from_ref(&row)));
     assert_eq!(row.lost.0, 0, "clients that follow redirections must lose no write");
     Some(row)

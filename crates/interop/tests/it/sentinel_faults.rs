@@ -20,7 +20,7 @@ fn play_in(name: &str, is_durable: bool) -> Option<Row> {
     }
     let case = CASES.iter().find(|case| case.name == name).expect("the fault exists");
     let plan = Plan { down_after: Duration::from_secs(1), length: Duration::from_secs(3), is_durable };
-    let row = run(case, &plan).unwrap_or_else(|why| panic!("{name}: {why}"));
+    let row = run(case, &plan).unwrap_or_else(|why| panic!("{why}\nin the case {name}"));
     print!("{}", table(std::slice::from_ref(&row)));
     assert_eq!(row.lost.0, 0, "clients that ask the Sentinels must lose no write");
     Some(row)
