@@ -66,6 +66,21 @@ impl Client {
         self.input.receive(&mut self.connection)
     }
 
+    /// Like [`Client::receive`], but returns `None` if no bytes arrive for `limit`. The connection stays usable.
+    pub fn receive_within(&mut self, limit: Duration) -> io::Result<Option<Reply>> {
+        loop {
+            if let Some((reply, _)) = self.input.take()? {
+                return Ok(Some(reply));
+            }
+            let mut chunk = [0; 4096];
+            match self.connection.read_within(&mut chunk, limit)? {
+                None => return Ok(None),
+                Some(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Some(read) => self.input.buffer().extend_from_slice(&chunk[..read]),
+            }
+        }
+    }
+
     /// Sends a request and waits for its reply.
     pub fn call(&mut self, arguments: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
         self.push(arguments);

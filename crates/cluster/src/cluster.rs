@@ -229,7 +229,7 @@ impl Cluster {
     }
 
     /// Whether this node holds the data of another shard, which it belonged to before.
-    pub(crate) fn has_foreign_data(&self) -> bool {
+    pub fn has_foreign_data(&self) -> bool {
         self.data == DataOrigin::OtherShard && !self.has_history()
     }
 

@@ -24,6 +24,8 @@ pub enum HoldReason {
     SyncSet,
     /// This primary may be cut off from its cluster.
     Isolation,
+    /// MIGRATE waits until all writes are committed.
+    Export,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -34,7 +36,7 @@ struct Decision {
 
 /// See the module's text.
 pub struct WriteFence {
-    decisions: Mutex<[Decision; 3]>,
+    decisions: Mutex<[Decision; 4]>,
     summary: AtomicU64,
 }
 
@@ -72,11 +74,15 @@ impl WriteFence {
         self.decisions()[reason as usize].holds
     }
 
+    pub fn is_held_only_by(&self, reason: HoldReason) -> bool {
+        self.decisions().iter().enumerate().all(|(index, decision)| decision.holds == (index == reason as usize))
+    }
+
     pub fn has_expired(&self, reason: HoldReason, now: Mono) -> bool {
         self.decisions()[reason as usize].valid_until.is_some_and(|at| now >= at)
     }
 
-    fn decisions(&self) -> MutexGuard<'_, [Decision; 3]> {
+    fn decisions(&self) -> MutexGuard<'_, [Decision; 4]> {
         self.decisions.lock().expect("no thread panics with this lock")
     }
 }

@@ -74,6 +74,13 @@ pub(crate) enum Planted {
     TakesOverForAnybody,
 }
 
+impl Config {
+    /// Whether our data may be the last copy of writes that a sync set has acknowledged.
+    pub(crate) fn has_shard(&self) -> bool {
+        matches!(self.member, Some((_, Some(_))))
+    }
+}
+
 impl Default for Config {
     /// The defaults of Redis, but without a delay before diskless snapshots.
     fn default() -> Config {

@@ -56,6 +56,7 @@ pub enum LinkEvent {
     Continued { renamed: Option<ReplId> },
     SyncAborted { error: String },
     OfferRefused { refused: RefusedOffer, ours: u64 },
+    DataKept { why: &'static str },
     Loading,
     Loaded,
     LoadFailed { why: String, pause: Option<Duration> },
@@ -92,7 +93,7 @@ impl Event {
             Event::Peer(P::Lost { .. } | P::Dropped { .. } | P::SnapshotFailed | P::Leading { .. })
             | Event::Link(L::Lost { .. } | L::Silent { .. } | L::BadPing { .. } | L::AuthFailed { .. })
             | Event::Link(L::Nonsense { .. } | L::SyncAborted { .. } | L::OfferRefused { .. } | L::LoadFailed { .. })
-            | Event::Link(L::Unapplied { .. } | L::OtherNode { .. })
+            | Event::Link(L::Unapplied { .. } | L::OtherNode { .. } | L::DataKept { .. })
             | Event::Failover(F::Forced { .. } | F::Aborted { .. } | F::Unanswered { .. } | F::Received { .. }) => {
                 Level::Warning
             }
@@ -214,6 +215,7 @@ impl std::fmt::Display for LinkEvent {
                 "MASTER <-> REPLICA sync failed: {why}. The next attempt is in {} s; repeat REPLICAOF to try now",
                 pause.as_secs()
             ),
+            LinkEvent::DataKept { why } => write!(f, "This replica keeps its data, and doesn't follow: {why}"),
             LinkEvent::Unapplied { why, pause } => write!(
                 f,
                 "== CRITICAL == This replica can't apply its master's stream and closes the link: {why}. It requests \

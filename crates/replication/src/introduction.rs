@@ -72,6 +72,8 @@ pub struct Introduction {
     pub member: Option<ReplId>,
     /// The shard whose data it has.
     pub shard: Option<ReplId>,
+    /// `capa sync-disk`: with `appendfsync always`, it acknowledges only what its disk has.
+    pub sync_disk: bool,
     /// It wants no stream after the snapshot.
     pub rdb_only: bool,
     /// The parts of the dataset that it wants.
@@ -90,6 +92,7 @@ impl Default for Introduction {
             version: None,
             member: None,
             shard: None,
+            sync_disk: false,
             rdb_only: false,
             filter,
         }
@@ -162,6 +165,7 @@ impl Introduction {
                 b"capa" if value.eq_ignore_ascii_case(b"eof") => self.eof = true,
                 b"capa" if value.eq_ignore_ascii_case(b"psync2") => self.psync2 = true,
                 b"capa" if value.eq_ignore_ascii_case(b"rdb-channel-repl") => self.rdb_channel = true,
+                b"capa" if value.eq_ignore_ascii_case(b"sync-disk") => self.sync_disk = true,
                 b"capa" => {}
                 b"version" => self.version = Some(text(value)),
                 b"sync-member" => self.member = ReplId::parse(value),

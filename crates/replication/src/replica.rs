@@ -27,6 +27,7 @@
 
 mod guard;
 mod handshake;
+mod membership;
 mod status;
 mod upstream;
 
@@ -485,6 +486,9 @@ impl Replica {
                 TakeoverOutcome::Unclear => upstream.takeover = Takeover::Unanswered,
                 TakeoverOutcome::Declined => return Turn::Declined,
             }
+        }
+        if let Some(why) = membership::obstacle(cx.config, origin, &reply, &answer) {
+            return self.keep_data(cx, why, &answer);
         }
         let text = || format!("{reply:?}");
         match answer {

@@ -28,7 +28,7 @@ pub enum Request {
     Capabilities,
     /// `REPLCONF version`
     Version(String),
-    /// `REPLCONF sync-member ... sync-shard`
+    /// `REPLCONF sync-member ... sync-shard ... capa sync-disk`
     Member(ReplId, Option<ReplId>),
     /// `REPLCONF cluster-primary`
     ClusterPrimary(ReplId),
@@ -71,9 +71,12 @@ impl Request {
             Request::IpAddress(ip) => words(out, &["REPLCONF", "ip-address", ip]),
             Request::Capabilities => words(out, &["REPLCONF", "capa", "eof", "capa", "psync2"]),
             Request::Version(version) => words(out, &["REPLCONF", "version", version]),
-            Request::Member(id, None) => words(out, &["REPLCONF", "sync-member", id.as_str()]),
+            Request::Member(id, None) => words(out, &["REPLCONF", "sync-member", id.as_str(), "capa", "sync-disk"]),
             Request::Member(id, Some(shard)) => {
-                words(out, &["REPLCONF", "sync-member", id.as_str(), "sync-shard", shard.as_str()]);
+                words(
+                    out,
+                    &["REPLCONF", "sync-member", id.as_str(), "sync-shard", shard.as_str(), "capa", "sync-disk"],
+                );
             }
             Request::ClusterPrimary(id) => words(out, &["REPLCONF", "cluster-primary", id.as_str()]),
             Request::Info => words(out, &["INFO"]),
@@ -190,6 +193,10 @@ fn framing(text: &[u8]) -> Option<Framing> {
 /// The error for a PSYNC whose snapshot might replace the last copy of acknowledged writes.
 pub const KEEP_YOUR_DATA: &str = "NOMASTERLINK This server can't replace the data of a member of the sync set now";
 
+/// The error for a PSYNC with the id of another server of the sync set.
+pub const DUPLICATE_MEMBER: &str = "NOMASTERLINK Another server has the id of this replica, so its folder is a copy. Stop \
+                                    it, and delete its sync-set.conf";
+
 /// The meaning of a reply to PSYNC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PsyncReply {
@@ -244,6 +251,8 @@ pub struct Origin {
     pub started: Started,
     /// `run_id`, which is new for each process.
     pub run: Option<ReplId>,
+    /// It is known to run without `sync-replication`.
+    pub is_plain: bool,
 }
 
 /// The data that a process had when it started.
@@ -271,7 +280,8 @@ impl Origin {
             _ => Started::Unknown,
         };
         let run = text("run_id").and_then(|id| ReplId::parse(id.as_bytes()));
-        Origin { uptime: field("uptime_in_seconds").map(Duration::from_secs), started, run }
+        let is_plain = text("role").is_some() && text("sync_repl_wait_reason").is_none();
+        Origin { uptime: field("uptime_in_seconds").map(Duration::from_secs), started, run, is_plain }
     }
 }
 
@@ -294,8 +304,11 @@ mod tests {
             (Request::ListeningPort(1234), "REPLCONF listening-port 1234".into()),
             (Request::IpAddress("9.9.9.9".into()), "REPLCONF ip-address 9.9.9.9".into()),
             (Request::Capabilities, "REPLCONF capa eof capa psync2".into()),
-            (Request::Member(id(b'a'), None), format!("REPLCONF sync-member {a}")),
-            (Request::Member(id(b'a'), Some(id(b'a'))), format!("REPLCONF sync-member {a} sync-shard {a}")),
+            (Request::Member(id(b'a'), None), format!("REPLCONF sync-member {a} capa sync-disk")),
+            (
+                Request::Member(id(b'a'), Some(id(b'a'))),
+                format!("REPLCONF sync-member {a} sync-shard {a} capa sync-disk"),
+            ),
             (Request::ClusterPrimary(id(b'a')), format!("REPLCONF cluster-primary {a}")),
             (Request::Psync { from: None, failover: false }, "PSYNC ? -1".into()),
             (Request::Psync { from: Some((id(b'a'), Offset(50))), failover: true }, format!("PSYNC {a} 51 FAILOVER")),
@@ -378,7 +391,7 @@ mod tests {
             ("uptime_in_seconds:x\r\nrdb_last_load_keys_loaded_too:6\r\n", None, Started::Unknown),
         ];
         for (text, uptime, started) in table {
-            assert_eq!(origin(text), Origin { uptime, started, run: None }, "{text}");
+            assert_eq!(origin(text), Origin { uptime, started, ..Origin::default() }, "{text}");
         }
         assert_eq!(origin(&format!("run_id:{}\r\n", id(b'7'))).run, Some(id(b'7')));
         assert_eq!(origin("run_id:7\r\n").run, None);

@@ -72,11 +72,11 @@ impl Answers {
         self.by.values().map(|answer| answer.term).max().unwrap_or(0)
     }
 
-    /// The voters of all memberships. With `is_again`, this includes those that have answered.
+    /// The voters of all memberships, at their current addresses. With `is_again`, this includes those that have answered.
     pub(crate) fn voters(&self, is_again: bool) -> BTreeMap<ReplId, Addr> {
         let all = self.memberships.values().flat_map(|membership| &membership.voters);
         let wanted = all.filter(|(id, _)| is_again || !self.by.contains_key(*id));
-        wanted.map(|(id, addr)| (*id, addr.clone())).collect()
+        wanted.map(|(id, addr)| (*id, self.by.get(id).map_or(addr, |answer| &answer.from).clone())).collect()
     }
 
     /// The newest membership that a majority of its voters has stored; `None` if too few have answered.
@@ -101,15 +101,59 @@ impl Answers {
         answers.filter(|answer| fits(answer.stored)).count()
     }
 
-    /// Whether all members except `id` have lost data, and none has more than `end`. Only answers of this term or a
-    /// later one count.
-    pub(crate) fn have_all_lost(&self, id: ReplId, end: Offset, term: u64) -> bool {
-        let has_lost = |member: &ReplId| {
-            let answer = self.by.get(member).filter(|answer| answer.term >= term);
-            answer.and_then(|answer| answer.data).is_some_and(|data| !data.is_complete && data.at.end <= end)
-        };
+    /// The data of a server, if its answer is of this term or a later one.
+    fn data(&self, id: &ReplId, term: u64) -> Option<Data> {
+        self.by.get(id).filter(|answer| answer.term >= term)?.data
+    }
+
+    /// Whether a complete member of `base` has a prefix of the data `own`, so that these have every committed write. Only
+    /// answers of this term or a later one count.
+    pub(crate) fn contain_a_member(&self, base: &Membership, own: &Data, term: u64) -> bool {
+        let is_prefix = |data: Data| data.is_complete && data.at.history == own.at.history && data.at.end <= own.at.end;
+        base.sync.iter().any(|member| self.data(member, term).is_some_and(is_prefix))
+    }
+
+    /// Whether all members have lost data. The server `id` has the data `own`. Only answers of this term or a later one
+    /// count.
+    pub(crate) fn have_all_lost(&self, id: ReplId, own: &Data, term: u64) -> bool {
+        let data = |member: &ReplId| if *member == id { Some(*own) } else { self.data(member, term) };
         let mut members = self.counting().flat_map(|membership| &membership.sync).peekable();
-        members.peek().is_some() && members.all(|member| *member == id || has_lost(member))
+        members.peek().is_some() && members.all(|member| data(member).is_some_and(|data| !data.is_complete))
+    }
+
+    pub(crate) fn is_member(&self, id: ReplId) -> bool {
+        self.counting().any(|membership| membership.sync.contains(&id))
+    }
+
+    /// The end of a server's data that may have been acknowledged. Outside of the sync set, a server may have writes of a
+    /// deposed leader, which don't count.
+    fn worth(&self, id: ReplId, data: &Data) -> Offset {
+        let term = self.holding().map_or(0, |holding| holding.term);
+        match data.lineage {
+            Some(lineage) if lineage.term < term && !self.is_member(id) => lineage.committed,
+            _ => data.at.end,
+        }
+    }
+
+    /// The server with the most data of those that pass `counts`, if it has more than the server `id` with the data `own`.
+    pub(crate) fn richer(&self, id: ReplId, own: &Data, counts: impl Fn(ReplId) -> bool) -> Option<&Addr> {
+        let others = self.by.iter().filter(|(other, _)| counts(**other));
+        let worths = others.filter_map(|(other, answer)| Some((self.worth(*other, &answer.data?), &answer.from)));
+        worths.max().filter(|(worth, _)| *worth > self.worth(id, own)).map(|(_, addr)| addr)
+    }
+
+    /// Whether a server has data of the last leader that are committed beyond `end`.
+    pub(crate) fn know_committed_beyond(&self, end: Offset) -> bool {
+        let Some(holding) = self.holding() else { return false };
+        let mut lineages = self.by.values().filter_map(|answer| answer.data?.lineage);
+        lineages.any(|lineage| lineage.term >= holding.term && lineage.committed > end)
+    }
+
+    /// The addresses of the voters that count and have not answered.
+    pub(crate) fn missing(&self) -> impl Iterator<Item = &Addr> {
+        let voters = self.counting().flat_map(|membership| &membership.voters);
+        let is_replaced = |addr: &Addr| self.by.values().any(|answer| answer.from == *addr);
+        voters.filter(move |(id, addr)| !self.by.contains_key(*id) && !is_replaced(addr)).map(|(_, addr)| addr)
     }
 
     /// The membership that holds, and all newer ones. Their members may have the only copy of a committed write.
@@ -122,7 +166,7 @@ impl Answers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Position;
+    use crate::{Lineage, Position};
 
     fn id(name: char) -> ReplId {
         ReplId::parse(name.to_string().repeat(40).as_bytes()).unwrap()
@@ -144,7 +188,7 @@ mod tests {
     }
 
     fn lost(end: u64) -> Option<Data> {
-        Some(Data { at: Position { history: id('1'), end: Offset(end) }, is_complete: false })
+        Some(Data { at: Position { history: id('1'), end: Offset(end) }, is_complete: false, lineage: None })
     }
 
     /// `a` has proposed to remove `b`, and nobody else has heard of it.
@@ -184,10 +228,23 @@ mod tests {
     #[test]
     fn all_members_of_all_memberships_that_may_count_must_have_lost_data() {
         let mut answers = unheard_removal();
-        assert!(!answers.have_all_lost(id('a'), Offset(7), 0));
+        let own = lost(7).unwrap();
+        assert!(!answers.have_all_lost(id('a'), &own, 0));
         answers.add(id('b'), &addr('b'), 1, Some(&membership((1, 5), 'a', "ab", "abc")), lost(7));
-        assert!(answers.have_all_lost(id('a'), Offset(7), 0));
-        assert!(!answers.have_all_lost(id('a'), Offset(6), 0), "b has more");
-        assert!(!answers.have_all_lost(id('a'), Offset(7), 2), "the answers are too old");
+        assert!(answers.have_all_lost(id('a'), &own, 0));
+        assert_eq!(answers.richer(id('a'), &own, |_| true), None);
+        assert_eq!(answers.richer(id('a'), &lost(6).unwrap(), |_| true), Some(&addr('b')));
+        assert!(!answers.have_all_lost(id('a'), &own, 2), "the answers are too old");
+    }
+
+    #[test]
+    fn a_server_outside_of_the_sync_set_counts_without_the_writes_of_a_deposed_leader() {
+        for (term, committed, is_richer) in [(3, 0, true), (2, 7, false), (2, 8, true)] {
+            let (mut answers, alone) = (Answers::default(), membership((3, 5), 'a', "a", "ab"));
+            let lineage = Some(Lineage { term, committed: Offset(committed) });
+            answers.add(id('a'), &addr('a'), 3, Some(&alone), None);
+            answers.add(id('b'), &addr('b'), 3, Some(&alone), lost(100).map(|data| Data { lineage, ..data }));
+            assert_eq!(answers.richer(id('a'), &lost(7).unwrap(), |_| true).is_some(), is_richer, "{lineage:?}");
+        }
     }
 }

@@ -10,11 +10,14 @@
 //! The candidate repeats its requests, and begins again if a round takes too long. It asks for votes repeatedly, too:
 //! if the previous leader resigns meanwhile, the next answers shorten the wait.
 //!
-//! If all members have lost data, the one with the most data leads. The previous leader may still commit writes while
-//! the candidate collects the answers, so they are too old when it is elected. Then it stands a second time. Answers
-//! with the second term were given after the promises had expired, and from then on, nothing can be committed.
+//! A candidate that is no complete member may lead only by a comparison with the data of others (`fitness.rs`). The previous
+//! leader may still commit writes while the candidate collects the answers, so they are too old when it is elected. Then
+//! it stands a second time. Answers with the second term were given after the promises had expired, and from then on,
+//! nothing can be committed.
 
-use std::collections::BTreeMap;
+mod fitness;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_stdx::{Mono, ReplId};
@@ -24,7 +27,7 @@ use crate::core::Core;
 use crate::leader::Leader;
 use crate::machine::Role;
 use crate::planted::Planted;
-use crate::{Addr, BEAT, Closed, Membership, Reply, Request, Timer, Verdict};
+use crate::{Addr, BEAT, Closed, Event, Membership, Reply, Request, Timer, Verdict};
 
 /// A candidate begins again after this time and up to as much more.
 const ROUND: Duration = Duration::from_millis(100);
@@ -46,6 +49,12 @@ const FORCED: Duration = Duration::from_secs(1);
 pub(crate) struct Candidate {
     /// It may replace a living leader.
     takes_over: bool,
+    /// When it became a candidate.
+    since: Mono,
+    /// When a server with more data has answered last. The next round may not have its answer yet.
+    outdone_at: Option<Mono>,
+    /// The last obstacle that the log file names.
+    told: Option<Event>,
     /// When it first found that it may lack committed writes.
     incomplete_at: Option<Mono>,
     /// It leads with the data that it has. If no majority elects it before this time, it founds a shard of its own.
@@ -111,6 +120,9 @@ impl Candidate {
     fn idle(now: Mono) -> Candidate {
         Candidate {
             takes_over: false,
+            since: now,
+            outdone_at: None,
+            told: None,
             incomplete_at: None,
             forced: None,
             answers: Answers::default(),
@@ -155,7 +167,7 @@ impl Candidate {
         let Some(shard) = core.shard() else { return };
         for (id, addr) in self.answers.voters(is_again) {
             if id != core.id() {
-                core.send(addr, Request::Ask { shard });
+                core.send(addr, Request::Compare { shard });
             }
         }
     }
@@ -166,13 +178,19 @@ impl Candidate {
         let Some(shard) = core.shard() else { return };
         let known = self.answers.voters(true);
         let replicas = core.report.replicas.iter().map(|replica| &replica.addr);
-        let strangers =
-            replicas.chain(&core.report.witnesses).filter(|addr| !known.values().any(|known| known == *addr));
-        let strangers: Vec<Addr> = strangers.cloned().collect();
+        let applicants = core.report.applicants.iter().map(|(_, addr)| addr);
+        let is_unknown = |addr: &&Addr| !known.values().any(|known| known == *addr);
+        // Servers that replicate with us may be voters with new addresses, so each round asks all of them.
+        let partners = replicas.chain(applicants).chain(&core.report.primary).filter(is_unknown);
+        let partners: BTreeSet<Addr> = partners.cloned().collect();
+        let strangers: Vec<Addr> = core.report.witnesses.iter().filter(is_unknown).cloned().collect();
+        for to in partners {
+            core.send(to, Request::Compare { shard });
+        }
         // In a large cluster, each round asks others.
         let first = core.index(strangers.len());
         for to in strangers.iter().cycle().skip(first).take(strangers.len().min(STRANGERS_MAX)) {
-            core.send(to.clone(), Request::Ask { shard });
+            core.send(to.clone(), Request::Compare { shard });
         }
     }
 
@@ -182,8 +200,20 @@ impl Candidate {
             return None;
         }
         match &reply.verdict {
+            Verdict::Known { membership, data } if reply.by == core.id() => {
+                // Only a leader with a lease calls its own data complete, and this server has none.
+                let is_named = membership.as_ref().is_some_and(|membership| membership.leader == core.id());
+                if is_named && data.is_some_and(|data| data.is_complete) && self.forced.is_none() {
+                    core.close(now, Closed::Deposed);
+                    self.tell(core, Event::Duplicate { of: from.clone() });
+                    self.rest(now, TIMEOUT);
+                    self.since = self.until;
+                }
+                return None;
+            }
             Verdict::Known { membership, data } => {
                 let ours = membership.as_ref().filter(|membership| Some(membership.shard) == core.shard());
+                self.look_for_original(core, ours);
                 if self.answers.add(reply.by, from, reply.term, ours, *data) {
                     self.ask(core, false);
                 }
@@ -200,6 +230,22 @@ impl Candidate {
             Verdict::Accepted { .. } => return None,
         }
         self.decide(core, now)
+    }
+
+    /// Asks the address at which other voters know us. If our folder is a copy, the original answers there.
+    fn look_for_original(&self, core: &mut Core, membership: Option<&Membership>) {
+        if let Some(membership) = membership.filter(|membership| membership.leader == core.id() && !core.is_complete())
+            && let Some(addr) = membership.voters.get(&core.id()).filter(|addr| **addr != core.config.addr)
+        {
+            core.send(addr.clone(), Request::Ask { shard: membership.shard });
+        }
+    }
+
+    /// Names an obstacle in the log file, once.
+    fn tell(&mut self, core: &mut Core, event: Event) {
+        if self.told.as_ref() != Some(&event) {
+            core.announce(self.told.insert(event).clone());
+        }
     }
 
     /// Our voter has accepted the proposal of a leader.
@@ -220,6 +266,7 @@ impl Candidate {
                     core.close(now, Closed::NoMajority);
                 }
                 core.announce_wait();
+                self.name_awaited(core);
             }
             let is_open = self.election.as_ref().is_some_and(|election| !election.is_refused && now < election.until);
             match is_open && !core.bugs.has(Planted::HurriesElections) {
@@ -240,6 +287,7 @@ impl Candidate {
     }
 
     fn decide(&mut self, core: &mut Core, now: Mono) -> Option<Role> {
+        self.compare(core, now);
         // Our own voter has voted for another candidate. Both would disturb each other without this pause.
         if self.election.as_ref().is_some_and(|election| election.term < core.term()) {
             let time = core.jitter(ROUND);
@@ -271,10 +319,9 @@ impl Candidate {
             self.rest(now, TIMEOUT);
             return None;
         }
-        let is_anybody_fit = core.bugs.has(Planted::LeadsUnlisted);
-        let base = self.answers.standing(|membership| membership.sync.contains(&id) || is_anybody_fit);
-        let has_data = core.may_lead() || self.answers.have_all_lost(id, core.end(), 0);
-        let base = base.filter(|_| has_data).map(|base| self.answers.located(base));
+        let base = self.answers.standing(|base| fitness::is_complete_member(core, base));
+        let base = base.or_else(|| self.answers.standing(|base| self.wins_comparison(core, now, base, 0)));
+        let base = base.map(|base| self.answers.located(base));
         if base.is_none() {
             self.incomplete_at.get_or_insert(now);
             core.close(now, Closed::Incomplete);
@@ -287,6 +334,8 @@ impl Candidate {
         let until = now + ELECTION;
         self.election = Some(Election { base, term, votes: BTreeMap::new(), is_second, is_refused: false, until });
         self.until = self.until.max(now + ROUND);
+        // A majority answers, but it may be distant.
+        self.forced = self.forced.map(|forced| forced.max(self.since + 2 * FORCED));
         self.ask_for_votes(core, now);
     }
 
@@ -317,11 +366,12 @@ impl Candidate {
             core.close(now, Closed::AwaitsPromises);
             self.beat = self.beat.min(free);
             self.until = self.until.max(free + ROUND);
+            self.forced = self.forced.map(|forced| forced.max(free + ROUND));
             return None;
         }
         let is_forced = self.forced.is_some();
-        let has_most = election.is_second && self.answers.have_all_lost(core.id(), core.end(), term);
-        if core.may_lead() || is_forced || has_most {
+        let has_won = election.is_second && self.wins_comparison(core, now, base, term);
+        if fitness::is_complete_member(core, base) || is_forced || has_won {
             return Some(Role::Leader(Leader::elected(core, now, term, base, is_forced)));
         }
         if !election.is_second {

@@ -4,14 +4,19 @@
 //! state is a small file:
 //!
 //! ```text
-//! quorate-sync-set 1
+//! quorate-sync-set 2
 //! data <shard or -> complete|lacking
-//! vote <shard> <term> <candidate or -> <membership>
+//! source <term> <history> <offset>
+//! left <shard>
+//! vote <shard> <term> <candidate or -> <membership> [<promise>]
 //! end
 //! ```
 //!
 //! The first line names the version, and the last one shows that nothing is missing. A membership that may be absent
-//! begins with `+` or is `-`.
+//! begins with `+` or is `-`. Version 1 has no `source`, no `left` and no promise. A state without them is written in it.
+//!
+//! A voter of the first release refuses additional words. So a promise is named only if it is longer than [`PROMISE`], in
+//! microseconds, and a lineage only if the request has asked for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Write};
@@ -19,10 +24,13 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Offset, ReplId};
 
-use crate::{Addr, Data, MEMBERS_MAX, Membership, Position, Reply, Request, SHARDS_MAX, Saved, Verdict, Vote};
+use crate::{
+    Addr, Data, Lineage, MEMBERS_MAX, Membership, PROMISE, PROMISE_MAX, Position, Reply, Request, SHARDS_MAX, Saved,
+    Source, Verdict, Vote,
+};
 
 const TITLE: &str = "quorate-sync-set";
-const VERSION: u64 = 1;
+const VERSION: u64 = 2;
 /// Terms and versions are below this, so that a later one always exists.
 const NUMBERS_END: u64 = 1 << 62;
 
@@ -61,11 +69,12 @@ impl Request {
         let mut line = Line::default();
         match self {
             Request::Ask { shard } => line.word("ask").word(shard),
+            Request::Compare { shard } => line.word("compare").word(shard),
             Request::Elect { shard, term, candidate, knows } => {
                 line.word("elect").word(shard).word(term).word(candidate).word(knows.0).word(knows.1)
             }
-            Request::Propose { membership, stamp, committed } => {
-                line.word("propose").membership(membership).word(stamp.0).position(committed)
+            Request::Propose { membership, stamp, committed, promise } => {
+                line.word("propose").membership(membership).word(stamp.0).position(committed).promise(*promise)
             }
             Request::Resign { shard, term } => line.word("resign").word(shard).word(term),
         };
@@ -78,6 +87,7 @@ impl Request {
         let mut words = Words::of(text);
         let request = match words.next("request")? {
             "ask" => Request::Ask { shard: words.id("shard")? },
+            "compare" => Request::Compare { shard: words.id("shard")? },
             "elect" => Request::Elect {
                 shard: words.id("shard")?,
                 term: words.small("term")?,
@@ -88,6 +98,7 @@ impl Request {
                 membership: words.membership()?,
                 stamp: Mono(words.number("stamp")?),
                 committed: words.position()?,
+                promise: words.promise()?,
             },
             "resign" => Request::Resign { shard: words.id("shard")?, term: words.small("term")? },
             _ => return Err(Unreadable::Wrong("request")),
@@ -105,12 +116,14 @@ impl Reply {
             Verdict::Known { membership, data } => {
                 line.word("known").maybe(membership.as_ref());
                 match data {
-                    Some(data) => line.word(completeness(data.is_complete)).position(&data.at),
+                    Some(data) => line.data(data),
                     None => line.word("-"),
                 }
             }
             Verdict::Granted { after } => line.word("granted").word(after.as_micros()),
-            Verdict::Accepted { stamp, stored } => line.word("accepted").word(stamp.0).word(stored.0).word(stored.1),
+            Verdict::Accepted { stamp, stored, promise } => {
+                line.word("accepted").word(stamp.0).word(stored.0).word(stored.1).promise(*promise)
+            }
             Verdict::Refused { membership } => line.word("refused").maybe(membership.as_ref()),
         };
         line.0
@@ -127,6 +140,7 @@ impl Reply {
             "accepted" => Verdict::Accepted {
                 stamp: Mono(words.number("stamp")?),
                 stored: (words.small("stored term")?, words.small("stored version")?),
+                promise: words.promise()?,
             },
             "refused" => Verdict::Refused { membership: words.maybe_membership()? },
             _ => return Err(Unreadable::Wrong("verdict")),
@@ -138,14 +152,21 @@ impl Reply {
 
 impl Saved {
     pub fn to_text(&self) -> String {
-        let mut data = Line::default();
-        data.word("data").maybe_id(self.shard).word(completeness(self.is_complete));
-        let mut text = format!("{TITLE} {VERSION}\n{}\n", data.0);
+        let has_promise = self.votes.values().any(|vote| vote.promise.is_some());
+        let version = if has_promise || self.source.is_some() || self.left.is_some() { VERSION } else { 1 };
+        let mut text = format!("{TITLE} {version}\n");
+        let mut push = |line: &mut Line| writeln!(text, "{}", line.0).expect("a string takes everything");
+        push(Line::default().word("data").maybe_id(self.shard).word(completeness(self.is_complete)));
+        if let Some(source) = &self.source {
+            push(Line::default().word("source").word(source.term).position(&source.committed));
+        }
+        if let Some(shard) = self.left {
+            push(Line::default().word("left").word(shard));
+        }
         for (shard, vote) in &self.votes {
             let mut line = Line::default();
             line.word("vote").word(shard).word(vote.term).maybe_id(vote.candidate).maybe(vote.membership.as_ref());
-            text.push_str(&line.0);
-            text.push('\n');
+            push(line.promise(vote.promise.unwrap_or(PROMISE)));
         }
         text + "end\n"
     }
@@ -168,26 +189,25 @@ impl Saved {
         if data.next("data")? != "data" {
             return Err(Unreadable::Wrong("data"));
         }
-        let mut saved =
-            Saved { votes: BTreeMap::new(), shard: data.maybe_id("shard")?, is_complete: data.is_complete()? };
+        let mut saved = Saved { shard: data.maybe_id("shard")?, is_complete: data.is_complete()?, ..Saved::default() };
         data.end()?;
         loop {
             let mut line = next("end")?;
             match line.next("vote")? {
-                "vote" if saved.votes.len() < SHARDS_MAX => {}
+                "source" => saved.source = Some(Source { term: line.small("term")?, committed: line.position()? }),
+                "left" => saved.left = Some(line.id("shard")?),
+                "vote" if saved.votes.len() < SHARDS_MAX => {
+                    if saved.votes.insert(line.id("shard")?, line.vote()?).is_some() {
+                        return Err(Unreadable::Wrong("shard"));
+                    }
+                }
                 "end" => {
                     line.end()?;
                     break;
                 }
                 _ => return Err(Unreadable::Wrong("vote")),
             }
-            let shard = line.id("shard")?;
-            let (term, candidate) = (line.small("term")?, line.maybe_id("candidate")?);
-            let vote = Vote { term, candidate, membership: line.maybe_membership()? };
             line.end()?;
-            if saved.votes.insert(shard, vote).is_some() {
-                return Err(Unreadable::Wrong("shard"));
-            }
         }
         match lines.next() {
             None => Ok(saved),
@@ -222,6 +242,18 @@ impl Line {
 
     fn position(&mut self, at: &Position) -> &mut Line {
         self.word(at.history).word(at.end)
+    }
+
+    fn promise(&mut self, promise: Duration) -> &mut Line {
+        if promise == PROMISE { self } else { self.word(promise.as_micros()) }
+    }
+
+    fn data(&mut self, data: &Data) -> &mut Line {
+        self.word(completeness(data.is_complete)).position(&data.at);
+        match data.lineage {
+            Some(lineage) => self.word(lineage.term).word(lineage.committed),
+            None => self,
+        }
     }
 
     fn maybe(&mut self, membership: Option<&Membership>) -> &mut Line {
@@ -261,6 +293,28 @@ impl<'a> Words<'a> {
             None => Ok(()),
             Some(_) => Err(Unreadable::Wrong("end of the line")),
         }
+    }
+
+    fn has_more(&self) -> bool {
+        self.0.clone().next().is_some()
+    }
+
+    /// The last word of a line, if it has one more.
+    fn promise(&mut self) -> Result<Duration> {
+        if !self.has_more() {
+            return Ok(PROMISE);
+        }
+        let promise = Duration::from_micros(self.number("promise")?);
+        if (PROMISE..=PROMISE_MAX).contains(&promise) { Ok(promise) } else { Err(Unreadable::Wrong("promise")) }
+    }
+
+    fn vote(&mut self) -> Result<Vote> {
+        Ok(Vote {
+            term: self.small("term")?,
+            candidate: self.maybe_id("candidate")?,
+            membership: self.maybe_membership()?,
+            promise: Some(self.promise()?).filter(|promise| *promise > PROMISE),
+        })
     }
 
     fn number(&mut self, part: &'static str) -> Result<u64> {
@@ -303,7 +357,12 @@ impl<'a> Words<'a> {
             "lacking" => false,
             _ => return Err(Unreadable::Wrong("data")),
         };
-        Ok(Some(Data { at: self.position()?, is_complete }))
+        let at = self.position()?;
+        let lineage = match self.has_more() {
+            true => Some(Lineage { term: self.small("term")?, committed: Offset(self.number("offset")?) }),
+            false => None,
+        };
+        Ok(Some(Data { at, is_complete, lineage }))
     }
 
     /// The number of members or voters.
@@ -390,15 +449,29 @@ mod tests {
             Position { history: self.id(), end: Offset(self.0.next_u64()) }
         }
 
+        fn long_promise(&mut self) -> Duration {
+            PROMISE + Duration::from_millis(1 + self.below(2000))
+        }
+
+        fn promise(&mut self) -> Duration {
+            self.maybe(Dice::long_promise).unwrap_or(PROMISE)
+        }
+
+        fn data(&mut self) -> Data {
+            let lineage = self.maybe(|dice| Lineage { term: dice.below(9), committed: dice.position().end });
+            Data { at: self.position(), is_complete: self.below(2) == 0, lineage }
+        }
+
         fn request(&mut self) -> Request {
             let (shard, term) = (self.id(), self.below(NUMBERS_END));
-            match self.below(4) {
+            match self.below(5) {
                 0 => Request::Ask { shard },
+                3 => Request::Compare { shard },
                 1 => Request::Elect { shard, term, candidate: self.id(), knows: (self.below(9), self.below(9)) },
                 2 => Request::Resign { shard, term },
                 _ => {
-                    let stamp = Mono(self.0.next_u64());
-                    Request::Propose { membership: self.membership(), stamp, committed: self.position() }
+                    let (stamp, promise) = (Mono(self.0.next_u64()), self.promise());
+                    Request::Propose { membership: self.membership(), stamp, committed: self.position(), promise }
                 }
             }
         }
@@ -406,12 +479,13 @@ mod tests {
         fn reply(&mut self) -> Reply {
             let verdict = match self.below(4) {
                 0 => Verdict::Granted { after: Duration::from_micros(self.below(1 << 40)) },
-                1 => Verdict::Accepted { stamp: Mono(self.0.next_u64()), stored: (self.below(9), self.below(9)) },
+                1 => Verdict::Accepted {
+                    stamp: Mono(self.0.next_u64()),
+                    stored: (self.below(9), self.below(9)),
+                    promise: self.promise(),
+                },
                 2 => Verdict::Refused { membership: self.maybe(Dice::membership) },
-                _ => {
-                    let data = |dice: &mut Dice| Data { at: dice.position(), is_complete: dice.below(2) == 0 };
-                    Verdict::Known { membership: self.maybe(Dice::membership), data: self.maybe(data) }
-                }
+                _ => Verdict::Known { membership: self.maybe(Dice::membership), data: self.maybe(Dice::data) },
             };
             Reply { by: self.id(), term: self.below(NUMBERS_END), verdict }
         }
@@ -422,11 +496,14 @@ mod tests {
                 term: dice.below(NUMBERS_END),
                 candidate: dice.maybe(Dice::id),
                 membership: dice.maybe(Dice::membership),
+                promise: dice.maybe(Dice::long_promise),
             };
             Saved {
                 votes: (0..votes).map(|_| (self.id(), vote(self))).collect(),
                 shard: self.maybe(Dice::id),
                 is_complete: self.below(2) == 0,
+                source: self.maybe(|dice| Source { term: dice.below(9), committed: dice.position() }),
+                left: self.maybe(Dice::id),
             }
         }
 
@@ -480,14 +557,29 @@ mod tests {
 
     #[test]
     fn later_versions_are_refused_with_the_remedy() {
-        let later = Saved::parse("quorate-sync-set 2\nanything\n").unwrap_err();
-        assert_eq!(later, Unreadable::Later { version: 2 });
+        let later = Saved::parse("quorate-sync-set 3\nanything\n").unwrap_err();
+        assert_eq!(later, Unreadable::Later { version: 3 });
         assert!(later.to_string().contains("upgrade"), "{later}");
         assert_eq!(Request::parse("merge 1"), Err(Unreadable::Wrong("request")));
     }
 
     #[test]
+    fn the_texts_of_the_first_release_stay_as_they_are() {
+        let [a, b] = ["a", "b"].map(|digit| digit.repeat(40));
+        let membership = format!("{a} 1 2 {b} 1 {b} 1 {b} host 7");
+        let file = format!("quorate-sync-set 1\ndata {a} complete\nvote {a} 1 {b} + {membership}\nend\n");
+        assert_eq!(Saved::parse(&file).unwrap().to_text(), file);
+        let proposal = format!("propose {membership} 5 {a} 9");
+        for (request, basic) in [(format!("{proposal} 700000"), proposal), (format!("compare {a}"), format!("ask {a}"))]
+        {
+            assert_eq!(Request::parse(&request).unwrap().basic().to_text(), basic);
+        }
+    }
+
+    #[test]
     fn sizes_have_limits() {
+        let endless = format!("{} 1 accepted 1 1 1 {}", ReplId::NONE, u64::MAX);
+        assert_eq!(Reply::parse(&endless), Err(Unreadable::Wrong("promise")));
         let mut membership = Dice(Rng::new(1)).membership();
         let mut dice = Dice(Rng::new(2));
         membership.voters = (0..=MEMBERS_MAX).map(|_| (dice.id(), dice.addr())).collect();

@@ -7,8 +7,8 @@ use quorate_stdx::{Mono, Offset, ReplId, Rng};
 
 use crate::planted::{Bugs, Planted};
 use crate::{
-    Addr, Closed, Config, Data, Event, Membership, Output, Position, Replica, Reply, Report, Request, Rule, Saved,
-    Verdict, Voter,
+    Addr, Closed, Config, Data, Event, Lineage, Membership, Output, PROMISE, Position, Replica, Reply, Report, Request,
+    Rule, Saved, Source, Verdict, Voter,
 };
 
 #[derive(Debug)]
@@ -18,6 +18,7 @@ pub(crate) struct Core {
     pub(crate) bugs: Bugs,
     /// The last report.
     pub(crate) report: Report,
+    pub(crate) basis: Basis,
     rng: Rng,
     /// The rule that the driver knows; `None` before the first one.
     rule: Option<Rule>,
@@ -34,16 +35,28 @@ pub(crate) struct Core {
     out: VecDeque<Output>,
 }
 
+/// The evidence for the saved word on whether our data are complete.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Basis {
+    /// None, because the dataset is still being loaded.
+    Loading,
+    /// The record of an earlier process. An operator may have put older files in its place.
+    Files,
+    /// This process has led, or has heard from a leader how much is committed.
+    Leader,
+}
+
 impl Core {
-    pub(crate) fn new(config: Config, saved: Saved, is_complete: bool, seed: u64, now: Mono) -> Core {
+    pub(crate) fn new(config: Config, saved: Saved, seed: u64, now: Mono) -> Core {
         let bugs = Bugs::of(&config);
         let mut voter = Voter::new(config.id, saved, now);
         voter.plant(bugs);
-        let mut core = Core {
+        Core {
             config,
             voter,
             bugs,
             report: Report::default(),
+            basis: Basis::Loading,
             rng: Rng::new(seed),
             rule: None,
             lease: Mono::default(),
@@ -52,11 +65,7 @@ impl Core {
             saves: 0,
             waits: None,
             out: VecDeque::new(),
-        };
-        if !is_complete {
-            core.set_complete(false);
         }
-        core
     }
 
     pub(crate) fn id(&self) -> ReplId {
@@ -109,11 +118,11 @@ impl Core {
     }
 
     pub(crate) fn is_complete(&self) -> bool {
-        self.voter.saved().is_complete
+        self.basis != Basis::Loading && self.voter.saved().is_complete
     }
 
     pub(crate) fn set_complete(&mut self, is_complete: bool) {
-        if self.is_complete() != is_complete {
+        if self.voter.saved().is_complete != is_complete {
             self.voter.saved_mut().is_complete = is_complete;
             self.store();
         }
@@ -124,10 +133,63 @@ impl Core {
     /// Other members learn from a leader what they lack. So a server that its own membership names as the leader, but
     /// that may have been replaced, says nothing.
     pub(crate) fn data(&self, leads: bool) -> Option<Data> {
-        let at = self.report.at?;
+        self.report.at?;
         let is_named = self.membership().is_some_and(|membership| membership.leader == self.id());
-        let is_complete = self.is_complete();
-        (leads || !is_named || !is_complete).then_some(Data { at, is_complete })
+        (leads || !is_named || !self.is_complete()).then(|| self.own_data())
+    }
+
+    pub(crate) fn own_data(&self) -> Data {
+        let at = self.report.at.unwrap_or(Position { history: ReplId::NONE, end: Offset(0) });
+        let lineage = self.voter.saved().source.map(|Source { term, committed }| {
+            let is_its_log = at.history == committed.history || self.report.previous == Some(committed.history);
+            Lineage { term: if is_its_log { term } else { 0 }, committed: committed.end.min(at.end) }
+        });
+        Data { at, is_complete: self.is_complete(), lineage }
+    }
+
+    /// Whether this server has less than it had of the committed data.
+    pub(crate) fn has_lost_committed(&self) -> bool {
+        self.voter.saved().source.is_some_and(|source| self.end() < source.committed.end)
+    }
+
+    /// The leader of this term says how much is committed. That concerns our data only if they are from its log.
+    pub(crate) fn note_source(&mut self, term: u64, committed: Position) {
+        let Some(at) = self.report.at else { return };
+        if self.basis == Basis::Files {
+            self.basis = Basis::Leader;
+            if at.end < committed.end {
+                self.set_complete(false);
+            }
+        }
+        if at.history != committed.history {
+            return;
+        }
+        let source = &mut self.voter.saved_mut().source;
+        // A new leader knows of nothing committed before its members have acknowledged.
+        let end = source.map_or(committed.end, |source| source.committed.end.max(committed.end)).min(at.end);
+        *source = Some(Source { term, committed: Position { end, ..at } });
+    }
+
+    /// This server has data of the shard's leader. Earlier acknowledgements may have counted, so the leader has to say
+    /// how much it has. The caller stores this.
+    pub(crate) fn join(&mut self, shard: ReplId) {
+        let saved = self.voter.saved_mut();
+        (saved.shard, saved.is_complete, saved.source) = (Some(shard), false, None);
+        saved.left.take_if(|left| *left == shard);
+    }
+
+    /// Gives up our shard. The votes stay, because the shard may need them for its next membership.
+    pub(crate) fn leave(&mut self) {
+        let saved = self.voter.saved_mut();
+        let Some(shard) = saved.shard.take() else { return };
+        (saved.is_complete, saved.source, saved.left) = (false, None, Some(shard));
+        (self.leader, self.report.is_linked) = (None, false);
+        self.store();
+        self.announce(Event::Left { shard });
+    }
+
+    pub(crate) fn has_left(&self, shard: ReplId) -> bool {
+        self.voter.saved().left == Some(shard)
     }
 
     // ---- outputs ----------------------------------------------------------------------------------------
@@ -168,7 +230,7 @@ impl Core {
     pub(crate) fn accept(&mut self, now: Mono, membership: &Membership) -> Reply {
         let mut reply = self.voter.promise(now, membership.shard);
         if self.bugs.has(Planted::CountsUnsaved) {
-            reply.verdict = Verdict::Accepted { stamp: now, stored: membership.number() };
+            reply.verdict = Verdict::Accepted { stamp: now, stored: membership.number(), promise: PROMISE };
         }
         let newest = self.saving.as_ref().map(|(_, membership)| membership).or(self.membership());
         if newest.is_none_or(|newest| newest.number() < membership.number()) {
@@ -193,6 +255,7 @@ impl Core {
     pub(crate) fn takes_lead(&mut self, shard: ReplId) {
         let saved = self.voter.saved_mut();
         (saved.shard, saved.is_complete) = (Some(shard), true);
+        self.basis = Basis::Leader;
         self.leader = Some(self.id());
     }
 
@@ -256,6 +319,15 @@ impl Core {
             self.leader = Some(leader);
             self.push(Output::Leader { at: at.clone() });
         }
+    }
+
+    /// The driver follows this leader already.
+    pub(crate) fn keep_leader(&mut self, membership: &Membership) {
+        self.leader = Some(membership.leader);
+    }
+
+    pub(crate) fn knows_leader(&self, membership: &Membership) -> bool {
+        self.leader == Some(membership.leader)
     }
 
     /// Passes a proposal of our leader on to our own replicas, which it doesn't know. They follow it from then on.

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_stdx::{Mono, ReplId};
+use quorate_stdx::{Mono, Offset, ReplId};
 
 use crate::core::Core;
 use crate::leader::Leader;
 use crate::machine::Role;
 use crate::planted::Planted;
-use crate::{Closed, Membership, Output, Position, Replica, Reply, Request, Verdict};
+use crate::survey::Survey;
+use crate::{Addr, Closed, Membership, Output, Position, Reply, Request, Verdict};
 
 /// Two servers follow each other for this long before the last leader ends that. A handover passes this state, too.
 const CIRCLE: Duration = Duration::from_secs(1);
@@ -28,12 +29,17 @@ pub(crate) enum Part {
 }
 
 impl Part {
-    pub(crate) fn of(core: &Core, membership: &Membership, committed: &Position) -> Part {
+    pub(crate) fn of(core: &Core, membership: &Membership, committed: &Position, follows: bool) -> Part {
         if core.shard() == Some(membership.shard) {
             return Part::Member;
         }
         let is_listed = membership.sync.contains(&core.id());
-        let has_its_data = core.report.at.map_or(is_listed, |at| at.history == committed.history);
+        let has_its_history = core.report.at.map(|at| at.history == committed.history);
+        let has_its_data = match core.has_left(membership.shard) {
+            // The data are still here for a while, so only a new link shows that this server returns.
+            true => follows && core.report.is_linked && has_its_history == Some(true),
+            false => has_its_history.unwrap_or(is_listed),
+        };
         match (has_its_data, is_listed) {
             (true, _) => Part::Joins,
             (false, true) => Part::Refuses,
@@ -53,10 +59,14 @@ pub(crate) struct Follower {
     goal: Option<Position>,
     /// Since when this server, the last leader, has followed its own replica.
     circles_since: Option<Mono>,
+    survey: Survey,
+    /// It gets the leader's data, but perhaps through another replica.
+    may_be_chained: bool,
 }
 
 impl Follower {
-    pub(crate) fn on_replied(&mut self, core: &Core, reply: &Reply) {
+    pub(crate) fn on_replied(&mut self, core: &Core, from: &Addr, reply: &Reply) {
+        self.survey.add(from, reply);
         if let Verdict::Known { membership: Some(membership), data: Some(data) } = &reply.verdict
             && membership.leader == reply.by
             && Some(membership.shard) == core.shard()
@@ -66,12 +76,31 @@ impl Follower {
         }
     }
 
+    /// Our voter has accepted a proposal. A direct link to the leader stays, because the address in the membership may be a
+    /// worse one than that of the configuration.
+    pub(crate) fn on_led(&mut self, core: &mut Core, membership: &Membership, committed: &Position) {
+        let has_stream = core.report.is_linked && core.report.at.is_some_and(|at| at.history == committed.history);
+        let listed = membership.voters.iter().find(|(_, addr)| Some(*addr) == core.report.primary.as_ref());
+        let primary = listed.map(|(id, _)| *id).or(self.survey.primary(core));
+        self.may_be_chained = has_stream && primary.is_none() && !core.knows_leader(membership);
+        match (has_stream && primary == Some(membership.leader), self.may_be_chained) {
+            (true, _) => core.keep_leader(membership),
+            (false, true) => {}
+            (false, false) => core.name_leader(membership),
+        }
+    }
+
     /// Sentinels may promote a replica that lacks writes. That one returns to its leader, while they tell the leader to
-    /// follow it. Then no server leads, and Redis' Sentinels find none that they would promote.
+    /// follow it. Then no server leads, and Redis' Sentinels find none that they would promote. The same happens if all
+    /// servers restart with the roles that they had before a handover.
     fn look_for_circle(&mut self, core: &mut Core, now: Mono) {
-        let has_led = core.membership().is_some_and(|membership| membership.leader == core.id());
-        let is_primary = |replica: &Replica| replica.is_online && core.report.primary.as_ref() == Some(&replica.addr);
-        let circles = has_led && core.is_complete() && core.report.replicas.iter().any(is_primary);
+        let report = &core.report;
+        let replicas = report.replicas.iter().filter(|replica| replica.is_online).map(|replica| replica.id);
+        // A replica without a link refuses its own replicas.
+        let is_blind = core.bugs.has(Planted::MissesCircles);
+        let applicants = report.applicants.iter().filter(|_| !report.is_linked && !is_blind).map(|(id, _)| *id);
+        let primary = self.survey.primary(core);
+        let circles = replicas.chain(applicants).any(|id| Some(id) == primary) && has_led(core);
         self.circles_since = circles.then(|| self.circles_since.unwrap_or(now));
         if self.circles_since.take_if(|since| now.since(*since) >= CIRCLE).is_some() {
             core.push(Output::Resume);
@@ -81,6 +110,11 @@ impl Follower {
     pub(crate) fn on_report(&mut self, core: &mut Core, now: Mono) {
         self.look_for_circle(core, now);
         let Some(at) = core.report.at else { return };
+        let is_empty = at.end == Offset(0) && !core.is_complete() && !core.report.is_linked;
+        if is_empty && self.survey.is_abandoned(core) && !core.bugs.has(Planted::GuardsNothing) {
+            return core.leave();
+        }
+        self.survey.go_on(core, now, has_led(core) || is_empty || self.may_be_chained);
         if core.is_complete() {
             return;
         }
@@ -98,6 +132,11 @@ impl Follower {
             }
         }
     }
+}
+
+/// Whether this server is the last leader that it knows.
+fn has_led(core: &Core) -> bool {
+    core.membership().is_some_and(|membership| membership.leader == core.id())
 }
 
 /// A primary that belongs to no shard. It waits for a replica that has all its data and can vote.

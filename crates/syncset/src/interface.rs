@@ -30,12 +30,25 @@ pub struct Saved {
     /// Whether this server has lost nothing that it acknowledged, or has it again (rule 7). A clean restart doesn't
     /// repair an earlier loss.
     pub is_complete: bool,
+    /// The last leader whose data this server had. It is stored with the next change of the other fields.
+    pub source: Option<Source>,
+    /// The last shard that this server has left (rule 10).
+    pub left: Option<ReplId>,
+}
+
+/// A leader whose data a server had.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Source {
+    pub term: u64,
+    /// The leader's history, and the end of the committed data that the server had.
+    pub committed: Position,
 }
 
 impl Saved {
     pub(crate) fn accept(&mut self, membership: &Membership) {
-        let (term, candidate) = (membership.term, Some(membership.leader));
-        self.votes.insert(membership.shard, Vote { term, candidate, membership: Some(membership.clone()) });
+        let vote = self.votes.entry(membership.shard).or_default();
+        (vote.term, vote.candidate) = (membership.term, Some(membership.leader));
+        vote.membership = Some(membership.clone());
     }
 }
 
@@ -47,6 +60,8 @@ pub struct Vote {
     pub candidate: Option<ReplId>,
     /// The newest stored membership.
     pub membership: Option<Membership>,
+    /// The longest promise that may still count, if it is longer than [`PROMISE`](crate::PROMISE).
+    pub promise: Option<Duration>,
 }
 
 /// A request from another member. The server assigns the numbers.
@@ -56,6 +71,11 @@ pub struct RequestId(pub u64);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Input {
     Timeout,
+    /// The dataset is loaded. This comes once, before the first role.
+    Loaded {
+        /// A record shows that the files had every write that this server had acknowledged (rule 7).
+        is_intact: bool,
+    },
     /// This server has become a primary. Until the machine opens a [`Rule`], it may run no write.
     Lead {
         /// It was told to take over, so it may replace a living leader. Otherwise it only starts with this role.
@@ -69,6 +89,15 @@ pub enum Input {
     Replaced,
     /// An operator accepts that acknowledged writes are lost, and this server leads with the data that it has.
     Force,
+    /// This server gives up its part in its shard, and with it the claim to its data (rule 10).
+    Leave {
+        /// It goes on as a primary, so it founds another shard.
+        leads: bool,
+    },
+    /// This voter is not needed any more (rule 10). Only a leader acts on it.
+    Retire {
+        voter: ReplId,
+    },
     Asked {
         by: RequestId,
         request: Request,
@@ -90,13 +119,19 @@ pub struct Report {
     /// The end of our data; `None` while there is no log, and while a snapshot is loaded. If replies wait for the disk,
     /// only data that are on disk count.
     pub at: Option<Position>,
+    /// The history that ours continues.
+    pub previous: Option<ReplId>,
     /// Everything up to here is committed, by the current rule.
     pub committed: Offset,
     pub replicas: Vec<Replica>,
     /// Servers that could vote without having data, the preferred ones first.
     pub witnesses: Vec<Addr>,
-    /// The server whose stream we receive; `None` for a primary, and while the link is down.
+    /// Servers of our shard that have lately asked to follow us, also in vain.
+    pub applicants: Vec<(ReplId, Addr)>,
+    /// The server that we follow, or have followed last.
     pub primary: Option<Addr>,
+    /// We receive its stream.
+    pub is_linked: bool,
 }
 
 /// A replica that is connected to us.
@@ -203,6 +238,26 @@ pub enum Event {
         by: Addr,
     },
     Waits(Closed),
+    /// A voter no longer votes, because it has left, was replaced, or is retired.
+    Retired {
+        voter: Addr,
+    },
+    /// This server no longer belongs to the shard.
+    Left {
+        shard: ReplId,
+    },
+    /// This candidate may lack acknowledged writes that the server at this address has.
+    Outdone {
+        by: Addr,
+    },
+    /// This candidate lacks acknowledged writes, and waits for this voter, which may have them.
+    Misses {
+        voter: Addr,
+    },
+    /// A server with our id leads the shard, so our folder is a copy of its own.
+    Duplicate {
+        of: Addr,
+    },
 }
 
 /// The reason for a wake-up.
@@ -230,6 +285,8 @@ pub struct View {
     /// knows them.
     pub lagging: Vec<(ReplId, Addr)>,
     pub voters: Vec<VoterView>,
+    /// The length of the promises that make up the lease; `None` unless this server leads.
+    pub lease: Option<Duration>,
     /// `None` while this server leads.
     pub closed: Option<Closed>,
     /// Whether this server has everything that it acknowledged (rule 7).

@@ -4,6 +4,7 @@
 //! which of them the next leader knows. `changes.rs` decides what the next membership is.
 
 mod changes;
+mod round_trip;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,9 +13,8 @@ use quorate_stdx::{Mono, Offset, ReplId};
 
 use crate::core::Core;
 use crate::planted::Planted;
-use crate::{
-    ABSENCE, Addr, BEAT, Closed, DRIFT, Event, Membership, PROMISE, Reply, Request, Rule, SILENCE, Timer, Verdict,
-};
+use crate::{Addr, BEAT, Closed, DRIFT, Event, Membership, PROMISE, Replica, Reply, Request, Rule, Timer, Verdict};
+use round_trip::RoundTrip;
 
 /// A server counts as reachable for this time after an answer.
 const REACHABLE: Duration = Duration::from_secs(1);
@@ -23,6 +23,8 @@ const EXCLUDED: Duration = Duration::from_secs(1);
 const EXCLUDED_MAX: Duration = Duration::from_secs(10);
 /// Removals count for this time.
 const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
+/// A retired server that keeps running stays out for this time.
+const RETIRED_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Leader {
@@ -45,6 +47,12 @@ pub(crate) struct Leader {
     answered: BTreeMap<Addr, (ReplId, Mono)>,
     /// The members that were removed because of their silence, with the number of times and the time of the last one.
     removed: BTreeMap<ReplId, (u32, Mono)>,
+    /// Of the voters and the replicas.
+    round_trips: BTreeMap<ReplId, RoundTrip>,
+    /// For each replica whose acknowledgements don't count, the end of our data at some time.
+    goals: BTreeMap<ReplId, (Offset, Mono)>,
+    /// The servers that must go and stay out, with the time of the order.
+    retired: BTreeMap<ReplId, Mono>,
     /// The time of the last report.
     reported: Mono,
     /// The next renewal.
@@ -55,20 +63,16 @@ pub(crate) struct Leader {
     expiry: Option<Mono>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Promise {
     /// The time of the newest request that the voter has accepted.
     stamp: Option<Mono>,
+    /// The end of its promise by our clock, and the length of the last one.
+    until: Option<(Mono, Duration)>,
     stored: (u64, u64),
     heard: Mono,
-    /// The shortest time from a request to its answer.
-    round_trip: Option<Duration>,
-}
-
-impl Promise {
-    fn is_overdue(&self, now: Mono) -> bool {
-        now.since(self.heard) >= ABSENCE + self.round_trip.unwrap_or_default()
-    }
+    /// It refuses to be a member, because it has left the shard.
+    has_left: bool,
 }
 
 /// The acknowledgements of a member.
@@ -80,13 +84,13 @@ struct Progress {
     /// The member is silent as long as it hasn't acknowledged this.
     goal: Offset,
     silent: Duration,
-    /// It doesn't answer as a voter either.
-    is_away: bool,
+    /// The silence that the leader tolerates.
+    limit: Duration,
 }
 
 impl Progress {
     fn is_silent(&self) -> bool {
-        self.silent >= if self.is_away { ABSENCE } else { SILENCE }
+        self.silent >= self.limit
     }
 }
 
@@ -128,6 +132,9 @@ impl Leader {
             joining: BTreeSet::new(),
             answered: BTreeMap::new(),
             removed: BTreeMap::new(),
+            round_trips: BTreeMap::new(),
+            goals: BTreeMap::new(),
+            retired: BTreeMap::new(),
             reported: now,
             beat: now,
             lease: Mono::default(),
@@ -140,7 +147,7 @@ impl Leader {
     /// Sends a new membership to the voters.
     fn begin(&mut self, core: &mut Core, now: Mono) {
         for id in self.membership.voters.keys() {
-            self.voters.entry(*id).or_insert(Promise { stamp: None, stored: (0, 0), heard: now, round_trip: None });
+            self.voters.entry(*id).or_insert(Promise { heard: now, ..Promise::default() });
         }
         self.voters.retain(|id, _| is_voter(&self.membership, self.previous.as_ref(), *id));
         self.renew(core, now);
@@ -149,7 +156,11 @@ impl Leader {
 
     fn propose(&mut self, core: &mut Core, now: Mono, next: Membership) {
         let current = std::mem::replace(&mut self.membership, next);
-        self.previous = self.holds.then_some(current);
+        match &mut self.previous {
+            // A proposal is withdrawn. It may hold all the same, so its members count until the next one does.
+            Some(previous) => previous.sync.extend(current.sync),
+            None => self.previous = self.holds.then_some(current),
+        }
         self.holds = false;
         self.begin(core, now);
     }
@@ -174,6 +185,30 @@ impl Leader {
         self.voters.get(&voter).map(|promise| now.since(promise.heard))
     }
 
+    /// Whether a voter has missed its renewals; `None` for other servers.
+    fn is_overdue(&self, voter: ReplId, now: Mono) -> Option<bool> {
+        Some(self.silence(voter, now)? >= self.by_round_trip(voter, RoundTrip::absence))
+    }
+
+    fn by_round_trip(&self, id: ReplId, time: fn(&RoundTrip) -> Duration) -> Duration {
+        self.round_trips.get(&id).map_or_else(|| time(&RoundTrip::default()), time)
+    }
+
+    /// The longest promise that a majority of the voters needs.
+    pub(crate) fn lease_term(&self) -> Duration {
+        let promised = self.membership.voters.keys().filter_map(|id| self.voters.get(id)?.until);
+        let mut lengths: Vec<Duration> = promised.map(|(_, length)| length).collect();
+        lengths.sort_unstable();
+        lengths.get(self.membership.majority() - 1).copied().unwrap_or(PROMISE)
+    }
+
+    /// Removes a voter with one of the next memberships, and keeps it out while it runs.
+    pub(crate) fn retire(&mut self, core: &Core, now: Mono, voter: ReplId) {
+        if voter != core.id() && self.has_voter(voter) {
+            self.retired.insert(voter, now);
+        }
+    }
+
     /// The members for which writes have been waiting.
     pub(crate) fn lagging(&self) -> impl Iterator<Item = &ReplId> {
         let waits_for = move |id: &&ReplId| {
@@ -192,7 +227,7 @@ impl Leader {
         }
         let request = Request::Resign { shard: self.membership.shard, term: self.term };
         core.vote(now, &request);
-        for to in self.recipients(core) {
+        for to in self.recipients(core).into_values() {
             core.send(to, request.clone());
         }
     }
@@ -201,44 +236,55 @@ impl Leader {
 
     fn renew(&mut self, core: &mut Core, now: Mono) {
         self.beat = now + BEAT;
-        let request = Request::Propose { membership: self.membership.clone(), stamp: now, committed: core.committed() };
+        let committed = core.committed();
+        core.note_source(self.term, committed);
+        let request = |membership: &Membership, promise| Request::Propose {
+            membership: membership.clone(),
+            stamp: now,
+            committed,
+            promise,
+        };
         // A founder must not forget its shard, because its replica doesn't.
         let own = match self.is_founder && !self.is_open {
-            true => core.vote(now, &request),
+            true => core.vote(now, &request(&self.membership, PROMISE)),
             false => core.accept(now, &self.membership),
         };
         self.count(core, now, &own);
-        for to in self.recipients(core) {
-            core.send(to, request.clone());
+        for (id, to) in self.recipients(core) {
+            core.send(to, request(&self.membership, self.by_round_trip(id, RoundTrip::promise)));
         }
     }
 
     /// All other voters, and the replicas. These learn the leader and the shard from the proposals.
-    fn recipients(&self, core: &Core) -> Vec<Addr> {
+    fn recipients(&self, core: &Core) -> BTreeMap<ReplId, Addr> {
         let replicas = core.report.replicas.iter().map(|replica| (replica.id, &replica.addr));
         let older = self.previous.iter().flat_map(|previous| &previous.voters);
         let voters = older.chain(&self.membership.voters).map(|(id, addr)| (*id, addr));
         let mut all: BTreeMap<ReplId, &Addr> = replicas.chain(voters).collect();
         all.remove(&core.id());
-        all.into_values().cloned().collect()
+        all.into_iter().map(|(id, addr)| (id, addr.clone())).collect()
     }
 
     fn count(&mut self, core: &Core, now: Mono, reply: &Reply) {
-        let Some(promise) = self.voters.get_mut(&reply.by) else { return };
-        promise.heard = now;
-        if let Verdict::Accepted { stamp, stored } = &reply.verdict
-            && reply.term == self.term
-        {
-            let took = now.since(*stamp);
-            promise.round_trip = Some(promise.round_trip.map_or(took, |shortest| shortest.min(took)));
-            let stamp = if core.bugs.has(Planted::CountsFromArrival) { now } else { *stamp };
-            promise.stamp = promise.stamp.max(Some(stamp));
-            promise.stored = promise.stored.max(*stored);
+        let Some(voter) = self.voters.get_mut(&reply.by) else { return };
+        voter.heard = now;
+        match &reply.verdict {
+            Verdict::Accepted { stamp, stored, promise } if reply.term == self.term => {
+                let stamp = if core.bugs.has(Planted::CountsFromArrival) { now } else { *stamp };
+                voter.stamp = voter.stamp.max(Some(stamp));
+                voter.until = voter.until.max(Some((stamp + promise.mul_f64(1.0 - DRIFT), *promise)));
+                (voter.stored, voter.has_left) = (voter.stored.max(*stored), false);
+            }
+            Verdict::Refused { membership: None } if reply.term == 0 => voter.has_left = true,
+            _ => {}
         }
     }
 
     pub(crate) fn on_replied(&mut self, core: &mut Core, now: Mono, from: &Addr, reply: &Reply) {
         self.answered.insert(from.clone(), (reply.by, now));
+        if let Verdict::Accepted { stamp, .. } = reply.verdict {
+            self.round_trips.entry(reply.by).or_default().add(now, now.since(stamp));
+        }
         self.count(core, now, reply);
         self.update(core, now);
     }
@@ -297,16 +343,20 @@ impl Leader {
     /// The end of the promises of a majority, in both memberships. Each promise counts from the request, by our clock.
     fn lease_end(&self) -> Option<Mono> {
         let counting = self.previous.iter().chain([&self.membership]);
-        let stamp = counting.map(|membership| self.majority_stamp(membership)).min()??;
-        Some(stamp + PROMISE.mul_f64(1.0 - DRIFT))
+        counting.map(|membership| self.of_majority(membership, |voter| Some(voter.until?.0))).min()?
     }
 
     /// The newest time since which a majority of these voters has accepted a request.
     fn majority_stamp(&self, membership: &Membership) -> Option<Mono> {
-        let mut stamps: Vec<Mono> = membership.voters.keys().filter_map(|id| self.voters.get(id)?.stamp).collect();
-        stamps.sort_unstable();
-        let index = stamps.len().checked_sub(membership.majority())?;
-        Some(stamps[index])
+        self.of_majority(membership, |voter| voter.stamp)
+    }
+
+    /// The latest time that a majority of these voters reaches.
+    fn of_majority(&self, membership: &Membership, time: fn(&Promise) -> Option<Mono>) -> Option<Mono> {
+        let mut times: Vec<Mono> = membership.voters.keys().filter_map(|id| time(self.voters.get(id)?)).collect();
+        times.sort_unstable();
+        let index = times.len().checked_sub(membership.majority())?;
+        Some(times[index])
     }
 
     fn on_holds(&mut self, core: &mut Core, now: Mono) {
@@ -317,7 +367,11 @@ impl Leader {
             core.announce(if self.is_founder { Event::Founded { shard } } else { Event::Elected { term } });
         }
         let Some(previous) = self.previous.take() else { return };
-        for id in previous.sync.difference(&self.membership.sync) {
+        let votes = |id: &&ReplId| self.membership.voters.contains_key(*id);
+        for (_, voter) in previous.voters.iter().filter(|(id, _)| !votes(id)) {
+            core.announce(Event::Retired { voter: voter.clone() });
+        }
+        for id in previous.sync.difference(&self.membership.sync).filter(votes) {
             if let Some(replica) = previous.voters.get(id).cloned() {
                 let silent_for = self.members.get(id).map_or(Duration::ZERO, |progress| progress.silent);
                 if self.members.get(id).is_some_and(Progress::is_silent) {
@@ -365,13 +419,15 @@ impl Leader {
         self.reported = now;
         self.answered.retain(|_, (_, heard)| now.since(*heard) < REACHABLE);
         self.removed.retain(|_, (_, last)| now.since(*last) < FORGIVEN_AFTER);
+        self.forget_absent(core, now);
         self.watch(core, now, passed);
         let is_early = !self.is_open && core.bugs.has(Planted::ChangesVotersEarly);
         let next = match self.holds && self.answers(now) {
             true => self.next_membership(core, now),
             false if self.is_founder && !self.is_open => self.with_other_partner(core),
+            false if self.holds => self.without_lost(core, now),
             false if is_early => self.with_other_voters(core, now),
-            false => None,
+            false => self.without_departed_newcomer(),
         };
         if let Some(next) = next {
             self.propose(core, now, next);
@@ -383,18 +439,32 @@ impl Leader {
         self.update(core, now);
     }
 
+    /// Drops the records of servers that neither vote nor could.
+    fn forget_absent(&mut self, core: &Core, now: Mono) {
+        let is_around =
+            |id: &ReplId| is_voter(&self.membership, self.previous.as_ref(), *id) || core.replica(*id).is_some();
+        let is_offered = |id: &ReplId| {
+            core.report.witnesses.iter().any(|addr| self.answered.get(addr).is_some_and(|(by, _)| by == id))
+        };
+        self.round_trips.retain(|id, _| is_around(id));
+        self.goals.retain(|id, _| core.replica(*id).is_some());
+        self.retired.retain(|id, since| now.since(*since) < RETIRED_FOR && (is_around(id) || is_offered(id)));
+    }
+
     /// Notes how long each member has lacked something.
     fn watch(&mut self, core: &Core, now: Mono, passed: Duration) {
         let counting = self.replicas(core);
         self.members.retain(|id, _| counting.contains(id));
         for id in counting {
             let replica = core.replica(id);
+            // A member that has just been promoted has no link either. It needs the time to stand for election.
+            let is_away = self.is_overdue(id, now).unwrap_or(replica.is_none());
+            let limit = self.by_round_trip(id, if is_away { RoundTrip::absence } else { RoundTrip::silence });
             let progress = self.members.entry(id).or_insert(Progress { since: now, ..Progress::default() });
             if let Some(replica) = replica.filter(|replica| replica.is_online) {
                 progress.acked = replica.acked;
             }
-            // A member that has just been promoted has no link either. It needs the time to stand for election.
-            progress.is_away = self.voters.get(&id).map_or(replica.is_none(), |promise| promise.is_overdue(now));
+            progress.limit = limit;
             if progress.acked >= progress.goal {
                 (progress.goal, progress.silent) = (core.end(), Duration::ZERO);
             } else if replica.is_none_or(|replica| replica.is_heard) {
@@ -402,7 +472,11 @@ impl Leader {
             }
         }
         let is_silent = |id: &ReplId| self.members.get(id).is_some_and(Progress::is_silent);
-        self.joining.retain(|id| core.replica(*id).is_some_and(|replica| replica.is_online) && !is_silent(id));
+        self.joining.retain(|id| {
+            core.replica(*id).is_some_and(|replica| replica.is_online)
+                && !is_silent(id)
+                && !self.retired.contains_key(id)
+        });
     }
 
     /// Whether a replica must wait before it joins again. Writes have waited for it repeatedly, and should not do so all
@@ -417,18 +491,27 @@ impl Leader {
         let live = self.members.values().filter(|progress| !progress.is_silent()).count();
         let is_needed = live < core.config.min_replicas;
         for replica in core.report.replicas.iter().filter(|replica| replica.is_online) {
-            if !is_needed && self.is_excluded(replica.id, now) {
+            if (!is_needed && self.is_excluded(replica.id, now)) || self.retired.contains_key(&replica.id) {
                 continue;
             }
             let is_member = self.membership.sync.contains(&replica.id);
             // Nothing commits without a silent member, so it seems to have everything. Its removal is under way.
             let is_silent = self.members.get(&replica.id).is_some_and(Progress::is_silent);
             // The link of a dead host stays open. Without new writes, that replica seems to have everything, too.
-            let is_overdue = self.voters.get(&replica.id).is_some_and(|promise| promise.is_overdue(now));
-            if !is_member && !is_silent && (is_needed || !is_overdue) && replica.acked >= core.report.committed {
+            let is_overdue = self.is_overdue(replica.id, now) == Some(true);
+            let is_close = replica.acked >= core.report.committed || self.keeps_up(core, now, replica);
+            if !is_member && !is_silent && (is_needed || !is_overdue) && is_close {
                 self.joining.insert(replica.id);
             }
         }
+    }
+
+    /// Whether a replica is behind by no more than its distance. While clients write, it never has all that is committed.
+    fn keeps_up(&mut self, core: &Core, now: Mono, replica: &Replica) -> bool {
+        let allowed = 2 * (BEAT + self.by_round_trip(replica.id, RoundTrip::distance));
+        let next = (core.end(), now);
+        let goal = self.goals.entry(replica.id).or_insert(next);
+        replica.acked >= goal.0 && now.since(std::mem::replace(goal, next).1) <= allowed
     }
 }
 

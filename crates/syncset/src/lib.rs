@@ -36,26 +36,31 @@
 //!    membership.
 //! 6. *A leader answers* only while a majority of the voters has promised, for a short time, to elect no other. A
 //!    server that has been elected waits until the promises to its predecessor have expired. Each promise is counted
-//!    from the moment when the leader asked for it, by the leader's own clock.
-//! 7. *Data that a server has lost* don't count. After a restart it is not complete, unless its disk had every write
-//!    that it acknowledged. It is complete again when it has all that its leader had when it was asked after the loss.
+//!    from the moment when the leader asked for it, by the leader's own clock. Distant voters give longer promises.
+//! 7. *Data that a server has lost* don't count. After a restart it is not complete, unless a record says that its files
+//!    had every write that it acknowledged. It is complete again when it has all that its leader had when it was asked after the loss.
 //!    An older report is not enough: the leader may have committed more since, with acknowledgements from before the
 //!    loss.
 //! 8. *The data of a member* are replaced only by those of a leader that may answer, and only after a membership
 //!    without this member holds. Otherwise a wrong order could destroy the last copy: members that follow a server with
 //!    older data would load these.
+//! 9. *Another server leads* only if a comparison shows that it lacks nothing that still exists. Either a complete member
+//!    has a prefix of its data. Or all members have lost data, and no server of the shard has more, also outside of the
+//!    sync set. If the server knows that it has lost committed writes, it waits for each voter that may have data.
+//! 10. *A server leaves its shard* when it is told to, or when it is empty and no member has data either. Then it refuses
+//!     to be a member, and the leader removes it, as it removes a voter that is retired. That needs no lease, so a shard
+//!     can shrink to one server.
 //!
 //! Only replicas of the leader can be members. So a replica passes the leader's proposals on to its own replicas, and these
 //! follow the leader from then on.
-//!
-//! If all members of the sync set have lost data, none is complete. Then the member with the most data leads, once each
-//! of them has reported how much it has.
 //!
 //! # The duties of the driver
 //!
 //! - A replica names its shard ([`View::shard`]) when it connects. The primary refuses it if it doesn't
 //!   [accept](View::accepts) this shard. It sends no snapshot to a replica with a shard before its lease is valid and
 //!   its rule [allows it](Rule::may_replace). A replica without a shard can get one at any time.
+//! - A replica with a shard loads no snapshot of a primary without a sync set.
+//! - The record that the files are intact is written when that becomes true, and removed before it ends.
 //! - A history names one sequence of writes. So a server takes a new replication id when it becomes a primary, and when
 //!   it starts as one.
 //! - No report is handed in while an output still waits for the disk. After a report, the machine relies on all rules
@@ -69,7 +74,7 @@
 //! | `voter.rs` | the acceptor, which a witness uses alone |
 //! | `machine.rs`, `core.rs` | the machine, and the parts that its roles share |
 //! | `follower.rs`, `candidate.rs`, `leader.rs` | the roles |
-//! | `answers.rs` | the decisions of a candidate |
+//! | `answers.rs`, `survey.rs` | what a candidate, and a replica without a link, learn from other servers |
 //! | `codec.rs` | messages and the saved state as text |
 //! | `planted.rs` | a bug for each rule, with the schedule that shows it |
 //! | `sim/` | whole deployments under faults, with a check of what clients see |
@@ -87,6 +92,7 @@ mod message;
 mod planted;
 #[cfg(test)]
 mod sim;
+mod survey;
 #[cfg(test)]
 mod trace;
 mod voter;
@@ -95,19 +101,21 @@ use std::time::Duration;
 
 pub use codec::Unreadable;
 pub use interface::{
-    Closed, Config, Event, Input, Output, Replica, Report, RequestId, Rule, Saved, Timer, View, Vote, VoterView,
+    Closed, Config, Event, Input, Output, Replica, Report, RequestId, Rule, Saved, Source, Timer, View, Vote, VoterView,
 };
 pub use machine::SyncSet;
 pub use membership::{Addr, MEMBERS_MAX, Membership};
-pub use message::{Data, Position, Reply, Request, Verdict};
+pub use message::{Data, Lineage, Position, Reply, Request, Verdict};
 pub use voter::{SHARDS_MAX, Voter};
 
 /// How often a leader renews its promises, and how often the server reports the state of its data.
 pub const BEAT: Duration = Duration::from_millis(20);
 /// For this time after a request, the voter elects no other leader.
 pub const PROMISE: Duration = Duration::from_millis(100);
+/// The longest promise of a distant voter.
+pub const PROMISE_MAX: Duration = Duration::from_secs(5);
 /// Writes wait for a silent member for this time. Then the leader proposes a membership without it. A thread that was
-/// delayed for a moment must not cost a member.
+/// delayed for a moment must not cost a member. A distant member has two round trips more.
 pub const SILENCE: Duration = Duration::from_millis(250);
 /// The same for a member that doesn't renew its promise either. The leader needs up to two beats more to notice it.
 pub const ABSENCE: Duration = Duration::from_millis(60);

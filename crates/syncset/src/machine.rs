@@ -1,14 +1,15 @@
 //! The machine: it hands each input to the role that this server has, and to its voter.
 
-use quorate_stdx::{Machine, Mono, Now, ReplId};
+use quorate_stdx::{Machine, Mono, Now, Offset, ReplId};
 
 use crate::candidate::Candidate;
-use crate::core::Core;
+use crate::core::{Basis, Core};
 use crate::follower::{Follower, Founder, Part};
 use crate::leader::Leader;
+use crate::planted::Planted;
 use crate::{
-    Addr, Closed, Config, Input, Membership, Output, Reply, Report, Request, RequestId, Saved, Timer, Verdict, View,
-    VoterView,
+    Addr, Closed, Config, Data, Input, Output, Position, Reply, Report, Request, RequestId, Saved, Timer, Verdict,
+    View, VoterView,
 };
 
 /// Later questions are answered without the state of our data.
@@ -16,13 +17,14 @@ const QUESTIONS_MAX: usize = 1024;
 
 /// A server's part in the sync set.
 ///
-/// The driver performs the outputs right after the start, too, and then hands in the role of the server.
+/// It votes from the start. When the dataset is loaded, the driver hands in [`Input::Loaded`], and then the role of the
+/// server.
 #[derive(Debug)]
 pub struct SyncSet {
     core: Core,
     role: Role,
     /// Questions about our shard. They wait for the next report, because an older one could hide committed writes.
-    questions: Vec<RequestId>,
+    questions: Vec<(RequestId, Request)>,
     /// The time of the last input.
     now: Mono,
 }
@@ -36,9 +38,8 @@ pub(crate) enum Role {
 }
 
 impl SyncSet {
-    /// `is_complete` says whether the disk had every write that this server had acknowledged.
-    pub fn new(config: Config, saved: Saved, is_complete: bool, seed: u64, now: Now) -> SyncSet {
-        let core = Core::new(config, saved, is_complete, seed, now.mono);
+    pub fn new(config: Config, saved: Saved, seed: u64, now: Now) -> SyncSet {
+        let core = Core::new(config, saved, seed, now.mono);
         SyncSet { core, role: Role::Follower(Follower::default()), questions: Vec::new(), now: now.mono }
     }
 
@@ -62,12 +63,37 @@ impl SyncSet {
             voters: voters
                 .map(|(id, addr)| VoterView { id: *id, addr: addr.clone(), silent_for: silence(*id) })
                 .collect(),
+            lease: leader.map(|leader| leader.lease_term()),
             closed: self.core.closed(),
             is_complete: self.core.is_complete(),
         }
     }
 
     // ---- orders -----------------------------------------------------------------------------------------
+
+    fn on_loaded(&mut self, is_intact: bool) {
+        self.core.basis = Basis::Files;
+        if !is_intact {
+            self.core.set_complete(false);
+        }
+    }
+
+    fn on_leave(&mut self, now: Mono, leads: bool) {
+        if self.core.shard().is_none() || self.core.bugs.has(Planted::NeverLeaves) {
+            return;
+        }
+        self.on_follow(now);
+        self.core.leave();
+        if leads {
+            self.on_lead(now, false);
+        }
+    }
+
+    fn on_retire(&mut self, now: Mono, voter: ReplId) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.retire(&self.core, now, voter);
+        }
+    }
 
     fn on_lead(&mut self, now: Mono, takes_over: bool) {
         if matches!(self.role, Role::Leader(_) | Role::Founder(_)) {
@@ -117,22 +143,28 @@ impl SyncSet {
 
     // ---- messages ---------------------------------------------------------------------------------------
 
-    fn on_asked(&mut self, now: Mono, by: RequestId, request: &Request) {
+    fn on_asked(&mut self, now: Mono, by: RequestId, request: Request) {
         // The founder of a shard asks for none.
         let is_ours = self.core.shard().unwrap_or(ReplId::NONE) == request.shard();
-        if is_ours && matches!(request, Request::Ask { .. }) && self.questions.len() < QUESTIONS_MAX {
-            return self.questions.push(by);
+        if is_ours && request.is_question() && self.questions.len() < QUESTIONS_MAX {
+            return self.questions.push((by, request));
         }
-        if let Request::Propose { membership, committed, .. } = request {
-            let part = Part::of(&self.core, membership, committed);
-            return self.on_proposed(now, by, request, membership, part);
-        }
-        let reply = self.core.vote(now, request);
+        let reply = match request {
+            Request::Propose { .. } => return self.on_proposed(now, by, &request),
+            // Without this answer, the others would wait for data that this server has given up.
+            _ if request.is_question() && self.core.has_left(request.shard()) => {
+                let at = Position { history: ReplId::NONE, end: Offset(0) };
+                self.core.voter.handle(now, &request, Some(Data { at, is_complete: false, lineage: None })).0
+            }
+            _ => self.core.vote(now, &request),
+        };
         self.core.push(Output::Answer { by, reply });
         self.check_term(now);
     }
 
-    fn on_proposed(&mut self, now: Mono, by: RequestId, request: &Request, membership: &Membership, part: Part) {
+    fn on_proposed(&mut self, now: Mono, by: RequestId, request: &Request) {
+        let Request::Propose { membership, committed, .. } = request else { return };
+        let part = Part::of(&self.core, membership, committed, matches!(self.role, Role::Follower(_)));
         if part == Part::Refuses {
             let reply = Reply { by: self.core.id(), term: 0, verdict: Verdict::Refused { membership: None } };
             return self.core.push(Output::Answer { by, reply });
@@ -141,9 +173,10 @@ impl SyncSet {
         let is_accepted = matches!(reply.verdict, Verdict::Accepted { .. });
         let joins = is_accepted && part == Part::Joins;
         if joins {
-            // Earlier acknowledgements may have counted for this shard. So its leader has to say how much it has.
-            let saved = self.core.voter.saved_mut();
-            (saved.shard, saved.is_complete) = (Some(membership.shard), false);
+            self.core.join(membership.shard);
+        }
+        if is_accepted && part != Part::Witness {
+            self.core.note_source(membership.term, *committed);
         }
         if must_store || joins {
             self.core.store();
@@ -154,8 +187,8 @@ impl SyncSet {
             return;
         }
         match &mut self.role {
-            Role::Follower(_) => {
-                self.core.name_leader(membership);
+            Role::Follower(follower) => {
+                follower.on_led(&mut self.core, membership, committed);
                 self.core.pass_on(request);
             }
             Role::Candidate(candidate) => candidate.on_led(&mut self.core, now, membership),
@@ -181,7 +214,7 @@ impl SyncSet {
         let next = match &mut self.role {
             Role::Candidate(candidate) => candidate.on_replied(&mut self.core, now, from, reply),
             Role::Follower(follower) => {
-                follower.on_replied(&self.core, reply);
+                follower.on_replied(&self.core, from, reply);
                 None
             }
             Role::Founder(founder) => founder.on_replied(&mut self.core, now, reply),
@@ -198,6 +231,7 @@ impl SyncSet {
     fn on_report(&mut self, now: Mono, mut report: Report) {
         report.replicas.retain(|replica| replica.addr.is_valid());
         report.witnesses.retain(Addr::is_valid);
+        report.applicants.retain(|(_, addr)| addr.is_valid());
         self.core.report = report;
         self.answer_questions(now);
         let next = match &mut self.role {
@@ -227,8 +261,10 @@ impl SyncSet {
         let shard = self.core.shard().unwrap_or(ReplId::NONE);
         let leads = matches!(&self.role, Role::Leader(leader) if leader.answers(now));
         let data = self.core.data(leads);
-        for by in std::mem::take(&mut self.questions) {
-            let (reply, _) = self.core.voter.handle(now, &Request::Ask { shard }, data);
+        for (by, question) in std::mem::take(&mut self.questions) {
+            // This server may have changed its shard since the question came.
+            let data = data.filter(|_| question.shard() == shard);
+            let (reply, _) = self.core.voter.handle(now, &question, data);
             self.core.push(Output::Answer { by, reply });
         }
     }
@@ -262,13 +298,16 @@ impl Machine for SyncSet {
         self.now = now;
         match input {
             Input::Timeout => self.on_timeout(now),
+            Input::Loaded { is_intact } => self.on_loaded(is_intact),
+            Input::Leave { leads } => self.on_leave(now, leads),
+            Input::Retire { voter } => self.on_retire(now, voter),
             Input::Lead { takes_over } => self.on_lead(now, takes_over),
             Input::Follow => self.on_follow(now),
             Input::Report(report) => self.on_report(now, report),
             Input::Replaced => self.on_replaced(now),
             Input::Force => self.on_force(now),
             Input::Saved { number } => self.on_saved(now, number),
-            Input::Asked { by, request } => self.on_asked(now, by, &request),
+            Input::Asked { by, request } => self.on_asked(now, by, request),
             Input::Replied { from, reply } => self.on_replied(now, &from, &reply),
         }
     }

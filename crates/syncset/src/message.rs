@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Offset, ReplId};
 
-use crate::Membership;
+use crate::{Membership, PROMISE};
 
 /// The end of a server's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,12 +20,26 @@ pub struct Data {
     pub at: Position,
     /// Whether it has lost nothing that it acknowledged (rule 7).
     pub is_complete: bool,
+    /// Only in the answer to [`Request::Compare`], and only if the server has heard a leader of its data.
+    pub lineage: Option<Lineage>,
+}
+
+/// How much of a server's data is known to be the shard's. A deposed leader may have more data than any member, but the
+/// end of them was never committed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Lineage {
+    /// All data are from the log of this term's leader; 0 if that is unknown.
+    pub term: u64,
+    /// The data up to here are committed.
+    pub committed: Offset,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// Asks for the voter's state, without an effect.
     Ask { shard: ReplId },
+    /// Like `Ask`, with the [`Lineage`] of the voter's data.
+    Compare { shard: ReplId },
     /// Asks for a vote.
     Elect {
         shard: ReplId,
@@ -41,6 +55,8 @@ pub enum Request {
         stamp: Mono,
         /// Everything up to here is committed.
         committed: Position,
+        /// The length of the promise, from [`PROMISE`] to [`PROMISE_MAX`](crate::PROMISE_MAX).
+        promise: Duration,
     },
     /// The leader gives up its leadership, and with it all promises.
     Resign { shard: ReplId, term: u64 },
@@ -49,8 +65,27 @@ pub enum Request {
 impl Request {
     pub fn shard(&self) -> ReplId {
         match self {
-            Request::Ask { shard } | Request::Elect { shard, .. } | Request::Resign { shard, .. } => *shard,
+            Request::Ask { shard }
+            | Request::Compare { shard }
+            | Request::Elect { shard, .. }
+            | Request::Resign { shard, .. } => *shard,
             Request::Propose { membership, .. } => membership.shard,
+        }
+    }
+
+    /// Whether the reply shows the voter's data.
+    pub fn is_question(&self) -> bool {
+        matches!(self, Request::Ask { .. } | Request::Compare { .. })
+    }
+
+    /// The nearest request that a voter of the first release understands.
+    pub fn basic(self) -> Request {
+        match self {
+            Request::Compare { shard } => Request::Ask { shard },
+            Request::Propose { membership, stamp, committed, .. } => {
+                Request::Propose { membership, stamp, committed, promise: PROMISE }
+            }
+            other => other,
         }
     }
 }
@@ -66,7 +101,7 @@ pub struct Reply {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// The answer to `Ask`, and to `Resign`.
+    /// The answer to `Ask`, to `Compare`, and to `Resign`.
     Known {
         /// The newest membership that the voter has stored.
         membership: Option<Membership>,
@@ -84,6 +119,8 @@ pub enum Verdict {
         stamp: Mono,
         /// Term and version of the stored membership.
         stored: (u64, u64),
+        /// The length of the promise.
+        promise: Duration,
     },
     /// The request belongs to an earlier term, or its sender doesn't know the newest membership.
     Refused {

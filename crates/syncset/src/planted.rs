@@ -40,11 +40,34 @@ pub(crate) enum Planted {
     CountsUnsaved,
     /// A candidate raises its term in each round. With slow disks, no vote is stored in time.
     HurriesElections,
+    /// After a restart, a voter assumes that its last promise was a short one, although its leader is distant.
+    ForgetsLongPromises,
+    /// Rule 8: the first handshake after a start names no shard, so any primary sends a snapshot. A bug of the driver.
+    #[cfg(test)]
+    StartsWithoutShard,
+    /// Rule 7: a server takes its files for intact because of its present settings. A bug of the driver.
+    #[cfg(test)]
+    TrustsSettings,
+    /// Rule 8: members load the snapshot of a primary without `sync-replication`. A bug of the driver.
+    #[cfg(test)]
+    TrustsPlainPrimary,
+    /// Rule 9: only members are compared. A leader that was alone returns with less than the removed member has.
+    IgnoresOutsiders,
+    /// Rule 9: a restarted leader doesn't lead although the members continue with its data.
+    NeverCompares,
+    /// Rule 10: a server stays in its shard for ever. Emptied and promoted, it is elected there. Moved, it is refused.
+    NeverLeaves,
+    /// Rule 10: an empty replica stays in a shard of which no data are left, and refuses the restored primary.
+    GuardsNothing,
+    /// Rule 10: a leader without a lease changes nothing, so the replica of two servers can't be replaced.
+    NeedsLeaseToRetire,
+    /// The last leader notices only a circle of replicas that have their links.
+    MissesCircles,
 }
 
 #[cfg(test)]
 impl Planted {
-    pub(crate) const ALL: [Planted; 15] = [
+    pub(crate) const UNDER_FAULTS: [Planted; 15] = [
         Planted::ForgetsMember,
         Planted::RemovesEarly,
         Planted::JoinsUncounted,
@@ -60,6 +83,19 @@ impl Planted {
         Planted::ChangesVotersEarly,
         Planted::CountsUnsaved,
         Planted::HurriesElections,
+    ];
+
+    pub(crate) const IN_MAINTENANCE: [Planted; 10] = [
+        Planted::ForgetsLongPromises,
+        Planted::StartsWithoutShard,
+        Planted::TrustsSettings,
+        Planted::TrustsPlainPrimary,
+        Planted::IgnoresOutsiders,
+        Planted::NeverCompares,
+        Planted::NeverLeaves,
+        Planted::GuardsNothing,
+        Planted::NeedsLeaseToRetire,
+        Planted::MissesCircles,
     ];
 }
 

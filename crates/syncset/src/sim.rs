@@ -6,10 +6,12 @@
 //! - `world.rs`: the queue of events, and the drivers of the machines.
 //! - `checks.rs`: what clients see must be strictly serializable.
 //! - `scenarios.rs`: schedules that strike at the worst moment.
+//! - `maintenance.rs`: restarts and the steps of operators.
 //! - `swarm.rs`: draws a deployment, a scenario and random faults, ends them, and requires that the shard serves again.
 
 mod checks;
 mod host;
+mod maintenance;
 mod net;
 mod scenarios;
 mod swarm;
@@ -19,20 +21,28 @@ mod tests {
     use quorate_stdx::{Machine, Rng};
 
     use super::host::Loss;
+    use super::maintenance;
     use super::net::Net;
     use super::swarm::{run, run_traced};
     use super::world::{MS, World};
     use crate::Input;
     use crate::planted::Planted;
 
-    /// All processor cores share the work. `SIM_BUG` plants a bug for a trace.
-    #[test]
-    fn nothing_breaks() {
-        quorate_stdx::print_trace(|seed| {
-            let bug = std::env::var("SIM_BUG").unwrap_or_default();
-            run_traced(seed, Planted::ALL.into_iter().find(|planted| format!("{planted:?}") == bug)).1
-        });
-        let all = quorate_stdx::seeds(10_000);
+    /// Plays a seed, with a planted bug or without.
+    type Run = fn(u64, Option<Planted>) -> Result<(), String>;
+
+    fn maintain(seed: u64, planted: Option<Planted>) -> Result<(), String> {
+        maintenance::play(seed, planted, false).0
+    }
+
+    /// The bug that `SIM_BUG` names for a trace.
+    fn named_bug() -> Option<Planted> {
+        let bug = std::env::var("SIM_BUG").unwrap_or_default();
+        Planted::UNDER_FAULTS.into_iter().chain(Planted::IN_MAINTENANCE).find(|planted| format!("{planted:?}") == bug)
+    }
+
+    /// Plays the seeds of a test on all processor cores.
+    fn assert_all_pass(test: &str, all: std::ops::Range<u64>, run: Run) {
         let threads = std::thread::available_parallelism().map_or(1, |count| count.get());
         let first_failure = |thread: usize| {
             let mut seeds = all.clone().skip(thread).step_by(threads);
@@ -43,16 +53,27 @@ mod tests {
             workers.into_iter().filter_map(|worker| worker.join().expect("a seed does not panic")).collect()
         });
         if let Some((seed, why)) = failures.into_iter().min() {
-            panic!("seed {seed}: {why}\ntrace: cargo xtask sim syncset::nothing_breaks --trace {seed}");
+            panic!("seed {seed}: {why}\ntrace: cargo xtask sim syncset::{test} --trace {seed}");
         }
     }
 
-    /// Each bug must fail within 3,000 seeds, and the same seed must pass without it.
     #[test]
-    fn each_planted_bug_is_caught() {
+    fn nothing_breaks() {
+        quorate_stdx::print_trace(|seed| run_traced(seed, named_bug()).1);
+        assert_all_pass("nothing_breaks", quorate_stdx::seeds(10_000), run);
+    }
+
+    #[test]
+    fn maintenance_loses_nothing_and_needs_no_force() {
+        quorate_stdx::print_trace(|seed| maintenance::play(seed, named_bug(), true).1);
+        assert_all_pass("maintenance_loses_nothing_and_needs_no_force", quorate_stdx::seeds(420), maintain);
+    }
+
+    /// Each bug must fail within the seeds, and the same seed must pass without it.
+    fn assert_all_caught(bugs: &[Planted], seeds: u64, run: Run) {
         let mut missed = Vec::new();
-        for planted in Planted::ALL {
-            match (0..3000).find_map(|seed| run(seed, Some(planted)).err().map(|why| (seed, why))) {
+        for planted in bugs {
+            match (0..seeds).find_map(|seed| run(seed, Some(*planted)).err().map(|why| (seed, why))) {
                 Some((seed, why)) => {
                     println!("{planted:?}: seed {seed}: {why}");
                     assert_eq!(run(seed, None), Ok(()), "seed {seed} fails without {planted:?}, too");
@@ -61,6 +82,16 @@ mod tests {
             }
         }
         assert!(missed.is_empty(), "never caught: {missed:?}");
+    }
+
+    #[test]
+    fn each_planted_bug_is_caught() {
+        assert_all_caught(&Planted::UNDER_FAULTS, 3000, run);
+    }
+
+    #[test]
+    fn each_planted_bug_of_maintenance_is_caught() {
+        assert_all_caught(&Planted::IN_MAINTENANCE, 420, maintain);
     }
 
     #[test]
@@ -120,9 +151,9 @@ mod tests {
         assert!(before == "abe" || before == "abf", "{before}");
         let (first, second) = if before.ends_with('e') { (2, "abf") } else { (3, "abe") };
         world.crash(first, Loss::Nothing);
-        world.run(9000 * MS);
-        assert_eq!(voters(&world), before, "it has 10 s to return");
-        world.run(2000 * MS);
+        world.run(900 * MS);
+        assert_eq!(voters(&world), before, "it has 1 s to return");
+        world.run(500 * MS);
         assert_eq!((voters(&world).as_str(), world.violation), (second, None));
     }
 
@@ -146,6 +177,26 @@ mod tests {
         world.crash(4, Loss::Nothing);
         world.run(11_000 * MS);
         assert_eq!((voters(&world).as_str(), world.violation), ("abd", None));
+    }
+
+    #[test]
+    fn a_leader_whose_intact_files_were_replaced_by_older_ones_does_not_lead() {
+        let mut world = small_world("");
+        world.crash(0, Loss::Nothing);
+        world.hosts[0].server_mut().list.truncate(3);
+        world.restart(0);
+        assert!(!world.watch(3000 * MS, |world| world.leader().is_some()));
+        assert_eq!(world.violation, None);
+    }
+
+    #[test]
+    fn a_member_that_stands_still_again_and_again_stays() {
+        let mut world = small_world("f");
+        for pause in 0..20 {
+            world.freeze(1, 100 * MS);
+            // The first pause is a surprise.
+            assert!(!world.watch(130 * MS, |world| !world.lists(0, 1) && pause > 2), "removed in pause {pause}");
+        }
     }
 
     #[test]

@@ -24,7 +24,13 @@ pub(crate) fn input_line(input: &Input) -> Option<Line> {
             is_renewal = matches!(reply.verdict, Verdict::Accepted { .. });
             format!("< {} at {}: {}", short(&reply.by), reply.term, verdict_text(&reply.verdict))
         }
-        Input::Lead { .. } | Input::Follow | Input::Replaced | Input::Force => format!("< {input:?}"),
+        Input::Loaded { .. }
+        | Input::Lead { .. }
+        | Input::Follow
+        | Input::Replaced
+        | Input::Force
+        | Input::Leave { .. }
+        | Input::Retire { .. } => format!("< {input:?}"),
     };
     Some(Line { text, is_renewal })
 }
@@ -74,6 +80,7 @@ fn maybe(membership: Option<&Membership>) -> String {
 fn request_text(request: &Request) -> String {
     match request {
         Request::Ask { .. } => "Ask".into(),
+        Request::Compare { .. } => "Compare".into(),
         Request::Elect { term, candidate, knows, .. } => {
             format!("Elect {} at {term}, knows {}.{}", short(candidate), knows.0, knows.1)
         }
@@ -85,7 +92,7 @@ fn request_text(request: &Request) -> String {
 fn verdict_text(verdict: &Verdict) -> String {
     match verdict {
         Verdict::Known { membership, data } => {
-            let data = data.map(|Data { at, is_complete }| (at.end.0, is_complete));
+            let data = data.map(|Data { at, is_complete, .. }| (at.end.0, is_complete));
             format!("knows {}, has {data:?}", maybe(membership.as_ref()))
         }
         Verdict::Granted { after } => format!("votes, after {after:?}"),

@@ -4,7 +4,8 @@
 //! candidate how long to wait. From its vote on, it accepts nothing from the previous leader, so the promise can't be
 //! renewed.
 //!
-//! The promises are not stored. So after a restart, the voter assumes that it has just given one in each shard.
+//! Only the length of a promise is stored, when it grows. So after a restart, the voter assumes that it has just given one
+//! in each shard.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +29,8 @@ pub struct Voter {
 
 impl Voter {
     pub fn new(id: ReplId, saved: Saved, now: Mono) -> Voter {
-        let promises = saved.votes.keys().map(|shard| (*shard, now + PROMISE)).collect();
+        let promises =
+            saved.votes.iter().map(|(shard, vote)| (*shard, now + vote.promise.unwrap_or(PROMISE))).collect();
         Voter { id, saved, promises, bugs: Bugs::default() }
     }
 
@@ -36,6 +38,12 @@ impl Voter {
         self.bugs = bugs;
         if bugs.has(Planted::ForgetsPromises) {
             self.promises.clear();
+        }
+        if bugs.has(Planted::ForgetsLongPromises) {
+            for (shard, vote) in &self.saved.votes {
+                let excess = vote.promise.unwrap_or(PROMISE) - PROMISE;
+                self.promises.entry(*shard).and_modify(|until| until.0 -= excess.as_micros() as u64);
+            }
         }
     }
 
@@ -64,9 +72,10 @@ impl Voter {
     pub fn handle(&mut self, now: Mono, request: &Request, data: Option<Data>) -> (Reply, bool) {
         let shard = request.shard();
         let (verdict, must_store) = match request {
-            Request::Ask { .. } => (self.known(shard, data), false),
+            Request::Ask { .. } => (self.known(shard, data.map(|data| Data { lineage: None, ..data })), false),
+            Request::Compare { .. } => (self.known(shard, data), false),
             Request::Elect { term, candidate, knows, .. } => self.on_elect(now, shard, *term, *candidate, *knows),
-            Request::Propose { membership, stamp, .. } => self.on_propose(now, membership, *stamp),
+            Request::Propose { membership, stamp, promise, .. } => self.on_propose(now, membership, *stamp, *promise),
             Request::Resign { term, .. } => {
                 self.on_resign(shard, *term);
                 (self.known(shard, data), false)
@@ -102,27 +111,40 @@ impl Voter {
         (Verdict::Granted { after }, is_new)
     }
 
-    fn on_propose(&mut self, now: Mono, membership: &Membership, stamp: Mono) -> (Verdict, bool) {
+    fn on_propose(&mut self, now: Mono, membership: &Membership, stamp: Mono, promise: Duration) -> (Verdict, bool) {
         let shard = membership.shard;
         let is_old = membership.term < self.term(shard) && !self.bugs.has(Planted::AcceptsOldTerms);
         if is_old || !self.has_room(shard) {
             return (self.refused(shard), false);
         }
-        self.promises.insert(shard, now + PROMISE);
-        let number = membership.number();
         let stored = self.membership(shard).map_or((0, 0), Membership::number);
-        if stored >= number {
-            return (Verdict::Accepted { stamp, stored }, false);
+        let is_newer = stored < membership.number();
+        if is_newer {
+            self.saved.accept(membership);
         }
-        self.saved.accept(membership);
-        (Verdict::Accepted { stamp, stored: number }, true)
+        let until = self.extend(shard, now + promise);
+        let vote = self.saved.votes.entry(shard).or_default();
+        let is_longer = promise > vote.promise.unwrap_or(PROMISE);
+        // An earlier and longer promise must have ended before the record shrinks.
+        if is_longer || until == now + promise {
+            vote.promise = Some(promise).filter(|promise| *promise > PROMISE);
+        }
+        (Verdict::Accepted { stamp, stored: stored.max(membership.number()), promise }, is_newer || is_longer)
+    }
+
+    /// Promises until then, and returns the end of all promises.
+    fn extend(&mut self, shard: ReplId, until: Mono) -> Mono {
+        let end = self.promises.entry(shard).or_insert(until);
+        *end = until.max(*end);
+        *end
     }
 
     /// Promises our own leader to elect no other one for a while. Returns its answer.
     pub(crate) fn promise(&mut self, now: Mono, shard: ReplId) -> Reply {
-        self.promises.insert(shard, now + PROMISE);
+        self.extend(shard, now + PROMISE);
         let stored = self.membership(shard).map_or((0, 0), Membership::number);
-        Reply { by: self.id, term: self.term(shard), verdict: Verdict::Accepted { stamp: now, stored } }
+        let verdict = Verdict::Accepted { stamp: now, stored, promise: PROMISE };
+        Reply { by: self.id, term: self.term(shard), verdict }
     }
 
     /// A leader resigns only after all earlier promises have expired. So the only promise left is its own, unless a
@@ -168,10 +190,14 @@ mod tests {
     }
 
     fn propose(term: u64, version: u64, stamp: Mono) -> Request {
+        propose_for(PROMISE, term, version, stamp)
+    }
+
+    fn propose_for(promise: Duration, term: u64, version: u64, stamp: Mono) -> Request {
         let leader = id(term);
         let voters = [(leader, Addr { host: "a".into(), port: 1 })].into();
         let membership = Membership { shard: SHARD, term, version, leader, sync: [leader].into(), voters };
-        Request::Propose { membership, stamp, committed: Position { history: leader, end: Offset(0) } }
+        Request::Propose { membership, stamp, committed: Position { history: leader, end: Offset(0) }, promise }
     }
 
     /// The verdict, and whether the state must be stored.
@@ -206,7 +232,7 @@ mod tests {
     #[test]
     fn a_renewal_stores_nothing_and_extends_the_promise() {
         let mut voter = Voter::new(id(9), Saved::default(), ms(0));
-        let accepted = |stamp| Verdict::Accepted { stamp, stored: (1, 1) };
+        let accepted = |stamp| Verdict::Accepted { stamp, stored: (1, 1), promise: PROMISE };
         assert_eq!(ask(&mut voter, ms(10), &propose(1, 1, ms(3))), (accepted(ms(3)), true));
         assert_eq!(ask(&mut voter, ms(30), &propose(1, 1, ms(4))), (accepted(ms(4)), false));
         let rest = PROMISE - Duration::from_millis(20);
@@ -231,6 +257,19 @@ mod tests {
         let mut voter = Voter::new(id(9), voter.saved().clone(), ms(500));
         let rest = PROMISE - Duration::from_millis(40);
         assert_eq!(ask(&mut voter, ms(540), &elect(2, 2, (1, 1))).0, Verdict::Granted { after: rest });
+    }
+
+    #[test]
+    fn a_long_promise_survives_a_shorter_one_and_a_restart() {
+        let (mut voter, long) = (Voter::new(id(9), Saved::default(), ms(0)), Duration::from_millis(700));
+        ask(&mut voter, ms(0), &propose(1, 1, ms(0)));
+        assert!(ask(&mut voter, ms(0), &propose_for(long, 1, 1, ms(0))).1, "a longer promise is stored");
+        assert!(!ask(&mut voter, ms(0), &propose_for(long, 1, 1, ms(0))).1, "its renewal is not");
+        ask(&mut voter, ms(0), &propose(1, 1, ms(0)));
+        let restarted = Voter::new(id(9), voter.saved().clone(), ms(0));
+        for mut voter in [voter, restarted] {
+            assert_eq!(ask(&mut voter, ms(0), &elect(2, 2, (1, 1))).0, Verdict::Granted { after: long });
+        }
     }
 
     #[test]

@@ -141,6 +141,8 @@ pub struct Facts {
     pub sync_members: Option<u64>,
     /// The members of the sync set that are silent, so that writes wait for them.
     pub sync_lagging: u64,
+    /// It runs with `sync-replication`.
+    pub is_durable: bool,
     /// Subscribers to the hellos of Sentinels. Most of them are Sentinels.
     pub listeners: u64,
     /// The primaries that a Sentinel watches. Empty for a server.
@@ -182,6 +184,7 @@ impl Facts {
             recent: None,
             complaints: complaints(&info),
             refusal: Refusal::of(&info).or_else(|| said_misconf(answers).then_some(Refusal::CannotSave)),
+            is_durable: info.get("sync_repl_wait_reason").is_some(),
             sync_lagging: info.number("sync_repl_lagging_members"),
             sync_members: info.get("sync_repl_members").map(|_| info.number("sync_repl_members")),
             listeners: listeners(answers),
@@ -376,6 +379,7 @@ fn complaints(info: &Info) -> Vec<String> {
     if info.number("sync_repl_members") == 1 {
         complaints.push("no replica has its acknowledged writes: it is alone in its sync set".to_owned());
     }
+    complaints.extend(info.get("sync_repl_obstacle").map(str::to_owned));
     if let Some(error) = info.get("master_link_error") {
         complaints.push(format!("it can't follow its primary: {error}"));
     }

@@ -114,6 +114,12 @@ impl Topology {
             };
             found.add(HealthVerdict::Degraded, address, text);
         }
+        let primary = facts.primary().and_then(|primary| self.node(primary)?.live());
+        if facts.is_durable && primary.is_some_and(|primary| !primary.is_durable) {
+            let text =
+                "has sync-replication, but its primary does not: writes are not durable. Hand over to this replica";
+            found.add(HealthVerdict::Degraded, address, text);
+        }
         if self.lag(&node.address).is_some_and(|(bytes, _)| bytes > FAR_BEHIND) {
             found.add(HealthVerdict::Degraded, address, "is more than 64 MiB behind its primary");
         }

@@ -30,6 +30,7 @@ mod dashboard_views;
 mod demo;
 mod differential;
 mod durability;
+mod durable;
 mod files;
 mod foreign_history;
 mod held_writes;

@@ -116,13 +116,13 @@ mod tests {
         theirs: Some(0),
         related: false,
         behind: true,
-        origin: Origin { uptime: None, started: Started::Unknown, run: None },
+        origin: Origin { uptime: None, started: Started::Unknown, run: None, is_plain: false },
         unheard: None,
         followed: None,
     };
 
     fn origin(uptime: u64, started: Started) -> Origin {
-        Origin { uptime: Some(Duration::from_secs(uptime)), started, run: None }
+        Origin { uptime: Some(Duration::from_secs(uptime)), started, ..Origin::default() }
     }
 
     fn check(story: &str, case: Replacement, expected: Result<(), RefusedOffer>) {

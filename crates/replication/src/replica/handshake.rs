@@ -9,7 +9,8 @@
 //! fail, because an older primary doesn't know all of them. But in a cluster, another node may have got the address of
 //! our primary. It says so in its reply to `cluster-primary`, which ends the attempt.
 //!
-//! INFO is sent if `replica-refuse-empty-primary` is set. It shows the origin of the primary's data and the `run_id` of
+//! INFO is sent if `replica-refuse-empty-primary` is set, or if we belong to a sync set.
+//! It shows the origin of the primary's data and the `run_id` of
 //! its process, which `guard.rs` uses to judge datasets. If INFO fails, only the dataset itself is judged.
 
 use std::collections::VecDeque;
@@ -108,11 +109,12 @@ impl Handshake {
                 Advance::Fail
             }
             (Step::Replconf(option), Reply::Error(error)) => {
+                self.origin.is_plain |= option == "sync-member" && !is_about_permission(&error);
                 cx.announce(LinkEvent::ReplconfIgnored { option, error });
                 self.next(cx, link)
             }
             (Step::Info, Reply::Info(origin)) => {
-                self.origin = origin;
+                self.origin = Origin { is_plain: origin.is_plain || self.origin.is_plain, ..origin };
                 Advance::Ask
             }
             (Step::Info, _) => Advance::Ask,
@@ -149,7 +151,7 @@ impl Handshake {
         if !self.awaited.is_empty() {
             return Advance::Stay;
         }
-        if !cx.config.refuse_empty_primary {
+        if !cx.config.refuse_empty_primary && !cx.config.has_shard() {
             return Advance::Ask;
         }
         self.awaited.push_back(Step::Info);

@@ -86,6 +86,11 @@ impl Trouble {
         pause(self.count)
     }
 
+    /// Records an error that causes no pause. Returns whether it is a new one.
+    pub(super) fn show(&mut self, error: &str) -> bool {
+        self.error.replace(error.to_owned()).is_none_or(|before| before != error)
+    }
+
     pub(super) fn on_stream(&mut self, now: Mono) {
         (self.error, self.streams_since) = (None, Some(now));
     }

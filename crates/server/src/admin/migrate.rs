@@ -6,6 +6,8 @@
 //! do the other clients of this network thread, and threads that want exclusive access. In Redis, all clients wait. The
 //! request's timeout limits every wait for the other server, and the connection is made before any slot is locked.
 //!
+//! With `sync-replication`, values leave only when they are committed. Until then the request is postponed.
+//!
 //! If replies stop coming, unconfirmed keys stay here. They may have arrived there as well.
 
 mod link;
@@ -17,12 +19,17 @@ use quorate_commands::{Run, Spec};
 use quorate_formats::dump;
 use quorate_formats::rdb::{Version, WriteOptions};
 use quorate_keyspace::{Db, KeyView, SlotSet};
-use quorate_stdx::UnixMs;
+use quorate_stdx::{Mono, UnixMs};
 
+use crate::data::clients::client::{Blocked, Session};
 use crate::data::memory::own_expiries;
-use crate::data::request::call::{self, Cx, Local};
+use crate::data::request::call::{self, After, Cx, Local};
+use crate::data::state::Data;
 use crate::data::stats::secrets::{FIRST_MIGRATE_OPTION, credentials_len};
 use link::{Broken, Link};
+
+/// The longest time for which other writes are held back, so that the earlier ones are committed.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// MIGRATE host port key|"" destination-db timeout [COPY] [REPLACE] [AUTH password | AUTH2 username password]
 /// [KEYS key ...]
@@ -122,7 +129,7 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if cx.data.is_clustered {
         request.restore = b"RESTORE-ASKING";
     }
-    let db = cx.session.db;
+    let (db, deadline) = (cx.session.db, cx.session.export_deadline.take());
     let (data, local) = (cx.data, &mut *cx.local);
     let slots = || SlotSet::of_keys(request.keys.iter().copied());
     let gives_up = || cx.origin == Origin::Client && data.scripts.is_busy();
@@ -138,6 +145,11 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let tls = contexts.as_ref().filter(|_| data.config.load().tls.cluster).map(|contexts| contexts.outgoing());
     let mut link = Link::to(&data.migrations, &request, tls).map_err(Broken::into_error)?;
     let mut view = cx.access.view_unless(slots(), cx.scope, gives_up).ok_or_else(|| data.scripts.busy_error())?;
+    let is_committed = is_committed(data, local, &mut cx.session, cx.origin, deadline);
+    if !matches!(is_committed, Ok(true)) {
+        link.give_back(&data.migrations, false);
+        return is_committed.map(drop);
+    }
     let parcels = pack(&mut view, data.now().unix, db, request.keys, Version::Ten);
     let mut delivery = link::deliver(&mut link, &request, tls, &parcels);
     if !delivery.unread.is_empty() && delivery.broken.is_none() {
@@ -178,6 +190,35 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             Ok(())
         }
     }
+}
+
+/// Whether the keys, whose slots are locked, may be sent. If not, the request is postponed until `deadline` at most.
+fn is_committed(
+    data: &Data,
+    local: &mut Local,
+    session: &mut Session,
+    origin: Origin,
+    deadline: Option<Mono>,
+) -> Result<bool, CommandError> {
+    const UNCONFIRMED: CommandError =
+        CommandError::text("TRYAGAIN The replicas have not confirmed all writes yet, so no key was sent");
+    if !data.commit_point.is_on() || session.waits == Some(false) {
+        return Ok(true);
+    }
+    if origin != Origin::Client {
+        // A transaction or a script can't wait.
+        let is_committed = local.total.is_none() && data.commit_point.lets(data, data.replog.end());
+        return if is_committed { Ok(true) } else { Err(UNCONFIRMED) };
+    }
+    let deadline = deadline.unwrap_or(data.mono() + COMMIT_TIMEOUT);
+    if data.commit_point.lets_export(data, deadline) {
+        return Ok(true);
+    }
+    if data.mono() >= deadline {
+        return Err(UNCONFIRMED);
+    }
+    (session.export_deadline, session.blocked, local.after) = (Some(deadline), Some(Blocked::OnPause), After::Again);
+    Ok(false)
 }
 
 /// A key to send.

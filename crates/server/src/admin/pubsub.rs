@@ -186,6 +186,7 @@ fn publish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if cx.session.observes && args.at(1) == CHANNEL.as_bytes() {
         observed::hear(cx.server(), args.at(2));
     }
+    cx.session.shows_data |= args.at(1) != CHANNEL.as_bytes();
     let count = cx.data.pubsub.publish(cx.data, args.at(1), args.at(2));
     pass_on(cx, args, false);
     cx.reply().count(count);
@@ -201,9 +202,9 @@ fn spublish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Forwards a message to our replicas, or in a cluster to the other nodes.
 fn pass_on(cx: &mut Cx<'_, '_>, args: Args<'_>, sharded: bool) {
-    match cx.server().node() {
-        Some(node) => node.publish(cx.server(), sharded, args.at(1), args.at(2)),
-        None => cx.local.effects.tell(),
+    match cx.data.is_clustered {
+        true => cx.local.publish_to_cluster(cx.data, cx.session.waits, sharded, args.at(1), args.at(2)),
+        false => cx.local.effects.tell(),
     }
 }
 

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
 use quorate_replication::primary::{self, Asks, Goal};
-use quorate_replication::wire::KEEP_YOUR_DATA;
 use quorate_replication::{
     Addr, Authority, Input, Order, PeerId, PeerState, PrimaryView, Psync, Replconf, Resync, RoleView, View, resync,
 };
@@ -201,10 +200,11 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
         return Err(CommandError::text("ERR PSYNC can't be part of a transaction"));
     }
     let introduction = cx.session.introduction.as_deref().cloned().unwrap_or_default();
-    if !cx.data.commit_point.admits(cx.server(), &introduction, needs_all(cx.server(), &asks)) {
-        // The replica keeps its data, and asks again.
-        return Err(CommandError::text(KEEP_YOUR_DATA));
-    }
+    let ip = match &cx.session.peer {
+        Peer::Inet { remote, .. } => remote.ip().to_string(),
+        Peer::Unix(path) => path.clone(),
+    };
+    super::sync_set::admit(cx.server(), &introduction, &ip, needs_all(cx.server(), &asks))?;
     let Ok(socket) = cx.session.socket.try_clone() else {
         return Err(CommandError::text("ERR no file descriptor is left for a replica, raise 'maxclients'"));
     };
@@ -215,13 +215,9 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
         // An error doesn't matter: this only affects the number of packets.
         let _ = stream.set_nodelay(false);
     }
-    let link = Link::new(cx.client, introduction.member, socket, pending, &cx.data.replicas.traffic);
+    let link = Link::new(cx.client, &introduction, socket, pending, &cx.data.replicas.traffic);
     cx.data.replicas.add(&link);
     cx.session.kind = Kind::Replica;
-    let ip = match &cx.session.peer {
-        Peer::Inet { remote, .. } => remote.ip().to_string(),
-        Peer::Unix(path) => path.clone(),
-    };
     let asked = primary::Input::Asked { replica: PeerId(cx.client.id.0), ip, asks, introduction };
     cx.server().control.submit_exclusively(cx.server(), &mut cx.everyone(), Input::Primary(asked));
     Ok(())
@@ -259,6 +255,10 @@ fn replconf(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let introduction = cx.session.introduction.get_or_insert_default();
     match introduction.replconf(args.from(1)) {
+        // This error tells a member of a sync set that it must not load our snapshot.
+        Ok(Replconf::Introduced) if args.len() > 3 && args.is(3, "sync-shard") && !cx.data.commit_point.is_on() => {
+            return Err(CommandError::text("ERR sync-replication is off on this server"));
+        }
         Ok(Replconf::Introduced) => cx.reply().ok(),
         Ok(Replconf::Acked { applied, fsynced }) => {
             let Some(link) = cx.data.replicas.get(cx.client.id) else { return Ok(()) };

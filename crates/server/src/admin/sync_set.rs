@@ -4,12 +4,16 @@
 use std::sync::Arc;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
+use quorate_replication::Introduction;
+use quorate_replication::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA};
 use quorate_resp::{Protocol, ReplyWriter};
-use quorate_syncset::Request;
+use quorate_syncset::{Addr, Request};
 
+use crate::control::server::Server;
 use crate::control::sync_set::{SyncSetThread, UNKNOWN_HOST, reason};
 use crate::data::clients::client::Blocked;
 use crate::data::clients::mail::Mail;
+use crate::data::published::Role;
 use crate::data::request::call::Cx;
 use crate::data::request::table::ServerRun;
 
@@ -22,6 +26,8 @@ const fn sub(name: &'static str, arity: Arity, summary: &'static str) -> Spec {
 static FORCE: Spec = sub("force", Arity::Exactly(2), "Makes this primary lead with the data that it has.");
 static HELP: Spec = sub("help", Arity::Exactly(2), "Explains the subcommands.");
 static INFO: Spec = sub("info", Arity::Exactly(2), "Returns the members of the sync set and of the voters.");
+static LEAVE: Spec = sub("leave", Arity::Exactly(2), "Makes this replica give up its shard and its claim to the data.");
+static RETIRE: Spec = sub("retire", Arity::Exactly(3), "Removes a voter from the shard of this primary.");
 static VOTE: Spec = sub("vote", Arity::Exactly(3), "Asks this server for its vote. Members use it among themselves.");
 
 pub static SYNCSET: Spec = Spec {
@@ -29,7 +35,7 @@ pub static SYNCSET: Spec = Spec {
     group: Group::Server,
     arity: Arity::AtLeast(2),
     since: "7.2.0",
-    subcommands: &[&FORCE, &HELP, &INFO, &VOTE],
+    subcommands: &[&FORCE, &HELP, &INFO, &LEAVE, &RETIRE, &VOTE],
     complexity: "O(N) in the number of members.",
     summary: "A container for commands on the sync set.",
     ..Spec::BLANK
@@ -37,7 +43,40 @@ pub static SYNCSET: Spec = Spec {
 
 pub(super) static RUNS: [super::Entry; 1] = [(&SYNCSET, &FUNCTIONS)];
 
-static FUNCTIONS: [(&str, ServerRun); 4] = [("force", force), ("help", help), ("info", info), ("vote", vote)];
+static FUNCTIONS: [(&str, ServerRun); 6] =
+    [("force", force), ("help", help), ("info", info), ("leave", leave), ("retire", retire), ("vote", vote)];
+
+/// Decides whether the sync set lets a replica follow this server. `ip` is the address of its connection, and `needs_all` means
+/// that a snapshot would replace its data. A refused replica keeps its data, and asks again.
+pub(super) fn admit(server: &Server, replica: &Introduction, ip: &str, needs_all: bool) -> Outcome {
+    let addr = Addr { host: replica.ip.as_deref().unwrap_or(ip).to_owned(), port: replica.port };
+    let mut earlier_links = Vec::new();
+    if let (Some(set), Some(id)) = (&server.sync_set, replica.member) {
+        earlier_links
+            .extend(server.replicas.all().iter().filter(|link| link.member == Some(id)).map(|link| link.client));
+        let mut peers = server.control.view(server).replicas;
+        peers.retain(|peer| earlier_links.iter().any(|client| client.0 == peer.id.0));
+        let elsewhere = peers.iter().filter(|peer| (&peer.addr.host, peer.addr.port) != (&addr.host, addr.port));
+        let lag = elsewhere.map(|peer| peer.lag).min();
+        if id == set.member() || server.commit_point.applicants.is_duplicate(id, &addr, lag, server.mono()) {
+            return Err(CommandError::text(DUPLICATE_MEMBER));
+        }
+    }
+    if !server.commit_point.admits(server, replica, &addr, needs_all) {
+        return Err(CommandError::text(KEEP_YOUR_DATA));
+    }
+    // Only one link may acknowledge writes for a member.
+    earlier_links.into_iter().for_each(|client| server.condemn(client));
+    Ok(())
+}
+
+/// The address of a voter as SYNCSET INFO shows it.
+fn name(addr: &Addr) -> String {
+    match addr.host.as_str() {
+        UNKNOWN_HOST => format!("localhost:{}", addr.port),
+        host => format!("{host}:{}", addr.port),
+    }
+}
 
 fn thread<'a>(cx: &Cx<'a, '_>) -> Result<&'a SyncSetThread, CommandError> {
     cx.server().sync_set.as_ref().ok_or(CommandError::text("ERR sync-replication is off on this server"))
@@ -79,6 +118,36 @@ fn force(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
+fn leave(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
+    let thread = thread(cx)?;
+    if cx.data.published().role == Role::Primary {
+        return Err(CommandError::text("ERR Only a replica can leave its shard. Name its next primary first"));
+    }
+    thread.leave(false);
+    cx.reply().ok();
+    Ok(())
+}
+
+fn retire(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    let thread = thread(cx)?;
+    let Some(view) = thread.view().filter(|view| view.lease.is_some()) else {
+        return Err(CommandError::text("ERR Only the leader of a shard can retire a voter. See SYNCSET INFO"));
+    };
+    let Some(voter) = view.voters.iter().find(|voter| args.is(2, &name(&voter.addr))) else {
+        return Err(CommandError::text("ERR No voter has this address. SYNCSET INFO lists them as HOST:PORT"));
+    };
+    if voter.id == thread.member() {
+        return Err(CommandError::text("ERR The leader can't retire itself. Hand over to a replica first"));
+    }
+    let is_member = view.sync.iter().any(|(id, _)| *id == voter.id);
+    if is_member && view.sync.len() - 1 <= cx.data.config.load().replication.min_sync_replicas as usize {
+        return Err(CommandError::text("ERR min-sync-replicas needs this member. Add another replica first"));
+    }
+    thread.retire(voter.id);
+    cx.reply().ok();
+    Ok(())
+}
+
 fn info(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let thread = thread(cx)?;
     let own = thread.member();
@@ -97,10 +166,6 @@ fn info(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     reply.int(view.map_or(0, |view| view.term as i64));
     reply.bulk(b"leader");
     reply.bulk(view.and_then(|view| view.leader).map_or(String::new(), |leader| leader.to_string()).as_bytes());
-    let name = |addr: &quorate_syncset::Addr| match addr.host.as_str() {
-        UNKNOWN_HOST => format!("localhost:{}", addr.port),
-        host => format!("{host}:{}", addr.port),
-    };
     let (sync, lagging) = view.map_or((&[][..], &[][..]), |view| (&view.sync[..], &view.lagging[..]));
     for (part, members) in [("sync-set", sync), ("lagging", lagging)] {
         reply.bulk(part.as_bytes());
@@ -123,6 +188,10 @@ fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
             "    Make this primary lead with the data that it has. Acknowledged writes that it lacks are lost.",
             "INFO",
             "    Return the members of the sync set, those that lag, the voters, and why writes wait.",
+            "LEAVE",
+            "    Make this replica give up its shard, so that any primary may replace its data.",
+            "RETIRE <host:port>",
+            "    Remove a server or a witness from the voters of this primary's shard.",
             "VOTE <request>",
             "    Ask this server for its vote. Members use it among themselves.",
         ],

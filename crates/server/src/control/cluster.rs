@@ -171,10 +171,15 @@ impl Node {
         inner.orders += 1;
         let by = OrderId(inner.orders);
         inner.tell_status(server);
+        let is_reset = matches!(order, Order::Reset { .. });
         inner.machine.handle(server.now(), Input::Ordered { by, order });
         inner.sort();
         let answer = inner.answers.remove(&by).expect("the machine answers each order before it takes the next input");
         drop(inner);
+        // The node becomes a primary next, which must not count as a promotion in its shard.
+        if let Some(set) = server.sync_set.as_ref().filter(|_| is_reset && answer == Answer::Ok) {
+            set.leave(true);
+        }
         self.perform_tasks(server, everyone, u64::MAX);
         self.wake();
         answer

@@ -396,6 +396,9 @@ pub fn attach(server: &Arc<Server>) {
     let listener = Arc::downgrade(server);
     server.on_config_change(move |change| {
         if let Some(server) = listener.upgrade() {
+            if let Some(set) = &server.sync_set {
+                set.on_configured(&change.config);
+            }
             server.aof.configured(&server, &change.config);
             server.control.configure(&server, &change.config);
             server.lease.submit(&server, quorate_replication::lease::Input::Enabled(change.config.replication.lease));

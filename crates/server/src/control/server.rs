@@ -49,11 +49,24 @@ pub struct Server {
 
 impl Server {
     /// Creates a server without threads. It lives until the process ends, because its [`Data`] refers back to it.
+    #[cfg(test)]
     pub fn new(config: Config, config_file: Option<PathBuf>, seed: u64) -> Arc<Server> {
+        Server::with(config, config_file, None, seed)
+    }
+
+    /// Like `new`, and claims the folder for the sync set.
+    ///
+    /// # Errors
+    /// Another process uses the folder. The text is for the operator.
+    pub fn open(config: Config, config_file: Option<PathBuf>, seed: u64) -> Result<Arc<Server>, String> {
+        let sync_set = SyncSetThread::open(&config, seed)?;
+        Ok(Server::with(config, config_file, sync_set, seed))
+    }
+
+    fn with(config: Config, config_file: Option<PathBuf>, sync_set: Option<SyncSetThread>, seed: u64) -> Arc<Server> {
         let now = Now { mono: Mono(0), unix: unix_now() };
         let leads = config.replication.primary.is_none();
-        let sync_set = SyncSetThread::new(&config, seed);
-        let commit_point = CommitPoint::new(sync_set.as_ref().map(SyncSetThread::member), leads);
+        let commit_point = CommitPoint::new(sync_set.as_ref().map(SyncSetThread::first_identity), leads);
         let start = Start { follow: settings::primary(&config), ..Start::default() };
         let control = Control::new(settings::of(&config, commit_point.identity()), start, seed, now);
         let data = Data::new(config, commit_point, control.history(now), seed);
@@ -106,6 +119,9 @@ impl Drivers for Arc<Server> {
     }
 
     fn renew_fence(&self, now: Mono) {
+        if self.fence.has_expired(HoldReason::Export, now) {
+            self.commit_point.end_export(self);
+        }
         if self.fence.has_expired(HoldReason::Lease, now) {
             self.lease.submit(self, lease::Input::Timeout);
         }

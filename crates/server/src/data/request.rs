@@ -3,6 +3,7 @@
 pub mod blocked;
 pub mod call;
 pub mod dispatch;
+mod exemptions;
 pub mod gates;
 pub mod guard;
 pub mod migrations;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, Ordering};
-use std::time::Instant;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::{Mutex, MutexGuard};
@@ -42,7 +41,7 @@ use crate::data::scripts::functions::Libraries;
 use crate::data::stats::Statistics;
 use crate::data::stats::latency::Latency;
 use crate::data::stats::slowlog::SlowLog;
-use crate::os::clock::unix_now;
+use crate::os::clock::{Uptime, unix_now};
 use crate::os::socket;
 
 /// A network thread, as other threads see it.
@@ -102,7 +101,7 @@ pub struct Data {
     progress: Mutex<Progress>,
     /// The idle backoff of the polling threads.
     pub idle: IdleBackoff,
-    pub started: Instant,
+    pub started: Uptime,
     /// The start time by the wall clock.
     pub started_unix: UnixMs,
     /// 40 hexadecimal digits, new at each start.
@@ -185,7 +184,7 @@ impl Data {
             commit_point,
             progress: Mutex::default(),
             idle: IdleBackoff::default(),
-            started: Instant::now(),
+            started: Uptime::start(),
             started_unix: unix_now(),
             run_id: ReplId::random(&mut Rng::new(seed)),
             stopping: AtomicBool::new(false),
@@ -311,7 +310,7 @@ impl Data {
 
     /// The monotonic clock: microseconds since the server started.
     pub fn mono(&self) -> Mono {
-        Mono(self.started.elapsed().as_micros() as u64)
+        self.started.now()
     }
 
     /// The sum of one statistic over all threads that answer clients.

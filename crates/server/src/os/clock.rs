@@ -1,9 +1,42 @@
-//! The wall clock.
+//! The wall clock, and the monotonic clock of leases.
 
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_stdx::UnixMs;
+use quorate_stdx::{Mono, UnixMs};
+
+/// The monotonic clock of a process. It begins at 0.
+///
+/// It counts the time for which the machine is suspended (`CLOCK_BOOTTIME`), which [`std::time::Instant`] doesn't. Other
+/// machines go on meanwhile, so a lease must end in that time, too.
+#[derive(Debug, Clone, Copy)]
+pub struct Uptime {
+    start: Duration,
+}
+
+impl Uptime {
+    pub fn start() -> Uptime {
+        Uptime { start: since_boot() }
+    }
+
+    #[inline]
+    pub fn elapsed(&self) -> Duration {
+        since_boot().saturating_sub(self.start)
+    }
+
+    #[inline]
+    pub fn now(&self) -> Mono {
+        Mono(self.elapsed().as_micros() as u64)
+    }
+}
+
+#[inline]
+fn since_boot() -> Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: The call writes only to `time`. It can't fail, because Linux has had this clock since 2.6.39.
+    unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
+    Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
 
 /// The wall clock, including the offset of `wall-clock-offset`.
 pub fn unix_now() -> UnixMs {

@@ -158,7 +158,7 @@ fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> any
     };
     let contexts = contexts(&config)?;
     let users = users_of(&config, user_lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
-    let server = Server::new(config, options.file.clone(), seed);
+    let server = Server::open(config, options.file.clone(), seed).map_err(anyhow::Error::msg)?;
     server.publish(|published| published.users = Arc::new(users));
     server.tls.store(contexts.map(Arc::new));
     protect_locks(&server);
@@ -201,6 +201,9 @@ fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> any
     wake_to_stop(&server);
     for thread in threads {
         thread.join().map_err(|_| anyhow::anyhow!("a thread panicked"))?;
+    }
+    if let Some(set) = &server.sync_set {
+        set.on_stopped(&server);
     }
     Ok(())
 }
@@ -261,6 +264,9 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
             }
         }
         persist::leftovers::clean_snapshots(&server);
+        if let Some(set) = &server.sync_set {
+            set.on_loaded(&server, standing.as_ref().and_then(|found| found.loaded.replication));
+        }
         server.control.begin(&server, &left_out);
         if let Some(node) = server.node() {
             Everyone::run(&mut server.space.join(), |everyone| node.perform(&server, everyone));

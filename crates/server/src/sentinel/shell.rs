@@ -12,7 +12,7 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use quorate_config::Config;
 use quorate_sentinel::settings::Periods;
 use quorate_sentinel::{ConnId, Event, Input, Level, Output, Reply, Sentinel};
-use quorate_stdx::{Machine as _, Mono, Now};
+use quorate_stdx::{Machine as _, Now};
 use quorate_tls::Contexts;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
@@ -24,7 +24,7 @@ use super::users::Doors;
 use super::votes::Votes;
 use super::webhook::Webhooks;
 use crate::control::sync_set::witness::Answer;
-use crate::os::clock::unix_now;
+use crate::os::clock::{Uptime, unix_now};
 use crate::os::dial;
 use crate::os::log;
 use crate::os::process::plain;
@@ -77,7 +77,7 @@ pub(super) struct Context {
     pub(super) doors: Doors,
     /// The configuration file, which also contains the state.
     pub(super) file: PathBuf,
-    pub(super) started: Instant,
+    pub(super) started: Uptime,
     /// The `run_id` in INFO, which differs from the machine's id.
     pub(super) run_id: String,
     /// Whether the process must end.
@@ -394,6 +394,6 @@ impl Shell {
 }
 
 /// Both clocks. The monotonic one starts with the process.
-pub(super) fn now(started: Instant) -> Now {
-    Now { mono: Mono(started.elapsed().as_micros() as u64), unix: unix_now() }
+pub(super) fn now(started: Uptime) -> Now {
+    Now { mono: started.now(), unix: unix_now() }
 }

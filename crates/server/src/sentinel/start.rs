@@ -2,7 +2,6 @@
 
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::ExitCode;
-use std::time::Instant;
 
 use anyhow::Context as _;
 use quorate_config::{Kept, Loaded, Mode, ParseError};
@@ -15,6 +14,7 @@ use super::commands::is_executable;
 use super::shell::{Context, Listener, Shell, now};
 use super::users::{self, Doors};
 use crate::data::network::listen::bind_name;
+use crate::os::clock::Uptime;
 use crate::os::log;
 use crate::os::process::{self, Supervisor, plain};
 use crate::program::command_line::Options;
@@ -125,7 +125,7 @@ fn serve_in_place(
     anyhow::ensure!(!listeners.is_empty(), "Configured to not listen anywhere, exiting.");
     process::write_pid_file(&config);
     let own_password = config.security.password.as_ref().map(|secret| Secret(secret.reveal().to_vec()));
-    let (started, seed) = (Instant::now(), rand::random());
+    let (started, seed) = (Uptime::start(), rand::random());
     let setup = Setup { port: announced, own_password, periods: Periods::default() };
     let machine = Sentinel::new(saved, setup, seed, now(started));
     log::notice(&format!("Running mode=sentinel, port={}.", config.network.port));

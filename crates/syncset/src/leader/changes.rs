@@ -13,10 +13,13 @@ use quorate_stdx::{Mono, ReplId};
 
 use super::{Leader, Progress, REACHABLE};
 use crate::core::Core;
+use crate::planted::Planted;
 use crate::{Addr, MEMBERS_MAX, Membership, Replica, Request, SILENCE};
 
 /// A voter without data that is silent for this time is replaced, if there is a replacement.
 const REPLACED_AFTER: Duration = Duration::from_secs(10);
+/// The same if the loss of one more voter would stop the shard.
+const REPLACED_URGENTLY_AFTER: Duration = Duration::from_secs(1);
 
 /// The number of voters for a sync set with this many `members`, if `available` servers could vote. Four voters survive
 /// no more failures than three.
@@ -27,8 +30,58 @@ fn wanted_voters(members: usize, available: usize) -> usize {
 impl Leader {
     /// `None` if the current membership is the right one.
     pub(super) fn next_membership(&self, core: &Core, now: Mono) -> Option<Membership> {
-        let next = self.without_replaced(core).or_else(|| self.without_lagging(core, now));
+        let next = self.without_departed(core).or_else(|| self.without_replaced(core));
+        let next = next.or_else(|| self.without_lagging(core, now));
         next.or_else(|| self.with_joined(core, now)).or_else(|| self.with_other_voters(core, now))
+    }
+
+    /// The next membership of a leader without a lease. A membership needs only a majority of its own voters, so it can
+    /// exclude the voter whose promise is missing.
+    ///
+    /// A voter that is merely silent goes only if a new replica takes its place. Otherwise the last one of two servers would
+    /// acknowledge writes alone.
+    pub(super) fn without_lost(&self, core: &Core, now: Mono) -> Option<Membership> {
+        if core.bugs.has(Planted::NeedsLeaseToRetire) {
+            return None;
+        }
+        let is_silent = |id: &&ReplId| self.silence(**id, now).is_some_and(|time| time >= REPLACED_URGENTLY_AFTER);
+        let is_new = |id: &&ReplId| !self.has_voter(**id) && core.replica(**id).is_some_and(|new| self.is_reached(new));
+        let for_newcomer = || {
+            let newcomer = self.joining.iter().find(is_new)?;
+            let next = self.without(core, self.membership.voters.keys().find(is_silent)?)?;
+            (self.majority_stamp(&next)? >= self.members.get(newcomer)?.since).then_some(next)
+        };
+        self.without_departed(core).or_else(for_newcomer)
+    }
+
+    /// Without a voter that has left, or that an operator has retired.
+    fn without_departed(&self, core: &Core) -> Option<Membership> {
+        self.membership.voters.keys().filter(|id| self.has_departed(id)).find_map(|id| self.without(core, id))
+    }
+
+    fn has_departed(&self, id: &ReplId) -> bool {
+        self.voters.get(id).is_some_and(|voter| voter.has_left) || self.retired.contains_key(id)
+    }
+
+    /// Withdraws the proposal of a new voter that has departed before it accepted. The voters are those of the previous
+    /// membership again, so it doesn't matter whether the proposal holds.
+    pub(super) fn without_departed_newcomer(&self) -> Option<Membership> {
+        let previous = self.previous.as_ref()?;
+        let newcomer = self.membership.voters.keys().find(|id| !previous.voters.contains_key(*id))?;
+        let mut next = self.successor();
+        next.voters.remove(newcomer);
+        next.sync.remove(newcomer);
+        self.has_departed(newcomer).then_some(next)
+    }
+
+    /// Without this voter, unless `min-sync-replicas` needs it.
+    fn without(&self, core: &Core, voter: &ReplId) -> Option<Membership> {
+        let mut next = self.successor();
+        next.voters.remove(voter);
+        let was_member = next.sync.remove(voter);
+        // The acknowledgements of joining replicas count already.
+        let replicas = next.sync.union(&self.joining).filter(|id| *id != voter).count() - 1;
+        (!was_member || replicas >= core.config.min_replicas).then_some(next)
     }
 
     /// With another first replica, if the founder's first choice has gone before it accepted. Every majority of both
@@ -61,11 +114,7 @@ impl Leader {
             is_taken && self.new_address(core, id, addr).is_none()
         };
         let (id, _) = self.membership.voters.iter().find(is_replaced)?;
-        let mut next = self.successor();
-        next.voters.remove(id);
-        // The acknowledgements of joining replicas count already.
-        let is_needed = next.sync.remove(id) && next.sync.len() - 1 + self.joining.len() < core.config.min_replicas;
-        (!is_needed).then_some(next)
+        self.without(core, id)
     }
 
     /// Without members that need a snapshot, and without silent ones, if enough others remain.
@@ -126,7 +175,9 @@ impl Leader {
             next.voters.remove(&id);
         } else if missing > 0 && reachable.len() >= missing {
             next.voters.extend(reachable.into_iter().next());
-        } else if let Some((id, _)) = spare.filter(|(_, silence)| *silence >= REPLACED_AFTER && !reachable.is_empty()) {
+        } else if let Some((id, _)) =
+            spare.filter(|(_, silence)| *silence >= self.patience(now) && !reachable.is_empty())
+        {
             next.voters.remove(&id);
         } else {
             return None;
@@ -157,12 +208,19 @@ impl Leader {
             (now.since(*heard) < REACHABLE).then(|| (*id, addr.clone()))
         };
         let reachable = core.report.witnesses.iter().filter_map(answered);
-        reachable.filter(|(id, _)| !self.membership.voters.contains_key(id)).collect()
+        reachable.filter(|(id, _)| !self.membership.voters.contains_key(id) && !self.retired.contains_key(id)).collect()
     }
 
     /// Whether a voter was heard so lately that it keeps its place.
     fn is_present(&self, voter: ReplId, now: Mono) -> bool {
-        self.silence(voter, now).is_some_and(|silence| silence < REPLACED_AFTER)
+        self.silence(voter, now).is_some_and(|silence| silence < self.patience(now))
+    }
+
+    /// The time for which a silent voter keeps its place.
+    fn patience(&self, now: Mono) -> Duration {
+        let answers = |id: &&ReplId| self.silence(**id, now).is_some_and(|silence| silence < REPLACED_URGENTLY_AFTER);
+        let has_reserve = self.membership.voters.keys().filter(answers).count() > self.membership.majority();
+        if has_reserve { REPLACED_AFTER } else { REPLACED_URGENTLY_AFTER }
     }
 
     /// Asks witnesses whether they could vote, if one is needed.
@@ -172,7 +230,7 @@ impl Leader {
         let votes = |at: &Addr| voters.iter().any(|(id, addr)| addr == at && self.is_present(*id, now));
         let others = core.report.witnesses.iter().filter(|at| !votes(at));
         let is_short = voters.len() < wanted_voters(sync.len(), voters.len() + others.clone().count());
-        let is_silent = self.most_silent_spare(now).is_some_and(|(_, silence)| silence >= REPLACED_AFTER);
+        let is_silent = self.most_silent_spare(now).is_some_and(|(_, silence)| silence >= self.patience(now));
         if is_short || is_silent {
             for to in others.cloned().collect::<Vec<_>>() {
                 core.send(to, Request::Ask { shard: *shard });

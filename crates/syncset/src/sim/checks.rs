@@ -61,6 +61,11 @@ impl History {
         Ok(())
     }
 
+    /// Accepts the loss of all values but the first ones, because no copy of the others exists.
+    pub(crate) fn keep(&mut self, count: usize) {
+        self.shown.truncate(count);
+    }
+
     /// Begins to count served operations anew.
     pub(crate) fn count_from(&mut self, now: u64) {
         (self.since, self.served) = (now, [0; 2]);

@@ -42,7 +42,7 @@ pub(crate) struct Write {
 }
 
 pub(crate) enum Process {
-    Witness(Voter),
+    Witness(Box<Voter>),
     Server(Box<Server>),
 }
 
@@ -64,7 +64,15 @@ pub(crate) struct Server {
     /// `None` for a primary.
     pub(crate) follows: Option<usize>,
     pub(crate) history: ReplId,
+    /// The history before its last start or promotion as a primary.
+    pub(crate) previous: Option<ReplId>,
     pub(crate) list: Vec<u32>,
+    /// It runs without `sync-replication`: it has no machine, and sends its data to any replica.
+    pub(crate) is_plain: bool,
+    /// It has not connected to a primary since its start.
+    pub(crate) is_fresh: bool,
+    /// The hosts of its shard that have asked to follow it, with the time.
+    pub(crate) applicants: BTreeMap<usize, u64>,
     /// It has dropped its data, and waits for a snapshot.
     pub(crate) is_loading: bool,
     /// For the faults: it has lost values, and doesn't have all committed ones again.
@@ -155,7 +163,8 @@ impl Server {
         if is_committed && now < self.lease { self.waiting.pop_front() } else { None }
     }
 
-    pub(crate) fn report(&mut self, witnesses: Vec<Addr>) -> Report {
+    /// The state of the data. The driver adds what concerns other hosts.
+    pub(crate) fn report(&mut self) -> Report {
         self.owes_report = false;
         let is_heard = !std::mem::take(&mut self.was_frozen);
         let replica = |peer: &Peer| Replica {
@@ -169,15 +178,15 @@ impl Server {
             at: (!self.is_loading).then_some(Position { history: self.history, end: Offset(self.list.len() as u64) }),
             committed: Offset(self.committed as u64),
             replicas: self.replicas.values().map(replica).collect(),
-            witnesses,
-            // The simulation does not play the rule for a circle of replicas.
-            primary: None,
+            previous: self.previous,
+            ..Report::default()
         }
     }
 
     /// Forgets everything that belongs to a role or to a process.
     pub(crate) fn forget_role(&mut self) {
         self.replicas.clear();
+        self.applicants.clear();
         self.waiting.clear();
         (self.upstream, self.committed, self.is_loading) = (None, 0, false);
         (self.rule, self.lease) = (Rule::Closed(Closed::Follows), Mono::default());
@@ -186,7 +195,7 @@ impl Server {
     pub(crate) fn forget_process(&mut self, machine: SyncSet) {
         self.forget_role();
         self.machine = machine;
-        (self.wakes_at, self.was_frozen) = (None, false);
+        (self.wakes_at, self.was_frozen, self.is_fresh) = (None, false, true);
         (self.orders, self.owes_report, self.named) = (0, false, None);
     }
 }

@@ -15,7 +15,7 @@ pub(crate) const SCENARIOS: [Scenario; 13] =
     [usurp, freeze, lag, remove, rejoin, outsider, amnesia, duel, strand, rebirth, blackout, forget, crawl];
 
 /// The leader, and another server.
-fn pair(world: &World, dice: &mut Rng) -> Option<(usize, usize)> {
+pub(super) fn pair(world: &World, dice: &mut Rng) -> Option<(usize, usize)> {
     let old = world.leader()?;
     let others: Vec<usize> = world.servers().filter(|host| *host != old && world.hosts[*host].is_up).collect();
     let new = *others.get(dice.below(others.len() as u64) as usize)?;
@@ -23,7 +23,7 @@ fn pair(world: &World, dice: &mut Rng) -> Option<(usize, usize)> {
 }
 
 /// Promotes a server, and lets all others follow it except the old leader, which hears nothing.
-fn replace(world: &mut World, old: usize, new: usize) {
+pub(super) fn replace(world: &mut World, old: usize, new: usize) {
     world.promote(new);
     for host in world.servers().filter(|host| *host != old) {
         world.follow(host, new);
@@ -31,7 +31,7 @@ fn replace(world: &mut World, old: usize, new: usize) {
 }
 
 /// Stops appends at the leader, and waits until everything is committed. Then nothing delays its reads.
-fn calm(world: &mut World, old: usize) {
+pub(super) fn calm(world: &mut World, old: usize) {
     world.reads_only = Some(old);
     world.run(15 * MS);
 }

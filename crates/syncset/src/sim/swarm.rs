@@ -51,7 +51,7 @@ fn play(seed: u64, planted: Option<Planted>, is_traced: bool) -> (Result<(), Str
     (outcome, world.trace.unwrap_or_default())
 }
 
-fn deploy(dice: &mut Rng, planted: Option<Planted>, is_split: bool) -> World {
+pub(super) fn deploy(dice: &mut Rng, planted: Option<Planted>, is_split: bool) -> World {
     let (servers, witnesses) = match is_split {
         true => (5, 0),
         false => [(2, 1), (2, 1), (2, 2), (3, 0), (3, 1), (4, 0), (2, 3), (3, 3)][dice.below(8) as usize],
@@ -80,7 +80,7 @@ fn deploy(dice: &mut Rng, planted: Option<Planted>, is_split: bool) -> World {
 }
 
 /// Starts all hosts, and waits until all servers are members. In a split, the last server starts later.
-fn found(world: &mut World, is_split: bool) {
+pub(super) fn found(world: &mut World, is_split: bool) {
     let all = world.hosts.len() - usize::from(is_split);
     (0..all).for_each(|host| world.restart(host));
     let has_joined = |world: &World, host: usize| {
@@ -177,7 +177,7 @@ fn disturb(world: &mut World, dice: &mut Rng) {
 }
 
 /// Ends all faults. A Sentinel, or an operator who reads INFO, promotes a server if none leads.
-fn heal(world: &mut World) {
+pub(super) fn heal(world: &mut World) {
     world.net.heal();
     (world.net.jitter, world.net.loss, world.net.lags) = (500, 0, Default::default());
     let (bound, timeout) = if world.are_disks_slow { (SLOW_BOUND, SLOW_TIMEOUT) } else { (BOUND, TIMEOUT) };

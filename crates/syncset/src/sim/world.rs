@@ -186,12 +186,16 @@ impl World {
         let addr = Addr { host: name.to_string(), port: 1 };
         let id = folder_id(name, 1);
         let process = match has_data {
-            false => Process::Witness(Voter::new(id, Saved::default(), Mono::default())),
+            false => Process::Witness(Box::new(Voter::new(id, Saved::default(), Mono::default()))),
             true => Process::Server(Box::new(Server {
-                machine: self.machine(id, addr.clone(), Saved::default(), false),
+                machine: self.machine(id, addr.clone(), Saved::default()),
                 follows,
                 history: id,
+                previous: None,
                 list: Vec::new(),
+                is_plain: false,
+                is_fresh: true,
+                applicants: BTreeMap::new(),
                 is_loading: false,
                 has_lost: false,
                 is_sure: true,
@@ -231,9 +235,9 @@ impl World {
         Config { id, addr, min_replicas: self.min_replicas, planted: self.planted }
     }
 
-    fn machine(&mut self, id: ReplId, addr: Addr, saved: Saved, is_complete: bool) -> SyncSet {
+    fn machine(&mut self, id: ReplId, addr: Addr, saved: Saved) -> SyncSet {
         let seed = self.dice.next_u64();
-        SyncSet::new(self.config(id, addr), saved, is_complete, seed, Now::default())
+        SyncSet::new(self.config(id, addr), saved, seed, Now::default())
     }
 
     pub(crate) fn clock(&self, host: usize) -> Now {

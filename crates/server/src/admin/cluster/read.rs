@@ -34,10 +34,17 @@ pub(super) fn key_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
+/// Lets the reply wait for replicas. A primary that has never had a replica has accepted no write, and tools must be able to
+/// see that it is empty.
+fn note_keys_shown(cx: &mut Cx<'_, '_>) {
+    cx.session.shows_data |= cx.data.commit_point.closed() != Some(quorate_syncset::Closed::NeedsReplica);
+}
+
 pub(super) fn count_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     node(cx.server())?;
     let number = args.int(2)?;
     let slot = usize::try_from(number).ok().and_then(Slot::new).ok_or_else(|| error("Invalid slot"))?;
+    note_keys_shown(cx);
     let count = cx.view(std::iter::empty()).count_in(Db(0), slot);
     cx.reply().count(count);
     Ok(())
@@ -50,6 +57,7 @@ pub(super) fn get_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let (Some(slot), Ok(most)) = (slot, usize::try_from(most)) else {
         return Err(error("Invalid slot or number of keys"));
     };
+    note_keys_shown(cx);
     let keys = cx.view(std::iter::empty()).keys_in(Db(0), slot, most);
     let mut reply = cx.reply();
     reply.array(keys.len());

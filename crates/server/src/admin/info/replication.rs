@@ -48,6 +48,10 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
     if server.published().role == Role::Primary {
         lines.field("sync_repl_members", count);
         lines.field("sync_repl_lagging_members", lagging);
+        lines.field("sync_repl_lease_ms", view.and_then(|view| view.lease).unwrap_or_default().as_millis());
+        if let Some(obstacle) = commit_point.obstacle() {
+            lines.field("sync_repl_obstacle", obstacle);
+        }
     }
     let committed = commit_point.committed().unwrap_or_else(|| server.replog.end());
     lines.field("sync_repl_committed_offset", committed.0);

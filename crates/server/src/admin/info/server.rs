@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
 
 use quorate_config::Config;
 use quorate_stdx::UnixMs;
@@ -12,7 +11,7 @@ use super::Lines;
 use crate::control::cluster::Node;
 use crate::control::server::Server;
 use crate::data::published::Published;
-use crate::os::clock::unix_now;
+use crate::os::clock::{Uptime, unix_now};
 use crate::os::process::Supervisor;
 
 /// A process, as INFO server describes it.
@@ -20,7 +19,7 @@ pub(crate) struct Identity<'a> {
     /// `standalone`, `cluster` or `sentinel`.
     pub(crate) mode: &'static str,
     pub(crate) run_id: &'a str,
-    pub(crate) started: Instant,
+    pub(crate) started: Uptime,
     /// Empty if there is none.
     pub(crate) config_file: &'a Path,
 }

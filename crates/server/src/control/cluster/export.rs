@@ -349,7 +349,8 @@ struct Work<'a> {
     payload: Vec<u8>,
     drain: Option<Offset>,
     said: Instant,
-    has_said_copied: bool,
+    /// The bytes that were sent up to the end of the copy; `None` before that.
+    copied: Option<u64>,
 }
 
 fn run(server: &Arc<Server>, job: Job, orders: &Receiver<Go>) -> Result<(), End> {
@@ -380,7 +381,7 @@ fn run(server: &Arc<Server>, job: Job, orders: &Receiver<Go>) -> Result<(), End>
         payload: Vec::new(),
         drain: None,
         said: Instant::now(),
-        has_said_copied: false,
+        copied: None,
     };
     let ended = work.run(orders);
     server.replog.forget(&work.position);
@@ -497,16 +498,17 @@ impl Work<'_> {
         // A Valkey node confirms no offset, but it is ready for each step in its turn.
         let (reached, may_follow, may_take) = match self.pipe.valkey {
             Some(stage) => (self.position.get(), stage >= Stage::Following, stage >= Stage::Asked),
-            None => (self.pipe.reached, true, true),
+            // Without writes, the offset is reached from the start. The target's replicas must have the copy, too.
+            None => (self.pipe.reached, true, self.copied.is_some_and(|copied| self.pipe.confirmed >= copied)),
         };
-        if may_follow && self.progress.is_complete() && !self.has_said_copied {
-            self.has_said_copied = true;
+        if may_follow && self.progress.is_complete() && self.copied.is_none() {
+            self.copied = Some(self.pipe.sent + self.pipe.out.len() as u64);
             self.say(ExportNews::Copied);
         }
         if let Some(epoch) = self.pipe.outdated.take() {
             self.say(ExportNews::Outdated(epoch));
         }
-        if let Some(upto) = self.drain.filter(|upto| may_take && reached >= *upto) {
+        if let Some(upto) = self.drain.filter(|upto| may_take && reached >= *upto && self.may_give(*upto)) {
             self.drain = None;
             self.say(ExportNews::Drained(upto.0));
         }
@@ -518,6 +520,11 @@ impl Work<'_> {
             };
             self.say(ExportNews::Behind(behind));
         }
+    }
+
+    /// With `sync-replication`, only a leader has all acknowledged writes, and the target may show only committed ones.
+    fn may_give(&self, upto: Offset) -> bool {
+        !self.server.commit_point.is_on() || self.server.commit_point.lets(self.server, upto)
     }
 
     fn say(&mut self, news: ExportNews) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_replication::primary::{self, Goal, WaitEnd};
-use quorate_replication::wire::{continue_line, full_resync_line};
+use quorate_replication::wire::{Request, continue_line, full_resync_line};
 use quorate_replication::{Event, FullReason, Input, Output, PeerEvent, Role, WaitId, lease, replica};
 
 use super::upstream::{self, Go};
@@ -52,6 +52,9 @@ impl Inner {
             Output::CloseLog => {
                 server.aof.suspend(server);
                 server.replog.close();
+                if let Some(set) = &server.sync_set {
+                    set.on_log_closed(server);
+                }
             }
             Output::Role(role) => self.publish_role(server, &role),
             Output::Adopt(history) => {
@@ -185,6 +188,8 @@ impl Inner {
             }
             // The machine decided this before writes were held. Now nothing may be appended.
             P::PingReplicas | P::AskAcks if super::is_handed_over(server) => {}
+            // Servers that may lead compare their offsets, so a PING must not make this one look ahead.
+            P::PingReplicas if server.commit_point.closed().is_some() => {}
             P::PingReplicas => {
                 server.replog.append_aside(PING);
                 server.replicas.flush(&server.replog);
@@ -242,12 +247,12 @@ impl Inner {
             }
             R::Send { link, request } => {
                 if let Some(upstream) = ours(link) {
-                    upstream.send(&request);
+                    upstream.send(&limit_ack(server, request));
                 }
             }
             R::Acknowledge { link, request, sure } => {
                 if let Some(upstream) = ours(link).filter(|upstream| sure || !upstream.has_unread()) {
-                    upstream.send(&request);
+                    upstream.send(&limit_ack(server, request));
                 }
             }
             R::Receive { link, framing } => {
@@ -276,6 +281,14 @@ impl Inner {
             }
         }
     }
+}
+
+/// A member of a sync set may acknowledge less than it has applied.
+fn limit_ack(server: &Server, mut request: Request) -> Request {
+    if let Request::Ack { applied, .. } = &mut request {
+        *applied = server.commit_point.acknowledgeable(server, *applied);
+    }
+    request
 }
 
 /// Records that our primary's stream starts or ends now. At this moment we hold its data, however briefly the stream

@@ -1,5 +1,6 @@
 //! Translates the configuration for the replication machine.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use quorate_config::Config;
@@ -22,7 +23,8 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
         diskless_delay: Some(replication.diskless_sync_delay).filter(|delay| !delay.is_zero()),
         diskless_max_replicas: replication.diskless_sync_max_replicas as usize,
         backlog_size: replication.backlog_size,
-        backlog_ttl: replication.backlog_ttl.unwrap_or_default(),
+        // The members of a sync set compare their offsets, so these must go on counting.
+        backlog_ttl: replication.backlog_ttl.filter(|_| member.is_none()).unwrap_or_default(),
         min_replicas: replication.min_replicas as usize,
         max_lag: replication.max_lag.unwrap_or(Duration::ZERO),
         user: replication.user.as_ref().map(|user| text(user.as_bytes())),
@@ -32,7 +34,11 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
             0 => config.network.port,
             port => port,
         },
-        announce_ip: replication.announce_ip.as_ref().map(|ip| text(ip.as_bytes())),
+        announce_ip: replication
+            .announce_ip
+            .as_ref()
+            .map(|ip| text(ip.as_bytes()))
+            .or_else(|| member.and(sole_address(config))),
         version: ANNOUNCED.to_owned(),
         member,
         priority: replication.priority,
@@ -40,6 +46,14 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
         append_only: config.append_only.enabled,
         refuse_empty_primary: replication.refuse_empty_primary,
     }
+}
+
+/// The only address that this server listens on, if there is just one. The members of a sync set must reach each other, and
+/// outgoing connections may come from another address.
+fn sole_address(config: &Config) -> Option<String> {
+    let [only] = &config.network.bind[..] else { return None };
+    let ip: IpAddr = only.to_string().trim_start_matches('-').parse().ok()?;
+    (!ip.is_unspecified()).then(|| ip.to_string())
 }
 
 /// The primary that `replicaof` names.

@@ -1,12 +1,15 @@
 //! The connections to the voters of our shard, with a thread for each. A voter that doesn't answer delays no other.
 //!
+//! **Distant voters.** A request leaves while earlier ones still wait for their replies. So renewals arrive at the same rate at
+//! any distance.
+//!
 //! **The login.** A voter is a server or a Sentinel, and `masterauth` is the password for both. A Sentinel may have a
 //! password of its own. But it knows that of its servers (`sentinel auth-pass`), and lets us in with it as
 //! [`SERVER_USER`]. If every login fails, the voter may still need none.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,25 +18,33 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use quorate_client::Client;
 use quorate_resp::Reply as Answer;
 use quorate_stdx::Mono;
-use quorate_syncset::{Addr, Input, Reply, Request};
+use quorate_syncset::{Addr, BEAT, Input, Membership, Reply, Request, Verdict};
 
 use super::{SERVER_USER, UNKNOWN_HOST};
 use crate::control::server::Server;
 use crate::os::dial;
 use crate::os::log;
 
-/// Time for a connection attempt or a reply. The machine repeats its requests.
-const TIMEOUT: Duration = Duration::from_millis(500);
+/// Time for a connection attempt, and for each step of the login.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for a reply. The machine repeats its requests.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Requests without a reply on one connection. Later ones are dropped.
+const UNANSWERED_MAX: usize = 128;
+/// The error of a voter of the first release for a request that it doesn't know.
+const UNKNOWN_REQUEST: &str = "ERR invalid request for a vote";
 /// Pause after a failed attempt. Requests that come meanwhile are dropped.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Pause after a refusal that only an operator can end.
 const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 /// The beginnings of such refusals. Redis' Sentinels, for example, don't know SYNCSET.
-const LASTING: [&str; 5] = ["ERR unknown command", "NOAUTH", "NOPERM", "WRONGPASS", "DENIED"];
+const LASTING: [&str; 2] = ["ERR unknown command", "DENIED"];
+/// Those that are about our login.
+const NO_LOGIN: [&str; 3] = ["NOAUTH", "NOPERM", "WRONGPASS"];
 /// A connection without requests for this time is closed.
 const IDLE: Duration = Duration::from_secs(10);
-/// Requests that wait for a connection. Newer ones replace them when the machine repeats itself.
-const QUEUE: usize = 2;
+/// Requests that wait for the thread. More are dropped, and the machine repeats them.
+const QUEUE: usize = 8;
 /// Maximum number of connections.
 const VOTERS_MAX: usize = 64;
 
@@ -77,10 +88,15 @@ impl Voters {
 /// A connection to a voter.
 struct Link {
     client: Client,
-    /// Our address on this connection.
-    own: String,
+    /// Our address on this connection, and that of the voter.
+    own: IpAddr,
+    peer: IpAddr,
     /// The error of the login, if it failed.
     refusal: Option<String>,
+    /// The requests that wait for their replies, each with the time when it was sent.
+    unanswered: VecDeque<(Request, Mono)>,
+    /// The voter is of the first release.
+    is_basic: bool,
 }
 
 /// The reason why a voter gives no reply.
@@ -99,43 +115,51 @@ impl From<io::Error> for Failure {
 
 /// Sends the requests to one voter until there are none for a while.
 fn talk(server: &Server, to: &Addr, requests: &Receiver<Request>, replies: &Sender<Input>) {
-    let mut link: Option<Link> = None;
-    let (mut rests_until, mut told) = (Mono(0), String::new());
+    let (mut rests_until, mut told, mut login) = (Mono(0), String::new(), None);
     while let Ok(request) = requests.recv_timeout(IDLE) {
         if server.stopping.load(Ordering::Acquire) {
             return;
         }
-        if server.mono() < rests_until {
+        // New settings may have the right password.
+        let config = server.config.load_full();
+        let is_same = login.replace(Arc::clone(&config)).is_some_and(|before| Arc::ptr_eq(&before, &config));
+        if server.mono() < rests_until && is_same {
             continue;
         }
-        let reply = match &mut link {
-            Some(link) => ask(link, request),
-            None => connect(server, to).and_then(|open| ask(link.insert(open), request)),
-        };
-        let pause = match reply {
-            Ok(reply) => {
-                let _ = replies.try_send(Input::Replied { from: to.clone(), reply });
-                continue;
-            }
+        let ended = connect(server, to).and_then(|mut link| {
+            link.send(server, request)?;
+            link.run(server, requests, |reply| _ = replies.try_send(Input::Replied { from: to.clone(), reply }))
+        });
+        let pause = match ended {
+            Ok(()) => return,
             Err(Failure::Lost(error)) => {
                 log::verbose(&format!("Voter {}:{} doesn't answer: {error}", to.host, to.port));
                 PAUSE
             }
-            Err(Failure::Refused(error)) => {
-                let is_lasting = LASTING.iter().any(|start| error.starts_with(start));
-                if told != error {
-                    log::notice(&format!(
-                        "{}:{} doesn't vote for this shard: {error}. Voters are servers and Sentinels of Quorate that \
-                         let this server run SYNCSET VOTE",
-                        to.host, to.port
-                    ));
-                    told = error;
-                }
-                if is_lasting { REFUSED_PAUSE } else { PAUSE }
-            }
+            Err(Failure::Refused(error)) => on_refused(server, to, error, &mut told),
         };
-        (link, rests_until) = (None, server.mono() + pause);
+        rests_until = server.mono() + pause;
     }
+}
+
+/// Tells the operator of a refusal, unless it is `told` already. Returns the pause before the next attempt.
+fn on_refused(server: &Server, to: &Addr, error: String, told: &mut String) -> Duration {
+    let is_about_login = NO_LOGIN.iter().any(|start| error.starts_with(start));
+    let is_lasting = is_about_login || LASTING.iter().any(|start| error.starts_with(start));
+    let remedy = match is_about_login {
+        true => "Set masterauth on this server, for a user that may run SYNCSET VOTE there",
+        false => "Voters are servers and Sentinels of Quorate that let this server run SYNCSET VOTE",
+    };
+    let text =
+        format!("{}:{} doesn't vote for this shard: {}. {remedy}", to.host, to.port, error.trim_end_matches('.'));
+    if *told != error {
+        log::notice(&text);
+        *told = error;
+    }
+    if is_about_login {
+        server.commit_point.explain(text);
+    }
+    if is_lasting { REFUSED_PAUSE } else { PAUSE }
 }
 
 /// Connects as a replica does, with `tls-replication`, and logs in.
@@ -145,10 +169,11 @@ fn connect(server: &Server, to: &Addr) -> Result<Link, Failure> {
     let tls = contexts.as_ref().filter(|_| config.tls.replication).map(|contexts| contexts.outgoing());
     let is_sentinel = server.sync_set.as_ref().is_some_and(|set| set.is_sentinel(to));
     let stream = dial::connect(&config, &to.host, to.port, TIMEOUT)?;
-    let own = own_address(stream.peer_addr()?)?;
+    let peer = stream.peer_addr()?;
     let mut client = Client::over(stream, tls, TIMEOUT)?;
     let refusal = log_in(&mut client, &config, is_sentinel)?;
-    Ok(Link { client, own, refusal })
+    let own = own_address(peer)?;
+    Ok(Link { client, own, peer: peer.ip(), refusal, unanswered: VecDeque::new(), is_basic: false })
 }
 
 /// Logs in with `masterauth`. Returns the last error if no login works.
@@ -177,34 +202,112 @@ fn log_in(client: &mut Client, config: &quorate_config::Config, is_sentinel: boo
 }
 
 /// The address from which this machine reaches `to`. Connecting a UDP socket sends nothing.
-fn own_address(to: SocketAddr) -> io::Result<String> {
+fn own_address(to: SocketAddr) -> io::Result<IpAddr> {
     let any: SocketAddr = match to {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
     };
     let socket = UdpSocket::bind(any)?;
     socket.connect(to)?;
-    Ok(socket.local_addr()?.ip().to_string())
+    Ok(socket.local_addr()?.ip())
 }
 
-fn ask(link: &mut Link, mut request: Request) -> Result<Reply, Failure> {
-    if let Request::Propose { membership, .. } = &mut request {
-        let unknown = membership.voters.values_mut().filter(|addr| addr.host == UNKNOWN_HOST);
-        unknown.for_each(|addr| addr.host.clone_from(&link.own));
+/// Replaces the hosts that mean the sender's machine by `sender`, the address by which the receiver knows that machine.
+fn locate(membership: &mut Membership, sender: IpAddr) {
+    let is_loopback = |host: &str| host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+    for addr in membership.voters.values_mut() {
+        if addr.host == UNKNOWN_HOST || (is_loopback(&addr.host) && !sender.is_loopback()) {
+            addr.host = sender.to_string();
+        }
     }
-    let invalid = |reason: String| Failure::Lost(io::Error::new(io::ErrorKind::InvalidData, reason));
-    match link.client.call(&["SYNCSET", "VOTE", &request.to_text()])? {
-        Answer::Bulk(text) => {
-            let text = String::from_utf8_lossy(&text);
-            Reply::parse(&text).map_err(|error| invalid(error.to_string()))
+}
+
+impl Link {
+    /// Sends requests and passes the replies on, until there is no request for a while.
+    fn run(&mut self, server: &Server, requests: &Receiver<Request>, pass: impl Fn(Reply)) -> Result<(), Failure> {
+        while !server.stopping.load(Ordering::Acquire) {
+            let Some((_, sent)) = self.unanswered.front() else {
+                let Ok(request) = requests.recv_timeout(IDLE) else { break };
+                self.send(server, request)?;
+                continue;
+            };
+            let waited = server.mono().since(*sent);
+            match self.client.receive_within(BEAT / 4)? {
+                Some(answer) => self.on_answer(server, answer)?.into_iter().for_each(&pass),
+                None if waited >= REPLY_TIMEOUT => return Err(io::Error::from(io::ErrorKind::TimedOut).into()),
+                None => {}
+            }
+            requests.try_iter().take(QUEUE).try_for_each(|request| self.send(server, request))?;
         }
-        Answer::Error(error) => {
-            let error = String::from_utf8_lossy(&error).into_owned();
-            Err(Failure::Refused(match &link.refusal {
-                Some(refusal) => format!("{error} (after {refusal})"),
-                None => error,
-            }))
+        Ok(())
+    }
+
+    fn send(&mut self, server: &Server, mut request: Request) -> io::Result<()> {
+        if self.unanswered.len() >= UNANSWERED_MAX {
+            return Ok(());
         }
-        _ => Err(invalid("the reply has another form".to_owned())),
+        if let Request::Propose { membership, .. } = &mut request {
+            locate(membership, self.own);
+        }
+        let request = if self.is_basic { request.basic() } else { request };
+        self.client.push(&["SYNCSET", "VOTE", &request.to_text()]);
+        self.unanswered.push_back((request, server.mono()));
+        self.client.flush()
+    }
+
+    /// `None` if the request is sent again.
+    fn on_answer(&mut self, server: &Server, answer: Answer) -> Result<Option<Reply>, Failure> {
+        let invalid = |reason: String| Failure::Lost(io::Error::new(io::ErrorKind::InvalidData, reason));
+        let (request, _) = self.unanswered.pop_front().expect("the thread has waited for this reply");
+        match answer {
+            Answer::Bulk(text) => {
+                let mut reply =
+                    Reply::parse(&String::from_utf8_lossy(&text)).map_err(|error| invalid(error.to_string()))?;
+                if let Verdict::Known { membership: Some(membership), .. } = &mut reply.verdict {
+                    locate(membership, self.peer);
+                }
+                Ok(Some(reply))
+            }
+            Answer::Error(error)
+                if error.starts_with(UNKNOWN_REQUEST.as_bytes()) && request != request.clone().basic() =>
+            {
+                self.is_basic = true;
+                self.send(server, request)?;
+                Ok(None)
+            }
+            Answer::Error(error) => {
+                let error = String::from_utf8_lossy(&error).into_owned();
+                Err(Failure::Refused(match &self.refusal {
+                    Some(refusal) => format!("{error} (after {refusal})"),
+                    None => error,
+                }))
+            }
+            _ => Err(invalid("the reply has another form".to_owned())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::{ReplId, Rng};
+
+    use super::*;
+
+    #[test]
+    fn another_machine_learns_no_loopback_address() {
+        let located = |sender: &str| {
+            let mut rng = Rng::new(1);
+            let hosts = [UNKNOWN_HOST, "127.0.0.2", "::1", "10.0.0.9", "db"].into_iter().zip(1..);
+            let voters =
+                hosts.map(|(host, port)| (ReplId::random(&mut rng), Addr { host: host.into(), port })).collect();
+            let (shard, leader) = (ReplId::NONE, ReplId::NONE);
+            let mut membership = Membership { shard, term: 1, version: 1, leader, sync: [].into(), voters };
+            locate(&mut membership, sender.parse().unwrap());
+            let by_port: BTreeMap<u16, String> =
+                membership.voters.into_values().map(|addr| (addr.port, addr.host)).collect();
+            by_port.into_values().collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(located("10.0.0.1"), "10.0.0.1 10.0.0.1 10.0.0.1 10.0.0.9 db");
+        assert_eq!(located("127.0.0.1"), "127.0.0.1 127.0.0.2 ::1 10.0.0.9 db");
     }
 }

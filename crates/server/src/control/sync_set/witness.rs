@@ -4,14 +4,15 @@
 //! with the first request, because few processes are asked.
 
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use crossbeam_channel::{Sender, bounded};
 use parking_lot::Mutex;
-use quorate_stdx::{Mono, ReplId};
+use quorate_stdx::Mono;
 use quorate_syncset::{Request, Voter};
 
-use super::{QUEUE_MAX, read, write};
+use super::QUEUE_MAX;
+use super::file::VotesFile;
+use crate::os::clock::Uptime;
 use crate::os::log;
 use crate::os::process::plain;
 
@@ -51,9 +52,10 @@ fn start(file: &Path) -> Result<Sender<Asked>, String> {
     let (sender, requests) = bounded::<Asked>(QUEUE_MAX);
     let file = file.to_owned();
     let run = move || {
-        let mut ballot = Ballot::open(file);
+        let mut ballot = Ballot::open(&file);
         while let Ok((request, reply)) = requests.recv() {
-            reply(ballot.answer(&request));
+            ballot = ballot.or_else(|_| Ballot::open(&file));
+            reply(ballot.as_mut().map_err(|error| format!("ERR {error}")).and_then(|ballot| ballot.answer(&request)));
         }
     };
     match std::thread::Builder::new().name("witness".to_owned()).spawn(run) {
@@ -64,10 +66,9 @@ fn start(file: &Path) -> Result<Sender<Asked>, String> {
 
 /// The votes, in memory and on disk.
 struct Ballot {
-    file: PathBuf,
-    id: ReplId,
+    file: VotesFile,
     voter: Voter,
-    started: Instant,
+    started: Uptime,
     /// The file lacks a vote, so nothing may be answered.
     is_unsaved: bool,
     /// The last attempt to write the file has failed.
@@ -75,17 +76,16 @@ struct Ballot {
 }
 
 impl Ballot {
-    fn open(file: PathBuf) -> Ballot {
-        let (id, mut saved) = read(&file, rand::random());
+    fn open(path: &Path) -> Result<Ballot, String> {
+        let (file, mut saved) = VotesFile::open(path, rand::random())?;
         // If this server had data of a shard, it doesn't note any more what happens to them.
         saved.is_complete = false;
-        let voter = Voter::new(id, saved, Mono(0));
-        Ballot { file, id, voter, started: Instant::now(), is_unsaved: false, has_failed: false }
+        let voter = Voter::new(file.member(), saved, Mono(0));
+        Ok(Ballot { file, voter, started: Uptime::start(), is_unsaved: false, has_failed: false })
     }
 
     fn answer(&mut self, request: &Request) -> Answer {
-        let now = Mono(self.started.elapsed().as_micros() as u64);
-        let (reply, must_store) = self.voter.handle(now, request, None);
+        let (reply, must_store) = self.voter.handle(self.started.now(), request, None);
         self.is_unsaved |= must_store;
         if self.is_unsaved {
             self.save()?;
@@ -94,13 +94,13 @@ impl Ballot {
     }
 
     fn save(&mut self) -> Result<(), String> {
-        let written = write(&self.file, self.id, self.voter.saved());
+        let written = self.file.write(self.voter.saved());
         let had_failed = std::mem::replace(&mut self.has_failed, written.is_err());
         let Err(error) = written else {
             self.is_unsaved = false;
             return Ok(());
         };
-        let text = format!("Can't write {}: {}", self.file.display(), plain(&error));
+        let text = format!("Can't write {}: {}", self.file.path().display(), plain(&error));
         if !had_failed {
             log::warning(&format!("{text}. This process doesn't vote until that works"));
         }
@@ -112,7 +112,7 @@ impl Ballot {
 mod tests {
     use std::time::Duration;
 
-    use quorate_stdx::Rng;
+    use quorate_stdx::{ReplId, Rng};
     use quorate_syncset::{Reply, Verdict};
 
     use super::*;
@@ -125,11 +125,17 @@ mod tests {
         Request::Elect { shard: id(0), term, candidate: id(candidate), knows: (0, 0) }
     }
 
+    /// The thread of an earlier witness may still hold the lock for a moment.
     fn ask(witness: &Witness, request: Request) -> Result<Reply, String> {
-        let (sender, replies) = bounded(1);
-        witness.ask(request, move |answer| sender.send(answer).unwrap()).unwrap();
-        let answer = replies.recv_timeout(Duration::from_secs(30)).unwrap();
-        answer.map(|text| Reply::parse(&text).unwrap())
+        let deadline = std::time::Instant::now() + Duration::from_secs(30);
+        loop {
+            let (sender, replies) = bounded(1);
+            witness.ask(request.clone(), move |answer| sender.send(answer).unwrap()).unwrap();
+            match replies.recv_deadline(deadline).unwrap() {
+                Err(error) if error.contains("Another process") && std::time::Instant::now() < deadline => {}
+                answer => return answer.map(|text| Reply::parse(&text).unwrap()),
+            }
+        }
     }
 
     fn is_granted(reply: &Reply) -> bool {

@@ -248,6 +248,12 @@ pub struct Session {
     pub held: Option<Held>,
     /// Its unsent replies may show data, or confirm a change.
     pub shows_data: bool,
+    /// One of its unsent replies is about a change of this session.
+    pub has_changed: bool,
+    /// The output up to this value of `bytes_out` may be sent. It is kept up to date only while replies may be held back.
+    pub cleared: u64,
+    /// Its MIGRATE waits for a commit until then.
+    pub export_deadline: Option<Mono>,
     /// Whether its replies wait for replicas (CLIENT SYNC-REPLICATION); `None` does as the directive says.
     pub waits: Option<bool>,
     /// Unsent replies from before its last choice wait all the same.
@@ -357,6 +363,9 @@ impl Session {
             over_soft_limit: None,
             held: None,
             shows_data: false,
+            has_changed: false,
+            cleared: 0,
+            export_deadline: None,
             waits: None,
             still_waits: false,
             roles: 0,
@@ -509,6 +518,27 @@ impl Session {
         self.still_waits = self.awaits_replicas(by_default);
         self.shows_data = self.still_waits;
         self.waits = waits;
+    }
+
+    /// Records that all present output may be sent.
+    pub fn clear_output(&mut self) {
+        self.cleared = self.bytes_out + self.pending() as u64;
+        (self.shows_data, self.still_waits, self.has_changed) = (false, false, false);
+    }
+
+    /// Removes the output that has come since [`Session::clear_output`], and returns it.
+    pub fn take_uncleared(&mut self) -> Vec<u8> {
+        let cleared = (self.cleared.saturating_sub(self.bytes_out) as usize).min(self.pending());
+        self.out.split_off(self.sent + cleared)
+    }
+
+    /// Whether it is a Sentinel's connection that gets no messages but hellos. These show no data.
+    pub fn hears_only_hellos(&self) -> bool {
+        let is_hello = |channel: &[u8]| channel == quorate_sentinel::hello::CHANNEL.as_bytes();
+        self.observes
+            && self.patterns.is_empty()
+            && self.shard_channels.is_empty()
+            && self.channels.iter().all(|channel| is_hello(channel))
     }
 
     /// Bytes of output that were not sent yet.

@@ -29,8 +29,9 @@ use crate::data::clients::handoff::UpstreamHandle;
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::{Neighbours, Owner, SessionMut};
 use crate::data::network::worker::inbox::Inbox;
+use crate::data::published::Role;
 use crate::data::push::tracking::{self, Note};
-use crate::data::replication::commit_point::Fate;
+use crate::data::replication::commit_point::{Fate, Held};
 use crate::data::replication::stream;
 use crate::data::request::call::{Access, Cx, Local, write_error};
 use crate::data::request::dispatch::{refuse, refuse_unresolved, resolve};
@@ -191,9 +192,13 @@ impl Net {
         self.inbox.put_back(&mut sessions);
         for client in self.clients.values() {
             let Some(mut session) = sessions.session(client) else { continue };
-            if session.held.is_some_and(|held| data.commit_point.judge(data, held) == Fate::Send) {
+            // Output that has come since, such as a message, must wait for later writes.
+            let is_free =
+                |held: Held| held.output == session.out.len() && data.commit_point.judge(data, held) == Fate::Send;
+            if session.held.is_some_and(is_free) {
                 // The thread handles the mail about this only after the script.
                 session.held = None;
+                session.clear_output();
                 session.blocked.take_if(|blocked| matches!(blocked, Blocked::OnDisk));
             }
             // The stream of our primary must not stay in the connection's buffers.
@@ -201,7 +206,8 @@ impl Net {
                 stream::read_ahead(data, &mut session, &local.stats, now, &mut vec![0; READ], false);
                 self.follows_on = Some(Arc::clone(client));
             }
-            let may_flush = is_on_disk && (is_committed || !session.awaits_replicas(by_default));
+            let is_current = || session.roles == data.commit_point.roles() || local.published.role == Role::Primary;
+            let may_flush = is_on_disk && (!session.awaits_replicas(by_default) || (is_committed && is_current()));
             let is_served = session.kind == Kind::Normal
                 && session.blocked.is_none()
                 && session.closing.is_none()
@@ -277,7 +283,10 @@ fn flush(session: &mut Session) -> bool {
     while session.pending() > 0 && !session.write_blocked {
         match (&session.socket).write(&session.out[session.sent..]) {
             Ok(0) => return false,
-            Ok(count) => session.sent += count,
+            Ok(count) => {
+                session.sent += count;
+                session.bytes_out += count as u64;
+            }
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             // The rest is sent in the usual way.
             Err(error) if error.kind() == ErrorKind::WouldBlock => session.write_blocked = true,

@@ -74,6 +74,8 @@ pub struct Worker {
     writes: Vec<Arc<Client>>,
     /// Clients whose replies wait for an fsync or for replicas.
     held: Vec<Arc<Client>>,
+    /// Messages for other nodes of the cluster that wait for replicas, turn by turn.
+    held_messages: durable::HeldMessages,
     /// The connection to our primary, if this thread applies its stream.
     primary: Option<Arc<Client>>,
     /// Invalidation messages for clients that are being served. They are written behind the clients' replies.
@@ -123,6 +125,7 @@ impl Worker {
             batch: Vec::with_capacity(ring::BATCH),
             writes: Vec::new(),
             held: Vec::new(),
+            held_messages: durable::HeldMessages::new(),
             primary: None,
             early_notes: Vec::new(),
             deadlines: BTreeSet::new(),
@@ -246,7 +249,10 @@ impl Worker {
             Mail::Stale { client, note } => self.tell_stale_by_mail(client, note),
             Mail::Redirected { client, keys } => {
                 let data = Arc::clone(&self.thread.data);
-                self.with(client, |session| tracking::tell_redirected(&data, session, keys.as_deref()));
+                self.with(client, |session| {
+                    session.shows_data = true;
+                    tracking::tell_redirected(&data, session, keys.as_deref());
+                });
             }
             Mail::Output { client, bytes } => self.with(client, |session| session.out.extend_from_slice(&bytes)),
             Mail::Follow { socket, peer, input, upstream } => {

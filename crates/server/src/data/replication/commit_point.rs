@@ -23,14 +23,16 @@ use quorate_commands::CommandError;
 use quorate_keyspace::HoldReason;
 use quorate_replication::Introduction;
 use quorate_stdx::{Mono, Offset, ReplId};
-use quorate_syncset::{Closed, Rule};
+use quorate_syncset::{Addr, Closed, Rule};
 
 use crate::data::clients::mail::Mail;
+use crate::data::replication::applicants::Applicants;
 use crate::data::state::Data;
 
 /// After this time, a reply that still waits becomes an error, so that clients learn that the outcome is unknown.
 pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
-/// Requests wait for this time while no write can be accepted. Later ones are refused.
+/// Requests wait for this time while no write can be accepted. Later ones are refused. Pauses of the process don't count, up to
+/// [`UNKNOWN_AFTER`].
 const REFUSED_AFTER: Duration = Duration::from_secs(1);
 /// A refused replica asks again within this time.
 const ASKS_AGAIN: Duration = Duration::from_secs(5);
@@ -50,18 +52,31 @@ pub struct CommitPoint {
     lease: AtomicU64,
     /// The replicas whose acknowledgements count; `None` while this server may not lead.
     replicas: ArcSwapOption<BTreeSet<ReplId>>,
-    /// Why, and since when.
-    closed: Mutex<Option<(Closed, Mono)>>,
+    closed: Mutex<Option<Closure>>,
+    /// The obstacle that an operator must remove before this primary can lead, with the remedy.
+    obstacle: Mutex<Option<String>>,
+    /// This replica acknowledges nothing, because its files don't have its data yet.
+    withholds_acks: AtomicBool,
     /// This server is a primary.
     leads: AtomicBool,
     /// Number of changes of our role.
     roles: AtomicU64,
     /// When a replica of another shard was last refused.
     refused_at: Mutex<Option<Mono>>,
-    /// Members that need a snapshot. They get it when they have left the sync set.
-    outdated: Mutex<BTreeSet<ReplId>>,
+    pub applicants: Applicants,
+    /// A postponed request waits for the next commit.
+    has_postponed: AtomicBool,
     /// Network threads that keep replies.
     waiting: Mutex<Vec<usize>>,
+}
+
+/// A time in which this server may not lead.
+#[derive(Debug, Clone, Copy)]
+struct Closure {
+    why: Closed,
+    since: Mono,
+    /// The part of the time in which the process has run.
+    waited: Duration,
 }
 
 /// Replies that are held back.
@@ -88,11 +103,13 @@ pub enum Fate {
 }
 
 impl CommitPoint {
-    /// `member` is our id in the sync set; `None` if `sync-replication` is off. `leads` says whether the server starts
-    /// as a primary.
-    pub fn new(member: Option<ReplId>, leads: bool) -> CommitPoint {
+    /// `identity` is our id in the sync set and that of our shard; `None` if `sync-replication` is off. `leads` says whether
+    /// the server starts as a primary.
+    pub fn new(identity: Option<(ReplId, Option<ReplId>)>, leads: bool) -> CommitPoint {
+        let (member, shard) = (identity.map(|(member, _)| member), Mutex::new(identity.and_then(|(_, shard)| shard)));
         let lease = if leads { 0 } else { u64::MAX };
-        CommitPoint { member, lease: lease.into(), leads: leads.into(), ..CommitPoint::default() }
+        let (lease, leads) = (lease.into(), leads.into());
+        CommitPoint { member, shard, lease, leads, ..CommitPoint::default() }
     }
 
     #[inline]
@@ -112,24 +129,41 @@ impl CommitPoint {
 
     /// Whether a replica may follow this server now. `needs_all` means that a snapshot would replace its data. They may
     /// be the last copy of acknowledged writes, unless this server leads and the replica has left the sync set.
-    pub fn admits(&self, data: &Data, replica: &Introduction, needs_all: bool) -> bool {
-        let Some(id) = replica.member.filter(|_| self.is_on()) else { return true };
-        let is_ours = replica.shard.is_none() || replica.shard == *self.shard.lock();
+    pub fn admits(&self, data: &Data, replica: &Introduction, addr: &Addr, needs_all: bool) -> bool {
+        let Some(id) = replica.member else { return true };
+        if !self.is_on() {
+            return !needs_all || replica.shard.is_none();
+        }
+        if replica.shard.is_some() && replica.shard != *self.shard.lock() {
+            *self.refused_at.lock() = Some(data.mono());
+            self.explain(format!(
+                "Replica {}:{} belongs to another shard, and may have acknowledged writes. Promote it, or run SYNCSET LEAVE \
+                 there to give them up",
+                addr.host, addr.port
+            ));
+            return false;
+        }
         let replicas = self.replicas.load();
         let is_member = replicas.as_deref().is_some_and(|replicas| replicas.contains(&id));
         let leads = replicas.is_some() && data.mono().0 < self.lease.load(Ordering::Acquire);
-        if !is_ours {
-            *self.refused_at.lock() = Some(data.mono());
-        }
-        if is_ours && is_member && needs_all {
-            self.outdated.lock().insert(id);
-        }
-        is_ours && (!needs_all || (!is_member && (leads || replica.shard.is_none())))
+        self.applicants.add(id, addr, is_member && needs_all, data.mono());
+        !needs_all || (!is_member && (leads || replica.shard.is_none()))
     }
 
-    /// The members that were refused a snapshot since the last call.
-    pub fn take_outdated(&self) -> BTreeSet<ReplId> {
-        std::mem::take(&mut self.outdated.lock())
+    /// The part of the stream up to `applied` that this replica may acknowledge. With `appendfsync always`, its disk must have
+    /// it, whatever the settings of its primary are.
+    pub fn acknowledgeable(&self, data: &Data, applied: Offset) -> Offset {
+        match self.withholds_acks.load(Ordering::Acquire) {
+            true => Offset(0),
+            false if self.is_on() && data.disk.holds() => {
+                applied.min(data.drivers().durable_offset().unwrap_or_default())
+            }
+            false => applied,
+        }
+    }
+
+    pub fn withhold_acks(&self, withholds: bool) {
+        self.withholds_acks.store(withholds, Ordering::Release);
     }
 
     /// Everything before this offset is committed; `None` if no replica is needed.
@@ -196,6 +230,30 @@ impl CommitPoint {
         for worker in std::mem::take(&mut *self.waiting.lock()) {
             data.mail(worker, Mail::Durable);
         }
+        if self.has_postponed.load(Ordering::SeqCst) && self.has_postponed.swap(false, Ordering::SeqCst) {
+            data.mail_all(|| Mail::Resume);
+        }
+    }
+
+    /// Whether the values of keys may leave the process now, apart from a reply. The caller has locked their slots.
+    ///
+    /// No offset is known for a single key, so the whole log must be committed. If it is not, other writes are held back until
+    /// `deadline`, or it never would be. Postponed requests are resumed with the next commit, and at the deadline.
+    pub fn lets_export(&self, data: &Data, deadline: Mono) -> bool {
+        self.has_postponed.store(true, Ordering::SeqCst);
+        let lets = self.lets(data, data.replog.end());
+        match lets || data.mono() >= deadline {
+            true => self.end_export(data),
+            false => _ = data.fence.decide(HoldReason::Export, true, Some(deadline)),
+        }
+        lets
+    }
+
+    /// Releases the writes that [`CommitPoint::lets_export`] has held back.
+    pub fn end_export(&self, data: &Data) {
+        if data.fence.decide(HoldReason::Export, false, None) {
+            data.mail_all(|| Mail::Resume);
+        }
     }
 
     /// A replica has reported how much it has.
@@ -215,7 +273,7 @@ impl CommitPoint {
         let on_disk = data.disk.holds();
         let has = |id: &ReplId| {
             let own = links.iter().filter(|link| link.member == Some(*id) && link.is_online());
-            own.map(|link| if on_disk { link.fsynced() } else { link.acked() }).max().unwrap_or_default()
+            own.map(|link| link.confirmed(on_disk)).max().unwrap_or_default()
         };
         let upto = needed.iter().map(has).min().unwrap_or_default().0;
         if self.committed.fetch_max(upto, Ordering::AcqRel) < upto {
@@ -242,8 +300,13 @@ impl CommitPoint {
         let holds = closed.is_some_and(|why| why != Closed::Follows);
         let held = data.fence.decide(HoldReason::SyncSet, holds, None);
         let mut state = self.closed.lock();
-        let since = state.filter(|(why, _)| *why != Closed::Follows).map_or_else(|| data.mono(), |(_, since)| since);
-        *state = closed.map(|why| (why, since));
+        let before = state.filter(|closure| closure.why != Closed::Follows);
+        let (since, waited) =
+            before.map_or_else(|| (data.mono(), Duration::ZERO), |before| (before.since, before.waited));
+        *state = closed.map(|why| Closure { why, since, waited });
+        if !holds {
+            *self.obstacle.lock() = None;
+        }
         drop(state);
         self.count(data);
         self.wake(data);
@@ -275,6 +338,7 @@ impl CommitPoint {
         if !self.is_on() {
             return self.wake(data);
         }
+        self.applicants.forget_requests();
         // Until the machine has decided, a new primary answers nothing.
         self.apply(data, Rule::Closed(if leads { Closed::NoMajority } else { Closed::Follows }));
     }
@@ -288,7 +352,26 @@ impl CommitPoint {
 
     /// Why this primary may not lead; `None` if it may, or if it is a replica.
     pub fn closed(&self) -> Option<Closed> {
-        self.closed.lock().map(|(why, _)| why).filter(|why| *why != Closed::Follows)
+        self.closed.lock().map(|closure| closure.why).filter(|why| *why != Closed::Follows)
+    }
+
+    /// The process has run for this time since the last call.
+    pub fn count_wait(&self, passed: Duration) {
+        if let Some(closure) = &mut *self.closed.lock() {
+            closure.waited += passed;
+        }
+    }
+
+    /// Names an obstacle and its remedy, if this primary may not lead. The text stays until it leads or follows.
+    pub fn explain(&self, obstacle: String) {
+        if self.closed().is_some() {
+            // The text quotes other servers, and becomes one line of a reply.
+            *self.obstacle.lock() = Some(obstacle.replace(char::is_control, " "));
+        }
+    }
+
+    pub fn obstacle(&self) -> Option<String> {
+        self.obstacle.lock().clone()
     }
 
     /// The error for a Sentinel's PING. A server that has lost its folder must be replaced if replicas take it for their
@@ -308,11 +391,15 @@ impl CommitPoint {
     /// The error for requests about data, if this primary has not been able to accept a write for a while.
     #[cold]
     pub fn refusal(&self, data: &Data) -> Option<CommandError> {
-        let (why, since) = (*self.closed.lock())?;
-        let is_passing = data.mono().since(since) < REFUSED_AFTER;
+        let Closure { why, since, waited } = (*self.closed.lock())?;
+        let is_passing = waited < REFUSED_AFTER && data.mono().since(since) < UNKNOWN_AFTER;
+        let obstacle = self.obstacle();
         let text = match why {
             Closed::Follows => return None,
             _ if is_passing => return None,
+            Closed::NeedsReplica if obstacle.is_some() => {
+                "NOREPLICAS This server can't form a sync set. Nothing was done"
+            }
             Closed::NeedsReplica => {
                 "NOREPLICAS This server has no replica yet, and sync-replication needs one. Start a replica with \
                  sync-replication yes"
@@ -328,6 +415,9 @@ impl CommitPoint {
                 "NOREPLICAS Another server leads this shard. Nothing was done. Ask that server"
             }
         };
-        Some(CommandError::text(text))
+        Some(match obstacle {
+            Some(obstacle) => CommandError::Bytes(format!("{text}. {obstacle}").into_bytes()),
+            None => CommandError::text(text),
+        })
     }
 }

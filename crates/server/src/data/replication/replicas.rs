@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use quorate_replication::Introduction;
 use quorate_stdx::{Mono, Offset, ReplId};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
@@ -31,6 +32,8 @@ pub struct Link {
     pub worker: usize,
     /// Its id in the sync set, if it has one.
     pub member: Option<ReplId>,
+    /// With `appendfsync always`, it acknowledges only what its disk has.
+    sync_disk: bool,
     /// A copy of the client's socket.
     socket: Socket,
     /// Position in the log up to which it was written to the socket; set once it is known where the stream starts.
@@ -62,7 +65,7 @@ impl Link {
     /// Makes a link that is not online yet. `pending` is the unsent part of the client's earlier replies.
     pub fn new(
         client: &Client,
-        member: Option<ReplId>,
+        introduction: &Introduction,
         socket: Socket,
         pending: Vec<u8>,
         traffic: &Arc<Traffic>,
@@ -70,7 +73,8 @@ impl Link {
         Arc::new(Link {
             client: client.id,
             worker: client.worker,
-            member,
+            member: introduction.member,
+            sync_disk: introduction.sync_disk,
             socket,
             position: OnceLock::new(),
             has_lines: AtomicBool::new(!pending.is_empty()),
@@ -83,6 +87,12 @@ impl Link {
             over_soft_limit: AtomicU64::new(0),
             traffic: Arc::clone(traffic),
         })
+    }
+
+    /// The end of the writes that count as its own in the sync set. A replica of the first release acknowledges writes before its
+    /// disk has them. So if our own replies wait for the disk (`on_disk`), its disk counts instead.
+    pub fn confirmed(&self, on_disk: bool) -> Offset {
+        if on_disk && !self.sync_disk { self.fsynced() } else { self.acked() }
     }
 
     /// Whether the replica gets the stream.

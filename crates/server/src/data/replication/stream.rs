@@ -321,10 +321,9 @@ pub fn read_ahead(data: &Arc<Data>, session: &mut Session, stats: &Statistics, n
 /// for the next regular acknowledgement.
 pub fn acknowledge(data: &Data, session: &mut Session) {
     let Some(upstream) = &mut session.upstream else { return };
-    let applied = data.replog.end();
+    let applied = data.commit_point.acknowledgeable(data, data.replog.end());
     let fsynced = if data.disk.follows() { data.drivers().durable_offset() } else { None };
-    let news = if data.disk.holds() { fsynced.unwrap_or_default() } else { applied };
-    if std::mem::replace(&mut upstream.acked, news) == news {
+    if std::mem::replace(&mut upstream.acked, applied) == applied {
         return;
     }
     let mut request = Vec::new();

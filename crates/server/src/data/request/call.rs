@@ -63,6 +63,8 @@ pub struct Local {
     pub script_reply: Vec<u8>,
     /// How to continue after a command of the server, besides sending its reply.
     pub after: After,
+    /// Messages of this turn for other nodes of the cluster. They wait like its replies.
+    pub bus_messages: Vec<quorate_cluster::packet::Published>,
     /// A script was busy when the thread last checked.
     pub saw_busy: bool,
     /// Memory was over `maxmemory` before the current request, and there was nothing to evict.
@@ -77,11 +79,29 @@ pub enum After {
     /// Count it as failed. Its error has been counted already.
     Failed,
     /// Run it again, because it has done nothing. Either it needs exclusive access, or it came from our primary and
-    /// must wait for a busy script.
+    /// must wait for a busy script, or it has blocked its client with `OnPause`.
     Again,
 }
 
 impl Local {
+    /// Sends a client's message to the other nodes of the cluster, or of the shard. It may tell of a write, so with
+    /// `sync-replication` it waits until the writes of this turn are committed. `waits` is the client's own choice.
+    pub fn publish_to_cluster(
+        &mut self,
+        data: &Data,
+        waits: Option<bool>,
+        sharded: bool,
+        channel: &[u8],
+        message: &[u8],
+    ) {
+        if data.is_clustered && data.commit_point.is_on() && waits != Some(false) {
+            let (channel, message) = (channel.to_vec(), message.to_vec());
+            self.bus_messages.push(quorate_cluster::packet::Published { sharded, channel, message });
+        } else {
+            data.drivers().publish_to_cluster(sharded, channel, message);
+        }
+    }
+
     /// Replaces the thread's copy of the published state.
     pub fn adopt(&mut self, published: Arc<Published>) {
         if self.published.memory.max == 0 {
@@ -121,6 +141,7 @@ impl Local {
             interpreter: None,
             script_reply: Vec::new(),
             after: After::Nothing,
+            bus_messages: Vec::new(),
             saw_busy: false,
             no_room: false,
             appended: Offset(0),
@@ -689,6 +710,7 @@ impl Cx<'_, '_> {
         if self.session.tracking.is_some() && self.origin == Origin::Client {
             self.remember_before(args);
         }
+        self.session.has_changed |= self.command.changes_session;
         let outcome = run(self, args);
         let verdict = match outcome {
             Ok(()) => match std::mem::take(&mut self.local.after) {

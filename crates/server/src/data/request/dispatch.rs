@@ -85,6 +85,9 @@ pub fn request(
             return Step::Done;
         }
         thread.local.after = After::Nothing;
+        if matches!(thread.presence.session(client).blocked, Some(Blocked::OnPause)) {
+            return Step::Postponed;
+        }
     }
     if !run_exclusively(thread, client, request) {
         let mut session = thread.presence.session(client);
@@ -308,6 +311,7 @@ fn answered_importer(session: &mut Session, command: &Command, out: &[u8], start
 
 /// Appends the reply of a client that was blocked, unless CLIENT REPLY forbids it.
 pub fn append_reply(session: &mut Session, reply: &[u8]) {
+    session.shows_data |= session.last_command.is_some_and(|command| command.shows_data);
     if session.replies == ReplyMode::On {
         session.out.extend_from_slice(reply);
     }

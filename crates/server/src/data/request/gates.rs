@@ -250,19 +250,42 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
             return Gate::Refused(CommandError::text("LOADING Redis is loading the dataset in memory"));
         }
     }
-    // Clients whose replies don't wait may read old data.
-    if published.held
-        && (writes || (session.waits != Some(false) && has(Flags::READONLY)))
-        && let Some(error) = data.commit_point.refusal(data)
-    {
-        return Gate::Refused(error);
-    }
     // The hello message of a Sentinel may be what ends the pause.
     let is_hello = session.observes && command.spec.name == "publish";
-    if published.is_paused(writes || has(Flags::MAY_REPLICATE)) && session.kind != Kind::Replica && !is_hello {
+    let may_write = writes || has(Flags::MAY_REPLICATE);
+    // Clients whose replies don't wait may read old data.
+    let reads = session.waits != Some(false) && has(Flags::READONLY);
+    if published.held
+        && let Some(gate) = pass_sync_set(data, may_write && !is_hello, reads)
+    {
+        return gate;
+    }
+    if published.is_paused(may_write)
+        && session.kind != Kind::Replica
+        && !is_hello
+        && !is_awaited(data, published, session)
+    {
         return Gate::Wait;
     }
     Gate::Open
+}
+
+/// The verdict for a request about data, if the sync set doesn't let this primary lead.
+fn pass_sync_set(data: &Data, writes: bool, reads: bool) -> Option<Gate> {
+    match data.commit_point.refusal(data) {
+        Some(error) if writes || reads => Some(Gate::Refused(error)),
+        // The reply would wait anyway, and could no longer become a refusal.
+        _ => (reads && data.commit_point.closed().is_some()).then_some(Gate::Wait),
+    }
+}
+
+/// Whether writes are held back only for the MIGRATE of this client.
+fn is_awaited(data: &Data, published: &Published, session: &Session) -> bool {
+    session.export_deadline.is_some()
+        && session.last_command.is_some_and(|command| command.spec.name == "migrate")
+        && !published.handover
+        && published.pause.is_none_or(|pause| unix_now() >= pause.until)
+        && data.fence.is_held_only_by(quorate_keyspace::HoldReason::Export)
 }
 
 /// Whether CLIENT PAUSE holds our primary's stream back at this command. A failover doesn't: a server that hands over

@@ -40,6 +40,7 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
             let start = cx.out.len();
             cx.local.effects.clear();
             let outer = (std::mem::replace(&mut cx.command, command), std::mem::replace(&mut cx.origin, origin));
+            cx.session.has_changed |= command.changes_session && origin != Origin::Script;
             let outcome = run(cx, args);
             (cx.command, cx.origin) = outer;
             if let Err(error) = outcome {

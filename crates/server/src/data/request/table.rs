@@ -3,9 +3,10 @@
 use std::sync::OnceLock;
 
 use quorate_acl::{Catalog, Listed};
-use quorate_commands::{Args, CATEGORIES, Flags, Group, Keys, Outcome, Run, Spec, categories};
+use quorate_commands::{Args, CATEGORIES, Flags, Keys, Outcome, Run, Spec, categories};
 
 use crate::data::request::call::Cx;
+use crate::data::request::exemptions;
 
 /// The function of a command that needs the server.
 pub type ServerRun = fn(&mut Cx<'_, '_>, Args<'_>) -> Outcome;
@@ -62,6 +63,8 @@ pub struct Command {
     pub plain: Option<DataRun>,
     /// Its reply may show data, or confirm a change.
     pub shows_data: bool,
+    /// It may change the state of its connection.
+    pub changes_session: bool,
 }
 
 impl Command {
@@ -252,37 +255,20 @@ fn join(
         _ => None,
     };
     let name = spec.name.to_owned();
-    let shows_data = shows_data(parent.unwrap_or(spec));
-    let command = Command { spec, full_name, name, runner, index, subcommands, has_one_key_first, plain, shows_data };
+    let (shows_data, changes_session) = (exemptions::shows_data(&full_name), exemptions::changes_session(&full_name));
+    let command = Command {
+        spec,
+        full_name,
+        name,
+        runner,
+        index,
+        subcommands,
+        has_one_key_first,
+        plain,
+        shows_data,
+        changes_session,
+    };
     Box::leak(Box::new(command))
-}
-
-/// Whether the reply of a command may show data, or confirm a change. The others are about connections, replication and
-/// the server itself. Their replies never wait for replicas, because a replica needs them to come back.
-fn shows_data(spec: &Spec) -> bool {
-    const ABOUT_THE_SERVER: &[&str] = &[
-        "acl",
-        "command",
-        "config",
-        "failover",
-        "info",
-        "latency",
-        "lease",
-        "lolwut",
-        "monitor",
-        "psync",
-        "replconf",
-        "replicaof",
-        "role",
-        "shutdown",
-        "slaveof",
-        "slowlog",
-        "sync",
-        "syncset",
-        "tenure",
-        "time",
-    ];
-    !matches!(spec.group, Group::Connection | Group::PubSub | Group::Cluster) && !ABOUT_THE_SERVER.contains(&spec.name)
 }
 
 /// The same command under another name. It is never freed, as the table lives as long as the process.
@@ -297,6 +283,7 @@ fn renamed(command: &Command, name: &str) -> &'static Command {
         has_one_key_first: command.has_one_key_first,
         plain: command.plain,
         shows_data: command.shows_data,
+        changes_session: command.changes_session,
     }))
 }
 

@@ -205,7 +205,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             } else {
                 self.data.pubsub.publish(self.data, channel, payload);
             }
-            self.data.drivers().publish_to_cluster(*shard, channel, payload);
+            self.local.publish_to_cluster(self.data, self.session.waits, *shard, channel, payload);
         }
     }
 

@@ -5,14 +5,17 @@
 
 use quorate_stdx::Machine;
 
-use super::{Due, World};
+use super::{Due, MS, World};
 use crate::sim::host::{Process, Write};
 use crate::trace;
-use crate::{Addr, Input, Output, Reply, Request, RequestId, Saved};
+use crate::{Addr, Input, Output, Reply, Report, Request, RequestId, Saved};
 
 impl World {
     /// Hands in an input, or lets it wait until the thread is free.
     pub(super) fn handle(&mut self, host: usize, input: Input) {
+        if self.hosts[host].server().is_plain {
+            return;
+        }
         if self.hosts[host].is_busy(self.now) {
             let boot = self.hosts[host].boot;
             return self.put(self.now, Due::Input { host, boot, input }, true);
@@ -35,6 +38,7 @@ impl World {
 
     /// Performs the outputs, up to the next one that waits for the disk.
     pub(super) fn drain(&mut self, index: usize) {
+        let mut resumes = false;
         while let Some(output) = self.hosts[index].server_mut().machine.poll_output() {
             self.tell(index, || trace::output_line(&output));
             let server = self.hosts[index].server_mut();
@@ -51,7 +55,8 @@ impl World {
                 Output::Leader { at } => self.hosts[index].server_mut().named = self.find(&at),
                 Output::Send { to, request } => self.ask(index, &to, request),
                 Output::Answer { by, reply } => self.answer(index, by, reply),
-                Output::Resume | Output::Announce(_) => {}
+                Output::Resume => resumes = true,
+                Output::Announce(_) => {}
             }
         }
         self.reply_to_clients(index);
@@ -64,6 +69,9 @@ impl World {
             && !self.is_directed
         {
             self.follow(index, leader);
+        }
+        if resumes {
+            self.promote(index);
         }
     }
 
@@ -118,7 +126,12 @@ impl World {
 
     pub(super) fn report(&mut self, host: usize) {
         let witnesses = self.hosts.iter().filter(|host| !host.has_data()).map(|host| host.addr.clone()).collect();
-        let report = self.hosts[host].server_mut().report(witnesses);
+        let server = self.hosts[host].server();
+        let recent = server.applicants.iter().filter(|(_, asked)| self.now - **asked < 1500 * MS);
+        let applicants = recent.map(|(other, _)| (self.hosts[*other].id, self.hosts[*other].addr.clone())).collect();
+        let primary = server.follows.map(|source| self.hosts[source].addr.clone());
+        let is_linked = server.acked_at.is_some() && server.upstream.is_some_and(|link| !self.net.is_broken(link));
+        let report = Report { witnesses, applicants, primary, is_linked, ..self.hosts[host].server_mut().report() };
         self.handle(host, Input::Report(report));
     }
 

@@ -1,9 +1,9 @@
 //! The orders that a server gets, and the faults of hosts.
 
-use quorate_stdx::ReplId;
+use quorate_stdx::{Machine as _, ReplId};
 
 use super::{Due, MS, World, folder_id};
-use crate::planted::Bugs;
+use crate::planted::{Bugs, Planted};
 use crate::sim::host::{Host, Loss, Process};
 use crate::{Addr, Input, Membership, Saved, SyncSet, Voter};
 
@@ -22,13 +22,27 @@ impl World {
         let history = ReplId::random(&mut self.dice);
         let server = self.hosts[host].server_mut();
         server.forget_role();
-        (server.follows, server.history) = (None, history);
+        (server.follows, server.previous, server.history) = (None, Some(server.history), history);
         self.order(host, Input::Lead { takes_over: true });
     }
 
     /// An operator accepts that acknowledged writes are lost.
     pub(crate) fn force(&mut self, host: usize) {
         self.handle(host, Input::Force);
+    }
+
+    /// An operator or a cluster takes a server out of its shard. With `leads`, it goes on as an empty primary.
+    pub(crate) fn leave(&mut self, host: usize, leads: bool) {
+        self.handle(host, Input::Leave { leads });
+        if leads {
+            let server = self.hosts[host].server_mut();
+            (server.list, server.has_lost) = (Vec::new(), true);
+            self.promote(host);
+        }
+    }
+
+    pub(crate) fn retire(&mut self, leader: usize, host: usize) {
+        self.handle(leader, Input::Retire { voter: self.hosts[host].id });
     }
 
     pub(crate) fn follow(&mut self, host: usize, source: usize) {
@@ -93,6 +107,9 @@ impl World {
             Loss::Folder => 0,
         };
         server.list.truncate(kept);
+        if loss == Loss::Folder {
+            server.history = ReplId::random(&mut self.dice);
+        }
         server.has_lost = true;
     }
 
@@ -121,21 +138,23 @@ impl World {
         host.is_up = true;
         let server = match &mut host.process {
             Process::Witness(voter) => {
-                *voter = Voter::new(host.id, saved, now.mono);
+                **voter = Voter::new(host.id, saved, now.mono);
                 return voter.plant(Bugs::of(&config));
             }
             Process::Server(server) => server,
         };
-        let is_complete = std::mem::replace(&mut server.is_sure, true);
-        server.forget_process(SyncSet::new(config, saved, is_complete, seed, now));
+        let is_intact = std::mem::replace(&mut server.is_sure, true) || self.planted == Some(Planted::TrustsSettings);
+        server.forget_process(SyncSet::new(config, saved, seed, now));
+        server.machine.handle(now, Input::Loaded { is_intact });
         let role = match server.follows {
             Some(_) => Input::Follow,
             None => Input::Lead { takes_over: false },
         };
         if server.follows.is_none() {
-            server.history = history;
+            (server.previous, server.history) = (Some(server.history), history);
         }
         self.drain(index);
+        self.report(index);
         self.order(index, role);
         let boot = self.hosts[index].boot;
         let first = self.now + self.dice.below(20 * MS);

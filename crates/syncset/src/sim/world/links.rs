@@ -46,7 +46,7 @@ impl World {
     /// Notices broken links after some time, and sends snapshots as soon as that is safe.
     fn keep_replicas(&mut self, host: usize) {
         let is_safe = self.clock(host).mono < self.hosts[host].server().lease;
-        let is_free = self.planted == Some(Planted::ReplacesFreely);
+        let is_free = self.planted == Some(Planted::ReplacesFreely) || self.hosts[host].server().is_plain;
         let server = self.hosts[host].server_mut();
         server.replicas.retain(|_, peer| !self.net.is_broken(peer.link) || self.dice.below(8) > 0);
         let mut links = Vec::new();
@@ -100,12 +100,19 @@ impl World {
     }
 
     fn on_join(&mut self, link: usize, from: usize, to: usize) {
-        let replica = &self.hosts[from];
-        let (id, addr, shard) = (replica.id, replica.addr.clone(), replica.saved.shard);
-        let (theirs, server) = (&replica.server().list, self.hosts[to].server());
-        if server.follows.is_some() || !server.machine.view().accepts(shard) {
+        let is_fresh = std::mem::take(&mut self.hosts[from].server_mut().is_fresh);
+        let (id, addr) = (self.hosts[from].id, self.hosts[from].addr.clone());
+        let shard =
+            self.hosts[from].saved.shard.filter(|_| !is_fresh || self.planted != Some(Planted::StartsWithoutShard));
+        let server = self.hosts[to].server_mut();
+        let is_accepted = server.is_plain || server.machine.view().accepts(shard);
+        if is_accepted {
+            server.applicants.insert(from, self.now);
+        }
+        if server.follows.is_some() || !is_accepted {
             return self.net.break_link(link);
         }
+        let (theirs, server) = (&self.hosts[from].server().list, self.hosts[to].server());
         let (end, history) = (theirs.len(), server.history);
         let continues = server.list.starts_with(theirs) && end + self.backlog >= server.list.len();
         let sent = if continues { end } else { 0 };
@@ -125,6 +132,11 @@ impl World {
             return self.net.break_link(link);
         }
         if let Message::Replace = message {
+            let is_plain = self.hosts[self.net.ends(link, To::Replica).0].server().is_plain;
+            if is_plain && self.hosts[host].saved.shard.is_some() && self.planted != Some(Planted::TrustsPlainPrimary) {
+                self.hosts[host].server_mut().upstream = None;
+                return self.net.break_link(link);
+            }
             self.note(host, || "drops its data".into());
             self.handle(host, Input::Replaced);
         }
@@ -139,7 +151,7 @@ impl World {
             }
             Message::Continue { history } => (server.history, server.is_loading) = (history, false),
             Message::Snapshot { history, list } => {
-                (server.history, server.list, server.is_loading) = (history, list, false);
+                (server.history, server.previous, server.list, server.is_loading) = (history, None, list, false);
             }
             Message::Stream { from, values } if from == server.list.len() => server.list.extend(values),
             Message::Stream { .. } => return self.net.break_link(link),

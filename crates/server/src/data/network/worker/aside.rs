@@ -14,7 +14,9 @@ impl Worker {
     #[cold]
     pub(super) fn set_aside(&mut self, client: &Arc<Client>) {
         let mut session = self.thread.presence.session(client);
-        if !is_at_rest(&session) || self.thread.data.observers.get().is_none() {
+        // The observers' thread holds no message back.
+        let may_wait = self.thread.data.commit_point.is_on() && !session.hears_only_hellos();
+        if !is_at_rest(&session) || may_wait || self.thread.data.observers.get().is_none() {
             return;
         }
         let Ok(handoff) = ObserverHandoff::of(client, &session) else { return };
@@ -53,8 +55,8 @@ impl Worker {
                 self.thread.data.mail(OBSERVERS, Mail::Message { clients, message });
                 continue;
             }
-            // The message may tell of a change. Sentinels get none of these.
-            session.shows_data |= !session.observes;
+            // The message may tell of a change.
+            session.shows_data |= !session.hears_only_hellos();
             let protocol = session.protocol;
             message.write(&mut session.out, protocol);
             self.weigh(&found);

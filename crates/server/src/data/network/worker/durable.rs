@@ -4,11 +4,17 @@
 //! The replies of a turn wait for the replication log up to the end of that turn. Replies to writes wait because they
 //! promise durability. Replies to reads wait because they may show writes that can still be lost.
 //!
+//! This is the one exit for everything that depends on data. All output of a turn passes [`Worker::hold_replies`] before it is
+//! written: replies, messages, the last output of a connection that closes, and messages for the cluster bus. Output is
+//! *cleared* there or in [`Worker::release`]. Output that is never cleared is removed.
+//!
 //! A client that waits is not served meanwhile, and its next requests stay in its buffer. So its replies keep their
 //! order, and a client that sends without pause is answered once per fsync or acknowledgement.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use quorate_cluster::packet::Published;
 use quorate_replication::{Input, primary};
 use quorate_resp::{Protocol, Reply, parse_reply};
 
@@ -17,11 +23,14 @@ use crate::data::clients::mail::Mail;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::published::Role;
-use crate::data::replication::commit_point::Fate;
+use crate::data::replication::commit_point::{Fate, Held};
 use crate::data::stats::Statistics;
 
 /// The error for requests whose outcome is unknown.
 const UNCOMMITTED: &str = "UNCOMMITTED The outcome of this request is unknown, because the replicas did not confirm it";
+
+/// Messages for the cluster bus, with the hold of the turn that has published them.
+pub(super) type HeldMessages = VecDeque<(Held, Vec<Published>)>;
 
 impl Worker {
     /// Whether a reply of this thread may have to wait for replicas.
@@ -34,6 +43,15 @@ impl Worker {
     #[cold]
     pub(super) fn hold_replies(&mut self, roles: u64) {
         let data = Arc::clone(&self.thread.data);
+        if !self.thread.local.bus_messages.is_empty() {
+            let mark = data.disk.holds().then(|| data.disk.mark(&data.replog));
+            let held = data.commit_point.hold(data.mono(), mark, Some(data.replog.end()), 0);
+            let messages = std::mem::take(&mut self.thread.local.bus_messages);
+            if roles == data.commit_point.roles() {
+                self.held_messages.push_back((held, messages));
+                self.await_release(mark);
+            }
+        }
         let mark = data.disk.holds().then(|| data.disk.mark(&data.replog)).filter(|mark| !data.disk.has(*mark));
         let (by_default, may_wait) = (data.commit_point.is_on(), self.may_await_replicas());
         let end = may_wait.then(|| data.replog.end()).filter(|end| !data.commit_point.lets(&data, *end));
@@ -50,14 +68,19 @@ impl Worker {
             if session.awaits_replicas(by_default) && !data.commit_point.may_serve(&mut session.roles, leads) {
                 disclaim(&self.thread.local.stats, &mut session);
                 session.closing.get_or_insert(Closing::AfterReplies);
-                session.shows_data = false;
             }
             // A reply without data may be part of what the replicas need to come back.
             let end = end.filter(|_| session.awaits_replicas(by_default));
             // So may a vote. It must not wait for a slow disk, or the primary's lease would expire.
             let mark = mark.filter(|_| !by_default || session.shows_data || session.waits.is_some());
-            if session.closing == Some(Closing::Now) || (mark.is_none() && end.is_none()) {
-                session.still_waits = false;
+            let must_wait = mark.is_some() || end.is_some();
+            if must_wait && session.closing == Some(Closing::Now) {
+                session.take_uncleared();
+            }
+            if !must_wait || session.closing == Some(Closing::Now) {
+                if session.held.is_none() {
+                    session.clear_output();
+                }
                 goes.push(client);
                 continue;
             }
@@ -66,9 +89,10 @@ impl Worker {
             // Output that comes while a client waits is held back again when the first part has been sent.
             if session.held.is_none() {
                 session.held = Some(data.commit_point.hold(now, mark, end, session.out.len()));
-                self.held.push(client);
+                self.held.push(Arc::clone(&client));
                 asks |= end.is_some() && !by_default;
             }
+            self.keeps_limits(&client);
         }
         self.writes = goes;
         if asks {
@@ -81,7 +105,7 @@ impl Worker {
     /// Arranges that this thread hears when replies can be sent. `mark` is the last one that they wait for.
     fn await_release(&mut self, mark: Option<u64>) {
         self.thread.local.stats.gauges.held.set(self.held.len() as i64);
-        if self.held.is_empty() {
+        if self.held.is_empty() && self.held_messages.is_empty() {
             return;
         }
         let data = Arc::clone(&self.thread.data);
@@ -99,48 +123,73 @@ impl Worker {
 
     fn can_release(&mut self) -> bool {
         let Thread { data, presence, .. } = &mut self.thread;
-        self.held.iter().any(|client| {
-            let held = presence.session(client).held;
-            held.is_none_or(|held| data.commit_point.judge(data, held) != Fate::Wait)
-        })
+        self.held_messages.front().is_some_and(|(held, _)| data.commit_point.judge(data, *held) != Fate::Wait)
+            || self.held.iter().any(|client| {
+                let held = presence.session(client).held;
+                held.is_none_or(|held| data.commit_point.judge(data, held) != Fate::Wait)
+            })
+    }
+
+    /// Sends the messages for the cluster bus that need not wait any more, and drops those of an unknown outcome. Returns the
+    /// last mark that the others wait for.
+    fn release_messages(&mut self) -> Option<u64> {
+        let data = &self.thread.data;
+        while let Some((held, messages)) = self.held_messages.front() {
+            match data.commit_point.judge(data, *held) {
+                Fate::Wait => break,
+                Fate::Unknown => {}
+                Fate::Send => {
+                    for Published { sharded, channel, message } in messages {
+                        data.drivers().publish_to_cluster(*sharded, channel, message);
+                    }
+                }
+            }
+            self.held_messages.pop_front();
+        }
+        self.held_messages.back().and_then(|(held, _)| held.disk)
     }
 
     /// Sends the replies that need not wait any more.
     #[cold]
     pub(super) fn release(&mut self) {
         let data = Arc::clone(&self.thread.data);
-        let (now, mut latest) = (data.mono(), None);
+        let (now, mut latest) = (data.mono(), self.release_messages());
         for client in std::mem::take(&mut self.held) {
+            if !self.thread.net.clients.contains(client.id) {
+                continue;
+            }
             let (stats, mut session) = (&self.thread.local.stats, self.thread.presence.session(&client));
             let (held, mut later) = (session.held, Vec::new());
-            match held.map_or(Fate::Send, |held| data.commit_point.judge(&data, held)) {
-                Fate::Wait => {
+            match held.map(|held| data.commit_point.judge(&data, held)) {
+                Some(Fate::Wait) => {
                     latest = latest.max(held.and_then(|held| held.disk));
-                    self.held.push(client);
+                    if session.over_soft_limit.is_none() || self.keeps_limits(&client) {
+                        self.held.push(client);
+                    }
                     continue;
                 }
-                Fate::Unknown => disclaim(stats, &mut session),
-                Fate::Send => later = take_later(&mut session),
+                Some(Fate::Unknown) => disclaim(stats, &mut session),
+                Some(Fate::Send) => later = take_later(&mut session),
+                // It was released during a busy script. Its later output has not been judged yet.
+                None => later = session.take_uncleared(),
             }
             if let Some(held) = held.filter(|held| held.committed.is_some()) {
                 stats.replica_waits.add(1);
                 stats.replica_wait_micros.add(now.since(held.since).as_micros() as i64);
             }
-            (session.held, session.shows_data, session.still_waits) = (None, false, false);
+            session.held = None;
+            session.clear_output();
             if matches!(session.blocked, Some(Blocked::OnDisk)) {
                 session.blocked = None;
             }
             let has_ended = std::mem::take(&mut session.ended_while_held);
-            if !self.thread.net.clients.contains(client.id) {
-                continue;
-            }
             // Send at once: at the end of the turn they would have to wait for later writes of other clients.
             self.send(&client);
             if self.thread.net.clients.contains(client.id) {
                 if !later.is_empty() {
                     let mut session = self.thread.presence.session(&client);
                     session.out.extend_from_slice(&later);
-                    session.shows_data = true;
+                    session.shows_data = !session.hears_only_hellos();
                 }
                 self.go_on(&client);
                 if has_ended {
@@ -156,33 +205,36 @@ impl Worker {
 /// waited with it, a client that gets messages all the time would never get any.
 fn take_later(session: &mut Session) -> Vec<u8> {
     match session.held {
-        // The messages to a Sentinel show no data.
-        Some(held) if held.output < session.out.len() && !session.observes => session.out.split_off(held.output),
+        Some(held) if held.output < session.out.len() => session.out.split_off(held.output),
         _ => Vec::new(),
     }
 }
 
-/// Replaces each unsent reply by an error. Closes the connection if the replies can't be told apart.
+/// Replaces each reply that is not cleared by an error.
+///
+/// The connection is closed if the replies can't be told from messages, and if the client could be wrong about its state. After
+/// an error for MULTI, for example, it would not expect that its next requests are only queued.
 #[cold]
 fn disclaim(stats: &Statistics, session: &mut Session) {
-    if session.is_subscriber() && session.protocol == Protocol::Resp2 {
-        // Messages have the form of replies.
-        session.closing = Some(Closing::Now);
-        return;
-    }
-    let pending = session.out.split_off(session.sent);
-    let (mut at, mut count) = (0, 0);
-    while at < pending.len() {
-        match parse_reply(&pending[at..]) {
-            Ok(Some((reply, len))) if !matches!(reply, Reply::Push(_)) => (at, count) = (at + len, count + 1),
-            _ => {
-                session.closing = Some(Closing::Now);
-                return;
-            }
-        }
-    }
-    for _ in 0..count {
+    let output = session.take_uncleared();
+    let has_messages = session.is_subscriber() && session.protocol == Protocol::Resp2;
+    let count = count_replies(&output).filter(|_| !has_messages);
+    for _ in 0..count.unwrap_or(0) {
         stats.error(UNCOMMITTED.as_bytes());
         session.reply().error(UNCOMMITTED.as_bytes());
     }
+    if count.is_none() || session.has_changed || session.transaction.is_some() || session.watch.is_some() {
+        session.closing.get_or_insert(Closing::AfterReplies);
+    }
+    session.clear_output();
+}
+
+/// `None` if the bytes hold anything but whole replies.
+fn count_replies(mut output: &[u8]) -> Option<usize> {
+    let mut count = 0;
+    while !output.is_empty() {
+        let (_, length) = parse_reply(output).ok()?.filter(|(reply, _)| !matches!(reply, Reply::Push(_)))?;
+        (output, count) = (&output[length..], count + 1);
+    }
+    Some(count)
 }

@@ -117,6 +117,13 @@ impl Worker {
 
     /// Closes a client whose pending output exceeds a limit.
     pub(super) fn check_output(&mut self, client: &Arc<Client>) {
+        if self.keeps_limits(client) && !self.thread.presence.session(client).write_blocked {
+            self.queue_write(client);
+        }
+    }
+
+    /// Returns false after it has closed a client whose pending output exceeds a limit.
+    pub(super) fn keeps_limits(&mut self, client: &Arc<Client>) -> bool {
         let Thread { presence, local, now, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let limit = output_limit(&local.published, &session);
@@ -135,9 +142,9 @@ impl Worker {
                 describe(client, &session, *now, 0)
             ));
             self.close(client);
-        } else if !session.write_blocked {
-            self.queue_write(client);
+            return false;
         }
+        true
     }
 }
 

@@ -16,7 +16,9 @@ impl Worker {
         let Some(client) = self.thread.client(id) else { return };
         let mut session = self.thread.presence.session(&client);
         let is_waiting = matches!(session.blocked, Some(Blocked::OnPause)) && session.closing.is_none();
-        if !is_waiting || session.aside || session.held.is_some() {
+        // Replies of this turn may still be held back.
+        let is_unjudged = session.pending() > 0 && session.awaits_replicas(self.thread.data.commit_point.is_on());
+        if !is_waiting || session.aside || session.held.is_some() || is_unjudged {
             // If it still waits, the next sweep sends its request through the gates again.
             return;
         }

@@ -26,7 +26,7 @@ impl Worker {
         self.restless = self.thread.local.published.client_memory.is_some();
         let timeout = self.thread.local.published.timeout;
         let paused = self.thread.local.published.is_paused(true);
-        if !self.held.is_empty() {
+        if !self.held.is_empty() || !self.held_messages.is_empty() {
             // If nothing more is acknowledged, no mail tells that replies have waited for too long.
             self.release();
         }

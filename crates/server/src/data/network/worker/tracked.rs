@@ -25,6 +25,7 @@ impl Worker {
         {
             return self.early_notes.push((client.id, Arc::clone(note)));
         }
+        session.shows_data = true;
         tracking::tell(&self.thread.data, &client, &mut session, note);
         self.weigh(&client);
         self.queue_write(&client);

@@ -1,0 +1,151 @@
+//! Tests that durable writes keep their promise through restarts, maintenance and side paths. This file has the steps that the
+//! subjects share.
+
+mod exits;
+mod membership;
+mod restarts;
+mod timing;
+
+use std::path::PathBuf;
+
+use quorate_client::{Client, Reply};
+use quorate_interop::deployment::{Make, Process};
+use quorate_interop::{TIMEOUT, await_data, await_that};
+
+const DURABLE: &str = "sync-replication yes\nrepl-diskless-sync-delay 0\nnetwork-threads 1";
+const ALWAYS: &str = "appendonly yes\nappendfsync always";
+
+/// A reply as text. The items of an array are separated by spaces.
+fn text(reply: &Reply) -> String {
+    match reply {
+        Reply::Simple(text) | Reply::Bulk(text) | Reply::Error(text) => String::from_utf8_lossy(text).into_owned(),
+        Reply::Int(number) => number.to_string(),
+        Reply::Array(items) => items.iter().map(text).collect::<Vec<_>>().join(" "),
+        other => format!("{other:?}"),
+    }
+}
+
+fn ask(server: &Process, line: &str) -> String {
+    server.call(&line.split(' ').collect::<Vec<_>>()).as_ref().map_or(String::new(), text)
+}
+
+fn connect(server: &Process) -> Client {
+    Client::connect(server.address(), TIMEOUT).unwrap()
+}
+
+fn info(server: &Process, field: &str) -> String {
+    server.info("everything", field).unwrap_or_default()
+}
+
+/// The number of keys. INFO never waits for replicas.
+fn keys(server: &Process) -> u64 {
+    info(server, "db0").split(['=', ',']).nth(1).map_or(0, |count| count.parse().unwrap())
+}
+
+fn folder(server: &Process) -> PathBuf {
+    server.file().parent().unwrap().to_owned()
+}
+
+fn durable(lines: &str) -> Process {
+    Process::server(Make::Ours, &format!("{DURABLE}\n{lines}"))
+}
+
+fn following(primary: &Process) -> String {
+    format!("replicaof {} {}", primary.address().ip(), primary.port())
+}
+
+/// A primary and its replicas, after all have become complete members.
+fn shard<const N: usize>(lines: &str) -> [Process; N] {
+    let mut servers = vec![durable(lines)];
+    for _ in 1..N {
+        servers.push(durable(&format!("{lines}\n{}", following(&servers[0]))));
+    }
+    await_members(&servers[0], N);
+    servers[1..].iter().for_each(|replica| await_that("the replica is complete", || is_complete(replica)));
+    servers.try_into().unwrap()
+}
+
+fn await_members(primary: &Process, count: usize) {
+    await_that(&format!("{} leads {count} members", primary.port()), || {
+        info(primary, "sync_repl_wait_reason") == "none" && info(primary, "sync_repl_members") == count.to_string()
+    });
+}
+
+/// A field of SYNCSET INFO.
+fn sync_set(server: &Process, field: &str) -> String {
+    let Some(Reply::Array(items)) = server.call(&["SYNCSET", "INFO"]) else { return String::new() };
+    items.chunks(2).find(|pair| text(&pair[0]) == field).map_or(String::new(), |pair| text(&pair[1]))
+}
+
+fn voters(server: &Process) -> usize {
+    sync_set(server, "voters").split_whitespace().count()
+}
+
+/// What a server tells a candidate about its data.
+fn answer_to_candidate(server: &Process) -> String {
+    let question = format!("ask {}", sync_set(server, "shard"));
+    server.call(&["SYNCSET", "VOTE", &question]).as_ref().map_or(String::new(), text)
+}
+
+fn is_complete(server: &Process) -> bool {
+    answer_to_candidate(server).contains(" complete ")
+}
+
+fn set(primary: &Process, key: &str, value: &str) {
+    await_that("a write is accepted", || ask(primary, &format!("SET {key} {value}")) == "OK");
+}
+
+fn await_value(server: &Process, key: &str, value: &str) {
+    await_data(&format!("{key} is {value}"), || ask(server, &format!("GET {key}")) == value);
+}
+
+/// Adds lines to the configuration of the next start.
+fn configure(server: &Process, lines: &str) {
+    let before = std::fs::read_to_string(server.file()).unwrap();
+    std::fs::write(server.file(), format!("{before}\n{lines}\n")).unwrap();
+}
+
+fn shut_down(server: &mut Process) {
+    server.signal("-TERM");
+    await_that("the server ends", || server.ended().is_some());
+}
+
+/// Stops a process. Its threads don't stop at the same instant, and each could still acknowledge a write.
+fn freeze(server: &Process) {
+    let tasks = format!("/proc/{}/task", info(server, "process_id"));
+    let is_stopped = |task: std::fs::DirEntry| {
+        let state = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
+        state.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('T'))
+    };
+    server.signal("-STOP");
+    await_that("all threads stand still", || std::fs::read_dir(&tasks).unwrap().flatten().all(is_stopped));
+}
+
+/// Runs `quorate` with these words, and returns all that it prints.
+fn tool(words: &[&str]) -> String {
+    let output = std::process::Command::new(quorate_interop::binary()).args(words).output().unwrap();
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+/// A cluster of two shards with this many replicas each. Its nodes are the two primaries, and then the replicas.
+fn cluster(replicas: [usize; 2], lines: &str) -> Vec<Process> {
+    let buses: Vec<u16> = (0..2 + replicas[0] + replicas[1]).map(|_| quorate_interop::free_port()).collect();
+    let start = |bus| durable(&format!("cluster-enabled yes\ncluster-port {bus}\n{lines}"));
+    let nodes: Vec<Process> = buses.iter().map(start).collect();
+    assert_eq!(ask(&nodes[0], "CLUSTER ADDSLOTSRANGE 0 8191"), "OK");
+    assert_eq!(ask(&nodes[1], "CLUSTER ADDSLOTSRANGE 8192 16383"), "OK");
+    for (index, node) in nodes.iter().enumerate() {
+        for (other, bus) in nodes.iter().zip(&buses).take(index) {
+            assert_eq!(ask(node, &format!("CLUSTER MEET 127.0.0.1 {} {bus}", other.port())), "OK");
+        }
+    }
+    for (index, node) in nodes[2..].iter().enumerate() {
+        let order = format!("CLUSTER REPLICATE {}", ask(&nodes[usize::from(index >= replicas[0])], "CLUSTER MYID"));
+        await_that("the replica knows its primary", || ask(node, &order) == "OK");
+    }
+    for (primary, replicas) in nodes.iter().zip(replicas) {
+        await_members(primary, replicas + 1);
+        await_that("the cluster is up", || ask(primary, "CLUSTER INFO").contains("cluster_state:ok"));
+    }
+    nodes
+}

@@ -1,0 +1,162 @@
+//! Servers join, leave, move and return, and the shard goes on without SYNCSET FORCE.
+
+use std::net::SocketAddr;
+
+use quorate_interop::deployment::{Make, Process};
+use quorate_interop::{await_that, free_port};
+
+use super::*;
+
+#[test]
+fn replicas_change_shards_and_leave_the_cluster_while_their_primaries_go_on() {
+    let mut nodes = cluster([2, 1], "");
+    let (first, second) = (&nodes[0], &nodes[1]);
+    set(first, "b", "1");
+    set(second, "a", "2");
+    let term = sync_set(first, "term");
+
+    assert_eq!(ask(&nodes[3], &format!("CLUSTER REPLICATE {}", ask(second, "CLUSTER MYID"))), "OK");
+    await_members(second, 3);
+    await_members(first, 2);
+
+    // The last replica goes, and then a witness. Neither stays a voter.
+    for removed in [2, 4] {
+        let (address, seed) = (nodes[removed].address().to_string(), nodes[0].address().to_string());
+        let said = tool(&["cluster", "del-node", &seed, &ask(&nodes[removed], "CLUSTER MYID"), "--yes"]);
+        await_that(&format!("{address} no longer votes: {said}"), || !sync_set(&nodes[0], "voters").contains(&address));
+        await_that("the removed node has left its shard", || sync_set(&nodes[removed], "shard").is_empty());
+        nodes[removed].kill();
+        set(&nodes[0], "b", "3");
+    }
+    assert_eq!(sync_set(&nodes[0], "term"), term, "the primary was deposed");
+}
+
+#[test]
+fn a_primary_that_has_all_data_after_its_restart_leads_again() {
+    let [mut primary, _first, _second] = shard("appendonly yes");
+    for (value, end) in [("clean", shut_down as fn(&mut Process)), ("killed", Process::kill)] {
+        set(&primary, "order", value);
+        end(&mut primary);
+        primary.start();
+        await_value(&primary, "order", value);
+        await_members(&primary, 3);
+    }
+}
+
+#[test]
+fn all_servers_return_at_new_addresses() {
+    let mut old: [Process; 3] = shard("appendonly yes");
+    set(&old[0], "order", "paid");
+    old.iter_mut().for_each(Process::kill);
+    let start = |old: &Process, more: &str| durable(&format!("appendonly yes\ndir {}\n{more}", folder(old).display()));
+    let primary = start(&old[0], "");
+    let _replicas = [&old[1], &old[2]].map(|old| start(old, &following(&primary)));
+    await_value(&primary, "order", "paid");
+    await_members(&primary, 3);
+}
+
+#[test]
+fn all_servers_return_with_the_roles_that_they_had_before_a_handover() {
+    let mut servers: [Process; 3] = shard("appendonly yes");
+    set(&servers[0], "order", "paid");
+    assert_eq!(ask(&servers[0], &format!("FAILOVER TO 127.0.0.1 {}", servers[1].port())), "OK");
+    await_members(&servers[1], 3);
+    [1, 0, 2].into_iter().for_each(|index| shut_down(&mut servers[index]));
+    [1, 2, 0].into_iter().for_each(|index| servers[index].start());
+    let leads = |server: &Process| info(server, "sync_repl_members") == "3" && ask(server, "GET order") == "paid";
+    await_that("a server leads all", || servers.iter().any(leads));
+}
+
+#[test]
+fn empty_replicas_follow_a_restored_primary_unless_one_has_data() {
+    let [mut primary, mut first, mut second] = shard("");
+    set(&primary, "order", "paid");
+    assert_eq!(ask(&primary, "SAVE"), "OK");
+    set(&primary, "order", "shipped");
+    await_members(&primary, 3);
+    let empty = |replica: &mut Process| {
+        replica.kill();
+        let _ = std::fs::remove_file(folder(replica).join("dump.rdb"));
+        replica.start();
+    };
+    primary.kill();
+    std::fs::remove_file(folder(&primary).join("sync-set.conf")).unwrap();
+    empty(&mut first);
+    primary.start();
+    let refusal = ask(&primary, "GET order");
+    assert!(refusal.starts_with("NOREPLICAS") && keys(&second) == 1, "{refusal}");
+    empty(&mut second);
+    await_value(&primary, "order", "paid");
+    await_members(&primary, 3);
+}
+
+#[test]
+fn the_only_replica_returns_without_its_folder() {
+    let [primary, mut replica] = shard("");
+    set(&primary, "order", "paid");
+    replica.kill();
+    std::fs::remove_file(folder(&replica).join("sync-set.conf")).unwrap();
+    replica.start();
+    await_value(&replica, "order", "paid");
+    set(&primary, "order", "shipped");
+    await_members(&primary, 2);
+}
+
+#[test]
+fn a_primary_that_syncs_its_disk_accepts_replicas_that_do_not() {
+    let primary = durable(ALWAYS);
+    let _replicas = ["", "appendonly yes"].map(|lines| durable(&format!("{lines}\n{}", following(&primary))));
+    set(&primary, "order", "paid");
+    await_members(&primary, 3);
+}
+
+#[test]
+fn a_shard_shrinks_to_one_server() {
+    let [mut primary, running, mut dead] = shard("appendonly yes");
+    let retire = |server: &Process, voter: &Process| ask(server, &format!("SYNCSET RETIRE {}", voter.address()));
+    assert!(retire(&running, &dead).starts_with("ERR Only the leader"));
+    assert!(ask(&primary, "SYNCSET RETIRE nobody").starts_with("ERR No voter"));
+    assert!(ask(&primary, "SYNCSET LEAVE").starts_with("ERR Only a replica"));
+    assert_eq!(retire(&primary, &running), "OK");
+    await_that("two voters are left", || voters(&dead) == 2);
+    drop(running);
+    set(&primary, "order", "new");
+    dead.kill();
+    assert_eq!(retire(&primary, &dead), "OK");
+    set(&primary, "order", "paid");
+    primary.kill();
+    primary.start();
+    await_value(&primary, "order", "paid");
+}
+
+#[test]
+fn servers_that_listen_on_one_address_each_find_each_other() {
+    let start = |last: u8, lines: &str| {
+        Process::server_at(
+            SocketAddr::from(([127, 0, 0, last], free_port())),
+            Make::Ours,
+            &format!("{DURABLE}\n{lines}"),
+        )
+    };
+    let mut primary = start(2, "");
+    let [first, second] = [3, 4].map(|last| start(last, &following(&primary)));
+    await_members(&primary, 3);
+    set(&primary, "order", "paid");
+    await_that("the replica knows all", || is_complete(&first) && sync_set(&first, "sync-set").split(' ').count() == 3);
+    primary.kill();
+    assert_eq!(ask(&first, "REPLICAOF NO ONE"), "OK");
+    await_value(&second, "order", "paid");
+    await_members(&first, 2);
+}
+
+#[test]
+fn a_primary_without_masterauth_says_so() {
+    let primary = durable("");
+    let mut replica = durable("");
+    replica.kill();
+    configure(&replica, &format!("requirepass secret\n{}", following(&primary)));
+    replica.spawn();
+    await_that("the error names the directive", || ask(&primary, "SET order paid").contains("Set masterauth"));
+    assert_eq!(ask(&primary, "CONFIG SET masterauth secret"), "OK");
+    set(&primary, "order", "paid");
+}

@@ -1,0 +1,102 @@
+//! Distance, busy machines and suspended machines.
+
+use std::net::SocketAddr;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use quorate_interop::delay::distant;
+use quorate_interop::deployment::{Make, Process};
+use quorate_interop::{await_that, free_port};
+
+use super::*;
+
+/// A server that the others reach with this round trip, and the address for that.
+fn distant_server(round_trip: Duration, lines: &str) -> (Process, SocketAddr) {
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
+    let relay = distant(address, round_trip / 2);
+    let lines = format!("{DURABLE}\nreplica-announce-port {}\n{lines}", relay.port());
+    (Process::server_at(address, Make::Ours, &lines), relay)
+}
+
+fn check_distance(round_trip: Duration) {
+    let (mut primary, relay) = distant_server(round_trip, "");
+    let [first, _second] =
+        [(); 2].map(|()| distant_server(round_trip, &format!("replicaof 127.0.0.1 {}", relay.port())).0);
+    await_members(&primary, 3);
+    await_that("the replica is complete", || {
+        is_complete(&first) && sync_set(&first, "sync-set").split(' ').count() == 3
+    });
+    let mut client = connect(&primary);
+    let write = |number: i32| {
+        let began = Instant::now();
+        assert_eq!(text(&client.call(&["INCR", "counter"]).unwrap()), number.to_string());
+        began.elapsed()
+    };
+    let fastest = (1..=5).map(write).min().unwrap();
+    let lease: u64 = info(&primary, "sync_repl_lease_ms").parse().unwrap();
+    println!("round trip {round_trip:?}: fastest write {fastest:?}, lease {lease} ms");
+    assert!(Duration::from_millis(lease) > 2 * round_trip, "{lease} ms");
+    // A busy machine adds to each write, and may cost a member.
+    if quorate_interop::is_measurement() {
+        assert!(fastest < round_trip + Duration::from_millis(10) && !primary.log().contains("was silent"));
+    }
+    await_members(&primary, 3);
+    primary.kill();
+    assert_eq!(ask(&first, "REPLICAOF NO ONE"), "OK");
+    await_value(&first, "counter", "5");
+}
+
+#[test]
+fn the_lease_follows_the_round_trip_and_a_failure_is_still_handled() {
+    std::thread::scope(|scope| {
+        for ms in [30, 150, 300] {
+            scope.spawn(move || check_distance(Duration::from_millis(ms)));
+        }
+    });
+}
+
+/// The two servers never run at the same time, so each renewal takes longer than the shortest lease.
+#[test]
+fn servers_that_stand_still_in_turns_only_delay_replies() {
+    let [primary, replica] = shard("");
+    let mut client = connect(&primary);
+    let [first, second] = [&primary, &replica].map(|server| info(server, "process_id"));
+    let turns = "for _ in $(seq 10); do kill -STOP $0; kill -CONT $1; sleep 0.1; \
+                 kill -STOP $1; kill -CONT $0; sleep 0.1; done; kill -CONT $1";
+    let mut limit = Command::new("sh").args(["-c", turns, &first, &second]).spawn().unwrap();
+    let mut replies = Vec::new();
+    while limit.try_wait().unwrap().is_none() {
+        replies.push(text(&client.call(&["SET", "order", "paid"]).unwrap()));
+    }
+    replies.retain(|reply| reply != "OK");
+    assert_eq!(replies, [""; 0]);
+}
+
+/// Lets the clock that counts suspensions jump by an hour once the file `SUSPENDED` exists.
+const SUSPENSION: &str = "#include <stdlib.h>\n#include <sys/syscall.h>\n#include <time.h>\n#include <unistd.h>\n\
+    int clock_gettime(clockid_t clock, struct timespec *now) {\n\
+        int result = syscall(SYS_clock_gettime, clock, now);\n\
+        if (clock == CLOCK_BOOTTIME && access(getenv(\"SUSPENDED\"), F_OK) == 0) now->tv_sec += 3600;\n\
+        return result;\n\
+    }\n";
+
+/// The uptime shows the clock of all leases.
+#[test]
+fn the_time_in_which_the_machine_is_suspended_counts() {
+    let place = tempfile::tempdir().unwrap();
+    let [source, library, suspended] = ["clock.c", "clock.so", "suspended"].map(|name| place.path().join(name));
+    std::fs::write(&source, SUSPENSION).unwrap();
+    assert!(Command::new("cc").args(["-shared", "-fPIC", "-o"]).arg(&library).arg(source).status().unwrap().success());
+    // The fixture writes the configuration, and this test starts the process.
+    let mut server = durable("");
+    server.kill();
+    let mut command = Command::new(quorate_interop::binary());
+    command.arg("server").arg(server.file()).env("LD_PRELOAD", &library).env("SUSPENDED", &suspended);
+    let mut child = command.stdout(Stdio::null()).spawn().unwrap();
+    await_that("the server runs", || ask(&server, "PING") == "PONG");
+    std::fs::write(suspended, "").unwrap();
+    let uptime: u64 = info(&server, "uptime_in_seconds").parse().unwrap();
+    child.kill().unwrap();
+    child.wait().unwrap();
+    assert!(uptime >= 3600, "{uptime} s");
+}

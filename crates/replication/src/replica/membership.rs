@@ -1,0 +1,59 @@
+//! Keeps the data of a server that belongs to a sync set (`sync-replication`).
+//!
+//! A primary with a sync set sends such a server a snapshot only when it has all acknowledged writes itself. Any other
+//! primary may lack them. It may continue our history, but it may not replace it.
+
+use super::{PrimaryLink, REFUSED_RETRY, Replica, Turn};
+use crate::Config;
+use crate::event::LinkEvent;
+use crate::replication::Cx;
+use crate::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA, Origin, PsyncReply, Reply};
+
+const PLAIN_PRIMARY: &str = "the master runs without sync-replication, and may lack acknowledged writes that this replica \
+                             has. Promote a member of the sync set, or give the writes up with SYNCSET LEAVE";
+
+/// The reason why the answer to PSYNC ends this attempt, if only an operator can remove it.
+pub(super) fn obstacle(config: &Config, origin: Origin, reply: &Reply, answer: &PsyncReply) -> Option<&'static str> {
+    let says = |text: &str| matches!(reply, Reply::Error(error) if error == text);
+    if says(DUPLICATE_MEMBER) {
+        return DUPLICATE_MEMBER.strip_prefix("NOMASTERLINK ");
+    }
+    let needs_all = matches!(answer, PsyncReply::FullResync { .. } | PsyncReply::Unsupported) || says(KEEP_YOUR_DATA);
+    (needs_all && origin.is_plain && config.has_shard()).then_some(PLAIN_PRIMARY)
+}
+
+impl Replica {
+    /// Ends the attempt, and shows the reason in INFO.
+    pub(super) fn keep_data(&mut self, cx: &mut Cx<'_>, why: &'static str, answer: &PsyncReply) -> Turn {
+        if self.upstream.as_mut().is_some_and(|upstream| upstream.trouble.show(why)) {
+            cx.announce(LinkEvent::DataKept { why });
+        }
+        self.give_up(cx);
+        let PsyncReply::FullResync { at, .. } = answer else { return Turn::Stay };
+        // Each attempt costs this primary a snapshot.
+        self.link = PrimaryLink::Waiting { until: cx.now + REFUSED_RETRY };
+        Turn::FullSync { at: *at }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::ReplId;
+
+    use super::*;
+
+    #[test]
+    fn a_member_continues_with_any_primary_but_loads_only_from_a_durable_one() {
+        let id = ReplId::NONE;
+        let is_refused = |member, info: &str, line: &str| {
+            let (config, reply) = (Config { member, ..Config::default() }, Reply::parse(line.as_bytes()));
+            obstacle(&config, Origin::parse(info.as_bytes()), &reply, &PsyncReply::parse(&reply)).is_some()
+        };
+        let (member, full) = (Some((id, Some(id))), format!("+FULLRESYNC {id} 7"));
+        assert!(is_refused(member, "role:master", &full));
+        assert!(is_refused(member, "role:master", "-ERR unknown command 'PSYNC'"), "SYNC would follow");
+        assert!(!is_refused(member, "role:master", "+CONTINUE"));
+        assert!(!is_refused(member, "role:master\nsync_repl_wait_reason:none", &full));
+        assert!(!is_refused(Some((id, None)), "role:master", &full), "it has no shard yet");
+    }
+}

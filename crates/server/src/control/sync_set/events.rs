@@ -1,0 +1,63 @@
+//! The events of the sync set as lines of the log.
+
+use quorate_syncset::{Closed, Event};
+
+use super::FILE;
+use crate::data::state::Data;
+use crate::os::log;
+
+/// Writes an event to the log. An obstacle that an operator must remove also goes into the errors for clients.
+pub(super) fn announce(data: &Data, event: &Event) {
+    let explain = |text: String| {
+        log::warning(&text);
+        data.commit_point.explain(text);
+    };
+    match event {
+        Event::Founded { .. } => log::notice("Writes are accepted from now on: the sync set has its first replica"),
+        Event::Elected { term } => log::notice(&format!("This server leads its shard in term {term}")),
+        Event::Joined { replica } => {
+            log::notice(&format!("Replica {}:{} is in the sync set from now on", replica.host, replica.port));
+        }
+        Event::Removed { replica, silent_for } => log::warning(&format!(
+            "Replica {}:{} was silent for {} ms. Writes no longer wait for it",
+            replica.host,
+            replica.port,
+            silent_for.as_millis()
+        )),
+        Event::Deposed { term, by } => {
+            log::warning(&format!(
+                "{}:{} leads this shard in term {term}, and this server no longer does",
+                by.host, by.port
+            ));
+        }
+        Event::Retired { voter } => {
+            log::notice(&format!("{}:{} no longer votes in this shard", voter.host, voter.port))
+        }
+        Event::Left { shard } => log::notice(&format!("This server has left the shard {shard}")),
+        Event::Outdone { by } => {
+            explain(format!("{}:{} has more data than this server. Promote that one", by.host, by.port))
+        }
+        Event::Misses { voter } => explain(format!(
+            "This server has lost acknowledged writes, and {}:{} may have them. Start that server",
+            voter.host, voter.port
+        )),
+        Event::Duplicate { of } => explain(format!(
+            "{}:{} has the id of this server, so this folder is a copy. Stop this server, delete its {FILE}, and start it as a \
+             replica",
+            of.host, of.port
+        )),
+        Event::Waits(why) => log::warning(&format!("Writes wait: {}", reason(*why))),
+    }
+}
+
+/// The reason for the log and for SYNCSET INFO.
+pub fn reason(why: Closed) -> &'static str {
+    match why {
+        Closed::Follows => "this server is a replica",
+        Closed::NeedsReplica => "no replica with sync-replication has connected yet",
+        Closed::NoMajority => "a majority of the shard's voters can't be reached",
+        Closed::Incomplete => "this server may lack acknowledged writes that other members have",
+        Closed::AwaitsPromises => "the previous leader's lease has not expired yet",
+        Closed::Deposed => "another server leads this shard",
+    }
+}

@@ -1,0 +1,115 @@
+//! The file with a voter's id and its votes. It is locked, because two processes with one id could elect two leaders.
+
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use quorate_config::replace;
+use quorate_stdx::{ReplId, Rng};
+use quorate_syncset::Saved;
+
+use crate::os::log;
+use crate::os::process::plain;
+
+/// The first word of the first line.
+const MEMBER: &str = "member ";
+
+pub(super) struct VotesFile {
+    path: PathBuf,
+    member: ReplId,
+    /// The lock lasts while the file is open. `None` while the file can't be opened for writing.
+    locked: Option<File>,
+}
+
+impl VotesFile {
+    /// Locks and reads the file. If it is missing or damaged, votes may be lost. Then the voter gets a new id from `seed`,
+    /// because it could otherwise vote twice in a term.
+    ///
+    /// # Errors
+    /// Another process has the lock. The text is for the operator.
+    pub(super) fn open(path: &Path, seed: u64) -> Result<(VotesFile, Saved), String> {
+        // CONFIG SET dir must not separate the votes from their lock.
+        let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
+        let locked = match lock(&path) {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                return Err(format!(
+                    "Another process uses {}. Give each one a folder of its own (dir)",
+                    path.display()
+                ));
+            }
+            other => other.ok(),
+        };
+        crate::persist::leftovers::clean_beside(&path);
+        let known = match locked.as_ref().map_or_else(|| replace::read(&path), replace::read_locked) {
+            Ok(text) => parse(&String::from_utf8_lossy(&text)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(plain(&error)),
+        };
+        let known = known.unwrap_or_else(|error| {
+            log::warning(&format!("Can't read {}: {error}. This process votes as a new member", path.display()));
+            None
+        });
+        let (member, saved) = known.unwrap_or_else(|| (ReplId::random(&mut Rng::new(seed)), Saved::default()));
+        Ok((VotesFile { path, member, locked }, saved))
+    }
+
+    pub(super) fn member(&self) -> ReplId {
+        self.member
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Replaces the file. Afterwards the votes are durable.
+    pub(super) fn write(&mut self, saved: &Saved) -> io::Result<()> {
+        let locked = match &mut self.locked {
+            Some(locked) => locked,
+            None => self.locked.insert(lock(&self.path)?),
+        };
+        replace::write_locked(&self.path, format!("{MEMBER}{}\n{}", self.member, saved.to_text()).as_bytes(), locked)
+    }
+}
+
+fn lock(path: &Path) -> io::Result<File> {
+    let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
+    // Some file systems have no locks.
+    let is_locked = matches!(file.try_lock(), Err(TryLockError::WouldBlock));
+    // The owner may have replaced the file between the two calls.
+    if is_locked || file.metadata()?.ino() != path.metadata()?.ino() {
+        return Err(ErrorKind::WouldBlock.into());
+    }
+    Ok(file)
+}
+
+/// Parses the text of the file; `None` if it is empty.
+fn parse(text: &str) -> Result<Option<(ReplId, Saved)>, String> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let (first, rest) = text.split_once('\n').unwrap_or((text, ""));
+    let member = first.strip_prefix(MEMBER).and_then(|id| ReplId::parse(id.as_bytes()));
+    let member = member.ok_or("the first line names no member")?;
+    let saved = Saved::parse(rest).map_err(|error| error.to_string())?;
+    Ok(Some((member, saved)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lock_lasts_through_writes_and_ends_with_its_owner() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("votes");
+        let (mut first, saved) = VotesFile::open(&path, 1).unwrap();
+        for _ in 0..2 {
+            assert!(VotesFile::open(&path, 2).is_err_and(|error| error.starts_with("Another process")));
+            first.write(&saved).unwrap();
+        }
+        let member = first.member();
+        drop(first);
+        assert_eq!(VotesFile::open(&path, 2).unwrap().0.member(), member);
+    }
+}

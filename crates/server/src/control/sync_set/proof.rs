@@ -1,0 +1,181 @@
+//! The record that the data files have every write that this server has acknowledged.
+//!
+//! The settings of a start prove nothing about the process before. So that process writes a record when its files become
+//! intact, and removes it before they cease to be:
+//!
+//! | record | written | removed before |
+//! | --- | --- | --- |
+//! | `synced` | once the append-only file has everything, and acknowledgements wait for it | a weaker setting; a full resync |
+//! | `stopped` | at a clean end, with the last offset | the first acknowledgement of the next process |
+//!
+//! A record names its member and its folders, and the loaded dataset must reach its offset. So it says nothing about a copy,
+//! about files that were moved away, or about a snapshot that was never saved.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use parking_lot::Mutex;
+use quorate_config::{Config, Fsync, replace};
+use quorate_stdx::{Offset, ReplId};
+
+use crate::os::log;
+use crate::os::process::plain;
+use crate::persist::Storage;
+use crate::persist::aof::folder::Folder;
+
+/// File in `dir`.
+const FILE: &str = "sync-set.proof";
+
+pub(super) struct Proof {
+    path: PathBuf,
+    /// The first words of a record: our id and the identity of our folder.
+    owner: String,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// There is no record.
+    Absent,
+    /// It is written when the log is on disk up to this mark. Earlier acknowledgements did not wait for the disk.
+    Due(u64),
+    /// `synced` may be on disk.
+    Written,
+}
+
+/// Whether these settings let acknowledgements wait for the disk.
+fn waits_for_disk(config: &Config) -> bool {
+    let settings = &config.append_only;
+    settings.enabled && settings.fsync == Fsync::Always && !settings.no_fsync_on_rewrite
+}
+
+/// Tells a folder from its copies, and from a later one with the same name.
+fn identity(folder: &Path) -> String {
+    let Ok(about) = fs::metadata(folder) else { return "-".to_owned() };
+    let born = about.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
+    format!("{}.{}", about.ino(), born.as_nanos())
+}
+
+/// Removes the record of a server that starts without `sync-replication`, because nothing keeps it true.
+pub(super) fn discard() -> Result<(), String> {
+    remove(Path::new(FILE))
+}
+
+fn remove(path: &Path) -> Result<(), String> {
+    if !path.exists() {
+        return Ok(());
+    }
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    match fs::remove_file(path).and_then(|()| File::open(folder)?.sync_all()) {
+        Err(error) if error.kind() != ErrorKind::NotFound => {
+            Err(format!("Can't remove {}: {}. Make the folder writable", path.display(), plain(&error)))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl Proof {
+    pub(super) fn new(member: ReplId) -> Proof {
+        let path = std::path::absolute(FILE).unwrap_or_else(|_| FILE.into());
+        crate::persist::leftovers::clean_beside(&path);
+        Proof { path, owner: format!("{member} {}", identity(Path::new("."))), state: Mutex::new(State::Absent) }
+    }
+
+    fn synced(&self, config: &Config) -> String {
+        format!("{} synced {} ", self.owner, identity(Folder::of(config).path()))
+    }
+
+    fn stopped(&self, history: ReplId) -> String {
+        format!("{} stopped {history} ", self.owner)
+    }
+
+    /// Whether the record of the last process holds for the dataset that was loaded up to `loaded`. Call this before the
+    /// first acknowledgement.
+    pub(super) fn take(&self, storage: &Storage, loaded: Option<(ReplId, Offset)>) -> bool {
+        let (config, mut state) = (storage.config.load(), self.state.lock());
+        let text = String::from_utf8_lossy(&replace::read(&self.path).unwrap_or_default()).into_owned();
+        let reaches = |start: String| {
+            let offset = text.strip_prefix(&start).and_then(|offset| offset.trim_end().parse().ok());
+            offset.zip(loaded).is_some_and(|(offset, (_, end))| end >= Offset(offset))
+        };
+        let is_synced = config.append_only.enabled && reaches(self.synced(&config));
+        let is_stopped = loaded.is_some_and(|(history, _)| reaches(self.stopped(history)));
+        *state = State::Written;
+        if !(is_synced && waits_for_disk(&config)) {
+            self.revoke(&mut state);
+        }
+        storage.commit_point.withhold_acks(waits_for_disk(&config));
+        is_synced || is_stopped
+    }
+
+    /// Writes `synced` if it has become true. The machine must have stored any earlier loss.
+    pub(super) fn tend(&self, storage: &Storage) {
+        let mut state = self.state.lock();
+        let config = storage.config.load();
+        if !waits_for_disk(&config) {
+            return storage.commit_point.withhold_acks(false);
+        }
+        if !storage.disk.holds() {
+            return;
+        }
+        if *state == State::Absent {
+            *state = State::Due(storage.disk.mark(&storage.replog));
+        }
+        if let State::Due(mark) = *state
+            && storage.disk.durable() >= mark
+            && let Some(offset) = storage.aof.durable_offset()
+        {
+            *state = State::Written;
+            self.write(&format!("{}{offset}\n", self.synced(&config)));
+        }
+        if *state == State::Written {
+            storage.commit_point.withhold_acks(false);
+        }
+    }
+
+    /// The settings have changed. No acknowledgement has been given under them yet.
+    pub(super) fn on_configured(&self, config: &Config) {
+        if !waits_for_disk(config) {
+            self.revoke(&mut self.state.lock());
+        }
+    }
+
+    /// The files no longer follow the dataset. A server that syncs them acknowledges nothing until they do again.
+    pub(super) fn on_replaced(&self, storage: &Storage) {
+        let mut state = self.state.lock();
+        self.revoke(&mut state);
+        storage.commit_point.withhold_acks(waits_for_disk(&storage.config.load()));
+    }
+
+    /// Writes `stopped`. All other threads have ended, and the machine has stored any loss.
+    pub(super) fn on_stopped(&self, storage: &Storage) {
+        if let Some((history, end)) = storage.position() {
+            let is_synced = *self.state.lock() == State::Written;
+            let end = storage.aof.durable_offset().filter(|_| is_synced).unwrap_or(end);
+            self.write(&format!("{}{end}\n", self.stopped(history)));
+        }
+    }
+
+    fn write(&self, text: &str) {
+        if let Err(error) = replace::write(&self.path, text.as_bytes()) {
+            log::warning(&format!(
+                "Can't write {}: {}. After a restart, this server can't show that it has all acknowledged writes",
+                self.path.display(),
+                plain(&error)
+            ));
+        }
+    }
+
+    /// A record that stays would let the next process lead without the writes of this one. So the process ends.
+    fn revoke(&self, state: &mut State) {
+        if std::mem::replace(state, State::Absent) == State::Written
+            && let Err(error) = remove(&self.path)
+        {
+            log::warning(&format!("{error}. Exiting."));
+            std::process::exit(1);
+        }
+    }
+}
