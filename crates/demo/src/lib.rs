@@ -48,6 +48,11 @@ enum Which {
         quorate demo replication --dashboard 7379          watch it at http://127.0.0.1:7379\n  \
         quorate demo replication --binary redis-server     the same with another server")]
     Replication(Options),
+    /// Stop the replicas of a primary with durable writes, then kill it; show that no acknowledged write is lost.
+    #[command(after_help = "Examples:\n  \
+        quorate demo durable --dashboard 7379              watch it at http://127.0.0.1:7379\n  \
+        quorate demo durable --keep                        leave the servers running")]
+    Durable(Options),
     /// Kill a primary under load, and show how three Sentinels replace it.
     #[command(after_help = "Examples:\n  \
         quorate demo sentinel --dashboard 7379             watch it at http://127.0.0.1:7379\n  \
@@ -110,7 +115,8 @@ pub fn run(words: &[String]) -> ExitCode {
         demo.which.unwrap_or(Which::Cluster(Options { keep: false, binary: None, dashboard: None, seconds: 3 }));
     let shown = interrupt::listen().and_then(|()| match which {
         Which::Cluster(options) => cluster::show(&options),
-        Which::Replication(options) => replication::show(&options),
+        Which::Replication(options) => replication::show(&options, false),
+        Which::Durable(options) => replication::show(&options, true),
         Which::Sentinel(options) => sentinel::show(&options),
         Which::Redlock(options) => redlock::show(&options),
     });

@@ -1,13 +1,14 @@
 //! `demo replication`: a primary with two replicas takes a stream of writes and dies, and its best replica takes over.
 //!
 //! The question is whether an acknowledged write can be missing afterwards. So all acknowledged numbers are read back from both
-//! survivors at the end.
+//! survivors at the end. `demo durable` plays the same with `sync-replication`, and first lets both replicas stand still.
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use quorate_client::Reply;
 use quorate_console::Strategy;
+use rustix::process::Signal;
 
 use crate::Options;
 use crate::interrupt;
@@ -21,15 +22,20 @@ use crate::writer::{Writer, key};
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 /// The delay between two probes.
 pub(crate) const PROBE: Duration = Duration::from_millis(5);
+/// Half of the time for which the replicas stand still.
+const STALL: Duration = Duration::from_millis(300);
 /// The number of keys in one MGET.
 pub(crate) const BATCH: u64 = 1_000;
 
 /// Runs the demonstration, and returns the number of acknowledged writes that were lost.
-pub(crate) fn show(options: &Options) -> Result<u64> {
-    let mut story = Story::begin(options)?;
+pub(crate) fn show(options: &Options, is_durable: bool) -> Result<u64> {
+    let mut story = Story::begin(options, is_durable)?;
     let [primary, first, second] = [0, 1, 2];
     story.start_writing(primary)?;
     story.watch(Duration::from_secs(options.seconds))?;
+    if is_durable {
+        story.stall(primary, [first, second])?;
+    }
     story.lose(primary)?;
     let (best, other) = story.choose(first, second)?;
     story.promote(best, other)?;
@@ -53,12 +59,17 @@ struct Story {
 }
 
 impl Story {
-    fn begin(options: &Options) -> Result<Story> {
+    fn begin(options: &Options, is_durable: bool) -> Result<Story> {
         let mut screen = Screen::new();
-        let local = Local::up(
-            local::plan(Strategy::Replication, 3, options.binary.as_deref(), options.dashboard),
-            &mut screen,
-        )?;
+        let mut plan = local::plan(Strategy::Replication, 3, options.binary.as_deref(), options.dashboard);
+        if is_durable {
+            ensure!(
+                !options.binary.as_deref().is_some_and(local::is_another),
+                "only Quorate has durable writes; omit --binary"
+            );
+            plan.directives.extend(["--sync-replication", "yes"].map(str::to_owned));
+        }
+        let local = Local::up(plan, &mut screen)?;
         let (nodes, port) = (local.nodes(local.plan.servers()), local.plan.port);
         screen.event(format!("a primary runs on port {port} of 127.0.0.1, and its two replicas are in sync"));
         Ok(Story { nodes, writer: None, screen, local, pace: (Instant::now(), 0) })
@@ -109,6 +120,24 @@ impl Story {
 
     fn writer(&self) -> Result<&Writer> {
         self.writer.as_ref().context("no client is writing")
+    }
+
+    /// Shows that no write is acknowledged while the replicas stand still.
+    fn stall(&mut self, primary: usize, replicas: [usize; 2]) -> Result<()> {
+        replicas.iter().try_for_each(|index| self.nodes[*index].signal(Signal::STOP))?;
+        self.screen.event("SIGSTOP to both replicas");
+        // Replies that were on their way arrive first. The display would wait for the replicas.
+        std::thread::sleep(STALL);
+        let before = self.writer()?.acknowledged();
+        std::thread::sleep(STALL);
+        let during = self.writer()?.acknowledged() - before;
+        replicas.iter().try_for_each(|index| self.nodes[*index].signal(Signal::CONT))?;
+        self.screen.event(format!("{during} writes were acknowledged meanwhile; SIGCONT to both replicas"));
+        let is_whole = |reply| matches!(reply, Reply::Bulk(info) if String::from_utf8_lossy(&info).contains("sync_repl_members:3"));
+        self.until("all servers are in the sync set, and writes go on", |story| {
+            let goes_on = story.writer()?.acknowledged() > before + during;
+            Ok((goes_on && is_whole(story.nodes[primary].call(&["INFO", "replication"])?)).then_some(()))
+        })
     }
 
     fn lose(&mut self, primary: usize) -> Result<()> {

@@ -11,6 +11,10 @@ image: quorate
 # Names of Secrets with the login of the registry.
 imagePullSecrets: []
 
+# Acknowledge a write only when the replicas have it (`sync-replication`), and with volumes only when it is on their disks.
+# Each primary needs a replica.
+durable: false
+
 # More directives for the servers, one a line.
 config: ""
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use quorate_resp::Reply;
-use quorate_topology::{Address, Explorer, NO_REPLICA, Pace};
+use quorate_topology::{Address, Explorer, Facts, NO_REPLICA, Pace};
 use rustix::process::Signal;
 
 use super::folder::Folder;
@@ -163,6 +163,10 @@ impl Deployment {
         let is_well = |explorer: &Explorer| {
             let topology = explorer.topology();
             let is_well = topology.health().problems.iter().all(|problem| !has_replicas && problem.text == NO_REPLICA);
+            // A replica joins the sync set a moment after it has its link.
+            let has_all =
+                |facts: &Facts| facts.sync_members.is_none_or(|members| members > facts.replicas.len() as u64);
+            let is_well = is_well && topology.live().all(|(_, facts)| has_all(facts));
             explorer.is_settled() && topology.live().count() >= seeds.len() && is_well
         };
         // After the time limit, the state is shown as it is.

@@ -19,6 +19,7 @@ const SILENCE: u32 = 5000;
     about = "Start a deployment on this machine and leave it running",
     after_help = "Examples:\n  quorate up cluster --dashboard       then open http://127.0.0.1:7379\n  \
                   quorate up sentinel --nodes 5        a primary, four replicas and three Sentinels\n  \
+                  quorate up sentinel --durable        no acknowledged write is lost\n  \
                   quorate up cluster -- --hz 50        with a directive for each server\n  \
                   quorate up redlock --foreground      until Ctrl+C\n  \
                   quorate chaos kill server-1          kills a node\n  \
@@ -37,6 +38,9 @@ pub(crate) struct Up {
     /// Serve the dashboard with actions, at port 7379 unless PORT is given.
     #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "7379")]
     dashboard: Option<u16>,
+    /// Acknowledge a write only when it is on disk and on all replicas; with redlock, when it is on disk.
+    #[arg(long, conflicts_with = "binary")]
+    durable: bool,
     /// Server program to start instead of this one: redis-server or valkey-server.
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
@@ -61,13 +65,14 @@ pub(crate) async fn up(options: Up) -> Result<u8> {
         Strategy::Redlock => 5,
     });
     ensure!(strategy != Strategy::Cluster || count >= 3, "a cluster needs at least 3 nodes; raise --nodes");
+    let durable = if options.durable { durable_directives(strategy, count)? } else { Vec::new() };
     let plan = Plan {
         strategy,
         nodes: count,
         port: options.port,
         dashboard: options.dashboard,
         program: options.binary.as_ref().map(|other| vec![other.display().to_string()]),
-        directives: options.directives.clone(),
+        directives: durable.into_iter().map(str::to_owned).chain(options.directives.clone()).collect(),
         silence: Some(SILENCE),
     };
     let mut signals = [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?];
@@ -91,6 +96,19 @@ pub(crate) async fn up(options: Up) -> Result<u8> {
         println!("{} processes were stopped", folder.end_all()?);
     }
     Ok(0)
+}
+
+/// The directives of `--durable`. Independent servers have no replicas, so only their disks can keep a write.
+fn durable_directives(strategy: Strategy, nodes: u16) -> Result<Vec<&'static str>> {
+    let mut directives = vec!["--appendonly", "yes", "--appendfsync", "always"];
+    let least = match strategy {
+        Strategy::Redlock => return Ok(directives),
+        Strategy::Replication | Strategy::Sentinel => 2,
+        Strategy::Cluster => 6,
+    };
+    ensure!(nodes >= least, "--durable needs a replica for each primary; raise --nodes to {least}");
+    directives.extend(["--sync-replication", "yes"]);
+    Ok(directives)
 }
 
 /// Starts all processes, and waits until the deployment is healthy.

@@ -23,6 +23,13 @@ fn writes_go_on_after_the_best_replica_was_made_primary() {
 }
 
 #[test]
+fn durable_writes_wait_for_the_replicas_and_none_is_lost() {
+    let (told, is_well) = shown("durable");
+    assert!(told.contains(" 0 writes were acknowledged meanwhile"));
+    assert!(is_well && told.ends_with("\n0 acknowledged writes were lost\n"));
+}
+
+#[test]
 fn writes_go_on_when_sentinels_have_found_another_primary() {
     let (told, is_well) = shown("sentinel");
     assert!(told.contains("writes are acknowledged again"));

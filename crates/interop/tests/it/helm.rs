@@ -99,6 +99,7 @@ fn values_that_can_not_work_are_refused_with_a_reason() {
         ("replica=3", "'replica' not allowed"),
         ("replicas=4", "needs 6 pods"),
         ("mode=sentinel,persistence.enabled=false", "a primary would restart empty"),
+        ("durable=true,cluster.replicas=0", "a replica for each primary"),
         ("mode=replication,joins=quorate", "set mode to cluster"),
     ] {
         let Some(rendered) = render("quorate", &["--set", options]) else { return };

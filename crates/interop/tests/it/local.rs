@@ -200,6 +200,12 @@ fn a_killed_node_has_ended_when_the_command_returns() {
 }
 
 #[test]
+fn durable_writes_need_a_replica_for_each_primary() {
+    let said = Local::empty().run(&["up", "cluster", "--nodes", "3", "--durable"]);
+    assert!(String::from_utf8_lossy(&said.stderr).contains("raise --nodes to 6"), "{said:?}");
+}
+
+#[test]
 fn a_cluster_without_replicas_starts_as_requested() {
     let local = Local::empty();
     let said = local.must(&["up", "cluster", "--nodes", "3", "--port", &local.ports.base.to_string()]);

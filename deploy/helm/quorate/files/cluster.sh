@@ -3,7 +3,7 @@ set -eu
 
 start() {
   # This node has left the cluster, and other nodes have its keys. So it joins as a new one.
-  if [ -e /data/left ]; then rm -rf /data/nodes.conf /data/appendonlydir /data/dump.rdb /data/left; fi
+  if [ -e /data/left ]; then rm -rf /data/nodes.conf /data/appendonlydir /data/dump.rdb /data/sync-set.* /data/left; fi
   exec quorate server - <<END
 cluster-enabled yes
 cluster-join $NODES

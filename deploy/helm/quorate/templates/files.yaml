@@ -1,4 +1,7 @@
 {{- $isCluster := eq .Values.mode "cluster" }}
+{{- if and .Values.durable (or (lt (int .Values.replicas) 2) (and $isCluster (lt (int .Values.cluster.replicas) 1))) }}
+{{- fail "durable needs a replica for each primary: raise replicas, and cluster.replicas in a cluster" }}
+{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -17,6 +20,12 @@ data:
     appendonly yes
     {{- else }}
     save ""
+    {{- end }}
+    {{- if .Values.durable }}
+    sync-replication yes
+    {{- if .Values.persistence.enabled }}
+    appendfsync always
+    {{- end }}
     {{- end }}
     {{- with .Values.config }}
     {{- trim . | nindent 4 }}
