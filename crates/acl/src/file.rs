@@ -1,6 +1,6 @@
 //! The ACL file (`aclfile`): one line for each user, as in ACL LIST.
 //!
-//! A file is loaded as a whole or not at all, so the errors of all lines are reported together.
+//! Lines that begin with `#` are comments. A file is loaded as a whole or not at all, so the errors of all lines are reported together.
 
 use std::collections::HashSet;
 use std::fmt::Write as _;
@@ -15,6 +15,13 @@ use crate::{Terms, User, Users, is_valid_name};
 #[error("{0}WARNING: ACL errors detected, no change to the previously active ACL rules was performed")]
 pub struct FileError(String);
 
+impl FileError {
+    /// The errors of the lines, without the sentence about their consequence.
+    pub fn lines(&self) -> &str {
+        &self.0
+    }
+}
+
 /// Parses an ACL file. Errors call it `name`.
 ///
 /// # Errors
@@ -27,7 +34,7 @@ pub fn parse(text: &[u8], name: &str, terms: Terms<'_>) -> Result<Users, FileErr
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
     for (index, line) in text.split(|&byte| byte == b'\n').enumerate() {
         let line = line.trim_ascii();
-        if line.is_empty() {
+        if line.is_empty() || line.starts_with(b"#") {
             continue;
         }
         match parse_line(line, &mut seen, terms) {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_values::{Case, glob_matches};
 
+use crate::absent::is_absent;
 use crate::rule::{RuleError, is_torn};
 use crate::{Channel, CommandId, Denied, Key, Need, Request, Terms};
 
@@ -162,6 +163,10 @@ impl Selector {
 
     /// Applies a rule about a command or a category.
     fn say(&mut self, allows: bool, about: &[u8], terms: Terms<'_>) -> Result<(), RuleError> {
+        if is_absent(about) {
+            self.note(allows, about.to_ascii_lowercase().into());
+            return Ok(());
+        }
         if let Some(category) = about.strip_prefix(b"@") {
             let bit = terms.catalog.category(category).ok_or(RuleError::Unknown)?;
             for id in terms.catalog.of_category(bit) {

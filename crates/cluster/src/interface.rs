@@ -133,6 +133,8 @@ pub struct ReplicaStatus {
     pub lacks_writes: bool,
     /// For a replica: its data are a state of its primary's history, so `offset` is comparable with that of other replicas.
     pub has_history: bool,
+    /// For a replica: its primary has writes that it failed to apply or to load.
+    pub is_stuck: bool,
     /// Number of full and partial syncs of replicas with this node.
     pub syncs: u64,
     /// For a primary: how far its replicas are.

@@ -29,6 +29,8 @@ pub enum Order {
         /// Whether this node has no keys.
         is_empty: bool,
     },
+    /// REPLICATE NO ONE: a replica becomes a primary without keys and slots, and stays in the cluster.
+    Detach,
     Reset {
         /// HARD: the node also gets a new ID, and its epochs start at 0 again.
         hard: bool,
@@ -137,6 +139,10 @@ impl Cluster {
             }
             Order::Forget(node) => self.forget(node).into(),
             Order::Replicate { primary, is_empty } => self.replicate(primary, is_empty).into(),
+            Order::Detach => {
+                self.detach();
+                Answer::Ok
+            }
             Order::Reset { hard, is_empty } => self.reset(hard, is_empty).into(),
             Order::AddSlots(slots) => self.change_slots(&slots, true).into(),
             Order::DelSlots(slots) => self.change_slots(&slots, false).into(),
@@ -219,6 +225,22 @@ impl Cluster {
         self.state.is_stale = true;
         self.tell(|_| true);
         Ok(())
+    }
+
+    fn detach(&mut self) {
+        if !self.myself().is_replica() {
+            return;
+        }
+        self.push(Output::DropEverything);
+        let shard = ShardId::random(&mut self.rng);
+        let me = self.myself_mut();
+        (me.role, me.shard) = (Role::Primary, Some(shard));
+        self.end_manual();
+        self.election = crate::failover::election::Election::default();
+        self.migrating.clear();
+        self.importing.clear();
+        (self.state.is_stale, self.is_conf_dirty, self.is_map_dirty) = (true, true, true);
+        self.tell(|_| true);
     }
 
     fn reset(&mut self, hard: bool, is_empty: bool) -> Result<(), String> {

@@ -24,12 +24,14 @@ pub struct Block {
     pub again: Option<Vec<Vec<u8>>>,
     /// Whether to run it again also when one of its keys is removed or changes its type. It then replies with an error.
     pub wakes_on_loss: bool,
+    /// Whether the passing of time may serve it, so that it is run again regularly. This needs `wakes_on_loss`.
+    pub polls: bool,
 }
 
 impl Block {
     /// Waits for `keys`, and then repeats the same request.
     pub fn new(keys: &[&[u8]], until: Option<UnixMs>, reply: TimeoutReply) -> Block {
         let keys = keys.iter().map(|key| Box::from(*key)).collect();
-        Block { keys, until, reply, again: None, wakes_on_loss: false }
+        Block { keys, until, reply, again: None, wakes_on_loss: false, polls: false }
     }
 }

@@ -4,7 +4,26 @@
 //! it records other requests in its place.
 
 use quorate_keyspace::Db;
-use quorate_resp::{push_bulk, push_multibulk};
+use quorate_resp::{encode_request, push_bulk, push_multibulk};
+
+/// Begins the argument of a PING that carries a request for the append-only file alone.
+const FILE_ONLY: &[u8] = b"aof-only ";
+
+/// The readers that get the effects of a script's commands (`redis.set_repl`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Readers {
+    All,
+    /// Only the append-only file. It shares the replication log with the replicas, so each request is wrapped in a
+    /// PING, which replicas ignore and [`file_only_request`] unwraps.
+    File,
+    None,
+}
+
+/// The request in wire form that `words` carry for the append-only file; `None` for any other request.
+pub fn file_only_request<'w>(words: &[&'w [u8]]) -> Option<&'w [u8]> {
+    let [b"PING", text] = words else { return None };
+    text.strip_prefix(FILE_ONLY)
+}
 
 /// The effects of one command, transaction or script. The next one uses the same value.
 #[derive(Debug, Default)]
@@ -69,6 +88,28 @@ impl Effects {
         self.form = Form::Recorded;
         self.wire.extend_from_slice(request);
         self.bounds.push((db, self.wire.len()));
+    }
+
+    /// Keeps the effects of the command `words` from all but these readers.
+    #[inline]
+    pub fn restrict(&mut self, readers: Readers, db: Db, words: &[&[u8]]) {
+        match readers {
+            Readers::All => {}
+            Readers::File => self.wrap(db, words),
+            Readers::None => self.clear(),
+        }
+    }
+
+    #[cold]
+    fn wrap(&mut self, db: Db, words: &[&[u8]]) {
+        let mut requests: Vec<_> = self.recorded().map(|(db, wire)| (db, [FILE_ONLY, wire].concat())).collect();
+        if self.is_verbatim() {
+            let mut text = FILE_ONLY.to_vec();
+            encode_request(&mut text, words);
+            requests = vec![(db, text)];
+        }
+        self.clear();
+        requests.iter().for_each(|(db, text)| self.record(*db, &[b"PING", text]));
     }
 
     /// Propagates only recorded requests, even if there are none.

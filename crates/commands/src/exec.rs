@@ -23,6 +23,8 @@ pub struct Settings {
     pub lazy_user_del: bool,
     /// Whether commands that may take a lock are refused, which is so during the quarantine (`lock-quarantine`).
     pub refuses_locks: bool,
+    /// Whether this server is a cluster node, which has only the keys of some slots.
+    pub is_cluster_node: bool,
 }
 
 impl Default for Settings {
@@ -33,6 +35,7 @@ impl Default for Settings {
             max_string: 512 << 20,
             lazy_user_del: false,
             refuses_locks: false,
+            is_cluster_node: false,
         }
     }
 }
@@ -95,6 +98,14 @@ impl<'a, 'v> Exec<'a, 'v> {
     /// Whether the command may block. False in transactions, scripts and replication.
     pub fn may_block(&self) -> bool {
         self.origin == Origin::Client
+    }
+
+    /// Whether a key or field that gets this expiry time is removed now. A primary or an import source removes it
+    /// itself, by its own clock.
+    pub fn expires_at_once(&self, at: UnixMs) -> bool {
+        at <= self.now
+            && self.origin != Origin::Replication
+            && self.keys.scope().expiry != quorate_keyspace::Expiry::Ignore
     }
 
     /// Adds a keyspace notification for the selected database.

@@ -8,12 +8,14 @@ pub(crate) mod add;
 pub(crate) mod claim;
 pub(crate) mod edit;
 pub(crate) mod group;
+pub(crate) mod idempotent;
 mod ids;
 pub(crate) mod info;
 pub(crate) mod pending;
 pub(crate) mod range;
 pub(crate) mod read;
 pub(crate) mod references;
+pub(crate) mod release;
 mod reply;
 
 use quorate_keyspace::ValueMut;
@@ -36,6 +38,11 @@ fn with_stream<R>(
         ValueMut::Stream(stream) => Ok(Some(change(stream, limits))),
         _ => Err(CommandError::WrongType),
     }
+}
+
+/// The number of deliveries after one more. XNACK with FATAL sets the greatest number, which then stays.
+fn delivered_again(deliveries: u64) -> u64 {
+    deliveries.saturating_add(1).min(i64::MAX as u64)
 }
 
 /// The error for a missing group or key. `tail` is the end of the text.

@@ -1,5 +1,7 @@
 //! Commands on strings.
 
+pub(crate) mod bounded;
+pub(crate) mod compare;
 pub(crate) mod get;
 pub(crate) mod lcs;
 pub(crate) mod many;

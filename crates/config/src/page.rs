@@ -9,7 +9,7 @@ use crate::spec::{Meaning, Origin, Spec};
 pub fn page() -> String {
     let mut page = String::from(
         "# Directives that differ from Redis\n\n\
-         Quorate obeys every directive of Redis 8.2 and Valkey 9.1 that is not listed here. This page is generated\n\
+         Quorate obeys every directive of Redis 8.8 and Valkey 9.1 that is not listed here. This page is generated\n\
          from the tables in `crates/config/src/directives/`.\n",
     );
     section(

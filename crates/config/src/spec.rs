@@ -242,6 +242,17 @@ impl Spec {
         }
     }
 
+    /// The default configuration with a value that CONFIG GET has shown, even if only a file may set the directive.
+    ///
+    /// # Errors
+    /// The value is invalid.
+    pub fn try_value(&self, value: &[u8]) -> Result<Config, Refusal> {
+        let mut config = Config::default();
+        let has_words = self.flags.has(Flags::MANY);
+        let arguments: Vec<&[u8]> = value.split(|&byte| has_words && byte == b' ').collect();
+        self.set(&mut config, &arguments, How::Replace).map(|()| config)
+    }
+
     /// Reads `arguments` as the value. After an error, discard `config`: it may have changed in part.
     pub(crate) fn set(&self, config: &mut Config, arguments: &[&[u8]], how: How) -> Result<(), Refusal> {
         if let Kind::Special { set, .. } = &self.kind {

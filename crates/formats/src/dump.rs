@@ -9,7 +9,7 @@
 use quorate_values::{Value, ValueRef};
 
 use crate::crc64::crc64;
-use crate::rdb::{self, Checksums, NEWEST_VERSION, ReadOptions, VALKEY_VERSION, Version, WriteOptions, payload};
+use crate::rdb::{self, Checksums, ReadOptions, VERSION_MAX, Version, WriteOptions, payload};
 
 /// Length of the version and the checksum in bytes.
 const FOOTER: usize = 10;
@@ -17,7 +17,7 @@ const FOOTER: usize = 10;
 /// Why bytes are not a valid payload. RESTORE has the same answer for the first two.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// A newer server made them, or they are not a payload at all.
+    /// They are not a payload at all. Payloads of newer servers are read if their type is known.
     #[error("the version of the payload is unknown")]
     Version,
     /// They were changed since they were dumped.
@@ -38,11 +38,8 @@ pub enum Error {
 pub fn encode(out: &mut Vec<u8>, value: ValueRef<'_>, options: &WriteOptions) {
     let start = out.len();
     payload::write(out, value, options);
-    let version = match value {
-        // Older servers don't know this type.
-        ValueRef::Hash(hash) if hash.expiring() > 0 => options.version.max(Version::Twelve),
-        _ => options.version,
-    };
+    // Servers that don't know the type refuse the payload by its version.
+    let version = options.version.number().max(payload::first_version(value, options.version));
     seal(out, start, version);
 }
 
@@ -64,12 +61,12 @@ pub fn encode_functions<'a>(out: &mut Vec<u8>, codes: impl Iterator<Item = &'a [
     for code in codes {
         rdb::write_function(out, code, options);
     }
-    seal(out, start, options.version);
+    seal(out, start, options.version.number());
 }
 
 /// Appends the footer of the payload that begins at `start`.
-fn seal(out: &mut Vec<u8>, start: usize, version: Version) {
-    out.extend_from_slice(&version.number().to_le_bytes());
+fn seal(out: &mut Vec<u8>, start: usize, version: u16) {
+    out.extend_from_slice(&version.to_le_bytes());
     let checksum = crc64(&out[start..]);
     out.extend_from_slice(&checksum.to_le_bytes());
 }
@@ -95,7 +92,7 @@ fn unseal<'p>(payload: &'p [u8], options: &ReadOptions) -> Result<(&'p [u8], u32
     let (checked, checksum) = payload.split_last_chunk().ok_or(Error::Version)?;
     let (body, version) = checked.split_last_chunk().ok_or(Error::Version)?;
     let version = u32::from(u16::from_le_bytes(*version));
-    if version > NEWEST_VERSION && version != VALKEY_VERSION {
+    if version > VERSION_MAX {
         return Err(Error::Version);
     }
     if options.checksums == Checksums::Verify && u64::from_le_bytes(*checksum) != crc64(checked) {

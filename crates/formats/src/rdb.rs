@@ -21,8 +21,9 @@
 //! Valkey 9 has the version 80. Its types up to 21 are those of Redis 7.2. It numbers its own types from 22 on, as Redis
 //! does, so the same number means two types. A DUMP payload has no magic, but its version tells them apart.
 //!
-//! [`Reader`] reads the files of Redis up to 8.6 and of Valkey up to 9.1. [`Writer`] writes files for the servers that
-//! [`Version`] names; hashes with expiring fields always need Redis 7.4 or Valkey 9. See
+//! [`Reader`] reads the files of Redis up to 8.8 and of Valkey up to 9.1, and later ones as long as it knows every type
+//! and opcode in them. [`Writer`] writes files for the servers that [`Version`] names. Hashes with expiring fields always
+//! need Redis 7.4 or Valkey 9, and streams may need Redis 8.6 or 8.8 (`stream.rs`). See
 //! <https://rdb.fnordig.de/file_format.html> for the older parts of the format.
 
 mod decode;
@@ -48,15 +49,21 @@ pub use record::{
 };
 pub use writer::Writer;
 
-/// The newest version of Redis' format that can be read.
-pub const NEWEST_VERSION: u32 = 13;
+/// The newest version of Redis' format that is known.
+pub const NEWEST_VERSION: u32 = 14;
 
-/// The version of Valkey's format that can be read.
+/// The first version of Valkey's format, and the newest that is known. All lower numbers are those of Redis.
 pub const VALKEY_VERSION: u32 = 80;
+
+/// The greatest version that fits into Valkey's header.
+pub(crate) const VERSION_MAX: u32 = 999;
+
+/// The beginning of a file that Valkey 9.2 has compressed as a whole.
+const COMPRESSED: &[u8] = b"VCS";
 
 /// Whether a file that begins with `bytes` is an RDB file. The base of an append-only file may also begin with requests.
 pub fn has_magic(bytes: &[u8]) -> bool {
-    bytes.starts_with(b"REDIS") || bytes.starts_with(b"VALKEY")
+    bytes.starts_with(b"REDIS") || bytes.starts_with(b"VALKEY") || bytes.starts_with(COMPRESSED)
 }
 
 /// Values without a key and a file, as in DUMP payloads.
@@ -64,12 +71,26 @@ pub(crate) mod payload {
     use quorate_values::{Value, ValueRef};
 
     use super::source::Source;
-    use super::{Error, ReadOptions, Type, VALKEY_VERSION, WriteOptions, decode, encode, opcode, reader};
+    use super::stream::Form;
+    use super::{Error, ReadOptions, Type, VALKEY_VERSION, Version, WriteOptions, decode, encode, opcode, reader};
 
     /// Appends type and body of `value`.
     pub(crate) fn write(out: &mut Vec<u8>, value: ValueRef<'_>, options: &WriteOptions) {
         out.push(encode::type_byte(value, options.version));
         encode::push_body(out, value, options);
+    }
+
+    /// The first version of the format with the type that `value` gets in `version`; 0 if all servers know the type.
+    pub(crate) fn first_version(value: ValueRef<'_>, version: Version) -> u16 {
+        match value {
+            ValueRef::Hash(hash) if hash.expiring() > 0 => Version::Twelve.number(),
+            ValueRef::Stream(stream) => match Form::of(stream, version) {
+                Form::Five => 14,
+                Form::Four => 13,
+                Form::One | Form::Two | Form::Three => 0,
+            },
+            _ => 0,
+        }
     }
 
     /// Reads type and body of a value in the format `version`, and returns the value with its length in bytes. `None`
@@ -78,7 +99,7 @@ pub(crate) mod payload {
         let mut source = Source::new(bytes, false);
         source.expected = "a value";
         let mut byte = source.byte()?;
-        if byte == opcode::KEY_METADATA && version != VALKEY_VERSION {
+        if byte == opcode::KEY_METADATA && version < VALKEY_VERSION {
             reader::skip_key_metadata(&mut source)?;
             source.expected = "a value";
             byte = source.byte()?;
@@ -100,6 +121,8 @@ pub enum Access {
 
 /// The bytes that begin a record other than a key.
 mod opcode {
+    /// Types are numbered upward from 0, and opcodes downward from 255. Unknown bytes from here on count as opcodes.
+    pub(super) const LOWEST: u8 = 192;
     /// Data of modules about the next key; from Redis 8.6.
     pub(super) const KEY_METADATA: u8 = 243;
     /// Slots that the writer is importing; from Valkey 9.
@@ -156,6 +179,7 @@ pub(crate) enum Type {
     HashMetadata = 24,
     HashListpackEx = 25,
     Stream4 = 26,
+    Stream5 = 27,
     /// Fields may expire. Only Valkey has this type, under the number 22.
     Hash2,
 }
@@ -164,8 +188,8 @@ impl Type {
     /// The type with this number in the format `version`.
     fn from_byte(byte: u8, version: u32) -> Option<Type> {
         Some(match byte {
-            22 if version == VALKEY_VERSION => Type::Hash2,
-            22.. if version == VALKEY_VERSION => return None,
+            22 if version >= VALKEY_VERSION => Type::Hash2,
+            22.. if version >= VALKEY_VERSION => return None,
             0 => Type::String,
             1 => Type::List,
             2 => Type::Set,
@@ -192,8 +216,17 @@ impl Type {
             24 => Type::HashMetadata,
             25 => Type::HashListpackEx,
             26 => Type::Stream4,
+            27 => Type::Stream5,
             _ => return None,
         })
+    }
+
+    /// Describes a type that [`Type::from_byte`] does not know, for an error.
+    fn describe_unknown(byte: u8, version: u32) -> &'static str {
+        match byte {
+            28 if version < VALKEY_VERSION => "an array of Redis 8.8",
+            _ => "which is newer than this server",
+        }
     }
 
     /// Its number in a file.

@@ -22,6 +22,8 @@ pub enum AccessPolicy {
         /// `lfu-decay-time`: minutes after which the counter drops by one; 0 for never.
         decay_minutes: u32,
     },
+    /// The time of the last change.
+    Lrm,
 }
 
 impl AccessPolicy {
@@ -29,16 +31,31 @@ impl AccessPolicy {
     #[inline]
     pub fn initial(self, now: UnixMs) -> u32 {
         match self {
-            AccessPolicy::Lru => clock(now),
+            AccessPolicy::Lru | AccessPolicy::Lrm => clock(now),
             AccessPolicy::Lfu { .. } => minutes(now) << 8 | LFU_INITIAL,
         }
     }
 
-    /// The access bits after an access at `now`.
+    /// The access bits after a read at `now`.
+    #[inline]
+    pub fn after_read(self, access: u32, now: UnixMs, rng: &mut Rng) -> u32 {
+        match self {
+            AccessPolicy::Lru => clock(now),
+            other => other.after_rare_read(access, now, rng),
+        }
+    }
+
+    /// Not inlined, so that the default policy costs a read one comparison.
+    #[inline(never)]
+    fn after_rare_read(self, access: u32, now: UnixMs, rng: &mut Rng) -> u32 {
+        if self == AccessPolicy::Lrm { access } else { self.touched(access, now, rng) }
+    }
+
+    /// The access bits after a change at `now`.
     #[inline]
     pub fn touched(self, access: u32, now: UnixMs, rng: &mut Rng) -> u32 {
         match self {
-            AccessPolicy::Lru => clock(now),
+            AccessPolicy::Lru | AccessPolicy::Lrm => clock(now),
             AccessPolicy::Lfu { log_factor, decay_minutes } => {
                 let counter = decayed(access, now, decay_minutes);
                 minutes(now) << 8 | incremented(counter, log_factor, rng)
@@ -49,7 +66,7 @@ impl AccessPolicy {
     /// Eviction score: idle milliseconds (LRU) or 255 minus the counter (LFU). The highest score is evicted first.
     pub fn staleness(self, access: u32, now: UnixMs) -> u64 {
         match self {
-            AccessPolicy::Lru => idle_seconds(access, now) * 1000,
+            AccessPolicy::Lru | AccessPolicy::Lrm => idle_seconds(access, now) * 1000,
             AccessPolicy::Lfu { decay_minutes, .. } => u64::from(255 - decayed(access, now, decay_minutes)),
         }
     }

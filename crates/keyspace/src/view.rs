@@ -17,7 +17,7 @@ use std::mem::ManuallyDrop;
 use std::sync::atomic::Ordering;
 
 use quorate_stdx::{Rng, UnixMs};
-use quorate_values::dict::{hash_bytes, position};
+use quorate_values::dict::{hash_bytes, position, position_of_cursor, short_cursor};
 use quorate_values::{Value, ValueRef};
 use smallvec::SmallVec;
 
@@ -313,7 +313,10 @@ impl<'a> KeyView<'a> {
             return None;
         }
         if touch {
-            self.note_access(entry);
+            let access = self.scope.access.after_read(entry.access(), self.scope.now, &mut self.scope.rng.borrow_mut());
+            if access != entry.access() {
+                entry.set_access(access);
+            }
         }
         Some(entry)
     }
@@ -349,7 +352,10 @@ impl<'a> KeyView<'a> {
             }
         }
         // Clients can't change the hidden keys of a replica.
-        self.look(db, key, !self.scope.no_touch)?;
+        let entry = self.look(db, key, false)?;
+        if !self.scope.no_touch {
+            self.note_access(entry);
+        }
         self.before_change(slot, db, hash, key);
         Some(EntryMut::new(find()?, space, counters, slot, db))
     }
@@ -735,17 +741,17 @@ impl<'a> KeyView<'a> {
     }
 }
 
-/// A cursor as clients see it: position within the slot, slot number, plus 1, so that 0 is both the beginning and the
-/// end.
-fn join_cursor(slot: usize, inner: u64) -> u64 {
-    ((inner >> 15) << 15 | slot as u64).wrapping_add(1)
+/// Bits of a slot's number.
+const SLOT_BITS: u32 = crate::slot::SLOTS.ilog2();
+
+/// A cursor as clients see it: the short form of the position within the slot, and below it the slot's number. It has
+/// 30 bits while the slot has up to 400 keys, and one more each time that they double.
+fn join_cursor(slot: usize, position: u64) -> u64 {
+    short_cursor(position) << SLOT_BITS | slot as u64
 }
 
 fn split_cursor(cursor: u64) -> (usize, u64) {
-    match cursor.checked_sub(1) {
-        None => (0, 0),
-        Some(rest) => ((rest & 0x3fff) as usize, (rest >> 15) << 15),
-    }
+    (cursor as usize % crate::slot::SLOTS, position_of_cursor(cursor >> SLOT_BITS))
 }
 
 fn note_expiry(space: &Keyspace, slot: Slot, at: UnixMs) {

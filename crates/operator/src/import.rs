@@ -120,7 +120,7 @@ fn send(
     let mut options = Vec::new();
     options.extend(how.copy.then_some("COPY"));
     options.extend(how.replace.then_some("REPLACE"));
-    let words = migrate_words(to, &options, credentials, keys.iter().cloned());
+    let words = migrate_words(to, 0, &options, credentials, keys.iter().cloned());
     // If a key has expired since SCAN, MIGRATE ignores it.
     source.call(&words).map(drop)
 }

@@ -14,6 +14,7 @@ mod change;
 mod cluster_view;
 mod import;
 mod load;
+pub mod migration;
 mod moving;
 mod node;
 mod plan;

@@ -107,18 +107,12 @@ fn wait(by: By, time: Duration) {
     }
 }
 
-/// The number of keys in each slot of a node. COUNTKEYSINSLOT works on Quorate, Redis and Valkey alike.
+/// The number of keys in each slot of a node.
 fn keys(cluster: &mut ClusterView, id: NodeId) -> Result<Weights> {
     let member = cluster.node(id)?;
     let slots: Vec<u16> = member.reported.slots.iter().collect();
-    let ask =
-        |slot: &u16| ["CLUSTER", "COUNTKEYSINSLOT", &slot.to_string()].map(|word| word.as_bytes().to_vec()).to_vec();
-    let answers = member.node.call_all(&slots.iter().map(ask).collect::<Vec<_>>())?;
-    let count = |(slot, answer): (u16, Reply)| match answer {
-        Reply::Int(count) => Ok((slot, count as f64)),
-        other => bail!("{} does not count the keys of slot {slot}: {}", member.address, text(&other)),
-    };
-    slots.into_iter().zip(answers).map(count).collect()
+    let counts = member.node.count_in_slots(&slots)?;
+    Ok(slots.into_iter().zip(counts).map(|(slot, count)| (slot, count as f64)).collect())
 }
 
 /// The cost of each slot since the node began to count.

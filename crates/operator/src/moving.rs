@@ -13,7 +13,7 @@ use quorate_client::Reply;
 use quorate_cluster::NodeId;
 
 use crate::cluster_view::ClusterView;
-use crate::node::{Credentials, text};
+use crate::node::{Credentials, Node, text};
 use crate::plan::Move;
 
 /// Keys in one MIGRATE.
@@ -41,6 +41,7 @@ pub(crate) type OnProgress<'e> = &'e mut dyn FnMut(usize, &str);
 /// # Errors
 /// A node refuses, or is gone. Slots moved by then stay moved.
 pub(crate) fn run(cluster: &mut ClusterView, step: &Move, on_progress: OnProgress<'_>) -> Result<bool> {
+    check_databases(cluster, &step.slots.iter().collect::<Vec<_>>(), step.from, step.to)?;
     let has_moved = is_atomic(cluster, step) && atomically(cluster, step, on_progress)?;
     if !has_moved {
         for (done, slot) in step.slots.iter().enumerate() {
@@ -50,6 +51,26 @@ pub(crate) fn run(cluster: &mut ClusterView, step: &Move, on_progress: OnProgres
     }
     on_progress(step.slots.len(), "");
     Ok(has_moved)
+}
+
+/// Checks that the target has each database in which the source has keys of these slots.
+///
+/// # Errors
+/// The target lacks a database, or a node is gone.
+pub(crate) fn check_databases(cluster: &mut ClusterView, slots: &[u16], from: NodeId, to: NodeId) -> Result<()> {
+    for db in cluster.node(from)?.node.databases()?.into_iter().filter(|db| *db > 0) {
+        let source = &mut cluster.node(from)?.node;
+        let (keys, address) = (source.count_in_database(db, slots)?.into_iter().sum::<i64>(), source.address);
+        if keys > 0 {
+            cluster.node(to)?.node.in_database(db, |_| Ok(())).with_context(|| {
+                format!(
+                    "can't move slots from {address}: they have {keys} keys in database {db}, which the target lacks; \
+                     move these keys to database 0 first"
+                )
+            })?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns false if the target does not know the source's protocol. Then nothing has moved.
@@ -78,7 +99,7 @@ fn is_unknown_protocol(error: &anyhow::Error) -> bool {
 }
 
 /// Waits for the end of the latest migration to `to`.
-fn await_migration(source: &mut crate::node::Node, to: NodeId, on_progress: OnProgress<'_>) -> Result<()> {
+fn await_migration(source: &mut Node, to: NodeId, on_progress: OnProgress<'_>) -> Result<()> {
     loop {
         let Reply::Array(migrations) = source.call(&["CLUSTER", "GETSLOTMIGRATIONS"])? else {
             bail!("{} does not list its migrations", source.address)
@@ -141,7 +162,7 @@ fn has_become_replica(error: &anyhow::Error) -> bool {
         .any(|refusal| text.contains(refusal))
 }
 
-/// Sends all keys of a slot from one node to another.
+/// Sends all keys of a slot from one node to another, in all databases.
 ///
 /// # Errors
 /// As [`run`].
@@ -149,6 +170,19 @@ pub(crate) fn send_keys(cluster: &mut ClusterView, slot: u16, from: NodeId, to: 
     let credentials = cluster.credentials.clone();
     let target = cluster.node(to)?.address;
     let source = &mut cluster.node(from)?.node;
+    for db in source.databases()? {
+        source.in_database(db, |source| send_database(source, (db, slot), target, &credentials))?;
+    }
+    Ok(())
+}
+
+/// Sends the keys that the selected database has in a slot.
+fn send_database(
+    source: &mut Node,
+    (db, slot): (u32, u16),
+    target: SocketAddr,
+    credentials: &Credentials,
+) -> Result<()> {
     let mut held_back = None;
     loop {
         let keys = source.call(&["CLUSTER", "GETKEYSINSLOT", &slot.to_string(), &KEYS.to_string()])?;
@@ -160,7 +194,7 @@ pub(crate) fn send_keys(cluster: &mut ClusterView, slot: u16, from: NodeId, to: 
             Reply::Bulk(key) => Some(key),
             _ => None,
         });
-        let words = migrate_words(target, &["REPLACE"], &credentials, keys);
+        let words = migrate_words(target, db, &["REPLACE"], credentials, keys);
         match source.call(&words) {
             // The target has just started, or has just rejoined the majority. Refused keys stay at the source.
             Err(error) if format!("{error:#}").contains("CLUSTERDOWN") => {
@@ -180,12 +214,13 @@ pub(crate) fn send_keys(cluster: &mut ClusterView, slot: u16, from: NodeId, to: 
 /// The words of a MIGRATE of several keys.
 pub(crate) fn migrate_words(
     to: SocketAddr,
+    db: u32,
     options: &[&str],
     credentials: &Credentials,
     keys: impl Iterator<Item = Vec<u8>>,
 ) -> Vec<Vec<u8>> {
-    let (ip, port) = (to.ip().to_string(), to.port().to_string());
-    let mut words = vec!["MIGRATE", &ip, &port, "", "0", TIMEOUT];
+    let (ip, port, db) = (to.ip().to_string(), to.port().to_string(), db.to_string());
+    let mut words = vec!["MIGRATE", &ip, &port, "", &db, TIMEOUT];
     words.extend(options);
     match (&credentials.password, &credentials.user) {
         (Some(password), Some(user)) => words.extend(["AUTH2", user, password]),

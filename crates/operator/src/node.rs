@@ -121,6 +121,44 @@ impl Node {
         Ok(self.say("INFO keyspace")?.lines().filter_map(keys).sum())
     }
 
+    /// The databases that have keys. A cluster node of Valkey 9 may have several.
+    pub(crate) fn databases(&mut self) -> Result<Vec<u32>> {
+        let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
+        Ok(self.say("INFO keyspace")?.lines().filter_map(number).collect())
+    }
+
+    /// Calls `work` with a database selected, and then returns to database 0.
+    pub(crate) fn in_database<T>(&mut self, db: u32, work: impl FnOnce(&mut Node) -> Result<T>) -> Result<T> {
+        if db == 0 {
+            return work(self);
+        }
+        self.say(&format!("SELECT {db}"))?;
+        let result = work(self);
+        let back = self.say("SELECT 0");
+        result.and_then(|result| back.map(|_| result))
+    }
+
+    /// The number of keys in each of these slots, in all databases together.
+    pub(crate) fn count_in_slots(&mut self, slots: &[u16]) -> Result<Vec<i64>> {
+        let mut sums = vec![0; slots.len()];
+        for db in self.databases()? {
+            let counts = self.count_in_database(db, slots)?;
+            sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+        }
+        Ok(sums)
+    }
+
+    /// The number of keys that a database has in each of these slots.
+    pub(crate) fn count_in_database(&mut self, db: u32, slots: &[u16]) -> Result<Vec<i64>> {
+        let ask = |slot: &u16| vec![b"CLUSTER".to_vec(), b"COUNTKEYSINSLOT".to_vec(), slot.to_string().into_bytes()];
+        let replies = self.in_database(db, |node| node.call_all(&slots.iter().map(ask).collect::<Vec<_>>()))?;
+        let count = |(slot, reply): (&u16, Reply)| match reply {
+            Reply::Int(count) => Ok(count),
+            other => bail!("{} does not count the keys of slot {slot}: {}", self.address, text(&other)),
+        };
+        slots.iter().zip(replies).map(count).collect()
+    }
+
     /// Sends several requests at once, and returns their replies in order.
     ///
     /// # Errors

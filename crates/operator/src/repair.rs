@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, bail};
-use quorate_client::Reply;
 use quorate_cluster::{NodeId, Slots};
 
 use crate::cluster_view::{ClusterView, OpenSlot};
@@ -70,7 +69,7 @@ fn for_open(cluster: &mut ClusterView, slot: u16, open: &OpenSlot) -> Result<Rep
 }
 
 fn count(cluster: &mut ClusterView, id: NodeId, slot: u16) -> Result<i64> {
-    Ok(cluster.node(id)?.node.say(&format!("CLUSTER COUNTKEYSINSLOT {slot}"))?.parse()?)
+    Ok(cluster.node(id)?.node.count_in_slots(&[slot])?.into_iter().sum())
 }
 
 /// New owners for slots without one: the node with the most keys of the slot, otherwise the node with the fewest slots.
@@ -92,16 +91,12 @@ pub(crate) fn adoptions(cluster: &mut ClusterView) -> Result<BTreeMap<NodeId, Sl
     }
     let mut sizes: BTreeMap<NodeId, usize> =
         cluster.primaries().map(|member| (member.id(), member.reported.slots.len())).collect();
-    let request =
-        |slot: u16| ["CLUSTER", "COUNTKEYSINSLOT", &slot.to_string()].map(|word| word.as_bytes().to_vec()).to_vec();
-    let requests: Vec<Vec<Vec<u8>>> = uncovered.iter().map(request).collect();
+    let slots: Vec<u16> = uncovered.iter().collect();
     let mut holders: BTreeMap<u16, (i64, NodeId)> = BTreeMap::new();
     for id in sizes.keys().copied().collect::<Vec<_>>() {
-        let counts = cluster.node(id)?.node.call_all(&requests)?;
+        let counts = cluster.node(id)?.node.count_in_slots(&slots)?;
         for (slot, count) in uncovered.iter().zip(counts) {
-            if let Reply::Int(count) = count
-                && count > holders.get(&slot).map_or(0, |(most, _)| *most)
-            {
+            if count > holders.get(&slot).map_or(0, |(most, _)| *most) {
                 holders.insert(slot, (count, id));
             }
         }
@@ -121,9 +116,13 @@ pub(crate) fn adoptions(cluster: &mut ClusterView) -> Result<BTreeMap<NodeId, Sl
 /// A node refuses, or is gone.
 pub(crate) fn perform(cluster: &mut ClusterView, repair: &Repair) -> Result<()> {
     match repair {
-        Repair::Finish(slot, from, to) => moving::key_by_key(cluster, *slot, *from, *to),
+        Repair::Finish(slot, from, to) => {
+            moving::check_databases(cluster, &[*slot], *from, *to)?;
+            moving::key_by_key(cluster, *slot, *from, *to)
+        }
         Repair::Forget(slot, marked) => marked.iter().try_for_each(|id| stable(cluster, *slot, *id)),
         Repair::BringBack(slot, from, to) => {
+            moving::check_databases(cluster, &[*slot], *from, *to)?;
             cluster.node(*to)?.node.say(&format!("CLUSTER SETSLOT {slot} IMPORTING {from}"))?;
             moving::send_keys(cluster, *slot, *from, *to)?;
             stable(cluster, *slot, *to)?;

@@ -584,6 +584,15 @@ impl Primary {
         }
     }
 
+    /// Ends the waits for our append-only file, because it was switched off.
+    pub(crate) fn end_local_waits(&mut self, cx: &mut Cx<'_>) {
+        for (id, wait) in self.waits.within(Offset(u64::MAX)).into_iter().filter(|(_, wait)| wait.goal.local) {
+            self.waits.abandon(id);
+            let (local, replicas) = self.have(&wait.goal, cx.fsynced);
+            cx.push(Output::WaitOver { id, local, replicas, why: WaitEnd::NoFile });
+        }
+    }
+
     /// Ends all waits, because this server becomes a replica.
     pub(crate) fn end_waits(&mut self, cx: &mut Cx<'_>) {
         for (id, wait) in self.waits.take() {

@@ -254,6 +254,9 @@ pub(crate) struct Replica {
     stream: Option<LinkId>,
     /// Whether our dataset is our history up to the end of the log, so that PSYNC can ask to continue from there.
     resumable: bool,
+    /// Whether a stream or snapshot could not be applied, and no stream has begun since. An order to follow a primary
+    /// doesn't change this, because the writes are still missing.
+    is_stuck: bool,
 }
 
 /// Delay before the next attempt, after this number of consecutive failures.
@@ -267,7 +270,7 @@ fn retry_delay(failures: u32) -> Duration {
 
 impl Replica {
     pub(crate) fn new(resumable: bool) -> Replica {
-        Replica { upstream: None, link: PrimaryLink::Idle, links: 0, stream: None, resumable }
+        Replica { upstream: None, link: PrimaryLink::Idle, links: 0, stream: None, resumable, is_stuck: false }
     }
 
     pub(crate) fn handle(&mut self, cx: &mut Cx<'_>, input: Input) -> Turn {
@@ -311,6 +314,7 @@ impl Replica {
         self.link = PrimaryLink::Idle;
         self.upstream = None;
         self.stream = None;
+        self.is_stuck = false;
     }
 
     /// Handles an operator's order to follow the current primary again. It accepts a dataset that was refused, and
@@ -623,7 +627,8 @@ impl Replica {
         let Some(Stage::Receiving { .. } | Stage::Loading { .. }) = self.stage(cx.now, link) else { return };
         self.hang_up(cx);
         let upstream = self.upstream.as_mut().filter(|_| lasting);
-        let pause = upstream.map(|upstream| upstream.trouble.add(cx.now, why.clone()));
+        let pause = upstream.map(|upstream| upstream.trouble.add(cx.now, cx.backlog.end(), why.clone()));
+        self.is_stuck |= lasting;
         cx.announce(LinkEvent::LoadFailed { why, pause });
         match pause {
             Some(pause) => self.link = PrimaryLink::Waiting { until: cx.now + pause },
@@ -637,7 +642,8 @@ impl Replica {
         let Some(Stage::Streaming { .. }) = self.stage(cx.now, link) else { return Turn::Stay };
         self.hang_up(cx);
         let Some(upstream) = &mut self.upstream else { return Turn::Stay };
-        let pause = upstream.trouble.add(cx.now, why.clone());
+        let pause = upstream.trouble.add(cx.now, cx.backlog.end(), why.clone());
+        self.is_stuck = true;
         cx.announce(LinkEvent::Unapplied { why, pause });
         self.link = PrimaryLink::Waiting { until: cx.now + pause };
         #[cfg(test)]
@@ -665,7 +671,7 @@ impl Replica {
         };
         *heard = cx.now;
         *stage = Stage::Streaming { ack_due: acks.then(|| cx.now + ACK_PERIOD), unsure: 0 };
-        self.stream = Some(link);
+        (self.stream, self.is_stuck) = (Some(link), false);
         if let Some(upstream) = &mut self.upstream {
             (upstream.heard, upstream.down_since, upstream.consent) = (Some(cx.now), None, Consent::None);
             (upstream.failures, upstream.refused, upstream.has_history) = (0, false, true);

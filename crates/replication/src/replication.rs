@@ -271,6 +271,11 @@ impl Replication {
         self.replica.has_history(&self.config)
     }
 
+    /// Whether we are a replica that failed to apply its primary's stream or snapshot, and has not caught up since.
+    pub fn is_stuck(&self) -> bool {
+        self.replica.is_stuck()
+    }
+
     fn standing(&self) -> Standing {
         match self.replica.following() {
             None => Standing::Primary,
@@ -605,6 +610,9 @@ impl Replication {
         self.config = config;
         let (mut cx, primary, _) = self.rooms(now);
         primary.tell_good_replicas(&mut cx);
+        if !cx.config.append_only {
+            primary.end_local_waits(&mut cx);
+        }
         self.count_writes(now);
     }
 

@@ -57,6 +57,8 @@ struct Script {
     function: Kept,
     flags: Option<Flags>,
     hex: [u8; 40],
+    /// Length of the source in bytes.
+    bytes: usize,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -135,7 +137,7 @@ impl Engine {
             (Err(failure), _) => return Err(LoadError::Compile(failure.text)),
             (Ok(()), None) => unreachable!("the task sets its result before it ends"),
         };
-        self.scripts.insert(id, Script { function, flags, hex: id.hex() });
+        self.scripts.insert(id, Script { function, flags, hex: id.hex(), bytes: source.len() });
         self.source_bytes += source.len();
         Ok(id)
     }
@@ -156,6 +158,18 @@ impl Engine {
 
     pub fn is_empty(&self) -> bool {
         self.scripts.is_empty()
+    }
+
+    /// Removes a script, if this engine has it.
+    pub fn remove(&mut self, id: &ScriptId) {
+        let Some(script) = self.scripts.remove(id) else { return };
+        self.source_bytes -= script.bytes;
+        let released = self.vm.protect(&mut |frame| {
+            frame.release(&script.function);
+            Ok(())
+        });
+        // This fails only if Lua is out of memory. The function then stays until SCRIPT FLUSH.
+        drop(released);
     }
 
     /// Removes all scripts and everything that they have left in memory.

@@ -9,6 +9,7 @@ pub mod connection;
 pub mod debug;
 pub mod flush;
 pub mod function;
+pub mod hot_keys;
 pub mod info;
 pub mod latency;
 pub mod lease;
@@ -42,6 +43,7 @@ pub fn table() -> Vec<Entry> {
     table.extend(persistence::RUNS);
     table.extend(flush::RUNS);
     table.extend(function::RUNS);
+    table.extend(hot_keys::RUNS);
     table.extend(info::RUNS);
     table.extend(process::RUNS);
     table.extend(latency::RUNS);

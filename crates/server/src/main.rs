@@ -8,6 +8,7 @@ use quorate_server::os::clock::unix_now;
 use quorate_server::os::log;
 use quorate_server::persist;
 use quorate_server::program::command_line::{self, Invocation};
+use quorate_server::program::migration::ThisServer;
 use quorate_server::program::start;
 
 #[global_allocator]
@@ -62,6 +63,7 @@ fn run(invocation: Invocation) -> ExitCode {
         Invocation::Demo(words) => quorate_demo::run(&words),
         Invocation::Lock(words) => quorate_lock::run(&words),
         Invocation::Cluster(words) => quorate_operator::run(&words),
+        Invocation::Migrate(words) => quorate_operator::migration::run(&words, &ThisServer),
         Invocation::View(command, words) => quorate_console::run(&command, &words),
         Invocation::Manual(folder) => match quorate_server::program::manual::write_pages(&folder) {
             Ok(()) => ExitCode::SUCCESS,

@@ -4,4 +4,5 @@ pub mod command_line;
 pub mod dashboard;
 pub mod manual;
 pub mod metrics;
+pub mod migration;
 pub mod start;

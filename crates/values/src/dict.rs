@@ -42,6 +42,21 @@ pub fn position(hash: u64) -> u64 {
     hash
 }
 
+/// The form of a scan's position for clients. Many keep it in a double or an `int`, or print it with 14 digits.
+///
+/// A scan stops only at positions that consist of a segment's prefix and a tag, with zeros behind them. So the reversed
+/// bits are a small number: below 2^16 for a table of one segment, and twice as much each time that the table doubles.
+#[inline]
+pub fn short_cursor(position: u64) -> u64 {
+    position.reverse_bits()
+}
+
+/// The inverse of [`short_cursor`].
+#[inline]
+pub fn position_of_cursor(cursor: u64) -> u64 {
+    cursor.reverse_bits()
+}
+
 /// An owned heap item that is one pointer wide.
 ///
 /// # Safety

@@ -3,6 +3,8 @@
 //! They are configuration, not state: each call that changes a value gets the current limits. So `CONFIG SET` takes
 //! effect at the next change of a value, and converts nothing by itself. Names and defaults are those of Redis 7.2.
 
+use crate::stream::Window;
+
 /// Limits of the compact encodings. The fields are named after the directives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
@@ -34,6 +36,8 @@ pub struct Limits {
     pub stream_node_max_bytes: usize,
     /// Most entries in a node of a stream; 0 is no limit.
     pub stream_node_max_entries: usize,
+    /// `stream-idmp-duration` and `stream-idmp-maxsize`, for streams that have no window of their own.
+    pub stream_idmp: Window,
 }
 
 impl Default for Limits {
@@ -52,6 +56,7 @@ impl Default for Limits {
             hll_sparse_max_bytes: 3000,
             stream_node_max_bytes: 4096,
             stream_node_max_entries: 100,
+            stream_idmp: Window::default(),
         }
     }
 }

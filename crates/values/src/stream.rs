@@ -14,15 +14,17 @@ mod group;
 mod id;
 mod node;
 mod nodes;
+mod producers;
 
 use self::nodes::{Nodes, Older};
 use crate::limits::Limits;
 use crate::listpack::Listpack;
 use crate::small_map::SmallMap;
 
-pub use group::{Consumer, ConsumerNumber, Group, Pending};
+pub use group::{Consumer, ConsumerNumber, Group, Owner, Pending};
 pub use id::StreamId;
 pub use node::EntryRef;
+pub use producers::{Producers, Window};
 
 /// Size limit of a node in bytes, whatever the configured limits are.
 const NODE_BYTES_MAX: usize = 1 << 30;
@@ -75,6 +77,7 @@ struct Rest {
     first_id: Option<StreamId>,
     max_deleted_id: StreamId,
     groups: Groups,
+    producers: Option<Box<Producers>>,
 }
 
 type Groups = SmallMap<Box<[u8]>, Group>;
@@ -373,6 +376,18 @@ impl Stream {
         self.nodes.rest.as_mut()?.groups.remove(name)
     }
 
+    // ---- Producers ----------------------------------------------------------------------------------
+
+    /// The ids that recognise repeated entries; `None` if no producer has used them, and the window is the default.
+    pub fn producers(&self) -> Option<&Producers> {
+        self.nodes.rest.as_ref()?.producers.as_deref()
+    }
+
+    /// As [`Stream::producers`], but creates them with this window if there are none.
+    pub fn producers_mut(&mut self, window: Window) -> &mut Producers {
+        self.rest_mut().producers.get_or_insert_with(|| Box::new(Producers::new(window)))
+    }
+
     // ---- Costs --------------------------------------------------------------------------------------
 
     /// The number of entries, plus the number of pending entries of all groups.
@@ -389,7 +404,7 @@ impl Stream {
     pub fn heap_bytes(&self) -> usize {
         let groups: usize = self.groups().map(|(name, group)| name.len() + group.heap_bytes()).sum();
         let rest = self.nodes.rest.as_ref().map_or(0, |rest| size_of::<Rest>() + rest.groups.heap_bytes());
-        self.nodes.heap_bytes() + rest + groups
+        self.nodes.heap_bytes() + rest + groups + self.producers().map_or(0, Producers::heap_bytes)
     }
 }
 

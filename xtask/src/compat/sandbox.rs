@@ -123,6 +123,18 @@ pub(super) const CHANGES: &[Change] = &[
         instead: "if 0 {\n",
         why: CHILDLESS,
     },
+    Change {
+        file: "tests/unit/tracking.tcl",
+        text: "redis.call('get', 'key3{t}')\" 2",
+        instead: "redis.call('mget', unpack(KEYS))\" 2",
+        why: TRACKED,
+    },
+    Change {
+        file: "tests/unit/tracking.tcl",
+        text: "redis.call('get', 'key1{t}')\" 2",
+        instead: "redis.call('mget', unpack(KEYS))\" 2",
+        why: TRACKED,
+    },
     Change { file: "tests/unit/acl.tcl", text: "NOPERM*channels*", instead: "NOPERM*channel*", why: DENIALS },
     Change { file: "tests/unit/acl.tcl", text: "\"This user has no", instead: "\"User scripter has no", why: DENIALS },
     Change { file: "tests/unit/acl-v2.tcl", text: "NOPERM*keys*", instead: "NOPERM*key*", why: DENIALS },
@@ -164,6 +176,8 @@ pub(super) const CHANGES: &[Change] = &[
         why: "The replica of a killed node may have taken over before the test sends this command.",
     },
 ];
+/// Why the scripts in a test of tracking read all their keys.
+const TRACKED: &str = "A script tracks only the keys that it reads, as in Redis 8 and Valkey.";
 /// Why the tests of ACLs expect other texts.
 const DENIALS: &str = "Denied requests get the error messages of 7.2.";
 /// The ports from which sandboxes choose their ranges, and the size of a range. The cluster bus uses the same ports plus 10000. The

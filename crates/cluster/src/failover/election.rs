@@ -217,9 +217,15 @@ impl Cluster {
     }
 
     /// Number of replicas of our primary with more data than this node. With equal data, smaller IDs come first.
+    ///
+    /// A stuck replica comes behind all others, because the offsets that they last reported may be old.
     fn rank(&self, primary: NodeId) -> usize {
         let ours = (self.status.offset, std::cmp::Reverse(self.me));
-        self.rivals(primary).filter(|node| (node.offset, std::cmp::Reverse(node.id)) > ours).count()
+        let ahead = self.rivals(primary).filter(|node| (node.offset, std::cmp::Reverse(node.id)) > ours).count();
+        match self.rivals(primary).count() {
+            rivals @ 1.. if self.status.is_stuck => ahead + rivals + 1,
+            _ => ahead,
+        }
     }
 
     /// Other replicas may have reported more data meanwhile: then this node waits longer.

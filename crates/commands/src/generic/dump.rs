@@ -110,7 +110,7 @@ impl Options {
     /// policy, and FREQ none under an LRU policy.
     fn access(&self, policy: AccessPolicy, now: UnixMs) -> u32 {
         match (policy, self.idle, self.frequency) {
-            (AccessPolicy::Lru, Some(idle), _) => from_idle_seconds(idle, now),
+            (AccessPolicy::Lru | AccessPolicy::Lrm, Some(idle), _) => from_idle_seconds(idle, now),
             (AccessPolicy::Lfu { .. }, _, Some(frequency)) => from_frequency(frequency, now),
             _ => 0,
         }
@@ -181,10 +181,12 @@ fn restore(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::BusyKey);
     }
     let expiry = expiry(cx, args.at(2), options.is_absolute)?;
+    // In its atomic slot migration, Redis sends zeros instead of a checksum.
+    let lacks_checksum = cx.origin == Origin::Replication && args.at(3).ends_with(&[0; 8]);
     let reading = ReadOptions {
         limits: cx.settings.limits,
         sanitize: if cx.origin == Origin::Replication { Sanitize::No } else { Sanitize::Yes },
-        checksums: if cx.settings.skip_checksums { Checksums::Ignore } else { Checksums::Verify },
+        checksums: if cx.settings.skip_checksums || lacks_checksum { Checksums::Ignore } else { Checksums::Verify },
     };
     let value = dump::decode(args.at(3), &reading).map_err(|error| match error {
         dump::Error::Version | dump::Error::Checksum => {
@@ -196,7 +198,7 @@ fn restore(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         }
     })?;
     cx.reply.ok();
-    if expiry.is_some_and(|at| at <= cx.now) && cx.origin != Origin::Replication {
+    if expiry.is_some_and(|at| cx.expires_at_once(at)) {
         // A value that has expired already is not stored. It only removes the old value.
         cx.delete_instead(key, cx.keys.scope().lazy.server_del);
         return Ok(());

@@ -6,7 +6,7 @@
 use quorate_stdx::UnixMs;
 
 use crate::expiry::Unit;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Origin, Outcome, Run, Spec};
+use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
 
 const EXPIRING: Spec = Spec {
     group: Group::Generic,
@@ -112,7 +112,7 @@ fn expire(cx: &mut Exec<'_, '_>, args: Args<'_>, unit: Unit, name: &'static str)
     if !allowed {
         return Ok(());
     }
-    if at <= cx.now && cx.origin != Origin::Replication {
+    if cx.expires_at_once(at) {
         cx.delete_instead(key, cx.keys.scope().lazy.expire);
         return Ok(());
     }

@@ -84,7 +84,7 @@ fn idletime(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         cx.reply.null();
         return Ok(());
     };
-    if cx.keys.scope().access != AccessPolicy::Lru {
+    if matches!(cx.keys.scope().access, AccessPolicy::Lfu { .. }) {
         return Err(CommandError::text(
             "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching \
              between policies at runtime LRU and LFU data will take some time to adjust.",

@@ -9,6 +9,7 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use quorate_keyspace::Slot;
 use quorate_values::list::End;
 use quorate_values::listpack::Item;
 use quorate_values::{List, Value, ValueRef, parse_double_bound};
@@ -51,6 +52,17 @@ pub(crate) static SORT_RO: Spec = Spec {
     run: Run::Data(|cx, args| sort(cx, args, false)),
     ..SORTED
 };
+
+/// The slot of all keys that match `pattern`, if they share one: the pattern has no wildcard, or a hash tag before it.
+pub fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
+    let end = pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len());
+    let literal = &pattern[..end];
+    let has_tag = || {
+        let inside = &literal[literal.iter().position(|&byte| byte == b'{')? + 1..];
+        inside.iter().position(|&byte| byte == b'}').filter(|&len| len > 0)
+    };
+    (end == pattern.len() || has_tag().is_some()).then(|| Slot::of(literal))
+}
 
 /// The pattern of BY or GET.
 #[derive(Clone, Copy)]
@@ -176,6 +188,21 @@ impl<'a> Query<'a> {
         Ok(query)
     }
 
+    /// Refuses patterns that may lead out of `slot`. Keys of other cluster nodes would silently count as missing.
+    fn check_slots(&self, slot: Slot) -> Result<(), CommandError> {
+        let leaves = |pattern: &Pattern<'_>| match pattern {
+            Pattern::Key { before, .. } => slot_of_pattern(&[before, &b"*"[..]].concat()) != Some(slot),
+            Pattern::Element | Pattern::Nothing => false,
+        };
+        let option = match &self.by {
+            By::Pattern(pattern) if leaves(pattern) => "BY",
+            _ if self.gets.iter().any(leaves) => "GET",
+            _ => return Ok(()),
+        };
+        let reason = "when keys formed by the pattern may be in different slots.";
+        Err(CommandError::Text(format!("ERR {option} option of SORT denied in Cluster mode {reason}").into()))
+    }
+
     /// The range that LIMIT selects from `len` sorted elements.
     fn window(&self, len: usize) -> Range<usize> {
         let start = usize::try_from(self.offset.max(0)).unwrap_or(usize::MAX).min(len);
@@ -278,6 +305,9 @@ fn parse_score(text: &[u8]) -> Option<f64> {
 
 fn sort(cx: &mut Exec<'_, '_>, args: Args<'_>, may_store: bool) -> Outcome {
     let mut query = Query::parse(args, may_store)?;
+    if cx.settings.is_cluster_node && cx.origin != Origin::Replication {
+        query.check_slots(Slot::of(args.at(1)))?;
+    }
     let (rows, window) = gather(cx, args.at(1), &mut query)?;
     let picked = &rows.rows[window];
     match query.store_at {

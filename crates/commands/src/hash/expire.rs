@@ -129,14 +129,14 @@ enum Condition {
 }
 
 impl Condition {
-    /// The condition at `at`, and its number of arguments.
-    fn parse(args: Args<'_>, at: usize) -> (Condition, usize) {
+    /// The condition at `at`, if there is one.
+    fn parse(args: Args<'_>, at: usize) -> Option<Condition> {
         match () {
-            () if args.is(at, "NX") => (Condition::IfNone, 1),
-            () if args.is(at, "XX") => (Condition::IfAny, 1),
-            () if args.is(at, "GT") => (Condition::IfLater, 1),
-            () if args.is(at, "LT") => (Condition::IfSooner, 1),
-            () => (Condition::Always, 0),
+            () if args.is(at, "NX") => Some(Condition::IfNone),
+            () if args.is(at, "XX") => Some(Condition::IfAny),
+            () if args.is(at, "GT") => Some(Condition::IfLater),
+            () if args.is(at, "LT") => Some(Condition::IfSooner),
+            () => None,
         }
     }
 
@@ -166,9 +166,12 @@ fn hexpire(cx: &mut Exec<'_, '_>, args: Args<'_>, unit: Unit, name: &'static str
         return Err(CommandError::text("ERR invalid expire time, must be >= 0"));
     }
     let at = point(cx, unit, value, name)?;
-    let (condition, words) = Condition::parse(args, 3);
-    let fields = fields::parse(args, 3 + words, 1, WORDING)?;
-    let goes_at_once = at <= cx.now && cx.origin != Origin::Replication;
+    let mut condition = Condition::Always;
+    let fields = fields::parse_among(args, 3, (1, WORDING), fields::MISSING, |at| {
+        condition = Condition::parse(args, at).filter(|_| condition == Condition::Always)?;
+        Some(1)
+    })?;
+    let goes_at_once = cx.expires_at_once(at);
     let outcomes = cx.with_hash(key, |hash, _| {
         let outcomes = fields.iter().map(|field| {
             if !hash.contains(field) {

@@ -6,7 +6,7 @@ use super::expire::{self, pass_on};
 use super::fields;
 use crate::exec::as_hash;
 use crate::expiry::Wish;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Origin, Outcome, Run, Spec};
+use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
 
 const WORDING: fields::Wording = "ERR Number of fields must be a positive integer";
 
@@ -111,13 +111,11 @@ fn take(cx: &mut Exec<'_, '_>, key: &[u8], fields: &[&[u8]]) -> Outcome {
 fn hgetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);
     cx.hash(key)?;
-    let (mut wish, mut at) = (Wish::None, 2);
-    while at < args.len() && !args.is(at, "FIELDS") {
-        at += wish.option(args, at, "PERSIST").ok_or(CommandError::Syntax)?;
-    }
-    let fields = fields::parse(args, at, 1, WORDING)?;
+    let mut wish = Wish::None;
+    let fields =
+        fields::parse_among(args, 2, (1, WORDING), CommandError::Syntax, |at| wish.option(args, at, "PERSIST"))?;
     let until = point(cx, wish, "hgetex")?;
-    if until.is_some_and(|at| goes_at_once(cx, at)) {
+    if until.is_some_and(|at| cx.expires_at_once(at)) {
         return take(cx, key, fields);
     }
     let present = answer(cx, key, fields)?;
@@ -143,14 +141,9 @@ fn hgetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Whether fields that expire at `at` are removed now.
-fn goes_at_once(cx: &Exec<'_, '_>, at: UnixMs) -> bool {
-    at <= cx.now && cx.origin != Origin::Replication
-}
-
 /// Sets the expiry of existing fields. If `at` has passed, they are removed at once.
 fn set_expiry(cx: &mut Exec<'_, '_>, key: &[u8], at: UnixMs, fields: &[&[u8]]) -> Outcome {
-    let goes_at_once = goes_at_once(cx, at);
+    let goes_at_once = cx.expires_at_once(at);
     cx.with_hash(key, |hash, _| {
         for field in fields {
             if goes_at_once {
@@ -170,24 +163,17 @@ fn hsetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     cx.hash(key)?;
     // Whether the key and the fields must exist; `None` if that doesn't matter.
     let (mut of_key, mut of_fields) = (None, None);
-    let (mut wish, mut at) = (Wish::None, 2);
-    while at < args.len() && !args.is(at, "FIELDS") {
+    let mut wish = Wish::None;
+    let pairs = fields::parse_among(args, 2, (2, WORDING), CommandError::Syntax, |at| {
         let (condition, present) = match () {
             () if args.is(at, "NX") => (&mut of_key, false),
             () if args.is(at, "XX") => (&mut of_key, true),
             () if args.is(at, "FNX") => (&mut of_fields, false),
             () if args.is(at, "FXX") => (&mut of_fields, true),
-            () => {
-                at += wish.option(args, at, "KEEPTTL").ok_or(CommandError::Syntax)?;
-                continue;
-            }
+            () => return wish.option(args, at, "KEEPTTL"),
         };
-        if condition.replace(present).is_some_and(|before| before != present) {
-            return Err(CommandError::Syntax);
-        }
-        at += 1;
-    }
-    let pairs = fields::parse(args, at, 2, WORDING)?;
+        condition.replace(present).is_none_or(|before| before == present).then_some(1)
+    })?;
     let until = point(cx, wish, "hsetex")?;
     let names: Vec<&[u8]> = pairs.chunks_exact(2).map(|pair| pair[0]).collect();
     let hash = as_hash(cx.keys.peek(cx.db, key))?;
@@ -285,6 +271,18 @@ mod tests {
              HSETEX h FNX FXX FIELDS 1 a 1 => ERR syntax error
              HSETEX h NX XX FIELDS 1 a 1 => ERR syntax error
              HSETEX h FIELDS 1 a 1 b => ERR The `numfields` parameter must match the number of arguments",
+        );
+    }
+
+    #[test]
+    fn options_may_follow_the_fields() {
+        Bench::new().script(
+            "HSETEX h FIELDS 2 a 1 EX 2 FNX EX 10 => 1
+             HTTL h FIELDS 2 a EX => [10 10]
+             HEXPIRE h 20 FIELDS 1 a NX => [0]
+             HGETEX h FIELDS 1 a PERSIST => [1]
+             HEXPIRE h 20 FIELDS 1 a NX => [1]
+             HEXPIRE h 20 FIELDS 1 a b => ERR The `numfields` parameter must match the number of arguments",
         );
     }
 }

@@ -5,6 +5,10 @@ use crate::{Args, CommandError};
 /// The error for a `numfields` that is not a positive number. Its text depends on the command.
 pub(super) type Wording = &'static str;
 
+pub(super) const MISSING: CommandError =
+    CommandError::text("ERR Mandatory argument FIELDS is missing or not at the right position");
+const MISMATCH: CommandError = CommandError::text("ERR The `numfields` parameter must match the number of arguments");
+
 /// The arguments after `FIELDS numfields`, which stands at `at`. There must be exactly `numfields` groups of `each`
 /// arguments.
 pub(super) fn parse<'a>(
@@ -14,16 +18,39 @@ pub(super) fn parse<'a>(
     wording: Wording,
 ) -> Result<&'a [&'a [u8]], CommandError> {
     if !args.is(at, "FIELDS") {
-        return Err(CommandError::text("ERR Mandatory argument FIELDS is missing or not at the right position"));
+        return Err(MISSING);
     }
     let count = args.get(at + 1).and_then(quorate_values::parse_i64).filter(|&count| count > 0);
     let Some(count) = count else { return Err(CommandError::text(wording)) };
     let words = if at + 2 <= args.len() { args.from(at + 2) } else { &[] };
     let fits = usize::try_from(count).ok().and_then(|count| count.checked_mul(each)) == Some(words.len());
     if !fits {
-        return Err(CommandError::text("ERR The `numfields` parameter must match the number of arguments"));
+        return Err(MISMATCH);
     }
     Ok(words)
+}
+
+/// As [`parse`], for a command whose options may stand before and behind the fields, from `at` on. `option` reads the
+/// option at an index and returns its number of arguments, or `None` if there is none. `unknown` is the error for such
+/// a word before the fields.
+pub(super) fn parse_among<'a>(
+    args: Args<'a>,
+    mut at: usize,
+    (each, wording): (usize, Wording),
+    unknown: CommandError,
+    mut option: impl FnMut(usize) -> Option<usize>,
+) -> Result<&'a [&'a [u8]], CommandError> {
+    while at < args.len() && !args.is(at, "FIELDS") {
+        at += option(at).ok_or_else(|| unknown.clone())?;
+    }
+    let count = args.int(at + 1).ok().and_then(|count| usize::try_from(count).ok());
+    let end = count.map_or(args.len(), |count| count.saturating_mul(each).saturating_add(at + 2).min(args.len()));
+    let fields = parse(Args::new(&args.words()[..end]), at, each, wording)?;
+    at = end;
+    while at < args.len() {
+        at += option(at).ok_or(MISMATCH)?;
+    }
+    Ok(fields)
 }
 
 /// Builds a request from `head`, `FIELDS`, `count` and `words`.

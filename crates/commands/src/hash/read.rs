@@ -5,7 +5,7 @@ use quorate_values::Hash;
 use quorate_values::listpack::Item;
 
 use crate::exec::as_hash;
-use crate::generic::scan::{Options, Scanned, parse_cursor};
+use crate::generic::scan::{Options, Scanned, begin_page, parse_position};
 use crate::{Access, Args, Arity, Exec, Flags, Group, Keys, Outcome, Run, Spec};
 
 const FAST: Spec = Spec {
@@ -174,7 +174,7 @@ fn hgetall(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn hscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let cursor = parse_cursor(args.at(2))?;
+    let cursor = parse_position(args.at(2))?;
     let Some(hash) = as_hash(cx.keys.read(cx.db, args.at(1)))? else {
         cx.reply.array(2);
         cx.reply.bulk(b"0");
@@ -191,8 +191,7 @@ fn hscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
             }
         }
     });
-    cx.reply.array(2);
-    cx.reply.bulk(itoa::Buffer::new().format(next).as_bytes());
+    begin_page(&mut cx.reply, next);
     cx.reply.array(found.len());
     found.iter().for_each(|text| cx.reply.bulk(text));
     Ok(())

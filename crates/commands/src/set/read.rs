@@ -3,7 +3,7 @@
 use quorate_values::Set;
 
 use crate::exec::as_set;
-use crate::generic::scan::{Options, Scanned, parse_cursor};
+use crate::generic::scan::{Options, Scanned, begin_page, parse_position};
 use crate::{Access, Args, Arity, Exec, Flags, Group, Keys, Outcome, Run, Spec};
 
 const FAST: Spec = Spec {
@@ -101,7 +101,7 @@ fn smembers(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn sscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let cursor = parse_cursor(args.at(2))?;
+    let cursor = parse_position(args.at(2))?;
     let Some(set) = as_set(cx.keys.read(cx.db, args.at(1)))? else {
         cx.reply.array(2);
         cx.reply.bulk(b"0");
@@ -115,8 +115,7 @@ fn sscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
             found.push(member.to_vec());
         }
     });
-    cx.reply.array(2);
-    cx.reply.bulk(itoa::Buffer::new().format(next).as_bytes());
+    begin_page(&mut cx.reply, next);
     cx.reply.array(found.len());
     found.iter().for_each(|member| cx.reply.bulk(member));
     Ok(())

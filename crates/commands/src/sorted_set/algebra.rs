@@ -46,7 +46,7 @@ pub(crate) static ZDIFFSTORE: Spec = Spec {
     ..STORING
 };
 
-/// ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
+/// ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]
 pub(crate) static ZINTER: Spec = Spec {
     name: "zinter",
     complexity: "O(N*K)+O(M*log(M)) for K sorted sets, the smallest of N members, and M members of the result",
@@ -65,7 +65,7 @@ pub(crate) static ZINTERCARD: Spec = Spec {
     ..READING
 };
 
-/// ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]
+/// ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT]
 pub(crate) static ZINTERSTORE: Spec = Spec {
     name: "zinterstore",
     since: "2.0.0",
@@ -75,7 +75,7 @@ pub(crate) static ZINTERSTORE: Spec = Spec {
     ..STORING
 };
 
-/// ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]
+/// ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]
 pub(crate) static ZUNION: Spec = Spec {
     name: "zunion",
     summary: "Returns the members that at least one sorted set has.",
@@ -83,7 +83,7 @@ pub(crate) static ZUNION: Spec = Spec {
     ..READING
 };
 
-/// ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX]
+/// ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM|MIN|MAX|COUNT]
 pub(crate) static ZUNIONSTORE: Spec = Spec {
     name: "zunionstore",
     since: "2.0.0",
@@ -105,12 +105,14 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights of the sets that have the member.
+    Count,
 }
 
 impl Aggregate {
     fn of(self, one: f64, other: f64) -> f64 {
         match self {
-            Aggregate::Sum => number_or_zero(one + other),
+            Aggregate::Sum | Aggregate::Count => number_or_zero(one + other),
             Aggregate::Min if other < one => other,
             Aggregate::Max if other > one => other,
             Aggregate::Min | Aggregate::Max => one,
@@ -135,6 +137,8 @@ enum Members<'s> {
 struct Source<'s> {
     members: Members<'s>,
     weight: f64,
+    /// Whether every member counts with the score 1.
+    ignores_scores: bool,
 }
 
 impl Source<'_> {
@@ -146,6 +150,10 @@ impl Source<'_> {
         }
     }
 
+    fn weighted(&self, score: f64) -> f64 {
+        if self.ignores_scores { self.weight } else { score * self.weight }
+    }
+
     /// The weighted score of a member, which may be NaN. `None` if there is no such member.
     fn score(&self, member: &[u8]) -> Option<f64> {
         let score = match self.members {
@@ -153,13 +161,13 @@ impl Source<'_> {
             Members::Set(set) => set.contains(member).then_some(1.0),
             Members::Sorted(zset) => zset.score(member),
         };
-        score.map(|score| score * self.weight)
+        score.map(|score| self.weighted(score))
     }
 
     /// Calls `each` with the members and their weighted scores, until it returns [`Flow::Enough`].
     fn each(&self, mut each: impl FnMut(&[u8], f64) -> Flow) {
         let mut show = |member: Item<'_>, score: f64| {
-            each(member.text(&mut itoa::Buffer::new()), number_or_zero(score * self.weight)) == Flow::More
+            each(member.text(&mut itoa::Buffer::new()), number_or_zero(self.weighted(score))) == Flow::More
         };
         match self.members {
             Members::None => {}
@@ -203,7 +211,7 @@ fn sources<'s>(cx: &'s mut Exec<'_, '_>, keys: &[&[u8]]) -> Result<Vec<Source<'s
         Some(ValueRef::ZSet(zset)) => Ok(Members::Sorted(zset)),
         Some(_) => Err(CommandError::WrongType),
     });
-    members.map(|members| Ok(Source { members: members?, weight: 1.0 })).collect()
+    members.map(|members| Ok(Source { members: members?, weight: 1.0, ignores_scores: false })).collect()
 }
 
 /// The options after the keys.
@@ -238,6 +246,7 @@ impl Options {
                     word if word.eq_ignore_ascii_case(b"SUM") => Aggregate::Sum,
                     word if word.eq_ignore_ascii_case(b"MIN") => Aggregate::Min,
                     word if word.eq_ignore_ascii_case(b"MAX") => Aggregate::Max,
+                    word if word.eq_ignore_ascii_case(b"COUNT") => Aggregate::Count,
                     _ => return Err(CommandError::Syntax),
                 };
                 at += 2;
@@ -257,6 +266,7 @@ fn result(mut sources: Vec<Source<'_>>, operation: Operation, options: &Options)
     for (source, weight) in sources.iter_mut().zip(&options.weights) {
         source.weight = *weight;
     }
+    sources.iter_mut().for_each(|source| source.ignores_scores = options.aggregate == Aggregate::Count);
     match operation {
         Operation::Difference => difference(&sources),
         Operation::Union => {
@@ -451,5 +461,15 @@ mod tests {
             .notifies("del d")
             .check("EXISTS d", "0");
         bench.check("ZUNIONSTORE d 1 none", "0").propagates("");
+    }
+
+    #[test]
+    fn count_adds_the_weights_of_the_sets_that_have_a_member() {
+        Bench::new().script(
+            "ZADD a 5 x 7 y => 2
+             ZADD b inf x => 1
+             ZUNION 2 a b AGGREGATE COUNT WITHSCORES => [y 1 x 2]
+             ZINTER 2 a b WEIGHTS 2 3 AGGREGATE COUNT WITHSCORES => [x 5]",
+        );
     }
 }

@@ -5,7 +5,7 @@ use quorate_values::{ZSet, write_double};
 use super::bounds::{lex_range, score_range};
 use super::reply::push_score;
 use crate::exec::as_zset;
-use crate::generic::scan::{Options, Scanned, parse_cursor};
+use crate::generic::scan::{Options, Scanned, begin_page, parse_position};
 use crate::{Access, Args, Arity, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
 
 const FAST: Spec = Spec {
@@ -165,7 +165,7 @@ fn zlexcount(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn zscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let cursor = parse_cursor(args.at(2))?;
+    let cursor = parse_position(args.at(2))?;
     let Some(zset) = as_zset(cx.keys.read(cx.db, args.at(1)))? else {
         cx.reply.array(2);
         cx.reply.bulk(b"0");
@@ -188,8 +188,7 @@ fn zscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
             }
         }
     });
-    cx.reply.array(2);
-    cx.reply.bulk(itoa::Buffer::new().format(next).as_bytes());
+    begin_page(&mut cx.reply, next);
     cx.reply.array(count);
     cx.reply.raw(&found);
     Ok(())

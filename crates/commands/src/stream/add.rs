@@ -4,13 +4,14 @@ use quorate_values::stream::{Keep, Stream, StreamId, Trim};
 use quorate_values::{Limits, Value};
 use smallvec::SmallVec;
 
+use super::idempotent::Mark;
 use super::ids::{self, Wanted};
 use super::references::{References, Removal};
 use super::{STREAM, with_stream};
 use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Keys, Origin, Outcome, Run, Spec};
 
-/// XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value
-/// [field value ...]
+/// XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO producer | IDMP producer idempotent-id]
+/// [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value [field value ...]
 pub(crate) static XADD: Spec = Spec {
     name: "xadd",
     arity: Arity::AtLeast(5),
@@ -51,6 +52,8 @@ struct Options {
     references_at: Option<usize>,
     /// Whether XADD leaves a missing stream missing (NOMKSTREAM).
     never_made: bool,
+    /// Index and number of the arguments of IDMP or IDMPAUTO, if one is given.
+    mark_at: Option<(usize, usize)>,
     /// Index of the first argument after the options.
     end: usize,
 }
@@ -76,7 +79,12 @@ impl Options {
                 (options.references, options.references_at) = (references, Some(at));
                 at += 1;
             } else if adds {
-                break;
+                let Some((mark, words)) = Mark::parse(args, at) else { break };
+                if options.mark_at.replace((at, words)).is_some() {
+                    return Err(CommandError::text("ERR syntax error, IDMP/IDMPAUTO specified multiple times"));
+                }
+                mark.check()?;
+                at += words;
             } else {
                 return Err(CommandError::Syntax);
             }
@@ -87,6 +95,11 @@ impl Options {
 
     /// Parses MAXLEN or MINID at `at`, and returns the index after the threshold.
     fn threshold(&mut self, args: Args<'_>, at: usize) -> Result<usize, CommandError> {
+        if self.keep.is_some() {
+            return Err(CommandError::text(
+                "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+            ));
+        }
         let mut threshold_at = at + 1;
         if threshold_at + 1 < args.len() && (args.is(threshold_at, "~") || args.is(threshold_at, "=")) {
             self.by_nodes = args.is(threshold_at, "~");
@@ -98,11 +111,6 @@ impl Options {
         } else {
             Keep::From(ids::strict(args.at(threshold_at))?)
         };
-        if self.keep.is_some_and(|before| std::mem::discriminant(&before) != std::mem::discriminant(&keep)) {
-            return Err(CommandError::text(
-                "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
-            ));
-        }
         (self.keep, self.threshold_at) = (Some(keep), threshold_at);
         Ok(threshold_at + 1)
     }
@@ -167,7 +175,9 @@ impl Options {
         }
         if let Some(removal) = &trimmed.removal {
             if let Some((at, _)) = id {
+                let mark = self.mark_at.map_or(0..0, |(at, words)| at..at + words);
                 words.drain(2..at);
+                words.insert_from_slice(2, &args.words()[mark]);
                 cx.propagate(&words);
             }
             return removal.propagate(cx, args.at(1));
@@ -236,6 +246,9 @@ fn xadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let options = Options::parse(args, true)?;
     let id_at = options.end;
     let wanted = if id_at < args.len() { ids::wanted(args.at(id_at))? } else { Wanted::Any };
+    if options.mark_at.is_some() && wanted != Wanted::Any && cx.origin != Origin::Replication {
+        return Err(CommandError::text("ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs"));
+    }
     options.check(cx.origin)?;
     let pairs = args.from(id_at + 1);
     if pairs.len() < 2 || !pairs.len().is_multiple_of(2) {
@@ -245,10 +258,21 @@ fn xadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let (origin, now) = (cx.origin, cx.now.0);
+    let marked = options.mark_at.and_then(|(at, _)| Mark::parse(args, at)).map(|(mark, _)| mark.resolve(pairs));
+    // Our primary has decided with its own clock that the entry is new.
+    if let Some(marked) = marked.as_ref().filter(|_| origin != Origin::Replication)
+        && let Some(first) = with_stream(cx, key, |stream, _| marked.find_duplicate(stream, now))?.flatten()
+    {
+        cx.reply.bulk(&first.text());
+        return Ok(());
+    }
     let change = |stream: &mut Stream, limits: &Limits| -> Result<(StreamId, Trimmed), CommandError> {
         const LARGE: CommandError = CommandError::text("ERR Elements are too large to be stored");
         let id = choose(wanted, stream.last_id, now)?;
         stream.append(id, pairs, limits).map_err(|_| LARGE)?;
+        if let Some(marked) = &marked {
+            marked.record(stream, id, limits.stream_idmp, now);
+        }
         Ok((id, options.trim(stream, limits, origin)))
     };
     let (id, trimmed) = match with_stream(cx, key, change)? {

@@ -5,9 +5,9 @@
 
 use std::borrow::Cow;
 
-use quorate_values::stream::{Group, Pending, Stream, StreamId};
+use quorate_values::stream::{Group, Owner, Pending, Stream, StreamId};
 
-use super::{Reader, STREAM, ids, no_group, reply, with_stream};
+use super::{Reader, STREAM, delivered_again, ids, no_group, reply, with_stream};
 use crate::exec::as_stream;
 use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
 
@@ -135,7 +135,7 @@ enum Step {
 fn judge(stream: &Stream, waiting: Option<Pending>, id: StreamId, min_idle: i64, now: i64) -> Step {
     match waiting {
         Some(pending) if stream.get(id).is_none() => Step::Lose(pending),
-        Some(pending) if now.saturating_sub(pending.delivered) < min_idle => Step::Skip,
+        Some(pending) if pending.idle(now).is_some_and(|idle| idle < min_idle) => Step::Skip,
         Some(pending) => Step::Claim(pending),
         None => Step::Skip,
     }
@@ -172,12 +172,20 @@ impl Outcomes {
         }
         // A replica that gets an XCLAIM for a deleted entry removes it from the pending entries too.
         for ((id, pending), name) in self.lost.iter().zip(lost_names) {
+            if let Owner::Released(_) = pending.owner {
+                cx.changed(1);
+                cx.propagate(&[b"XACK", reader.key, reader.group, &id.text()]);
+                continue;
+            }
             Reader { consumer: name, ..reader }.propagate_claim(cx, *id, *pending, self.last_id);
         }
         for (id, pending) in &self.claimed {
             reader.propagate_claim(cx, *id, *pending, self.last_id);
         }
-        if self.moved && self.claimed.is_empty() && self.lost.is_empty() {
+        if self.moved
+            && self.claimed.is_empty()
+            && self.lost.iter().all(|(_, lost)| matches!(lost.owner, Owner::Released(_)))
+        {
             reader.propagate_position(cx, self.last_id, self.entries_read);
         }
     }
@@ -190,7 +198,7 @@ fn apply(
     reader: Reader<'_>,
     plan: &[(StreamId, Step)],
     last_id: StreamId,
-    renew: impl Fn(Pending, u32) -> Pending,
+    renew: impl Fn(Pending, Owner) -> Pending,
 ) -> Result<(Outcomes, Vec<Vec<u8>>), CommandError> {
     let now = cx.now.0;
     let done = with_stream(cx, reader.key, |stream, _| {
@@ -205,12 +213,12 @@ fn apply(
             match step {
                 Step::Skip => {}
                 Step::Lose(pending) => {
-                    lost_names.push(group.consumer(pending.consumer).name().to_vec());
+                    lost_names.push(group.owner_name(*pending).to_vec());
                     group.acknowledge(*id);
                     outcomes.lost.push((*id, *pending));
                 }
                 Step::Claim(pending) => {
-                    let pending = renew(*pending, consumer);
+                    let pending = renew(*pending, Owner::Consumer(consumer));
                     group.set_pending(*id, pending);
                     outcomes.claimed.push((*id, pending));
                 }
@@ -236,16 +244,20 @@ fn xclaim(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         let step = match group.pending(*id) {
             // The entry counts as delivered once, without a consumer.
             None if claim.force && stream.get(*id).is_some() => {
-                Step::Claim(Pending { delivered: now, deliveries: 1, consumer: 0 })
+                Step::Claim(Pending { delivered: now, deliveries: 1, owner: Owner::Released(0) })
             }
             waiting => judge(stream, waiting, *id, claim.min_idle, now),
         };
         plan.push((*id, step));
     }
-    let (outcomes, lost_names) = apply(cx, reader, &plan, claim.last_id, |pending, consumer| Pending {
+    let (outcomes, lost_names) = apply(cx, reader, &plan, claim.last_id, |pending, owner| Pending {
         delivered: claim.delivered,
-        deliveries: claim.deliveries.unwrap_or(pending.deliveries.wrapping_add(u64::from(!claim.just_id))),
-        consumer,
+        deliveries: claim.deliveries.unwrap_or(if claim.just_id {
+            pending.deliveries
+        } else {
+            delivered_again(pending.deliveries)
+        }),
+        owner,
     })?;
     outcomes.propagate(cx, reader, &lost_names);
     answer(cx, reader, &outcomes.claimed, claim.just_id)
@@ -308,10 +320,10 @@ fn xautoclaim(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     as_stream(cx.keys.find(cx.db, reader.key))?;
     let (stream, group) = group_of(cx, reader)?;
     let (plan, next) = search.plan(stream, group, now);
-    let (outcomes, lost_names) = apply(cx, reader, &plan, StreamId::MIN, |pending, consumer| Pending {
+    let (outcomes, lost_names) = apply(cx, reader, &plan, StreamId::MIN, |pending, owner| Pending {
         delivered: now,
-        deliveries: pending.deliveries.wrapping_add(u64::from(!search.just_id)),
-        consumer,
+        deliveries: if search.just_id { pending.deliveries } else { delivered_again(pending.deliveries) },
+        owner,
     })?;
     outcomes.propagate(cx, reader, &lost_names);
     cx.reply.array(3);

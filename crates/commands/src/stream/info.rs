@@ -123,7 +123,9 @@ fn stream(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     };
     let stream = as_stream(cx.keys.peek(cx.db, args.at(2)))?.ok_or(CommandError::NoSuchKey)?;
     let reply = &mut cx.reply;
-    reply.map(if shown.is_some() { 9 } else { 10 });
+    // Some clients read the fields by position, so those of Redis 8 appear only where they say something.
+    let of_producers = if stream.producers().is_some() { 6 } else { 0 };
+    reply.map(of_producers + if shown.is_some() { 9 } else { 10 });
     let nodes = stream.node_count();
     let numbers = [("length", stream.len()), ("radix-tree-keys", nodes as u64), ("radix-tree-nodes", nodes as u64 + 1)];
     for (name, number) in numbers {
@@ -139,6 +141,21 @@ fn stream(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     reply.bulk(b"entries-added");
     reply.int(stream.entries_added() as i64);
     pair(reply, "recorded-first-entry-id", stream.first_id());
+    if let Some(producers) = stream.producers() {
+        let (window, (names, ids)) = (producers.window(), producers.count(cx.now.0 as u64));
+        let numbers = [
+            ("idmp-duration", window.seconds.into()),
+            ("idmp-maxsize", window.ids.into()),
+            ("pids-tracked", names as u64),
+            ("iids-tracked", ids as u64),
+            ("iids-added", producers.added),
+            ("iids-duplicates", producers.duplicates),
+        ];
+        for (name, number) in numbers {
+            reply.bulk(name.as_bytes());
+            reply.int(number as i64);
+        }
+    }
     match shown {
         Some(shown) => whole(reply, stream, shown),
         None => ends(reply, stream),
@@ -169,18 +186,22 @@ fn whole(reply: &mut ReplyWriter<'_>, stream: &Stream, shown: usize) {
     reply.bulk(b"groups");
     reply.array(stream.group_count());
     for (name, group) in stream.groups() {
-        reply.map(7);
+        reply.map(7 + usize::from(group.released_len() > 0));
         reply.bulk(b"name");
         reply.bulk(name);
         progress(reply, stream, group);
         reply.bulk(b"pel-count");
         reply.count(group.pending_len());
+        if group.released_len() > 0 {
+            reply.bulk(b"nacked-count");
+            reply.count(group.released_len());
+        }
         reply.bulk(b"pending");
         reply.array(group.pending_len().min(shown));
         for (id, pending) in group.pending_range(StreamId::MIN, StreamId::MAX).take(shown) {
             reply.array(4);
             reply::id(reply, id);
-            reply.bulk(group.consumer(pending.consumer).name());
+            reply.bulk(group.owner_name(pending));
             reply.int(pending.delivered);
             reply.int(pending.deliveries as i64);
         }

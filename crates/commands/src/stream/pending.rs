@@ -122,15 +122,16 @@ fn list(reply: &mut quorate_resp::ReplyWriter<'_>, group: &Group, part: &Part<'_
             None => Box::new(std::iter::empty()),
         },
     };
-    let idle = |delivered: i64| now.saturating_sub(delivered).max(0);
     let found = own.take_while(|id| *id <= part.end).filter_map(|id| Some((id, group.pending(id)?)));
     let at = reply.deferred();
     let mut len = 0;
-    for (id, pending) in found.filter(|(_, pending)| idle(pending.delivered) >= part.min_idle).take(part.count) {
+    for (id, pending) in
+        found.filter(|(_, pending)| pending.idle(now).is_none_or(|idle| idle >= part.min_idle)).take(part.count)
+    {
         reply.array(4);
         reply::id(reply, id);
-        reply.bulk(group.consumer(pending.consumer).name());
-        reply.int(idle(pending.delivered));
+        reply.bulk(group.owner_name(pending));
+        reply.int(pending.idle(now).unwrap_or(-1));
         reply.int(pending.deliveries as i64);
         len += 1;
     }

@@ -8,9 +8,9 @@ use quorate_keyspace::ValueMut;
 use quorate_resp::{Deferred, Protocol, ReplyWriter};
 use quorate_stdx::UnixMs;
 use quorate_values::Stream;
-use quorate_values::stream::{Pending, StreamId};
+use quorate_values::stream::{ConsumerNumber, Owner, Pending, StreamId};
 
-use super::{Reader, STREAM, ids, no_group, reply};
+use super::{Reader, STREAM, delivered_again, ids, no_group, reply};
 use crate::block::{Block, TimeoutReply};
 use crate::exec::as_stream;
 use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
@@ -27,7 +27,8 @@ pub(crate) static XREAD: Spec = Spec {
     ..STREAM
 };
 
-/// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key [key ...] id [id ...]
+/// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
+/// STREAMS key [key ...] id [id ...]
 pub(crate) static XREADGROUP: Spec = Spec {
     name: "xreadgroup",
     arity: Arity::AtLeast(7),
@@ -48,6 +49,8 @@ struct Request<'a> {
     /// The group and the consumer; `None` for XREAD.
     group: Option<(&'a [u8], &'a [u8])>,
     no_ack: bool,
+    /// Pending entries that have been idle for this many milliseconds are delivered before new ones (CLAIM).
+    min_idle: Option<i64>,
     keys: &'a [&'a [u8]],
     ids: &'a [&'a [u8]],
 }
@@ -67,7 +70,8 @@ impl<'a> Request<'a> {
             be specified.";
         const UNBALANCED_GROUP: &str = "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' \
             must be specified.";
-        let mut request = Request { count: usize::MAX, block: None, group: None, no_ack: false, keys: &[], ids: &[] };
+        let mut request =
+            Request { count: usize::MAX, block: None, group: None, no_ack: false, min_idle: None, keys: &[], ids: &[] };
         let only_group = |option: &str| {
             let text = format!("ERR The {option} option is only supported by XREADGROUP. You called XREAD instead.");
             Err(CommandError::Text(text.into()))
@@ -94,6 +98,12 @@ impl<'a> Request<'a> {
                 }
                 request.group = Some((args.at(at + 1), args.at(at + 2)));
                 at += 3;
+            } else if args.is(at, "CLAIM") && left >= 1 {
+                if !by_group {
+                    return only_group("CLAIM");
+                }
+                request.min_idle = Some(min_idle(args, at + 1)?);
+                at += 2;
             } else if args.is(at, "NOACK") {
                 if !by_group {
                     return only_group("NOACK");
@@ -142,6 +152,14 @@ impl<'a> Request<'a> {
             (b">", None) => Err(CommandError::text(ONLY_GROUP)),
             (text, _) => ids::strict(text).map(From::Behind),
         }
+    }
+}
+
+fn min_idle(args: Args<'_>, at: usize) -> Result<i64, CommandError> {
+    match args.int(at) {
+        Ok(idle @ 0..) => Ok(idle),
+        Ok(_) => Err(CommandError::text("ERR min-idle-time must be a positive integer")),
+        Err(_) => Err(CommandError::text("ERR min-idle-time is not an integer or out of range")),
     }
 }
 
@@ -203,6 +221,7 @@ fn wait(cx: &mut Exec<'_, '_>, args: Args<'_>, request: &Request<'_>, from: &[Fr
         reply: TimeoutReply::NullArray,
         again: Some(words),
         wakes_on_loss: request.group.is_some(),
+        polls: request.min_idle.is_some(),
     });
 }
 
@@ -256,7 +275,7 @@ fn read_group(
             read_history(cx, reader, consumer, id, request.count)?;
             None
         }
-        From::New => Some(read_new(cx, reader, consumer, request)?),
+        From::New => Some(deliver(cx, reader, consumer, request)?),
     };
     // A propagated XCLAIM creates the consumer too.
     if is_new && (request.no_ack || delivered.is_none_or(|entries| entries == 0)) {
@@ -296,12 +315,62 @@ fn read_history(cx: &mut Exec<'_, '_>, reader: Reader<'_>, consumer: u32, id: St
         let Some(group) = stream.group_mut(reader.group) else { return };
         for id in found {
             if let Some(pending) = group.pending(id) {
-                let deliveries = pending.deliveries.wrapping_add(1);
+                let deliveries = delivered_again(pending.deliveries);
                 group.set_pending(id, Pending { delivered: now, deliveries, ..pending });
             }
         }
     })?;
     Ok(())
+}
+
+/// Replies with the entries that the consumer claims and with new ones, and returns their number.
+fn deliver(
+    cx: &mut Exec<'_, '_>,
+    reader: Reader<'_>,
+    consumer: ConsumerNumber,
+    request: &Request<'_>,
+) -> Result<usize, CommandError> {
+    let start = cx.reply.len();
+    head(&mut cx.reply, reader.key);
+    let at = cx.reply.deferred();
+    let claimed = request.min_idle.map_or(Ok(0), |idle| claim_idle(cx, reader, consumer, idle, request.count))?;
+    let count = claimed + read_new(cx, reader, consumer, &Request { count: request.count - claimed, ..*request })?;
+    match count {
+        0 => cx.reply.truncate(start),
+        count => cx.reply.close_array(at, count),
+    }
+    Ok(count)
+}
+
+/// Transfers up to `count` entries that have been idle for `min_idle` ms to the consumer, and writes them. Returns their
+/// number. Entries that were deleted from the stream stay as they are.
+fn claim_idle(
+    cx: &mut Exec<'_, '_>,
+    reader: Reader<'_>,
+    consumer: ConsumerNumber,
+    min_idle: i64,
+    count: usize,
+) -> Result<usize, CommandError> {
+    let now = cx.now.0;
+    let Some(mut entry) = cx.keys.modify(cx.db, reader.key) else { return Ok(0) };
+    let ValueMut::Stream(stream) = entry.value_mut() else { return Err(CommandError::WrongType) };
+    let Some(group) = stream.group_mut(reader.group) else { return Ok(0) };
+    group.order_by_time();
+    let queue = stream.group(reader.group).into_iter().flat_map(|group| group.by_time());
+    let idle = queue.take_while(|(_, pending)| pending.idle(now).is_none_or(|idle| idle >= min_idle));
+    let mut claimed = Vec::new();
+    for (found, before) in idle.filter_map(|(id, pending)| Some((stream.get(id)?, pending))).take(count) {
+        reply::claimed_entry(&mut cx.reply, &found, before.idle(now).unwrap_or(now), before.deliveries);
+        let (deliveries, owner) = (delivered_again(before.deliveries), Owner::Consumer(consumer));
+        claimed.push((found.id, Pending { delivered: now, deliveries, owner }));
+    }
+    let Some(group) = stream.group_mut(reader.group).filter(|_| !claimed.is_empty()) else { return Ok(0) };
+    group.consumer_mut(consumer).active = Some(now);
+    claimed.iter().for_each(|(id, pending)| group.set_pending(*id, *pending));
+    let last_id = group.last_id;
+    drop(entry);
+    claimed.iter().for_each(|(id, pending)| reader.propagate_claim(cx, *id, *pending, last_id));
+    Ok(claimed.len())
 }
 
 /// The ids of the delivered entries, and the number of all entries that the group has read after them.
@@ -310,24 +379,24 @@ struct Delivery {
     entries_read: Option<u64>,
 }
 
-/// Replies with up to `count` entries that the group has not read; `None` if there are none.
-fn answer_new(cx: &mut Exec<'_, '_>, reader: Reader<'_>, count: usize) -> Result<Option<Delivery>, CommandError> {
+/// Writes the entries that the group has not read, up to the request's count; `None` if there can be none.
+fn answer_new(
+    cx: &mut Exec<'_, '_>,
+    reader: Reader<'_>,
+    request: &Request<'_>,
+) -> Result<Option<Delivery>, CommandError> {
     let Some(stream) = as_stream(cx.keys.peek(cx.db, reader.key))? else { return Ok(None) };
     let Some(group) = stream.group(reader.group) else { return Ok(None) };
     let Some(start) = group.last_id.next() else { return Ok(None) };
     let mut delivery = Delivery { ids: Vec::new(), entries_read: group.entries_read };
-    let mut entries = stream.range(start, StreamId::MAX).peekable();
-    if entries.peek().is_none() {
-        return Ok(None);
-    }
-    head(&mut cx.reply, reader.key);
-    let at = cx.reply.deferred();
-    for entry in entries.take(count) {
-        reply::entry(&mut cx.reply, &entry);
+    for entry in stream.range(start, StreamId::MAX).take(request.count) {
+        match request.min_idle {
+            Some(_) => reply::claimed_entry(&mut cx.reply, &entry, 0, 0),
+            None => reply::entry(&mut cx.reply, &entry),
+        }
         delivery.entries_read = count_on(stream, delivery.entries_read, entry.id);
         delivery.ids.push(entry.id);
     }
-    cx.reply.close_array(at, delivery.ids.len());
     Ok(Some(delivery))
 }
 
@@ -348,9 +417,9 @@ fn read_new(
     request: &Request<'_>,
 ) -> Result<usize, CommandError> {
     let now = cx.now.0;
-    let Some(delivery) = answer_new(cx, reader, request.count)? else { return Ok(0) };
+    let Some(delivery) = answer_new(cx, reader, request)? else { return Ok(0) };
     let Some(last_id) = delivery.ids.last().copied() else { return Ok(0) };
-    let pending = Pending { delivered: now, deliveries: 1, consumer };
+    let pending = Pending { delivered: now, deliveries: 1, owner: Owner::Consumer(consumer) };
     if let Some(mut entry) = cx.keys.modify(cx.db, reader.key)
         && let ValueMut::Stream(stream) = entry.value_mut()
         && let Some(group) = stream.group_mut(reader.group)

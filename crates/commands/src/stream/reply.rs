@@ -11,6 +11,19 @@ pub(super) fn id(reply: &mut ReplyWriter<'_>, id: StreamId) {
 /// Writes an entry: its id, and an array in which each field precedes its value.
 pub(super) fn entry(reply: &mut ReplyWriter<'_>, entry: &EntryRef<'_>) {
     reply.array(2);
+    content(reply, entry);
+}
+
+/// Writes an entry for XREADGROUP with CLAIM. It also has the idle time in milliseconds and the number of deliveries,
+/// both from before this one.
+pub(super) fn claimed_entry(reply: &mut ReplyWriter<'_>, entry: &EntryRef<'_>, idle: i64, deliveries: u64) {
+    reply.array(4);
+    content(reply, entry);
+    reply.int(idle);
+    reply.int(deliveries as i64);
+}
+
+fn content(reply: &mut ReplyWriter<'_>, entry: &EntryRef<'_>) {
     id(reply, entry.id);
     reply.array(entry.len() * 2);
     for (field, value) in entry.fields() {

@@ -5,7 +5,7 @@ use quorate_values::StrRef;
 
 use crate::exec::as_str;
 use crate::expiry::{self, Wish};
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Origin, Outcome, Outlet, Run, Spec};
+use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Outlet, Run, Spec};
 
 const STRING: Spec = Spec { group: Group::String, ..Spec::BLANK };
 
@@ -125,7 +125,7 @@ fn getex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     };
     match (wish, until) {
         (Wish::None, _) => {}
-        (_, Some(at)) if at <= cx.now && cx.origin != Origin::Replication => {
+        (_, Some(at)) if cx.expires_at_once(at) => {
             cx.delete_instead(key, cx.keys.scope().lazy.expire);
         }
         (_, Some(at)) => {

@@ -102,7 +102,7 @@ fn msetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         Condition::Always => None,
         Condition::IfAbsent => Some(false),
         Condition::IfPresent => Some(true),
-        Condition::IfEqual(_) => return Err(CommandError::Syntax),
+        Condition::If(_) => return Err(CommandError::Syntax),
     };
     if options.get {
         return Err(CommandError::Syntax);

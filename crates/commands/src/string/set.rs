@@ -1,11 +1,11 @@
-//! SET and its older forms: replace the value of a key by a string. DELIFEQ removes a key if it holds a given string.
+//! SET and its older forms: replace the value of a key by a string.
 //!
 //! Replicas get the expiry as a point in time. So the key expires there at the same moment, even if the command arrives
 //! late.
 
 use quorate_stdx::UnixMs;
-use quorate_values::StrRef;
 
+use super::compare::Comparison;
 use crate::exec::{Origin, as_str};
 use crate::expiry::{self, Unit, Wish};
 use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
@@ -23,20 +23,8 @@ pub(crate) static PSETEX: Spec = Spec {
     ..Spec::BLANK
 };
 
-/// DELIFEQ key value (from Valkey 9)
-pub(crate) static DELIFEQ: Spec = Spec {
-    name: "delifeq",
-    group: Group::String,
-    arity: Arity::Exactly(3),
-    flags: Flags::WRITE.and(Flags::FAST),
-    keys: &[(Keys::At(1), Access::REMOVE)],
-    since: "9.0.0",
-    summary: "Removes a key if its value equals the given string.",
-    run: Run::Data(delifeq),
-    ..Spec::BLANK
-};
-
-/// SET key value [NX | XX | IFEQ comparison] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
+/// SET key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET]
+/// [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]
 pub(crate) static SET: Spec = Spec {
     name: "set",
     group: Group::String,
@@ -44,8 +32,8 @@ pub(crate) static SET: Spec = Spec {
     flags: Flags::WRITE.and(Flags::DENY_OOM),
     keys: &[(Keys::At(1), Access::of(&["RW", "access", "update", "variable_flags"]))],
     precisely: Some(|args| {
-        // Only GET and IFEQ read the old value.
-        let reads = (3..args.len()).any(|at| args.is(at, "GET") || args.is(at, "IFEQ"));
+        // Only GET and the comparisons read the old value.
+        let reads = (3..args.len()).any(|at| args.is(at, "GET") || Comparison::parse(args, at).is_some());
         if reads { Access::READ_UPDATE } else { Access::OVERWRITE }
     }),
     since: "1.0.0",
@@ -85,8 +73,7 @@ pub(super) enum Condition<'a> {
     Always,
     IfAbsent,
     IfPresent,
-    /// If the key holds this string (Valkey 8.1).
-    IfEqual(&'a [u8]),
+    If(Comparison<'a>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -103,12 +90,14 @@ pub(super) struct Options<'a> {
 }
 
 impl Options<'_> {
-    /// Refuses a request that may take a lock during the quarantine: with NX, or with an expiry and no condition.
+    /// Refuses a request that may take a lock during the quarantine: with a condition that a missing key meets, or with
+    /// an expiry and no condition.
     pub(super) fn grant(&self, cx: &Exec<'_, '_>) -> Outcome {
         let may_lock = match self.condition {
             Condition::IfAbsent => true,
             Condition::Always => matches!(self.lifetime, Lifetime::Until(_)),
-            Condition::IfPresent | Condition::IfEqual(_) => false,
+            Condition::IfPresent => false,
+            Condition::If(comparison) => !comparison.wants_equal,
         };
         if may_lock { grant(cx) } else { Ok(()) }
     }
@@ -139,13 +128,17 @@ pub(super) fn options<'a>(
             condition = Condition::IfAbsent;
         } else if args.is(at, "XX") && may_be(Condition::IfPresent) {
             condition = Condition::IfPresent;
-        } else if args.is(at, "IFEQ") && at + 1 < args.len() && condition == Condition::Always {
-            at += 1;
-            condition = Condition::IfEqual(args.at(at));
         } else if args.is(at, "GET") {
             get = true;
+        } else if let Some(words) = wish.option(args, at, "KEEPTTL") {
+            at += words - 1;
         } else {
-            at += wish.option(args, at, "KEEPTTL").ok_or(CommandError::Syntax)? - 1;
+            let fits = |comparison: &Comparison<'_>| match condition {
+                Condition::If(before) => before.is_like(*comparison),
+                other => other == Condition::Always,
+            };
+            condition = Condition::If(Comparison::parse(args, at).filter(fits).ok_or(CommandError::Syntax)?);
+            at += 1;
         }
         at += 1;
     }
@@ -180,7 +173,7 @@ fn set(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         Condition::Always => false,
         Condition::IfAbsent => found.is_some(),
         Condition::IfPresent => found.is_none(),
-        Condition::IfEqual(wanted) => !holds(as_str(found)?, wanted),
+        Condition::If(comparison) => !comparison.holds(as_str(found)?)?,
     };
     if refused {
         if !options.get {
@@ -189,8 +182,8 @@ fn set(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     }
     store(cx, key, value, options.lifetime);
-    if matches!(options.condition, Condition::IfEqual(_)) {
-        // The condition is decided, and some replicas don't know IFEQ. So they get a SET without it.
+    if matches!(options.condition, Condition::If(_)) {
+        // The condition is decided, and some replicas don't know it. So they get a SET without it.
         match options.lifetime {
             Lifetime::Forever => cx.propagate(&[b"SET", key, value]),
             Lifetime::Keep => cx.propagate(&[b"SET", key, value, b"KEEPTTL"]),
@@ -218,23 +211,6 @@ pub(super) fn store(cx: &mut Exec<'_, '_>, key: &[u8], value: &[u8], lifetime: L
         let at = at.0.to_string();
         cx.propagate(&[b"SET", key, value, b"PXAT", at.as_bytes()]);
     }
-}
-
-/// Whether the string exists and equals `wanted`.
-fn holds(text: Option<StrRef<'_>>, wanted: &[u8]) -> bool {
-    text.is_some_and(|text| text.text(&mut itoa::Buffer::new()) == wanted)
-}
-
-fn delifeq(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let key = args.at(1);
-    let removed = holds(as_str(cx.keys.find(cx.db, key))?, args.at(2)) && cx.remove(key, false);
-    if removed {
-        cx.changed(1);
-        cx.notify(Class::GENERIC, "del", key);
-        cx.propagate(&[b"DEL", key]);
-    }
-    cx.reply.int(removed.into());
-    Ok(())
 }
 
 fn setnx(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {

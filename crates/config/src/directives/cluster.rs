@@ -69,7 +69,7 @@ pub struct Cluster {
     /// `cluster-announce-human-nodename`.
     pub announce_name: Option<Text>,
     /// `cluster-slot-stats-enabled`: count the resources that each slot uses.
-    pub slot_stats: bool,
+    pub slot_stats: SlotStats,
     /// `cluster-preferred-endpoint-type`: the kind of address that redirections contain.
     pub endpoint: EndpointKind,
     /// `cluster-vote`
@@ -109,7 +109,7 @@ impl Default for Cluster {
             client_tls_port: 0,
             announce_hostname: None,
             announce_name: None,
-            slot_stats: false,
+            slot_stats: SlotStats::default(),
             endpoint: EndpointKind::Ip,
             vote: Vote::Primary,
             balance: false,
@@ -209,6 +209,41 @@ const EACH_SECOND: &str = "a node pings one node per second, and others dependin
 const HOLDS: &str = "a migration holds writes back for at most 2 s at a time";
 const NEAR: &str = "a migration holds writes back when the target is at most 256 KiB behind";
 const PORT: crate::quantity::Bounds = decimal(0, 65535);
+
+/// The resources that `cluster-slot-stats-enabled` names. Valkey has only `yes` and `no`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct SlotStats(u8);
+
+impl SlotStats {
+    const WORDS: [(&str, u8); 5] = [("yes", 0b111), ("no", 0), ("cpu", 0b001), ("net", 0b010), ("mem", 0b100)];
+
+    /// Whether slots count their time and traffic. They count both or neither, and never their memory.
+    pub fn counts_load(self) -> bool {
+        self.0 & 0b011 != 0
+    }
+
+    fn text(self) -> Vec<u8> {
+        if let Some((word, _)) = Self::WORDS.iter().find(|(_, bits)| *bits == self.0) {
+            return word.as_bytes().to_vec();
+        }
+        let named = Self::WORDS[2..].iter().filter(|(_, bit)| self.0 & bit != 0);
+        named.map(|(word, _)| *word).collect::<Vec<_>>().join(" ").into_bytes()
+    }
+}
+
+fn set_slot_stats(config: &mut Config, arguments: &[&[u8]], _: How) -> Result<(), Refusal> {
+    let refusal = || crate::choice::none_of(&SlotStats::WORDS.map(|(word, _)| word));
+    if arguments.is_empty() {
+        return Err(refusal());
+    }
+    let mut stats = SlotStats::default();
+    for word in arguments.iter().flat_map(|argument| argument.split(|&byte| byte == b' ')) {
+        let known = SlotStats::WORDS.iter().find(|(own, _)| own.as_bytes().eq_ignore_ascii_case(word));
+        stats.0 |= known.ok_or_else(refusal)?.1;
+    }
+    config.cluster.slot_stats = stats;
+    Ok(())
+}
 
 pub(super) static TABLE: &[Spec] = &[
     switch("cluster-enabled", |c| c.cluster.enabled, |c, on| c.cluster.enabled = on).is(Flags::IMMUTABLE),
@@ -435,7 +470,9 @@ pub(super) static TABLE: &[Spec] = &[
     kept("cluster-slot-migration-sync-buffer-drain-timeout", Form::Number(decimal(0, LONG)), "60000", HOLDS)
         .is(Flags::HIDDEN)
         .later(),
-    switch("cluster-slot-stats-enabled", |c| c.cluster.slot_stats, |c, on| c.cluster.slot_stats = on).later(),
+    special("cluster-slot-stats-enabled", |c| c.cluster.slot_stats.text(), set_slot_stats, Lines::Words)
+        .is(Flags::MANY)
+        .later(),
     choice("cluster-vote", Vote::words, |c| c.cluster.vote.as_word(), |c, word| c.cluster.vote = Choice::named(word))
         .ours(),
     switch("cluster-balance", |c| c.cluster.balance, |c, on| c.cluster.balance = on).ours(),

@@ -1,6 +1,7 @@
 //! The size limits up to which values keep their compact encodings.
 
 use quorate_values::Limits;
+use quorate_values::stream::Window;
 
 use crate::config::Config;
 use crate::quantity::{INT, LONG, decimal, memory};
@@ -99,16 +100,32 @@ pub(super) static TABLE: &[Spec] = &[
         |c| c.encodings.limits.stream_node_max_entries as i128,
         |c, n| c.encodings.limits.stream_node_max_entries = n as usize,
     ),
-    kept("stream-idmp-duration", Form::Number(decimal(1, 86400)), "100", NO_REPEATS).later(),
-    kept("stream-idmp-maxsize", Form::Number(decimal(1, 10000)), "100", NO_REPEATS).later(),
+    number(
+        "stream-idmp-duration",
+        decimal(1, *Window::SECONDS.end() as i128),
+        |c| c.encodings.limits.stream_idmp.seconds.into(),
+        |c, n| c.encodings.limits.stream_idmp.seconds = n as u32,
+    )
+    .later(),
+    number(
+        "stream-idmp-maxsize",
+        decimal(1, *Window::IDS.end() as i128),
+        |c| c.encodings.limits.stream_idmp.ids.into(),
+        |c, n| c.encodings.limits.stream_idmp.ids = n as u32,
+    )
+    .later(),
     kept("hash-seed", Form::Text, "", "each process draws its own seed, so that clients can't prepare colliding keys")
         .is(Flags::IMMUTABLE)
         .later(),
+    kept("array-slice-size", Form::Number(decimal(256, 65536)), "4096", NO_ARRAYS).later(),
+    kept("array-sparse-kmax", Form::Number(decimal(0, 256)), "10", NO_ARRAYS).later(),
+    kept("array-sparse-kmin", Form::Number(decimal(0, 256)), "5", NO_ARRAYS).later(),
+    kept("key-memory-histograms", Form::Switch, "no", "INFO has no histograms of the sizes of keys").later(),
     kept("vset-force-single-threaded-execution", Form::Switch, "no", "there are no vector sets").later(),
     kept("activerehashing", Form::Switch, "yes", "each slot has its own small table, which grows in steps"),
 ];
 
-const NO_REPEATS: &str = "XADD does not recognise repeated requests (IDMP)";
+const NO_ARRAYS: &str = "there are no arrays";
 
 /// Redis and Valkey take no units here, so CONFIG REWRITE writes none. Earlier versions of Quorate did.
 fn set_value_of_sets(config: &mut Config, arguments: &[&[u8]], _: How) -> Result<(), Refusal> {

@@ -9,11 +9,14 @@ pub struct EventClasses(u32);
 
 /// All letters. `K` and `E` select the channels, the others the events.
 ///
-/// Redis 8.2 publishes the events `o` (a value was replaced) and `c` (its type changed). Quorate doesn't, so these
-/// letters have no effect.
-const LETTERS: &[u8] = b"KEg$lshzxetmdnoc";
-/// The letters that `A` stands for: all classes of events but `m` (misses), `n` (new keys), `o` and `c`.
+/// `a` is for the arrays of Redis 8.8, which Quorate lacks.
+const LETTERS: &[u8] = b"KEg$lshzxetmdnocaSTIV";
+/// The letters that `A` stands for: all classes of events but `m` (misses), `n` (new keys), `o` and `c`. `A` is also
+/// shown for these without `a`, which older servers refuse.
 const ALL: &[u8] = b"g$lshzxetd";
+/// The letters of Redis 8 that have no effect: `o` (a value was replaced), `c` (its type changed), and the channels
+/// that name the fields of a hash.
+const UNPUBLISHED: &[u8] = b"ocSTIV";
 
 impl EventClasses {
     /// Whether the set contains the class with this letter.
@@ -24,6 +27,11 @@ impl EventClasses {
     /// The letters of the set, in the order of Redis' documentation.
     pub fn letters(self) -> impl Iterator<Item = u8> {
         LETTERS.iter().copied().filter(move |&letter| self.has(letter))
+    }
+
+    /// The letters of the set for which Quorate publishes nothing.
+    pub fn unpublished(self) -> String {
+        self.letters().filter(|letter| UNPUBLISHED.contains(letter)).map(char::from).collect()
     }
 
     fn parse(text: &[u8]) -> Option<EventClasses> {
@@ -43,9 +51,9 @@ impl EventClasses {
         if ALL.iter().all(|&letter| self.has(letter)) {
             shown.push(b'A');
         } else {
-            shown.extend(b"g$lshzxetdnoc".iter().filter(|&&letter| self.has(letter)));
+            shown.extend(b"g$lshzxetdanoc".iter().filter(|&&letter| self.has(letter)));
         }
-        shown.extend(b"KEm".iter().filter(|&&letter| self.has(letter)));
+        shown.extend(b"KEmSTIV".iter().filter(|&&letter| self.has(letter)));
         shown
     }
 }

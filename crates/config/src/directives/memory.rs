@@ -51,6 +51,10 @@ pub enum Policy {
     VolatileRandom,
     /// Keys with an expiry: those that expire first.
     VolatileTtl,
+    /// Keys with an expiry: the least recently modified.
+    VolatileLrm,
+    /// All keys: the least recently modified.
+    AllKeysLrm,
     /// All keys: the least recently used.
     AllKeysLru,
     /// All keys: the least frequently used.
@@ -66,6 +70,11 @@ impl Policy {
     pub fn counts_uses(self) -> bool {
         matches!(self, Policy::VolatileLfu | Policy::AllKeysLfu)
     }
+
+    /// Whether only changes count as uses of a key.
+    pub fn ignores_reads(self) -> bool {
+        matches!(self, Policy::VolatileLrm | Policy::AllKeysLrm)
+    }
 }
 
 impl Choice for Policy {
@@ -74,9 +83,11 @@ impl Choice for Policy {
         ("volatile-lfu", Policy::VolatileLfu),
         ("volatile-random", Policy::VolatileRandom),
         ("volatile-ttl", Policy::VolatileTtl),
+        ("volatile-lrm", Policy::VolatileLrm),
         ("allkeys-lru", Policy::AllKeysLru),
         ("allkeys-lfu", Policy::AllKeysLfu),
         ("allkeys-random", Policy::AllKeysRandom),
+        ("allkeys-lrm", Policy::AllKeysLrm),
         ("noeviction", Policy::NoEviction),
     ];
 }

@@ -40,6 +40,8 @@ pub struct Replication {
     pub diskless_sync_max_replicas: u32,
     /// `repl-diskless-load`: whether a replica loads a snapshot while it arrives, or from a file.
     pub diskless_load: DisklessLoad,
+    /// `import-mode`: a tool copies another server's writes to this primary, and that server decides when keys expire.
+    pub import_mode: bool,
     /// `repl-ping-replica-period`: time between a primary's pings to its replicas.
     pub ping_period: Duration,
     /// `repl-timeout`: time after which a silent link is closed.
@@ -117,6 +119,7 @@ impl Default for Replication {
             diskless_sync_delay: Duration::ZERO,
             diskless_sync_max_replicas: 0,
             diskless_load: DisklessLoad::OnEmptyDb,
+            import_mode: false,
             ping_period: Duration::from_secs(10),
             timeout: Duration::from_secs(60),
             disable_tcp_nodelay: false,
@@ -154,6 +157,8 @@ impl Choice for DisklessLoad {
         ("on-empty-db", DisklessLoad::OnEmptyDb),
         ("swapdb", DisklessLoad::SwapDb),
         ("flush-before-load", DisklessLoad::FlushBeforeLoad),
+        // The same in the words of Redis 8.
+        ("flushdb", DisklessLoad::FlushBeforeLoad),
     ];
 }
 
@@ -325,7 +330,7 @@ pub(super) static TABLE: &[Spec] = &[
     )
     .also(&["min-slaves-max-lag"])
     .applies(Apply::GoodReplicas),
-    kept("import-mode", Form::Switch, "no", "keys expire as usual during an import").later(),
+    switch("import-mode", |c| c.replication.import_mode, |c, on| c.replication.import_mode = on).later(),
 ];
 
 fn get_replicaof(config: &Config) -> Vec<u8> {

@@ -38,7 +38,7 @@ pub struct ShutdownOptions {
     pub now: bool,
     /// Shut down even after an error.
     pub force: bool,
-    /// `safe` of Valkey. It has no effect yet: a primary that owns slots does not refuse to shut down.
+    /// `safe` of Valkey: a primary that owns slots refuses SHUTDOWN. It never refuses a signal, since SIGKILL would follow.
     pub safe: bool,
     /// A replica takes over first, also if neither a cluster nor Quorate's Sentinels coordinate that.
     pub failover: bool,

@@ -102,6 +102,7 @@ impl Dice {
             }
             "shutdown-on-sigint" | "shutdown-on-sigterm" => &["default", "save now", "nosave force", "failover safe"],
             "notify-keyspace-events" => &["", "KEA", "KEAn", "KEAmnoc", "Kg$m", "Eno"],
+            "cluster-slot-stats-enabled" => &["no", "yes", "cpu", "net mem"],
             "set-max-listpack-value" => &["0", "64", "2048", "3kb"],
             "cluster-announce-client-ipv4" => &["", "10.0.0.1"],
             "cluster-announce-client-ipv6" => &["", "::1", "2001:DB8::1"],

@@ -10,7 +10,7 @@
 //! ListQuicklist              count, then as many strings, each a ziplist
 //! ListQuicklist2             count, then for each: 1 and a string, a single large element,
 //!                            or 2 and a string, a listpack of elements
-//! Stream1 to Stream4         see stream.rs
+//! Stream1 to Stream5         see stream.rs
 //! hashes of expiring fields  see expiring.rs
 //! the others                 a string that is a zipmap, ziplist, intset or listpack
 //! ```
@@ -67,7 +67,9 @@ pub(crate) fn value<R: BufRead>(
         Type::HashZipmap => packed(source, zipmap, |packed| hash_of(packed, options)),
         Type::HashZiplist => packed(source, ziplist, |packed| hash_of(packed, options)),
         Type::HashListpack => packed(source, listpack, |packed| hash_of(packed, options)),
-        Type::Stream1 | Type::Stream2 | Type::Stream3 | Type::Stream4 => stream(source, kind, options).map(Some),
+        Type::Stream1 | Type::Stream2 | Type::Stream3 | Type::Stream4 | Type::Stream5 => {
+            stream(source, kind, options).map(Some)
+        }
         Type::ModulePreRelease | Type::Module => {
             let module = ModuleName::from_id(source.length()?);
             Err(Error::Module { at: source.position(), module })
@@ -277,7 +279,8 @@ fn stream<R: BufRead>(source: &mut Source<R>, kind: Type, options: &ReadOptions)
         Type::Stream1 => Form::One,
         Type::Stream2 => Form::Two,
         Type::Stream3 => Form::Three,
-        _ => Form::Four,
+        Type::Stream4 => Form::Four,
+        _ => Form::Five,
     };
-    stream::read(source, form, options.sanitize).map(|stream| Value::Stream(Box::new(stream)))
+    stream::read(source, form, options).map(|stream| Value::Stream(Box::new(stream)))
 }

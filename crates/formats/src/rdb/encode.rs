@@ -67,8 +67,10 @@ pub(crate) fn type_byte(value: ValueRef<'_>, version: Version) -> u8 {
             HashView::Listpack(_) => Type::HashListpack,
             HashView::Table(_) => Type::Hash,
         },
-        ValueRef::Stream(_) => match Form::of(version) {
-            Form::Three | Form::Four => Type::Stream3,
+        ValueRef::Stream(stream) => match Form::of(stream, version) {
+            Form::Five => Type::Stream5,
+            Form::Four => Type::Stream4,
+            Form::Three => Type::Stream3,
             Form::One | Form::Two => Type::Stream2,
         },
     };

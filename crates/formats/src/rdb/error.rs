@@ -25,13 +25,18 @@ pub enum Error {
     /// The file does not begin with an RDB file's magic.
     #[error("byte {at}: this is not an RDB file")]
     NotRdb { at: u64 },
-    /// This reader does not know the version.
-    #[error(
-        "byte {at}: RDB version {version} is not supported, only 1 to {} of Redis and {} of Valkey",
-        super::NEWEST_VERSION,
-        super::VALKEY_VERSION
-    )]
+    /// No release of the server that the magic names can have this version.
+    #[error("byte {at}: RDB version {version} is not supported")]
     Version { at: u64, version: u32 },
+    /// The whole file is compressed.
+    #[error(
+        "byte {at}: Valkey has compressed this snapshot as a whole, which is not supported; set 'rdbcompression yes' \
+         there, and save or sync again"
+    )]
+    Compressed { at: u64 },
+    /// A key in a file has a type that this reader lacks. `key` is as in [`Error::ModuleKey`].
+    #[error("byte {at}: the key '{key}' has a value of type {byte}, {what}, and can't be loaded; delete the key first")]
+    UnknownKey { at: u64, key: String, byte: u8, what: &'static str },
     /// The byte is neither a value type nor an opcode.
     #[error("byte {at}: unknown value type or opcode {byte}")]
     UnknownType { at: u64, byte: u8 },
@@ -59,6 +64,8 @@ impl Error {
             | Error::Malformed { at, .. }
             | Error::NotRdb { at }
             | Error::Version { at, .. }
+            | Error::Compressed { at }
+            | Error::UnknownKey { at, .. }
             | Error::UnknownType { at, .. }
             | Error::Module { at, .. }
             | Error::ModuleKey { at, .. }
@@ -70,13 +77,15 @@ impl Error {
     /// Names the key whose value could not be read, if only a user can help.
     pub(super) fn with_key(self, key: &[u8]) -> Error {
         match self {
-            Error::Module { at, module } => {
-                let key = key[..key.len().min(KEY_SHOWN)].escape_ascii().to_string();
-                Error::ModuleKey { at, key, module }
-            }
+            Error::Module { at, module } => Error::ModuleKey { at, key: shown(key), module },
             other => other,
         }
     }
+}
+
+/// The name of a key in an error.
+pub(super) fn shown(key: &[u8]) -> String {
+    key[..key.len().min(KEY_SHOWN)].escape_ascii().to_string()
 }
 
 /// The element that was expected instead. Decoders that see a single string return it, because they don't know their

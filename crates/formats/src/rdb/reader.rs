@@ -5,9 +5,9 @@ use std::io::BufRead;
 use quorate_stdx::UnixMs;
 use quorate_values::{Limits, Value};
 
-use super::error::{Error, Malformed, ModuleName};
+use super::error::{Error, Malformed, ModuleName, shown};
 use super::source::Source;
-use super::{Access, NEWEST_VERSION, Type, VALKEY_VERSION, decode, opcode};
+use super::{Access, COMPRESSED, NEWEST_VERSION, Type, VALKEY_VERSION, VERSION_MAX, decode, opcode};
 
 #[derive(Debug, Clone, Default)]
 pub struct ReadOptions {
@@ -96,6 +96,7 @@ pub struct Reader<R> {
     /// The key of the current entry; kept to reuse its memory.
     key: Vec<u8>,
     ended: Option<ChecksumResult>,
+    keys_with_module_data: u64,
 }
 
 /// The records before a key that belong to it.
@@ -113,12 +114,22 @@ impl<R: BufRead> Reader<R> {
         if version < 5 {
             source.forget_checksum();
         }
-        Ok(Reader { source, options, version, key: Vec::new(), ended: None })
+        Ok(Reader { source, options, version, key: Vec::new(), ended: None, keys_with_module_data: 0 })
     }
 
     /// The file's format version.
     pub fn version(&self) -> u32 {
         self.version
+    }
+
+    /// Whether the file's version is newer than any that this reader knows.
+    pub fn is_newer(&self) -> bool {
+        self.version > NEWEST_VERSION && self.version != VALKEY_VERSION
+    }
+
+    /// Number of keys so far to which modules had attached data. These data were skipped.
+    pub fn keys_with_module_data(&self) -> u64 {
+        self.keys_with_module_data
     }
 
     /// Number of bytes read so far, including the header.
@@ -164,8 +175,11 @@ impl<R: BufRead> Reader<R> {
                         source.length()?;
                     }
                 }
-                opcode::SLOT_IMPORT if self.version == VALKEY_VERSION => skip_slot_import(source)?,
-                opcode::KEY_METADATA => skip_key_metadata(source)?,
+                opcode::SLOT_IMPORT if self.version >= VALKEY_VERSION => skip_slot_import(source)?,
+                opcode::KEY_METADATA => {
+                    skip_key_metadata(source)?;
+                    self.keys_with_module_data += 1;
+                }
                 opcode::END => self.ended = Some(self.end()?),
                 byte => return self.entry(byte, announced),
             }
@@ -194,8 +208,8 @@ impl<R: BufRead> Reader<R> {
     }
 
     fn entry(&mut self, byte: u8, announced: Announced) -> Result<Item<'_>, Error> {
+        let Some(kind) = Type::from_byte(byte, self.version) else { return Err(self.unknown(byte)) };
         let source = &mut self.source;
-        let kind = Type::from_byte(byte, self.version).ok_or(Error::UnknownType { at: source.position(), byte })?;
         source.expected = "a key";
         self.key.clear();
         source.string(&mut self.key)?;
@@ -207,6 +221,18 @@ impl<R: BufRead> Reader<R> {
                 Item::Entry(Entry { key: &self.key, value, expire_at: announced.expire_at, access: announced.access })
             }
         })
+    }
+
+    /// The error for a record that begins with an unknown byte. It names the key, if one follows.
+    #[cold]
+    fn unknown(&mut self, byte: u8) -> Error {
+        let at = self.source.position();
+        self.key.clear();
+        // In the versions before Redis 8.8 all types are known, so the file is damaged.
+        if self.version < 14 || byte >= opcode::LOWEST || self.source.string(&mut self.key).is_err() {
+            return Error::UnknownType { at, byte };
+        }
+        Error::UnknownKey { at, key: shown(&self.key), byte, what: Type::describe_unknown(byte, self.version) }
     }
 
     fn end(&mut self) -> Result<ChecksumResult, Error> {
@@ -239,6 +265,7 @@ pub(crate) fn read_functions(bytes: &[u8], options: &ReadOptions) -> Result<Vec<
         version: 0,
         key: Vec::new(),
         ended: None,
+        keys_with_module_data: 0,
     };
     let mut codes = Vec::new();
     while reader.position() < bytes.len() as u64 {
@@ -255,13 +282,16 @@ pub(crate) fn read_functions(bytes: &[u8], options: &ReadOptions) -> Result<Vec<
 
 fn read_version<R: BufRead>(source: &mut Source<R>) -> Result<u32, Error> {
     let magic: [u8; 5] = source.array()?;
+    if magic.starts_with(COMPRESSED) {
+        return Err(Error::Compressed { at: source.position() });
+    }
     if magic != *b"REDIS" && magic != *b"VALKE" {
         return Err(Error::NotRdb { at: source.position() });
     }
     let rest: [u8; 4] = source.array()?;
     let (digits, known) = match magic == *b"REDIS" {
-        true => (Some(&rest[..]), 1..=NEWEST_VERSION),
-        false => (rest.strip_prefix(b"Y"), VALKEY_VERSION..=VALKEY_VERSION),
+        true => (Some(&rest[..]), 1..=VALKEY_VERSION - 1),
+        false => (rest.strip_prefix(b"Y"), VALKEY_VERSION..=VERSION_MAX),
     };
     let digits = digits.filter(|digits| digits.iter().all(u8::is_ascii_digit));
     let digits = digits.ok_or(Error::NotRdb { at: source.position() })?;

@@ -8,7 +8,8 @@
 //!             pending: count, then for each: 16 bytes id, i64 delivery time, deliveries
 //!             consumers: count, then for each:
 //!               name | i64 seen | from form 3 on: i64 active | pending: count, then for each: 16 bytes id
-//! producers in form 4: seconds and number for which ids are kept; count, then for each:
+//!             in form 5, released: count, then for each: 16 bytes id of a pending entry without a consumer
+//! producers from form 4 on: seconds and number for which ids are kept; count, then for each:
 //!             name | ids: count, then for each: a string, id of its entry
 //!           and then the number of ids so far, and of those that came twice
 //! ```
@@ -16,16 +17,19 @@
 //! An id is two lengths, or 16 big-endian bytes where the table says so. Times are milliseconds since the Unix epoch,
 //! little-endian; -1 is never. The number of entries read is -1, as 64 bits, if it is unknown.
 //!
+//! A stream is written in form 4 or 5 only if it has such data, so that older servers can read all others. Valkey has
+//! neither form. It gets no producers, and released entries belong to a consumer with an empty name.
+//!
 //! `quorate-values` knows the content of a node. It checks every entry and then keeps the node unchanged.
 
 use std::collections::BTreeMap;
 use std::io::BufRead;
 
-use quorate_values::stream::{Group, Pending};
+use quorate_values::stream::{Group, Owner, Pending, Producers, Window};
 use quorate_values::{Listpack, Stream, StreamId};
 
 use super::error::{Error, Malformed};
-use super::reader::Sanitize;
+use super::reader::{ReadOptions, Sanitize};
 use super::record::{Version, WriteOptions};
 use super::source::Source;
 use super::string::{push_length, push_string};
@@ -41,19 +45,27 @@ pub(crate) enum Form {
     Three,
     /// Redis 8.6.
     Four,
+    /// Redis 8.8.
+    Five,
 }
 
 impl Form {
-    /// The form in files of that version.
-    pub(crate) fn of(version: Version) -> Form {
-        if version >= Version::Eleven { Form::Three } else { Form::Two }
+    /// The form of `stream` in files of that version.
+    pub(crate) fn of(stream: &Stream, version: Version) -> Form {
+        match version {
+            Version::Eighty => Form::Three,
+            _ if stream.groups().any(|(_, group)| group.released_len() > 0) => Form::Five,
+            _ if stream.producers().is_some() => Form::Four,
+            Version::Eleven | Version::Twelve => Form::Three,
+            Version::Ten => Form::Two,
+        }
     }
 }
 
 // ---- Reading -----------------------------------------------------------------------------------------
 
 /// Reads one stream from `source`.
-pub(crate) fn read<R: BufRead>(source: &mut Source<R>, form: Form, sanitize: Sanitize) -> Result<Stream, Error> {
+pub(crate) fn read<R: BufRead>(source: &mut Source<R>, form: Form, options: &ReadOptions) -> Result<Stream, Error> {
     let mut stream = Stream::new();
     read_nodes(source, &mut stream)?;
 
@@ -84,31 +96,46 @@ pub(crate) fn read<R: BufRead>(source: &mut Source<R>, form: Form, sanitize: San
         let entries_read = match form {
             Form::One => stream.entries_up_to(last_id),
             // Some servers have written another negative number for an unknown one.
-            Form::Two | Form::Three | Form::Four => u64::try_from(source.length()?.cast_signed()).ok(),
+            Form::Two | Form::Three | Form::Four | Form::Five => u64::try_from(source.length()?.cast_signed()).ok(),
         };
-        let group = read_group(source, form, sanitize, Group::new(last_id, entries_read))?;
+        let group = read_group(source, form, options.sanitize, Group::new(last_id, entries_read))?;
         if !stream.add_group(&name, group) {
             return Err(source.malformed(Malformed("a stream's groups to have different names")));
         }
     }
-    if form == Form::Four {
-        skip_producers(source)?;
+    if form >= Form::Four {
+        read_producers(source, &mut stream, options.limits.stream_idmp)?;
     }
     Ok(stream)
 }
 
-/// Skips the ids by which Redis 8.6 recognises entries that a producer sends again. Quorate doesn't know such ids.
-fn skip_producers<R: BufRead>(source: &mut Source<R>) -> Result<(), Error> {
+/// Reads the producers. Redis writes this part for every stream, so it is kept only if it says more than `usual`.
+fn read_producers<R: BufRead>(source: &mut Source<R>, stream: &mut Stream, usual: Window) -> Result<(), Error> {
     source.expected = "a stream's producers";
-    let _kept = (source.length()?, source.length()?);
+    let mut within = |range: std::ops::RangeInclusive<u32>| {
+        let number = u32::try_from(source.length()?).ok().filter(|number| range.contains(number));
+        number.ok_or_else(|| source.malformed(Malformed("a window for idempotent ids within its limits")))
+    };
+    let window = Window { seconds: within(Window::SECONDS)?, ids: within(Window::IDS)? };
+    let (mut name, mut id) = (Vec::new(), Vec::new());
     for _ in 0..source.length()? {
-        source.skip_string()?;
+        name.clear();
+        source.string(&mut name)?;
         for _ in 0..source.length()? {
-            source.skip_string()?;
-            read_id(source)?;
+            id.clear();
+            source.string(&mut id)?;
+            let producers = stream.producers_mut(window);
+            if producers.find(&name, &id, 0).is_some() {
+                return Err(source.malformed(Malformed("a producer's idempotent ids to be different")));
+            }
+            producers.record(&name, &id, read_id(source)?);
         }
     }
-    let _counts = (source.length()?, source.length()?);
+    let counts = (source.length()?, source.length()?);
+    if window != usual || counts != (0, 0) || stream.producers().is_some() {
+        let producers = stream.producers_mut(window);
+        (producers.added, producers.duplicates) = counts;
+    }
     Ok(())
 }
 
@@ -158,6 +185,16 @@ fn read_group<R: BufRead>(
     for _ in 0..source.length()? {
         read_consumer(source, form, &mut group, &mut unclaimed)?;
     }
+    if form >= Form::Five {
+        source.expected = "a stream's released entries";
+        for _ in 0..source.length()? {
+            let id = StreamId::from_bytes(source.array()?);
+            let Some((_, deliveries)) = unclaimed.remove(&id) else {
+                return Err(source.malformed(Malformed("a released entry to be pending without a consumer")));
+            };
+            group.release(id, deliveries);
+        }
+    }
     // A server may lose track of an entry's consumer. Its own files are tolerated without these entries, which no
     // client could acknowledge here. From other sources the whole stream is refused.
     if sanitize == Sanitize::Yes && !unclaimed.is_empty() {
@@ -185,7 +222,9 @@ fn read_consumer<R: BufRead>(
         let id = StreamId::from_bytes(source.array()?);
         // If an entry were pending for two consumers, acknowledging it for one would leave it with the other.
         match unclaimed.remove(&id) {
-            Some((delivered, deliveries)) => group.set_pending(id, Pending { delivered, deliveries, consumer }),
+            Some((delivered, deliveries)) => {
+                group.set_pending(id, Pending { delivered, deliveries, owner: Owner::Consumer(consumer) });
+            }
             None if group.pending(id).is_some() => {
                 return Err(source.malformed(Malformed("a pending entry to have one consumer")));
             }
@@ -198,6 +237,7 @@ fn read_consumer<R: BufRead>(
 // ---- Writing -----------------------------------------------------------------------------------------
 
 pub(crate) fn push(out: &mut Vec<u8>, stream: &Stream, options: &WriteOptions) {
+    let form = Form::of(stream, options.version);
     push_length(out, stream.node_count() as u64);
     for (base, pack) in stream.nodes() {
         push_string(out, &base.to_bytes(), false);
@@ -213,8 +253,41 @@ pub(crate) fn push(out: &mut Vec<u8>, stream: &Stream, options: &WriteOptions) {
         push_string(out, name, options.compress);
         push_id(out, group.last_id);
         push_length(out, group.entries_read.unwrap_or(u64::MAX));
-        push_group(out, group, Form::of(options.version), options);
+        match group.released_len() {
+            1.. if form < Form::Five => push_group(out, &without_released(group), form, options),
+            _ => push_group(out, group, form, options),
+        }
     }
+    if form >= Form::Four {
+        push_producers(out, stream.producers());
+    }
+}
+
+/// A copy of `group` in which a consumer with an empty name holds the released entries. They can be claimed at once.
+fn without_released(group: &Group) -> Group {
+    let mut copy = group.clone();
+    let owner = Owner::Consumer(copy.find_consumer(b"").unwrap_or_else(|| copy.add_consumer(b"", 0)));
+    for (id, pending) in group.by_time().take(group.released_len()) {
+        copy.set_pending(id, Pending { owner, ..pending });
+    }
+    copy
+}
+
+fn push_producers(out: &mut Vec<u8>, producers: Option<&Producers>) {
+    let window = producers.map(Producers::window).unwrap_or_default();
+    push_length(out, window.seconds.into());
+    push_length(out, window.ids.into());
+    push_length(out, producers.map_or(0, |producers| producers.iter().len() as u64));
+    for (name, ids) in producers.into_iter().flat_map(Producers::iter) {
+        push_string(out, name, false);
+        push_length(out, ids.len() as u64);
+        for (id, entry) in ids {
+            push_string(out, id, false);
+            push_id(out, entry);
+        }
+    }
+    push_length(out, producers.map_or(0, |producers| producers.added));
+    push_length(out, producers.map_or(0, |producers| producers.duplicates));
 }
 
 fn push_id(out: &mut Vec<u8>, id: StreamId) {
@@ -238,6 +311,10 @@ fn push_group(out: &mut Vec<u8>, group: &Group, form: Form, options: &WriteOptio
         }
         push_length(out, consumer.pending_len() as u64);
         consumer.pending_from(StreamId::MIN).for_each(|id| out.extend_from_slice(&id.to_bytes()));
+    }
+    if form >= Form::Five {
+        push_length(out, group.released_len() as u64);
+        group.by_time().take(group.released_len()).for_each(|(id, _)| out.extend_from_slice(&id.to_bytes()));
     }
 }
 
@@ -300,7 +377,7 @@ pub(crate) mod fixtures {
             for group in &self.groups {
                 group.push(self.form, &mut out);
             }
-            if self.form == Form::Four {
+            if self.form >= Form::Four {
                 // A producer with one id, which stands for the entry 9-0.
                 out.extend_from_slice(b"\x40\x64\x0a\x01\x04shop\x01\x05order\x09\x00\x07\x02");
             }
@@ -329,6 +406,11 @@ pub(crate) mod fixtures {
                 push_length(out, pending.len() as u64);
                 pending.iter().for_each(|ms| out.extend_from_slice(&id(*ms)));
             }
+            if form == Form::Five {
+                let is_released = |ms: &&u64| !self.consumers.iter().any(|(_, pending)| pending.contains(ms));
+                push_length(out, self.pending.iter().filter(is_released).count() as u64);
+                self.pending.iter().filter(is_released).for_each(|ms| out.extend_from_slice(&id(*ms)));
+            }
         }
     }
 }
@@ -338,17 +420,21 @@ mod tests {
     use super::fixtures::*;
     use super::*;
 
+    fn options(sanitize: Sanitize) -> ReadOptions {
+        ReadOptions { sanitize, ..ReadOptions::default() }
+    }
+
     fn decoded(stream: &Sample, sanitize: Sanitize) -> Result<Stream, Error> {
         let bytes = stream.bytes();
         let mut source = Source::new(&bytes[..], false);
-        let read = read(&mut source, stream.form, sanitize)?;
+        let read = read(&mut source, stream.form, &options(sanitize))?;
         assert_eq!(source.position(), bytes.len() as u64, "the whole stream and no more");
         Ok(read)
     }
 
     #[test]
     fn a_stream_of_each_form_is_read_to_its_end_and_written_as_it_was() {
-        for form in [Form::One, Form::Two, Form::Three, Form::Four] {
+        for form in [Form::One, Form::Two, Form::Three, Form::Four, Form::Five] {
             for sanitize in [Sanitize::No, Sanitize::Yes] {
                 let stream = decoded(&sample(form), sanitize).unwrap();
                 assert_eq!((stream.len(), stream.node_count(), stream.group_count()), (3, 2, 2));
@@ -360,14 +446,31 @@ mod tests {
                 for version in [Version::Ten, Version::Eleven] {
                     let mut out = Vec::new();
                     push(&mut out, &stream, &WriteOptions { version, ..WriteOptions::default() });
-                    if Form::of(version) == form {
+                    let written = Form::of(&stream, version);
+                    if written == form {
                         assert_eq!(out, sample(form).bytes());
                     }
-                    let again = read(&mut Source::new(&out[..], false), Form::of(version), Sanitize::Yes).unwrap();
+                    let again = read(&mut Source::new(&out[..], false), written, &options(Sanitize::Yes)).unwrap();
                     assert_eq!((again.len(), again.entries_added()), (stream.len(), stream.entries_added()));
                 }
             }
         }
+    }
+
+    #[test]
+    fn released_entries_need_the_newest_form_and_stay_pending_for_valkey() {
+        let mut released = sample(Form::Five);
+        released.groups[0].consumers[0].1.clear();
+        let stream = decoded(&released, Sanitize::Yes).unwrap();
+        let written = |version| {
+            let mut out = Vec::new();
+            push(&mut out, &stream, &WriteOptions { version, ..WriteOptions::default() });
+            out
+        };
+        assert_eq!(written(Version::Ten), released.bytes());
+        let out = written(Version::Eighty);
+        let again = read(&mut Source::new(&out[..], false), Form::Three, &options(Sanitize::Yes)).unwrap();
+        assert_eq!(again.group(b"g1").unwrap().pending_len(), 2);
     }
 
     #[test]
@@ -417,10 +520,10 @@ mod tests {
 
     #[test]
     fn a_stream_that_is_cut_off_anywhere_is_refused() {
-        let bytes = sample(Form::Three).bytes();
+        let bytes = sample(Form::Five).bytes();
         for len in 0..bytes.len() {
             let mut source = Source::new(&bytes[..len], false);
-            assert!(read(&mut source, Form::Three, Sanitize::Yes).is_err(), "{len} bytes");
+            assert!(read(&mut source, Form::Five, &options(Sanitize::Yes)).is_err(), "{len} bytes");
         }
     }
 }

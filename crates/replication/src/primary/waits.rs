@@ -34,6 +34,8 @@ pub enum WaitEnd {
     TimedOut,
     /// This server is not a primary.
     RoleChanged,
+    /// The client waits for our append-only file, which was switched off.
+    NoFile,
 }
 
 #[derive(Debug, Clone)]

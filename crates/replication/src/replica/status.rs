@@ -6,7 +6,16 @@ use super::{Phase, PrimaryLink, Replica, Stage};
 use crate::handover::Takeover;
 use crate::{Addr, LinkView, PrimaryView, SyncView};
 
+/// The worst priority with which Sentinels still promote a replica. Those of Redis read it into an `int`.
+const LAST_PRIORITY: u32 = i32::MAX as u32;
+
 impl Replica {
+    /// Whether our primary has writes that we failed to apply or to load. A dataset that we refused is no such case:
+    /// then the primary has lost its data, and ours are the better ones.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.is_stuck
+    }
+
     pub(super) fn phase(&self) -> Option<Phase> {
         let PrimaryLink::Active { stage, .. } = &self.link else { return None };
         Some(match stage {
@@ -75,7 +84,8 @@ impl Replica {
             down_for: upstream.down_since.map(|since| now.since(since)),
             refused: upstream.refused,
             error: upstream.error().map(str::to_owned),
-            priority: config.priority,
+            // Sentinels compare priorities before offsets, so they would prefer us to a replica that has everything.
+            priority: if self.is_stuck && config.priority > 0 { LAST_PRIORITY } else { config.priority },
             announced: config.announced,
         })
     }

@@ -61,10 +61,17 @@ pub(super) struct Trouble {
     error: Option<String>,
     /// Start of the last stream; `None` if a failure followed it.
     streams_since: Option<Mono>,
+    /// The end of our log at the last failure.
+    offset: Offset,
+    /// Number of consecutive streams that got past the last failure, but failed within [`SUCCESS`].
+    brief: u32,
 }
 
-/// A stream that works for this long resets the number of failures.
-const FORGIVEN: Duration = Duration::from_secs(600);
+/// A stream that works for this long is a success, after which the pauses start again.
+const SUCCESS: Duration = Duration::from_secs(1);
+/// A shorter stream is a success too if it got past the last failure, but at most this many times in a row. Otherwise
+/// frequent unknown commands would cost the primary a snapshot every second.
+const BRIEF_MAX: u32 = 3;
 
 /// Pause after this number of consecutive failures.
 fn pause(count: u32) -> Duration {
@@ -76,13 +83,17 @@ fn pause(count: u32) -> Duration {
 }
 
 impl Trouble {
-    /// Records a failure, and returns the pause before the next attempt.
-    pub(super) fn add(&mut self, now: Mono, error: String) -> Duration {
-        if self.streams_since.take().is_some_and(|since| now.since(since) >= FORGIVEN) {
-            self.count = 0;
+    /// Records a failure while our log ends at `offset`, and returns the pause before the next attempt.
+    pub(super) fn add(&mut self, now: Mono, offset: Offset, error: String) -> Duration {
+        match self.streams_since.take() {
+            Some(since) if now.since(since) >= SUCCESS => (self.count, self.brief) = (0, 0),
+            Some(_) if self.count > 0 && offset > self.offset && self.brief < BRIEF_MAX => {
+                (self.count, self.brief) = (0, self.brief + 1);
+            }
+            Some(_) | None => {}
         }
         self.count = self.count.saturating_add(1);
-        self.error = Some(error);
+        (self.error, self.offset) = (Some(error), offset);
         pause(self.count)
     }
 
@@ -190,14 +201,24 @@ mod tests {
     #[test]
     fn troubles_in_a_row_cost_the_primary_ever_fewer_snapshots() {
         let mut trouble = Trouble::default();
-        let mut seconds = |at| trouble.add(Mono(at), "unknown command".to_owned()).as_secs();
+        let mut seconds = |at| trouble.add(Mono(at), Offset(0), "unknown command".to_owned()).as_secs();
         let pauses: Vec<u64> = (0..9).map(&mut seconds).collect();
         assert_eq!(pauses, [1, 10, 20, 40, 80, 160, 320, 600, 600]);
         trouble.on_stream(Mono(0));
         assert_eq!(trouble.error, None);
-        assert_eq!(trouble.add(Mono(599_000_000), String::new()).as_secs(), 600, "it did not flow for long");
+        assert_eq!(trouble.add(Mono(999_000), Offset(0), String::new()).as_secs(), 600, "it did not flow for long");
         trouble.on_stream(Mono(0));
-        assert_eq!(trouble.add(Mono(600_000_000), String::new()).as_secs(), 1);
+        assert_eq!(trouble.add(Mono(1_000_000), Offset(0), String::new()).as_secs(), 1);
+    }
+
+    #[test]
+    fn brief_streams_that_get_further_count_as_successes_only_a_few_times() {
+        let mut trouble = Trouble::default();
+        let fail = |offset| {
+            trouble.on_stream(Mono(0));
+            trouble.add(Mono(0), Offset(offset), String::new()).as_secs()
+        };
+        assert_eq!((1..=6).map(fail).collect::<Vec<_>>(), [1, 1, 1, 1, 10, 20]);
     }
 
     #[test]

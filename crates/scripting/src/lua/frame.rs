@@ -490,6 +490,12 @@ impl<'f> Frame<'f> {
         Kept(reference)
     }
 
+    /// Lets the collector free a value that was kept.
+    pub(crate) fn release(&mut self, kept: &Kept) {
+        // SAFETY: the reference comes from `keep` in this state, and the call uses no stack.
+        unsafe { ffi::lua_unref(self.state, kept.0) };
+    }
+
     #[inline]
     pub(crate) fn push_kept(&mut self, kept: &Kept) {
         self.room();

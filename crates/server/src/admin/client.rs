@@ -29,6 +29,8 @@ static GETREDIR: Spec =
 static HELP: Spec =
     sub("help", Arity::Exactly(2), Flags::LOADING.and(Flags::STALE), "5.0.0", "Explains the subcommands.");
 static ID: Spec = sub("id", Arity::Exactly(2), OWN, "5.0.0", "Returns the connection's ID.");
+static IMPORT_SOURCE: Spec =
+    sub("import-source", Arity::Exactly(3), OWN, "8.1.0", "Lets the connection use expired keys during an import.");
 static INFO: Spec =
     sub("info", Arity::Exactly(2), OWN, "6.2.0", "Describes the connection.").with_tips(&["nondeterministic_output"]);
 static KILL: Spec = sub("kill", Arity::AtLeast(3), OTHERS, "2.4.0", "Closes connections.");
@@ -59,7 +61,8 @@ pub static CLIENT: Spec = Spec {
     group: Group::Connection,
     arity: Arity::AtLeast(2),
     subcommands: &[
-        &CACHING, &CAPA, &GETNAME, &GETREDIR, &HELP, &ID, &INFO, &KILL, &LIST, &maintenance::MAINT_NOTIFICATIONS,
+        &CACHING, &CAPA, &GETNAME, &GETREDIR, &HELP, &ID, &IMPORT_SOURCE, &INFO, &KILL, &LIST,
+        &maintenance::MAINT_NOTIFICATIONS,
         &NO_EVICT, &NO_TOUCH, &PAUSE, &REPLY, &SETINFO, &SETNAME, &SYNC_REPLICATION, &TRACKING, &TRACKINGINFO,
         &UNBLOCK, &UNPAUSE,
     ],
@@ -71,13 +74,14 @@ pub static CLIENT: Spec = Spec {
 
 pub(super) static RUNS: [super::Entry; 1] = [(&CLIENT, &SUBCOMMANDS)];
 
-static SUBCOMMANDS: [(&str, ServerRun); 21] = [
+static SUBCOMMANDS: [(&str, ServerRun); 22] = [
     ("caching", tracking::caching),
     ("capa", capa),
     ("getname", getname),
     ("getredir", tracking::getredir),
     ("help", help),
     ("id", id),
+    ("import-source", import_source),
     ("info", info),
     ("kill", kill::kill),
     ("list", kill::list),
@@ -180,6 +184,15 @@ fn no_touch(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
+fn import_source(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    if !cx.local.published.imports && !args.is(2, "OFF") {
+        return Err(CommandError::text("ERR Server is not in import mode"));
+    }
+    cx.session.is_import_source = on_or_off(args, 2)?;
+    cx.reply().ok();
+    Ok(())
+}
+
 fn sync_replication(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let waits = on_or_off(args, 2)?;
     cx.session.choose_waits(Some(waits), cx.data.commit_point.is_on());
@@ -229,6 +242,8 @@ fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
             "    Return the ID of the client that gets invalidation messages: 0 is this one, -1 means no tracking.",
             "ID",
             "    Return the connection's ID.",
+            "IMPORT-SOURCE (ON|OFF)",
+            "    With import-mode, let this connection read and change keys whose time has passed.",
             "INFO",
             "    Describe the connection in the format of LIST.",
             "KILL <ip:port>",

@@ -67,7 +67,7 @@ static SUBCOMMANDS: &[&Spec] = &[
     &of("myshardid", Exactly(2), LOOK, "7.2.0", "Returns the ID of this node's shard.").with_tips(VARIES),
     &of("nodes", Exactly(2), LOOK, "3.0.0", "Lists all nodes in the format of nodes.conf.").with_tips(VARIES),
     &of("replicas", Exactly(3), LOOK.and(Flags::ADMIN), "5.0.0", "Lists the replicas of a primary.").with_tips(VARIES),
-    &of("replicate", Exactly(3), ORDER, "3.0.0", "Makes this node a replica of a primary."),
+    &of("replicate", AtLeast(3), ORDER, "3.0.0", "Makes this node a replica of a primary, or an empty primary."),
     &of("reset", AtLeast(2), ORDER.and(Flags::NO_SCRIPT), "3.0.0", "Resets this node: forgets all other nodes."),
     &of("saveconfig", Exactly(2), ORDER, "3.0.0", "Writes nodes.conf."),
     &of("set-config-epoch", Exactly(3), ORDER, "3.0.0", "Sets the configuration epoch of a new node."),
@@ -108,7 +108,7 @@ static ASKING: Spec = talk("asking", Flags::FAST, "Allows the next request after
 static READONLY: Spec = talk("readonly", CLIENTS, "Lets this connection read from a replica.");
 static READWRITE: Spec = talk("readwrite", CLIENTS, "Ends READONLY for this connection.");
 
-pub(super) static RUNS: [super::Entry; 5] = [
+pub(super) static RUNS: [super::Entry; 6] = [
     (
         &CLUSTER,
         &[
@@ -152,6 +152,7 @@ pub(super) static RUNS: [super::Entry; 5] = [
         ],
     ),
     (&scan::CLUSTERSCAN, &[("", scan::cluster_scan)]),
+    (&flush::TRIMSLOTS, &[("", flush::trim_slots)]),
     (&ASKING, &[("", asking)]),
     (&READONLY, &[("", |cx, _| set_readonly(cx, true))]),
     (&READWRITE, &[("", |cx, _| set_readonly(cx, false))]),
@@ -169,7 +170,7 @@ fn error(text: impl std::fmt::Display) -> CommandError {
 }
 
 /// Parses a slot number.
-fn slot(args: Args<'_>, index: usize) -> Result<u16, CommandError> {
+pub(super) fn slot(args: Args<'_>, index: usize) -> Result<u16, CommandError> {
     let number = args.int(index).ok().and_then(|number| u16::try_from(number).ok());
     number.filter(|&number| number < quorate_cluster::SLOTS).ok_or_else(|| error("Invalid or out of range slot"))
 }

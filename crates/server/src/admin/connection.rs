@@ -211,6 +211,7 @@ fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     session.replies = ReplyMode::On;
     session.no_evict = false;
     session.no_touch = false;
+    session.is_import_source = false;
     session.readonly = false;
     session.asking = false;
     if session.kind == Kind::Monitor {

@@ -128,7 +128,7 @@ fn report(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let process = resident_set();
     let data = cx.data;
     let clients = data.clients.lock().len() as u64 * size_of::<crate::data::clients::client::Session>() as u64;
-    let scripts = data.scripts.bytes() + data.scripts.vm_bytes();
+    let scripts = data.scripts.cache.bytes() + data.scripts.vm_bytes();
     let functions = data.libraries.library_set().bytes() + data.scripts.function_vm_bytes();
     let backlog = data.replog.heap_bytes() as u64;
     let databases: Vec<(usize, u64, u64)> = (0..data.space.databases())
@@ -209,7 +209,7 @@ fn doctor(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         if ratio(memory.resident, memory.active) > 1.1 && memory.resident - memory.active > 10 << 20 {
             text.push_str("- The allocator holds many unused pages: run MEMORY PURGE to return them.\n");
         }
-        let scripts = cx.data.scripts.len();
+        let scripts = cx.data.scripts.cache.count();
         if scripts > 1000 {
             text.push_str(
                 "- More than 1,000 scripts are cached: pass variable values as arguments, not in the script.\n",

@@ -21,7 +21,7 @@ pub static SAVE: Spec = Spec {
     ..SAVING
 };
 
-/// BGSAVE [SCHEDULE]
+/// BGSAVE [SCHEDULE | CANCEL]
 pub static BGSAVE: Spec = Spec {
     name: "bgsave",
     arity: Arity::AtLeast(1),
@@ -75,6 +75,7 @@ fn bgsave(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let schedule = match args.len() {
         1 => false,
         2 if args.is(1, "SCHEDULE") => true,
+        2 if args.is(1, "CANCEL") => return cancel(cx),
         _ => return Err(CommandError::Syntax),
     };
     let persistence = &cx.server().persistence;
@@ -91,6 +92,19 @@ fn bgsave(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         ));
     } else {
         return Err(IN_PROGRESS);
+    }
+    Ok(())
+}
+
+fn cancel(cx: &mut Cx<'_, '_>) -> Outcome {
+    let persistence = &cx.server().persistence;
+    if persistence.is_saving() {
+        persistence.drop_current();
+        cx.reply().simple("Background saving cancelled");
+    } else if persistence.unschedule() {
+        cx.reply().simple("Scheduled background saving cancelled");
+    } else {
+        return Err(CommandError::text("ERR Background saving is currently not in progress or scheduled"));
     }
     Ok(())
 }

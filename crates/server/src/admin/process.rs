@@ -8,8 +8,9 @@ use quorate_config::{Saving, ShutdownOptions};
 use crate::control::shutdown;
 use crate::data::clients::client::Blocked;
 use crate::data::request::call::Cx;
+use crate::os::log;
 
-/// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [FAILOVER] [ABORT]
+/// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]
 pub static SHUTDOWN: Spec = Spec {
     name: "shutdown",
     group: Group::Server,
@@ -52,6 +53,7 @@ fn shutdown(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             b"nosave" => nosave = true,
             b"now" => options.now = true,
             b"force" => options.force = true,
+            b"safe" => options.safe = true,
             b"failover" => options.failover = true,
             b"abort" => abort = true,
             _ => return Err(CommandError::Syntax),
@@ -67,6 +69,10 @@ fn shutdown(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         cx.reply().ok();
         return Ok(());
     }
+    if options.safe && !options.force && !options.failover && owns_slots(cx) {
+        log::warning("SHUTDOWN SAFE is refused, because this primary owns slots and votes in the cluster");
+        return Err(CommandError::text("ERR Errors trying to SHUTDOWN. Check logs."));
+    }
     options.save = match (save, nosave) {
         (true, _) => Saving::Always,
         (_, true) => Saving::Never,
@@ -75,6 +81,11 @@ fn shutdown(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     cx.session.blocked = Some(Blocked::OnAnswer { until: None });
     shutdown::begin(cx.server(), options, Some(cx.client));
     Ok(())
+}
+
+fn owns_slots(cx: &Cx<'_, '_>) -> bool {
+    let owns = |map: &quorate_cluster::Map| (0..quorate_cluster::SLOTS).any(|slot| map.is_ours(slot));
+    cx.data.published().cluster.as_ref().is_some_and(|routing| owns(&routing.map))
 }
 
 fn time(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {

@@ -113,7 +113,9 @@ fn give(cx: &mut Cx<'_, '_>, order: Order) -> Outcome {
 
 fn failover(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if cx.data.is_clustered {
-        return Err(CommandError::text("ERR FAILOVER not allowed in cluster mode."));
+        return Err(CommandError::text(
+            "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
+        ));
     }
     let (mut target, mut force, mut timeout, mut abort) = (None, false, None, false);
     let mut at = 1;

@@ -13,6 +13,7 @@ use crate::data::request::blocked;
 use crate::data::request::call::{Access, After, Cx, log_total};
 use crate::data::request::table::ServerRun;
 pub(super) use crate::data::scripts::Program;
+use crate::data::scripts::cache::Retention;
 use crate::data::scripts::functions::options;
 use crate::data::scripts::script_host::{Keys, Own, Rules, ScriptHost};
 use crate::data::scripts::{Interpreter, Kill, Kind};
@@ -120,9 +121,11 @@ pub(super) fn check_key_count(count: i64, args: Args<'_>) -> Result<usize, Comma
 
 fn eval(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let keys = key_count(args)?;
+    // Primaries before Redis 7 may go on with EVALSHA, and never learn that we have evicted a script.
+    let retention = if cx.origin == Origin::Replication { Retention::Pinned } else { Retention::Evictable };
     with_interpreter(cx, |cx, interpreter| {
         let id = interpreter
-            .load(&cx.data.scripts, args.at(1))
+            .load(&cx.data.scripts, args.at(1), retention)
             .map_err(|error| CommandError::Bytes(format!("ERR {error}").into_bytes()))?;
         run(cx, interpreter, &Program::Script(id), args, keys)
     })
@@ -287,7 +290,7 @@ fn answer(cx: &mut Cx<'_, '_>, end: End, reply: &[u8]) {
 fn load(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     with_interpreter(cx, |cx, interpreter| {
         let id = interpreter
-            .load(&cx.data.scripts, args.at(2))
+            .load(&cx.data.scripts, args.at(2), Retention::Pinned)
             .map_err(|error| CommandError::Bytes(format!("ERR {error}").into_bytes()))?;
         cx.reply().bulk(&id.hex());
         Ok(())

@@ -19,6 +19,7 @@ use crate::data::request::nested::run_nested;
 use crate::data::request::table::{Command, Runner};
 use crate::data::state::Data;
 use crate::data::stats::Verdict;
+use crate::data::stats::slot_load::TransactionLoad;
 use crate::data::stats::slowlog;
 use crate::os::ticks::nanos;
 
@@ -226,6 +227,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         }
     }
     local.total.clear();
+    let mut load = TransactionLoad::new(cx.out.len());
     quorate_resp::push_multibulk(cx.out, queue.len());
     for queued in queue {
         let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
@@ -251,6 +253,9 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         let verdict = if matches!(end, End::Failed) { Verdict::Failed } else { Verdict::Done };
         let elapsed = nanos(started.elapsed());
         local.called(queued.command, elapsed, verdict);
+        if local.published.measures_load {
+            local.published.note_load(job.spec, args, load.next(job.spec, args, elapsed, cx.out.len()));
+        }
         slowlog::note(data, session, local, queued.command, args, elapsed);
         monitors::show(data, session, queued.command, args, Origin::Transaction);
         local.stats.dirty.add(local.effects.dirty() as i64);
@@ -299,13 +304,18 @@ fn exec_exclusively(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
         }
     }
     cx.local.total.clear();
+    let mut load = TransactionLoad::new(cx.out.len());
     quorate_resp::push_multibulk(cx.out, queue.len());
     for queued in queue {
         let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
         let (origin, args) = (nested(cx.origin), Args::new(&words));
+        let (spec, started) = (queued.command.spec, std::time::Instant::now());
         match denied(cx.data, cx.client, &cx.session, queued.command, args) {
             Some(error) => write_error(cx.out, cx.out.len(), &error, &cx.local.stats),
-            None => run_nested(cx, queued.command, args, origin, true),
+            None => run_nested(cx, queued.command, args, origin, quorate_commands::Readers::All),
+        }
+        if cx.local.published.measures_load {
+            cx.local.published.note_load(spec, args, load.next(spec, args, nanos(started.elapsed()), cx.out.len()));
         }
     }
     log_total(cx.data, cx.local);

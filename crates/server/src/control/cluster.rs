@@ -412,6 +412,7 @@ impl Inner {
         let status = ReplicaStatus {
             is_member,
             lacks_writes,
+            is_stuck: matches!(&published.role, Role::Replica(following) if following.is_stuck),
             offset,
             is_linked,
             linked_at,

@@ -112,6 +112,8 @@ struct LinkState {
     up: bool,
     /// See [`Replication::has_history`].
     has_history: bool,
+    /// See [`Replication::is_stuck`].
+    is_stuck: bool,
 }
 
 /// Why [`Inner::run`] has stopped.

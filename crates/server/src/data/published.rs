@@ -4,14 +4,15 @@
 use std::sync::Arc;
 
 use quorate_acl::Users;
-use quorate_commands::{Class, Settings};
+use quorate_commands::{Args, Class, Settings, Spec};
 use quorate_config::{Config, EventClasses, Memory, Permission};
 use quorate_keyspace::{AccessPolicy, Expiry, Lazy, Scope};
 use quorate_stdx::{Mono, Rng, UnixMs};
 use quorate_values::Limits;
 
 use crate::data::request::route::Routing;
-use crate::data::stats::slot_load::SlotLoad;
+use crate::data::stats::hot_keys::HotKeys;
+use crate::data::stats::slot_load::{Load, SlotLoad};
 use crate::os::clock::unix_now;
 use crate::os::ticks::nanos;
 
@@ -87,7 +88,16 @@ pub struct Published {
     pub cluster: Option<Arc<Routing>>,
     /// The load of each slot; `None` if it isn't counted.
     pub slot_load: Option<Arc<SlotLoad>>,
+    /// The current or the last session of HOTKEYS.
+    pub hot_keys: Option<Arc<HotKeys>>,
+    /// Whether that session is active.
+    pub measures_keys: bool,
+    /// Whether [`Published::note_load`] has any effect.
+    pub measures_load: bool,
+    /// `import-mode`: keys neither expire actively nor are evicted, because their source decides that.
+    pub imports: bool,
     /// Whether nothing at all can refuse a command of an authenticated client: `gates_open`, and outside a cluster.
+    /// It is also false while HOTKEYS or `import-mode` needs a look at each request.
     pub fast_path: bool,
 }
 
@@ -121,6 +131,8 @@ pub struct Following {
     /// its snapshot is loaded. A broken link doesn't change it. Otherwise the end of our log can't be compared with the
     /// offsets of the primary or of its other replicas.
     pub has_history: bool,
+    /// Whether the primary has writes that this replica failed to apply or to load.
+    pub is_stuck: bool,
     /// Until then, this server relays clients to the replica that has taken its place (`data/request/route/relay.rs`). `None` if it
     /// was no primary before.
     pub relays_until: Option<Mono>,
@@ -187,6 +199,10 @@ impl Published {
             gates_open: true,
             cluster: None,
             slot_load: None,
+            hot_keys: None,
+            measures_keys: false,
+            measures_load: false,
+            imports: false,
             fast_path: true,
         };
         published.follow(config);
@@ -200,6 +216,7 @@ impl Published {
             // These are set by DEBUG and at the start, not by the configuration.
             skip_checksums: self.settings.skip_checksums,
             refuses_locks: self.settings.refuses_locks,
+            is_cluster_node: config.cluster.enabled,
             limits: Limits {
                 list_packed_threshold: self.settings.limits.list_packed_threshold,
                 ..config.encodings.limits
@@ -212,6 +229,8 @@ impl Published {
                 log_factor: config.memory.lfu_log_factor,
                 decay_minutes: config.memory.lfu_decay_minutes,
             }
+        } else if config.memory.policy.ignores_reads() {
+            AccessPolicy::Lrm
         } else {
             AccessPolicy::Lru
         };
@@ -243,7 +262,8 @@ impl Published {
         });
         self.client_memory =
             config.clients.memory_max.bytes(config.memory.max).map(|limit| limit.max(CLIENT_MEMORY_MIN));
-        let counts_load = config.cluster.enabled && config.cluster.slot_stats;
+        self.imports = config.replication.import_mode;
+        let counts_load = config.cluster.enabled && config.cluster.slot_stats.counts_load();
         self.slot_load = counts_load.then(|| self.slot_load.take().unwrap_or_default());
         if let Role::Replica(following) = &mut self.role {
             following.read_only = config.replication.read_only;
@@ -269,9 +289,21 @@ impl Published {
             && !self.held
             && self.append_failure.is_none()
             && !self.refuses_writes_after_failed_save();
-        self.fast_path = self.gates_open && self.cluster.is_none();
+        self.measures_keys = self.hot_keys.as_ref().is_some_and(|session| session.is_active());
+        self.measures_load = self.measures_keys || self.slot_load.is_some();
+        self.fast_path = self.gates_open && self.cluster.is_none() && !self.measures_keys && !self.imports;
         if let Role::Replica(replica) = &mut self.role {
             replica.gates_open = replica.link_up && replica.relays_until.is_none();
+        }
+    }
+
+    /// Counts the load of a command for its slot and its keys.
+    pub fn note_load(&self, spec: &Spec, args: Args<'_>, load: Load) {
+        if let Some(slots) = &self.slot_load {
+            slots.note(spec, args, load);
+        }
+        if let Some(session) = self.hot_keys.as_ref().filter(|_| self.measures_keys) {
+            session.note(spec, args, load);
         }
     }
 
@@ -284,7 +316,8 @@ impl Published {
     pub fn expiry(&self) -> Expiry {
         match self.role {
             // While writes wait, nothing may change, so that a replica can catch up.
-            Role::Primary if !self.is_paused(true) => Expiry::Remove,
+            // During an import, its source decides when keys expire.
+            Role::Primary if !self.is_paused(true) && !self.imports => Expiry::Remove,
             Role::Primary | Role::Replica(_) => Expiry::Hide,
         }
     }

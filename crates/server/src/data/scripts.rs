@@ -21,7 +21,10 @@
 //!
 //! All threads share the sources. Each thread compiles a script when it runs it for the first time. SCRIPT FLUSH
 //! empties the shared cache and increments its epoch. A thread whose interpreter has an older epoch drops everything it
-//! has compiled before it looks a script up.
+//! has compiled before it looks a script up. Scripts that the cache has evicted are dropped when the thread has
+//! compiled some more.
+
+pub mod cache;
 
 pub mod functions;
 pub mod script_flags;
@@ -30,7 +33,7 @@ pub mod script_host;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::{ArcRwLockReadGuard, Mutex, RawRwLock, RwLock};
 use quorate_commands::CommandError;
@@ -40,6 +43,7 @@ use quorate_scripting::{
 
 use crate::data::memory::{Memory, Meter};
 use crate::data::push::tracking::Trackers;
+use crate::data::scripts::cache::{Cache, Retention, Usage};
 use crate::data::scripts::functions::{Found, Libraries, LibrarySet, LoadDeadline};
 use crate::data::state::Data;
 
@@ -47,6 +51,8 @@ use crate::data::state::Data;
 pub const MOST_UNDO: usize = 32 << 10;
 /// Runs with exclusive access that did not need it, after which a script runs beside others again.
 const PROBATION: u8 = 32;
+/// A thread looks for evicted scripts whenever it has compiled this many.
+const SWEEP: usize = 64;
 
 /// The error for commands that have to wait for a busy script.
 const BUSY: CommandError =
@@ -58,8 +64,7 @@ const BUSY_FUNCTION: CommandError =
 /// The scripts of the server, and those that run now.
 #[derive(Default)]
 pub struct Scripts {
-    sources: Mutex<HashMap<ScriptId, Arc<[u8]>>>,
-    source_bytes: AtomicU64,
+    pub cache: Cache,
     epoch: AtomicU64,
     runs: Mutex<Vec<Arc<Run>>>,
     /// Number of scripts that have run for longer than `busy-reply-threshold`.
@@ -70,59 +75,17 @@ pub struct Scripts {
 
 impl Scripts {
     pub fn source(&self, id: &ScriptId) -> Option<Arc<[u8]>> {
-        self.sources.lock().get(id).cloned()
+        self.cache.get(id).map(|(source, _)| source)
     }
 
     pub fn exists(&self, id: &ScriptId) -> bool {
-        self.sources.lock().contains_key(id)
-    }
-
-    /// Adds a script to the shared cache.
-    fn share(&self, id: ScriptId, source: &[u8]) {
-        self.sources.lock().entry(id).or_insert_with(|| {
-            self.source_bytes.fetch_add(source.len() as u64, Ordering::Relaxed);
-            source.into()
-        });
+        self.cache.get(id).is_some()
     }
 
     /// Empties the cache (SCRIPT FLUSH).
     pub fn flush(&self) {
-        let mut sources = self.sources.lock();
-        *sources = HashMap::new();
-        self.source_bytes.store(0, Ordering::Relaxed);
+        self.cache.clear();
         self.epoch.fetch_add(1, Ordering::Release);
-    }
-
-    /// Moves the sources to other memory, a few at a time (`activedefrag`). `pause` gets the time that took, and may
-    /// sleep.
-    pub fn relocate(&self, mut pause: impl FnMut(Duration)) {
-        let ids: Vec<ScriptId> = self.sources.lock().keys().copied().collect();
-        for ids in ids.chunks(64) {
-            let began = Instant::now();
-            let mut sources = self.sources.lock();
-            for id in ids {
-                if let Some(source) = sources.get_mut(id) {
-                    *source = Arc::from(&**source);
-                }
-            }
-            drop(sources);
-            pause(began.elapsed());
-        }
-    }
-
-    /// Number of scripts (`number_of_cached_scripts`).
-    pub fn len(&self) -> usize {
-        self.sources.lock().len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// Bytes of the sources and of their index.
-    pub fn bytes(&self) -> u64 {
-        let entry = size_of::<(ScriptId, Arc<[u8]>)>() + 32;
-        self.source_bytes.load(Ordering::Relaxed) + (self.len() * entry) as u64
     }
 
     /// Bytes that all threads' interpreters of scripts hold.
@@ -363,6 +326,10 @@ pub struct Interpreter {
     /// The current script, shared with other threads.
     pub run: Arc<Run>,
     epoch: u64,
+    /// The scripts that `engine` has compiled, with their state in the cache.
+    compiled: HashMap<ScriptId, Arc<Usage>, foldhash::fast::RandomState>,
+    /// Number of scripts compiled since the last search for evicted ones.
+    unswept: usize,
     /// Scripts that need exclusive access, each with the number of its runs that did not.
     loners: HashMap<ScriptId, u8>,
 }
@@ -379,6 +346,8 @@ impl Interpreter {
             library_set_epoch: 0,
             run,
             epoch: scripts.epoch.load(Ordering::Acquire),
+            compiled: HashMap::default(),
+            unswept: 0,
             loners: HashMap::new(),
         }
     }
@@ -388,17 +357,16 @@ impl Interpreter {
         if epoch != self.epoch {
             self.epoch = epoch;
             self.engine.flush();
-            self.loners = HashMap::new();
+            (self.compiled, self.loners) = (HashMap::default(), HashMap::new());
         }
     }
 
     /// Compiles `source` and adds it to the shared cache.
-    pub fn load(&mut self, scripts: &Scripts, source: &[u8]) -> Result<ScriptId, LoadError> {
+    pub fn load(&mut self, scripts: &Scripts, source: &[u8], retention: Retention) -> Result<ScriptId, LoadError> {
         self.follow(scripts);
-        let before = self.engine.len();
         let id = self.engine.load(source)?;
-        if self.engine.len() != before {
-            scripts.share(id, source);
+        if retention == Retention::Pinned || !self.use_compiled(scripts, &id) {
+            self.note_compiled(id, scripts.cache.add(id, source, retention));
         }
         Ok(id)
     }
@@ -406,8 +374,35 @@ impl Interpreter {
     /// Prepares the script with this hash for running. Returns false if the cache doesn't have it.
     pub fn find(&mut self, scripts: &Scripts, id: &ScriptId) -> bool {
         self.follow(scripts);
+        if self.use_compiled(scripts, id) {
+            return true;
+        }
         // Another thread has already compiled it without an error.
-        self.engine.exists(id) || scripts.source(id).is_some_and(|source| self.engine.load(&source).is_ok())
+        let Some((_, usage)) = scripts.cache.get(id).filter(|(source, _)| self.engine.load(source).is_ok()) else {
+            return false;
+        };
+        scripts.cache.touch(&usage);
+        self.note_compiled(*id, usage);
+        true
+    }
+
+    /// Records a use of a script. Returns false unless this thread has compiled it and the cache still has it.
+    fn use_compiled(&self, scripts: &Scripts, id: &ScriptId) -> bool {
+        let usage = self.compiled.get(id).filter(|usage| !usage.is_evicted());
+        usage.inspect(|usage| scripts.cache.touch(usage)).is_some()
+    }
+
+    /// Records a script that `engine` has compiled, and now and then drops others that the cache has evicted.
+    fn note_compiled(&mut self, id: ScriptId, usage: Arc<Usage>) {
+        self.unswept += usize::from(self.compiled.insert(id, usage).is_none());
+        // With many pinned scripts the search is rarer, so that its cost stays proportional.
+        if self.unswept >= SWEEP.max(self.compiled.len() / 8) {
+            self.unswept = 0;
+            for (evicted, _) in self.compiled.extract_if(|other, usage| *other != id && usage.is_evicted()) {
+                self.engine.remove(&evicted);
+                self.loners.remove(&evicted);
+            }
+        }
     }
 
     /// Finds a function by name, ignoring case.
@@ -499,13 +494,23 @@ mod tests {
         let scripts = Scripts::default();
         let (mut one, mut other) =
             (Interpreter::new(&scripts, Options::default()), Interpreter::new(&scripts, Options::default()));
-        let id = one.load(&scripts, b"return 1").unwrap();
+        let id = one.load(&scripts, b"return 1", Retention::Evictable).unwrap();
         assert!(scripts.exists(&id) && other.find(&scripts, &id));
         scripts.flush();
         assert!(!one.find(&scripts, &id) && !other.find(&scripts, &id));
-        assert_eq!(one.load(&scripts, b"return 1"), Ok(id));
+        assert_eq!(one.load(&scripts, b"return 1", Retention::Evictable), Ok(id));
         assert!(other.find(&scripts, &id));
-        assert_eq!(scripts.len(), 1);
+        assert_eq!(scripts.cache.count(), 1);
+    }
+
+    #[test]
+    fn a_thread_drops_the_scripts_that_the_cache_has_evicted() {
+        let scripts = Scripts::default();
+        let mut interpreter = Interpreter::new(&scripts, Options::default());
+        let mut load = |number| interpreter.load(&scripts, format!("return {number}").as_bytes(), Retention::Evictable);
+        let ids: Vec<ScriptId> = (0..2000).map(|number| load(number).unwrap()).collect();
+        assert!(interpreter.engine.len() < 2 * cache::EVALUATED_MAX, "{}", interpreter.engine.len());
+        assert!(!interpreter.find(&scripts, &ids[1499]) && interpreter.find(&scripts, &ids[1500]));
     }
 
     #[test]

@@ -335,7 +335,8 @@ impl Data {
             self.mail(OBSERVERS, Mail::ResetStatistics);
         }
         self.replicas.traffic.reset();
-        let of_clients = [&self.connections, &self.rejected_connections, &self.evicted_clients];
+        let of_clients =
+            [&self.connections, &self.rejected_connections, &self.evicted_clients, &self.scripts.cache.evicted];
         for count in of_clients.into_iter().chain([&self.replicas.overflows]) {
             count.store(0, Ordering::Relaxed);
         }
@@ -372,7 +373,15 @@ impl Data {
         // Only a primary that hands over becomes a replica while writes wait.
         let hands_over = !self.is_clustered && self.published().handover;
         let relays_until = hands_over.then(|| self.mono() + config.replication.relay_time);
-        Following { read_only, serves_stale, link_up: false, has_history: false, relays_until, gates_open: false }
+        Following {
+            read_only,
+            serves_stale,
+            link_up: false,
+            has_history: false,
+            is_stuck: false,
+            relays_until,
+            gates_open: false,
+        }
     }
 
     /// Lets a network thread apply our primary's stream. `early` contains the bytes that were already read.
@@ -433,8 +442,15 @@ fn published_at_start(config: &Config) -> Published {
         let replication = &config.replication;
         let (read_only, serves_stale) = (replication.read_only, replication.serve_stale_data);
         let (link_up, has_history, relays_until, gates_open) = (false, false, None, false);
-        published.role =
-            Role::Replica(Following { read_only, serves_stale, link_up, has_history, relays_until, gates_open });
+        published.role = Role::Replica(Following {
+            read_only,
+            serves_stale,
+            link_up,
+            has_history,
+            is_stuck: false,
+            relays_until,
+            gates_open,
+        });
         published.settle();
     }
     published

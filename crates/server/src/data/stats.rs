@@ -2,6 +2,7 @@
 //! all threads.
 
 pub mod histogram;
+pub mod hot_keys;
 pub mod latency;
 pub mod secrets;
 pub mod slot_load;

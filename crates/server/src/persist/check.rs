@@ -113,7 +113,8 @@ pub(super) fn kind(error: &Error) -> String {
         Error::Checksum { .. } => "RDB CRC error".to_owned(),
         Error::NotRdb { .. } => "Wrong signature trying to load DB from file".to_owned(),
         Error::Version { version, .. } => format!("Can't handle RDB format version {version}"),
-        Error::UnknownType { byte, .. } => format!("Invalid object type: {byte}"),
+        Error::Compressed { .. } => "Compressed RDB file".to_owned(),
+        Error::UnknownType { byte, .. } | Error::UnknownKey { byte, .. } => format!("Invalid object type: {byte}"),
         Error::Module { .. } | Error::ModuleKey { .. } => "The file contains module data".to_owned(),
         _ => "Internal error in RDB".to_owned(),
     }

@@ -191,6 +191,12 @@ impl<'a, 'b> Loader<'a, 'b> {
             checksums: if skip { Checksums::Ignore } else { Checksums::Verify },
         };
         let mut reader = Reader::new(input, options)?;
+        if reader.is_newer() {
+            log::warning(&format!(
+                "The snapshot has RDB version {}, which is newer than this server. It is loaded if all its types are known",
+                reader.version()
+            ));
+        }
         let mut libraries = functions::Reader::new(functions::options(&storage.config.load()));
         loop {
             let at = reader.position();
@@ -216,9 +222,18 @@ impl<'a, 'b> Loader<'a, 'b> {
                     }
                 }
                 Item::Function(code) => self.take_library(&mut libraries, &code, at)?,
-                Item::ResizeDb { .. } | Item::ModuleAux(_) => {}
+                Item::ModuleAux(module) => log::warning(&format!(
+                    "Dropped the data that the module '{module}' has saved beside the keys, such as definitions of \
+                     search indexes. Modules are not supported, so keep the original snapshot if you need these data"
+                )),
+                Item::ResizeDb { .. } => {}
                 Item::End { .. } => break,
             }
+        }
+        if let keys @ 1.. = reader.keys_with_module_data() {
+            log::warning(&format!(
+                "Dropped the data that modules have attached to {keys} keys. Modules are not supported"
+            ));
         }
         self.loaded.bytes = reader.position();
         self.put(self.loaded.bytes)?;

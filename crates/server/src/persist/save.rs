@@ -328,7 +328,7 @@ impl Form {
             rdb::write_select_db(out, u32::from(db.0));
         }
         let access = self.access.map(|policy| match policy {
-            AccessPolicy::Lru => Access::Idle { seconds: idle_seconds(entry.access(), self.now) },
+            AccessPolicy::Lru | AccessPolicy::Lrm => Access::Idle { seconds: idle_seconds(entry.access(), self.now) },
             AccessPolicy::Lfu { decay_minutes, .. } => {
                 Access::Frequency(decayed(entry.access(), self.now, decay_minutes) as u8)
             }

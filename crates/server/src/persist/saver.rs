@@ -101,6 +101,16 @@ impl Persistence {
         self.wake.notify_all();
     }
 
+    /// Takes back [`Persistence::schedule`]. Returns whether a snapshot was scheduled.
+    pub fn unschedule(&self) -> bool {
+        std::mem::take(&mut self.state.lock().scheduled)
+    }
+
+    /// Whether a snapshot is being written to the RDB file.
+    pub fn is_saving(&self) -> bool {
+        self.state.lock().current.is_some()
+    }
+
     /// Cancels the background save after FLUSHALL, because its dataset is gone. If there are `save` rules, it saves the
     /// empty dataset at once, and returns whether that worked.
     pub fn flushed_all(&self, storage: &Storage, exclusive: &mut Exclusive<'_>) -> bool {

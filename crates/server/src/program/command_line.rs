@@ -30,6 +30,8 @@ pub enum Invocation {
     Lock(Vec<OsString>),
     /// Run `quorate cluster` with these arguments.
     Cluster(Vec<OsString>),
+    /// Run `quorate migrate` with these arguments.
+    Migrate(Vec<OsString>),
     /// Run this command of `quorate_console` with these arguments.
     View(String, Vec<OsString>),
     /// Write the manual pages to this folder.
@@ -136,6 +138,7 @@ fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
         "demo" => Invocation::Demo(rest.iter().map(|word| String::from_utf8_lossy(word).into_owned()).collect()),
         "lock" => Invocation::Lock(os_words(rest)),
         "cluster" => Invocation::Cluster(os_words(rest)),
+        "migrate" => Invocation::Migrate(os_words(rest)),
         view if quorate_console::COMMANDS.contains(&view) => Invocation::View(view.to_owned(), os_words(rest)),
         "-v" | "--version" => Invocation::Say(version()),
         "help" if !rest.is_empty() => {
@@ -226,6 +229,7 @@ fn usage() -> String {
      \x20      quorate lock --nodes HOST:PORT,HOST:PORT,HOST:PORT RESOURCE [--ttl 30s] [--wait 10s] -- command ...\n\
      \x20      quorate lock status RESOURCE --nodes HOST:PORT,...\n\
      \x20      quorate cluster create|check|info|fix|reshard|rebalance|add-node|del-node|... HOST:PORT ...\n\
+     \x20      quorate migrate check HOST:PORT\n\
      \x20      quorate up replication | sentinel | cluster | redlock [--dashboard PORT]\n\
      \x20      quorate down | quorate chaos kill | pause | partition | heal NODE\n\
      \x20      quorate status [--json] HOST:PORT\n\
@@ -255,7 +259,7 @@ mod tests {
             Invocation::CheckRdb(path) | Invocation::CheckAof(_, path) | Invocation::Manual(path) => {
                 panic!("{}", path.display())
             }
-            Invocation::Demo(words) => panic!("{words:?}"),
+            Invocation::Demo(words) | Invocation::Migrate(words) => panic!("{words:?}"),
             Invocation::Lock(words) | Invocation::Cluster(words) | Invocation::View(_, words) => panic!("{words:?}"),
             Invocation::Say(text) | Invocation::Refuse(text) => panic!("{text}"),
         }

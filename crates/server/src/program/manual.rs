@@ -44,7 +44,12 @@ pub fn command() -> Command {
         .subcommand(check_aof())
         .subcommand(completions())
         .subcommand(manual());
-    let others = [quorate_demo::command(), quorate_lock::command(), quorate_operator::command()];
+    let others = [
+        quorate_demo::command(),
+        quorate_lock::command(),
+        quorate_operator::command(),
+        quorate_operator::migration::command(),
+    ];
     for other in others.into_iter().chain(quorate_console::commands()) {
         // Each is named like a program of its own, such as `quorate lock`.
         let name = other.get_name().trim_start_matches("quorate ").to_owned();

@@ -10,7 +10,7 @@ use rustc_apfloat::ieee::X87DoubleExtended;
 use super::{Form, write_i64};
 
 /// A finite or infinite number in x87's extended format; never NaN.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
 pub struct LongDouble(X87DoubleExtended);
 
 /// Bits of a significand, including the leading 1.
@@ -33,6 +33,15 @@ impl LongDouble {
         let form = Form::of(text)?;
         let value: X87DoubleExtended = form.software_float(text)?;
         form.fits(value.is_finite(), value.is_zero()).then_some(LongDouble(value))
+    }
+
+    /// The greatest finite number.
+    pub fn largest() -> LongDouble {
+        LongDouble(X87DoubleExtended::largest())
+    }
+
+    pub fn negated(self) -> LongDouble {
+        LongDouble(-self.0)
     }
 
     pub fn is_finite(self) -> bool {

@@ -3,6 +3,8 @@
 //! The group stores each pending entry once, with the number of its consumer. A consumer has only the ids of its own
 //! entries. This takes about a third of the memory that a tree node for each entry would take.
 
+use std::collections::BTreeSet;
+
 use super::StreamId;
 use crate::small_map::{SmallMap, make_room};
 
@@ -15,7 +17,40 @@ pub struct Pending {
     /// Time of the last delivery, in milliseconds since 1970.
     pub delivered: i64,
     pub deliveries: u64,
-    pub consumer: ConsumerNumber,
+    pub owner: Owner,
+}
+
+/// The holder of a pending entry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Owner {
+    Consumer(ConsumerNumber),
+    /// None, because XNACK has released the entry. The number orders the released entries of a group.
+    Released(u32),
+}
+
+impl Pending {
+    /// Milliseconds since the last delivery; `None` for a released entry, which counts as idle for any time.
+    pub fn idle(&self, now: i64) -> Option<i64> {
+        matches!(self.owner, Owner::Consumer(_)).then(|| now.saturating_sub(self.delivered).max(0))
+    }
+
+    /// The order in which entries are claimed: released ones first, then those that have been idle for longest.
+    fn turn(&self) -> i64 {
+        match self.owner {
+            Owner::Released(number) => i64::MIN + i64::from(number),
+            Owner::Consumer(_) => self.delivered.max(0),
+        }
+    }
+}
+
+/// The pending entries in the order in which they are claimed.
+#[derive(Debug, Clone, Default)]
+struct Queue {
+    entries: BTreeSet<(i64, StreamId)>,
+    /// Number of released entries.
+    released: usize,
+    /// The number for the next released entry.
+    next: u32,
 }
 
 #[derive(Debug, Clone)]
@@ -54,6 +89,8 @@ pub struct Group {
     consumers: Vec<Option<Consumer>>,
     /// The consumers' numbers, sorted by their names.
     by_name: Vec<ConsumerNumber>,
+    /// `None` until an entry is released or [`Group::order_by_time`] is called. Most groups never need it.
+    queue: Option<Box<Queue>>,
 }
 
 impl Group {
@@ -110,7 +147,9 @@ impl Group {
             self.consumers.pop();
         }
         for (id, ()) in consumer.pending.iter() {
-            self.pending.remove(id);
+            if let Some(pending) = self.pending.remove(id) {
+                self.dequeue(*id, pending);
+            }
         }
         Some(consumer.pending.len())
     }
@@ -139,23 +178,80 @@ impl Group {
         self.pending.range(start, end).map(|(id, pending)| (*id, *pending))
     }
 
+    /// The name of the consumer that holds a pending entry; empty for a released entry.
+    pub fn owner_name(&self, pending: Pending) -> &[u8] {
+        match pending.owner {
+            Owner::Consumer(number) => self.consumer(number).name(),
+            Owner::Released(_) => b"",
+        }
+    }
+
     /// Makes an entry pending for a consumer. It may be pending already, also for another consumer.
     pub fn set_pending(&mut self, id: StreamId, pending: Pending) {
-        let before = self.pending.insert(id, pending).map(|before| before.consumer);
-        if before == Some(pending.consumer) {
+        let before = self.pending.insert(id, pending);
+        if let Some(before) = before {
+            self.dequeue(id, before);
+        }
+        if let Some(queue) = &mut self.queue {
+            queue.entries.insert((pending.turn(), id));
+            queue.released += usize::from(matches!(pending.owner, Owner::Released(_)));
+        }
+        let before = before.map(|before| before.owner);
+        if before == Some(pending.owner) {
             return;
         }
-        if let Some(before) = before {
+        if let Some(Owner::Consumer(before)) = before {
             self.consumer_mut(before).pending.remove(&id);
         }
-        self.consumer_mut(pending.consumer).pending.insert(id, ());
+        if let Owner::Consumer(number) = pending.owner {
+            self.consumer_mut(number).pending.insert(id, ());
+        }
+    }
+
+    /// Makes an entry pending without a consumer, behind the entries that were released before.
+    pub fn release(&mut self, id: StreamId, deliveries: u64) {
+        self.order_by_time();
+        let queue = self.queue.get_or_insert_default();
+        let number = if queue.released == 0 { 0 } else { queue.next };
+        queue.next = number.wrapping_add(1);
+        self.set_pending(id, Pending { delivered: 0, deliveries, owner: Owner::Released(number) });
     }
 
     /// Acknowledges an entry, and returns whether it was pending.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.pending.remove(&id) else { return false };
-        self.consumer_mut(pending.consumer).pending.remove(&id);
+        self.dequeue(id, pending);
+        if let Owner::Consumer(number) = pending.owner {
+            self.consumer_mut(number).pending.remove(&id);
+        }
         true
+    }
+
+    fn dequeue(&mut self, id: StreamId, pending: Pending) {
+        if let Some(queue) = &mut self.queue {
+            queue.entries.remove(&(pending.turn(), id));
+            queue.released -= usize::from(matches!(pending.owner, Owner::Released(_)));
+        }
+    }
+
+    /// Keeps the pending entries ordered for [`Group::by_time`] from now on.
+    pub fn order_by_time(&mut self) {
+        if self.queue.is_none() {
+            let entries = self.pending.iter().map(|(id, pending)| (pending.turn(), *id)).collect();
+            self.queue = Some(Box::new(Queue { entries, ..Queue::default() }));
+        }
+    }
+
+    /// The released entries in the order of their release, and then the others by their time of delivery. Empty unless
+    /// an entry was released or [`Group::order_by_time`] was called.
+    pub fn by_time(&self) -> impl Iterator<Item = (StreamId, Pending)> {
+        let ids = self.queue.iter().flat_map(|queue| &queue.entries);
+        ids.filter_map(|(_, id)| Some((*id, self.pending(*id)?)))
+    }
+
+    /// The number of pending entries without a consumer.
+    pub fn released_len(&self) -> usize {
+        self.queue.as_ref().map_or(0, |queue| queue.released)
     }
 
     /// Approximate bytes on the heap.
@@ -163,7 +259,9 @@ impl Group {
         let consumers: usize =
             self.consumers().map(|consumer| consumer.name.len() + consumer.pending.heap_bytes()).sum();
         let slots = self.consumers.capacity() * size_of::<Option<Consumer>>();
-        self.pending.heap_bytes() + consumers + slots + self.by_name.capacity() * size_of::<ConsumerNumber>()
+        // The nodes of a tree are about two thirds full.
+        let queue = self.queue.as_ref().map_or(0, |queue| queue.entries.len() * size_of::<(i64, StreamId)>() * 3 / 2);
+        self.pending.heap_bytes() + consumers + slots + queue + self.by_name.capacity() * size_of::<ConsumerNumber>()
     }
 
     /// Approximate number of allocations.

@@ -133,9 +133,9 @@ fn a_pending_entry_has_one_consumer() {
     let mut group = Group::new(StreamId::MIN, None);
     let (alice, bob) = (group.add_consumer(b"alice", 1), group.add_consumer(b"bob", 1));
     for seq in 0..10 {
-        group.set_pending(id(1, seq), Pending { delivered: 5, deliveries: 1, consumer: alice });
+        group.set_pending(id(1, seq), Pending { delivered: 5, deliveries: 1, owner: Owner::Consumer(alice) });
     }
-    group.set_pending(id(1, 3), Pending { delivered: 6, deliveries: 2, consumer: bob });
+    group.set_pending(id(1, 3), Pending { delivered: 6, deliveries: 2, owner: Owner::Consumer(bob) });
     assert_eq!((group.consumer(alice).pending_len(), group.consumer(bob).pending_len()), (9, 1));
     assert!(group.acknowledge(id(1, 3)) && !group.acknowledge(id(1, 3)));
     assert_eq!(group.pending_range(id(1, 2), id(1, 5)).count(), 3);

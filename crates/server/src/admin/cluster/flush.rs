@@ -1,7 +1,8 @@
-//! CLUSTER FLUSHSLOT: removes the keys of a slot. A Valkey primary also sends it to its replicas, for example when it
-//! gives up a slot.
+//! CLUSTER FLUSHSLOT and TRIMSLOTS: remove the keys of slots. Primaries of Valkey and of Redis send these to their
+//! replicas when they give up slots. Our replicas get DEL instead, because older ones know neither command.
 
-use quorate_commands::{Args, Class, CommandError, Origin, Outcome};
+use quorate_cluster::Slots;
+use quorate_commands::{Args, Arity, Class, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
 use quorate_keyspace::{Db, Slot};
 
 use super::{error, node, slot};
@@ -11,7 +12,50 @@ use crate::data::request::dispatch::bad_subcommand;
 /// Most keys in one DEL of the replication log.
 const BITE: usize = 1024;
 
-/// FLUSHSLOT slot [ASYNC | SYNC]. Replicas get DEL instead, because older ones don't know this command.
+/// TRIMSLOTS RANGES count first last [first last ...]
+pub(super) static TRIMSLOTS: Spec = Spec {
+    name: "trimslots",
+    group: Group::Server,
+    arity: Arity::AtLeast(5),
+    flags: Flags::WRITE.and(Flags::DANGEROUS).and(Flags::EXCLUSIVE),
+    categories: &["keyspace"],
+    since: "8.4.0",
+    complexity: "O(N) where N is the number of keys in the slots",
+    summary: "Removes the keys of slots that this node does not serve.",
+    run: Run::Server,
+    ..Spec::BLANK
+};
+
+pub(super) fn trim_slots(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    if cx.origin != Origin::Replication {
+        node(cx.server())?;
+    }
+    if !args.is(1, "RANGES") {
+        return Err(error("missing ranges argument"));
+    }
+    if args.int(2)?.checked_mul(2) != Some(args.len() as i64 - 3) {
+        return Err(error("invalid number of ranges"));
+    }
+    let mut slots = Slots::none();
+    for at in (3..args.len()).step_by(2) {
+        let (first, last) = (slot(args, at)?, slot(args, at + 1)?);
+        if first > last {
+            return Err(error(format!("start slot number {first} is greater than end slot number {last}")));
+        }
+        slots = slots.and(&Slots::of_range(first, last));
+    }
+    // Our primary knows better than our map, which may be older than its stream.
+    if let Some(routing) = cx.local.published.cluster.as_ref().filter(|_| cx.origin != Origin::Replication)
+        && let Some(slot) = slots.iter().find(|slot| routing.map.is_held_here(*slot) || routing.map.is_moving(*slot))
+    {
+        return Err(error(format!("the slot {slot} is served by this node")));
+    }
+    slots.iter().filter_map(|slot| Slot::new(slot.into())).for_each(|slot| remove_keys(cx, slot, true));
+    cx.reply().ok();
+    Ok(())
+}
+
+/// FLUSHSLOT slot [ASYNC | SYNC]
 pub(super) fn flush_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // A replica of a cluster's node may itself run outside of any cluster.
     if cx.origin != Origin::Replication {
@@ -27,6 +71,13 @@ pub(super) fn flush_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         _ if args.is(3, "SYNC") => false,
         _ => return Err(CommandError::Syntax),
     };
+    remove_keys(cx, slot, lazily);
+    cx.reply().ok();
+    Ok(())
+}
+
+/// Removes the keys of a slot from all databases.
+fn remove_keys(cx: &mut Cx<'_, '_>, slot: Slot, lazily: bool) {
     let mut view = cx.access.exclusive().view(cx.scope);
     for number in 0..cx.data.space.databases() {
         let db = Db(number as u16);
@@ -45,7 +96,4 @@ pub(super) fn flush_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     // Clients that wait for entries of a removed stream get an error.
     cx.local.ready.extend(view.take_ready());
-    drop(view);
-    cx.reply().ok();
-    Ok(())
 }

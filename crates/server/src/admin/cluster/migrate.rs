@@ -116,6 +116,11 @@ pub(super) fn sync(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if let Some(outcome) = import::sync(cx, args) {
         return outcome;
     }
+    // Redis tells its replicas the state of its own migrations. Ours need only the keys.
+    if args.is(2, "conf") && cx.origin == quorate_commands::Origin::Replication {
+        cx.reply().ok();
+        return Ok(());
+    }
     if args.is(2, "mark") && args.len() == 3 {
         if cx.session.import.is_none() {
             return Err(error("There is no such migration"));

@@ -79,6 +79,11 @@ pub(super) fn forget(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 pub(super) fn replicate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     node(cx.server())?;
+    match args.len() {
+        3 => {}
+        4 if args.is(2, "no") && args.is(3, "one") => return give(cx, Order::Detach),
+        _ => return Err(CommandError::Syntax),
+    }
     let is_empty = cx.data.space.is_empty();
     give(cx, Order::Replicate { primary: named(args, 2, "Unknown node")?, is_empty })
 }
@@ -126,6 +131,15 @@ pub(super) fn meet(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 pub(super) fn set_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     node(cx.server())?;
     let number = slot(args, 2)?;
+    // Valkey waits this long for its replicas before it changes the slot. Ours learn the change from the stream.
+    let args = match args.len() - 2 {
+        at @ 4.. if args.is(at, "timeout") => match args.int(at + 1) {
+            Ok(0..) => Args::new(&args.words()[..at]),
+            Ok(_) => return Err(CommandError::TimeoutNegative),
+            Err(_) => return Err(error("timeout is not an integer or out of range")),
+        },
+        _ => args,
+    };
     let unknown = "I don't know about node";
     let order = if args.is(3, "stable") && args.len() == 4 {
         SlotOrder::Stable

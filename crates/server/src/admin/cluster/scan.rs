@@ -6,7 +6,7 @@
 
 use std::sync::OnceLock;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, slot_of_pattern};
 use quorate_keyspace::{Expiry, SLOTS, Slot, SlotSet, place_in_walk};
 use quorate_values::{Case, glob_matches, parse_u64};
 
@@ -75,17 +75,6 @@ impl<'a> Options<'a> {
         };
         Some(Cursor { slot, position: 0 })
     }
-}
-
-/// The slot of all keys that match `pattern`, if they share one: the pattern has no wildcard, or a hash tag before it.
-fn slot_of_pattern(pattern: &[u8]) -> Option<Slot> {
-    let end = pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len());
-    let literal = &pattern[..end];
-    let has_tag = || {
-        let inside = &literal[literal.iter().position(|&byte| byte == b'{')? + 1..];
-        inside.iter().position(|&byte| byte == b'}').filter(|&len| len > 0)
-    };
-    (end == pattern.len() || has_tag().is_some()).then(|| Slot::of(literal))
 }
 
 /// The place where a scan continues.

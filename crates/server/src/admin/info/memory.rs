@@ -65,13 +65,13 @@ fn muzzy_bytes() -> i64 {
 }
 
 fn scripts(lines: &mut Lines, server: &Arc<Server>) {
-    let (sources, machines) = (server.scripts.bytes(), server.scripts.vm_bytes());
+    let (sources, machines) = (server.scripts.cache.bytes(), server.scripts.vm_bytes());
     let (library_set, function_machines) = (server.libraries.library_set(), server.scripts.function_vm_bytes());
     lines.field("used_memory_lua", machines);
     lines.field("used_memory_vm_eval", machines);
     lines.field("used_memory_lua_human", human(machines));
     lines.field("used_memory_scripts_eval", sources);
-    lines.field("number_of_cached_scripts", server.scripts.len());
+    lines.field("number_of_cached_scripts", server.scripts.cache.count());
     lines.field("number_of_functions", library_set.functions());
     lines.field("number_of_libraries", library_set.libraries().len());
     lines.field("used_memory_vm_functions", function_machines);

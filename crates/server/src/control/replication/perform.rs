@@ -82,7 +82,7 @@ impl Inner {
 
     pub(super) fn link_state(&self) -> LinkState {
         let up = self.machine.streams() && self.upstream.as_ref().is_some_and(|upstream| upstream.streams());
-        LinkState { up, has_history: self.machine.has_history() }
+        LinkState { up, has_history: self.machine.has_history(), is_stuck: self.machine.is_stuck() }
     }
 
     fn publish_role(&mut self, server: &Arc<Server>, role: &Role) {
@@ -123,14 +123,14 @@ impl Inner {
     }
 
     pub(super) fn publish_link(&mut self, server: &Arc<Server>) {
-        let LinkState { up, has_history } = self.link_state();
+        let LinkState { up, has_history, is_stuck } = self.link_state();
         if up != self.told_link.up {
             note_streaming(server);
         }
-        self.told_link = LinkState { up, has_history };
+        self.told_link = LinkState { up, has_history, is_stuck };
         server.publish(|next| {
             if let PublishedRole::Replica(following) = &mut next.role {
-                (following.link_up, following.has_history) = (up, has_history);
+                (following.link_up, following.has_history, following.is_stuck) = (up, has_history, is_stuck);
             }
         });
     }
@@ -211,6 +211,9 @@ impl Inner {
         let Some(goal) = self.waits.remove(&id) else { return };
         let reply = match why {
             WaitEnd::RoleChanged => crate::data::request::blocked::UNBLOCKED.to_vec(),
+            WaitEnd::NoFile => {
+                b"-ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.\r\n".to_vec()
+            }
             // Without an append-only file nothing is on disk, not even up to offset 0.
             _ => wait_reply(goal, local && server.aof.durable_offset().is_some(), replicas),
         };

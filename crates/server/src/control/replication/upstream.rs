@@ -24,7 +24,7 @@ use quorate_config::DisklessLoad;
 use quorate_formats::rdb;
 use quorate_keyspace::{Db, Keyspace, Member};
 use quorate_replication::wire::{Framing, Origin, PsyncReply, Reply, Request};
-use quorate_replication::{Addr, Input, LinkId, RoleView, replica};
+use quorate_replication::{Addr, Input, LinkId, replica};
 use rustix::event::{PollFd, PollFlags};
 
 use crate::control::server::Server;
@@ -350,11 +350,11 @@ fn from_file(
     let mut received = Received::create(Path::new("."))?;
     receive(job, input, framing, &mut received.file)?;
     received.file.rewind()?;
-    let theirs = load::peek_keys(BufReader::new(&received.file)).map_err(corrupt)?;
-    if job.server.keys() > 0 && had_trouble(job.server) {
+    let theirs = load::peek_keys(BufReader::new(&received.file)).map_err(unreadable)?;
+    if job.server.keys() > 0 {
         received.file.rewind()?;
         let source = Watched::new(job, BufReader::with_capacity(PIECE, &received.file));
-        dry_run::check(job, source).map_err(|error| corrupt(format!("{error}; this replica keeps its data")))?;
+        dry_run::check(job, source).map_err(unreadable)?;
     }
     if !is_wanted(job, orders, theirs) {
         return Ok(None);
@@ -373,7 +373,10 @@ fn directly(
     framing: Framing,
 ) -> io::Result<Option<load::Loaded>> {
     // The first bytes tell whether the snapshot has keys. If too few have arrived to tell, it counts as having some.
-    let theirs = load::peek_keys(input.fill_buf()?).ok().flatten();
+    let theirs = match load::peek_keys(input.fill_buf()?) {
+        Err(rdb::Error::Truncated { .. }) => None,
+        theirs => theirs.map_err(unreadable)?,
+    };
     if !is_wanted(job, orders, theirs) {
         return Ok(None);
     }
@@ -463,9 +466,9 @@ fn cut_off(error: load::LoadError) -> io::Error {
     io::Error::new(kind, corrupt(error))
 }
 
-/// Whether this replica failed to apply the last stream or snapshot of its primary.
-fn had_trouble(server: &Server) -> bool {
-    matches!(server.control.view(server).role, RoleView::Replica(primary) if primary.error.is_some())
+/// Like `corrupt`, before any key has changed.
+fn unreadable(error: impl std::fmt::Display) -> io::Error {
+    corrupt(format!("{error}; this replica keeps its data"))
 }
 
 /// Empties the keyspace and loads into it. If that fails, the keyspace is emptied again, because half a dataset is

@@ -315,6 +315,8 @@ pub struct Session {
     pub no_evict: bool,
     /// Set by CLIENT NO-TOUCH.
     pub no_touch: bool,
+    /// CLIENT IMPORT-SOURCE: with `import-mode`, it reads and changes keys whose time has passed.
+    pub is_import_source: bool,
     /// Set by READONLY, in a cluster.
     pub readonly: bool,
     /// Set by ASKING, in a cluster; holds for the next request.
@@ -399,6 +401,7 @@ impl Session {
             last_command: None,
             no_evict: false,
             no_touch: false,
+            is_import_source: false,
             readonly: false,
             asking: false,
             import: None,

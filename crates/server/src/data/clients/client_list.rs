@@ -119,6 +119,9 @@ fn flags(session: &Session) -> String {
     if session.no_evict {
         flags.push('e');
     }
+    if session.is_import_source {
+        flags.push('I');
+    }
     if session.no_touch {
         flags.push('T');
     }

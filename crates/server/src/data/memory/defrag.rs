@@ -193,7 +193,7 @@ impl Mover {
             let mut relocation = Relocation::new(slot);
             while !self.bite(&mut relocation, &scope, &mut cycle).finished && goes_on() {}
         }
-        data.scripts.relocate(|took| cycle.add(took));
+        data.scripts.cache.relocate(|took| cycle.add(took));
         goes_on()
     }
 

@@ -43,7 +43,7 @@ enum Among {
 /// The order of eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum By {
-    /// By the access bits: least recently or least frequently used keys first.
+    /// By the access bits: keys that were least recently used or modified, or least frequently used, come first.
     Access,
     Random,
     /// Keys that expire soonest first.
@@ -54,9 +54,9 @@ enum By {
 fn meaning(policy: Policy) -> Option<(Among, By)> {
     match policy {
         Policy::NoEviction => None,
-        Policy::AllKeysLru | Policy::AllKeysLfu => Some((Among::AllKeys, By::Access)),
+        Policy::AllKeysLru | Policy::AllKeysLfu | Policy::AllKeysLrm => Some((Among::AllKeys, By::Access)),
         Policy::AllKeysRandom => Some((Among::AllKeys, By::Random)),
-        Policy::VolatileLru | Policy::VolatileLfu => Some((Among::Volatile, By::Access)),
+        Policy::VolatileLru | Policy::VolatileLfu | Policy::VolatileLrm => Some((Among::Volatile, By::Access)),
         Policy::VolatileRandom => Some((Among::Volatile, By::Random)),
         Policy::VolatileTtl => Some((Among::Volatile, By::Ttl)),
     }
@@ -160,7 +160,7 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
         if left == 0 {
             break Room::Enough;
         }
-        if published.memory.policy == Policy::NoEviction {
+        if published.memory.policy == Policy::NoEviction || published.imports {
             break Room::None;
         }
         data.evictor.note(&mut state, true);

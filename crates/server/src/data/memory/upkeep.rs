@@ -153,8 +153,10 @@ impl Upkeep {
             self.data.migrations.close_idle();
             self.make_room();
             self.end_pause();
+            self.end_hot_keys();
             self.look_after_locks();
             self.look_after_copies();
+            self.serve_polling();
             if !self.data.knobs.cron_paused.load(Ordering::Relaxed) {
                 self.expire(period);
             }
@@ -171,8 +173,29 @@ impl Upkeep {
     fn may_be_idle(&self) -> bool {
         let data = &self.data;
         let published = data.published();
-        let has_due = self.volatile() > 0 || !data.own_expiries.is_empty() || published.pause.is_some();
-        !has_due && published.memory.max == 0 && !published.settings.refuses_locks && data.migrations.count() == 0
+        let has_due = self.volatile() > 0
+            || !data.own_expiries.is_empty()
+            || published.pause.is_some()
+            || data.waiters.anybody_polls();
+        !has_due
+            && !published.measures_keys
+            && published.memory.max == 0
+            && !published.settings.refuses_locks
+            && data.migrations.count() == 0
+    }
+
+    /// Runs the blocked requests again that wait for pending entries to become idle (XREADGROUP with CLAIM).
+    fn serve_polling(&mut self) {
+        if !self.data.waiters.anybody_polls() {
+            return;
+        }
+        self.active(|this| {
+            // Claiming is a write, so it waits whenever expiry does.
+            if this.scope.expiry == Expiry::Remove && !this.data.scripts.is_busy() {
+                let (access, polling) = (Access::Active(&mut this.member), this.data.waiters.polling());
+                blocked::serve_later(&this.data, &mut this.local, access, &this.scope, polling);
+            }
+        });
     }
 
     /// Ends a CLIENT PAUSE whose time is over, so that commands no longer check it.
@@ -189,6 +212,14 @@ impl Upkeep {
             }
         });
         data.mail_all(|| Mail::Resume);
+    }
+
+    /// Ends a session of HOTKEYS whose duration has passed.
+    fn end_hot_keys(&mut self) {
+        let data = &self.data;
+        if let Some(session) = data.published().hot_keys.as_ref().filter(|session| session.is_overdue()) {
+            self.member.exclusively(|_| data.publish(|_| session.stop()));
+        }
     }
 
     /// Updates the clock for expiry, and ends the quarantine of locks when it is over.

@@ -347,15 +347,9 @@ fn broadcast(data: &Data, changed: BTreeMap<Box<[u8]>, u64>) {
 #[cold]
 pub fn remember(view: &mut KeyView<'_>, client: &Client, session: &Session, command: &Command, args: Args<'_>) {
     let is_script = command.spec.group == Group::Scripting;
-    if command.spec.flags.has(Flags::READONLY) && !is_script {
-        remember_keys(view, client, session, command, args);
-    }
-}
-
-/// Records that a client may have read the keys of a command.
-#[cold]
-pub fn remember_keys(view: &mut KeyView<'_>, client: &Client, session: &Session, command: &Command, args: Args<'_>) {
-    if !session.tracking.as_ref().is_some_and(|tracking| tracking.remembers()) {
+    let remembers = session.tracking.as_ref().is_some_and(|tracking| tracking.remembers());
+    // The commands of a script are recorded one by one.
+    if is_script || !remembers || !command.spec.flags.has(Flags::READONLY) {
         return;
     }
     let holder = Holder { client: client.id.0, thread: client.worker };

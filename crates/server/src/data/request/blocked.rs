@@ -28,6 +28,7 @@ use crate::data::request::guard;
 use crate::data::request::route::relay;
 use crate::data::request::table::{Command, Runner};
 use crate::data::state::Data;
+use crate::data::stats::slot_load::Load;
 use crate::data::stats::slowlog;
 use crate::os::ticks::nanos;
 
@@ -48,6 +49,8 @@ pub struct Waiter {
     on_timeout: TimeoutReply,
     /// It replies with an error when one of its keys is removed or changes its type.
     wakes_on_loss: bool,
+    /// It may be served without a change of its keys, so the upkeep thread runs it again in each round.
+    polls: bool,
     over: AtomicBool,
     /// The client's address and name, for the slow log.
     whose: (String, Vec<u8>),
@@ -87,10 +90,9 @@ impl Waiter {
 
     /// Whether to run the request again because of `key`.
     fn is_served_by(&self, view: &KeyView<'_>, key: &[u8]) -> bool {
-        let value = view.peek(self.db, key).map(|entry| entry.value());
         self.wakes_on_loss
             || matches!(
-                (self.command.spec.group, value),
+                (self.command.spec.group, view.peek(self.db, key).map(|entry| entry.value())),
                 (Group::List, Some(ValueRef::List(_)))
                     | (Group::SortedSet, Some(ValueRef::ZSet(_)))
                     | (Group::Stream, Some(ValueRef::Stream(_)))
@@ -110,6 +112,8 @@ pub struct Waiters {
     all: Mutex<HashMap<Ticket, Arc<Waiter>>>,
     /// Number of requests with `wakes_on_loss`.
     minding_loss: AtomicUsize,
+    /// Number of requests with `polls`.
+    polling: AtomicUsize,
 }
 
 impl Waiters {
@@ -124,10 +128,27 @@ impl Waiters {
     }
 
     pub fn remove(&self, ticket: Ticket) {
-        let removed = self.all.lock().remove(&ticket);
-        if removed.is_some_and(|waiter| waiter.wakes_on_loss) {
+        let Some(removed) = self.all.lock().remove(&ticket) else { return };
+        if removed.wakes_on_loss {
             self.minding_loss.fetch_sub(1, Ordering::Relaxed);
         }
+        if removed.polls {
+            self.polling.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether any request has `polls`.
+    pub fn anybody_polls(&self) -> bool {
+        self.polling.load(Ordering::Relaxed) > 0
+    }
+
+    /// The requests with `polls` in order of arrival, for [`serve_later`].
+    pub fn polling(&self) -> Vec<Late> {
+        // Such a request has `wakes_on_loss`, so any key serves it.
+        let late = |waiter: &Arc<Waiter>| waiter.polls.then(|| Late { ticket: waiter.ticket, key: Box::default() });
+        let mut polling: Vec<Late> = self.all.lock().values().filter_map(late).collect();
+        polling.sort_unstable_by_key(|late| late.ticket.0);
+        polling
     }
 
     /// Whether any request has `wakes_on_loss`.
@@ -207,6 +228,7 @@ pub fn begin(
         is_encrypted: session.socket.is_encrypted(),
         on_timeout: block.reply,
         wakes_on_loss: block.wakes_on_loss,
+        polls: block.polls,
         over: AtomicBool::new(false),
         whose: (session.peer.remote(), session.name.clone()),
         holder: session
@@ -219,6 +241,12 @@ pub fn begin(
     data.waiters.all.lock().insert(ticket, waiter);
     if block.wakes_on_loss {
         data.waiters.minding_loss.fetch_add(1, Ordering::Relaxed);
+    }
+    if block.polls {
+        data.waiters.polling.fetch_add(1, Ordering::Relaxed);
+        if data.idle.is_idle() {
+            data.wake_upkeep();
+        }
     }
     for key in &block.keys {
         view.wait(session.db, key, ticket);
@@ -390,6 +418,11 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
         return;
     }
     slowlog::note_served(data, local, (waiter.command, args), nanos(began.elapsed()), &waiter.whose);
+    if local.published.measures_load {
+        // The request has counted when it blocked.
+        let load = Load { nanos: nanos(began.elapsed()), bytes_in: 0, bytes_out: reply.len() as u64 };
+        local.published.note_load(waiter.command.spec, args, load);
+    }
     if let End::Failed = end {
         local.stats.failed_at_last(waiter.command);
     }

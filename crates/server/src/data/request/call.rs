@@ -680,10 +680,11 @@ impl Cx<'_, '_> {
         }
         let (began, called) = (Began { started, appended }, (self.command, args, self.origin));
         let nanos = account(self.data, &mut self.session, self.local, called, began, verdict);
-        if let Some(load) = &self.local.published.slot_load {
+        // The commands of a transaction have counted one by one.
+        if self.local.published.measures_load && self.command.spec.name != "exec" {
             let bytes_in = raw.map_or_else(|| slot_load::request_bytes(args), <[u8]>::len) as u64;
             let bytes_out = self.out.len().saturating_sub(start) as u64;
-            load.note(self.command.spec, args, Load { nanos, bytes_in, bytes_out });
+            self.local.published.note_load(self.command.spec, args, Load { nanos, bytes_in, bytes_out });
         }
     }
 

@@ -229,13 +229,12 @@ fn run(
     let start = out.len();
     let mode = session.replies;
     let imported;
-    let scope = match session.kind {
-        // The node that sends the slots reports when one of their keys has expired.
-        Kind::Importer => {
-            imported = Scope { expiry: stream::EXPIRY, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
-            &imported
-        }
-        _ => scope,
+    // The source of slots or of an import reports when one of its keys has expired.
+    let scope = if session.kind == Kind::Importer || (local.published.imports && session.is_import_source) {
+        imported = Scope { expiry: stream::EXPIRY, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
+        &imported
+    } else {
+        scope
     };
     let origin = Origin::Client;
     let own = session.reborrow();

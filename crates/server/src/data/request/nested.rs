@@ -1,6 +1,6 @@
 //! Runs a command within a transaction or a script that has exclusive access.
 
-use quorate_commands::{Args, Origin};
+use quorate_commands::{Args, Origin, Readers};
 use quorate_keyspace::SlotSet;
 
 use crate::data::push::monitors;
@@ -13,7 +13,7 @@ use crate::os::ticks::nanos;
 
 /// Runs a command within the context of another one, with exclusive access. Its effects are added to those of the
 /// whole.
-pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin, replicates: bool) {
+pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin, readers: Readers) {
     let started = std::time::Instant::now();
     let db = cx.session.db;
     let mut verdict = Verdict::Done;
@@ -24,14 +24,11 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
             if matches!(run_data(&mut view, cx.local, &job, cx.out), End::Failed) {
                 verdict = Verdict::Failed;
             }
-            // For a script, the keys that it declares are tracked instead.
-            if cx.session.tracking.is_some() && origin != Origin::Script {
+            if cx.session.tracking.is_some() {
                 tracking::remember(&mut view, cx.client, &cx.session, command, args);
             }
             cx.local.stats.dirty.add(cx.local.effects.dirty() as i64);
-            if !replicates {
-                cx.local.effects.clear();
-            }
+            cx.local.effects.restrict(readers, db, args.words());
             gather_effects(&mut view, cx.local, db, args);
             // Waiting clients are served when the whole is in the log, so their commands follow it.
             cx.local.ready.extend(view.take_ready());
@@ -51,9 +48,8 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
                 verdict = Verdict::Failed;
             }
             cx.local.stats.dirty.add(cx.local.effects.dirty() as i64);
-            if replicates {
-                gather(cx.local, db, args);
-            }
+            cx.local.effects.restrict(readers, db, args.words());
+            gather(cx.local, db, args);
         }
         Runner::Container => unreachable!("a container is resolved to its subcommand before it is queued"),
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_acl::Context;
-use quorate_commands::{Args, CommandError, Flags, Origin};
+use quorate_commands::{Args, CommandError, Flags, Origin, Readers};
 use quorate_keyspace::{Db, Exclusive, KeyView, Scope, Slot, SlotSet};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_scripting::{Host, LogLevel, Replicate, Stop};
@@ -86,7 +86,7 @@ struct State {
     busy: Option<Busy>,
     /// When this thread last served its other clients.
     looked_at: Option<Instant>,
-    replicates: bool,
+    readers: Readers,
     wrote: bool,
     /// Memory was over `maxmemory` when the script began, and nothing could be evicted.
     short_of_memory: bool,
@@ -157,7 +157,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 threshold: cx.data.config.load().busy_reply_threshold.0,
                 busy: None,
                 looked_at: None,
-                replicates: true,
+                readers: Readers::All,
                 wrote: false,
                 short_of_memory,
                 slot,
@@ -354,8 +354,9 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         let job = Job { spec: command.spec, run, args, db, protocol: self.session.protocol, origin: Origin::Script };
         let end = run_data(view, self.local, &job, reply);
         self.state.held_back.dirty += self.local.effects.dirty();
-        if !self.state.replicates {
-            self.local.effects.clear();
+        self.local.effects.restrict(self.state.readers, db, args.words());
+        if self.session.tracking.is_some() {
+            tracking::remember(view, self.client, &self.session, command, args);
         }
         gather_effects(view, self.local, db, args);
         if matches!(end, End::Failed) { Verdict::Failed } else { Verdict::Done }
@@ -383,9 +384,8 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 Verdict::Failed
             }
         };
-        if self.state.replicates {
-            gather(self.local, db, args);
-        }
+        self.local.effects.restrict(self.state.readers, db, args.words());
+        gather(self.local, db, args);
         verdict
     }
 
@@ -419,32 +419,16 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         }
     }
 
-    /// Records that the script's client may have read the declared keys (CLIENT TRACKING).
-    #[cold]
-    fn remember(&mut self) {
-        let Ok(command) = resolve(self.call) else { return };
-        match &mut self.keys {
-            Keys::Held(view) => tracking::remember_keys(view, self.client, &self.session, command, self.call),
-            Keys::Exclusive(exclusive) => {
-                let mut view = exclusive.view(self.scope);
-                tracking::remember_keys(&mut view, self.client, &self.session, command, self.call);
-            }
-        }
-    }
-
     fn run(&mut self, command: &'static Command, args: Args<'_>, reply: &mut Vec<u8>) {
-        if self.session.tracking.is_some() && command.spec.flags.has(Flags::READONLY) {
-            self.remember();
-        }
         if matches!(self.keys, Keys::Exclusive(_)) {
             if command.spec.flags.has(Flags::NO_SCRIPT) {
                 // Only a debugging aid allows such a command. It may use any session, so no other thread may serve its
                 // clients now.
                 self.state.busy = None;
             }
-            let replicates = self.state.replicates;
+            let readers = self.state.readers;
             let mut cx = self.context(command, reply);
-            run_nested(&mut cx, command, args, Origin::Script, replicates);
+            run_nested(&mut cx, command, args, Origin::Script, readers);
             return;
         }
         let started = Instant::now();
@@ -504,9 +488,12 @@ impl Host for ScriptHost<'_, '_> {
     }
 
     fn set_replication(&mut self, replicate: Replicate) {
-        // All readers share one replication log. So a command that is not for replicas is not for the append-only file
-        // either.
-        self.state.replicates = replicate.replicas;
+        // All readers share one replication log. So a command for replicas is in the append-only file too.
+        self.state.readers = match replicate {
+            Replicate { replicas: true, .. } => Readers::All,
+            Replicate { aof: true, .. } if self.data.config.load().append_only.enabled => Readers::File,
+            Replicate { .. } => Readers::None,
+        };
     }
 
     fn may_run(&mut self, argv: &[&[u8]]) -> Option<bool> {

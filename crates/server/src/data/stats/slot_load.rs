@@ -22,6 +22,29 @@ pub struct Load {
     pub bytes_out: u64,
 }
 
+/// Measures the commands of one transaction. The first with keys also bears the traffic of MULTI and EXEC.
+#[derive(Debug)]
+pub struct TransactionLoad {
+    /// Where the replies begin that no command has counted yet.
+    counted: usize,
+    is_first: bool,
+}
+
+impl TransactionLoad {
+    /// Begins at a reply buffer of this length, before the reply of EXEC.
+    pub fn new(out: usize) -> TransactionLoad {
+        TransactionLoad { counted: out, is_first: true }
+    }
+
+    /// The load of a command that took `nanos`, and after which the reply buffer has the length `out`.
+    pub fn next(&mut self, spec: &Spec, args: Args<'_>, nanos: u64, out: usize) -> Load {
+        const FRAME: usize = "*1\r\n$5\r\nMULTI\r\n*1\r\n$4\r\nEXEC\r\n".len();
+        let frame = if !spec.keys.is_empty() && std::mem::take(&mut self.is_first) { FRAME } else { 0 };
+        let reply = out.saturating_sub(std::mem::replace(&mut self.counted, out)) + "+QUEUED\r\n".len();
+        Load { nanos, bytes_in: (frame + request_bytes(args)) as u64, bytes_out: reply as u64 }
+    }
+}
+
 #[derive(Debug)]
 pub struct SlotLoad {
     slots: Box<[Counts]>,

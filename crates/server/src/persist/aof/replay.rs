@@ -287,7 +287,17 @@ impl<'a, 'b> Player<'a, 'b> {
 
     fn run(&mut self, request: Request<'_>) -> Result<(), Trouble> {
         let words: Vec<&[u8]> = request.words().collect();
-        let args = Args::new(&words);
+        if let Some(wrapped) = quorate_commands::file_only_request(&words) {
+            return match Reader::new(wrapped, 0).next() {
+                Ok(Some(Item::Request(inner))) => self.run_words(&inner.words().collect::<Vec<_>>()),
+                _ => Ok(()),
+            };
+        }
+        self.run_words(&words)
+    }
+
+    fn run_words(&mut self, words: &[&[u8]]) -> Result<(), Trouble> {
+        let args = Args::new(words);
         let command = match dispatch::resolve(args) {
             Ok(command) => command,
             Err(_) if dispatch::is_known(args) => {

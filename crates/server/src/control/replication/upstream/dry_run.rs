@@ -1,5 +1,5 @@
-//! Reads a snapshot without loading it. If this replica could not apply earlier data of its primary, the next snapshot
-//! may be unreadable too. So it is checked before our data are given up for it.
+//! Reads a snapshot without loading it. A snapshot may have types or databases that this server lacks. So it is
+//! checked before our data are given up for it.
 
 use std::io::BufRead;
 use std::time::Instant;

@@ -1,0 +1,175 @@
+//! The questions to one server, and the findings that follow from its answers.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, bail};
+use quorate_client::Reply;
+
+use super::discovery::{Server, value_of};
+use super::{Finding, Severity, Target};
+use crate::node::{Node, text};
+
+/// The types that Quorate has. TYPE answers `none` for a key that is gone since the scan.
+const TYPES: [&str; 7] = ["string", "list", "set", "zset", "hash", "stream", "none"];
+/// The COUNT of each SCAN.
+const COUNT: &str = "500";
+/// Most bytes of a key's name in a finding.
+const SHOWN: usize = 80;
+/// Lists the indexes of the search module. This check sends it, so it does not count as in use.
+const INDEXES: &str = "ft._list";
+
+type Found = Result<Vec<(Severity, String)>>;
+
+/// Examines a server. Of each database it looks at about `max_keys` keys.
+pub(super) fn examine(server: &mut Server, target: &dyn Target, max_keys: u64) -> Vec<Finding> {
+    let node = &mut server.node;
+    let mut topics = vec![
+        ("commands", commands(node, target)),
+        ("directives", directives(node, target)),
+        ("users", users(node, target)),
+        ("modules", modules(node)),
+    ];
+    // Replicas have the same data.
+    if server.is_primary {
+        topics.push(("functions", functions(node, target)));
+        topics.push(("keys", keys(node, server.is_cluster_node, max_keys)));
+    }
+    let mut findings = Vec::new();
+    for (topic, found) in topics {
+        let found = found.unwrap_or_else(|error| vec![(Severity::Unchecked, format!("{error:#}"))]);
+        let finding = |(severity, text)| Finding { severity, server: node.address.to_string(), topic, text };
+        findings.extend(found.into_iter().map(finding));
+    }
+    findings
+}
+
+fn list(node: &mut Node, words: &[&str]) -> Result<Vec<Reply>> {
+    match node.call(words)? {
+        Reply::Array(items) => Ok(items),
+        _ => bail!("unexpected reply to {}: expected an array", words.join(" ")),
+    }
+}
+
+/// As [`list`], but empty if the server is too old for the command.
+fn list_if_known(node: &mut Node, words: &[&str]) -> Result<Vec<Reply>> {
+    list(node, words).or_else(|error| match format!("{error:#}").contains("ERR unknown command") {
+        true => Ok(Vec::new()),
+        false => Err(error),
+    })
+}
+
+fn bytes(reply: &Reply) -> &[u8] {
+    match reply {
+        Reply::Bulk(bytes) | Reply::Simple(bytes) => bytes,
+        _ => &[],
+    }
+}
+
+/// The commands that clients have called since the server's start or CONFIG RESETSTAT, and that the target lacks.
+fn commands(node: &mut Node, target: &dyn Target) -> Found {
+    let finding = |line: &str| {
+        let (name, rest) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
+        let calls = rest.split(',').next()?;
+        let is_lacking = calls != "0" && !name.eq_ignore_ascii_case(INDEXES) && !target.has_command(name);
+        let name = name.to_uppercase().replace('|', " ");
+        is_lacking.then(|| (Severity::Blocker, format!("Quorate lacks {name}, which was called {calls} times")))
+    };
+    Ok(node.say("INFO commandstats")?.lines().filter_map(finding).collect())
+}
+
+fn directives(node: &mut Node, target: &dyn Target) -> Found {
+    let all = list(node, &["CONFIG", "GET", "*"])?;
+    let sorted: BTreeMap<String, &[u8]> = all.chunks_exact(2).map(|pair| (text(&pair[0]), bytes(&pair[1]))).collect();
+    // Values are never shown, because some are passwords.
+    let finding = |(name, value): (String, &[u8])| match target.check_directive(&name, value) {
+        Ok(remark) => Some((Severity::Note, format!("'{name}' {}", remark?))),
+        Err(why) => Some((Severity::Blocker, format!("Quorate does not start with '{name}' in its file: {why}"))),
+    };
+    Ok(sorted.into_iter().filter_map(finding).collect())
+}
+
+fn users(node: &mut Node, target: &dyn Target) -> Found {
+    let finding = |line: &Reply| {
+        let why = target.check_user(bytes(line)).err()?;
+        let name = text(line).split(' ').nth(1).unwrap_or_default().to_owned();
+        Some((Severity::Blocker, format!("Quorate refuses the user '{name}': {why}")))
+    };
+    Ok(list_if_known(node, &["ACL", "LIST"])?.iter().filter_map(finding).collect())
+}
+
+fn modules(node: &mut Node) -> Found {
+    let mut found = Vec::new();
+    for module in list_if_known(node, &["MODULE", "LIST"])? {
+        let name = value_of(&module, "name").map(text).unwrap_or_default();
+        // These are built into Redis 8 and Valkey 9.1, and need no line in a file.
+        if name != "vectorset" && name != "lua" {
+            found.push((
+                Severity::Note,
+                format!("the module '{name}' is loaded; remove its 'loadmodule' line for Quorate"),
+            ));
+        }
+        if name == "search" {
+            let lost = |index: &Reply| (Severity::Blocker, format!("the search index '{}' would be lost", text(index)));
+            found.extend(list(node, &[INDEXES])?.iter().map(lost));
+        }
+    }
+    Ok(found)
+}
+
+fn functions(node: &mut Node, target: &dyn Target) -> Found {
+    let finding = |library: &Reply| {
+        let why = target.check_library(bytes(value_of(library, "library_code")?)).err()?;
+        let name = value_of(library, "library_name").map(text).unwrap_or_default();
+        Some((Severity::Blocker, format!("Quorate can't load the library '{name}': {why}")))
+    };
+    Ok(list_if_known(node, &["FUNCTION", "LIST", "WITHCODE"])?.iter().filter_map(finding).collect())
+}
+
+fn keys(node: &mut Node, is_cluster_node: bool, max_keys: u64) -> Found {
+    let mut found = Vec::new();
+    for db in node.databases()? {
+        if is_cluster_node && db > 0 {
+            found.push((
+                Severity::Blocker,
+                format!("database {db} has keys, but a Quorate cluster has only database 0"),
+            ));
+        }
+        found.extend(node.in_database(db, |node| types(node, db, max_keys))?);
+    }
+    Ok(found)
+}
+
+/// The keys of the selected database whose types Quorate lacks.
+fn types(node: &mut Node, db: u32, max_keys: u64) -> Found {
+    // For each type, the number of its keys and one of them.
+    let mut lacking: BTreeMap<String, (u64, Vec<u8>)> = BTreeMap::new();
+    let (mut cursor, mut seen, mut found) = ("0".to_owned(), 0, Vec::new());
+    loop {
+        let page = list(node, &["SCAN", &cursor, "COUNT", COUNT])?;
+        let [next, Reply::Array(keys)] = &page[..] else { bail!("unexpected reply to SCAN") };
+        let requests: Vec<_> = keys.iter().map(|key| vec![b"TYPE".to_vec(), bytes(key).to_vec()]).collect();
+        for (key, kind) in keys.iter().zip(node.call_all(&requests)?) {
+            match kind {
+                // The key's slot is moving, and its new owner is examined too.
+                Reply::Error(error) if error.starts_with(b"ASK ") || error.starts_with(b"MOVED ") => {}
+                Reply::Error(error) => bail!("TYPE fails with {}", String::from_utf8_lossy(&error)),
+                kind if TYPES.contains(&text(&kind).as_str()) => {}
+                kind => lacking.entry(text(&kind)).or_insert_with(|| (0, bytes(key).to_vec())).0 += 1,
+            }
+        }
+        (cursor, seen) = (text(next), seen + keys.len() as u64);
+        if cursor == "0" {
+            break;
+        }
+        if seen >= max_keys {
+            found.push((Severity::Note, format!("only {seen} keys of database {db} were examined (--max-keys)")));
+            break;
+        }
+    }
+    for (kind, (count, key)) in lacking {
+        let key = key[..key.len().min(SHOWN)].escape_ascii();
+        let text = format!("Quorate lacks the type {kind}, which {count} keys of database {db} have, such as '{key}'");
+        found.push((Severity::Blocker, text));
+    }
+    Ok(found)
+}

@@ -1,0 +1,160 @@
+//! One session of HOTKEYS: finds the keys whose commands take the most CPU time and traffic.
+//!
+//! The memory is bounded. When a ranking holds twice [`KEPT`] keys, the lighter half is dropped. A key that stays has
+//! its exact sum since it last came in, so a hot key is at most slightly underestimated.
+
+use std::collections::HashMap;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use quorate_commands::{Args, Spec};
+use quorate_keyspace::Slot;
+use quorate_stdx::UnixMs;
+
+use crate::data::stats::slot_load::Load;
+use crate::os::process::{self, CpuTime};
+
+/// Keys that stay when a ranking is thinned out.
+const KEPT: usize = 1024;
+/// Longer keys count under their first bytes.
+const KEY_MAX: usize = 1024;
+
+/// The options of HOTKEYS START.
+#[derive(Debug, Clone)]
+pub struct Plan {
+    pub by_cpu: bool,
+    pub by_net: bool,
+    /// Number of keys to report.
+    pub count: usize,
+    /// `None` measures until HOTKEYS STOP.
+    pub duration: Option<Duration>,
+    /// One in this many commands counts for its keys.
+    pub ratio: u64,
+    /// The slots to look at, sorted; empty for all.
+    pub slots: Vec<u16>,
+}
+
+#[derive(Debug, Default)]
+pub struct Ranking(Mutex<HashMap<Box<[u8]>, u64>>);
+
+impl Ranking {
+    fn add(&self, key: &[u8], weight: u64) {
+        let (key, mut sums) = (&key[..key.len().min(KEY_MAX)], self.0.lock());
+        if let Some(sum) = sums.get_mut(key) {
+            *sum += weight;
+            return;
+        }
+        if sums.len() == 2 * KEPT {
+            let mut all: Vec<_> = sums.drain().collect();
+            all.select_nth_unstable_by_key(KEPT, |(_, sum)| std::cmp::Reverse(*sum));
+            sums.extend(all.into_iter().take(KEPT));
+        }
+        sums.insert(key.into(), weight);
+    }
+
+    /// The heaviest keys with their sums, in descending order.
+    pub fn top(&self, count: usize) -> Vec<(Box<[u8]>, u64)> {
+        let mut all: Vec<_> = self.0.lock().iter().map(|(key, sum)| (key.clone(), *sum)).collect();
+        all.sort_unstable_by(|one, other| other.1.cmp(&one.1).then_with(|| one.0.cmp(&other.0)));
+        all.truncate(count);
+        all
+    }
+}
+
+/// The sums of a group of commands.
+#[derive(Debug, Default)]
+pub struct Total {
+    pub nanos: AtomicU64,
+    pub bytes: AtomicU64,
+}
+
+#[derive(Debug)]
+pub struct HotKeys {
+    pub plan: Plan,
+    pub started: UnixMs,
+    began: (Instant, CpuTime),
+    ended: OnceLock<(Instant, CpuTime)>,
+    pub all: Total,
+    /// The commands in the selected slots.
+    pub selected: Total,
+    /// Those of them that count for their keys.
+    pub sampled: Total,
+    /// Nanoseconds by key.
+    pub cpu: Ranking,
+    /// Bytes of requests and replies by key.
+    pub net: Ranking,
+}
+
+impl HotKeys {
+    pub fn new(plan: Plan, started: UnixMs) -> HotKeys {
+        let (began, ended) = ((Instant::now(), process::cpu_time(false)), OnceLock::new());
+        let (all, selected, sampled, cpu, net) = Default::default();
+        HotKeys { plan, started, began, ended, all, selected, sampled, cpu, net }
+    }
+
+    pub fn is_active(&self) -> bool {
+        self.ended.get().is_none()
+    }
+
+    /// Whether it is active although its duration has passed.
+    pub fn is_overdue(&self) -> bool {
+        self.is_active() && self.plan.duration.is_some_and(|duration| self.began.0.elapsed() >= duration)
+    }
+
+    pub fn stop(&self) {
+        self.ended.get_or_init(|| (Instant::now(), process::cpu_time(false)));
+    }
+
+    /// The length of the session so far, and the CPU time of the process in it.
+    pub fn spent(&self) -> (Duration, CpuTime) {
+        let (now, cpu) = self.ended.get().copied().unwrap_or_else(|| (Instant::now(), process::cpu_time(false)));
+        let (user, system) =
+            (cpu.user.saturating_sub(self.began.1.user), cpu.system.saturating_sub(self.began.1.system));
+        (now.duration_since(self.began.0), CpuTime { user, system })
+    }
+
+    /// Adds a command that has run. Its keys share its load equally.
+    pub fn note(&self, spec: &Spec, args: Args<'_>, load: Load) {
+        let bytes = load.bytes_in + load.bytes_out;
+        let count = |total: &Total| {
+            total.nanos.fetch_add(load.nanos, Ordering::Relaxed);
+            total.bytes.fetch_add(bytes, Ordering::Relaxed);
+        };
+        count(&self.all);
+        let (indices, plan) = (spec.key_indices(args), &self.plan);
+        let is_selected =
+            |key| plan.slots.is_empty() || plan.slots.binary_search(&(Slot::of(key).index() as u16)).is_ok();
+        if !indices.first().is_some_and(|index| is_selected(args.at(*index))) {
+            return;
+        }
+        count(&self.selected);
+        if plan.ratio > 1 && rand::random_range(0..plan.ratio) > 0 {
+            return;
+        }
+        count(&self.sampled);
+        for (ranking, is_wanted, weight) in [(&self.cpu, plan.by_cpu, load.nanos), (&self.net, plan.by_net, bytes)] {
+            let keys = indices.iter().filter(|_| is_wanted);
+            keys.for_each(|index| ranking.add(args.at(*index), weight / indices.len() as u64));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hot_key_stays_among_many_cold_ones_in_bounded_memory() {
+        let ranking = Ranking::default();
+        for number in 0..20_000 {
+            ranking.add(number.to_string().as_bytes(), 10);
+            if number % 100 == 0 {
+                ranking.add(b"hot", 10);
+            }
+        }
+        assert_eq!(ranking.top(1), [(b"hot"[..].into(), 2000)]);
+        assert!(ranking.top(usize::MAX).len() <= 2 * KEPT);
+    }
+}
