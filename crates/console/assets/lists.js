@@ -44,12 +44,32 @@ function loadOnce(view, state) {
   view.load();
 }
 
+// Lets the servers measure their keys for a moment. This needs the token, which the page asks for.
+async function findHotKeys() {
+  const [button, node] = [by("hotkeys-measure"), by("slowlog-node").value];
+  button.disabled = true;
+  const answer = await post("hotkeys", node ? { node } : {}).finally(() => { button.disabled = false; });
+  if (!answer) return;
+  const shown = [answer.error, ...answer.problems ?? []].filter(Boolean).map((problem) => h("p", { class: "bad", role: "alert" }, problem));
+  if (answer.keys?.length) {
+    shown.push(table("Hot keys", [
+      [`Hot key, over ${answer.seconds} s`, (one) => h("code", { class: "long" }, one.key)],
+      ["Time", (one) => one.time === undefined ? "–" : duration(one.time), "number"],
+      ["Traffic", (one) => one.bytes === undefined ? "–" : bytes(one.bytes), "number"],
+      ["Server", (one) => h("span", { class: "name" }, one.node)],
+    ], answer.keys));
+  }
+  by("hotkeys-list").replaceChildren(...shown.length ? shown : [empty(`No key was used in ${answer.seconds} seconds.`)]);
+}
+
 export const slowlog = {
   begin() {
+    by("hotkeys-measure").onclick = findHotKeys;
     prepare(this, "slowlog-node", "slowlog-again");
   },
   draw(state) {
     this.state = state;
+    by("hotkeys-measure").hidden = !state.actions;
     offer(by("slowlog-node"), state.nodes.filter(isServer), "All servers");
     loadOnce(this, state);
   },

@@ -8,7 +8,7 @@
 //! | `GET /api/history` | throughput and lag of the last minutes |
 //! | `GET /api/figures?range=1h&node=...` | all figures of a range, of one node or of all together |
 //! | `GET /api/clients?node=...`, `/api/slowlog`, `/api/locks` | answers of nodes, without keys |
-//! | `POST /api/slowlog`, `/api/locks`, `/api/keys`, `/api/value`, `/api/command` | answers of nodes |
+//! | `POST /api/slowlog`, `/api/locks`, `/api/keys`, `/api/value`, `/api/command`, `/api/hotkeys` | answers of nodes |
 //! | `POST /api/plan` | `{"action": "failover", "name": ...}`: makes a plan |
 //! | `POST /api/perform` | `{"plan": number}`: carries it out |
 

@@ -4,13 +4,14 @@
 //! | --- | --- | --- |
 //! | `slowlog`, `locks` | without arguments and names of keys | all |
 //! | `clients` | all | all |
-//! | `keys`, `value`, `command` | refused | all |
+//! | `keys`, `value`, `command`, `hotkeys` | refused | all |
 //!
 //! Each request has a connection of its own, and every answer is bounded. The HTTP server has checked the token.
 
 mod clients;
 mod command_line;
 mod escaped;
+mod hot_keys;
 mod keys;
 mod locks;
 mod reply_text;
@@ -30,6 +31,8 @@ use crate::options::ConnectOptions;
 
 /// The number of requests that may ask nodes at the same time; more wait.
 const TURNS: usize = 8;
+/// The number of servers to ask if the request names none.
+const SERVERS: usize = 32;
 
 /// The words of a request.
 type Words = Vec<Vec<u8>>;
@@ -73,6 +76,7 @@ impl Inspector {
             ("clients", _) => clients::answer(self, inquiry).await,
             ("locks", _) => locks::answer(self, inquiry).await,
             ("keys", true) => keys::answer(self, inquiry).await,
+            ("hotkeys", true) => hot_keys::answer(self, inquiry).await,
             ("value", true) => values::answer(self, inquiry).await,
             ("command", true) => command_line::answer(self, inquiry).await,
             _ => Err("this request is not supported".to_owned()),
@@ -108,6 +112,15 @@ impl<'a> Inquiry<'a> {
         let address = self.text("node").and_then(Address::parse).ok_or("choose a node")?;
         let known = self.directory.find(&address)?;
         Ok((address, known))
+    }
+
+    /// The node that the request names, or else all servers.
+    fn servers(&self) -> Result<Vec<Address>, String> {
+        if self.text("node").is_some() {
+            return Ok(vec![self.node()?.0]);
+        }
+        let servers = self.directory.nodes.iter().filter(|(_, known)| known.part != Part::Sentinel);
+        Ok(servers.map(|(address, _)| address.clone()).take(SERVERS).collect())
     }
 
     fn text(&self, field: &str) -> Option<&'a str> {

@@ -95,6 +95,24 @@ fn nodes_tell_keys_only_to_clients_with_the_token() {
 }
 
 #[test]
+fn the_slow_log_finds_hot_keys_for_a_user_with_the_token() {
+    let Some(browser) = Browser::start(1280, 900) else { return };
+    let server = Server::start(&[]);
+    let dashboard = Dashboard::watch(&[server.address()], &["--actions"]);
+    assert_eq!(dashboard.get("/api/hotkeys", "localhost").0, 404);
+    open_view(&browser, &dashboard, "slowlog");
+    browser.run("document.querySelector('#hotkeys-measure').click()");
+    enter_token(&browser);
+    let mut client = server.connect();
+    await_that("the page shows the key", || {
+        call(&mut client, &["INCR", "visits"]);
+        browser.run("return document.querySelector('#hotkeys-list').textContent.includes('visits')") == true
+    });
+    expect_no_barriers(&browser);
+    assert_eq!(browser.console_errors(), Vec::<String>::new());
+}
+
+#[test]
 fn a_request_leads_the_dashboard_to_no_foreign_address() {
     let server = Server::start(&[]);
     let dashboard = Dashboard::watch(&[server.address()], &["--actions"]);

@@ -2,27 +2,19 @@
 
 use futures_util::future::join_all;
 use quorate_resp::Reply;
-use quorate_topology::{Address, Part};
+use quorate_topology::Address;
 use serde_json::{Value, json};
 
 use super::escaped::escape;
 use super::{Inquiry, Inspector, ask, bytes, integer, items, words};
 
-/// The number of servers to ask if the request names none.
-const SERVERS: usize = 32;
 /// The number of commands to read from each server, and to show together.
 const COMMANDS: usize = 128;
 /// The longest text of a command, in characters.
 const LONGEST: usize = 1000;
 
 pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Result<Value, String> {
-    let servers: Vec<Address> = match inquiry.text("node") {
-        Some(_) => vec![inquiry.node()?.0],
-        None => {
-            let servers = inquiry.directory.nodes.iter().filter(|(_, known)| known.part != Part::Sentinel);
-            servers.map(|(address, _)| address.clone()).take(SERVERS).collect()
-        }
-    };
+    let servers = inquiry.servers()?;
     let answers = join_all(servers.iter().map(|address| read(inspector, address))).await;
     let (mut commands, mut problems) = (Vec::new(), Vec::new());
     for (address, answer) in servers.iter().zip(answers) {
