@@ -32,6 +32,9 @@ const REDIS: &str = "7.0.15";
 const REDIS_PY: &str = "8.1.0";
 const IOREDIS: &str = "6.2.0";
 const NODE_REDIS: &str = "6.4.0";
+/// Applications keep old libraries for years. These are installed in `py-old` and `node-old`.
+const OLD_REDIS_PY: &str = "4.6.0";
+const OLD_NODE_REDIS: &str = "4.7.1";
 const AXE_CORE: &str = "4.14.1";
 const PROMETHEUS_CLIENT: &str = "0.26.0";
 const PYYAML: &str = "6.0.3";
@@ -73,6 +76,8 @@ enum Origin {
     Conda(&'static str),
     Pip,
     Npm,
+    /// pip and npm, into the folders for old versions.
+    Old,
 }
 
 const PEERS: &[Peer] = &[
@@ -103,6 +108,8 @@ const PEERS: &[Peer] = &[
     Peer { name: "axe-core", find: axe_core, from: Origin::Npm },
     Peer { name: "ioredis", find: ioredis, from: Origin::Npm },
     Peer { name: "node-redis", find: node_redis, from: Origin::Npm },
+    Peer { name: "node-redis 4", find: |_| of_node_in("node-old", "redis", OLD_NODE_REDIS), from: Origin::Old },
+    Peer { name: "redis-py 4", find: |_| of_python_in("py-old", "redis", OLD_REDIS_PY), from: Origin::Old },
     Peer { name: "redlock (npm)", find: redlock_js, from: Origin::Npm },
     Peer { name: "ServiceMonitor", find: prometheus_operator, from: Origin::Npm },
     Peer { name: "redis-server", find: of_conda, from: Origin::Conda("redis-8.6") },
@@ -136,6 +143,10 @@ pub(crate) fn provide(install: bool) -> Result<Vec<String>> {
         }
         if lacks(Origin::Npm) {
             refusals.extend(install_for_node().err());
+        }
+        if lacks(Origin::Old) {
+            refusals.extend(pip_install("py-old", &[format!("redis=={OLD_REDIS_PY}")]).err());
+            refusals.extend(npm_install("node-old", &[format!("redis@{OLD_NODE_REDIS}")]).err());
         }
     }
     let mut skipped = Vec::new();
@@ -274,7 +285,11 @@ fn of_conda(peer: &Peer) -> Result<(String, PathBuf)> {
 
 /// Finds a package of exactly this version that pip has installed.
 fn of_python(package: &str, wanted: &str) -> Result<(String, PathBuf)> {
-    let place = workspace::scratch("peers")?.join("py");
+    of_python_in("py", package, wanted)
+}
+
+fn of_python_in(folder: &str, package: &str, wanted: &str) -> Result<(String, PathBuf)> {
+    let place = workspace::scratch("peers")?.join(folder);
     let python = place.join("bin/python");
     ensure!(python.exists(), "not installed");
     let script = format!("import importlib.metadata as m; print(m.version('{package}'))");
@@ -285,7 +300,11 @@ fn of_python(package: &str, wanted: &str) -> Result<(String, PathBuf)> {
 
 /// Finds a package of exactly this version that npm has installed.
 fn of_node(package: &str, wanted: &str) -> Result<(String, PathBuf)> {
-    let place = workspace::scratch("peers/node")?;
+    of_node_in("node", package, wanted)
+}
+
+fn of_node_in(folder: &str, package: &str, wanted: &str) -> Result<(String, PathBuf)> {
+    let place = workspace::scratch(&format!("peers/{folder}"))?;
     let manifest = place.join("node_modules").join(package).join("package.json");
     ensure!(manifest.exists(), "not installed");
     let script = "console.log(JSON.parse(require('fs').readFileSync(process.argv[1])).version)";
@@ -346,7 +365,6 @@ fn install_environment(environment: &str, packages: &[(&str, &str)]) -> Result<(
 }
 
 fn install_for_python() -> Result<()> {
-    let place = workspace::scratch("peers")?.join("py");
     let wanted = [
         format!("redis=={REDIS_PY}"),
         format!("redlock-py=={REDLOCK_PY}"),
@@ -355,6 +373,11 @@ fn install_for_python() -> Result<()> {
         format!("PyYAML=={PYYAML}"),
         format!("kubernetes-validate=={KUBERNETES_VALIDATE}"),
     ];
+    pip_install("py", &wanted)
+}
+
+fn pip_install(folder: &str, wanted: &[String]) -> Result<()> {
+    let place = workspace::scratch("peers")?.join(folder);
     println!("pip install {} into {}", wanted.join(" "), place.display());
     output(Command::new("python3").args(["-m", "venv"]).arg(&place))?;
     output(Command::new(place.join("bin/python")).args(["-m", "pip", "install", "--quiet"]).args(wanted))?;
@@ -362,7 +385,6 @@ fn install_for_python() -> Result<()> {
 }
 
 fn install_for_node() -> Result<()> {
-    let place = workspace::scratch("peers/node")?;
     let wanted = [
         format!("ioredis@{IOREDIS}"),
         format!("@redis/client@{NODE_REDIS}"),
@@ -370,6 +392,11 @@ fn install_for_node() -> Result<()> {
         format!("axe-core@{AXE_CORE}"),
         format!("@kubernetes-models/prometheus-operator@{PROMETHEUS_OPERATOR}"),
     ];
+    npm_install("node", &wanted)
+}
+
+fn npm_install(folder: &str, wanted: &[String]) -> Result<()> {
+    let place = workspace::scratch(&format!("peers/{folder}"))?;
     println!("npm install {} into {}", wanted.join(" "), place.display());
     let mut install = Command::new("npm");
     output(install.args(["install", "--no-save", "--omit=peer", "--prefix"]).arg(&place).args(wanted))?;

@@ -55,7 +55,12 @@ fn script(name: &str) -> PathBuf {
 
 /// Prepares a Python script in `tests/`. If its module is not installed, prints a line and returns `None`.
 pub fn python(module: &str, name: &str) -> Option<Command> {
-    let python = installed("py/bin/python");
+    python_in("py", module, name)
+}
+
+/// Like [`python`], with the modules in this folder of `target/peers`.
+pub fn python_in(folder: &str, module: &str, name: &str) -> Option<Command> {
+    let python = installed(&format!("{folder}/bin/python"));
     let imported = Command::new(&python).args(["-c", &format!("import {module}")]).stderr(Stdio::null()).status();
     if !imported.is_ok_and(|status| status.success()) {
         skip_without(&format!("{module} (Python)"));
@@ -88,7 +93,12 @@ pub fn helm(release: &str) -> Option<Command> {
 
 /// Prepares a Node.js script in `tests/`. If its module is not installed, prints a line and returns `None`.
 pub fn node(module: &str, name: &str) -> Option<Command> {
-    let modules = installed("node/node_modules");
+    node_in("node", module, name)
+}
+
+/// Like [`node`], with the modules in this folder of `target/peers`.
+pub fn node_in(folder: &str, module: &str, name: &str) -> Option<Command> {
+    let modules = installed(&format!("{folder}/node_modules"));
     if !modules.join(module).exists() {
         skip_without(&format!("{module} (npm)"));
         return None;

@@ -34,6 +34,18 @@ fn ioredis_gets_on_with_the_server() {
     run(program, &Server::start(&[]));
 }
 
+#[test]
+fn node_redis_4_gets_on_with_the_server() {
+    let Some(program) = peers::node_in("node-old", "redis", "node_redis_4.js") else { return };
+    run(program, &Server::start(&[]));
+}
+
+#[test]
+fn redis_py_4_gets_on_with_the_server() {
+    let Some(program) = peers::python_in("py-old", "redis", "redis_py_4.py") else { return };
+    run(program, &Server::start(&[]));
+}
+
 fn connect(server: &Server, parameters: &str) -> Connection {
     let client = redis::Client::open(format!("redis://127.0.0.1:{}/{parameters}", server.port())).unwrap();
     let connection = client.get_connection_with_timeout(TIMEOUT).unwrap();
