@@ -70,8 +70,14 @@ impl Process {
         let program = match make {
             Make::Ours => vec![binary(), "sentinel".into()],
             Make::Redis => vec!["redis-sentinel".into()],
-            Make::Valkey => vec!["sh".into(), "-c".into(), r#"exec "$0" "$1" --sentinel"#.into(), valkey()],
+            Make::Valkey => return Process::sentinel_of(valkey(), lines),
         };
+        Process::launch(free_address(), program, lines)
+    }
+
+    /// Like [`Process::sentinel`], with the program of a Redis or Valkey server.
+    pub fn sentinel_of(server: OsString, lines: &str) -> Process {
+        let program = vec!["sh".into(), "-c".into(), r#"exec "$0" "$1" --sentinel"#.into(), server];
         Process::launch(free_address(), program, lines)
     }
 

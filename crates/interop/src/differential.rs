@@ -1,4 +1,4 @@
-//! Sends the same random requests to Valkey 9.1, Redis 8 and Quorate, and compares their replies.
+//! Sends the same random requests to Valkey 9.1, Redis 8.8 and Quorate, and compares their replies.
 //!
 //! `syntax` reads the commands and their arguments from COMMAND DOCS of the two references, and `values` has the values
 //! for each kind of argument. `requests` draws requests from these: most are valid, and some have odd or wrong
@@ -8,10 +8,15 @@
 //! A reply counts if both references agree on it. After any difference, the servers may hold different data. So it ends
 //! the session, and the next one begins without data. The same seed gives the same requests, as long as the references
 //! answer alike.
+//!
+//! What only one reference has is compared with two servers of that one ([`Source::Only`]). `replicas` sends the
+//! requests to a reference alone and compares its replicas, and `lacking` lists what Quorate does not have at all.
 
 mod comparison;
 mod grammar;
 mod known;
+mod lacking;
+mod replicas;
 mod report;
 mod requests;
 mod syntax;
@@ -27,6 +32,8 @@ use self::requests::{Request, Requests};
 use crate::peers::Newer;
 use crate::server::Server;
 
+pub use self::lacking::lacking;
+pub use self::replicas::compare_replicas;
 pub use self::report::{Difference, Report};
 
 /// Where the requests come from.
@@ -36,6 +43,8 @@ pub enum Source {
     Syntax,
     /// The lines of `differential/cases.txt`.
     Cases,
+    /// The commands and options for data that this reference has and the other one lacks.
+    Only(Newer),
 }
 
 /// Options of all servers. The limit for strings keeps large offsets from taking much memory. With more cycles a
@@ -58,10 +67,19 @@ const CLEAN: &[&[&str]] = &[
 /// # Panics
 /// If a server does not start, or does not answer a new client.
 pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
-    let valkey = Server::start_newer(Newer::Valkey9, OPTIONS, None)?;
-    let redis = Server::start_newer(Newer::Redis8, OPTIONS, None)?;
-    let mut requests = Requests::new(seed, syntax::common(&mut valkey.connect(), &mut redis.connect()));
-    let servers = [valkey, redis, Server::start(OPTIONS)];
+    let start = |version| Server::start_newer(version, OPTIONS, None);
+    let (valkey, redis, ours) = (start(Newer::Valkey9)?, start(Newer::Redis88)?, Server::start(OPTIONS));
+    let (syntaxes, servers) = match source {
+        Source::Syntax | Source::Cases => {
+            (syntax::common(&mut valkey.connect(), &mut redis.connect()), [valkey, redis, ours])
+        }
+        Source::Only(version) => {
+            let (own, other) = if version == Newer::Valkey9 { (valkey, redis) } else { (redis, valkey) };
+            let syntaxes = syntax::of_data(&mut own.connect(), &mut other.connect(), &mut ours.connect());
+            (syntaxes, [own, start(version)?, ours])
+        }
+    };
+    let mut requests = Requests::new(seed, syntaxes);
     let mut report = Report::default();
     let mut grammar = (source == Source::Cases).then(|| Grammar::new(seed));
     let names = grammar.iter().flat_map(|grammar| &grammar.lines).filter_map(|line| line.split(' ').next());
@@ -69,10 +87,14 @@ pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
     while report.replies < replies {
         // Each session chooses the version of the protocol anew. Values grow beyond their compact encodings only in a long one.
         let mut session = Session::begin(&servers, requests.begin());
+        session.ignores_wording = source == Source::Only(Newer::Valkey9);
         let last = replies.min(report.replies + if grammar.is_some() { 5000 } else { 300 });
         while report.replies < last {
             let request = grammar.as_mut().map_or_else(|| requests.draw(session.transaction.is_some()), Grammar::draw);
-            if !session.compare(request, &mut report) {
+            // The other requests only make the data. In their replies, Quorate may follow the other reference.
+            let counts = !matches!(source, Source::Only(_)) || requests.is_exclusive(&request);
+            let mut uncounted = Report::default();
+            if !session.compare(request, if counts { &mut report } else { &mut uncounted }) {
                 break;
             }
         }
@@ -85,12 +107,14 @@ fn expect_success(client: &mut Client, words: &[&str]) {
     assert!(!matches!(reply, Reply::Error(_)), "{words:?}: {reply:?}");
 }
 
-/// A client of each server: of Valkey, Redis and Quorate.
+/// A client of each server: of two references and of Quorate.
 struct Session {
     clients: [Client; 3],
     /// The rules for the replies of the queued commands; `None` outside of a transaction.
     transaction: Option<Vec<Rule>>,
     past: Vec<Request>,
+    /// Whether any two errors are alike. Valkey's own options belong to commands whose errors follow Redis here.
+    ignores_wording: bool,
 }
 
 impl Session {
@@ -101,7 +125,7 @@ impl Session {
             expect_success(&mut client, &["HELLO", protocol]);
             client
         });
-        Session { clients, transaction: None, past: Vec::new() }
+        Session { clients, transaction: None, past: Vec::new(), ignores_wording: false }
     }
 
     /// Sends a request to all servers, and adds their replies to the report. Returns false if they differ.
@@ -145,6 +169,7 @@ impl Session {
 
     fn are_alike(&self, request: &Request, one: &Reply, other: &Reply) -> bool {
         match &self.transaction {
+            _ if self.ignores_wording && matches!((one, other), (Reply::Error(_), Reply::Error(_))) => true,
             Some(rules) if request.command == "exec" => comparison::are_all_alike(rules, one, other),
             _ => request.rule.are_alike(one, other),
         }

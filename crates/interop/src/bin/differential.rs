@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use quorate_interop::differential::{Source, run};
+use quorate_interop::peers::Newer;
 
 /// Send random requests to Quorate, Valkey and Redis, and show the differences between their replies.
 #[derive(Parser)]
@@ -22,5 +23,6 @@ fn main() -> ExitCode {
     let is_good = |source| {
         run(source, replies, seed).inspect(|report| println!("{report}")).is_some_and(|report| report.is_good())
     };
-    if [Source::Syntax, Source::Cases].map(is_good) == [true; 2] { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    let sources = [Source::Syntax, Source::Cases, Source::Only(Newer::Redis88), Source::Only(Newer::Valkey9)];
+    if sources.map(is_good) == [true; 4] { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

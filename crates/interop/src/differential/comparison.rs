@@ -55,6 +55,9 @@ impl Rule {
         if command == "xadd" && words.iter().any(|word| word == b"*") {
             return Rule::Type;
         }
+        if command == "xreadgroup" && words.iter().any(|word| word == b"CLAIM") {
+            return Rule::Clocks;
+        }
         let rule = RULES.iter().find(|(_, commands)| commands.contains(&command));
         rule.map_or(Rule::Exact, |(rule, _)| *rule)
     }
@@ -161,7 +164,8 @@ fn without_clocks(reply: &Reply) -> Reply {
                 }
             }
             // A pending entry of a stream: its ID, perhaps its consumer, the time, and the number of deliveries.
-            if let [Reply::Bulk(_), Reply::Bulk(_), time @ Reply::Int(_), Reply::Int(_)]
+            // An entry that was claimed has its fields in the place of the consumer.
+            if let [Reply::Bulk(_), Reply::Bulk(_) | Reply::Array(_), time @ Reply::Int(_), Reply::Int(_)]
             | [Reply::Bulk(_), time @ Reply::Int(_), Reply::Int(_)] = &mut items[..]
             {
                 *time = Reply::Null;

@@ -25,6 +25,11 @@ const DIFFERENCES: &[Known] = &[
         why: "the error of a script names the script in a transaction, too",
     },
     Known {
+        commands: &["hsetex"],
+        given: "invalid expire time",
+        why: "the latest expiry of a field is that of Redis, not that of Valkey",
+    },
+    Known {
         commands: &["object encoding"],
         given: "int",
         why: "an integral result of INCRBYFLOAT is stored as an integer",

@@ -54,7 +54,7 @@ impl Report {
 
     /// Whether every difference is deliberate, and they are rare.
     pub fn is_good(&self) -> bool {
-        self.share() >= 0.999 && self.differences.iter().all(|difference| difference.reason.is_some())
+        self.share() >= 0.9999 && self.differences.iter().all(|difference| difference.reason.is_some())
     }
 
     /// Adds a difference. `past` has the earlier requests of the session. `given` is `None` if Quorate did not answer.
@@ -84,7 +84,7 @@ impl fmt::Display for Report {
         }
         write!(
             f,
-            "Valkey and Redis agree on {} of {} replies, and Quorate agrees with them on {:.3} % of these",
+            "The references agree on {} of {} replies, and Quorate agrees with them on {:.3} % of these",
             self.agreed,
             self.replies,
             self.share() * 100.0
@@ -122,7 +122,7 @@ fn outline(reply: &Reply) -> String {
 }
 
 /// A request as one would type it in redis-cli.
-fn line(request: &Request) -> String {
+pub(super) fn line(request: &Request) -> String {
     let word = |word: &Vec<u8>| {
         let text = word.escape_ascii().to_string();
         let is_plain = !text.is_empty() && !text.contains([' ', '\\', '"']);
@@ -131,7 +131,7 @@ fn line(request: &Request) -> String {
     request.words.iter().map(word).collect::<Vec<_>>().join(" ")
 }
 
-fn shown(reply: &Reply) -> String {
+pub(super) fn shown(reply: &Reply) -> String {
     let text = whole(reply);
     match text.char_indices().nth(LONGEST).map(|(end, _)| end) {
         Some(end) => format!("{}...", &text[..end]),

@@ -55,12 +55,21 @@ impl Requests {
         };
         let syntax = self.syntaxes.iter().find(is_it).expect("the number is below the sum of all weights");
         let request = write(&mut self.rng, syntax);
+        if is_answered_twice(&request) {
+            return self.draw(is_in_transaction);
+        }
         // The effect differs from server to server, so the key must go.
         let is_random = request.command == "spop" || request.command == "xadd" && request.rule == Rule::Type;
         if let Some(key) = request.words.get(1).filter(|_| is_random) {
             self.follower = Some(Request::new("del", vec![b"DEL".to_vec(), key.clone()]));
         }
         if syntax.is_data() { self.perhaps_in_script(request) } else { request }
+    }
+
+    /// Whether a request has a command or an option that only one reference has.
+    pub(super) fn is_exclusive(&self, request: &Request) -> bool {
+        let has = |own: &String| request.words.iter().any(|word| word == own.as_bytes());
+        self.syntaxes.iter().any(|syntax| syntax.command == request.command && syntax.exclusive.iter().any(has))
     }
 
     /// Lets a script or a function send one request in twenty.
@@ -73,6 +82,14 @@ impl Requests {
         let words = caller.iter().map(|word| word.as_bytes().to_vec()).chain(request.words).collect();
         Request { words, ..request }
     }
+}
+
+/// Whether it is a SET with GET and an invalid digest, to which Redis 8.8 sends both the old value and an error.
+fn is_answered_twice(request: &Request) -> bool {
+    let is_invalid = |pair: &[Vec<u8>]| pair[0].starts_with(b"IFD") && pair[1].len() != 16;
+    request.command == "set"
+        && request.words.iter().any(|word| word == b"GET")
+        && request.words.windows(2).any(is_invalid)
 }
 
 fn pick<T: Copy>(rng: &mut Rng, from: &[T]) -> T {
@@ -135,7 +152,7 @@ impl Writer<'_> {
         self.has_time |= values::TIMES.contains(&argument.name.as_str());
         match &*argument.name {
             _ if argument.kind == "key" => self.key(),
-            "numkeys" | "numfields" if self.rng.below(30) > 0 => self.repetitions.to_string().into_bytes(),
+            "numkeys" | "numfields" | "numids" if self.rng.below(30) > 0 => self.repetitions.to_string().into_bytes(),
             "serialized-value" => pick(self.rng, values::PAYLOADS).to_vec(),
             _ => {
                 let values = values::of(self.syntax, argument);

@@ -1,5 +1,7 @@
 //! Reads the commands with their arguments from COMMAND DOCS.
 
+use std::collections::BTreeSet;
+
 use quorate_client::{Client, Reply};
 
 /// Commands that are never sent, with the reason. A container stands for all of its subcommands.
@@ -30,6 +32,8 @@ pub(super) struct Syntax {
     pub(super) arguments: Vec<Argument>,
     /// How often the command is sent, relative to others.
     pub(super) weight: u64,
+    /// The words that the other reference lacks, in capitals: the command's name, or some options.
+    pub(super) exclusive: Vec<String>,
 }
 
 #[derive(Debug)]
@@ -56,7 +60,15 @@ impl Syntax {
             _ if command.contains(' ') => 1,
             _ => 3,
         };
-        Syntax { command, group, arguments: arguments(fields), weight }
+        Syntax { command, group, arguments: arguments(fields), weight, exclusive: Vec::new() }
+    }
+
+    /// The words that a server with these commands lacks: the name of this command, or some of its options.
+    pub(super) fn words_not_in(&self, others: &[Syntax]) -> Vec<String> {
+        let Some(other) = others.iter().find(|other| other.command == self.command) else {
+            return self.command.rsplit(' ').take(1).map(str::to_uppercase).collect();
+        };
+        tokens(&self.arguments).difference(&tokens(&other.arguments)).cloned().collect()
     }
 
     /// Whether the command works on keys.
@@ -85,7 +97,25 @@ pub(super) fn common(one: &mut Client, other: &mut Client) -> Vec<Syntax> {
     common
 }
 
-fn read(client: &mut Client) -> Vec<Syntax> {
+/// The commands for data that `own` and Quorate have, as `own` describes them. Those that `other` lacks in whole or in
+/// part are sent more often.
+pub(super) fn of_data(own: &mut Client, other: &mut Client, ours: &mut Client) -> Vec<Syntax> {
+    let others = read(other);
+    let mut syntaxes = common(own, ours);
+    syntaxes.retain(Syntax::is_data);
+    for syntax in &mut syntaxes {
+        syntax.exclusive = syntax.words_not_in(&others);
+        syntax.weight *= if syntax.exclusive.is_empty() && syntax.group != "stream" { 1 } else { 8 };
+    }
+    syntaxes
+}
+
+fn tokens(arguments: &[Argument]) -> BTreeSet<String> {
+    let own = arguments.iter().filter_map(|argument| argument.token.as_deref()).map(str::to_uppercase);
+    own.chain(arguments.iter().flat_map(|argument| tokens(&argument.parts))).collect()
+}
+
+pub(super) fn read(client: &mut Client) -> Vec<Syntax> {
     let reply = client.call(&["COMMAND", "DOCS"]).expect("the server answers");
     commands(&reply)
 }
@@ -129,14 +159,14 @@ fn field<'r>(fields: &'r [Reply], name: &str) -> Option<&'r Reply> {
     fields.chunks_exact(2).find(|pair| text(&pair[0]) == name).map(|pair| &pair[1])
 }
 
-fn items(reply: Option<&Reply>) -> &[Reply] {
+pub(super) fn items(reply: Option<&Reply>) -> &[Reply] {
     match reply {
         Some(Reply::Array(items)) => items,
         _ => &[],
     }
 }
 
-fn text(reply: &Reply) -> String {
+pub(super) fn text(reply: &Reply) -> String {
     match reply {
         Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
         _ => String::new(),

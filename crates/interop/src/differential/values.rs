@@ -59,7 +59,7 @@ const TEXTS: Values = values(
 );
 
 const VALUES: &[Values] = &[
-    values(&["numkeys", "numfields"], &["0", "-1", "5"], &["x", "", "9223372036854775807"]),
+    values(&["numkeys", "numfields", "numids"], &["0", "-1", "5"], &["x", "", "9223372036854775807"]),
     values(
         &[
             "count",
@@ -118,6 +118,14 @@ const VALUES: &[Values] = &[
         &["-", "+", "0", "1-1", "(1-1", "2", "5"],
         &["(-", "(+", "(", "(x", "x", "", "18446744073709551615"],
     ),
+    values(&["lowerbound", "upperbound"], &["0", "5", "-5", "100", "2.5"], INTEGERS),
+    // The first digest is that of the text `a`.
+    values(
+        &["ifdeq-digest", "ifdne-digest"],
+        &["e6c632b61e964e1f", "0000000000000000"],
+        &["E6C632B61E964E1F", "x", ""],
+    ),
+    values(&["xcfgset duration", "xcfgset maxsize"], &["1000", "5000"], &["0", "-1", "x", "86401"]),
     values(&["group"], &["readers", "watchers"], &["nobody", ""]),
     values(&["consumer"], &["alice", "bob"], &["carol", ""]),
     values(&["longitude"], &["13.361389", "15.087269", "-122.4", "0"], &["180", "181", "x", "nan"]),

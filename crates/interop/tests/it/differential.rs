@@ -1,12 +1,22 @@
-//! Tests that Quorate replies as Valkey 9.1 and Redis 8 do, where these two agree.
+//! Tests that Quorate replies as Valkey 9.1 and Redis 8.8 do, where these two agree, and that it follows their writes.
 //!
 //! For more replies or other seeds, run `cargo xtask differential`. `crates/interop/src/differential/known.rs` lists the deliberate
 //! differences.
 
-use quorate_interop::differential::{Source, run};
+use std::collections::BTreeSet;
+
+use quorate_interop::Server;
+use quorate_interop::differential::{Source, compare_replicas, lacking, run};
+use quorate_interop::peers::Newer;
+
+/// `DIFFERENTIAL_SEED`, or 1.
+fn seed() -> u64 {
+    std::env::var("DIFFERENTIAL_SEED").map_or(1, |text| text.parse().unwrap())
+}
 
 fn compare(source: Source, replies: usize) {
-    let Some(report) = run(source, replies, 1) else { return };
+    let Some(report) = run(source, replies, seed()) else { return };
+    println!("{report}");
     assert!(report.is_good(), "{report}");
     assert!(report.agreed * 10 > report.replies * 9, "the references must agree on most replies: {report}");
     assert!(report.unreached.is_empty(), "no request of {:?} has succeeded", report.unreached);
@@ -20,4 +30,52 @@ fn replies_are_those_on_which_valkey_and_redis_agree() {
 #[test]
 fn so_are_the_replies_to_the_written_cases() {
     compare(Source::Cases, 50_000);
+}
+
+#[test]
+fn what_only_redis_has_replies_as_there() {
+    compare(Source::Only(Newer::Redis88), 1500);
+}
+
+#[test]
+fn what_only_valkey_has_replies_as_there() {
+    compare(Source::Only(Newer::Valkey9), 300);
+}
+
+fn follow(version: Newer) {
+    compare_replicas(|options| Server::start_newer(version, options, None), 3000, seed());
+}
+
+#[test]
+fn drawn_writes_of_redis_7_arrive_equal_at_a_replica() {
+    compare_replicas(|options| Server::start_redis(options, None), 3000, seed());
+}
+
+#[test]
+fn drawn_writes_of_redis_8_6_arrive_equal_at_a_replica() {
+    follow(Newer::Redis8);
+}
+
+#[test]
+fn drawn_writes_of_redis_8_8_arrive_equal_at_a_replica() {
+    follow(Newer::Redis88);
+}
+
+#[test]
+fn drawn_writes_of_valkey_arrive_equal_at_a_replica() {
+    follow(Newer::Valkey9);
+}
+
+/// With a newer reference, this test fails and shows what there is to do.
+#[test]
+fn everything_that_a_reference_has_and_we_lack_is_listed_with_a_reason() {
+    let (Some(redis), Some(valkey)) = (lacking(Newer::Redis88), lacking(Newer::Valkey9)) else { return };
+    let found: BTreeSet<&str> = redis.union(&valkey).map(String::as_str).collect();
+    let mut listed = BTreeSet::new();
+    for group in include_str!("lacking.txt").split("\n\n").skip(1) {
+        assert!(group.starts_with("# "), "a group begins with its reason: {group}");
+        listed.extend(group.lines().filter(|line| !line.starts_with('#')));
+    }
+    let [new, gone] = [&found - &listed, &listed - &found].map(|lines| Vec::from_iter(lines).join("\n"));
+    assert!(new.is_empty() && gone.is_empty(), "missing in lacking.txt:\n{new}\n\nno longer lacking:\n{gone}");
 }

@@ -6,7 +6,7 @@ use quorate_interop::peers::Newer;
 use quorate_interop::{Server, await_data, await_that, binary, dataset};
 use quorate_stdx::Rng;
 
-const NEWER: [Newer; 2] = [Newer::Valkey9, Newer::Redis8];
+const NEWER: [Newer; 3] = [Newer::Valkey9, Newer::Redis8, Newer::Redis88];
 const OPTIONS: &[&str] = &["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
 /// Number of keys of all types.
 const KEYS: u64 = 400;
@@ -172,7 +172,7 @@ fn payloads_go_both_ways() {
             assert_eq!(copy(&mut theirs, &key, &mut own), Reply::Simple(OK.to_vec()), "{version:?}: {key}");
             // These payloads have the format of Redis 7.4, which Valkey refuses.
             let is_accepted = copy(&mut own, &key, &mut theirs) == Reply::Simple(OK.to_vec());
-            assert_eq!(is_accepted, version == Newer::Redis8, "{key}");
+            assert_eq!(is_accepted, version != Newer::Valkey9, "{key}");
         }
         let hashes = |server: &Server| state(server).into_iter().filter(|line| line.starts_with("expiring")).collect();
         let (in_ours, in_theirs): (Vec<String>, Vec<String>) = (hashes(&ours), hashes(&newer));
@@ -195,4 +195,39 @@ fn the_value_of_a_module_is_refused_with_the_names_of_key_and_module() {
     await_that("the log names the key and the module", || {
         ours.log().contains("the key 'vectors' has a value of module \"vectorset\", which can't be loaded")
     });
+}
+
+#[test]
+fn producers_released_entries_and_functions_of_redis_8_8_go_both_ways() {
+    let Some(redis) = Server::start_newer(Newer::Redis88, OPTIONS, None) else { return };
+    let ours = Server::start(OPTIONS);
+    let (mut theirs, mut own) = (redis.connect(), ours.connect());
+    let say = |client: &mut Client, line: &str| must(client, &line.split(' ').collect::<Vec<_>>());
+    let repeated = ["XADD s IDMP shop order * a 1", "XADD s IDMPAUTO shop * b 2 c 3"];
+    let ids = repeated.map(|line| say(&mut theirs, line));
+    let Reply::Bulk(first) = &ids[0] else { panic!("{ids:?}") };
+    say(&mut theirs, "XGROUP CREATE s readers 0");
+    say(&mut theirs, "XREADGROUP GROUP readers alice STREAMS s >");
+    say(&mut theirs, &format!("XNACK s readers FAIL IDS 1 {}", first.escape_ascii()));
+    let pending = say(&mut theirs, "XPENDING s readers");
+    let check = |from: &mut Client, to: &mut Client| {
+        assert_eq!(copy(from, "s", to), Reply::Simple(b"OK".to_vec()));
+        assert_eq!((repeated.map(|line| say(to, line)), say(to, "XPENDING s readers")), (ids.clone(), pending.clone()));
+    };
+    check(&mut theirs, &mut own);
+    check(&mut own, &mut theirs);
+
+    must(&mut theirs, &["FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', function() return 7 end)"]);
+    let Reply::Bulk(payload) = say(&mut theirs, "FUNCTION DUMP") else { panic!("no payload") };
+    own.call(&[&b"FUNCTION"[..], b"RESTORE", &payload]).unwrap();
+    assert_eq!(say(&mut own, "FCALL f 0"), Reply::Int(7));
+}
+
+#[test]
+fn a_file_of_an_unknown_version_is_loaded_with_a_warning() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, b"REDIS0015\xfe\x00\x00\x01a\x011\xff\0\0\0\0\0\0\0\0").unwrap();
+    let server = Server::start_with(&[], file.path());
+    assert_eq!(must(&mut server.connect(), &["GET", "a"]), Reply::Bulk(b"1".to_vec()));
+    await_that("the log warns", || server.log().contains("version 15"));
 }

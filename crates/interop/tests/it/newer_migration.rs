@@ -1,5 +1,6 @@
-//! Migrates to Quorate and back while clients write: one server, a cluster node by node, and slots. The other side is
-//! Redis 7.0, Redis 8.2 or Valkey 9.1. At the end, every key must have its value, and no write may be missing.
+//! Migrates to Quorate and back while clients write: one server, with Sentinels, a cluster node by node, and slots. The
+//! other side is Redis 7.0, 8.6 or 8.8, or Valkey 9.1. At the end, every key must have its value, and no write may be
+//! missing.
 //!
 //! `MIGRATION_SCALE` multiplies the data and the number of slots that move (default: 1).
 
@@ -11,7 +12,8 @@ use std::time::Instant;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{call, slot};
-use quorate_interop::peers::Newer;
+use quorate_interop::deployment::{self, NAME, Process};
+use quorate_interop::peers::{Newer, newer_server};
 use quorate_interop::{Server, TIMEOUT, assert_in_time, await_data, await_that, binary, free_port, pause};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,9 +21,10 @@ enum Make {
     Quorate,
     Redis7,
     Redis8,
+    Redis88,
     Valkey9,
 }
-use Make::{Quorate, Redis7, Redis8, Valkey9};
+use Make::{Quorate, Redis7, Redis8, Redis88, Valkey9};
 
 impl Make {
     fn start(self, options: &[&str]) -> Option<Server> {
@@ -30,8 +33,22 @@ impl Make {
             Quorate => Some(Server::start(&options)),
             Redis7 => Server::start_redis(&options, None),
             Redis8 => Server::start_newer(Newer::Redis8, &options, None),
+            Redis88 => Server::start_newer(Newer::Redis88, &options, None),
             Valkey9 => Server::start_newer(Newer::Valkey9, &options, None),
         }
+    }
+
+    /// Starts a Sentinel that watches `primary`. The servers of this make must be installed.
+    fn start_sentinel(self, primary: &Server) -> Process {
+        let lines = format!("sentinel myid {:040}\nsentinel monitor {NAME} 127.0.0.1 {} 1", 1, primary.port());
+        let version = match self {
+            Quorate => return Process::sentinel(deployment::Make::Ours, &lines),
+            Redis7 => return Process::sentinel(deployment::Make::Redis, &lines),
+            Redis8 => Newer::Redis8,
+            Redis88 => Newer::Redis88,
+            Valkey9 => Newer::Valkey9,
+        };
+        Process::sentinel_of(newer_server(version).unwrap().into(), &lines)
     }
 
     fn start_nodes(self, count: usize) -> Option<Vec<Server>> {
@@ -97,7 +114,7 @@ impl Finder {
             asks = kind == "ASK";
             match kind {
                 "MOVED" | "ASK" => to = parts.nth(1).unwrap().parse().unwrap(),
-                "READONLY" => {
+                "READONLY" | "NOREPLICAS" => {
                     let at = self.known.iter().position(|known| *known == to).map_or(0, |at| at + 1);
                     to = self.known[at % self.known.len()];
                     pause();
@@ -151,6 +168,14 @@ fn creation(make: Make) -> Vec<String> {
         lines.push("HSET @fields soon 1 never 2".to_owned());
         lines.push(format!("HPEXPIREAT @fields {LATER} FIELDS 1 soon"));
     }
+    if matches!(make, Redis8 | Redis88) {
+        lines.push("XADD @marked 1-1 name value".to_owned());
+        lines.push("XCFGSET @marked IDMP-DURATION 86400".to_owned());
+        lines.push("XADD @marked IDMP producer first * name value".to_owned());
+    }
+    if make == Redis88 {
+        lines.push("XNACK @stream readers FAIL IDS 1 1-1".to_owned());
+    }
     lines
 }
 
@@ -190,6 +215,7 @@ fn contents(client: &mut Finder, keys: &[String]) -> BTreeMap<String, String> {
         };
         let more = match key.rsplit('}').next() {
             Some("stream") => client.call(key, &format!("XPENDING {key} readers")),
+            Some("marked") => client.call(key, &format!("XADD {key} IDMP producer first * name value")),
             Some("fields") => client.call(key, &format!("HPEXPIRETIME {key} FIELDS 2 soon never")),
             _ => Reply::Null,
         };
@@ -291,7 +317,35 @@ fn is_linked(replica: &Server) -> bool {
     ask(replica, "INFO replication").contains("master_link_status:up")
 }
 
-fn migrate_server(make: Make) {
+/// Lets the primary hand over to its replica.
+fn fail_over(_: Make, from: &Server, to: &Server) {
+    let order = format!("FAILOVER TO 127.0.0.1 {}", to.port());
+    // The order is refused until the replica is online.
+    await_that("the failover begins", || ask(from, &order) == "OK");
+}
+
+/// Lets a Sentinel of the primary's make promote the replica, in the steps of docs/migrate.md.
+fn ask_sentinel(make: Make, from: &Server, to: &Server) {
+    await_that("the replica is linked", || is_linked(to));
+    let sentinel = make.start_sentinel(from);
+    assert_eq!(ask(from, "CONFIG SET min-replicas-to-write 99"), "OK");
+    let offset = |server, name| {
+        let info = ask(server, "INFO replication");
+        info.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse::<u64>().unwrap()
+    };
+    let end = offset(from, "master_repl_offset:");
+    await_data("the replica has all writes", || offset(to, "slave_repl_offset:") >= end);
+    await_that("the failover begins", || {
+        matches!(sentinel.call(&["SENTINEL", "FAILOVER", NAME]), Some(Reply::Simple(_)))
+    });
+    await_that("the Sentinel names the replica", || sentinel.named_primary() == Some(to.port()));
+    // A Sentinel of Redis does this only after some seconds.
+    ask(from, &format!("REPLICAOF 127.0.0.1 {}", to.port()));
+    assert_eq!(ask(from, "CONFIG SET min-replicas-to-write 0"), "OK");
+}
+
+/// `switch` gets the make of the primary, the primary and its replica.
+fn migrate_server(make: Make, switch: fn(Make, &Server, &Server)) {
     let Some(old) = make.start(&[]) else { return };
     let new = Quorate.start(&[]).unwrap();
     let known = [old.address(), new.address()];
@@ -304,10 +358,8 @@ fn migrate_server(make: Make) {
     let before = contents(&mut client, &keys);
     let rounds = under_writes(&known, |await_writes| {
         assert_eq!(ask(&new, &format!("REPLICAOF 127.0.0.1 {}", old.port())), "OK");
-        for (from, to) in [(&old, &new), (&new, &old)] {
-            let order = format!("FAILOVER TO 127.0.0.1 {}", to.port());
-            // The order is refused until the replica is online.
-            await_that("the failover begins", || ask(from, &order) == "OK");
+        for (make, from, to) in [(make, &old, &new), (Quorate, &new, &old)] {
+            switch(make, from, to);
             await_that("the servers have exchanged their roles", || {
                 ask(to, "INFO replication").contains("role:master") && is_linked(from)
             });
@@ -394,47 +446,33 @@ fn migrate_slots(make: Make) {
     assert_whole(&nodes, &before, &rounds);
 }
 
-#[test]
-fn a_redis_7_server_moves_here_and_back() {
-    migrate_server(Redis7);
+/// One module with all migrations for each make.
+macro_rules! migrations {
+    ($($module:ident: $make:ident),*) => {$(
+        mod $module {
+            use super::*;
+
+            #[test]
+            fn a_server_moves_here_and_back() {
+                migrate_server($make, fail_over);
+            }
+
+            #[test]
+            fn a_server_with_sentinels_moves_here_and_back() {
+                migrate_server($make, ask_sentinel);
+            }
+
+            #[test]
+            fn a_cluster_moves_here_and_back_node_by_node() {
+                migrate_cluster($make);
+            }
+
+            #[test]
+            fn slots_move_here_and_back() {
+                migrate_slots($make);
+            }
+        }
+    )*};
 }
 
-#[test]
-fn a_redis_8_server_moves_here_and_back() {
-    migrate_server(Redis8);
-}
-
-#[test]
-fn a_valkey_9_server_moves_here_and_back() {
-    migrate_server(Valkey9);
-}
-
-#[test]
-fn a_redis_7_cluster_moves_here_and_back_node_by_node() {
-    migrate_cluster(Redis7);
-}
-
-#[test]
-fn a_redis_8_cluster_moves_here_and_back_node_by_node() {
-    migrate_cluster(Redis8);
-}
-
-#[test]
-fn a_valkey_9_cluster_moves_here_and_back_node_by_node() {
-    migrate_cluster(Valkey9);
-}
-
-#[test]
-fn slots_of_a_redis_7_cluster_move_here_and_back() {
-    migrate_slots(Redis7);
-}
-
-#[test]
-fn slots_of_a_redis_8_cluster_move_here_and_back() {
-    migrate_slots(Redis8);
-}
-
-#[test]
-fn slots_of_a_valkey_9_cluster_move_here_and_back() {
-    migrate_slots(Valkey9);
-}
+migrations!(redis_7: Redis7, redis_8_6: Redis8, redis_8_8: Redis88, valkey_9: Valkey9);

@@ -298,7 +298,7 @@ fn a_replica_with_fewer_databases_than_a_real_primary_keeps_what_it_holds() {
     let (mut above, mut client) = (primary.connect(), replica.connect());
     above.call(&["SET", "a", "1"]).unwrap();
     client.call(&["REPLICAOF", "127.0.0.1", &primary.port().to_string()]).unwrap();
-    await_data("the replica has the key", || get(&mut client, "a").as_deref() == Some("1"));
+    await_data("the replica has the key", || client.call(&["GET", "a"]).unwrap() == Reply::Bulk(b"1".to_vec()));
     above.call(&["SELECT", "5"]).unwrap();
     above.call(&["SET", "a", "2"]).unwrap();
     await_error(&mut client, "'select' fails");

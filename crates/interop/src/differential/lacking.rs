@@ -1,0 +1,35 @@
+//! Lists the commands, options and directives that a reference has and Quorate lacks.
+
+use std::collections::BTreeSet;
+
+use quorate_client::Reply;
+
+use super::syntax::{self, items, text};
+use crate::peers::Newer;
+use crate::server::Server;
+
+/// One line for each thing that Quorate lacks: `command NAME`, `option COMMAND WORD` or `directive NAME`. If the
+/// reference is not installed, prints a line and returns `None`.
+///
+/// # Panics
+/// If a server does not answer.
+pub fn lacking(version: Newer) -> Option<BTreeSet<String>> {
+    let (reference, server) = (Server::start_newer(version, &[], None)?, Server::start(&[]));
+    let (mut theirs, mut ours) = (reference.connect(), server.connect());
+    let (known, mut lines) = (syntax::read(&mut ours), BTreeSet::new());
+    for syntax in syntax::read(&mut theirs) {
+        let name = syntax.command.replace(' ', "|");
+        if known.iter().any(|known| known.command == syntax.command) {
+            lines.extend(syntax.words_not_in(&known).iter().map(|word| format!("option {name} {word}")));
+        } else {
+            lines.insert(format!("command {name}"));
+        }
+    }
+    let all = theirs.call(&["CONFIG", "GET", "*"]).expect("the server answers");
+    for name in items(Some(&all)).iter().step_by(2).map(text) {
+        if ours.call(&["CONFIG", "GET", &name]).expect("the server answers") == Reply::Array(Vec::new()) {
+            lines.insert(format!("directive {name}"));
+        }
+    }
+    Some(lines)
+}

@@ -1,0 +1,94 @@
+//! Sends drawn requests to a reference, and compares its data with those of a replica of Quorate.
+//!
+//! A second replica is of the reference's own make. What does not arrive there either, such as the time at which a
+//! consumer was seen, is not compared.
+
+use quorate_client::{Client, Reply};
+
+use super::comparison::Rule;
+use super::report::{line, shown};
+use super::requests::{Request, Requests};
+use super::syntax::{self, items};
+use super::values::LETTERS;
+use super::{CLEAN, OPTIONS, expect_success};
+use crate::cluster::call;
+use crate::{Server, await_that};
+
+/// Requests between two comparisons.
+const ROUND: usize = 100;
+/// Comparisons before the data are deleted.
+const ROUNDS: usize = 5;
+
+/// The requests that read the whole of a key (`@`), whatever its type.
+const READS: &[(&str, Rule)] = &[
+    ("TYPE @", Rule::Exact),
+    ("PEXPIRETIME @", Rule::Exact),
+    ("GET @", Rule::Exact),
+    ("LRANGE @ 0 -1", Rule::Exact),
+    ("SMEMBERS @", Rule::AnyOrder),
+    ("ZRANGE @ 0 -1 WITHSCORES", Rule::Exact),
+    ("HGETALL @", Rule::Pairs),
+    ("HPEXPIRETIME @ FIELDS 6 a b c d 1 hello", Rule::Exact),
+    ("XRANGE @ - +", Rule::Exact),
+    ("XINFO GROUPS @", Rule::Exact),
+    ("XPENDING @ readers - + 100", Rule::Clocks),
+    ("XPENDING @ watchers - + 100", Rule::Clocks),
+];
+
+/// Sends this number of requests to a server from `start`. Returns `None` if `start` does.
+///
+/// # Panics
+/// If the replica of Quorate differs, or needs a second full sync.
+pub fn compare_replicas(start: impl Fn(&[&str]) -> Option<Server>, count: usize, seed: u64) -> Option<()> {
+    let primary = start(&[OPTIONS, &["--repl-diskless-sync-delay", "0"]].concat())?;
+    let port = primary.port().to_string();
+    let options = [OPTIONS, &["--replicaof", "127.0.0.1", &port]].concat();
+    let servers = [primary, start(&options)?, Server::start(&options)];
+    let mut clients = servers.each_ref().map(Server::connect);
+    // Without another reference, all commands have the same weight.
+    let syntaxes = syntax::of_data(&mut servers[0].connect(), &mut clients[0], &mut servers[2].connect());
+    let (mut requests, mut past) = (Requests::new(seed, syntaxes), Vec::new());
+    for round in 0..count / ROUND {
+        if round % ROUNDS == 0 {
+            CLEAN.iter().for_each(|words| expect_success(&mut clients[0], words));
+            past.clear();
+        }
+        for request in std::iter::repeat_with(|| requests.draw(false)).take(ROUND) {
+            if !matches!(clients[0].call(&request.words).expect("the primary answers"), Reply::Error(_)) {
+                past.push(request);
+            }
+        }
+        await_that("the replicas have all writes", || {
+            let info = call(&mut clients[2], "INFO replication");
+            assert!(!info.contains("master_link_error"), "{info}");
+            call(&mut clients[0], "WAIT 2 100") == "2"
+        });
+        for key in LETTERS.iter().flat_map(|(_, letter)| [format!("{letter}1"), format!("{letter}2")]) {
+            compare_key(&mut clients, &key, &past);
+        }
+    }
+    assert!(call(&mut clients[0], "INFO stats").contains("sync_full:2\r"), "{}", servers[2].log());
+    Some(())
+}
+
+fn compare_key(clients: &mut [Client; 3], key: &str, past: &[Request]) {
+    let [primary, theirs, ours] = clients.each_mut().map(|client| {
+        READS.iter().for_each(|(read, _)| client.push(&read.replace('@', key).split(' ').collect::<Vec<_>>()));
+        client.flush().expect("the server reads");
+        Reply::Array(READS.iter().map(|_| client.receive().expect("the server answers")).collect())
+    });
+    // Redis 8 lowers a group's count of read entries to the number of added ones. Redis 7 and Valkey don't.
+    let sets_count = |request: &Request| request.words.iter().any(|word| word.starts_with(b"ENTRIES"));
+    let is_related = |request: &&Request| request.words.iter().any(|word| word == key.as_bytes());
+    let is_counted = !past.iter().filter(is_related).any(sets_count);
+    for (index, (read, rule)) in
+        READS.iter().enumerate().filter(|(_, (read, _))| is_counted || *read != "XINFO GROUPS @")
+    {
+        let [primary, theirs, ours] = [&primary, &theirs, &ours].map(|replies| &items(Some(replies))[index]);
+        if matches!(primary, Reply::Error(_)) || !rule.are_alike(primary, theirs) || rule.are_alike(primary, ours) {
+            continue;
+        }
+        let lines: Vec<String> = past.iter().filter(is_related).map(line).collect();
+        panic!("{}\n{read} of {key}:\nprimary: {}\nQuorate: {}", lines.join("\n"), shown(primary), shown(ours));
+    }
+}

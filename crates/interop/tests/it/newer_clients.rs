@@ -1,0 +1,172 @@
+//! Tests behavior on which Redis 8.8 and Valkey 9.1 agree, and on which clients rely.
+
+use std::collections::BTreeSet;
+
+use quorate_client::{Client, Reply};
+use quorate_interop::cluster::{Cluster, call};
+use quorate_interop::{Server, await_data, await_that, binary};
+
+fn eval(client: &mut Client, script: &str, rest: &[&str]) -> Reply {
+    client.call(&[&["EVAL", script], rest].concat()).unwrap()
+}
+
+/// Scans as a client that keeps the cursor in a double, and prints it as Lua does: with 14 digits.
+fn scan(client: &mut Client, command: &[&str], step: usize) -> BTreeSet<Vec<u8>> {
+    let (mut cursor, mut seen) = ("0".to_owned(), BTreeSet::new());
+    loop {
+        let Reply::Array(page) = client.call(&[command, &[&cursor, "COUNT", "50"]].concat()).unwrap() else { panic!() };
+        let [Reply::Bulk(next), Reply::Array(items)] = &page[..] else { panic!("{page:?}") };
+        seen.extend(items.iter().step_by(step).map(|item| format!("{item:?}").into_bytes()));
+        cursor = String::from_utf8(next.clone()).unwrap();
+        assert!(cursor.len() <= 14, "{command:?} returns the cursor {cursor}");
+        if cursor == "0" {
+            return seen;
+        }
+    }
+}
+
+#[test]
+fn every_cursor_fits_a_double() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    let fill = "for n = 1, 5000 do local m = 'm' .. n redis.call('SET', m, 1) redis.call('SET', '{t}' .. m, 1) \
+                redis.call('SADD', 's', m) redis.call('HSET', 'h', m, 1) redis.call('ZADD', 'z', n, m) end";
+    eval(&mut client, fill, &["0"]);
+    assert_eq!(scan(&mut client, &["SCAN"], 1).len(), 10_003);
+    for (command, step) in [(["SSCAN", "s"], 1), (["HSCAN", "h"], 2), (["ZSCAN", "z"], 2)] {
+        assert_eq!(scan(&mut client, &command, step).len(), 5000, "{command:?}");
+    }
+    let count = "local at, count = 0, 0 repeat local page = redis.call('SCAN', at, 'COUNT', 100) \
+                 at, count = tonumber(page[1]), count + #page[2] until at == 0 or count > 20000 return count";
+    assert_eq!(eval(&mut client, count, &["0"]), Reply::Int(10_003));
+}
+
+#[test]
+fn the_cache_keeps_500_scripts_of_eval_and_all_that_were_loaded() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    let loaded = call(&mut client, "SCRIPT LOAD return(0)");
+    for number in 1..=700 {
+        assert_eq!(eval(&mut client, &format!("return {number}"), &["0"]), Reply::Int(number));
+    }
+    let info = call(&mut client, "INFO");
+    assert!(info.contains("number_of_cached_scripts:501\r") && info.contains("evicted_scripts:200\r"), "{info}");
+    assert_eq!(call(&mut client, &format!("EVALSHA {loaded} 0")), "0");
+    assert!(call(&mut client, "EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0").starts_with("NOSCRIPT"));
+}
+
+#[test]
+fn waitaof_ends_when_the_file_is_switched_off() {
+    let server = Server::start(&["--appendonly", "yes", "--appendfsync", "no"]);
+    let (mut waiter, mut operator) = (server.connect(), server.connect());
+    call(&mut waiter, "SET a 1");
+    waiter.push(&["WAITAOF", "1", "1", "0"]);
+    waiter.flush().unwrap();
+    await_that("the client waits", || call(&mut operator, "INFO clients").contains("blocked_clients:1"));
+    assert_eq!(call(&mut operator, "CONFIG SET appendonly no"), "OK");
+    assert!(matches!(waiter.receive().unwrap(), Reply::Error(text) if text.ends_with(b"appendonly is disabled.")));
+}
+
+#[test]
+fn a_script_tracks_only_the_keys_that_it_reads() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    client.call(&["HELLO", "3"]).unwrap();
+    call(&mut client, "CLIENT TRACKING ON");
+    client.call(&["EVAL_RO", "return redis.call('GET', KEYS[1])", "2", "read", "declared"]).unwrap();
+    assert!(call(&mut server.connect(), "INFO stats").contains("tracking_total_keys:1\r"));
+}
+
+#[test]
+fn a_script_can_write_to_the_file_alone() {
+    let options = ["--appendonly", "yes", "--appendfsync", "always"];
+    let mut server = Server::start(&options);
+    let replica = Server::start(&["--replicaof", "127.0.0.1", &server.port().to_string()]);
+    let (mut client, mut copy) = (server.connect(), replica.connect());
+    await_that("the replica is linked", || call(&mut copy, "INFO replication").contains("link_status:up"));
+    let script = "for _, to in ipairs{'AOF', 'NONE', 'ALL'} do redis.set_repl(redis['REPL_' .. to]) redis.call('SET', to, 1) end";
+    eval(&mut client, script, &["0"]);
+    await_data("the replica has the last write", || call(&mut copy, "EXISTS ALL") == "1");
+    assert_eq!(call(&mut copy, "DBSIZE"), "1");
+    server.kill_and_start(&[binary(), "server".into()], &options);
+    assert_eq!(
+        ["AOF", "NONE", "ALL"].map(|key| call(&mut server.connect(), &format!("EXISTS {key}"))),
+        ["1", "0", "1"]
+    );
+}
+
+#[test]
+fn hotkeys_names_the_key_with_the_most_traffic() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    assert_eq!(call(&mut client, "HOTKEYS START METRICS 2 CPU NET COUNT 1"), "OK");
+    for number in 0..200 {
+        call(&mut client, &format!("SET cold{number} 1"));
+        call(&mut client, "INCR hot");
+    }
+    assert_eq!(call(&mut client, "HOTKEYS STOP"), "OK");
+    let Reply::Array(nodes) = client.call(&["HOTKEYS", "GET"]).unwrap() else { panic!() };
+    let [Reply::Array(fields)] = &nodes[..] else { panic!("{nodes:?}") };
+    let [.., name, Reply::Array(keys)] = &fields[..] else { panic!("{fields:?}") };
+    assert_eq!((name, &keys[0]), (&Reply::Bulk(b"by-net-bytes".to_vec()), &Reply::Bulk(b"hot".to_vec())));
+    assert_eq!(call(&mut client, "HOTKEYS RESET"), "OK");
+    assert_eq!(client.call(&["HOTKEYS", "GET"]).unwrap(), Reply::Null);
+}
+
+#[test]
+fn an_import_source_sees_and_writes_expired_keys() {
+    let server = Server::start(&["--import-mode", "yes"]);
+    let (mut source, mut other) = (server.connect(), server.connect());
+    assert_eq!(call(&mut source, "CLIENT IMPORT-SOURCE ON"), "OK");
+    for line in ["SET a 1", "PEXPIREAT a 1", "INCR a"] {
+        call(&mut source, line);
+    }
+    assert_eq!([call(&mut other, "EXISTS a"), call(&mut source, "GET a")], ["0", "2"]);
+    call(&mut other, "CONFIG SET import-mode no");
+    await_data("the key expires", || call(&mut other, "DBSIZE") == "0");
+}
+
+#[test]
+fn a_snapshot_can_be_cancelled() {
+    let server = Server::start(&["--rdb-key-save-delay", "100000"]);
+    let mut client = server.connect();
+    assert!(call(&mut client, "BGSAVE CANCEL").starts_with("ERR Background saving is currently not in progress"));
+    eval(&mut client, "for n = 1, 1000 do redis.call('SET', n, 1) end", &["0"]);
+    call(&mut client, "BGSAVE");
+    assert_eq!(call(&mut client, "BGSAVE CANCEL"), "Background saving cancelled");
+    await_that("the snapshot ends", || call(&mut client, "INFO persistence").contains("rdb_bgsave_in_progress:0"));
+    assert!(!server.directory().join("dump.rdb").exists());
+}
+
+#[test]
+fn a_cluster_takes_the_orders_of_valkey_and_counts_transactions() {
+    let cluster = Cluster::form(1, 1, &["--cluster-slot-stats-enabled", "yes"]);
+    let (mut primary, mut replica) = (cluster.node(0).connect(), cluster.node(1).connect());
+    for line in ["MULTI", "SET {b}1 value"] {
+        call(&mut primary, line);
+    }
+    primary.call(&["EXEC"]).unwrap();
+    let stats = primary.call(&["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "3300", "3300"]).unwrap();
+    // The bytes of the three requests, as Valkey counts them.
+    assert!(format!("{stats:?}").contains("Int(63)"), "{stats:?}");
+    assert_eq!(call(&mut primary, "CLUSTER SETSLOT 3300 STABLE TIMEOUT 1000"), "OK");
+    assert!(call(&mut primary, "SHUTDOWN NOSAVE SAFE").starts_with("ERR Errors trying to SHUTDOWN"));
+    await_data("the replica has the key", || call(&mut replica, "DBSIZE") == "1");
+    assert_eq!(call(&mut replica, "CLUSTER REPLICATE NO ONE"), "OK");
+    await_data("the replica is an empty primary", || {
+        call(&mut replica, "INFO replication").contains("role:master") && call(&mut replica, "DBSIZE") == "0"
+    });
+    assert_eq!(call(&mut primary, "GET {b}1"), "value");
+}
+
+#[test]
+fn a_cluster_refuses_patterns_of_sort_that_may_lead_to_other_nodes() {
+    let cluster = Cluster::form(1, 0, &[]);
+    let mut client = cluster.node(0).connect();
+    call(&mut client, "RPUSH {a}list 1 2");
+    for (options, refused) in [("BY weight*", "BY"), ("BY *{a}", "BY"), ("BY {a}* GET {b}*", "GET")] {
+        let reply = call(&mut client, &format!("SORT {{a}}list {options} STORE {{a}}sorted"));
+        assert!(reply.starts_with(&format!("ERR {refused} option of SORT denied in Cluster mode")), "{reply}");
+    }
+    assert_eq!(call(&mut client, "SORT {a}list BY {a}*->field GET # GET {a}* STORE {a}sorted"), "4");
+}
