@@ -1,14 +1,12 @@
-//! Forms a cluster of our nodes with ordinary CLUSTER commands, and provides a client that follows redirections.
+//! Forms a cluster with ordinary CLUSTER commands.
 
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
 use std::net::SocketAddr;
-use std::time::Instant;
 
 use quorate_client::{Client, Reply};
-use quorate_stdx::Rng;
 
-use crate::server::{Server, TIMEOUT, await_that, free_port};
+pub use crate::router::Router;
+use crate::server::{Server, await_that, free_port};
+use crate::shards::ask;
 
 pub struct Cluster {
     /// Primaries first, then replicas: with N primaries, the node at `index` follows the one at `index % N`. `None` if
@@ -24,42 +22,11 @@ impl Cluster {
     /// If the cluster does not form.
     pub fn form(primaries: usize, replicas: usize, options: &[&str]) -> Cluster {
         let start = |_| {
-            let bus = free_port().to_string();
-            let mut all = vec!["--cluster-enabled", "yes", "--cluster-port", &bus];
-            all.extend(options);
-            let node = Server::start(&all);
-            (node, bus)
+            let bus = free_port();
+            (Server::start(&[&["--cluster-enabled", "yes", "--cluster-port", &bus.to_string()], options].concat()), bus)
         };
-        let started: Vec<(Server, String)> = (0..primaries * (1 + replicas)).map(start).collect();
-        let (first, bus) = (started[0].0.address(), started[0].1.clone());
-        for (index, (node, _)) in started.iter().enumerate() {
-            let mut client = node.connect();
-            expect_ok(&mut client, &format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1));
-            if index < primaries {
-                let bounds = [index, index + 1].map(|bound| bound * 16384 / primaries);
-                expect_ok(&mut client, &format!("CLUSTER ADDSLOTSRANGE {} {}", bounds[0], bounds[1] - 1));
-            }
-            if index > 0 {
-                expect_ok(&mut client, &format!("CLUSTER MEET {} {} {bus}", first.ip(), first.port()));
-            }
-        }
-        let cluster = Cluster { nodes: started.into_iter().map(|(node, _)| Some(node)).collect() };
-        let count = cluster.nodes.len();
-        cluster.await_all("all nodes know each other", |node| {
-            let lines = call(&mut node.connect(), "CLUSTER NODES");
-            lines.lines().count() == count && !lines.contains("handshake")
-        });
-        for replica in primaries..count {
-            let id = cluster.id(replica % primaries);
-            expect_ok(&mut cluster.node(replica).connect(), &format!("CLUSTER REPLICATE {id}"));
-        }
-        cluster.await_all("the cluster works", |node| {
-            let mut client = node.connect();
-            let role = call(&mut client, "INFO replication");
-            call(&mut client, "CLUSTER INFO").contains("cluster_state:ok")
-                && (role.contains("role:master") || role.contains("master_link_status:up"))
-        });
-        cluster
+        let nodes = join((0..primaries * (1 + replicas)).map(start).collect(), &shares(primaries));
+        Cluster { nodes: nodes.into_iter().map(Some).collect() }
     }
 
     /// Returns a running node.
@@ -105,79 +72,60 @@ pub fn call(client: &mut Client, line: &str) -> String {
     }
 }
 
-fn expect_ok(client: &mut Client, line: &str) {
-    assert_eq!(call(client, line), "OK", "{line}");
+/// Equal shares of the slots, as arguments of CLUSTER ADDSLOTSRANGE.
+pub fn shares(primaries: usize) -> Vec<String> {
+    let bound = |index: usize| index * 16384 / primaries;
+    (0..primaries).map(|index| format!("{} {}", bound(index), bound(index + 1) - 1)).collect()
 }
 
-/// A client like those of cluster libraries: it asks the last known owner of a key, and follows redirections.
-pub struct Router {
-    start: SocketAddr,
-    /// The node that last answered for a key, by key.
-    owners: HashMap<Vec<u8>, SocketAddr>,
-    clients: HashMap<SocketAddr, Client>,
-    password: Option<String>,
-    rng: Rng,
+/// Forms a cluster of running servers, each given with its bus port. The first ones get `slots`. With N of these, each
+/// further node at `index` follows the one at `index % N`.
+///
+/// # Panics
+/// If the cluster does not form.
+pub fn join(started: Vec<(Server, u16)>, slots: &[impl AsRef<str>]) -> Vec<Server> {
+    let first = (started[0].0.address(), started[0].1);
+    let nodes: Vec<Server> = started.into_iter().map(|(node, _)| node).collect();
+    let wait = |what: &str, holds: &dyn Fn() -> bool| {
+        await_that(what, holds);
+        Ok(())
+    };
+    let formed = form(nodes.len(), slots, first, |index, line| ask(&nodes[index], line), wait);
+    formed.unwrap_or_else(|why| panic!("{why}"));
+    nodes
 }
 
-impl Router {
-    /// Creates a client that asks the node at `start` first. It logs in if there is a password.
-    pub fn new(start: SocketAddr, password: Option<String>) -> Router {
-        Router { start, owners: HashMap::new(), clients: HashMap::new(), password, rng: Rng::new(1) }
-    }
-
-    /// Sends a request about `key` to the node that owns it. If a node does not answer, another known one is asked.
-    /// Errors other than MOVED and CLUSTERDOWN are returned.
-    ///
-    /// # Panics
-    /// If no node answers within 30 s.
-    pub fn call(&mut self, key: &[u8], words: &[&[u8]]) -> Reply {
-        let deadline = Instant::now() + TIMEOUT;
-        let mut to = self.owners.get(key).copied().unwrap_or(self.start);
-        loop {
-            crate::assert_in_time!(
-                Instant::now() < deadline,
-                "no node answers {:?}",
-                words.first().map(|word| word.escape_ascii())
-            );
-            let reply = self.ask(to, words);
-            let text = match &reply {
-                Ok(Reply::Error(text)) => String::from_utf8_lossy(text).into_owned(),
-                Ok(_) => {
-                    self.owners.insert(key.to_vec(), to);
-                    return reply.expect("this reply is no error");
-                }
-                Err(_) => {
-                    self.clients.remove(&to);
-                    let known: Vec<SocketAddr> = self.clients.keys().copied().chain([self.start]).collect();
-                    to = known[self.rng.below(known.len() as u64) as usize];
-                    crate::pause();
-                    continue;
-                }
-            };
-            let mut parts = text.split(' ');
-            match parts.next() {
-                Some("MOVED") => {
-                    to = parts.nth(1).and_then(|address| address.parse().ok()).expect("MOVED names an address");
-                }
-                Some("CLUSTERDOWN") => crate::pause(),
-                _ => return reply.expect("this reply is no error"),
-            }
+/// Like [`join`], for `count` nodes that run anywhere. `ask` sends a line to a node, and `wait` waits for a condition.
+/// `first` has the address and the bus port of node 0.
+pub(crate) fn form(
+    count: usize,
+    slots: &[impl AsRef<str>],
+    (first, bus): (SocketAddr, u16),
+    ask: impl Fn(usize, &str) -> String,
+    wait: impl Fn(&str, &dyn Fn() -> bool) -> Result<(), String>,
+) -> Result<(), String> {
+    let order = |index, line: String| match ask(index, &line) {
+        said if said == "OK" => Ok(()),
+        said => Err(format!("{line}: {said}")),
+    };
+    for index in 0..count {
+        order(index, format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1))?;
+        if let Some(slots) = slots.get(index) {
+            order(index, format!("CLUSTER ADDSLOTSRANGE {}", slots.as_ref()))?;
+        }
+        if index > 0 {
+            order(index, format!("CLUSTER MEET {} {} {bus}", first.ip(), first.port()))?;
         }
     }
-
-    fn ask(&mut self, to: SocketAddr, words: &[&[u8]]) -> std::io::Result<Reply> {
-        let client = match self.clients.entry(to) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(place) => {
-                let mut client = Client::connect(to, TIMEOUT)?;
-                if let Some(password) = &self.password {
-                    client.call(&["AUTH", password.as_str()])?;
-                }
-                place.insert(client)
-            }
-        };
-        client.call(words)
+    let knows_all = |nodes: String| nodes.lines().count() == count && !nodes.contains("handshake");
+    wait("all nodes know each other", &|| (0..count).all(|index| knows_all(ask(index, "CLUSTER NODES"))))?;
+    for replica in slots.len()..count {
+        order(replica, format!("CLUSTER REPLICATE {}", ask(replica % slots.len(), "CLUSTER MYID")))?;
     }
+    wait("the cluster works, and its replicas follow", &|| {
+        (0..count).all(|index| ask(index, "CLUSTER INFO").contains("cluster_state:ok"))
+            && (slots.len()..count).all(|index| ask(index, "INFO replication").contains("master_link_status:up"))
+    })
 }
 
 /// Computes the slot of a key: CRC16 (XMODEM) of its hash tag, or of the whole key without one.

@@ -7,10 +7,11 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use crate::cluster::{join, shares};
 use crate::deployment::Make;
 use crate::faults::Lan;
 use crate::peers::Newer;
-use crate::server::{Server, await_that, free_port};
+use crate::server::{Server, free_port};
 use crate::shards::ask;
 
 /// Pause between the forming of a cluster and its measurement.
@@ -78,45 +79,17 @@ fn measure_one(make: Make, count: usize, time: Duration, is_alone: bool) -> Opti
 
 /// Forms a cluster of one make, at default settings; `None` if that make is not installed.
 fn form(make: Make, count: usize) -> Option<Vec<Server>> {
-    let (mut nodes, primaries) = (Vec::<Server>::new(), count / 2);
-    let mut first_bus = 0;
-    for index in 0..count {
+    let start = |_| {
         let bus = free_port();
-        let text = bus.to_string();
-        let options = ["--cluster-enabled", "yes", "--cluster-port", &text];
+        let options = ["--cluster-enabled", "yes", "--cluster-port", &bus.to_string()];
         let node = match make {
             Make::Ours => Server::start(&options),
             Make::Redis => Server::start_redis(&options, None)?,
             Make::Valkey => Server::start_newer(Newer::Valkey9, &options, None)?,
         };
-        assert_eq!(ask(&node, &format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1)), "OK");
-        if index < primaries {
-            let bounds = [index, index + 1].map(|bound| bound * 16384 / primaries);
-            assert_eq!(ask(&node, &format!("CLUSTER ADDSLOTSRANGE {} {}", bounds[0], bounds[1] - 1)), "OK");
-        }
-        match nodes.first() {
-            None => first_bus = bus,
-            Some(first) => {
-                let meet = format!("CLUSTER MEET 127.0.0.1 {} {first_bus}", first.port());
-                assert_eq!(ask(&node, &meet), "OK");
-            }
-        }
-        nodes.push(node);
-    }
-    await_that("all nodes know each other", || {
-        let knows = |text: String| text.lines().count() == count && !text.contains("handshake");
-        nodes.iter().all(|node| knows(ask(node, "CLUSTER NODES")))
-    });
-    for (index, replica) in nodes.iter().enumerate().skip(primaries) {
-        let id = ask(&nodes[index % primaries], "CLUSTER MYID");
-        assert_eq!(ask(replica, &format!("CLUSTER REPLICATE {id}")), "OK");
-    }
-    await_that("the cluster works, and its replicas follow", || {
-        let works = |node: &Server| ask(node, "CLUSTER INFO").contains("cluster_state:ok");
-        let follows = |node: &Server| ask(node, "INFO replication").contains("master_link_status:up");
-        nodes.iter().all(works) && nodes[primaries..].iter().all(follows)
-    });
-    Some(nodes)
+        Some((node, bus))
+    };
+    Some(join((0..count).map(start).collect::<Option<_>>()?, &shares(count / 2)))
 }
 
 /// CPU time of all threads of a process.

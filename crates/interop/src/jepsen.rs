@@ -1,14 +1,12 @@
 //! Proves durable writes (`sync-replication yes`) as Jepsen tests Redis: clients append to lists and read them while
 //! servers fail, and the history has to be strictly serializable.
 //!
-//! Each server has a host of its own, which is a network namespace (`faults/lan.rs`). `deployment.rs` starts the
-//! servers and Sentinels, and `operator.rs` promotes servers where no Sentinel does. `workload.rs` has the clients,
+//! Each server has a host of its own, which is a network namespace (`faults/deployment.rs`).
+//! `operator.rs` promotes servers where no Sentinel does. `workload.rs` has the clients,
 //! which reach the primary through `link.rs`. `nemesis.rs` causes the faults. `history.rs` stores the results of all
 //! requests. `serializable.rs` and `second_opinion.rs` judge them, and know nothing about the servers.
 //! docs/jepsen.md is the manual.
 
-mod deployment;
-mod disk;
 mod history;
 mod link;
 mod nemesis;
@@ -23,13 +21,14 @@ use std::time::Duration;
 
 use quorate_stdx::Rng;
 
-pub use deployment::Topology;
 pub use nemesis::Fault;
 pub use serializable::{Anomaly, Report};
 
-use self::deployment::Deployment;
 use self::history::{Outcome, Step};
+use self::operator::Operator;
 use self::workload::Clients;
+pub use crate::faults::Topology;
+use crate::faults::deployment::{Deployment, Layout, Program};
 
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -106,10 +105,12 @@ pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
         return Err("migration needs --topology cluster".to_owned());
     }
     let mut rng = Rng::new(seed);
-    let mut deployment = Deployment::start(plan, &mut rng)?;
+    let mut deployment = Deployment::start(layout(plan))?;
+    let operator = (plan.topology == Topology::Replication).then(|| Operator::start(&deployment, rng.next_u64()));
+    nemesis::await_whole(&deployment)?;
     let clients = Clients::start(&deployment, plan.rate, rng.next_u64());
     let mut faults = Vec::new();
-    let played = nemesis::play(&mut deployment, &plan.faults, plan.length, &mut rng, &mut faults);
+    let played = nemesis::play(&mut deployment, operator.as_ref(), &plan.faults, plan.length, &mut rng, &mut faults);
     let (history, read) = clients.finish(&deployment);
     let file = file(&format!("{}-{seed}.json", plan.topology.name()))?;
     history::write(&history, &file).map_err(|error| format!("{}: {error}", file.display()))?;
@@ -122,7 +123,7 @@ pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
     if folder.is_some() {
         deployment.hosts.keep_directory();
     }
-    drop(deployment);
+    drop((operator, deployment));
     let stored = std::fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
     Ok(Run {
         counts: [Outcome::Ok, Outcome::Fail, Outcome::Info].map(count),
@@ -133,6 +134,18 @@ pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
         history: file,
         folder,
     })
+}
+
+fn layout(plan: &Plan) -> Layout {
+    let disks = if plan.has_disks { "appendonly yes\nappendfsync always\n" } else { "" };
+    Layout {
+        program: plan.server.clone().map_or_else(Program::under_test, Program::Other),
+        is_durable: plan.server.is_none(),
+        has_disks: plan.has_disks,
+        lines: format!("repl-diskless-sync-delay 0\nrepl-ping-replica-period 1\nrepl-timeout 5\n{disks}"),
+        failover_timeout: Duration::from_secs(3),
+        ..Layout::new(plan.topology, Duration::from_secs(1))
+    }
 }
 
 /// A file below `target/jepsen`.

@@ -26,6 +26,7 @@ pub mod local;
 pub mod peers;
 pub mod pods;
 pub mod pseudo_terminal;
+pub mod router;
 mod server;
 pub mod shards;
 pub mod soak;

@@ -3,17 +3,17 @@
 //!
 //! A latency counts from the moment at which the request was due. So a pause shows in all requests that it delays.
 
-use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-use std::{fmt, io};
 
-use quorate_client::{Client, Reply};
+use quorate_client::Reply;
 
+use crate::router::{Directory, Discovery, Limits, Router, Unanswered};
 use crate::{TIMEOUT, await_that, pause};
 
 const KEYS: usize = 500;
@@ -68,8 +68,10 @@ impl Steady {
     /// Starts the client in the network namespace of the calling thread, and waits until it has used all counters.
     pub fn start(plan: Plan) -> Steady {
         let shared = Arc::<Shared>::default();
-        let counters = vec![Counter { owner: plan.seeds[0], value: 0 }; KEYS];
-        let writer = Writer { plan, counters, clients: HashMap::new(), report: Report::default() };
+        let directory =
+            Directory { login: Vec::from_iter(plan.password), ..Directory::new(Discovery::Nodes, plan.seeds) };
+        let router = Router::with(directory.into(), Limits { connect: plan.timeout, reply: plan.timeout });
+        let writer = Writer { rate: plan.rate, values: vec![0; KEYS], router, report: Report::default() };
         let theirs = Arc::clone(&shared);
         let steady = Steady { shared, thread: Some(std::thread::spawn(move || writer.run(&theirs))) };
         steady.await_round();
@@ -101,17 +103,11 @@ impl Drop for Steady {
     }
 }
 
-#[derive(Clone)]
-struct Counter {
-    owner: SocketAddr,
-    /// The last reply.
-    value: i64,
-}
-
 struct Writer {
-    plan: Plan,
-    counters: Vec<Counter>,
-    clients: HashMap<SocketAddr, Client>,
+    rate: u32,
+    /// The last reply for each counter.
+    values: Vec<i64>,
+    router: Router,
     report: Report,
 }
 
@@ -120,7 +116,7 @@ type Request = (usize, Instant);
 
 impl Writer {
     fn run(mut self, shared: &Shared) -> Report {
-        let (begun, interval) = (Instant::now(), Duration::from_secs(1) / self.plan.rate);
+        let (begun, interval) = (Instant::now(), Duration::from_secs(1) / self.rate);
         while !shared.is_over.load(Ordering::Relaxed) {
             pause();
             let (now, next) = (Instant::now(), self.report.latencies.len());
@@ -128,8 +124,9 @@ impl Writer {
             let mut open: Vec<Request> = requests.take_while(|(_, due)| *due <= now).collect();
             while let Some((first, _)) = open.first() {
                 crate::assert_in_time!(now.elapsed() < TIMEOUT, "no node takes a write: {:?}", self.report.errors);
-                let to = self.counters[*first].owner;
-                let batch: Vec<Request> = open.extract_if(.., |(key, _)| self.counters[*key].owner == to).collect();
+                let mut owner = |key| self.router.route(name(key).as_bytes()).expect("there is a seed");
+                let to = owner(*first);
+                let batch: Vec<Request> = open.extract_if(.., |(key, _)| owner(*key) == to).collect();
                 open.extend(self.send(to, batch));
             }
             shared.answered.store(self.report.latencies.len() as u64, Ordering::Relaxed);
@@ -140,73 +137,41 @@ impl Writer {
 
     /// Returns the requests that must be repeated.
     fn send(&mut self, to: SocketAddr, batch: Vec<Request>) -> Vec<Request> {
-        match self.exchange(to, &batch) {
+        let requests: Vec<[String; 2]> = batch.iter().map(|(key, _)| ["INCR".to_owned(), name(*key)]).collect();
+        match self.router.exchange(to, &requests) {
             Ok(replies) => batch
                 .into_iter()
                 .zip(replies)
                 .filter(|(request, reply)| !self.note(*request, reply))
                 .map(|(request, _)| request)
                 .collect(),
-            Err(error) => {
-                *self.report.errors.entry(error.kind().to_string()).or_default() += 1;
-                self.leave(to);
+            Err(Unanswered::NotSent(kind) | Unanswered::Broken(kind)) => {
+                *self.report.errors.entry(kind.to_string()).or_default() += 1;
                 pause();
                 batch
             }
         }
     }
 
-    /// Turns to the next seed with the counters of a server.
-    fn leave(&mut self, server: SocketAddr) {
-        self.clients.remove(&server);
-        self.plan.seeds.rotate_left(1);
-        let next = self.plan.seeds.iter().copied().find(|seed| *seed != server).unwrap_or(server);
-        self.counters.iter_mut().filter(|counter| counter.owner == server).for_each(|counter| counter.owner = next);
-    }
-
-    fn exchange(&mut self, to: SocketAddr, batch: &[Request]) -> io::Result<Vec<Reply>> {
-        let client = match self.clients.entry(to) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(place) => {
-                let mut client = Client::connect(to, self.plan.timeout)?;
-                if let Some(password) = &self.plan.password {
-                    client.call(&["AUTH", password])?;
-                }
-                place.insert(client)
-            }
-        };
-        batch.iter().for_each(|(key, _)| client.push(&["INCR", &format!("counter:{key}")]));
-        client.flush()?;
-        let receive = |_| match client.receive()? {
-            Reply::Error(text) if text.starts_with(b"READONLY") => Err(io::ErrorKind::PermissionDenied.into()),
-            reply => Ok(reply),
-        };
-        batch.iter().map(receive).collect()
-    }
-
     /// Returns whether the request is done.
     fn note(&mut self, (key, due): Request, reply: &Reply) -> bool {
-        let counter = &mut self.counters[key];
         let error = match reply {
             Reply::Int(value) => {
-                self.report.lost += (counter.value + 1 - value).max(0);
-                counter.value = *value;
+                self.report.lost += (self.values[key] + 1 - value).max(0);
+                self.values[key] = *value;
                 self.report.latencies.push(due.elapsed());
                 return true;
             }
             Reply::Error(error) => String::from_utf8_lossy(error).into_owned(),
             other => format!("{other:?}"),
         };
-        match error.strip_prefix("MOVED ").and_then(|rest| rest.split(' ').nth(1)?.parse().ok()) {
-            Some(owner) => {
-                let old = std::mem::replace(&mut counter.owner, owner);
-                // Like a library, this client closes its connection to a node without slots.
-                if self.counters.iter().all(|counter| counter.owner != old) {
-                    self.clients.remove(&old);
-                }
-            }
-            None => *self.report.errors.entry(error).or_default() += 1,
+        if !error.starts_with("MOVED ") {
+            *self.report.errors.entry(error).or_default() += 1;
         }
         false
     }
+}
+
+fn name(counter: usize) -> String {
+    format!("counter:{counter}")
 }

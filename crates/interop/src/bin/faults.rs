@@ -1,12 +1,11 @@
 //! `cargo xtask faults`: plays real network faults and prints the results.
 
-use std::fmt::Debug;
 use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
 use clap::{Args, Parser};
-use quorate_interop::faults::{are_possible, cluster, growth_table, sentinel};
+use quorate_interop::faults::{CLUSTER_CASES, Case, Plan, Row, SENTINEL_CASES, are_possible, growth_table, run, table};
 use quorate_interop::jobs::in_parallel;
 
 /// Test Sentinel or Cluster under real network faults. Each node gets a temporary network namespace.
@@ -16,7 +15,7 @@ enum Options {
     /// Test a primary, two replicas and three Sentinels.
     Sentinel {
         /// Faults to play (default: all).
-        #[arg(value_parser = PossibleValuesParser::new(sentinel::CASES.map(|case| case.name)))]
+        #[arg(value_parser = PossibleValuesParser::new(SENTINEL_CASES.map(|case| case.name)))]
         faults: Vec<String>,
         /// `down-after-milliseconds` of the Sentinels.
         #[arg(long, default_value_t = 1000)]
@@ -27,7 +26,7 @@ enum Options {
     /// Test a cluster of three primaries with a replica each.
     Cluster {
         /// Faults to play (default: all).
-        #[arg(value_parser = PossibleValuesParser::new(cluster::CASES.map(|case| case.name)))]
+        #[arg(value_parser = PossibleValuesParser::new(CLUSTER_CASES.map(|case| case.name)))]
         faults: Vec<String>,
         /// `cluster-node-timeout` in milliseconds (default: 15000 for faults that are seen at once, 1000 for silent
         /// ones).
@@ -58,18 +57,13 @@ struct Common {
 }
 
 /// Plays each case. Returns the rows, and whether all runs succeeded.
-fn play<C: Sync, R: Debug + Send>(
-    cases: &[(&'static str, C)],
-    runs: usize,
-    jobs: usize,
-    run: impl Fn(&C) -> Result<R, String> + Sync,
-) -> (Vec<R>, bool) {
+fn play(cases: &[&Case], runs: usize, jobs: usize, plan: &Plan) -> (Vec<Row>, bool) {
     let all = cases.iter().flat_map(|case| (1..=runs).map(move |number| (case, number))).collect();
-    let rows = in_parallel(jobs, all, |((name, case), number)| {
-        let row = run(case);
+    let rows = in_parallel(jobs, all, |(case, number)| {
+        let row = run(case, plan);
         match &row {
-            Ok(row) => eprintln!("{name}, run {number}: {row:?}"),
-            Err(why) => eprintln!("{name}, run {number}: FAILED {why}"),
+            Ok(row) => eprintln!("{}, run {number}: {row:?}", case.name),
+            Err(why) => eprintln!("{}, run {number}: FAILED {why}", case.name),
         }
         row.ok()
     });
@@ -77,63 +71,21 @@ fn play<C: Sync, R: Debug + Send>(
     (rows.into_iter().flatten().collect(), is_whole)
 }
 
-/// The cases that the command line names, or all. Prints the meaning of each.
-fn choose<C: Copy>(
-    cases: &[C],
-    chosen: &[String],
-    describe: impl Fn(&C) -> (&'static str, &'static str),
-) -> Vec<(&'static str, C)> {
-    let is_chosen = |case: &&C| chosen.is_empty() || chosen.iter().any(|name| name == describe(case).0);
-    let introduce = |case: &C| {
-        let (name, what) = describe(case);
-        eprintln!("{name}: {what}");
-        (name, *case)
-    };
-    cases.iter().filter(is_chosen).map(introduce).collect()
-}
-
-/// The name of a run's fault, its outage, and whether it has neither lost a write nor had two primaries.
-type Outcome = (&'static str, Duration, bool);
-
-/// Plays the cases and their baseline, and prints the tables. `run` also gets whether writes are durable. Returns whether
-/// all runs have passed.
-fn measure<C: Sync, R: Debug + Send>(
-    cases: &[(&'static str, C)],
-    common: &Common,
-    run: impl Fn(&C, bool) -> Result<R, String> + Sync,
-    outcome: fn(&R) -> Outcome,
-    table: fn(&[R]) -> String,
-) -> bool {
-    let (rows, is_whole) = play(cases, common.runs, common.jobs, |case| run(case, common.durable));
-    let (baseline, has_baseline) = play(cases, common.baseline, common.jobs, |case| run(case, false));
-    let outages = |rows: &[R]| rows.iter().map(outcome).map(|(name, outage, _)| (name, outage)).collect::<Vec<_>>();
+/// Plays the chosen cases, or all, and their baseline, and prints the tables. Returns whether all runs have passed.
+fn measure(cases: &[Case], chosen: &[String], timeout: Option<u64>, common: &Common) -> bool {
+    let is_cluster = cases[0].is_for_cluster();
+    let is_chosen = |case: &&Case| chosen.is_empty() || chosen.iter().any(|name| name == case.name);
+    let cases: Vec<&Case> = cases.iter().filter(is_chosen).collect();
+    cases.iter().for_each(|case| eprintln!("{}: {}", case.name, case.what));
+    let (timeout, length) = (timeout.map(Duration::from_millis), Duration::from_secs(common.seconds));
+    let plan = Plan { timeout, length, is_durable: common.durable };
+    let (rows, is_whole) = play(&cases, common.runs, common.jobs, &plan);
+    let (baseline, has_baseline) = play(&cases, common.baseline, common.jobs, &Plan { is_durable: false, ..plan });
+    let outages = |rows: &[Row]| rows.iter().map(|row| (row.name, row.outage)).collect::<Vec<_>>();
     println!("faults that are undone later last {} s\n", common.seconds);
-    print!("{}{}", table(&rows), growth_table(&outages(&baseline), &outages(&rows)));
-    is_whole && has_baseline && (!common.durable || rows.iter().map(outcome).all(|(.., is_safe)| is_safe))
-}
-
-fn play_sentinel(faults: &[String], down_after: u64, common: &Common) -> bool {
-    println!("down-after-milliseconds {down_after}");
-    let (down_after, length) = (Duration::from_millis(down_after), Duration::from_secs(common.seconds));
-    measure(
-        &choose(&sentinel::CASES, faults, |case| (case.name, case.what)),
-        common,
-        |case, is_durable| sentinel::run(case, &sentinel::Plan { down_after, length, is_durable }),
-        |row| (row.name, row.outage, row.lost == (0, 0) && row.overlap.is_zero()),
-        sentinel::table,
-    )
-}
-
-fn play_cluster(faults: &[String], node_timeout: Option<u64>, common: &Common) -> bool {
-    println!("three primaries with a replica each");
-    let (node_timeout, length) = (node_timeout.map(Duration::from_millis), Duration::from_secs(common.seconds));
-    measure(
-        &choose(&cluster::CASES, faults, |case| (case.name, case.what)),
-        common,
-        |case, is_durable| cluster::run(case, &cluster::Plan { node_timeout, length, is_durable }),
-        |row| (row.name, row.outage, row.lost == (0, 0) && row.overlap.is_zero()),
-        cluster::table,
-    )
+    print!("{}{}", table(&rows, is_cluster), growth_table(&outages(&baseline), &outages(&rows)));
+    let is_safe = |row: &Row| row.lost == (0, 0) && row.overlap.is_zero();
+    is_whole && has_baseline && (!common.durable || rows.iter().all(is_safe))
 }
 
 fn main() -> ExitCode {
@@ -142,8 +94,14 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let is_good = match options {
-        Options::Sentinel { faults, down_after, common } => play_sentinel(&faults, down_after, &common),
-        Options::Cluster { faults, node_timeout, common } => play_cluster(&faults, node_timeout, &common),
+        Options::Sentinel { faults, down_after, common } => {
+            println!("down-after-milliseconds {down_after}");
+            measure(&SENTINEL_CASES, &faults, Some(down_after), &common)
+        }
+        Options::Cluster { faults, node_timeout, common } => {
+            println!("three primaries with a replica each");
+            measure(&CLUSTER_CASES, &faults, node_timeout, &common)
+        }
     };
     if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

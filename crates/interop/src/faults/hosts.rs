@@ -1,22 +1,18 @@
-//! Runs one process on each host: starts it, sends it signals and requests, and kills it.
+//! Runs one process on each host: starts it, sends it signals, and kills it.
 
 use std::ffi::OsString;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
-use quorate_client::{Client, Reply};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::Lan;
 use super::hardware::Hardware;
-use crate::binary;
+use crate::deadline::MISSED_DEADLINE;
 
 /// Time limit for each condition that is awaited.
 const LIMIT: Duration = Duration::from_secs(60);
-/// Time limit for a process to accept a connection and to answer.
-const TIMEOUT: Duration = Duration::from_secs(5);
 /// Lines shown from the end of each log.
 const SHOWN: usize = 25;
 
@@ -37,11 +33,6 @@ impl Hosts {
     }
 
     /// The directory with the files of all processes.
-    pub(crate) fn directory(&self) -> std::path::Display<'_> {
-        self.path().display()
-    }
-
-    /// The same directory as a path.
     pub(crate) fn path(&self) -> &Path {
         self.directory.path()
     }
@@ -56,44 +47,8 @@ impl Hosts {
         std::fs::write(self.file(host), text).map_err(|error| error.to_string())
     }
 
-    /// Configures a server with a folder of its own, and with `lines`.
-    pub(crate) fn configure_server(&self, host: usize, port: u16, lines: &str) -> Result<(), String> {
-        let (ip, folder) = (Lan::ip(host), self.path().join(format!("data{host}")));
-        std::fs::create_dir(&folder).map_err(|error| error.to_string())?;
-        let folder = folder.display();
-        self.configure(host, &format!("port {port}\nbind {ip}\nprotected-mode no\nsave \"\"\ndir {folder}\n{lines}"))
-    }
-
-    /// Lets the wall clock of a server jump, and checks that the server sees it. `seconds` is its distance from the true
-    /// time afterwards.
-    pub(crate) fn jump(&self, host: usize, port: u16, seconds: i64) -> Result<(), String> {
-        self.hardware.set_clock(host, seconds)?;
-        self.await_that("a server reads its new clock", || {
-            let read = self.info(host, port, "server", "server_time_usec").and_then(|time| time.parse::<i64>().ok());
-            let expected = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64 + seconds;
-            read.is_some_and(|read| (read / 1_000_000 - expected).abs() <= 1)
-        })
-    }
-
-    /// The number of members and of voters in the sync set of a primary.
-    pub(crate) fn sync_set(&self, host: usize, port: u16) -> Option<(usize, usize)> {
-        let Reply::Array(items) = self.ask(host, port, &["SYNCSET", "INFO"])? else { return None };
-        let count = |wanted: &str| {
-            items.chunks(2).find_map(|pair| match pair {
-                [Reply::Bulk(name), Reply::Array(servers)] if name == wanted.as_bytes() => Some(servers.len()),
-                _ => None,
-            })
-        };
-        count("sync-set").zip(count("voters"))
-    }
-
     fn file(&self, host: usize) -> PathBuf {
         self.directory.path().join(format!("host{host}.conf"))
-    }
-
-    /// Starts Quorate on a host. `kind` is the subcommand, `server` or `sentinel`.
-    pub(crate) fn start(&mut self, host: usize, kind: &str) -> Result<(), String> {
-        self.launch(host, &[binary(), kind.into()], &[])
     }
 
     /// Starts a host's process. Its arguments are the other words of `program`, its configuration file, and `options`.
@@ -127,39 +82,13 @@ impl Hosts {
         sent.map(|()| Instant::now()).map_err(|error| error.to_string())
     }
 
-    /// Sends a request to a host's process from the same host.
-    pub(crate) fn ask(&self, host: usize, port: u16, words: &[&str]) -> Option<Reply> {
-        let address = SocketAddr::from((Lan::ip(host), port));
-        self.lan.within(host, || Client::connect(address, TIMEOUT).ok()?.call(words).ok()).ok()?
-    }
-
-    /// Like [`Hosts::ask`], but does not wait for the reply.
-    pub(crate) fn send(&self, host: usize, port: u16, words: &[&str]) -> Result<(), String> {
-        let address = SocketAddr::from((Lan::ip(host), port));
-        let send = || {
-            let mut client = Client::connect(address, TIMEOUT)?;
-            client.push(words);
-            client.flush()
-        };
-        self.lan.within(host, send)?.map_err(|error: std::io::Error| error.to_string())
-    }
-
-    /// Reads a field of a section of INFO.
-    pub(crate) fn info(&self, host: usize, port: u16, part: &str, field: &str) -> Option<String> {
-        let text = super::text(self.ask(host, port, &["INFO", part])?)?;
-        let value = |line: &str| line.strip_prefix(field)?.strip_prefix(':').map(|value| value.trim().to_owned());
-        text.lines().find_map(value)
-    }
-
     pub(crate) fn await_that(&self, what: &str, mut holds: impl FnMut() -> bool) -> Result<(), String> {
         let deadline = Instant::now() + LIMIT;
         while !holds() {
             if Instant::now() > deadline {
-                return Err(format!(
-                    "{}timed out waiting until {what}\n{}",
-                    crate::deadline::MISSED_DEADLINE,
-                    self.logs()
-                ));
+                let logs = self.logs();
+                let mark = if logs.contains("panicked at ") { "" } else { MISSED_DEADLINE };
+                return Err(format!("{mark}timed out after 60 s waiting until {what}\n{logs}"));
             }
             // Each question takes a thread and a connection, and must not disturb the measurement.
             std::thread::sleep(Duration::from_millis(25));

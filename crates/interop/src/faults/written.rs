@@ -1,6 +1,7 @@
-//! Records which writes were acknowledged to clients, and when.
+//! Runs clients that add consecutive numbers to a set, and records which were acknowledged, and when.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
@@ -8,18 +9,18 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 
-/// Time limit for a connection. Attempts at a silent host add at most this to a measured outage.
-pub(super) const CONNECT: Duration = Duration::from_millis(20);
+use super::Lan;
+use crate::router::{Router, texts};
 
 /// The pause between two requests of a client.
-pub(super) const PACE: Duration = Duration::from_millis(5);
+const PACE: Duration = Duration::from_millis(5);
 
 /// An acknowledged write.
 pub(super) struct Write {
     /// Each client counts from 1.
     number: u64,
     /// The server that has acknowledged it.
-    host: usize,
+    server: SocketAddr,
     sent: Instant,
     acknowledged: Instant,
 }
@@ -29,21 +30,24 @@ pub(super) type Written = Vec<Write>;
 
 /// State that is shared by all clients of one [`Clients`].
 #[derive(Clone, Default)]
-pub(super) struct Shared {
+struct Shared {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicUsize>,
 }
 
-impl Shared {
-    pub(super) fn is_over(&self) -> bool {
-        self.stop.load(Ordering::Relaxed)
+fn write(mut router: Router, key: &str, shared: &Shared) -> Written {
+    let mut written = Vec::new();
+    for number in (1_u64..).take_while(|_| !shared.stop.load(Ordering::Relaxed)) {
+        let sent = Instant::now();
+        if let Ok((server, replies)) = router.send(key.as_bytes(), &[["SADD", key, &number.to_string()]])
+            && matches!(replies[..], [Reply::Int(_)])
+        {
+            written.push(Write { number, server, sent, acknowledged: Instant::now() });
+            shared.acknowledged.fetch_add(1, Ordering::Relaxed);
+        }
+        std::thread::sleep(PACE);
     }
-
-    /// Records that `host` has acknowledged `number` just now.
-    pub(super) fn note(&self, written: &mut Written, number: u64, host: usize, sent: Instant) {
-        written.push(Write { number, host, sent, acknowledged: Instant::now() });
-        self.acknowledged.fetch_add(1, Ordering::Relaxed);
-    }
+    written
 }
 
 /// Clients that write until they are stopped, each in a thread.
@@ -53,15 +57,12 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Starts `count` clients. `client` gets the index of each, from 0.
-    pub(super) fn start<W>(count: usize, mut client: impl FnMut(usize) -> W) -> Clients
-    where
-        W: FnOnce(&Shared) -> Written + Send + 'static,
-    {
+    /// Starts a client for each key on `host`.
+    pub(super) fn start(lan: &Lan, host: usize, keys: &[String], router: impl Fn() -> Router) -> Clients {
         let shared = Shared::default();
-        let threads = (0..count).map(|number| {
-            let (shared, write) = (shared.clone(), client(number));
-            std::thread::spawn(move || write(&shared))
+        let threads = keys.iter().cloned().map(|key| {
+            let (shared, enter, router) = (shared.clone(), lan.entrance(host), router());
+            std::thread::spawn(move || enter().map_or_else(|_| Vec::new(), |()| write(router, &key, &shared)))
         });
         Clients { threads: threads.collect(), shared }
     }
@@ -86,9 +87,9 @@ impl Drop for Clients {
 }
 
 /// For how long two servers were primaries: `old` still accepted new writes after another one had acknowledged its first.
-pub(super) fn overlap<'a>(clients: impl IntoIterator<Item = &'a Written>, old: usize) -> Duration {
+pub(super) fn overlap<'a>(clients: impl IntoIterator<Item = &'a Written>, old: SocketAddr) -> Duration {
     let (of_old, of_others): (Vec<&Write>, Vec<&Write>) =
-        clients.into_iter().flatten().partition(|write| write.host == old);
+        clients.into_iter().flatten().partition(|write| write.server == old);
     let last = of_old.iter().map(|write| write.sent).max();
     let first = of_others.iter().map(|write| write.acknowledged).min();
     last.zip(first).map_or(Duration::ZERO, |(last, first)| last.saturating_duration_since(first))
@@ -102,11 +103,10 @@ pub(super) fn outage<'a>(clients: impl IntoIterator<Item = &'a Written>, since: 
     gaps.max().unwrap_or_default()
 }
 
-/// When the writes were acknowledged that are missing in a set; `None` if `members` is no reply with a set.
-pub(super) fn lost(written: &Written, members: Reply) -> Option<Vec<Instant>> {
-    let (Reply::Array(items) | Reply::Set(items)) = members else { return None };
-    let held: BTreeSet<u64> = items.into_iter().filter_map(|item| super::text(item)?.parse().ok()).collect();
-    Some(written.iter().filter(|write| !held.contains(&write.number)).map(|write| write.acknowledged).collect())
+/// When the writes were acknowledged that are missing in the reply to SMEMBERS.
+pub(super) fn lost(written: &Written, members: Reply) -> Vec<Instant> {
+    let held: BTreeSet<u64> = texts(members).iter().filter_map(|item| item.parse().ok()).collect();
+    written.iter().filter(|write| !held.contains(&write.number)).map(|write| write.acknowledged).collect()
 }
 
 pub(super) fn count(clients: &[Written]) -> usize {
@@ -121,9 +121,11 @@ mod tests {
     fn a_late_reply_of_the_old_primary_is_no_overlap_but_a_late_write_is() {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
-        let write =
-            |host, sent, acknowledged| vec![Write { number: 1, host, sent: at(sent), acknowledged: at(acknowledged) }];
-        assert_eq!(overlap(&[write(0, 5, 90), write(1, 10, 20)], 0), Duration::ZERO);
-        assert_eq!(overlap(&[write(0, 50, 90), write(1, 10, 20)], 0), Duration::from_millis(30));
+        let host = |host| SocketAddr::from((Lan::ip(host), 6379));
+        let write = |at_host, sent, acknowledged| {
+            vec![Write { number: 1, server: host(at_host), sent: at(sent), acknowledged: at(acknowledged) }]
+        };
+        assert_eq!(overlap(&[write(0, 5, 90), write(1, 10, 20)], host(0)), Duration::ZERO);
+        assert_eq!(overlap(&[write(0, 50, 90), write(1, 10, 20)], host(0)), Duration::from_millis(30));
     }
 }

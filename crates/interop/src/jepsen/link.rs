@@ -1,133 +1,50 @@
-//! A client's connection to the primary. It finds the primary as client libraries do, runs transactions on it, and
-//! judges their outcome.
+//! Runs a client's transactions on the primary, and judges their outcome.
 
-use std::io;
-use std::net::SocketAddr;
-use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_client::{Client, Reply};
+use quorate_client::Reply;
 
-use super::deployment::{NAME, SENTINEL_PORT, SERVER_PORT};
 use super::history::{Outcome, Step};
 use super::workload::name_of;
-use crate::faults::sentinel::address;
-use crate::faults::{Lan, text};
+use crate::router::{Limits, Router, SharedDirectory, Unanswered, text};
 
-/// Time limit for a connection attempt, and for questions about the primary.
-const CONNECT: Duration = Duration::from_millis(300);
-/// Time limit for the reply to a transaction.
-const REPLY: Duration = Duration::from_secs(1);
+const LIMITS: Limits = Limits { connect: Duration::from_millis(300), reply: Duration::from_secs(1) };
 /// Errors that a server sends only if it has not run the command and never will.
 const REFUSALS: [&str; 9] =
     ["ASK", "CLUSTERDOWN", "EXECABORT", "LOADING", "MASTERDOWN", "MOVED", "NOREPLICAS", "READONLY", "TRYAGAIN"];
-/// Errors after which a client stays with its server.
-const TEMPORARY: [&str; 2] = ["NOREPLICAS", "UNCOMMITTED"];
 
-/// The clients' source for the address of the primary.
-#[derive(Debug, Clone)]
-pub(super) enum Directory {
-    /// Their configuration. It names the primary's host, and the operator changes it.
-    Configured(Arc<AtomicUsize>),
-    /// The Sentinels on these hosts.
-    Sentinels(Range<usize>),
-    /// The nodes of the cluster, which redirect clients.
-    Nodes(Range<usize>),
-}
-
-pub(super) struct Link {
-    directory: Directory,
-    client: Option<Client>,
-    /// The node that the last redirection named.
-    told: Option<SocketAddr>,
-    /// Counts the attempts to connect. Each one asks the next Sentinel or node.
-    attempts: usize,
-}
+pub(super) struct Link(Router);
 
 impl Link {
-    pub(super) fn new(directory: Directory) -> Link {
-        Link { directory, client: None, told: None, attempts: 0 }
+    pub(super) fn new(directory: SharedDirectory) -> Link {
+        let mut router = Router::with(directory, LIMITS);
+        // A client that stays with a replaced primary would see its old data.
+        router.is_patient = true;
+        Link(router)
     }
 
     /// Runs the steps, in MULTI and EXEC if there are several. Fills in the lists that are read.
     pub(super) fn perform(&mut self, steps: &mut [Step]) -> Outcome {
-        if self.client.is_none() {
-            self.client = self.connect();
+        let mut requests: Vec<Vec<String>> = steps.iter().map(words).collect();
+        let key = requests[0][1].clone();
+        if steps.len() > 1 {
+            requests.insert(0, vec!["MULTI".to_owned()]);
+            requests.push(vec!["EXEC".to_owned()]);
         }
-        let Some(client) = &mut self.client else { return Outcome::Fail };
-        match run(client, steps) {
-            Ok(Ok(())) => Outcome::Ok,
-            Ok(Err(error)) => {
-                let is_any = |words: &[&str]| words.iter().any(|word| error.split(' ').next() == Some(*word));
-                if !is_any(&TEMPORARY) {
-                    self.client = None;
-                }
-                // MOVED 3999 10.77.0.2:6379
-                self.told = error.split_once("MOVED ").and_then(|(_, rest)| rest.split(' ').nth(1)?.parse().ok());
-                if is_any(&REFUSALS) { Outcome::Fail } else { Outcome::Info }
+        let taken = match self.0.send(key.as_bytes(), &requests).map(|(_, mut replies)| replies.pop()) {
+            Ok(Some(Reply::Array(replies))) if steps.len() > 1 && replies.len() == steps.len() => {
+                steps.iter_mut().zip(replies).try_for_each(|(step, reply)| take(step, reply))
             }
-            Err(_) => {
-                self.client = None;
-                Outcome::Info
-            }
-        }
-    }
-
-    fn connect(&mut self) -> Option<Client> {
-        self.attempts += 1;
-        let next = |hosts: &Range<usize>| hosts.start + self.attempts % hosts.len();
-        let server = |host| SocketAddr::from((Lan::ip(host), SERVER_PORT));
-        let primary = match &self.directory {
-            Directory::Configured(host) => server(host.load(Ordering::Relaxed)),
-            Directory::Sentinels(hosts) => {
-                let sentinel = SocketAddr::from((Lan::ip(next(hosts)), SENTINEL_PORT));
-                let mut sentinel = Client::connect(sentinel, CONNECT).ok()?;
-                let reply = sentinel.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME]).ok()?;
-                SocketAddr::from((address(&reply)?, SERVER_PORT))
-            }
-            Directory::Nodes(hosts) => self.told.take().unwrap_or_else(|| server(next(hosts))),
+            Ok(Some(reply)) if steps.len() == 1 || matches!(reply, Reply::Error(_)) => take(&mut steps[0], reply),
+            Err(Unanswered::NotSent(_)) => return Outcome::Fail,
+            Ok(_) | Err(Unanswered::Broken(_)) => return Outcome::Info,
         };
-        let mut client = Client::connect(primary, CONNECT).ok()?;
-        // A replica would answer reads, with old data. Replicas in a cluster redirect them.
-        let is_right = matches!(self.directory, Directory::Nodes(_)) || is_primary(&mut client);
-        client.set_limit(REPLY).ok()?;
-        is_right.then_some(client)
-    }
-}
-
-fn is_primary(client: &mut Client) -> bool {
-    let Ok(Reply::Array(role)) = client.call(&["ROLE"]) else { return false };
-    role.into_iter().next().and_then(text).as_deref() == Some("master")
-}
-
-/// Returns the server's error, if there is one.
-fn run(client: &mut Client, steps: &mut [Step]) -> io::Result<Result<(), String>> {
-    if let [step] = steps {
-        let reply = client.call(&words(step))?;
-        return Ok(take(step, reply));
-    }
-    client.push(&["MULTI"]);
-    for step in &*steps {
-        client.push(&words(step));
-    }
-    client.push(&["EXEC"]);
-    client.flush()?;
-    let mut refusal = String::new();
-    for _ in 0..=steps.len() {
-        if let Reply::Error(error) = client.receive()? {
-            refusal = String::from_utf8_lossy(&error).into_owned();
+        match taken {
+            Ok(()) => Outcome::Ok,
+            Err(error) if error.split(' ').next().is_some_and(|code| REFUSALS.contains(&code)) => Outcome::Fail,
+            Err(_) => Outcome::Info,
         }
     }
-    Ok(match client.receive()? {
-        Reply::Array(replies) if replies.len() == steps.len() => {
-            steps.iter_mut().zip(replies).try_for_each(|(step, reply)| take(step, reply))
-        }
-        // The error of a command that was not queued tells why.
-        Reply::Error(error) => Err(format!("{} {refusal}", String::from_utf8_lossy(&error))),
-        other => Err(format!("unexpected reply: {other:?}")),
-    })
 }
 
 fn words(step: &Step) -> Vec<String> {
@@ -156,7 +73,9 @@ fn take(step: &mut Step, reply: Reply) -> Result<(), String> {
 mod tests {
     use super::*;
     use std::io::{Read as _, Write as _};
-    use std::net::TcpListener;
+    use std::net::{SocketAddr, TcpListener};
+
+    use crate::router::{Directory, Discovery};
 
     /// The outcome of two appends to a node of a cluster that sends these bytes, and the redirection that it contains.
     fn outcome(replies: &'static str, count: usize) -> (Outcome, Option<SocketAddr>) {
@@ -167,12 +86,11 @@ mod tests {
             assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
             stream.write_all(replies.as_bytes()).unwrap();
         });
-        let mut link = Link::new(Directory::Nodes(0..1));
-        link.told = Some(server);
+        let mut link = Link::new(Directory::new(Discovery::Nodes, vec![server]).into());
         let mut steps = vec![Step::Append { key: 0, element: 1 }; count];
         let outcome = link.perform(&mut steps);
         thread.join().unwrap();
-        (outcome, link.told)
+        (outcome, link.0.route(name_of(0).as_bytes()).filter(|next| *next != server))
     }
 
     #[test]
@@ -190,7 +108,7 @@ mod tests {
 
     #[test]
     fn a_refused_client_follows_the_redirection() {
-        let refused = "+OK\r\n-MOVED 3300 10.77.0.2:6379\r\n-MOVED 3300 10.77.0.2:6379\r\n-EXECABORT discarded\r\n";
+        let refused = "+OK\r\n-MOVED 15495 10.77.0.2:6379\r\n-MOVED 15495 10.77.0.2:6379\r\n-EXECABORT discarded\r\n";
         assert_eq!(outcome(refused, 2), (Outcome::Fail, Some("10.77.0.2:6379".parse().unwrap())));
         assert_eq!(outcome("-CLUSTERDOWN The cluster is down\r\n", 1), (Outcome::Fail, None));
     }

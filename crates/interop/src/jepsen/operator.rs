@@ -4,17 +4,17 @@
 //! It chooses the next primary at random: the promise of durable writes does not depend on the choice.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_stdx::Rng;
 
-use super::deployment::SERVER_PORT;
-use crate::faults::{Lan, text};
+use crate::faults::Lan;
+use crate::faults::deployment::{Deployment, SERVER_PORT};
+use crate::router::{SharedDirectory, text};
 
 /// Time between two looks at the servers.
 const TURN: Duration = Duration::from_millis(50);
@@ -35,10 +35,11 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    /// Starts an operator on the host `at`. It keeps the number of the primary's host in `primary`.
-    pub(super) fn start(lan: &Lan, at: usize, servers: Range<usize>, primary: Arc<AtomicUsize>, rng: Rng) -> Operator {
-        let (orders, enter) = (Arc::<Orders>::default(), lan.entrance(at));
-        let task = Task { orders: Arc::clone(&orders), servers, primary, rng };
+    /// Starts an operator on the clients' host. It keeps the address of the primary in their directory.
+    pub(super) fn start(deployment: &Deployment, seed: u64) -> Operator {
+        let (orders, enter) = (Arc::<Orders>::default(), deployment.hosts.lan.entrance(deployment.client_host()));
+        let (servers, directory) = (deployment.servers(), deployment.directory.clone());
+        let task = Task { orders: Arc::clone(&orders), servers, primary: 0, directory, rng: Rng::new(seed) };
         let thread = std::thread::spawn(move || match enter() {
             Ok(()) => task.run(),
             Err(why) => eprintln!("the operator can't start: {why}"),
@@ -64,8 +65,9 @@ impl Drop for Operator {
 
 struct Task {
     orders: Arc<Orders>,
-    servers: Range<usize>,
-    primary: Arc<AtomicUsize>,
+    servers: Vec<usize>,
+    primary: usize,
+    directory: SharedDirectory,
     rng: Rng,
 }
 
@@ -74,7 +76,7 @@ impl Task {
         let mut written = Instant::now();
         while !self.orders.stop.load(Ordering::Relaxed) {
             std::thread::sleep(TURN);
-            let primary = self.primary.load(Ordering::Relaxed);
+            let primary = self.primary;
             if matches!(ask(primary, &["SET", "operator", "works"]), Some(Reply::Simple(_))) {
                 written = Instant::now();
             }
@@ -88,16 +90,17 @@ impl Task {
 
     fn promote_another(&mut self, old: usize) {
         let answers = |host: &usize| *host != old && leader_of(*host).is_some();
-        let others: Vec<usize> = self.servers.clone().filter(answers).collect();
+        let others: Vec<usize> = self.servers.iter().copied().filter(answers).collect();
         let Some(next) = others.get(self.rng.below(others.len() as u64) as usize) else { return };
         if follow(*next, None) {
-            self.primary.store(*next, Ordering::Relaxed);
+            self.primary = *next;
+            self.directory.lock().seeds = vec![SocketAddr::from((Lan::ip(*next), SERVER_PORT))];
         }
     }
 
     /// Repeats orders that a server has not received, or has forgotten in a restart.
     fn correct_roles(&self) {
-        let primary = self.primary.load(Ordering::Relaxed);
+        let primary = self.primary;
         for host in self.servers.clone() {
             let wanted = (host != primary).then_some(Lan::ip(primary));
             if leader_of(host).is_some_and(|leader| leader != wanted) {

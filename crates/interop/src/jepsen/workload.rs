@@ -11,9 +11,10 @@ use std::time::{Duration, Instant};
 
 use quorate_stdx::Rng;
 
-use super::deployment::Deployment;
 use super::history::{Outcome, Step, Transaction};
-use super::link::{Directory, Link};
+use super::link::Link;
+use crate::faults::deployment::Deployment;
+use crate::router::SharedDirectory;
 
 /// The hash tags. In a cluster, each belongs to another shard, and a transaction uses only lists with the same tag.
 const TAGS: [char; 3] = ['a', 'b', 'c'];
@@ -74,7 +75,7 @@ struct Player {
 }
 
 impl Player {
-    fn new(client: u32, directory: &Directory, begun: Instant) -> Player {
+    fn new(client: u32, directory: &SharedDirectory, begun: Instant) -> Player {
         let links = TAGS.iter().map(|_| Link::new(directory.clone())).collect();
         Player { client, links, begun, last: 0, history: Vec::new() }
     }
@@ -118,7 +119,7 @@ pub(super) struct Clients {
 
 impl Clients {
     pub(super) fn start(deployment: &Deployment, rate: u64, seed: u64) -> Clients {
-        let hosts = deployment.servers().chain([deployment.client_host(); ELSEWHERE]);
+        let hosts = deployment.servers().into_iter().chain([deployment.client_host(); ELSEWHERE]);
         let longest_pause = 2_000_000 * hosts.clone().count() as u64 / rate;
         let mut clients =
             Clients { begun: Instant::now(), lists: Arc::new(Lists::new()), is_over: Arc::default(), threads: vec![] };

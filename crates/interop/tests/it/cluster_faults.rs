@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_interop::faults::are_possible;
-use quorate_interop::faults::cluster::{CASES, Plan, Row, run, table};
+use quorate_interop::faults::{CLUSTER_CASES, Plan, Row, are_possible, run, table};
 
 /// How long a primary that is cut off may take writes: `max-unreplicated-age`, and a margin for busy machines. This is
 /// less than the node timeout of 1 s.
@@ -20,10 +19,10 @@ fn play_in(name: &str, is_durable: bool) -> Option<Row> {
     if !are_possible() {
         return None;
     }
-    let case = CASES.iter().find(|case| case.name == name).expect("the fault exists");
-    let plan = Plan { node_timeout: None, length: Duration::from_secs(4), is_durable };
+    let case = CLUSTER_CASES.iter().find(|case| case.name == name).expect("the fault exists");
+    let plan = Plan { timeout: None, length: Duration::from_secs(4), is_durable };
     let row = run(case, &plan).unwrap_or_else(|why| panic!("{why}\nin the case {name}"));
-    print!("{}", table(std::slice::from_ref(&row)));
+    print!("{}", table(std::slice::from_ref(&row), true));
     assert_eq!(row.lost.0, 0, "clients that follow redirections must lose no write");
     Some(row)
 }
@@ -45,7 +44,7 @@ fn a_primary_that_is_back_at_once_with_nothing_makes_nobody_empty() {
 #[test]
 fn a_replica_that_is_cut_off_changes_nothing() {
     if let Some(row) = play("partition-replica") {
-        assert_eq!((row.lost, row.promoted), ((0, 0), None));
+        assert_eq!((row.lost, row.replaced), ((0, 0), None));
         assert!(row.outage < row.apart + PAUSE_MAX, "{row:?}");
     }
 }

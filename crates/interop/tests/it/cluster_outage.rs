@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
+use quorate_interop::cluster::Cluster;
 use quorate_interop::{Server, TIMEOUT, assert_in_time};
 
 const PRIMARIES: usize = 3;
@@ -30,48 +31,8 @@ fn ask(node: &Server, line: &str) -> String {
     call(&mut node.connect(), line)
 }
 
-fn await_all(nodes: &[Server], what: &str, is_so: impl Fn(&Server) -> bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !nodes.iter().all(&is_so) {
-        assert_in_time!(
-            Instant::now() < deadline,
-            "timed out waiting until {what}\n{}",
-            ask(&nodes[0], "CLUSTER NODES")
-        );
-        quorate_interop::pause();
-    }
-}
-
 fn form() -> Vec<Server> {
-    let start = || {
-        let bus = quorate_interop::free_port().to_string();
-        let options = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--network-threads", "1"];
-        (Server::start(&options), bus)
-    };
-    let (nodes, buses): (Vec<Server>, Vec<String>) = (0..2 * PRIMARIES).map(|_| start()).unzip();
-    for (index, node) in nodes.iter().enumerate() {
-        assert_eq!(ask(node, &format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1)), "OK");
-        if index < PRIMARIES {
-            let (first, last) = (index * SLOTS / PRIMARIES, (index + 1) * SLOTS / PRIMARIES - 1);
-            assert_eq!(ask(node, &format!("CLUSTER ADDSLOTSRANGE {first} {last}")), "OK");
-        }
-        let meet = format!("CLUSTER MEET 127.0.0.1 {} {}", nodes[0].port(), buses[0]);
-        assert_eq!(ask(node, &meet), "OK");
-    }
-    let count = nodes.len();
-    await_all(&nodes, "all nodes know each other", |node| {
-        let text = ask(node, "CLUSTER NODES");
-        text.lines().count() == count && !text.contains("handshake")
-    });
-    for (index, node) in nodes.iter().enumerate().skip(PRIMARIES) {
-        let primary = ask(&nodes[index - PRIMARIES], "CLUSTER MYID");
-        assert_eq!(ask(node, &format!("CLUSTER REPLICATE {primary}")), "OK");
-    }
-    await_all(&nodes, "the cluster works", |node| ask(node, "CLUSTER INFO").contains("cluster_state:ok"));
-    await_all(&nodes[PRIMARIES..], "replicas follow", |node| {
-        ask(node, "INFO replication").contains("master_link_status:up")
-    });
-    nodes
+    Cluster::form(PRIMARIES, 1, &["--network-threads", "1"]).nodes.into_iter().flatten().collect()
 }
 
 struct Seen {

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::process::Command;
 
 use quorate_client::Reply;
-use quorate_interop::cluster::{call, slot};
+use quorate_interop::cluster::{call, join, slot};
 use quorate_interop::peers::Newer;
 use quorate_interop::shards::EVEN;
 use quorate_interop::{Server, await_data, await_that, binary, free_port, is_redis_installed};
@@ -24,9 +24,10 @@ fn ask(node: &Server, line: &str) -> String {
     call(&mut node.connect(), line)
 }
 
-fn start(kind: Kind, options: &[&str]) -> Option<(Server, String)> {
-    let bus = free_port().to_string();
-    let mut all = vec!["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-node-timeout", "2000"];
+fn start(kind: Kind, options: &[&str]) -> Option<(Server, u16)> {
+    let bus = free_port();
+    let text = bus.to_string();
+    let mut all = vec!["--cluster-enabled", "yes", "--cluster-port", &text, "--cluster-node-timeout", "2000"];
     all.extend(["--repl-diskless-sync-delay", "0"]);
     all.extend(options);
     let server = match kind {
@@ -38,26 +39,8 @@ fn start(kind: Kind, options: &[&str]) -> Option<(Server, String)> {
 
 /// Forms a cluster in which the first three nodes have a third of the slots each. `None` if a server is not installed.
 fn form(kinds: Vec<(Kind, Vec<&str>)>) -> Option<Vec<Server>> {
-    let started: Vec<(Server, String)> =
-        kinds.into_iter().map(|(kind, options)| start(kind, &options)).collect::<Option<_>>()?;
-    let (first, bus) = (started[0].0.port(), started[0].1.clone());
-    for (index, (node, _)) in started.iter().enumerate() {
-        assert_eq!(ask(node, &format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1)), "OK");
-        if let Some(slots) = EVEN.get(index) {
-            assert_eq!(ask(node, &format!("CLUSTER ADDSLOTSRANGE {slots}")), "OK");
-        }
-        if index > 0 {
-            assert_eq!(ask(node, &format!("CLUSTER MEET 127.0.0.1 {first} {bus}")), "OK");
-        }
-    }
-    let nodes: Vec<Server> = started.into_iter().map(|(node, _)| node).collect();
-    await_that("all nodes know each other, and the cluster works", || {
-        let knows = |text: String| text.lines().count() == nodes.len() && !text.contains("handshake");
-        nodes
-            .iter()
-            .all(|node| knows(ask(node, "CLUSTER NODES")) && ask(node, "CLUSTER INFO").contains("cluster_state:ok"))
-    });
-    Some(nodes)
+    let started = kinds.into_iter().map(|(kind, options)| start(kind, &options)).collect::<Option<_>>()?;
+    Some(join(started, &EVEN))
 }
 
 /// Numbers whose slots are in the range.

@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_interop::faults::are_possible;
-use quorate_interop::faults::sentinel::{CASES, Plan, Row, run, table};
+use quorate_interop::faults::{Plan, Row, SENTINEL_CASES, are_possible, run, table};
 
 /// How long a primary may take writes without confirmations: one term of its leader lease, and a margin for busy
 /// machines.
@@ -18,10 +17,10 @@ fn play_in(name: &str, is_durable: bool) -> Option<Row> {
     if !are_possible() {
         return None;
     }
-    let case = CASES.iter().find(|case| case.name == name).expect("the fault exists");
-    let plan = Plan { down_after: Duration::from_secs(1), length: Duration::from_secs(3), is_durable };
+    let case = SENTINEL_CASES.iter().find(|case| case.name == name).expect("the fault exists");
+    let plan = Plan { timeout: None, length: Duration::from_secs(3), is_durable };
     let row = run(case, &plan).unwrap_or_else(|why| panic!("{why}\nin the case {name}"));
-    print!("{}", table(std::slice::from_ref(&row)));
+    print!("{}", table(std::slice::from_ref(&row), false));
     assert_eq!(row.lost.0, 0, "clients that ask the Sentinels must lose no write");
     Some(row)
 }

@@ -1,0 +1,328 @@
+//! Starts the servers and Sentinels of a topology, each on a host of its own, and sends them requests.
+//!
+//! The hosts of the servers come first, then those of the Sentinels, then spare ones, then one for clients.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+use quorate_client::{Client, Reply};
+
+use super::Lan;
+use super::disk::Disk;
+use super::hosts::Hosts;
+use crate::cluster::{form, shares};
+use crate::deployment::NAME;
+use crate::router::{Directory, Discovery, Limits, SharedDirectory, text};
+use crate::{binary, is_redis_installed};
+
+pub(crate) const SERVER_PORT: u16 = 6379;
+pub(crate) const SENTINEL_PORT: u16 = 26379;
+/// Time limits for questions to a process.
+const LIMITS: Limits = Limits { connect: Duration::from_secs(5), reply: Duration::from_secs(5) };
+/// Maximum time until new Sentinels must be able to handle a fault.
+const EARLY: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Topology {
+    /// A primary and two replicas. The test promotes them, as an operator does.
+    Replication,
+    /// Three servers and three Sentinels.
+    Sentinel,
+    /// Three servers and three Sentinels of Redis.
+    RedisSentinel,
+    /// Two servers, and a Sentinel as the third voter.
+    TwoNodes,
+    /// A cluster of three shards with two servers each.
+    Cluster,
+}
+
+impl Topology {
+    /// The name on the command line.
+    pub fn name(self) -> String {
+        self.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
+    }
+
+    /// The roles of the first hosts.
+    fn roles(self) -> Vec<Role> {
+        let (servers, others): (usize, &[Role]) = match self {
+            Topology::Replication => (3, &[]),
+            Topology::Sentinel | Topology::RedisSentinel => (3, &[Role::Sentinel; 3]),
+            Topology::TwoNodes => (2, &[Role::Sentinel]),
+            Topology::Cluster => (6, &[]),
+        };
+        [&vec![Role::Server; servers], others].concat()
+    }
+
+    pub(crate) fn discovery(self) -> Discovery {
+        match self {
+            Topology::Replication => Discovery::Configured,
+            Topology::Sentinel | Topology::RedisSentinel | Topology::TwoNodes => Discovery::Sentinels,
+            Topology::Cluster => Discovery::Nodes,
+        }
+    }
+
+    pub(crate) fn is_cluster(self) -> bool {
+        self.discovery() == Discovery::Nodes
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// A primary or a replica.
+    Server,
+    Sentinel,
+    /// A server that neither has the deployment's data nor belongs to its cluster.
+    Separate,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Program {
+    Quorate(PathBuf),
+    /// Redis or Valkey.
+    Other(PathBuf),
+}
+
+impl Program {
+    pub(crate) fn under_test() -> Program {
+        Program::Quorate(binary().into())
+    }
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Layout {
+    pub(crate) topology: Topology,
+    /// The program of all processes, except for the Sentinels of Redis.
+    pub(crate) program: Program,
+    /// `sync-replication yes`
+    pub(crate) is_durable: bool,
+    /// Whether servers have disks that survive a power-off. Otherwise a power-off deletes their data.
+    pub(crate) has_disks: bool,
+    /// More directives for the servers.
+    pub(crate) lines: String,
+    /// `down-after-milliseconds`, or `cluster-node-timeout`.
+    pub(crate) timeout: Duration,
+    pub(crate) failover_timeout: Duration,
+    /// Hosts without a process at the start.
+    pub(crate) spare_hosts: usize,
+}
+
+impl Layout {
+    pub(crate) fn new(topology: Topology, timeout: Duration) -> Layout {
+        Layout {
+            topology,
+            program: Program::under_test(),
+            is_durable: false,
+            has_disks: false,
+            lines: String::new(),
+            timeout,
+            failover_timeout: Duration::from_secs(20),
+            spare_hosts: 0,
+        }
+    }
+}
+
+pub(crate) struct Deployment {
+    pub(crate) layout: Layout,
+    /// The hosts that have a process, although a fault may have ended it.
+    pub(crate) nodes: BTreeMap<usize, (Role, Program)>,
+    pub(crate) hosts: Hosts,
+    pub(crate) directory: SharedDirectory,
+    disks: BTreeMap<usize, Disk>,
+}
+
+impl Deployment {
+    /// Starts all processes, and waits until they know each other.
+    ///
+    /// # Errors
+    /// The reason if the hosts can't be created, a program is missing, or the deployment does not work within 60 s.
+    pub(crate) fn start(layout: Layout) -> Result<Deployment, String> {
+        let mut deployment = Deployment::create(layout)?;
+        for host in deployment.servers().into_iter().chain(deployment.sentinels()) {
+            // A Sentinel that starts without an ID abstains from elections for a while, because it may have lost its state.
+            let id = if deployment.role(host) == Role::Sentinel {
+                format!("sentinel myid {host:040x}\n")
+            } else {
+                String::new()
+            };
+            deployment.configure(host, 0, &id)?;
+            deployment.start_and_await(host)?;
+        }
+        if deployment.layout.topology.is_cluster() {
+            let first = (deployment.address(0), SERVER_PORT + 10_000);
+            let ask = |host, line: &str| deployment.say(host, line).unwrap_or_else(|why| why);
+            let wait = |what: &str, holds: &dyn Fn() -> bool| deployment.hosts.await_that(what, holds);
+            form(deployment.servers().len(), &shares(3), first, ask, wait)?;
+        }
+        let is_ready = || deployment.check_sentinels().and_then(|()| deployment.check_roles()).is_ok();
+        deployment.hosts.await_that("the servers and Sentinels know each other", is_ready)?;
+        Ok(deployment)
+    }
+
+    /// Creates the hosts, without processes.
+    pub(crate) fn create(layout: Layout) -> Result<Deployment, String> {
+        let (topology, roles) = (layout.topology, layout.topology.roles());
+        if topology == Topology::RedisSentinel && !is_redis_installed() {
+            return Err("redis-sentinel is not installed; cargo xtask peers installs it".to_owned());
+        }
+        let hosts = Hosts::create(roles.len() + layout.spare_hosts + 1)?;
+        let node = |role| match (topology, role) {
+            (Topology::RedisSentinel, Role::Sentinel) => (role, Program::Other("redis-server".into())),
+            _ => (role, layout.program.clone()),
+        };
+        let nodes = roles.into_iter().map(node).enumerate().collect();
+        let directory = Directory::new(topology.discovery(), Vec::new()).into();
+        let deployment = Deployment { layout, nodes, hosts, directory, disks: BTreeMap::new() };
+        deployment.tell_clients(0);
+        Ok(deployment)
+    }
+
+    /// Gives the clients the present addresses. `primary` counts only if they can't ask for it.
+    pub(crate) fn tell_clients(&self, primary: usize) {
+        let seeds = match self.layout.topology.discovery() {
+            Discovery::Pinned | Discovery::Configured => vec![primary],
+            Discovery::Sentinels => self.sentinels(),
+            Discovery::Nodes => self.servers(),
+        };
+        self.directory.lock().seeds = seeds.into_iter().map(|host| self.address(host)).collect();
+    }
+
+    pub(crate) fn role(&self, host: usize) -> Role {
+        self.nodes.get(&host).map_or(Role::Separate, |node| node.0)
+    }
+
+    pub(crate) fn servers(&self) -> Vec<usize> {
+        self.nodes.keys().copied().filter(|host| self.role(*host) == Role::Server).collect()
+    }
+
+    pub(crate) fn sentinels(&self) -> Vec<usize> {
+        self.nodes.keys().copied().filter(|host| self.role(*host) == Role::Sentinel).collect()
+    }
+
+    /// The host on which only clients run.
+    pub(crate) fn client_host(&self) -> usize {
+        self.layout.topology.roles().len() + self.layout.spare_hosts
+    }
+
+    pub(crate) fn address(&self, host: usize) -> SocketAddr {
+        let port = if self.role(host) == Role::Sentinel { SENTINEL_PORT } else { SERVER_PORT };
+        SocketAddr::from((Lan::ip(host), port))
+    }
+
+    /// The folder with a process's data. Its configuration is elsewhere.
+    pub(crate) fn data(&self, host: usize) -> PathBuf {
+        self.disks.get(&host).map_or_else(|| self.hosts.path().join(format!("data{host}")), Disk::path)
+    }
+
+    /// Creates the folder and the configuration of a process that joins `primary`. The file ends with `lines`.
+    pub(crate) fn configure(&mut self, host: usize, primary: usize, lines: &str) -> Result<(), String> {
+        if self.layout.has_disks && self.role(host) == Role::Server && !self.disks.contains_key(&host) {
+            self.disks.insert(host, Disk::create()?);
+        }
+        std::fs::create_dir_all(self.data(host)).map_err(|error| error.to_string())?;
+        let (own, folder, layout) = (self.address(host), self.data(host), &self.layout);
+        let mut text = format!("port {}\nbind {}\nprotected-mode no\ndir {}\n", own.port(), own.ip(), folder.display());
+        let (leader, timeout) = (self.address(primary).ip(), layout.timeout.as_millis());
+        match self.role(host) {
+            Role::Separate => text += "save \"\"\n",
+            Role::Sentinel => {
+                let (quorum, failover) = (self.sentinels().len() / 2 + 1, layout.failover_timeout.as_millis());
+                text += &format!(
+                    "sentinel monitor {NAME} {leader} {SERVER_PORT} {quorum}\n\
+                     sentinel down-after-milliseconds {NAME} {timeout}\nsentinel failover-timeout {NAME} {failover}\n"
+                );
+            }
+            Role::Server => {
+                text += if layout.is_durable { "save \"\"\nsync-replication yes\n" } else { "save \"\"\n" };
+                if layout.topology.is_cluster() {
+                    text += &format!("cluster-enabled yes\ncluster-node-timeout {timeout}\n");
+                } else if host != primary {
+                    text += &format!("replicaof {leader} {SERVER_PORT}\n");
+                }
+                text += &layout.lines;
+            }
+        }
+        self.hosts.configure(host, &(text + lines))
+    }
+
+    /// Starts the process of a host, which does not have to be ready then.
+    pub(crate) fn start_process(&mut self, host: usize) -> Result<(), String> {
+        match self.nodes.get(&host).cloned().ok_or("the host has no process")? {
+            (Role::Sentinel, Program::Quorate(path)) => self.hosts.launch(host, &[path.into(), "sentinel".into()], &[]),
+            (_, Program::Quorate(path)) => self.hosts.launch(host, &[path.into(), "server".into()], &[]),
+            (Role::Sentinel, Program::Other(path)) => self.hosts.launch(host, &[path.into()], &["--sentinel"]),
+            (_, Program::Other(path)) => self.hosts.launch(host, &[path.into()], &[]),
+        }
+    }
+
+    pub(crate) fn start_and_await(&mut self, host: usize) -> Result<(), String> {
+        self.start_process(host)?;
+        self.hosts.await_that("a process answers", || self.ask(host, &["PING"]).is_some())
+    }
+
+    /// Replaces all Sentinels by new ones, and waits until all of these take part in elections. Without an ID, each
+    /// first has to hear from all others, because it may have lost a vote.
+    pub(super) fn renew_sentinels(&mut self) -> Result<(), String> {
+        let sentinels = self.sentinels();
+        sentinels.iter().for_each(|host| self.hosts.kill(*host));
+        let begun = Instant::now();
+        sentinels.iter().try_for_each(|host| self.configure(*host, 0, "").and_then(|()| self.start_process(*host)))?;
+        let can_vote = |host: &usize| {
+            self.say(*host, &format!("SENTINEL CKQUORUM {NAME}")).is_ok_and(|told| told.starts_with("OK 3 usable"))
+        };
+        let are_ready = || sentinels.iter().all(can_vote) && self.check_sentinels().is_ok() && self.is_confirmed(0);
+        self.hosts.await_that("the new Sentinels guard the primary", are_ready)?;
+        match begun.elapsed() {
+            time if time > EARLY => Err(format!("new Sentinels need {} ms to guard the primary", time.as_millis())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes what a power-off takes from a server's disk. Its process must have ended.
+    pub(super) fn lose_power(&self, host: usize) -> Result<(), String> {
+        // Without nodes.conf, a node would be a new one, which an operator has to add.
+        self.disks.get(&host).map_or_else(|| self.remove_files(host, |name| name != "nodes.conf"), Disk::lose_power)
+    }
+
+    /// Removes the entries of a server's folder whose names are chosen.
+    pub(crate) fn remove_files(&self, host: usize, is_chosen: impl Fn(&str) -> bool) -> Result<(), String> {
+        let data = self.data(host);
+        let entries = std::fs::read_dir(&data).map_err(|error| format!("{}: {error}", data.display()))?;
+        for entry in entries.flatten().filter(|entry| is_chosen(&entry.file_name().to_string_lossy())) {
+            let path = entry.path();
+            let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
+            removed.map_err(|error| format!("{}: {error}", path.display()))?;
+        }
+        Ok(())
+    }
+
+    /// Connects to a process from its own host, which no partition prevents. `None` if it does not answer.
+    pub(crate) fn with_client<R: Send>(
+        &self,
+        host: usize,
+        work: impl FnOnce(&mut Client) -> io::Result<R> + Send,
+    ) -> Option<R> {
+        let (directory, address) = (self.directory.get(), self.address(host));
+        self.hosts.lan.within(host, || work(&mut directory.connect(address, LIMITS)?)).ok()?.ok()
+    }
+
+    pub(crate) fn ask(&self, host: usize, words: &[&str]) -> Option<Reply> {
+        self.with_client(host, |client| client.call(words))
+    }
+
+    /// Sends the words of `line`, and returns the text of the reply, or the error.
+    pub(crate) fn say(&self, host: usize, line: &str) -> Result<String, String> {
+        match self.ask(host, &line.split(' ').collect::<Vec<_>>()) {
+            Some(Reply::Error(error)) => Err(format!("host {host} answers {line} with {}", error.escape_ascii())),
+            Some(reply) => Ok(text(reply).unwrap_or_default()),
+            None => Err(format!("host {host} does not answer")),
+        }
+    }
+
+    pub(crate) fn order(&self, host: usize, line: &str) -> Result<(), String> {
+        self.say(host, line).map(drop)
+    }
+}

@@ -1,0 +1,180 @@
+//! Lists all faults that can hit a deployment, and causes and undoes each.
+
+use std::time::{Duration, Instant, UNIX_EPOCH};
+
+use quorate_stdx::Rng;
+use rustix::process::Signal;
+
+use super::deployment::Deployment;
+
+/// The additional time of an fsync on a slow disk. Two of them fit into a client's timeout.
+const SLOW_SYNC: Duration = Duration::from_millis(80);
+/// Percentage of the packets that a bad plug loses.
+const LOST: u32 = 10;
+
+/// Pairs of a sending and a receiving host.
+pub(crate) type Ends = Vec<(usize, usize)>;
+
+/// A fault, with the hosts that it hits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Fault {
+    /// kill -9. The process starts again when the fault is undone.
+    Kill(usize),
+    /// kill -9, and a start at once.
+    Restart(usize),
+    /// The hosts disappear with all that is not safe on a disk.
+    PowerOff(Vec<usize>),
+    /// SIGSTOP, and SIGCONT later.
+    Pause(usize),
+    /// A command blocks the server for 5 s.
+    Block(usize),
+    /// All packets are lost.
+    Cut(Ends),
+    /// 10 % of the packets are lost.
+    Lossy(Ends),
+    /// Each fsync takes 80 ms longer.
+    SlowDisk(usize),
+    /// The wall clock is this many seconds ahead from now on.
+    Clock(usize, i64),
+    /// CLUSTER FAILOVER at this replica.
+    Failover(usize),
+    /// New Sentinels without state replace all others.
+    NewSentinels,
+}
+
+impl Fault {
+    /// Returns the time at which the fault took effect.
+    pub(crate) fn cause(&self, deployment: &mut Deployment) -> Result<Instant, String> {
+        let begun = Instant::now();
+        match self {
+            Fault::Kill(host) => deployment.hosts.kill(*host),
+            Fault::Restart(host) => {
+                deployment.hosts.kill(*host);
+                deployment.start_and_await(*host)?;
+            }
+            Fault::PowerOff(hosts) => {
+                // The cables go one by one. Meanwhile a primary could go on without its replica, and have the only copy.
+                hosts.iter().try_for_each(|host| deployment.hosts.signal(*host, Signal::STOP).map(drop))?;
+                // They are cut before the kill, so that no peer sees how the connections close.
+                deployment.hosts.lan.cut(&cables(hosts, deployment.client_host()))?;
+                hosts.iter().for_each(|host| deployment.hosts.kill(*host));
+                hosts.iter().try_for_each(|host| deployment.lose_power(*host))?;
+            }
+            Fault::Pause(host) => return deployment.hosts.signal(*host, Signal::STOP),
+            Fault::Block(host) => {
+                let sent = deployment.with_client(*host, |client| {
+                    client.push(&["DEBUG", "SLEEP", "5"]);
+                    client.flush()
+                });
+                sent.ok_or("the server takes no command")?;
+            }
+            Fault::Cut(ends) => return deployment.hosts.lan.cut(ends),
+            Fault::Lossy(ends) => return deployment.hosts.lan.add_loss(ends, LOST),
+            Fault::SlowDisk(host) => deployment.hosts.hardware.slow_disk(*host, SLOW_SYNC)?,
+            Fault::Clock(host, seconds) => jump(deployment, *host, *seconds)?,
+            Fault::Failover(host) => deployment.order(*host, "CLUSTER FAILOVER")?,
+            Fault::NewSentinels => deployment.renew_sentinels()?,
+        }
+        Ok(begun)
+    }
+
+    /// Whether the fault lasts until it is undone.
+    pub(crate) fn lasts(&self) -> bool {
+        !matches!(self, Fault::Restart(_) | Fault::Clock(..) | Fault::Failover(_) | Fault::NewSentinels)
+    }
+
+    /// Ends the fault. Processes that start again don't have to be ready then.
+    pub(crate) fn undo(&self, deployment: &mut Deployment) -> Result<(), String> {
+        match self {
+            Fault::Kill(host) => deployment.start_process(*host),
+            Fault::PowerOff(hosts) => {
+                deployment.hosts.lan.mend(&cables(hosts, deployment.client_host()))?;
+                hosts.iter().try_for_each(|host| deployment.start_process(*host))
+            }
+            Fault::Pause(host) => deployment.hosts.signal(*host, Signal::CONT).map(drop),
+            Fault::Cut(ends) => deployment.hosts.lan.mend(ends).map(drop),
+            Fault::Lossy(ends) => deployment.hosts.lan.remove_loss(ends).map(drop),
+            Fault::SlowDisk(host) => deployment.hosts.hardware.mend_disk(*host),
+            Fault::Restart(_) | Fault::Block(_) | Fault::Clock(..) | Fault::Failover(_) | Fault::NewSentinels => Ok(()),
+        }
+    }
+}
+
+/// Sets the wall clock of a host, and checks that its server sees that.
+fn jump(deployment: &Deployment, host: usize, seconds: i64) -> Result<(), String> {
+    deployment.hosts.hardware.set_clock(host, seconds)?;
+    deployment.hosts.await_that("a server reads its new clock", || {
+        let expected = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() as i64 + seconds;
+        let read = deployment.info(host, "INFO server").number("server_time_usec");
+        deployment.sentinels().contains(&host) || read.is_some_and(|read| (read / 1_000_000 - expected).abs() <= 1)
+    })
+}
+
+/// Both directions of every cable between these hosts and the others, of which `clients` is the last. The cable to the
+/// clients comes first, so that no client gets the acknowledgement of a write that the replicas can't receive any more.
+pub(crate) fn around(hosts: &[usize], clients: usize) -> Ends {
+    let others = (0..=clients).rev().filter(|other| !hosts.contains(other));
+    others.flat_map(|other| hosts.iter().flat_map(move |host| [(*host, other), (other, *host)])).collect()
+}
+
+/// Like [`around`], with the cables between these hosts.
+fn cables(hosts: &[usize], clients: usize) -> Ends {
+    let among = hosts.iter().flat_map(|from| hosts.iter().map(move |to| (*from, *to))).filter(|(from, to)| from != to);
+    around(hosts, clients).into_iter().chain(among).collect()
+}
+
+/// Draws the shape of a partition. Returns its description, and the fault. In the first
+/// shape, the host loses its clients on other hosts, too.
+pub(crate) fn partition(host: usize, clients: usize, rng: &mut Rng) -> (String, Fault) {
+    // The others in random order, after the host.
+    let mut order: Vec<usize> = (0..clients).collect();
+    order.swap(0, host);
+    for place in 2..clients {
+        order.swap(place, 1 + rng.below(place as u64) as usize);
+    }
+    let pairs = |is_cut: &dyn Fn(usize, usize) -> bool| -> Vec<(usize, usize)> {
+        let all = (0..clients).flat_map(|from| (0..clients).map(move |to| (from, to)));
+        all.filter(|(from, to)| from != to && is_cut(*from, *to)).map(|(from, to)| (order[from], order[to])).collect()
+    };
+    let half = clients / 2;
+    let (what, ends) = match rng.below(5) {
+        0 => (format!("partition: host {host} is cut off"), around(&[host], clients)),
+        1 => (
+            format!("partition: {:?} and {:?}", &order[..half], &order[half..]),
+            pairs(&|from, to| (from < half) != (to < half)),
+        ),
+        2 => (format!("partition: packets from host {host} are lost"), pairs(&|from, _| from == 0)),
+        3 => (format!("partition: packets to host {host} are lost"), pairs(&|_, to| to == 0)),
+        // Each host hears a majority, and no two hosts hear the same one.
+        _ => (
+            format!("partition: a ring of majorities, {order:?}"),
+            pairs(&|from, to| (from + clients - to) % clients > half),
+        ),
+    };
+    (what, Fault::Cut(ends))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn partitions_cut_other_hosts_off_in_all_shapes() {
+        let mut shapes = std::collections::BTreeSet::new();
+        for seed in 0..100 {
+            let mut rng = Rng::new(seed);
+            let (clients, host) = (3 + rng.below(4) as usize, rng.below(3) as usize);
+            let (what, Fault::Cut(cut)) = partition(host, clients, &mut rng) else { panic!("seed {seed}") };
+            assert!(!cut.is_empty() && cut.iter().all(|(from, to)| from != to), "{what}: {cut:?}");
+            let hears = |to: usize| (0..clients).filter(|from| !cut.contains(&(*from, to))).count();
+            if what.contains("ring") {
+                assert!((0..clients).all(|host| hears(host) == clients / 2 + 1), "{what}: {cut:?}");
+            } else if what.contains("to host") || what.contains("is cut off") {
+                assert_eq!(hears(host), 1, "{what}: {cut:?}");
+            }
+            let words = what.split(|c: char| !c.is_alphabetic()).filter(|word| !word.is_empty());
+            shapes.insert(words.collect::<Vec<_>>().join(" "));
+        }
+        assert_eq!(shapes.len(), 5, "{shapes:?}");
+    }
+}

@@ -1,0 +1,140 @@
+//! Tells whether the processes of a deployment work together. Each check returns the first flaw that it finds.
+
+use std::collections::BTreeMap;
+
+use quorate_client::Reply;
+
+use super::Topology;
+use super::deployment::Deployment;
+use crate::deployment::NAME;
+use crate::router::{Discovery, texts};
+
+/// The reply to INFO or CLUSTER INFO; empty if there was none.
+pub(crate) struct Info(String);
+
+impl Info {
+    pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        self.0.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim()))
+    }
+
+    pub(crate) fn number(&self, name: &str) -> Option<i64> {
+        self.get(name)?.parse().ok()
+    }
+}
+
+/// The hosts of the primaries, each with those of its linked replicas.
+pub(crate) type Shards = BTreeMap<usize, Vec<usize>>;
+
+impl Deployment {
+    pub(crate) fn info(&self, host: usize, request: &str) -> Info {
+        Info(self.say(host, request).unwrap_or_default())
+    }
+
+    pub(crate) fn leads(&self, host: usize) -> bool {
+        self.info(host, "INFO replication").get("role") == Some("master")
+    }
+
+    /// The servers that say that they are primaries.
+    pub(crate) fn primaries(&self) -> Vec<usize> {
+        self.servers().into_iter().filter(|host| self.leads(*host)).collect()
+    }
+
+    /// Whether the Sentinels have given a primary its leader lease.
+    pub(super) fn is_confirmed(&self, host: usize) -> bool {
+        self.info(host, "INFO replication").get("tenure") == Some("confirmed")
+    }
+
+    /// The server that a Sentinel names as the primary.
+    pub(crate) fn named_by(&self, sentinel: usize) -> Option<usize> {
+        let reply = self.ask(sentinel, &["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME])?;
+        let address = self.directory.lock().named_primary(reply)?;
+        self.servers().into_iter().find(|server| self.address(*server) == address)
+    }
+
+    /// The number of members and of voters in the sync set of a primary.
+    pub(crate) fn sync_set(&self, host: usize) -> Option<(usize, usize)> {
+        let Reply::Array(items) = self.ask(host, &["SYNCSET", "INFO"])? else { return None };
+        let count = |wanted: &str| {
+            items.chunks(2).find_map(|pair| match pair {
+                [Reply::Bulk(name), Reply::Array(servers)] if name == wanted.as_bytes() => Some(servers.len()),
+                _ => None,
+            })
+        };
+        count("sync-set").zip(count("voters"))
+    }
+
+    /// Checks that each Sentinel knows all others and all replicas, and has no doubt about the primary.
+    pub(crate) fn check_sentinels(&self) -> Result<(), String> {
+        let others = |hosts: Vec<usize>| (hosts.len() - 1).to_string();
+        for host in self.sentinels() {
+            let fields = self.ask(host, &["SENTINEL", "MASTER", NAME]).map(texts).unwrap_or_default();
+            let (sentinels, replicas) = (others(self.sentinels()), others(self.servers()));
+            for (name, wanted) in [("num-other-sentinels", &*sentinels), ("num-slaves", &replicas), ("flags", "master")]
+            {
+                let found = fields.chunks(2).find(|pair| pair[0] == name).and_then(|pair| pair.get(1));
+                if found.is_none_or(|found| found != wanted) {
+                    return Err(format!("the Sentinel on host {host} has {name} {found:?} instead of {wanted}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that each server leads or is linked to a primary, each primary has a replica, and clients can find it.
+    pub(crate) fn check_roles(&self) -> Result<Shards, String> {
+        let (mut shards, mut replicas) = (Shards::new(), Vec::new());
+        for host in self.servers() {
+            let info = Info(self.say(host, "INFO replication")?);
+            let leader = info.get("master_host").zip(info.get("master_port"));
+            match leader.map(|(name, port)| self.directory.lock().resolve(name, port)) {
+                None => drop(shards.insert(host, Vec::new())),
+                Some(leader) if info.get("master_link_status") == Some("up") => replicas.push((host, leader)),
+                Some(_) => return Err(format!("the replica on host {host} has no link")),
+            }
+        }
+        for (host, leader) in replicas {
+            let shard = shards.iter_mut().find(|(primary, _)| Some(self.address(**primary)) == leader);
+            shard.ok_or_else(|| format!("the replica on host {host} follows no primary"))?.1.push(host);
+        }
+        if let Some((host, _)) = shards.iter().find(|(_, replicas)| replicas.is_empty()) {
+            return Err(format!("the primary on host {host} has no replica"));
+        }
+        self.check_discovery(&shards).map(|()| shards)
+    }
+
+    fn check_discovery(&self, shards: &Shards) -> Result<(), String> {
+        let (topology, primary) = (self.layout.topology, shards.keys().next().copied());
+        let dissenters: Vec<usize> = match topology.discovery() {
+            Discovery::Nodes => {
+                let works = |info: Info| {
+                    info.get("cluster_state") == Some("ok") && info.number("cluster_slots_ok") == Some(16384)
+                };
+                let down = self.servers().into_iter().find(|host| !works(self.info(*host, "CLUSTER INFO")));
+                return down.map_or(Ok(()), |host| Err(format!("the cluster is down for host {host}")));
+            }
+            _ if shards.len() != 1 => return Err(format!("the hosts {:?} all lead", shards.keys())),
+            Discovery::Sentinels => {
+                self.sentinels().into_iter().filter(|host| self.named_by(*host) != primary).collect()
+            }
+            _ if self.directory.lock().seeds.first().copied() == primary.map(|host| self.address(host)) => Vec::new(),
+            _ => vec![self.client_host()],
+        };
+        // A Sentinel of Redis that ends its failover after a newer one takes the new epoch for its own choice. It
+        // disagrees until the next failover.
+        match dissenters.len() <= usize::from(topology == Topology::RedisSentinel) {
+            true => Ok(()),
+            false => Err(format!("the hosts {dissenters:?} don't know the primary")),
+        }
+    }
+
+    /// Checks that all servers are in a sync set, if writes are durable. A replica that was silent repeatedly has to
+    /// wait for that.
+    pub(crate) fn check_members(&self) -> Result<(), String> {
+        let members = |host| self.info(host, "INFO replication").number("sync_repl_members");
+        let count = || self.primaries().into_iter().filter_map(members).sum::<i64>();
+        match self.layout.is_durable.then(count).filter(|count| *count != self.servers().len() as i64) {
+            Some(count) => Err(format!("{count} of {} servers are in a sync set", self.servers().len())),
+            None => Ok(()),
+        }
+    }
+}

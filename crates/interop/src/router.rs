@@ -1,0 +1,304 @@
+//! A client that finds the server of a key as client libraries do: it asks Sentinels, or follows the redirections of a
+//! cluster. Only [`Router::call`] repeats a request, so other callers know how often each one was sent.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use quorate_client::{Client, Reply};
+
+use crate::cluster::slot;
+use crate::deployment::NAME;
+use crate::{TIMEOUT, pause};
+
+/// After a node did not answer, a client ignores redirections to it for this time.
+const REDIRECTION_BAN: Duration = Duration::from_millis(100);
+/// Errors after which a client looks for another server.
+const NOT_HERE: [&str; 4] = ["CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"];
+/// Errors of durable writes that may pass while the server still leads.
+const TEMPORARY: [&str; 2] = ["NOREPLICAS", "UNCOMMITTED"];
+
+/// How a client gets from its seeds to a server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Discovery {
+    /// It uses the first seed, whatever that answers.
+    Pinned,
+    /// It uses the first seed while that is a primary. An operator changes the seed after a failover.
+    Configured,
+    /// The seeds are Sentinels.
+    Sentinels,
+    /// It tries the seeds in turn, and follows redirections.
+    Nodes,
+}
+
+/// The configuration of clients.
+#[derive(Debug, Clone)]
+pub struct Directory {
+    pub discovery: Discovery,
+    pub seeds: Vec<SocketAddr>,
+    /// The arguments of AUTH; empty for no login.
+    pub login: Vec<String>,
+}
+
+impl Directory {
+    pub fn new(discovery: Discovery, seeds: Vec<SocketAddr>) -> Directory {
+        Directory { discovery, seeds, login: Vec::new() }
+    }
+
+    /// Connects to a server and logs in.
+    ///
+    /// # Errors
+    /// The server does not answer within the limits.
+    pub fn connect(&self, address: SocketAddr, limits: Limits) -> io::Result<Client> {
+        let mut client = Client::connect(address, limits.connect)?;
+        client.set_limit(limits.reply)?;
+        if !self.login.is_empty() {
+            client.call(&[&["AUTH".to_owned()], &self.login[..]].concat())?;
+        }
+        Ok(client)
+    }
+
+    /// The address in a reply to SENTINEL GET-MASTER-ADDR-BY-NAME.
+    pub fn named_primary(&self, reply: Reply) -> Option<SocketAddr> {
+        let [host, port] = &texts(reply)[..] else { return None };
+        self.resolve(host, port)
+    }
+
+    /// The address of a host and a port as servers write them.
+    pub fn resolve(&self, host: &str, port: &str) -> Option<SocketAddr> {
+        Some(SocketAddr::new(host.parse().ok()?, port.parse().ok()?))
+    }
+}
+
+/// A [`Directory`] that an operator changes while clients use it.
+#[derive(Debug, Clone)]
+pub struct SharedDirectory(Arc<Mutex<Directory>>);
+
+impl SharedDirectory {
+    pub fn lock(&self) -> MutexGuard<'_, Directory> {
+        self.0.lock().expect("no thread panics while it holds the directory")
+    }
+
+    pub fn get(&self) -> Directory {
+        self.lock().clone()
+    }
+}
+
+impl From<Directory> for SharedDirectory {
+    fn from(directory: Directory) -> SharedDirectory {
+        SharedDirectory(Arc::new(Mutex::new(directory)))
+    }
+}
+
+/// Time limits for a connection attempt and for a reply.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    pub connect: Duration,
+    pub reply: Duration,
+}
+
+/// Why requests have no replies.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Unanswered {
+    /// No server has got them.
+    NotSent(io::ErrorKind),
+    /// A server may have run them.
+    Broken(io::ErrorKind),
+}
+
+pub struct Router {
+    directory: SharedDirectory,
+    limits: Limits,
+    /// Whether the client stays with a server after NOREPLICAS and UNCOMMITTED.
+    pub is_patient: bool,
+    /// The server of each slot that was used.
+    owners: HashMap<u16, SocketAddr>,
+    /// The server of all other slots.
+    fallback: Option<SocketAddr>,
+    clients: HashMap<SocketAddr, Client>,
+    /// When each server last failed to answer.
+    silent: HashMap<SocketAddr, Instant>,
+    /// Counts the servers that the client has left. Each time it asks the next seed.
+    turn: usize,
+}
+
+impl Router {
+    /// Creates a client of a cluster that asks the node at `start` first. It logs in if there is a password.
+    pub fn new(start: SocketAddr, password: Option<String>) -> Router {
+        let directory = Directory { login: Vec::from_iter(password), ..Directory::new(Discovery::Nodes, vec![start]) };
+        Router::with(directory.into(), Limits { connect: TIMEOUT, reply: TIMEOUT })
+    }
+
+    pub fn with(directory: SharedDirectory, limits: Limits) -> Router {
+        let (owners, clients, silent) = Default::default();
+        Router { directory, limits, is_patient: false, owners, fallback: None, clients, silent, turn: 0 }
+    }
+
+    /// Sends a request about `key` to the node that owns it. If a node does not answer, another known one is asked.
+    /// Errors other than MOVED and CLUSTERDOWN are returned.
+    ///
+    /// # Panics
+    /// If no node answers within 30 s.
+    pub fn call(&mut self, key: &[u8], words: &[&[u8]]) -> Reply {
+        let deadline = Instant::now() + TIMEOUT;
+        let mut is_first = true;
+        loop {
+            crate::assert_in_time!(
+                Instant::now() < deadline,
+                "no node answers {:?}",
+                words.first().map(|word| word.escape_ascii())
+            );
+            if let Some(reply) = self.send(key, &[words]).ok().and_then(|(_, mut replies)| replies.pop())
+                && !matches!(error_code(&reply), Some("MOVED" | "CLUSTERDOWN"))
+            {
+                return reply;
+            }
+            if !std::mem::take(&mut is_first) {
+                pause();
+            }
+        }
+    }
+
+    /// Sends requests about `key` once, and returns the server with its replies.
+    ///
+    /// # Errors
+    /// No server was found, or it did not answer.
+    pub fn send<W: AsRef<[u8]>>(
+        &mut self,
+        key: &[u8],
+        requests: &[impl AsRef<[W]>],
+    ) -> Result<(SocketAddr, Vec<Reply>), Unanswered> {
+        let to = self.route(key).ok_or(Unanswered::NotSent(io::ErrorKind::NotFound))?;
+        Ok((to, self.exchange(to, requests)?))
+    }
+
+    /// The server that gets the next request about `key`; `None` if a Sentinel names none.
+    pub fn route(&mut self, key: &[u8]) -> Option<SocketAddr> {
+        let slot = slot(key);
+        if let Some(owner) = self.owners.get(&slot) {
+            return Some(*owner);
+        }
+        self.fallback = self.fallback.or_else(|| self.discover());
+        self.turn += usize::from(self.fallback.is_none());
+        self.owners.insert(slot, self.fallback?);
+        self.fallback
+    }
+
+    fn discover(&self) -> Option<SocketAddr> {
+        let directory = self.directory.get();
+        let mut seeds = directory.seeds.clone();
+        if directory.discovery == Discovery::Nodes {
+            seeds.extend(self.clients.keys().filter(|known| !directory.seeds.contains(known)));
+        }
+        let mut in_turn = seeds.iter().copied().cycle().skip(self.turn % seeds.len()).take(seeds.len());
+        match directory.discovery {
+            Discovery::Pinned | Discovery::Configured => seeds.first().copied(),
+            Discovery::Nodes => in_turn.clone().find(|seed| !self.is_silent(*seed)).or(in_turn.next()),
+            Discovery::Sentinels => {
+                let mut sentinel = directory.connect(in_turn.next()?, self.limits).ok()?;
+                directory.named_primary(sentinel.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME]).ok()?)
+            }
+        }
+    }
+
+    /// Sends requests to a server in one pipeline, and learns from the replies where the next ones belong.
+    ///
+    /// # Errors
+    /// The server did not answer all of them.
+    pub fn exchange<W: AsRef<[u8]>>(
+        &mut self,
+        to: SocketAddr,
+        requests: &[impl AsRef<[W]>],
+    ) -> Result<Vec<Reply>, Unanswered> {
+        let client = self.clients.remove(&to).map_or_else(|| self.connect(to), Ok);
+        let replies = client.map_err(|error| Unanswered::NotSent(error.kind())).and_then(|mut client| {
+            requests.iter().for_each(|request| client.push(request.as_ref()));
+            let replies: io::Result<Vec<Reply>> =
+                client.flush().and_then(|()| requests.iter().map(|_| client.receive()).collect());
+            self.clients.insert(to, client);
+            replies.map_err(|error| Unanswered::Broken(error.kind()))
+        });
+        match &replies {
+            Ok(replies) => replies.iter().for_each(|reply| self.learn(to, reply)),
+            Err(_) => {
+                self.silent.insert(to, Instant::now());
+                self.leave(to);
+            }
+        }
+        replies
+    }
+
+    fn connect(&self, to: SocketAddr) -> io::Result<Client> {
+        let directory = self.directory.get();
+        let mut client = directory.connect(to, self.limits)?;
+        // A replica would answer reads, with old data. Replicas in a cluster redirect them.
+        if matches!(directory.discovery, Discovery::Configured | Discovery::Sentinels)
+            && texts(client.call(&["ROLE"])?).first().is_none_or(|role| role != "master")
+        {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Ok(client)
+    }
+
+    fn learn(&mut self, from: SocketAddr, reply: &Reply) {
+        match error_code(reply) {
+            Some("MOVED") => match self.redirection(reply) {
+                // A redirection to a silent node is out of date. The other nodes are asked until one knows better.
+                Some((slot, owner)) if owner != from && !self.is_silent(owner) => {
+                    self.owners.insert(slot, owner);
+                    // Like a library, this client closes its connection to a node without slots.
+                    if !self.owners.values().any(|owner| *owner == from) {
+                        self.clients.remove(&from);
+                    }
+                }
+                _ => self.leave(from),
+            },
+            Some(code) if NOT_HERE.contains(&code) || TEMPORARY.contains(&code) && !self.is_patient => self.leave(from),
+            _ => {}
+        }
+    }
+
+    /// The slot and the node in an error such as `MOVED 3999 10.77.0.2:6379`; `None` if this client is pinned.
+    fn redirection(&self, reply: &Reply) -> Option<(u16, SocketAddr)> {
+        let Reply::Error(text) = reply else { return None };
+        let mut words = std::str::from_utf8(text).ok()?.split(' ').skip(1);
+        let (slot, (host, port)) = (words.next()?.parse().ok()?, words.next()?.rsplit_once(':')?);
+        let directory = self.directory.lock();
+        Some((slot, directory.resolve(host, port).filter(|_| directory.discovery == Discovery::Nodes)?))
+    }
+
+    fn is_silent(&self, server: SocketAddr) -> bool {
+        self.silent.get(&server).is_some_and(|at| at.elapsed() < REDIRECTION_BAN)
+    }
+
+    fn leave(&mut self, server: SocketAddr) {
+        // Several replies of a pipeline may each ask for this.
+        let before = self.owners.len();
+        self.clients.remove(&server);
+        self.owners.retain(|_, owner| *owner != server);
+        self.turn += usize::from(self.owners.len() < before);
+        self.fallback = None;
+    }
+}
+
+/// The first word of an error; `None` for other replies.
+pub fn error_code(reply: &Reply) -> Option<&str> {
+    let Reply::Error(text) = reply else { return None };
+    std::str::from_utf8(text.split(|byte| *byte == b' ').next()?).ok()
+}
+
+/// The text of a reply that is a string.
+pub fn text(reply: Reply) -> Option<String> {
+    match reply {
+        Reply::Bulk(text) | Reply::Simple(text) => Some(String::from_utf8_lossy(&text).into_owned()),
+        _ => None,
+    }
+}
+
+/// The strings in a reply that is a list or a set.
+pub fn texts(reply: Reply) -> Vec<String> {
+    let (Reply::Array(items) | Reply::Set(items)) = reply else { return Vec::new() };
+    items.into_iter().filter_map(text).collect()
+}
