@@ -8,14 +8,20 @@ use anyhow::{Context, Result, ensure};
 
 use crate::workspace;
 
-/// Passes the options on to the program, which explains them.
 pub(crate) fn run(words: &[String]) -> Result<ExitCode> {
+    run_program("jepsen", words, &[])
+}
+
+/// Passes the options on to a program of `interop`, which explains them. The server is built first, unless an option
+/// in `without_server` is among them.
+pub(crate) fn run_program(program: &str, words: &[String], without_server: &[&str]) -> Result<ExitCode> {
     let mut play = workspace::cargo();
     // Paths among the options are relative to the present directory.
     play.current_dir(std::env::current_dir()?);
     play.args(["run", "--quiet", "--manifest-path"]).arg(workspace::root().join("Cargo.toml"));
-    play.args(["--package", "quorate-interop", "--bin", "jepsen", "--"]).args(words);
-    let needs_server = !words.iter().any(|word| word == "--help" || word == "-h");
+    play.args(["--package", "quorate-interop", "--bin", program, "--"]).args(words);
+    let mut options = words.iter().filter_map(|word| word.split('=').next());
+    let needs_server = !options.any(|option| ["--help", "-h"].contains(&option) || without_server.contains(&option));
     if needs_server && std::env::var_os("QUORATE_BINARY").is_none() {
         let built = workspace::cargo().args(["build", "--quiet", "--package", "quorate"]).status();
         ensure!(built.context("can't build the server")?.success(), "the build of the server failed");

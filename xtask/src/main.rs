@@ -8,6 +8,7 @@ mod check;
 mod ci;
 mod cluster;
 mod compat;
+mod days;
 mod differential;
 mod faults;
 mod first_start;
@@ -56,6 +57,9 @@ enum Command {
     /// Test durable writes while servers fail; needs root (options: cargo xtask jepsen --help)
     #[command(disable_help_flag = true)]
     Jepsen(Rest),
+    /// Play drawn deployments and the steps of their operators; needs root (options: cargo xtask days --help)
+    #[command(disable_help_flag = true)]
+    Days(Rest),
     Package(package::Options),
     Pgo(pgo::Options),
     Sbom(sbom::Options),
@@ -97,6 +101,7 @@ fn run(command: Command) -> Result<ExitCode> {
         Command::FirstStart(options) => first_start::run(&options),
         Command::Fuzz(options) => fuzz::run(&options),
         Command::Jepsen(rest) => jepsen::run(&rest.words),
+        Command::Days(rest) => days::run(&rest.words),
         Command::Package(options) => package::run(&options),
         Command::Pgo(options) => pgo::run(&options),
         Command::Sbom(options) => sbom::run(&options),

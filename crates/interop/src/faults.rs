@@ -4,7 +4,7 @@
 //! `lan.rs` connects and disconnects the hosts, `hosts.rs` runs one process on each host, `hardware.rs` disturbs its
 //! clock and its disk, and `disk.rs` gives it a disk that can lose power. `deployment.rs` starts the servers and
 //! Sentinels of a topology, `health.rs` tells whether they work together, and `fault.rs` lists all that can happen to
-//! them. The Jepsen test uses these, too.
+//! them. `journal.rs` records all that as shell commands. The Jepsen test and the operator days use these, too.
 //!
 //! `suite.rs` measures the faults in `cases.rs` with the clients of `written.rs`, and `table.rs` prints the results.
 
@@ -13,9 +13,11 @@ pub(crate) mod deployment;
 mod disk;
 pub(crate) mod fault;
 mod hardware;
-mod health;
+pub(crate) mod health;
 mod hosts;
+pub(crate) mod journal;
 mod lan;
+mod latency;
 mod suite;
 mod table;
 mod written;

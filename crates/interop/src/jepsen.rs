@@ -29,6 +29,7 @@ use self::operator::Operator;
 use self::workload::Clients;
 pub use crate::faults::Topology;
 use crate::faults::deployment::{Deployment, Layout, Program};
+use crate::router::Discovery;
 
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -106,7 +107,8 @@ pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
     }
     let mut rng = Rng::new(seed);
     let mut deployment = Deployment::start(layout(plan))?;
-    let operator = (plan.topology == Topology::Replication).then(|| Operator::start(&deployment, rng.next_u64()));
+    let operator =
+        (plan.topology.discovery() == Discovery::Configured).then(|| Operator::start(&deployment, rng.next_u64()));
     nemesis::await_whole(&deployment)?;
     let clients = Clients::start(&deployment, plan.rate, rng.next_u64());
     let mut faults = Vec::new();
@@ -138,13 +140,13 @@ pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
 
 fn layout(plan: &Plan) -> Layout {
     let disks = if plan.has_disks { "appendonly yes\nappendfsync always\n" } else { "" };
+    let program = plan.server.clone().map_or_else(Program::under_test, Program::Other);
     Layout {
-        program: plan.server.clone().map_or_else(Program::under_test, Program::Other),
         is_durable: plan.server.is_none(),
         has_disks: plan.has_disks,
         lines: format!("repl-diskless-sync-delay 0\nrepl-ping-replica-period 1\nrepl-timeout 5\n{disks}"),
         failover_timeout: Duration::from_secs(3),
-        ..Layout::new(plan.topology, Duration::from_secs(1))
+        ..Layout::new(plan.topology, program, Duration::from_secs(1))
     }
 }
 

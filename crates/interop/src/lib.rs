@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod crash;
 pub mod dashboard;
 pub mod dataset;
+pub mod days;
 pub mod deadline;
 pub mod delay;
 pub mod deployment;

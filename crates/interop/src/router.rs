@@ -1,13 +1,14 @@
 //! A client that finds the server of a key as client libraries do: it asks Sentinels, or follows the redirections of a
-//! cluster. Only [`Router::call`] repeats a request, so other callers know how often each one was sent.
+//! cluster. Only [`Router::call`] repeats a request that may have run.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
+use quorate_tls::Outgoing;
 
 use crate::cluster::slot;
 use crate::deployment::NAME;
@@ -40,11 +41,15 @@ pub struct Directory {
     pub seeds: Vec<SocketAddr>,
     /// The arguments of AUTH; empty for no login.
     pub login: Vec<String>,
+    pub sentinel_login: Vec<String>,
+    pub tls: Option<Outgoing>,
+    /// The host names that servers may announce.
+    pub names: BTreeMap<String, IpAddr>,
 }
 
 impl Directory {
     pub fn new(discovery: Discovery, seeds: Vec<SocketAddr>) -> Directory {
-        Directory { discovery, seeds, login: Vec::new() }
+        Directory { discovery, seeds, login: Vec::new(), sentinel_login: Vec::new(), tls: None, names: BTreeMap::new() }
     }
 
     /// Connects to a server and logs in.
@@ -52,10 +57,18 @@ impl Directory {
     /// # Errors
     /// The server does not answer within the limits.
     pub fn connect(&self, address: SocketAddr, limits: Limits) -> io::Result<Client> {
-        let mut client = Client::connect(address, limits.connect)?;
+        self.log_in(address, limits, &self.login)
+    }
+
+    pub(crate) fn connect_sentinel(&self, address: SocketAddr, limits: Limits) -> io::Result<Client> {
+        self.log_in(address, limits, &self.sentinel_login)
+    }
+
+    fn log_in(&self, address: SocketAddr, limits: Limits, login: &[String]) -> io::Result<Client> {
+        let mut client = Client::connect_over(address, self.tls.as_ref(), limits.connect)?;
         client.set_limit(limits.reply)?;
-        if !self.login.is_empty() {
-            client.call(&[&["AUTH".to_owned()], &self.login[..]].concat())?;
+        if !login.is_empty() {
+            client.call(&[&["AUTH".to_owned()], login].concat())?;
         }
         Ok(client)
     }
@@ -68,7 +81,8 @@ impl Directory {
 
     /// The address of a host and a port as servers write them.
     pub fn resolve(&self, host: &str, port: &str) -> Option<SocketAddr> {
-        Some(SocketAddr::new(host.parse().ok()?, port.parse().ok()?))
+        let ip = self.names.get(host).copied().or_else(|| host.parse().ok())?;
+        Some(SocketAddr::new(ip, port.parse().ok()?))
     }
 }
 
@@ -113,6 +127,8 @@ pub struct Router {
     limits: Limits,
     /// Whether the client stays with a server after NOREPLICAS and UNCOMMITTED.
     pub is_patient: bool,
+    /// A request for the beginning of each connection.
+    pub greeting: Option<Vec<String>>,
     /// The server of each slot that was used.
     owners: HashMap<u16, SocketAddr>,
     /// The server of all other slots.
@@ -133,7 +149,17 @@ impl Router {
 
     pub fn with(directory: SharedDirectory, limits: Limits) -> Router {
         let (owners, clients, silent) = Default::default();
-        Router { directory, limits, is_patient: false, owners, fallback: None, clients, silent, turn: 0 }
+        Router {
+            directory,
+            limits,
+            is_patient: false,
+            greeting: None,
+            owners,
+            fallback: None,
+            clients,
+            silent,
+            turn: 0,
+        }
     }
 
     /// Sends a request about `key` to the node that owns it. If a node does not answer, another known one is asked.
@@ -159,6 +185,41 @@ impl Router {
                 pause();
             }
         }
+    }
+
+    /// Sends requests about `key` until a server runs or refuses them. It follows MOVED, ASK and TRYAGAIN, and connects
+    /// again if no server got the requests.
+    ///
+    /// # Errors
+    /// A server did not answer, or none was found within the time limit of a reply.
+    pub fn follow(&mut self, key: &[u8], requests: &[Vec<String>]) -> Result<Vec<Reply>, Unanswered> {
+        let (deadline, mut asked) = (Instant::now() + self.limits.reply, None);
+        for attempt in 0_u32.. {
+            let answered = match asked.take() {
+                Some(to) => self
+                    .exchange(to, &[&[vec!["ASKING".to_owned()]], requests].concat())
+                    .map(|mut all| all.split_off(1)),
+                None => self.send(key, requests).map(|(_, replies)| replies),
+            };
+            match &answered {
+                Ok(replies) => {
+                    match replies.iter().find(|reply| matches!(error_code(reply), Some("MOVED" | "ASK" | "TRYAGAIN"))) {
+                        Some(reply) if error_code(reply) == Some("ASK") => {
+                            asked = self.redirection(reply).map(|(_, to)| to)
+                        }
+                        Some(_) => {}
+                        None => return answered,
+                    }
+                }
+                Err(Unanswered::NotSent(_)) => {}
+                Err(Unanswered::Broken(_)) => return answered,
+            }
+            if Instant::now() > deadline {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(5) * attempt.min(20));
+        }
+        Err(Unanswered::NotSent(io::ErrorKind::TimedOut))
     }
 
     /// Sends requests about `key` once, and returns the server with its replies.
@@ -197,7 +258,7 @@ impl Router {
             Discovery::Pinned | Discovery::Configured => seeds.first().copied(),
             Discovery::Nodes => in_turn.clone().find(|seed| !self.is_silent(*seed)).or(in_turn.next()),
             Discovery::Sentinels => {
-                let mut sentinel = directory.connect(in_turn.next()?, self.limits).ok()?;
+                let mut sentinel = directory.connect_sentinel(in_turn.next()?, self.limits).ok()?;
                 directory.named_primary(sentinel.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME]).ok()?)
             }
         }
@@ -236,6 +297,11 @@ impl Router {
         // A replica would answer reads, with old data. Replicas in a cluster redirect them.
         if matches!(directory.discovery, Discovery::Configured | Discovery::Sentinels)
             && texts(client.call(&["ROLE"])?).first().is_none_or(|role| role != "master")
+        {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        if let Some(greeting) = &self.greeting
+            && let Reply::Error(_) = client.call(greeting)?
         {
             return Err(io::ErrorKind::NotFound.into());
         }

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Parser, ValueEnum as _};
 use quorate_interop::faults::are_possible;
 use quorate_interop::jepsen::{Fault, Plan, Topology, run};
 use quorate_interop::jobs::in_parallel;
@@ -15,7 +16,7 @@ use quorate_interop::jobs::in_parallel;
 #[command(name = "cargo xtask jepsen")]
 struct Options {
     /// Servers and Sentinels to test.
-    #[arg(long, value_enum, default_value_t = Topology::Sentinel)]
+    #[arg(long, value_parser = topologies(), default_value = "sentinel")]
     topology: Topology,
     /// Duration of the faults in each run, in seconds.
     #[arg(long, default_value_t = 60)]
@@ -45,6 +46,14 @@ struct Options {
     /// Keep the folder with configuration files and logs.
     #[arg(long)]
     keep: bool,
+}
+
+/// The other topologies are those of the operator days.
+fn topologies() -> impl TypedValueParser<Value = Topology> {
+    let all =
+        [Topology::Replication, Topology::Sentinel, Topology::RedisSentinel, Topology::TwoNodes, Topology::Cluster];
+    PossibleValuesParser::new(all.iter().filter_map(Topology::to_possible_value))
+        .try_map(|name| Topology::from_str(&name, false))
 }
 
 fn main() -> ExitCode {

@@ -11,9 +11,9 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use quorate_client::{Client, Reply};
 
-use super::Lan;
 use super::disk::Disk;
 use super::hosts::Hosts;
+use super::journal::quoted;
 use crate::cluster::{form, shares};
 use crate::deployment::NAME;
 use crate::router::{Directory, Discovery, Limits, SharedDirectory, text};
@@ -38,6 +38,12 @@ pub enum Topology {
     TwoNodes,
     /// A cluster of three shards with two servers each.
     Cluster,
+    /// Two servers, and a third one that only votes. The test promotes them, as an operator does.
+    Witness,
+    /// Six nodes that form a cluster with `cluster-join`, and balance it.
+    JoinedCluster,
+    /// A cluster of a primary, a voting replica and a witness, with `cluster-join`.
+    SmallCluster,
 }
 
 impl Topology {
@@ -52,17 +58,23 @@ impl Topology {
             Topology::Replication => (3, &[]),
             Topology::Sentinel | Topology::RedisSentinel => (3, &[Role::Sentinel; 3]),
             Topology::TwoNodes => (2, &[Role::Sentinel]),
-            Topology::Cluster => (6, &[]),
+            Topology::Cluster | Topology::JoinedCluster => (6, &[]),
+            Topology::Witness => (2, &[Role::Separate]),
+            Topology::SmallCluster => (2, &[Role::Witness]),
         };
         [&vec![Role::Server; servers], others].concat()
     }
 
     pub(crate) fn discovery(self) -> Discovery {
         match self {
-            Topology::Replication => Discovery::Configured,
+            Topology::Replication | Topology::Witness => Discovery::Configured,
             Topology::Sentinel | Topology::RedisSentinel | Topology::TwoNodes => Discovery::Sentinels,
-            Topology::Cluster => Discovery::Nodes,
+            Topology::Cluster | Topology::JoinedCluster | Topology::SmallCluster => Discovery::Nodes,
         }
+    }
+
+    pub(crate) fn forms_itself(self) -> bool {
+        matches!(self, Topology::JoinedCluster | Topology::SmallCluster)
     }
 
     pub(crate) fn is_cluster(self) -> bool {
@@ -75,6 +87,8 @@ pub(crate) enum Role {
     /// A primary or a replica.
     Server,
     Sentinel,
+    /// A node of a cluster that only votes.
+    Witness,
     /// A server that neither has the deployment's data nor belongs to its cluster.
     Separate,
 }
@@ -101,6 +115,9 @@ pub(crate) struct Layout {
     pub(crate) is_durable: bool,
     /// Whether servers have disks that survive a power-off. Otherwise a power-off deletes their data.
     pub(crate) has_disks: bool,
+    /// Whether processes know each other by host names.
+    pub(crate) has_names: bool,
+    pub(crate) has_ipv6: bool,
     /// More directives for the servers.
     pub(crate) lines: String,
     /// `down-after-milliseconds`, or `cluster-node-timeout`.
@@ -111,12 +128,14 @@ pub(crate) struct Layout {
 }
 
 impl Layout {
-    pub(crate) fn new(topology: Topology, timeout: Duration) -> Layout {
+    pub(crate) fn new(topology: Topology, program: Program, timeout: Duration) -> Layout {
         Layout {
             topology,
-            program: Program::under_test(),
+            program,
             is_durable: false,
             has_disks: false,
+            has_names: false,
+            has_ipv6: false,
             lines: String::new(),
             timeout,
             failover_timeout: Duration::from_secs(20),
@@ -141,7 +160,7 @@ impl Deployment {
     /// The reason if the hosts can't be created, a program is missing, or the deployment does not work within 60 s.
     pub(crate) fn start(layout: Layout) -> Result<Deployment, String> {
         let mut deployment = Deployment::create(layout)?;
-        for host in deployment.servers().into_iter().chain(deployment.sentinels()) {
+        for host in deployment.nodes.keys().copied().collect::<Vec<_>>() {
             // A Sentinel that starts without an ID abstains from elections for a while, because it may have lost its state.
             let id = if deployment.role(host) == Role::Sentinel {
                 format!("sentinel myid {host:040x}\n")
@@ -151,7 +170,7 @@ impl Deployment {
             deployment.configure(host, 0, &id)?;
             deployment.start_and_await(host)?;
         }
-        if deployment.layout.topology.is_cluster() {
+        if deployment.layout.topology == Topology::Cluster {
             let first = (deployment.address(0), SERVER_PORT + 10_000);
             let ask = |host, line: &str| deployment.say(host, line).unwrap_or_else(|why| why);
             let wait = |what: &str, holds: &dyn Fn() -> bool| deployment.hosts.await_that(what, holds);
@@ -168,7 +187,11 @@ impl Deployment {
         if topology == Topology::RedisSentinel && !is_redis_installed() {
             return Err("redis-sentinel is not installed; cargo xtask peers installs it".to_owned());
         }
-        let hosts = Hosts::create(roles.len() + layout.spare_hosts + 1)?;
+        let mut hosts = Hosts::create(roles.len() + layout.spare_hosts + 1)?;
+        hosts.has_names = layout.has_names;
+        if layout.has_ipv6 {
+            hosts.lan.use_ipv6()?;
+        }
         let node = |role| match (topology, role) {
             (Topology::RedisSentinel, Role::Sentinel) => (role, Program::Other("redis-server".into())),
             _ => (role, layout.program.clone()),
@@ -177,7 +200,20 @@ impl Deployment {
         let directory = Directory::new(topology.discovery(), Vec::new()).into();
         let deployment = Deployment { layout, nodes, hosts, directory, disks: BTreeMap::new() };
         deployment.tell_clients(0);
-        Ok(deployment)
+        deployment.publish_names().map(|()| deployment)
+    }
+
+    fn publish_names(&self) -> Result<(), String> {
+        let names = (0..=self.client_host()).map(|host| (host_name(host), self.hosts.lan.address(host))).collect();
+        self.hosts.publish(&names)?;
+        self.directory.lock().names = names;
+        Ok(())
+    }
+
+    /// Gives a host another address. Its name leads there.
+    pub(crate) fn renumber(&mut self, host: usize) -> Result<(), String> {
+        self.hosts.lan.renumber(host)?;
+        self.publish_names()
     }
 
     /// Gives the clients the present addresses. `primary` counts only if they can't ask for it.
@@ -209,7 +245,18 @@ impl Deployment {
 
     pub(crate) fn address(&self, host: usize) -> SocketAddr {
         let port = if self.role(host) == Role::Sentinel { SENTINEL_PORT } else { SERVER_PORT };
-        SocketAddr::from((Lan::ip(host), port))
+        SocketAddr::new(self.hosts.lan.address(host), port)
+    }
+
+    /// How configuration files name a host.
+    pub(crate) fn name(&self, host: usize) -> String {
+        if self.layout.has_names { host_name(host) } else { self.address(host).ip().to_string() }
+    }
+
+    /// How tools name a process: HOST:PORT.
+    pub(crate) fn endpoint(&self, host: usize) -> String {
+        let address = self.address(host);
+        if self.layout.has_names { format!("{}:{}", host_name(host), address.port()) } else { address.to_string() }
     }
 
     /// The folder with a process's data. Its configuration is elsewhere.
@@ -221,31 +268,48 @@ impl Deployment {
     pub(crate) fn configure(&mut self, host: usize, primary: usize, lines: &str) -> Result<(), String> {
         if self.layout.has_disks && self.role(host) == Role::Server && !self.disks.contains_key(&host) {
             self.disks.insert(host, Disk::create()?);
+            self.hosts.lan.journal.abbreviate(self.data(host).display(), &format!("$D/data{host}"));
+            self.hosts.lan.journal.note(format!("disk {host}"));
         }
+        self.hosts.lan.journal.note(format!("mkdir -p data{host}"));
         std::fs::create_dir_all(self.data(host)).map_err(|error| error.to_string())?;
         let (own, folder, layout) = (self.address(host), self.data(host), &self.layout);
         let mut text = format!("port {}\nbind {}\nprotected-mode no\ndir {}\n", own.port(), own.ip(), folder.display());
-        let (leader, timeout) = (self.address(primary).ip(), layout.timeout.as_millis());
+        let (leader, timeout) = (self.name(primary), layout.timeout.as_millis());
         match self.role(host) {
             Role::Separate => text += "save \"\"\n",
             Role::Sentinel => {
                 let (quorum, failover) = (self.sentinels().len() / 2 + 1, layout.failover_timeout.as_millis());
+                text += if layout.has_names { "sentinel resolve-hostnames yes\n" } else { "" };
                 text += &format!(
                     "sentinel monitor {NAME} {leader} {SERVER_PORT} {quorum}\n\
                      sentinel down-after-milliseconds {NAME} {timeout}\nsentinel failover-timeout {NAME} {failover}\n"
                 );
             }
-            Role::Server => {
+            Role::Server | Role::Witness => {
                 text += if layout.is_durable { "save \"\"\nsync-replication yes\n" } else { "save \"\"\n" };
                 if layout.topology.is_cluster() {
                     text += &format!("cluster-enabled yes\ncluster-node-timeout {timeout}\n");
                 } else if host != primary {
                     text += &format!("replicaof {leader} {SERVER_PORT}\n");
                 }
-                text += &layout.lines;
+                text += &(self.lines_of_voters(host) + &layout.lines);
             }
         }
         self.hosts.configure(host, &(text + lines))
+    }
+
+    /// The directives that name the other members of a topology with a witness, or with `cluster-join`.
+    fn lines_of_voters(&self, host: usize) -> String {
+        let seeds: Vec<String> = self.nodes.keys().take(3).map(|seed| self.endpoint(*seed)).collect();
+        let join = format!("cluster-join {}\ncluster-replicas 1\ncluster-balance yes\ncluster-shards", seeds.join(" "));
+        match (self.layout.topology, self.role(host)) {
+            (Topology::Witness, _) => format!("sync-witnesses {}\n", self.endpoint(2)),
+            (Topology::JoinedCluster, _) => format!("{join} 3\n"),
+            (Topology::SmallCluster, Role::Witness) => format!("{join} 1\ncluster-vote witness\n"),
+            (Topology::SmallCluster, _) => format!("{join} 1\ncluster-vote always\n"),
+            _ => String::new(),
+        }
     }
 
     /// Starts the process of a host, which does not have to be ready then.
@@ -283,8 +347,15 @@ impl Deployment {
 
     /// Removes what a power-off takes from a server's disk. Its process must have ended.
     pub(super) fn lose_power(&self, host: usize) -> Result<(), String> {
+        self.hosts.lan.journal.note(format!("# Left out: the disk of host {host} loses what was not synced."));
         // Without nodes.conf, a node would be a new one, which an operator has to add.
         self.disks.get(&host).map_or_else(|| self.remove_files(host, |name| name != "nodes.conf"), Disk::lose_power)
+    }
+
+    pub(super) fn set_disk_full(&self, host: usize, is_full: bool) -> Result<(), String> {
+        let command = if is_full { "cat /dev/zero >" } else { "rm" };
+        self.hosts.lan.journal.note(format!("{command} data{host}/filler"));
+        self.disks.get(&host).ok_or("the server has no disk of its own")?.set_full(is_full)
     }
 
     /// Removes the entries of a server's folder whose names are chosen.
@@ -293,6 +364,7 @@ impl Deployment {
         let entries = std::fs::read_dir(&data).map_err(|error| format!("{}: {error}", data.display()))?;
         for entry in entries.flatten().filter(|entry| is_chosen(&entry.file_name().to_string_lossy())) {
             let path = entry.path();
+            self.hosts.lan.journal.note(format!("rm -rf {}", path.display()));
             let removed = if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
             removed.map_err(|error| format!("{}: {error}", path.display()))?;
         }
@@ -306,7 +378,8 @@ impl Deployment {
         work: impl FnOnce(&mut Client) -> io::Result<R> + Send,
     ) -> Option<R> {
         let (directory, address) = (self.directory.get(), self.address(host));
-        self.hosts.lan.within(host, || work(&mut directory.connect(address, LIMITS)?)).ok()?.ok()
+        let connect = if self.role(host) == Role::Sentinel { Directory::connect_sentinel } else { Directory::connect };
+        self.hosts.lan.within(host, || work(&mut connect(&directory, address, LIMITS)?)).ok()?.ok()
     }
 
     pub(crate) fn ask(&self, host: usize, words: &[&str]) -> Option<Reply> {
@@ -315,14 +388,35 @@ impl Deployment {
 
     /// Sends the words of `line`, and returns the text of the reply, or the error.
     pub(crate) fn say(&self, host: usize, line: &str) -> Result<String, String> {
-        match self.ask(host, &line.split(' ').collect::<Vec<_>>()) {
-            Some(Reply::Error(error)) => Err(format!("host {host} answers {line} with {}", error.escape_ascii())),
+        self.say_words(host, &line.split(' ').collect::<Vec<_>>())
+    }
+
+    pub(crate) fn say_words(&self, host: usize, words: &[&str]) -> Result<String, String> {
+        match self.ask(host, words) {
+            Some(Reply::Error(error)) => {
+                Err(format!("host {host} answers {} with {}", words.join(" "), String::from_utf8_lossy(&error)))
+            }
             Some(reply) => Ok(text(reply).unwrap_or_default()),
             None => Err(format!("host {host} does not answer")),
         }
     }
 
+    /// Like [`Deployment::say`], for a command that changes something. It gets an entry in the journal.
     pub(crate) fn order(&self, host: usize, line: &str) -> Result<(), String> {
-        self.say(host, line).map(drop)
+        self.order_words(host, &line.split(' ').collect::<Vec<_>>())
     }
+
+    pub(crate) fn order_words(&self, host: usize, words: &[&str]) -> Result<(), String> {
+        self.hosts.lan.journal.note(format!("{} {}", self.cli(host), quoted(words)));
+        self.say_words(host, words).map(drop)
+    }
+
+    /// How the journal's commands to a process begin.
+    pub(crate) fn cli(&self, host: usize) -> String {
+        format!("{} {host}", if self.role(host) == Role::Sentinel { "sentinel" } else { "cli" })
+    }
+}
+
+fn host_name(host: usize) -> String {
+    format!("n{host}.test")
 }

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use rustix::fs::{FallocateFlags, fallocate};
 use rustix::ioctl::{Setter, ioctl, opcode};
 
 /// In bytes. The file takes only the space that is used.
@@ -48,6 +49,21 @@ impl Disk {
 
     fn mount(&self) -> Result<(), String> {
         run(Command::new("mount").args(["-t", "ext4", "-o", "loop"]).arg(self.image()).arg(self.path()))
+    }
+
+    /// Takes all free space, or gives it back.
+    pub(crate) fn set_full(&self, is_full: bool) -> Result<(), String> {
+        let path = self.path().join("filler");
+        if !is_full {
+            return std::fs::remove_file(path).map_err(|error| error.to_string());
+        }
+        let (file, mut length) = (File::create(path).map_err(|error| error.to_string())?, 0);
+        for piece in [1 << 24, 1 << 17, 1 << 10] {
+            while length < SIZE && fallocate(&file, FallocateFlags::empty(), length, piece).is_ok() {
+                length += piece;
+            }
+        }
+        Ok(())
     }
 
     /// Switches the power off and on again. No process may use the disk.

@@ -34,6 +34,10 @@ pub(crate) enum Fault {
     Lossy(Ends),
     /// Each fsync takes 80 ms longer.
     SlowDisk(usize),
+    /// The process stands still for 80 ms of every 100 ms, as under the CPU limit of a container.
+    Throttle(usize),
+    /// The server's disk has no free space. It needs a disk of its own.
+    FullDisk(usize),
     /// The wall clock is this many seconds ahead from now on.
     Clock(usize, i64),
     /// CLUSTER FAILOVER at this replica.
@@ -71,6 +75,8 @@ impl Fault {
             Fault::Cut(ends) => return deployment.hosts.lan.cut(ends),
             Fault::Lossy(ends) => return deployment.hosts.lan.add_loss(ends, LOST),
             Fault::SlowDisk(host) => deployment.hosts.hardware.slow_disk(*host, SLOW_SYNC)?,
+            Fault::Throttle(host) => deployment.hosts.throttle(*host)?,
+            Fault::FullDisk(host) => deployment.set_disk_full(*host, true)?,
             Fault::Clock(host, seconds) => jump(deployment, *host, *seconds)?,
             Fault::Failover(host) => deployment.order(*host, "CLUSTER FAILOVER")?,
             Fault::NewSentinels => deployment.renew_sentinels()?,
@@ -92,6 +98,8 @@ impl Fault {
                 hosts.iter().try_for_each(|host| deployment.start_process(*host))
             }
             Fault::Pause(host) => deployment.hosts.signal(*host, Signal::CONT).map(drop),
+            Fault::Throttle(host) => deployment.hosts.end_throttle(*host),
+            Fault::FullDisk(host) => deployment.set_disk_full(*host, false),
             Fault::Cut(ends) => deployment.hosts.lan.mend(ends).map(drop),
             Fault::Lossy(ends) => deployment.hosts.lan.remove_loss(ends).map(drop),
             Fault::SlowDisk(host) => deployment.hosts.hardware.mend_disk(*host),

@@ -63,25 +63,31 @@ impl Deployment {
         count("sync-set").zip(count("voters"))
     }
 
-    /// Checks that each Sentinel knows all others and all replicas, and has no doubt about the primary.
     pub(crate) fn check_sentinels(&self) -> Result<(), String> {
-        let others = |hosts: Vec<usize>| (hosts.len() - 1).to_string();
-        for host in self.sentinels() {
-            let fields = self.ask(host, &["SENTINEL", "MASTER", NAME]).map(texts).unwrap_or_default();
-            let (sentinels, replicas) = (others(self.sentinels()), others(self.servers()));
-            for (name, wanted) in [("num-other-sentinels", &*sentinels), ("num-slaves", &replicas), ("flags", "master")]
-            {
-                let found = fields.chunks(2).find(|pair| pair[0] == name).and_then(|pair| pair.get(1));
-                if found.is_none_or(|found| found != wanted) {
-                    return Err(format!("the Sentinel on host {host} has {name} {found:?} instead of {wanted}"));
-                }
+        self.sentinels().into_iter().try_for_each(|host| self.check_sentinel(host))
+    }
+
+    /// Checks that a Sentinel knows all others and all replicas, and has no doubt about the primary.
+    pub(crate) fn check_sentinel(&self, host: usize) -> Result<(), String> {
+        let fields = self.ask(host, &["SENTINEL", "MASTER", NAME]).map(texts).unwrap_or_default();
+        let [sentinels, replicas] = [self.sentinels(), self.servers()].map(|hosts| (hosts.len() - 1).to_string());
+        for (name, wanted) in [("num-other-sentinels", &*sentinels), ("num-slaves", &replicas), ("flags", "master")] {
+            let found = fields.chunks(2).find(|pair| pair[0] == name).and_then(|pair| pair.get(1));
+            if found.is_none_or(|found| found != wanted) {
+                return Err(format!("the Sentinel on host {host} has {name} {found:?} instead of {wanted}"));
             }
         }
         Ok(())
     }
 
-    /// Checks that each server leads or is linked to a primary, each primary has a replica, and clients can find it.
+    /// Checks the links, and that clients can find the primaries.
     pub(crate) fn check_roles(&self) -> Result<Shards, String> {
+        let shards = self.check_links()?;
+        self.check_discovery(&shards).map(|()| shards)
+    }
+
+    /// Checks that each server leads or is linked to a primary, and that each primary has a replica.
+    pub(crate) fn check_links(&self) -> Result<Shards, String> {
         let (mut shards, mut replicas) = (Shards::new(), Vec::new());
         for host in self.servers() {
             let info = Info(self.say(host, "INFO replication")?);
@@ -99,7 +105,7 @@ impl Deployment {
         if let Some((host, _)) = shards.iter().find(|(_, replicas)| replicas.is_empty()) {
             return Err(format!("the primary on host {host} has no replica"));
         }
-        self.check_discovery(&shards).map(|()| shards)
+        Ok(shards)
     }
 
     fn check_discovery(&self, shards: &Shards) -> Result<(), String> {

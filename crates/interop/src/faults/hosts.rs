@@ -1,14 +1,21 @@
 //! Runs one process on each host: starts it, sends it signals, and kills it.
 
-use std::ffi::OsString;
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io::Write as _;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::Lan;
 use super::hardware::Hardware;
+use super::journal::quoted;
 use crate::deadline::MISSED_DEADLINE;
 
 /// Time limit for each condition that is awaited.
@@ -19,8 +26,12 @@ const SHOWN: usize = 25;
 pub(crate) struct Hosts {
     pub(crate) lan: Lan,
     pub(crate) hardware: Hardware,
+    /// The thread of a CPU limit. It ends when the sender is dropped.
+    throttle: Option<(mpsc::Sender<()>, JoinHandle<()>)>,
     processes: Vec<Option<Child>>,
     directory: tempfile::TempDir,
+    /// Whether programs see the names of [`Hosts::publish`].
+    pub(super) has_names: bool,
 }
 
 impl Hosts {
@@ -29,7 +40,15 @@ impl Hosts {
         let lan = Lan::create(hosts)?;
         let directory = tempfile::tempdir().map_err(|error| error.to_string())?;
         let hardware = Hardware::create(directory.path(), hosts)?;
-        Ok(Hosts { lan, hardware, processes: (0..hosts).map(|_| None).collect(), directory })
+        lan.journal.abbreviate(directory.path().display(), "$D");
+        Ok(Hosts {
+            lan,
+            hardware,
+            throttle: None,
+            processes: (0..hosts).map(|_| None).collect(),
+            directory,
+            has_names: false,
+        })
     }
 
     /// The directory with the files of all processes.
@@ -44,10 +63,58 @@ impl Hosts {
 
     /// Writes the configuration file of a host's process.
     pub(crate) fn configure(&self, host: usize, text: &str) -> Result<(), String> {
+        self.lan.journal.note(format!("cat > host{host}.conf <<END\n{text}END"));
         std::fs::write(self.file(host), text).map_err(|error| error.to_string())
     }
 
-    fn file(&self, host: usize) -> PathBuf {
+    /// Writes the file that programs see as `/etc/hosts`.
+    pub(super) fn publish(&self, names: &BTreeMap<String, IpAddr>) -> Result<(), String> {
+        // All versions have the same length, and replace each other in place. So a reader never finds the file empty.
+        let text: String = names.iter().map(|(name, ip)| format!("{ip:<20} {name}\n")).collect();
+        self.lan
+            .journal
+            .note(format!("printf '%s\\n' {} > hosts", quoted(names.iter().map(|(name, ip)| format!("{ip} {name}")))));
+        let file = File::options().create(true).write(true).truncate(false).open(self.path().join("hosts"));
+        file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(|error| error.to_string())
+    }
+
+    /// Prepares a program that can resolve the names of the hosts.
+    pub(crate) fn command(&self, program: &OsStr) -> Command {
+        if !self.has_names {
+            return Command::new(program);
+        }
+        let mut command = Command::new("unshare");
+        command.args(["-m", "sh", "-c", r#"mount --bind "$0" /etc/hosts && exec "$@""#]);
+        command.arg(self.path().join("hosts")).arg(program);
+        command
+    }
+
+    /// Adds a text to a file in the directory, if that is possible.
+    pub(crate) fn append(&self, name: &str, text: &str) {
+        let file = File::options().create(true).append(true).open(self.path().join(name));
+        if let Err(error) = file.and_then(|mut file| file.write_all(text.as_bytes())) {
+            eprintln!("can't write {name}: {error}");
+        }
+    }
+
+    /// All that the processes of a host have printed.
+    pub(crate) fn log(&self, host: usize) -> String {
+        String::from_utf8_lossy(&std::fs::read(self.file(host).with_extension("log")).unwrap_or_default()).into_owned()
+    }
+
+    pub(crate) fn pid(&self, host: usize) -> Option<u32> {
+        self.processes[host].as_ref().map(Child::id)
+    }
+
+    /// How a host's process has ended, if it has, and was not killed. It is reported once.
+    pub(crate) fn take_exit(&mut self, host: usize) -> Option<ExitStatus> {
+        let status = self.processes[host].as_mut()?.try_wait().ok()??;
+        self.processes[host] = None;
+        Some(status)
+    }
+
+    /// The configuration file of a host's process.
+    pub(crate) fn file(&self, host: usize) -> PathBuf {
         self.directory.path().join(format!("host{host}.conf"))
     }
 
@@ -56,7 +123,9 @@ impl Hosts {
         let file = self.file(host);
         let log = std::fs::OpenOptions::new().create(true).append(true).open(file.with_extension("log"));
         let log = log.map_err(|error| error.to_string())?;
-        let mut command = Command::new(&program[0]);
+        let words = quoted(program.iter().map(|word| word.to_string_lossy()));
+        self.lan.journal.note(format!("start {host} {words} {} {}", file.display(), quoted(options)).trim_end());
+        let mut command = self.command(&program[0]);
         command.args(&program[1..]).arg(file).args(options);
         let errors = log.try_clone().map_err(|error| error.to_string())?;
         command.stdin(Stdio::null()).stderr(errors).stdout(log);
@@ -69,6 +138,7 @@ impl Hosts {
 
     pub(crate) fn kill(&mut self, host: usize) {
         if let Some(mut child) = self.processes[host].take() {
+            self.lan.journal.note(format!("signal KILL {host}; ended {host}"));
             // The process may have ended already. A stopped one can be killed too.
             let _ = child.kill();
             let _ = child.wait();
@@ -78,8 +148,39 @@ impl Hosts {
     /// Sends a signal to a host's process, and returns the time after that.
     pub(crate) fn signal(&self, host: usize, signal: Signal) -> Result<Instant, String> {
         let child = self.processes[host].as_ref().ok_or("the process does not run")?;
+        let names = [(Signal::STOP, "STOP"), (Signal::CONT, "CONT"), (Signal::TERM, "TERM")];
+        let name =
+            names.iter().find(|name| name.0 == signal).map_or(signal.as_raw().to_string(), |name| name.1.to_owned());
+        self.lan.journal.note(format!("signal {name} {host}"));
         let sent = kill_process(Pid::from_child(child), signal);
         sent.map(|()| Instant::now()).map_err(|error| error.to_string())
+    }
+
+    /// Lets a host's process run for only 20 ms of every 100 ms.
+    pub(super) fn throttle(&mut self, host: usize) -> Result<(), String> {
+        let pid = Pid::from_child(self.processes[host].as_ref().ok_or("the process does not run")?);
+        let turn = format!("signal STOP {host}; sleep 0.08; signal CONT {host}; sleep 0.02");
+        self.lan.journal.note(format!("while :; do {turn}; done & throttle=$!"));
+        let (sender, end) = mpsc::channel();
+        let thread = std::thread::spawn(move || {
+            for (signal, millis) in [(Signal::STOP, 80), (Signal::CONT, 20)].into_iter().cycle() {
+                let is_sent = kill_process(pid, signal).is_ok();
+                if !is_sent || end.recv_timeout(Duration::from_millis(millis)) != Err(RecvTimeoutError::Timeout) {
+                    return;
+                }
+            }
+        });
+        self.throttle = Some((sender, thread));
+        Ok(())
+    }
+
+    pub(super) fn end_throttle(&mut self, host: usize) -> Result<(), String> {
+        self.lan.journal.note("kill $throttle");
+        if let Some((sender, thread)) = self.throttle.take() {
+            drop(sender);
+            thread.join().map_err(|_| "a thread panicked")?;
+        }
+        self.signal(host, Signal::CONT).map(drop)
     }
 
     pub(crate) fn await_that(&self, what: &str, mut holds: impl FnMut() -> bool) -> Result<(), String> {

@@ -6,15 +6,25 @@
 
 use std::fs::File;
 use std::io::Write as _;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::os::fd::AsFd as _;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
+use super::journal::{Journal, quoted};
+use super::latency;
+
 pub struct Lan {
     names: Vec<String>,
+    /// The present address of each host.
+    addresses: Vec<IpAddr>,
+    pub(crate) journal: Journal,
+    /// The threads that delay packets end with it.
+    relays: Arc<()>,
 }
 
 impl Lan {
@@ -26,10 +36,12 @@ impl Lan {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         remove_stale_namespaces();
         let tag = format!("qf{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
-        let mut lan = Lan { names: Vec::new() };
+        let addresses = (0..hosts).map(|host| Lan::ip(host).into()).collect();
+        let mut lan = Lan { names: Vec::new(), addresses, journal: Journal::default(), relays: Arc::default() };
+        lan.journal.abbreviate(&tag, "$NET");
         for host in 0..hosts {
             let name = format!("{tag}-{host}");
-            run(&["ip", "netns", "add", &name], "")?;
+            lan.run(&["ip", "netns", "add", &name], "")?;
             lan.names.push(name);
         }
         let mut cables = String::new();
@@ -38,7 +50,7 @@ impl Lan {
             let (near, far) = (end(one, other), end(other, one));
             cables += &format!("link add {near} netns {from} type veth peer name {far} netns {to}\n");
         }
-        run(&["ip", "-batch", "-"], &cables)?;
+        lan.run(&["ip", "-batch", "-"], &cables)?;
         for host in 0..hosts {
             let own = Lan::ip(host);
             let mut lines = format!("link set lo up\naddress add {own}/32 dev lo\n");
@@ -46,7 +58,7 @@ impl Lan {
                 let (end, to) = (end(host, other), Lan::ip(other));
                 lines += &format!("link set {end} up\nroute add {to}/32 dev {end} src {own}\n");
             }
-            run(&["ip", "-n", &lan.names[host], "-batch", "-"], &lines)?;
+            lan.run(&["ip", "-n", &lan.names[host], "-batch", "-"], &lines)?;
         }
         // Find out now whether cables can be cut, not in the middle of a measurement.
         lan.cut(&[(0, 1)])?;
@@ -56,6 +68,77 @@ impl Lan {
 
     pub fn ip(host: usize) -> Ipv4Addr {
         Ipv4Addr::new(10, 77, 0, u8::try_from(host + 1).unwrap_or(u8::MAX))
+    }
+
+    pub(crate) fn address(&self, host: usize) -> IpAddr {
+        self.addresses[host]
+    }
+
+    /// Gives a host its next address, and takes the old one away.
+    pub(crate) fn renumber(&mut self, host: usize) -> Result<(), String> {
+        let old = self.addresses[host];
+        self.addresses[host] = match old {
+            IpAddr::V4(ip) => Ipv4Addr::from_bits(ip.to_bits() + (1 << 8)).into(),
+            IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() + (1 << 16)).into(),
+        };
+        let new = self.addresses[host];
+        let mut own = format!("address add {new} dev lo\n");
+        for other in (0..self.names.len()).filter(|other| *other != host) {
+            own += &self.route(host, other);
+            self.run(&["ip", "-n", &self.names[other], "-batch", "-"], &self.route(other, host))?;
+        }
+        let bits = if old.is_ipv4() { 32 } else { 128 };
+        self.run(&["ip", "-n", &self.names[host], "-batch", "-"], &format!("{own}address del {old}/{bits} dev lo\n"))
+    }
+
+    /// The command of `ip` that lets `host` reach `other`. With IPv6, only the addresses of a cable answer on it.
+    fn route(&self, host: usize, other: usize) -> String {
+        match (self.addresses[host], self.addresses[other], end(host, other)) {
+            (own, IpAddr::V4(to), end) => format!("route replace {to} dev {end} src {own}\n"),
+            (_, to, end) => format!("route replace {to} via fe80::{:x} dev {end}\n", other + 1),
+        }
+    }
+
+    /// Replaces the addresses of all hosts by those of IPv6.
+    pub(crate) fn use_ipv6(&mut self) -> Result<(), String> {
+        let hosts = 0..self.names.len();
+        self.addresses =
+            hosts.clone().map(|host| Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 1, host as u16 + 1).into()).collect();
+        for host in hosts.clone() {
+            let mut lines =
+                format!("address del {}/32 dev lo\naddress add {} dev lo\n", Lan::ip(host), self.addresses[host]);
+            for other in hosts.clone().filter(|other| *other != host) {
+                lines += &format!("address add fe80::{:x}/64 dev {} nodad\n", host + 1, end(host, other));
+                lines += &self.route(host, other);
+            }
+            self.run(&["ip", "-n", &self.names[host], "-batch", "-"], &lines)?;
+        }
+        Ok(())
+    }
+
+    /// Delays each packet between two hosts, unless one of them is `near`.
+    pub(crate) fn delay(&self, near: usize, delay: Duration) -> Result<(), String> {
+        let (device, to_near) = (latency::DEVICE, self.addresses[near]);
+        let family = if to_near.is_ipv4() { "-4" } else { "-6" };
+        self.journal.note(format!("# Left out: each packet between two hosts takes {delay:?}, as with tc's netem."));
+        for host in (0..self.names.len()).filter(|host| *host != near) {
+            let created = self.within(host, || latency::create(delay, &self.relays))?;
+            created.map_err(|error| format!("can't create a TUN device: {error}"))?;
+            let lines = format!(
+                "link set {device} up\nroute add default dev {device} table 1\nroute add throw {to_near} table 1\n\
+                 rule add iif lo lookup 1\n"
+            );
+            run(&["ip", family, "-n", &self.names[host], "-batch", "-"], &lines)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`run`], with an entry in the journal.
+    fn run(&self, words: &[&str], input: &str) -> Result<(), String> {
+        let pipe =
+            if input.is_empty() { String::new() } else { format!("printf '%s\\n' {} | ", quoted(input.lines())) };
+        self.journal.note(pipe + &quoted(words));
+        run(words, input)
     }
 
     /// Drops all packets that the first host of each pair sends to the second. The hosts are changed one by one.
@@ -102,7 +185,7 @@ impl Lan {
             let own = ends.iter().filter(|(from, _)| *from == host);
             let lines: String = own.map(|(from, to)| line(&end(*from, *to))).collect();
             if !lines.is_empty() {
-                run(&["tc", "-n", name, "-batch", "-"], &lines)?;
+                self.run(&["tc", "-n", name, "-batch", "-"], &lines)?;
                 first.get_or_insert_with(Instant::now);
             }
         }
@@ -125,23 +208,21 @@ impl Lan {
     /// # Errors
     /// The reason if this process can't enter the namespace.
     pub fn enter(&self, host: usize) -> Result<(), String> {
-        let path = format!("/run/netns/{}", self.names[host]);
-        let file = File::open(&path).map_err(|error| format!("{path}: {error}"))?;
-        use std::os::fd::AsFd as _;
-        let moved = move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network));
-        moved.map_err(|error| format!("{path}: {error}"))
+        enter(&self.names[host])
     }
 
     /// Like [`Lan::enter`], for threads that outlive the borrow.
     pub fn entrance(&self, host: usize) -> impl FnOnce() -> Result<(), String> + Send + use<> {
-        let lan = Lan { names: self.names.clone() };
-        move || {
-            let entered = lan.enter(host);
-            // The original removes the namespaces. This copy must not.
-            std::mem::forget(lan);
-            entered
-        }
+        let name = self.names[host].clone();
+        move || enter(&name)
     }
+}
+
+fn enter(name: &str) -> Result<(), String> {
+    let path = format!("/run/netns/{name}");
+    let file = File::open(&path).map_err(|error| format!("{path}: {error}"))?;
+    let moved = move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network));
+    moved.map_err(|error| format!("{path}: {error}"))
 }
 
 impl Drop for Lan {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Reply;
 
 use super::cases::{Case, EARLY, REPLICA};
-use super::deployment::{Deployment, Layout, Role};
+use super::deployment::{Deployment, Layout, Program, Role};
 use super::fault::Fault;
 use super::written::{self, Clients, Written, count, outage, overlap};
 use crate::cluster::slot;
@@ -109,7 +109,7 @@ fn start(case: &Case, plan: &Plan) -> Result<Deployment, String> {
         is_durable: plan.is_durable,
         lines: format!("enable-debug-command yes\n{}", case.lines),
         spare_hosts: 1,
-        ..Layout::new(case.topology, plan.timeout.unwrap_or(case.timeout))
+        ..Layout::new(case.topology, Program::under_test(), plan.timeout.unwrap_or(case.timeout))
     })?;
     if case.is_for_cluster() {
         deployment.nodes.insert(APART, (Role::Separate, deployment.layout.program.clone()));

@@ -27,6 +27,7 @@ mod containers;
 mod dashboard;
 mod dashboard_status;
 mod dashboard_views;
+mod days;
 mod demo;
 mod differential;
 mod durability;

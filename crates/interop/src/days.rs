@@ -1,0 +1,37 @@
+//! Plays operator days: deployments and steps that are drawn from a seed, with real processes in network namespaces.
+//! docs/days.md is the manual.
+//!
+//! | file | job |
+//! | --- | --- |
+//! | `day.rs`, `draw.rs` | what a day consists of, and how a seed chooses one |
+//! | `model.rs` | which steps the manual allows, and what it promises for each |
+//! | `directives.rs`, `dataset.rs`, `clients.rs` | the configuration, the data and the load that the settings mean |
+//! | `site.rs` | the operator's means: start, stop, tools, waiting |
+//! | `planned.rs`, `membership.rs`, `restore.rs`, `accidents.rs` | the steps |
+//! | `checks.rs`, `oracles.rs` | observe the deployment, and judge the observations |
+//! | `play.rs`, `shrink.rs` | play one day, and make a failed one smaller |
+//!
+//! The model, the oracles, the drawing and the shrinking are pure functions.
+
+mod accidents;
+mod checks;
+mod clients;
+mod dataset;
+mod day;
+mod directives;
+mod draw;
+mod membership;
+mod model;
+mod oracles;
+mod planned;
+mod play;
+mod restore;
+mod shrink;
+mod site;
+
+pub use day::{Action, Day, Setting, Step};
+pub use draw::{Restrictions, draw, tally};
+pub use oracles::{Oracle, Violation};
+pub use play::{Finding, Outcome, play};
+pub use shrink::shrink;
+pub use site::Builds;

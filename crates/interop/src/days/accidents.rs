@@ -1,0 +1,256 @@
+//! Lets accidents happen to a deployment, and recovers from each with the steps that the manual names.
+
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use quorate_stdx::Rng;
+
+use super::day::{Action, Setting, Step};
+use super::oracles::Truth;
+use super::site::{Done, Interruption, Site, TIMEOUT};
+use crate::deployment::NAME;
+use crate::faults::deployment::{Role, SERVER_PORT};
+use crate::faults::fault::{Fault, around, partition};
+use crate::router::Discovery;
+
+/// How long a quick accident lasts.
+const MOMENT: Duration = Duration::from_millis(300);
+
+impl Site {
+    /// Schedules the accident in the middle of a planned step, at most 315 ms after its beginning.
+    pub(super) fn schedule(&mut self, step: Step, accident: Action) {
+        let hosts: Vec<usize> = self.deployment.nodes.keys().copied().collect();
+        let mut rng = Rng::new(step.pick.into());
+        let host = hosts[rng.below(hosts.len() as u64) as usize];
+        let fault = match accident {
+            Action::Kill => Fault::Kill(host),
+            Action::Pause => Fault::Pause(host),
+            Action::Partition => Fault::Cut(around(&[host], self.deployment.client_host())),
+            _ => return,
+        };
+        let begins = Instant::now() + Duration::from_millis(5 * rng.below(64));
+        self.interruption = Some(Interruption { host, fault, begins, ends: None });
+    }
+
+    fn wait_out(&mut self, time: Duration) -> Done {
+        self.note(format!("sleep {}", time.as_secs_f32()));
+        self.sleep(time)
+    }
+
+    /// Causes a fault that needs no operator, and undoes it after a moment or after the time of a failover.
+    pub(super) fn disturb(&mut self, step: Step) -> Done {
+        let host = self.target(step, step.action == Action::FullDisk)?;
+        let fault = match step.action {
+            Action::CpuLimit => Fault::Throttle(host),
+            Action::FullDisk => Fault::FullDisk(host),
+            _ => partition(host, self.deployment.client_host(), &mut Rng::new(step.pick.into())).1,
+        };
+        fault.cause(&mut self.deployment)?;
+        self.wait_out(if step.is_quick() { 2 * MOMENT } else { 2 * TIMEOUT })?;
+        fault.undo(&mut self.deployment)?;
+        // persistence.md: with `appendfsync always`, a server exits if it can't write. Its supervisor starts it again.
+        if step.action == Action::FullDisk && self.model.has(Setting::Always) {
+            self.wait_out(MOMENT)?;
+            if self.deployment.hosts.take_exit(host).is_some() {
+                self.start(&[host])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Stops one process by accident. Unless it is back at once, a replica takes over first.
+    pub(super) fn strike(&mut self, step: Step) -> Done {
+        let host = self.target(step, !matches!(step.action, Action::Kill | Action::Pause))?;
+        let replicas = self.heal()?.remove(&host);
+        let mut primary = self.primary_of(host)?;
+        let is_lost = step.action == Action::LoseFolder && self.model.topology.is_cluster();
+        let id = if is_lost { Some(self.id(host)?) } else { None };
+        let fault = if step.action == Action::Pause { Fault::Pause(host) } else { Fault::Kill(host) };
+        fault.cause(&mut self.deployment)?;
+        if step.is_quick() && matches!(step.action, Action::Kill | Action::Pause) {
+            self.wait_out(if step.action == Action::Pause { MOMENT } else { Duration::ZERO })?;
+            return Ok(fault.undo(&mut self.deployment)?);
+        }
+        match &replicas {
+            Some(replicas) => primary = self.await_successor(replicas)?,
+            None => self.wait_out(TIMEOUT / 2)?,
+        }
+        let is_by_hand = self.model.topology.discovery() == Discovery::Configured && replicas.is_some();
+        if step.action == Action::Pause {
+            fault.undo(&mut self.deployment)?;
+            return if is_by_hand { self.follow(host, primary) } else { Ok(()) };
+        }
+        // The old primary of a pair without a coordinator is unknown to its successor.
+        if self.deployment.role(host) != Role::Separate && self.model.topology.discovery() != Discovery::Configured {
+            let (address, name) = (self.deployment.address(host).to_string(), self.deployment.name(host));
+            let violation = self.await_status(Truth::Lacks([&address, &name]), &self.entry(host))?;
+            self.violations.extend(violation);
+        }
+        // durable.md: a server without its data must start as a replica.
+        let needs_primary = is_by_hand || step.action != Action::Kill && !self.model.topology.is_cluster();
+        if needs_primary {
+            self.edit(host, "replicaof", &format!("{} {SERVER_PORT}", self.deployment.name(primary)))?;
+        }
+        self.bring_back(step.action, host, primary, id)
+    }
+
+    /// Starts a killed server with what the accident has left of it. `id` is the one that it has lost.
+    fn bring_back(&mut self, accident: Action, host: usize, primary: usize, id: Option<String>) -> Done {
+        match accident {
+            Action::LoseData => self.lose_data(host)?,
+            Action::LoseFolder => self.deployment.remove_files(host, |_| true)?,
+            Action::OldFolder => self.put_old_folder_back(host)?,
+            Action::NewAddress => self.renumber(&[host])?,
+            _ => {}
+        }
+        if let Some(id) = &id {
+            self.old_folders.clear();
+            // protocols/cluster.md: remove a node that is lost for good. The day goes on if the other tool can do it.
+            let entry = self.entry(host);
+            if let Err(violation) = self.tool(&format!("cluster del-node {entry} {id}")) {
+                self.violations.push(violation);
+                self.tool(&format!("cluster forget {entry} {id}"))?;
+            }
+        }
+        self.start(&[host])?;
+        match accident {
+            Action::LoseFolder => self.introduce(host, primary),
+            Action::NewAddress if !self.model.has(Setting::Names) => self.reset_sentinels(),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn lose_data(&self, host: usize) -> Done {
+        Ok(self.deployment.remove_files(host, |name| name != "nodes.conf")?)
+    }
+
+    /// Waits until one of the replicas leads, and returns it. Without a coordinator, the operator promotes it.
+    fn await_successor(&mut self, replicas: &[usize]) -> Done<usize> {
+        if self.model.topology.discovery() == Discovery::Configured {
+            self.wait_out(MOMENT)?;
+            return self.promote(replicas);
+        }
+        self.note("sleep 6");
+        self.wait("a replica takes over", |site| {
+            let successor = replicas.iter().copied().find(|host| site.deployment.leads(*host));
+            let sentinels = site.deployment.sentinels();
+            let is_known =
+                |host: &usize| sentinels.iter().all(|sentinel| site.deployment.named_by(*sentinel) == Some(*host));
+            successor.filter(is_known).ok_or_else(|| format!("none of the hosts {replicas:?} does"))
+        })
+    }
+
+    /// Promotes the replica with the most data, and lets the others follow it.
+    fn promote(&mut self, replicas: &[usize]) -> Done<usize> {
+        let offset = |host: &usize| self.deployment.info(*host, "INFO replication").number("master_repl_offset");
+        let best = replicas.iter().copied().max_by_key(offset).ok_or_else(|| "there is no replica".to_owned())?;
+        self.order(best, "REPLICAOF NO ONE")?;
+        self.order(best, "CONFIG REWRITE")?;
+        replicas.iter().filter(|host| **host != best).try_for_each(|host| self.follow(*host, best))?;
+        self.deployment.tell_clients(best);
+        Ok(best)
+    }
+
+    fn follow(&mut self, host: usize, primary: usize) -> Done {
+        self.order(host, &format!("REPLICAOF {} {SERVER_PORT}", self.deployment.name(primary)))?;
+        self.order(host, "CONFIG REWRITE")
+    }
+
+    /// durable.md and decisions/0003-empty-primary.md: if replicas refuse a primary that has returned with less data,
+    /// the operator promotes one of them. Our Sentinels and clusters have to do that by themselves.
+    pub(super) fn replace_refused_primary(&mut self) -> Done {
+        let servers = self.deployment.servers();
+        self.wait("the servers have loaded their data", Site::check_reachable)?;
+        if let Some(sentinel) = self.deployment.sentinels().first() {
+            if self.deployment.check_links().is_err() {
+                // The Sentinel refuses if a failover is under way already.
+                let _ = self.deployment.order(*sentinel, &format!("SENTINEL FAILOVER {NAME}"));
+            }
+            return Ok(());
+        }
+        let seeds = self.deployment.directory.get().seeds;
+        let (old, others): (Vec<usize>, Vec<usize>) =
+            servers.iter().partition(|host| seeds.contains(&self.deployment.address(**host)));
+        let works = |host: &usize| self.deployment.say(*host, "SET operator works").is_ok();
+        if self.deployment.check_roles().is_ok() && old.iter().all(works) {
+            return Ok(());
+        }
+        let primary = self.promote(&others)?;
+        old.into_iter().try_for_each(|host| self.follow(host, primary))
+    }
+
+    /// All processes are killed, or all servers lose power. With `victim`, that server loses its data, too.
+    pub(super) fn black_out(&mut self, step: Step, victim: Option<usize>) -> Done {
+        let mut hosts: Vec<usize> = self.deployment.nodes.keys().copied().collect();
+        let first = usize::from(step.pick) % hosts.len();
+        hosts.rotate_left(first);
+        let faults = match step.action {
+            Action::PowerLoss => vec![Fault::PowerOff(self.deployment.servers())],
+            _ => {
+                // Otherwise a primary could go on alone while the others are killed.
+                hosts.iter().try_for_each(|host| Fault::Pause(*host).cause(&mut self.deployment).map(drop))?;
+                hosts.into_iter().map(Fault::Kill).collect()
+            }
+        };
+        faults.iter().try_for_each(|fault| fault.cause(&mut self.deployment).map(drop))?;
+        victim.map_or(Ok(()), |host| self.lose_data(host))?;
+        Ok(faults.iter().try_for_each(|fault| fault.undo(&mut self.deployment))?)
+    }
+
+    /// Gives hosts new addresses. The operator replaces the old ones in the files that no running Sentinel rewrites.
+    pub(super) fn renumber(&mut self, hosts: &[usize]) -> Done {
+        let primary = self.deployment.directory.get().seeds.first().copied();
+        let primary =
+            self.deployment.servers().into_iter().find(|host| Some(self.deployment.address(*host)) == primary);
+        for host in hosts {
+            let old = self.deployment.address(*host).ip();
+            self.deployment.renumber(*host)?;
+            let new = self.deployment.address(*host).ip();
+            let is_editable = |other: &&usize| hosts.contains(other) || self.deployment.role(**other) != Role::Sentinel;
+            for file in self.deployment.nodes.keys().filter(is_editable).map(|other| self.deployment.hosts.file(*other))
+            {
+                let script = format!("s/{}\\b/{new}/g", old.to_string().replace('.', "\\."));
+                self.shell(&["sed", "-i", &script, &file.to_string_lossy()])?;
+            }
+        }
+        self.deployment.tell_clients(primary.unwrap_or(0));
+        Ok(())
+    }
+
+    fn shell(&self, words: &[&str]) -> Done {
+        self.note(crate::faults::journal::quoted(words));
+        let output =
+            Command::new(words[0]).args(&words[1..]).output().map_err(|error| format!("{}: {error}", words[0]))?;
+        match output.status.success() {
+            true => Ok(()),
+            false => Err(format!("{}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim()).into()),
+        }
+    }
+
+    /// Copies the folder of each server that has no copy yet.
+    pub(super) fn copy_folders(&mut self) -> Done {
+        for host in self
+            .deployment
+            .servers()
+            .into_iter()
+            .filter(|host| !self.old_folders.contains_key(host))
+            .collect::<Vec<_>>()
+        {
+            let copy = self.file(&format!("old{host}"));
+            self.await_persistence(host)?;
+            self.shell(&["rm", "-rf", &copy.to_string_lossy()])?;
+            // A server may replace a file meanwhile. Such a copy is what an operator has, too.
+            let _ = self.shell(&["cp", "-a", &self.deployment.data(host).to_string_lossy(), &copy.to_string_lossy()]);
+            self.old_folders.insert(host, copy);
+        }
+        Ok(())
+    }
+
+    fn put_old_folder_back(&mut self, host: usize) -> Done {
+        let copy = self.old_folders.get(&host).ok_or_else(|| format!("host {host} has no old folder"))?.join(".");
+        self.deployment.remove_files(host, |_| true)?;
+        self.shell(&["cp", "-a", &copy.to_string_lossy(), &self.deployment.data(host).to_string_lossy()])?;
+        // durable.md: never restore an old sync-set.conf.
+        Ok(self.deployment.remove_files(host, |name| name == "sync-set.conf")?)
+    }
+}

@@ -1,0 +1,283 @@
+//! Observes a deployment between the steps of a day, and passes the observations to the oracles.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use quorate_client::Reply;
+
+use super::clients::{LIMITS, first_error, transaction};
+use super::dataset::{self, LIBRARY, TAGS, key, words};
+use super::day::Setting;
+use super::model::{Loss, Promise};
+use super::oracles::{self, Copy, Notice, Oracle, Truth, Usage, Violation, Write};
+use super::site::{Done, Site, TIMEOUT};
+use crate::faults::deployment::Role;
+use crate::faults::health::Shards;
+use crate::faults::journal::quoted;
+use crate::router::{Router, texts};
+
+/// The time that `quorate status` gets to agree, and the copies to become equal. Sentinels ask for roles every 10 s.
+const CATCH_UP: Duration = Duration::from_secs(20);
+
+impl Site {
+    /// Checks that all servers answer, and that none of a cluster counts as failed.
+    pub(super) fn check_reachable(&self) -> Result<(), String> {
+        let request = if self.model.topology.is_cluster() { "CLUSTER NODES" } else { "ROLE" };
+        self.deployment.servers().into_iter().try_for_each(|host| match self.deployment.say(host, request)? {
+            nodes if nodes.contains("fail") || nodes.contains("disconnected") => {
+                Err(format!("host {host} misses a node"))
+            }
+            _ => Ok(()),
+        })
+    }
+
+    /// Checks all that a deployment needs to survive the next step.
+    fn check_whole(&self) -> Result<Shards, String> {
+        let deployment = &self.deployment;
+        let shards = deployment.check_roles()?;
+        deployment.check_sentinels()?;
+        deployment.check_members()?;
+        if self.model.topology.is_cluster() {
+            let members: Vec<usize> =
+                deployment.nodes.keys().copied().filter(|host| deployment.role(*host) != Role::Separate).collect();
+            let mut is_balanced = !self.model.topology.forms_itself();
+            for host in &members {
+                let info = deployment.info(*host, "CLUSTER INFO");
+                let known = info.number("cluster_known_nodes").unwrap_or(0);
+                if known != members.len() as i64 {
+                    return Err(format!("host {host} knows {known} nodes instead of {}", members.len()));
+                }
+                is_balanced |= info.get("cluster_balance_state") == Some("balanced");
+            }
+            if !is_balanced {
+                return Err("the balance does not come to rest".to_owned());
+            }
+        }
+        Ok(shards)
+    }
+
+    /// Waits until the deployment is whole. After an accident, the operator may have to replace a primary for that.
+    pub(super) fn heal(&mut self) -> Done<Shards> {
+        self.outlast_interruption()?;
+        if self.has_accident && !self.model.has_our_failover() {
+            match self.wait_for(4 * TIMEOUT, "the deployment is whole", Site::check_whole) {
+                Err(violation) if violation.oracle == Oracle::Healing => self.replace_refused_primary()?,
+                done => return done,
+            }
+        }
+        self.wait("the deployment is whole", Site::check_whole)
+    }
+
+    /// Waits until the deployment is whole, and `quorate status` says so.
+    pub(super) fn settle(&mut self) -> Done<Shards> {
+        let entry = self.entry(usize::MAX);
+        let healed = self.heal();
+        self.note(format!("retry {}", self.tool_line(&format!("status {entry}"))));
+        healed?;
+        if let Some(violation) = self.await_status(Truth::Healthy, &entry)? {
+            // The report is wrong only if the deployment really works.
+            self.heal()?;
+            let write = |tag: &String| (tag.clone(), vec![words(&format!("SET {tag}probe 1"))]);
+            self.wait("the deployment takes writes", |site| site.query(&TAGS.iter().map(write).collect::<Vec<_>>()))?;
+            let is_still_wrong = self.judge_status(Truth::Healthy, &entry)?.is_some();
+            self.violations.extend(is_still_wrong.then_some(violation));
+        }
+        self.heal()
+    }
+
+    /// Waits until `quorate status` tells the truth. Returns the violation if it never does.
+    pub(super) fn await_status(&mut self, truth: Truth<'_>, entry: &str) -> Done<Option<Violation>> {
+        // One wrong report is enough, and each further one would cost the whole time limit.
+        let is_known = self.violations.iter().any(|violation| violation.oracle == Oracle::Status);
+        let deadline = Instant::now() + CATCH_UP;
+        while !is_known && let Some(violation) = self.judge_status(truth, entry)? {
+            if Instant::now() > deadline {
+                return Ok(Some(violation));
+            }
+            self.sleep(Duration::from_secs(1))?;
+        }
+        Ok(None)
+    }
+
+    fn judge_status(&mut self, truth: Truth<'_>, entry: &str) -> Done<Option<Violation>> {
+        let (code, output) = self.run_tool(&format!("status --json {entry}"))?;
+        let report: serde_json::Value = serde_json::from_str(&output).unwrap_or_default();
+        let problems = report["problems"].as_array().into_iter().flatten();
+        let line = |problem: &serde_json::Value| {
+            Some(format!("{} {}", problem["node"].as_str().unwrap_or_default(), problem["text"].as_str()?))
+        };
+        Ok(oracles::status(truth, code, &problems.filter_map(line).collect::<Vec<_>>()))
+    }
+
+    /// Judges the report on a deployment that has not healed, unless it has meanwhile.
+    pub(super) fn judge_status_of_failure(&mut self) -> Done {
+        let Err(flaw) = self.check_whole() else { return Ok(()) };
+        let entries: Vec<String> =
+            self.deployment.servers().into_iter().map(|host| self.deployment.endpoint(host)).collect();
+        let violation = self.judge_status(Truth::Broken(&flaw), &entries.join(" "))?;
+        self.violations.extend(violation.filter(|_| self.check_whole().is_err()));
+        Ok(())
+    }
+
+    /// Waits until all clients succeed again.
+    pub(super) fn await_clients(&mut self) -> Done {
+        self.clients.begin_round();
+        self.wait("the deployment serves its clients", |site| site.clients.check_round())
+    }
+
+    /// Waits until the replicas have all writes so far.
+    pub(super) fn await_replicas(&mut self) -> Done {
+        let offset = |site: &Site, host| site.deployment.info(host, "INFO replication").number("master_repl_offset");
+        for (primary, replicas) in self.heal()? {
+            let goal = offset(self, primary);
+            self.wait("the replicas have all writes", |site| {
+                match replicas.iter().find(|host| offset(site, **host) < goal) {
+                    Some(host) => Err(format!("host {host} stays behind")),
+                    None => Ok(()),
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Sends groups of requests, each about one key, from the clients' host. Returns the last reply of each group.
+    fn query(&self, groups: &[(String, Vec<Vec<String>>)]) -> Result<Vec<Reply>, String> {
+        let mut router = Router::with(self.deployment.directory.clone(), LIMITS);
+        let last = |(key, requests): &(String, Vec<Vec<String>>)| {
+            let mut replies = router
+                .follow(key.as_bytes(), requests)
+                .map_err(|why| format!("no server answers for {key}: {why:?}"))?;
+            // A missing function is a loss, not an outage.
+            match first_error(&replies).filter(|error| !error.contains("Function not found")) {
+                Some(error) => Err(format!("a request for {key} gets {error}")),
+                None => Ok(replies.pop().unwrap_or(Reply::Null)),
+            }
+        };
+        self.deployment.hosts.lan.within(self.deployment.client_host(), || groups.iter().map(last).collect())?
+    }
+
+    /// Loads the functions into each primary, if the day has any.
+    pub(super) fn load_functions(&mut self) -> Done {
+        let request = ["FUNCTION", "LOAD", "REPLACE", LIBRARY];
+        for host in
+            self.deployment.primaries().into_iter().filter(|_| self.model.has(Setting::Functions)).collect::<Vec<_>>()
+        {
+            self.note(format!("cli {host} {}", quoted(request)));
+            self.wait("a primary loads functions", |site| site.deployment.say_words(host, &request))?;
+        }
+        Ok(())
+    }
+
+    /// Writes the dataset, and remembers what its reads return.
+    pub(super) fn fill(&mut self) -> Done {
+        self.load_functions()?;
+        let (items, primary) = (dataset::items(&self.model), self.deployment.primaries().first().copied().unwrap_or(0));
+        items.iter().for_each(|item| self.note(format!("cli {primary} {}", quoted(&item.write))));
+        let groups: Vec<_> = items.into_iter().map(|item| (item.key, vec![item.write, item.read])).collect();
+        self.expected = self.wait("the deployment takes the dataset", |site| site.query(&groups))?;
+        Ok(())
+    }
+
+    /// Judges the data, and what clients have noticed, after a step.
+    pub(super) fn judge_step(&mut self, promise: Promise, begun: Instant) -> Done {
+        let (writes, mut notices) = {
+            let mut record = self.clients.record();
+            (std::mem::take(&mut record.writes), std::mem::take(&mut record.notices))
+        };
+        let items = dataset::items(&self.model);
+        let of_tag = |tag| {
+            let sets = ["left", "right", "written"].map(|name| format!("SMEMBERS {}", key(tag, name)));
+            let lists = ["queue", "done"].map(|name| format!("LRANGE {} 0 -1", key(tag, name)));
+            (key(tag, ""), transaction(sets.into_iter().chain(lists)).iter().map(|line| words(line)).collect())
+        };
+        let groups: Vec<_> = (0..TAGS.len())
+            .map(of_tag)
+            .chain(items.iter().map(|item| (item.key.clone(), vec![item.read.clone()])))
+            .collect();
+        let mut replies = self.wait("the deployment returns its data", |site| site.query(&groups))?;
+        let read = replies.split_off(TAGS.len());
+        let (mut held, mut halves) = (BTreeSet::new(), BTreeSet::new());
+        for reply in replies {
+            let Reply::Array(parts) = reply else { return Err(format!("EXEC answers {reply:?}").into()) };
+            let numbers = |part| texts(part).iter().filter_map(|number| number.parse().ok()).collect();
+            let parts: Vec<BTreeSet<u64>> = parts.into_iter().map(numbers).collect();
+            halves.extend(oracles::halves(&parts[0], &parts[1]));
+            held.extend(parts.into_iter().flatten());
+        }
+        if !halves.is_subset(&self.known_halves) {
+            notices.insert(Notice::HalfTransaction, halves.difference(&self.known_halves).count());
+        }
+        self.known_halves = halves;
+        let (kept, missing): (Vec<Write>, Vec<Write>) =
+            writes.into_iter().partition(|write| held.contains(&write.number));
+        self.clients.record().writes.extend(kept);
+        let differing =
+            items.iter().zip(read.iter().zip(&self.expected)).filter(|(_, (read, expected))| read != expected);
+        let changed: Vec<String> = differing.map(|(item, _)| item.read.join(" ")).collect();
+        self.violations.extend(oracles::loss(promise, begun, &missing, &changed));
+        self.violations.extend(oracles::disturbance(promise, &notices));
+        self.note(format!("lost {}", self.deployment.primaries().first().unwrap_or(&0)));
+        if promise.loss == Loss::Everything {
+            self.note(": > acknowledged");
+        }
+        if !changed.is_empty() {
+            self.fill()?;
+            self.await_clients()?;
+            self.clients.record().notices.clear();
+        }
+        Ok(())
+    }
+
+    /// Judges the memory, the descriptors and the log of each process.
+    pub(super) fn judge_processes(&self, age: Duration) -> Done {
+        let hosts = &self.deployment.hosts;
+        let judge = |host: &usize| {
+            let folder = format!("/proc/{}", hosts.pid(*host)?);
+            let status = std::fs::read_to_string(format!("{folder}/status")).ok()?;
+            let kibibytes = status
+                .lines()
+                .find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<u64>().ok())?;
+            let descriptors = std::fs::read_dir(format!("{folder}/fd")).ok()?.count();
+            oracles::process(*host, &Usage { memory: kibibytes << 10, descriptors, log: hosts.log(*host) }, age)
+        };
+        self.deployment.nodes.keys().find_map(judge).map_or(Ok(()), Err)
+    }
+
+    /// Stops the clients, and judges the copies.
+    pub(super) fn judge_copies(&mut self) -> Done {
+        self.clients.stop();
+        let deadline = Instant::now() + CATCH_UP;
+        loop {
+            let shards = self.heal()?;
+            let copies = |(primary, replicas): (&usize, &Vec<usize>)| {
+                [primary].into_iter().chain(replicas).map(|host| self.copy(*host)).collect()
+            };
+            match oracles::copies(&shards.iter().map(copies).collect::<Vec<_>>()) {
+                Some(violation) if Instant::now() > deadline => return Err(violation),
+                Some(_) => self.sleep(Duration::from_millis(300))?,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    fn copy(&self, host: usize) -> Copy {
+        let expiries = self.deployment.with_client(host, |client| {
+            // Outside of a cluster, this is an error without effect.
+            client.call(&["READONLY"])?;
+            (0..TAGS.len())
+                .map(|tag| client.call(&["PEXPIRETIME", &key(tag, "expiring")]))
+                .collect::<Result<Vec<_>, _>>()
+        });
+        let time = |reply| if let Reply::Int(time) = reply { Some(time) } else { None };
+        Copy {
+            host,
+            digest: self.deployment.say(host, "DEBUG DIGEST").unwrap_or_else(|why| why),
+            libraries: if let Some(Reply::Array(all)) = self.deployment.ask(host, &["FUNCTION", "LIST"]) {
+                all.len()
+            } else {
+                0
+            },
+            expiries: expiries.into_iter().flatten().filter_map(time).collect(),
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! Runs the clients of a day, and records what they have written and noticed.
+//!
+//! Each write adds a new number to a set or a list. So one read of each tag shows which writes are missing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
+use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
+
+use quorate_client::{Client, Reply};
+
+use super::dataset::{SCANNED, TAGS, key, words};
+use super::day::Setting;
+use super::model::Model;
+use super::oracles::{Notice, Write};
+use crate::faults::deployment::Deployment;
+use crate::router::{Limits, Router, SharedDirectory, Unanswered, text, texts};
+
+/// A server answers UNCOMMITTED after 5 s, and a client waits for that.
+pub(super) const LIMITS: Limits = Limits { connect: Duration::from_millis(500), reply: Duration::from_secs(8) };
+/// The pauses between two requests of the writer, and of each other client.
+const PACE: [Duration; 2] = [Duration::from_millis(8), Duration::from_millis(40)];
+const SCRIPT: &str = "return redis.call('SADD', KEYS[1], ARGV[1])";
+const SCRIPT_SHA1: &str = "f4d24541261242fd1be161c98c2e7d1a6910a6dc";
+
+/// One turn of a client, with the index of the tag that is next. `None` if a request has failed.
+type Turn = fn(&mut Player, usize) -> Option<()>;
+
+/// The clients beside the writer, with the settings that start them.
+const CLIENTS: [(Setting, Turn); 10] = [
+    (Setting::Readers, Player::read),
+    (Setting::Transactions, Player::transact),
+    (Setting::Scripts, |player, tag| {
+        player.store(tag, |n| vec![format!("EVALSHA {SCRIPT_SHA1} 1 {} {n}", key(tag, "written"))])
+    }),
+    (Setting::Scans, Player::scan),
+    (Setting::BlockingPops, |player, _| player.store(0, |n| vec![format!("RPUSH {} {n}", key(0, "queue"))])),
+    (Setting::BlockingPops, |player, _| {
+        player.ask(0, &[format!("BLMOVE {} {} LEFT RIGHT 0.2", key(0, "queue"), key(0, "done"))]).map(drop)
+    }),
+    (Setting::Subscribers, Player::publish),
+    (Setting::Subscribers, Player::listen),
+    (Setting::Expiries, |player, tag| player.ask(tag, &[format!("SET {} 1 PX 100", key(tag, "brief"))]).map(drop)),
+    (Setting::BusyList, |player, _| player.ask(0, &[format!("LMOVE {0} {0} LEFT RIGHT", key(0, "busy"))]).map(drop)),
+];
+
+#[derive(Default)]
+pub(super) struct Record {
+    pub(super) writes: Vec<Write>,
+    pub(super) notices: BTreeMap<Notice, usize>,
+    /// The writer's last acknowledged number with its tag, and the same for the request that is under way.
+    latest: [Option<(usize, u64)>; 2],
+    /// For each client, the turns that have succeeded since the last failure or [`Clients::begin_round`].
+    streaks: Vec<usize>,
+}
+
+#[derive(Default)]
+struct Shared {
+    record: Mutex<Record>,
+    numbers: AtomicU64,
+    is_over: AtomicBool,
+    /// Clients hold it for reading during a turn.
+    gate: Arc<RwLock<()>>,
+}
+
+impl Shared {
+    fn record(&self) -> MutexGuard<'_, Record> {
+        self.record.lock().expect("no thread panics while it holds the record")
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Clients {
+    shared: Arc<Shared>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl Clients {
+    /// Starts a writer, and the clients that the settings name.
+    pub(super) fn start(&mut self, deployment: &Deployment, model: &Model) {
+        let others = CLIENTS.iter().filter(|client| model.has(client.0)).map(|client| client.1);
+        for (index, turn) in [Player::write as Turn].into_iter().chain(others).enumerate() {
+            self.record().streaks.push(0);
+            let (directory, has_script) = (deployment.directory.clone(), model.has(Setting::Scripts));
+            let mut router = Router::with(directory.clone(), LIMITS);
+            router.greeting = has_script.then(|| ["SCRIPT", "LOAD", SCRIPT].map(str::to_owned).into());
+            let player = Player {
+                shared: Arc::clone(&self.shared),
+                directory,
+                router,
+                has_script,
+                scan: None,
+                subscription: None,
+            };
+            let enter = deployment.hosts.lan.entrance(deployment.client_host());
+            // A client that can't start never ends a round, which fails the day.
+            self.threads.push(std::thread::spawn(move || enter().map_or((), |()| player.run(index, turn))));
+        }
+    }
+
+    pub(super) fn record(&self) -> MutexGuard<'_, Record> {
+        self.shared.record()
+    }
+
+    /// While this is locked for writing, no client sends a request.
+    pub(super) fn gate(&self) -> Arc<RwLock<()>> {
+        Arc::clone(&self.shared.gate)
+    }
+
+    pub(super) fn begin_round(&self) {
+        self.record().streaks.fill(0);
+    }
+
+    /// Checks that each client has succeeded with all tags in a row since [`Clients::begin_round`].
+    pub(super) fn check_round(&self) -> Result<(), String> {
+        let record = self.record();
+        match record.streaks.iter().all(|streak| *streak > TAGS.len()) {
+            true => Ok(()),
+            false => Err(format!("clients fail: {:?}", record.notices.keys().take(3).collect::<Vec<_>>())),
+        }
+    }
+
+    pub(super) fn stop(&mut self) {
+        self.shared.is_over.store(true, Relaxed);
+        // If a client has panicked, the panic was printed.
+        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+    }
+}
+
+impl Drop for Clients {
+    fn drop(&mut self) {
+        self.shared.is_over.store(true, Relaxed);
+    }
+}
+
+struct Player {
+    shared: Arc<Shared>,
+    directory: SharedDirectory,
+    router: Router,
+    has_script: bool,
+    /// The cursor of the scan that is under way, and the members so far.
+    scan: Option<(String, BTreeSet<String>)>,
+    subscription: Option<Client>,
+}
+
+impl Player {
+    fn run(mut self, index: usize, turn: Turn) {
+        let shared = Arc::clone(&self.shared);
+        for tag in (0..TAGS.len()).cycle().take_while(|_| !shared.is_over.load(Relaxed)) {
+            let open = shared.gate.read();
+            let has_succeeded = turn(&mut self, tag).is_some();
+            drop(open);
+            let mut record = shared.record();
+            record.streaks[index] = if has_succeeded { record.streaks[index] + 1 } else { 0 };
+            drop(record);
+            // A subscriber waits for its messages instead.
+            if self.subscription.is_none() {
+                std::thread::sleep(PACE[index.min(1)]);
+            }
+        }
+    }
+
+    fn notice(&self, notice: Notice) {
+        *self.shared.record().notices.entry(notice).or_default() += 1;
+    }
+
+    /// Sends requests about a tag, and returns the last reply. Notes anything but success.
+    fn ask(&mut self, tag: usize, lines: &[String]) -> Option<Reply> {
+        let requests: Vec<Vec<String>> = lines.iter().map(|line| words(line)).collect();
+        let notice = match self.router.follow(TAGS[tag].as_bytes(), &requests) {
+            Ok(mut replies) => match first_error(&replies) {
+                None => return replies.pop(),
+                Some(error) => Notice::Error(error),
+            },
+            Err(Unanswered::Broken(ErrorKind::WouldBlock | ErrorKind::TimedOut) | Unanswered::NotSent(_)) => {
+                Notice::Timeout
+            }
+            Err(Unanswered::Broken(_)) => Notice::ClosedConnection,
+        };
+        self.notice(notice);
+        None
+    }
+
+    /// Sends the requests that store a new number, and records it if they succeed.
+    fn store(&mut self, tag: usize, lines: impl FnOnce(u64) -> Vec<String>) -> Option<()> {
+        let number = self.shared.numbers.fetch_add(1, Relaxed);
+        self.ask(tag, &lines(number))?;
+        self.note(number, true);
+        Some(())
+    }
+
+    fn note(&self, number: u64, is_acknowledged: bool) {
+        self.shared.record().writes.push(Write { number, at: Instant::now(), is_acknowledged });
+    }
+
+    fn write(&mut self, tag: usize) -> Option<()> {
+        let shared = Arc::clone(&self.shared);
+        self.store(tag, |number| {
+            shared.record().latest[1] = Some((tag, number));
+            vec![format!("SADD {} {number}", key(tag, "written"))]
+        })?;
+        let latest = &mut shared.record().latest;
+        latest[0] = latest[1];
+        Some(())
+    }
+
+    /// Reads the writer's last acknowledged number and its next one, in turn.
+    fn read(&mut self, turn: usize) -> Option<()> {
+        let is_acknowledged = turn.is_multiple_of(2);
+        let (tag, number) = self.shared.record().latest[usize::from(!is_acknowledged)]?;
+        match self.ask(tag, &[format!("SISMEMBER {} {number}", key(tag, "written"))])? {
+            Reply::Int(0) if is_acknowledged => self.notice(Notice::StaleRead),
+            Reply::Int(1) if !is_acknowledged => self.note(number, false),
+            _ => {}
+        }
+        Some(())
+    }
+
+    fn transact(&mut self, tag: usize) -> Option<()> {
+        let second = if self.has_script { format!("EVALSHA {SCRIPT_SHA1} 1") } else { "SADD".to_owned() };
+        let (left, right) = (key(tag, "left"), key(tag, "right"));
+        self.store(tag, |n| transaction([format!("SADD {left} {n}"), format!("{second} {right} {n}")]))
+    }
+
+    fn publish(&mut self, tag: usize) -> Option<()> {
+        self.store(tag, |n| transaction([format!("SADD {} {n}", key(tag, "written")), format!("PUBLISH numbers {n}")]))
+    }
+
+    /// Waits for a message. Like a library, this client subscribes again when its connection ends.
+    fn listen(&mut self, _: usize) -> Option<()> {
+        let mut client = match self.subscription.take() {
+            Some(client) => client,
+            None => {
+                // The request finds a server that works.
+                self.ask(0, &[format!("EXISTS {}", TAGS[0])])?;
+                let limits = Limits { reply: Duration::from_secs(1), ..LIMITS };
+                let mut client = self.directory.get().connect(self.router.route(TAGS[0].as_bytes())?, limits).ok()?;
+                client.push(&["SUBSCRIBE", "numbers"]);
+                client.flush().ok()?;
+                client
+            }
+        };
+        let reply = client.receive().ok()?;
+        if let Some(error) = first_error(std::slice::from_ref(&reply)) {
+            self.notice(Notice::Error(error));
+            return None;
+        }
+        if let Some(number) = texts(reply).get(2).and_then(|number| number.parse().ok()) {
+            self.note(number, false);
+        }
+        self.subscription = Some(client);
+        Some(())
+    }
+
+    /// Takes one step of a scan. After an error, the client begins again.
+    fn scan(&mut self, _: usize) -> Option<()> {
+        let (cursor, mut members) = self.scan.take().unwrap_or_else(|| ("0".to_owned(), BTreeSet::new()));
+        let Reply::Array(mut parts) = self.ask(0, &[format!("SSCAN {} {cursor} COUNT 40", key(0, "scanned"))])? else {
+            return None;
+        };
+        members.extend(texts(parts.pop()?));
+        match text(parts.pop()?)? {
+            cursor if cursor != "0" => self.scan = Some((cursor, members)),
+            _ if members.len() < SCANNED => self.notice(Notice::IncompleteScan),
+            _ => {}
+        }
+        Some(())
+    }
+}
+
+pub(super) fn transaction(lines: impl IntoIterator<Item = String>) -> Vec<String> {
+    ["MULTI".to_owned()].into_iter().chain(lines).chain(["EXEC".to_owned()]).collect()
+}
+
+/// The text of the first error, also within the reply to EXEC.
+pub(super) fn first_error(replies: &[Reply]) -> Option<String> {
+    replies.iter().find_map(|reply| match reply {
+        Reply::Error(text) => Some(String::from_utf8_lossy(text).into_owned()),
+        Reply::Array(inner) => first_error(inner),
+        _ => None,
+    })
+}

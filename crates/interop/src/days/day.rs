@@ -1,0 +1,274 @@
+//! Describes a day: a topology, the settings that are switched on, and the operator's steps.
+//!
+//! A day has a text form, such as `sentinel durable,always handover:0,restart-each:9+kill`, which `--day` plays again.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use clap::ValueEnum;
+
+use crate::faults::Topology;
+
+/// Anything that a day can switch on: a directive, a mix of builds, a kind of data or a kind of client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Setting {
+    /// `sync-replication yes`
+    Durable,
+    /// Snapshots without an append-only file.
+    Rdb,
+    /// `appendfsync everysec`
+    Everysec,
+    /// `appendfsync always`
+    Always,
+    /// One password for all servers.
+    Password,
+    /// Users with the least rights for each role.
+    Users,
+    /// Sentinels have a password of their own.
+    SentinelPassword,
+    /// TLS without a plain port.
+    Tls,
+    /// TLS beside a plain port.
+    TlsBesidePlain,
+    /// Processes announce host names.
+    Names,
+    /// Hosts have only IPv6 addresses.
+    Ipv6,
+    /// Four network threads instead of one.
+    Threads,
+    /// A limit of memory that the data stay below.
+    Maxmemory,
+    /// A round trip of 10 ms between hosts.
+    Delay,
+    /// A round trip of 120 ms between hosts.
+    LongDelay,
+    /// `cluster-vote always`
+    VotingReplicas,
+    /// Every second process runs the last release.
+    SomeReleased,
+    /// All processes run the last release.
+    AllReleased,
+    /// Every second server runs Redis.
+    SomeRedis,
+    /// Every second server runs Valkey.
+    SomeValkey,
+    /// Keys of every type.
+    Types,
+    /// Keys that expire during the day, and keys that expire later.
+    Expiries,
+    /// A library of functions.
+    Functions,
+    /// Values that are larger than a request may be.
+    LargeValue,
+    /// A long list that a client changes all the time.
+    BusyList,
+    /// A dataset that takes seconds to load.
+    SlowLoad,
+    /// A client reads what another one writes.
+    Readers,
+    /// A client writes in transactions.
+    Transactions,
+    /// A client writes with a script that it loads once for each connection.
+    Scripts,
+    /// A client scans a set.
+    Scans,
+    /// A client waits for the elements that another one pushes.
+    BlockingPops,
+    /// A client receives the messages that another one publishes.
+    Subscribers,
+}
+
+/// What the operator does, or what happens to the deployment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Action {
+    /// Restart one process.
+    Restart,
+    /// Restart each process in turn.
+    RestartEach,
+    /// Stop all processes, and start them again.
+    RestartAll,
+    /// Let a replica take over.
+    Handover,
+    /// Add a server.
+    AddNode,
+    /// Remove a server.
+    RemoveNode,
+    /// Add a server, and remove another one.
+    ReplaceNode,
+    /// Add a primary and its replica to a cluster.
+    AddShard,
+    /// Remove a primary and its replica from a cluster.
+    RemoveShard,
+    /// Let two replicas exchange their primaries.
+    MoveReplica,
+    /// Move slots.
+    Rebalance,
+    /// Choose another kind of persistence.
+    ChangePersistence,
+    /// Replace the password.
+    ChangePassword,
+    /// Replace the certificate.
+    ChangeCertificate,
+    /// Switch durable writes on or off.
+    SwitchDurable,
+    /// Take a backup, and restore it.
+    Restore,
+    /// Restart each process with the build under test.
+    Upgrade,
+    /// kill -9 of one process.
+    Kill,
+    /// kill -9 of all processes.
+    KillAll,
+    /// All servers lose power.
+    PowerLoss,
+    /// A server returns without its data. In a cluster, it keeps its identity.
+    LoseData,
+    /// A server returns with an empty folder.
+    LoseFolder,
+    /// A server returns with an earlier copy of its folder.
+    OldFolder,
+    /// A server returns at another address.
+    NewAddress,
+    /// All processes stop, and return at other addresses.
+    NewAddresses,
+    /// A process stands still.
+    Pause,
+    /// A process gets a fifth of the time.
+    CpuLimit,
+    /// Packets between some hosts are lost.
+    Partition,
+    /// A server's disk is full.
+    FullDisk,
+}
+
+impl Action {
+    pub(super) fn is_accident(self) -> bool {
+        self >= Action::Kill
+    }
+}
+
+/// The kind of process that a step is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Target {
+    Primary,
+    Replica,
+    /// A Sentinel or a witness if there is one, otherwise a replica.
+    Other,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Step {
+    pub action: Action,
+    /// Below [`Step::PICKS`]. It chooses the process and the manner. Roles change during a day, so a step names no host.
+    pub pick: u8,
+    /// An accident in the middle of the action.
+    pub accident: Option<Action>,
+}
+
+impl Step {
+    pub(super) const PICKS: u8 = 64;
+
+    pub(super) fn target(self) -> Target {
+        [Target::Primary, Target::Primary, Target::Replica, Target::Other][usize::from(self.pick % 4)]
+    }
+
+    /// Chooses between the two manners of an action. A quick accident is over before a failover can end.
+    pub(super) fn is_quick(self) -> bool {
+        self.pick & 4 != 0
+    }
+
+    /// Chooses one of several things; `None` if there are none.
+    pub(super) fn choose<T: Copy>(self, things: &[T]) -> Option<T> {
+        things.get(usize::from(self.pick / 8) % things.len().max(1)).copied()
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Day {
+    pub topology: Topology,
+    pub settings: BTreeSet<Setting>,
+    pub steps: Vec<Step>,
+}
+
+impl Day {
+    pub(super) fn has_action(&self, action: Action) -> bool {
+        self.steps.iter().any(|step| step.action == action)
+    }
+}
+
+/// The name of a topology, a setting or an action on the command line.
+pub(super) fn name(value: impl ValueEnum) -> String {
+    value.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned())
+}
+
+fn named<T: ValueEnum>(word: &str) -> Result<T, String> {
+    T::from_str(word, true).map_err(|_| {
+        let names: Vec<String> = T::value_variants().iter().cloned().map(name).collect();
+        format!("{word:?} is unknown; choose from {}", names.join(", "))
+    })
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", name(self.action), self.pick)?;
+        self.accident.map_or(Ok(()), |accident| write!(f, "+{}", name(accident)))
+    }
+}
+
+impl FromStr for Step {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Step, String> {
+        let (text, accident) = text.split_once('+').map_or((text, None), |(text, accident)| (text, Some(accident)));
+        let (action, pick) = text.split_once(':').unwrap_or((text, "0"));
+        let pick = pick.parse().ok().filter(|pick| *pick < Step::PICKS);
+        let pick = pick.ok_or_else(|| format!("the number in {text:?} must be below {}", Step::PICKS))?;
+        Ok(Step { action: named(action)?, pick, accident: accident.map(named).transpose()? })
+    }
+}
+
+impl fmt::Display for Day {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let list = |words: Vec<String>| if words.is_empty() { "-".to_owned() } else { words.join(",") };
+        let settings = list(self.settings.iter().copied().map(name).collect());
+        write!(f, "{} {settings} {}", name(self.topology), list(self.steps.iter().map(Step::to_string).collect()))
+    }
+}
+
+impl FromStr for Day {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Day, String> {
+        let [topology, settings, steps] = text.split_whitespace().collect::<Vec<_>>()[..] else {
+            return Err("expected TOPOLOGY SETTING,... STEP,... with - for an empty list".to_owned());
+        };
+        let day = Day {
+            topology: named(topology)?,
+            settings: settings.split(',').filter(|word| *word != "-").map(named).collect::<Result<_, _>>()?,
+            steps: steps.split(',').filter(|word| *word != "-").map(str::parse).collect::<Result<_, _>>()?,
+        };
+        super::model::check(&day).map(|()| day)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_day_is_read_as_it_is_written() {
+        for text in ["sentinel durable,always handover:0,restart-each:9+kill", "cluster - -"] {
+            assert_eq!(text.parse::<Day>().unwrap().to_string(), text);
+        }
+    }
+
+    #[test]
+    fn a_wrong_day_is_refused_with_the_reason() {
+        let refusal = |text: &str| text.parse::<Day>().unwrap_err();
+        assert!(refusal("sentinel").contains("expected TOPOLOGY"));
+        assert!(refusal("sentinel durabel -").contains("choose from durable"));
+        assert!(refusal("sentinel - kill:64").contains("below 64"));
+        assert!(refusal("sentinel - rebalance").contains("rebalance:0"));
+    }
+}

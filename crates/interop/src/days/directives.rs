@@ -1,0 +1,129 @@
+//! Turns the settings of a day into the directives that the manual names for them.
+
+use std::path::Path;
+
+use super::day::Setting::{self, *};
+use super::model::Model;
+use crate::deployment::NAME;
+use crate::faults::deployment::{Role, SENTINEL_PORT, SERVER_PORT};
+
+/// The user of clients and tools, if there are several users.
+pub(super) const ADMIN: &str = "admin";
+pub(super) const SENTINEL_PASSWORD: &str = "password-of-sentinels";
+
+/// The directives of a kind of persistence, as names and values.
+pub(super) fn persistence(kind: Option<Setting>) -> [(&'static str, &'static str); 3] {
+    [
+        ("save", if kind == Some(Rdb) { "3600 1" } else { "\"\"" }),
+        ("appendfsync", if kind == Some(Always) { "always" } else { "everysec" }),
+        ("appendonly", if matches!(kind, Some(Everysec | Always)) { "yes" } else { "no" }),
+    ]
+}
+
+/// What the directives of one process depend on.
+pub(super) struct Process<'a> {
+    pub(super) model: &'a Model,
+    pub(super) role: Role,
+    pub(super) is_quorate: bool,
+    pub(super) name: &'a str,
+    pub(super) password: &'a str,
+    /// The folder with the certificates.
+    pub(super) folder: &'a Path,
+}
+
+impl Process<'_> {
+    /// The lines that follow those of the topology.
+    pub(super) fn lines(&self) -> String {
+        let mut lines = if self.role == Role::Sentinel { self.of_sentinel() } else { self.of_server() };
+        lines.extend(self.of_tls());
+        lines.into_iter().map(|line| line + "\n").collect()
+    }
+
+    fn of_server(&self) -> Vec<String> {
+        let Process { model, name, password, .. } = self;
+        let is_clustered = model.topology.is_cluster() && self.role != Role::Separate;
+        let mut lines = vec!["enable-debug-command yes\nrepl-diskless-sync-delay 0".to_owned()];
+        if self.role != Role::Separate {
+            lines.extend(persistence(model.persistence()).map(|(name, value)| format!("{name} {value}")));
+        }
+        if self.is_quorate {
+            lines.push(format!("network-threads {}", if model.has(Threads) { 4 } else { 1 }));
+        }
+        // protocols/cluster.md: Redis and Valkey know no secret.
+        if is_clustered && !model.has_foreign_servers() {
+            lines.push("cluster-secret the-secret-of-this-cluster".to_owned());
+        }
+        lines.extend(model.settings.iter().filter_map(|setting| {
+            Some(match setting {
+                Password => format!("requirepass {password}\nmasterauth {password}"),
+                Users => self.users(is_clustered),
+                Names if is_clustered => {
+                    format!("cluster-announce-hostname {name}\ncluster-preferred-endpoint-type hostname")
+                }
+                Names => format!("replica-announce-ip {name}"),
+                Maxmemory => "maxmemory 100mb\nmaxmemory-policy allkeys-lru".to_owned(),
+                VotingReplicas if self.role == Role::Server => "cluster-vote always".to_owned(),
+                // With these limits, some MiB and some hundred keys behave like a large dataset.
+                LargeValue => "proto-max-bulk-len 1mb\nrdbcompression no".to_owned(),
+                // The delay also applies to each command of an append-only file, so this file has to stay short.
+                SlowLoad => {
+                    "key-load-delay 2000\nauto-aof-rewrite-min-size 64kb\nauto-aof-rewrite-percentage 1".to_owned()
+                }
+                _ => return None,
+            })
+        }));
+        lines
+    }
+
+    /// users.md: the least rights for each role. Redis and Valkey refuse rules for commands that they lack.
+    fn users(&self, is_clustered: bool) -> String {
+        let password = self.password;
+        let (votes, confirms) = if self.is_quorate { (" +syncset|vote", " +tenure|confirm") } else { ("", "") };
+        let replica = match is_clustered {
+            true => "~* &* +@all".to_owned(),
+            false => format!("resetchannels -@all +psync +replconf +ping +info{votes}"),
+        };
+        format!(
+            "user default off\nuser {ADMIN} on >{password} ~* &* +@all\nuser replica on >of-replicas {replica}\n\
+             user sentinel on >of-sentinels allchannels +multi +slaveof +ping +exec +subscribe +config|rewrite +role \
+             +publish +info +client|setname +client|kill +script|kill +failover{confirms}\n\
+             masteruser replica\nmasterauth of-replicas"
+        )
+    }
+
+    fn of_sentinel(&self) -> Vec<String> {
+        let Process { model, name, password, .. } = self;
+        let own = if model.has(SentinelPassword) { SENTINEL_PASSWORD } else { password };
+        let votes = if self.is_quorate { "\nuser replica on >of-replicas +syncset|vote" } else { "" };
+        let line = |setting: &Setting| {
+            Some(match setting {
+                Password => format!("sentinel auth-pass {NAME} {password}"),
+                Users => format!(
+                    "sentinel auth-user {NAME} sentinel\nsentinel auth-pass {NAME} of-sentinels\n\
+                     user {ADMIN} on >{own} allchannels +@all{votes}"
+                ),
+                SentinelPassword => {
+                    format!("requirepass {SENTINEL_PASSWORD}\nsentinel sentinel-pass {SENTINEL_PASSWORD}")
+                }
+                Names => format!("sentinel announce-hostnames yes\nsentinel announce-ip {name}"),
+                _ => return None,
+            })
+        };
+        model.settings.iter().filter_map(line).collect()
+    }
+
+    /// tls.md. TLS gets the usual port, so that all addresses are the same with and without it.
+    fn of_tls(&self) -> Option<String> {
+        let port = if self.role == Role::Sentinel { SENTINEL_PORT } else { SERVER_PORT };
+        let plain = if self.model.has(TlsBesidePlain) { port + 1 } else { 0 };
+        let bus =
+            if self.model.topology.is_cluster() && self.role != Role::Separate { "\ntls-cluster yes" } else { "" };
+        let folder = self.folder.display();
+        self.model.has_tls().then(|| {
+            format!(
+                "port {plain}\ntls-port {port}\ntls-cert-file {folder}/node.crt\ntls-key-file {folder}/node.key\n\
+                 tls-ca-cert-file {folder}/ca.crt\ntls-replication yes{bus}"
+            )
+        })
+    }
+}

@@ -1,0 +1,232 @@
+//! Draws a day from a seed, and counts what was drawn.
+//!
+//! Each day uses only a few of the settings and actions (swarm testing). A day with everything would hide the faults that
+//! need several steps of one kind.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::ValueEnum;
+use quorate_stdx::Rng;
+
+use super::day::{Action, Day, Setting, Step, name};
+use super::model::{ALTERNATIVES, Model};
+use crate::faults::Topology;
+
+/// Attempts to draw a day, or a step, before the restrictions count as impossible.
+const ATTEMPTS: usize = 1000;
+
+/// Limits what is drawn.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Restrictions {
+    /// Draw only these topologies.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',', help_heading = "What is drawn")]
+    pub topology: Vec<Topology>,
+    /// Switch these settings on in every day; all-released makes every day an upgrade.
+    #[arg(long, value_name = "SETTING,...", value_delimiter = ',', help_heading = "What is drawn")]
+    pub with: Vec<Setting>,
+    /// Begin no day with these settings.
+    #[arg(
+        long,
+        value_name = "SETTING,...",
+        value_delimiter = ',',
+        hide_possible_values = true,
+        help_heading = "What is drawn"
+    )]
+    pub without: Vec<Setting>,
+    /// Draw only these actions and accidents.
+    #[arg(long, value_name = "ACTION,...", value_delimiter = ',', help_heading = "What is drawn")]
+    pub only: Vec<Action>,
+    /// Never draw these actions and accidents.
+    #[arg(
+        long,
+        value_name = "ACTION,...",
+        value_delimiter = ',',
+        hide_possible_values = true,
+        help_heading = "What is drawn"
+    )]
+    pub except: Vec<Action>,
+    /// Number of steps of a day.
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..), help_heading = "What is drawn")]
+    pub steps: u16,
+}
+
+impl Default for Restrictions {
+    fn default() -> Restrictions {
+        Restrictions { topology: vec![], with: vec![], without: vec![], only: vec![], except: vec![], steps: 6 }
+    }
+}
+
+impl Restrictions {
+    fn permit(&self, action: Action) -> bool {
+        (self.only.is_empty() || self.only.contains(&action)) && !self.except.contains(&action)
+    }
+}
+
+/// Draws the day of a seed.
+///
+/// # Errors
+/// No day fits the restrictions.
+pub fn draw(seed: u64, restrictions: &Restrictions) -> Result<Day, String> {
+    let mut rng = Rng::new(seed);
+    let day = (0..ATTEMPTS).find_map(|_| {
+        let model = deployment(&mut rng, restrictions)?;
+        let steps = steps(&mut rng, model.clone(), restrictions)?;
+        Some(Day { topology: model.topology, settings: model.settings, steps })
+    });
+    day.ok_or_else(|| "no day fits these options; allow more topologies, settings or actions".to_owned())
+}
+
+fn one_of<T: Copy>(rng: &mut Rng, things: &[T]) -> T {
+    things[rng.below(things.len() as u64) as usize]
+}
+
+/// The percentage of days that have a setting, if it fits. The alternatives of a group share one draw.
+fn percent(setting: Setting) -> u64 {
+    match setting {
+        Setting::Durable => 50,
+        Setting::Rdb | Setting::Everysec | Setting::Always => 25,
+        Setting::Password | Setting::Users | Setting::Ipv6 | Setting::SlowLoad | Setting::LargeValue => 20,
+        Setting::Tls | Setting::TlsBesidePlain | Setting::SomeRedis | Setting::SomeValkey => 12,
+        Setting::Delay | Setting::LongDelay | Setting::SomeReleased | Setting::AllReleased => 8,
+        _ => 33,
+    }
+}
+
+fn deployment(rng: &mut Rng, restrictions: &Restrictions) -> Option<Model> {
+    let topologies = if restrictions.topology.is_empty() { Topology::value_variants() } else { &restrictions.topology };
+    // Clusters have more kinds of steps, so they are drawn twice as often.
+    let weighted = |topology: &Topology| {
+        vec![*topology; 1 + usize::from(matches!(topology, Topology::Cluster | Topology::JoinedCluster))]
+    };
+    let topology = one_of(rng, &topologies.iter().flat_map(weighted).collect::<Vec<_>>());
+    let needed = (topology == Topology::Witness).then_some(Setting::Durable);
+    let mut model = Model::new(topology, restrictions.with.iter().copied().chain(needed).collect());
+    if model.conflict().is_some() || restrictions.without.iter().any(|setting| model.has(*setting)) {
+        return None;
+    }
+    let is_single = |setting: &&Setting| !ALTERNATIVES.iter().any(|group| group.contains(setting));
+    let singles = Setting::value_variants().iter().filter(is_single).map(std::slice::from_ref);
+    for group in singles.chain(ALTERNATIVES) {
+        let (point, mut bound) = (rng.below(100), 0);
+        let drawn = group.iter().copied().find(|setting| {
+            bound += percent(*setting);
+            point < bound
+        });
+        if let Some(setting) = drawn.filter(|setting| !restrictions.without.contains(setting))
+            && model.settings.insert(setting)
+            && model.conflict().is_some()
+        {
+            model.settings.remove(&setting);
+        }
+    }
+    Some(model)
+}
+
+fn steps(rng: &mut Rng, mut model: Model, restrictions: &Restrictions) -> Option<Vec<Step>> {
+    // Some actions need a setting, or a cluster. Those are in the swarm more often, to make up for it.
+    let is_rare = |action: Action| {
+        !Model::new(Topology::Sentinel, BTreeSet::new()).allows(Step { action, pick: 0, accident: None })
+    };
+    let mut swarm = Action::value_variants().to_vec();
+    swarm.retain(|action| rng.below(100) < if is_rare(*action) { 60 } else { 25 } && restrictions.permit(*action));
+    let has_interruptions = rng.below(3) == 0;
+    let count = usize::from(restrictions.steps);
+    let upgrade_at = model.has(Setting::AllReleased).then(|| rng.below(count.div_ceil(2) as u64) as usize);
+    if upgrade_at.is_some() {
+        swarm.retain(|action| *action != Action::Upgrade);
+    }
+    let mut steps = Vec::new();
+    for index in 0..count {
+        let actions = if upgrade_at == Some(index) { &[Action::Upgrade] } else { &swarm[..] };
+        let mut candidates = (0..if actions.is_empty() { 0 } else { ATTEMPTS }).map(|_| {
+            let (action, pick) = (one_of(rng, actions), rng.below(Step::PICKS.into()) as u8);
+            let accident = one_of(rng, &[Action::Kill, Action::Pause, Action::Partition, Action::LoseData]);
+            let is_interrupted = has_interruptions && rng.below(2) == 0 && restrictions.permit(accident);
+            Step { action, pick, accident: is_interrupted.then_some(accident) }
+        });
+        let step = candidates.find(|step| model.allows(*step))?;
+        model.apply(step);
+        steps.push(step);
+    }
+    Some(steps)
+}
+
+/// Says in how many days each topology and setting was drawn, and in how many steps each action.
+pub fn tally(days: &[Day]) -> String {
+    let steps = || days.iter().flat_map(|day| &day.steps);
+    let mut accidents = BTreeMap::<String, usize>::new();
+    steps().filter_map(|step| step.accident).for_each(|accident| *accidents.entry(name(accident)).or_default() += 1);
+    let accidents: Vec<String> = accidents.iter().map(|(name, count)| format!("{name} {count}")).collect();
+    format!(
+        "topologies: {}\nsettings: {}\nsteps: {}\naccidents in the middle of a step: {}\n",
+        counts(|topology| days.iter().filter(|day| day.topology == topology).count()),
+        counts(|setting| days.iter().filter(|day| day.settings.contains(&setting)).count()),
+        counts(|action| steps().filter(|step| step.action == action).count()),
+        if accidents.is_empty() { "none".to_owned() } else { accidents.join(", ") },
+    )
+}
+
+fn counts<T: ValueEnum + Copy>(count: impl Fn(T) -> usize) -> String {
+    let each = T::value_variants().iter().map(|value| format!("{} {}", name(*value), count(*value)));
+    each.collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn days(restrictions: &Restrictions) -> Vec<Day> {
+        (0..300).map(|seed| draw(seed, restrictions).unwrap()).collect()
+    }
+
+    #[test]
+    fn a_seed_always_gives_the_same_possible_day() {
+        let all = days(&Restrictions::default());
+        assert_eq!(all, days(&Restrictions::default()));
+        assert_eq!(all.iter().map(Day::to_string).collect::<BTreeSet<_>>().len(), all.len());
+        all.iter().for_each(|day| assert_eq!(day.to_string().parse().as_ref(), Ok(day)));
+    }
+
+    #[test]
+    fn everything_is_drawn_sometimes_and_nothing_always() {
+        let all = days(&Restrictions::default());
+        let text = tally(&all);
+        assert!(!text.contains(" 0,") && !text.contains(" 0\n"), "{text}");
+        assert_eq!(text.lines().last().unwrap().split(',').count(), 4, "{text}");
+        for setting in Setting::value_variants() {
+            assert!(all.iter().any(|day| !day.settings.contains(setting)), "{setting:?}");
+        }
+    }
+
+    #[test]
+    fn restrictions_hold_in_every_day() {
+        let restrictions = Restrictions {
+            topology: vec![Topology::Cluster, Topology::Witness],
+            with: vec![Setting::Durable, Setting::AllReleased],
+            without: vec![Setting::Names],
+            except: vec![Action::Kill],
+            steps: 3,
+            ..Restrictions::default()
+        };
+        for day in days(&restrictions) {
+            assert!(restrictions.topology.contains(&day.topology) && day.steps.len() == 3, "{day}");
+            assert!(day.settings.contains(&Setting::Durable) && !day.settings.contains(&Setting::Names), "{day}");
+            assert!(day.has_action(Action::Upgrade) && !day.has_action(Action::Kill), "{day}");
+            assert!(day.steps.iter().all(|step| step.accident != Some(Action::Kill)), "{day}");
+        }
+    }
+
+    #[test]
+    fn restrictions_that_exclude_each_other_are_refused() {
+        let restrictions = Restrictions { with: vec![Setting::Durable, Setting::SomeRedis], ..Restrictions::default() };
+        assert!(draw(1, &restrictions).is_err());
+    }
+
+    #[test]
+    fn the_tally_counts_days_and_steps() {
+        let text = tally(&["cluster tls kill,kill,handover+pause".parse().unwrap()]);
+        for part in [" cluster 1,", " sentinel 0,", " tls 1,", " kill 2,", "step: pause 1\n"] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
+    }
+}

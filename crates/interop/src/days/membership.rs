@@ -1,0 +1,147 @@
+//! Adds servers to a deployment, removes them, and moves replicas, as the manual says.
+
+use super::day::{Step, Target};
+use super::site::{Done, Site};
+use crate::deployment::NAME;
+use crate::faults::Topology;
+use crate::faults::deployment::Role;
+
+impl Site {
+    /// Prepares a new machine with an empty folder, and returns its host.
+    pub(super) fn provide(&mut self, role: Role, primary: usize) -> Done<usize> {
+        let free = (0..self.deployment.client_host()).find(|host| !self.deployment.nodes.contains_key(host));
+        let host = free.ok_or_else(|| "the day has no spare host".to_owned())?;
+        self.deployment.nodes.insert(host, (role, self.program(host, role)?));
+        // A new machine does not inherit the address of the one that has left this host.
+        if self.deployment.data(host).exists() {
+            self.deployment.remove_files(host, |_| true)?;
+            self.deployment.renumber(host)?;
+        }
+        self.configure(host, primary)?;
+        Ok(host)
+    }
+
+    /// Starts a server that becomes a replica of `primary`, unless the balance decides otherwise.
+    fn add_replica(&mut self, primary: usize) -> Done {
+        let host = self.provide(Role::Server, primary)?;
+        self.start(&[host])?;
+        self.introduce(host, primary)?;
+        self.deployment.tell_clients(primary);
+        Ok(())
+    }
+
+    /// Makes an empty node a replica in a cluster that does not find it by itself.
+    pub(super) fn introduce(&mut self, host: usize, primary: usize) -> Done {
+        // The table in an old folder would name nodes that have left.
+        self.old_folders.clear();
+        if self.model.topology != Topology::Cluster {
+            return Ok(());
+        }
+        let (new, entry, id) = (self.deployment.endpoint(host), self.deployment.endpoint(primary), self.id(primary)?);
+        self.tool(&format!("cluster add-node {new} {entry} --replica-of {id}"))
+    }
+
+    /// Takes a server out of the deployment, and stops it for good.
+    fn remove(&mut self, host: usize) -> Done {
+        self.old_folders.clear();
+        let topology = self.model.topology;
+        if topology.forms_itself() {
+            self.tool(&format!("cluster leave {} --timeout 60", self.deployment.endpoint(host)))?;
+            self.stop(&[host])?;
+        } else if topology.is_cluster() {
+            let (entry, id) = (self.entry(host), self.id(host)?);
+            self.tool(&format!("cluster del-node {entry} {id}"))?;
+            self.stop(&[host])?;
+        } else {
+            self.take_down(host)?;
+        }
+        self.deployment.nodes.remove(&host);
+        if topology.is_cluster() {
+            self.deployment.tell_clients(host);
+        }
+        self.reset_sentinels()
+    }
+
+    /// Lets each Sentinel in turn forget the replicas that are gone.
+    pub(super) fn reset_sentinels(&mut self) -> Done {
+        for sentinel in self.deployment.sentinels() {
+            self.outlast_interruption()?;
+            self.wait("the Sentinels know the primary", |site| site.deployment.check_roles())?;
+            self.note("sleep 3");
+            self.order(sentinel, &format!("SENTINEL RESET {NAME}"))?;
+            self.wait("a Sentinel finds the others again", |site| site.deployment.check_sentinel(sentinel))?;
+        }
+        Ok(())
+    }
+
+    /// Removes a server whose shard stays.
+    fn remove_from_shard(&mut self, host: usize) -> Done {
+        if self.model.topology == Topology::Cluster && self.deployment.leads(host) {
+            self.hand_over(host)?;
+            self.settle()?;
+        }
+        self.remove(host)
+    }
+
+    pub(super) fn add_node(&mut self, step: Step) -> Done {
+        let primary = self.target(Step { pick: step.pick & !3, ..step }, true)?;
+        self.add_replica(primary)
+    }
+
+    pub(super) fn remove_node(&mut self, step: Step) -> Done {
+        let mut shards: Vec<(usize, Vec<usize>)> = self.heal()?.into_iter().collect();
+        shards.sort_by_key(|(_, replicas)| replicas.len());
+        let (primary, replicas) = shards.pop().unwrap_or_default();
+        let replica = step.choose(&replicas).filter(|_| step.target() != Target::Primary);
+        self.remove_from_shard(replica.unwrap_or(primary))
+    }
+
+    pub(super) fn replace_node(&mut self, step: Step) -> Done {
+        let old = self.target(step, true)?;
+        let primary = self.primary_of(old)?;
+        self.add_replica(primary)?;
+        self.settle()?;
+        self.remove_from_shard(old)
+    }
+
+    /// The primary of a server's shard, in a deployment that is whole.
+    pub(super) fn primary_of(&mut self, host: usize) -> Done<usize> {
+        Ok(self.heal()?.into_iter().find(|(_, replicas)| replicas.contains(&host)).map_or(host, |shard| shard.0))
+    }
+
+    /// durable.md: a primary needs its replica before it can take writes. Otherwise the slots may come first.
+    pub(super) fn add_shard(&mut self, step: Step) -> Done {
+        let primary = self.provide(Role::Server, 0)?;
+        self.start(&[primary])?;
+        let (new, entry) = (self.deployment.endpoint(primary), self.entry(primary));
+        let has_slots_first = step.is_quick() && !self.deployment.layout.is_durable;
+        self.tool(&format!("cluster add-node {new} {entry}{}", if has_slots_first { "" } else { " --no-rebalance" }))?;
+        self.add_replica(primary)?;
+        self.heal()?;
+        self.tool(&format!("cluster rebalance {entry}"))
+    }
+
+    /// The primary leaves first, and its replica follows another one until it leaves, too.
+    pub(super) fn remove_shard(&mut self, step: Step) -> Done {
+        let pairs = self.pairs()?;
+        let (primary, replica) = step.choose(&pairs).ok_or_else(|| "no shard has exactly one replica".to_owned())?;
+        self.remove(primary)?;
+        self.settle()?;
+        self.remove_from_shard(replica)
+    }
+
+    /// The shards that have one replica.
+    fn pairs(&mut self) -> Done<Vec<(usize, usize)>> {
+        let shards = self.heal()?.into_iter().filter(|(_, replicas)| replicas.len() == 1);
+        Ok(shards.map(|(primary, replicas)| (primary, replicas[0])).collect())
+    }
+
+    pub(super) fn move_replica(&mut self, step: Step) -> Done {
+        let mut shards: Vec<(usize, Vec<usize>)> = self.heal()?.into_iter().collect();
+        let first = usize::from(step.pick) % shards.len();
+        shards.rotate_left(first);
+        let ids = [self.id(shards[0].0)?, self.id(shards[1].0)?];
+        self.order(shards[0].1[0], &format!("CLUSTER REPLICATE {}", ids[1]))?;
+        self.order(shards[1].1[0], &format!("CLUSTER REPLICATE {}", ids[0]))
+    }
+}

@@ -1,0 +1,235 @@
+//! Starts a deployment, restarts it, and changes its configuration, as the manual says.
+
+use super::day::{Setting, Step, Target};
+use super::directives::persistence;
+use super::site::{Done, Site};
+use crate::deployment::NAME;
+use crate::faults::Topology;
+use crate::faults::deployment::{Program, Role};
+use crate::faults::health::Shards;
+use crate::router::Discovery;
+
+impl Site {
+    /// Configures and starts all processes.
+    pub(super) fn open(&mut self) -> Done {
+        let (sentinels, others) = self.sentinels_and_others();
+        others.iter().chain(&sentinels).try_for_each(|host| self.configure(*host, 0))?;
+        // durable.md: the first primary starts before its replicas.
+        self.start(&others[..1])?;
+        self.start(&others[1..])?;
+        self.form_cluster()?;
+        if !sentinels.is_empty() {
+            self.await_links()?;
+            self.start(&sentinels)?;
+        }
+        self.settle().map(drop)
+    }
+
+    pub(super) fn sentinels_and_others(&self) -> (Vec<usize>, Vec<usize>) {
+        self.deployment.nodes.keys().partition(|host| self.deployment.role(**host) == Role::Sentinel)
+    }
+
+    /// Forms a cluster of empty nodes, unless they do that by themselves.
+    pub(super) fn form_cluster(&mut self) -> Done {
+        if self.model.topology != Topology::Cluster {
+            return Ok(());
+        }
+        let nodes: Vec<String> =
+            self.deployment.servers().into_iter().map(|host| self.deployment.endpoint(host)).collect();
+        self.tool(&format!("cluster create {} --replicas 1", nodes.join(" ")))
+    }
+
+    /// Waits until each server leads or has its link.
+    pub(super) fn await_links(&mut self) -> Done {
+        self.note("sleep 2");
+        self.wait("the replicas have their links", |site| site.deployment.check_links().map(drop))
+    }
+
+    /// maintenance.md: lets a replica take over from `host`, and stores the new roles where nobody else does.
+    pub(super) fn hand_over(&mut self, host: usize) -> Done {
+        self.tool(&format!("handover {}", self.deployment.endpoint(host)))?;
+        if self.model.topology.discovery() == Discovery::Configured {
+            self.outlast_interruption()?;
+            let primary = self.wait("another server leads", |site| {
+                let others = site.deployment.primaries().into_iter().find(|other| *other != host);
+                others.ok_or_else(|| "none does".to_owned())
+            });
+            // An accident can undo the handover. Then the deployment has to heal with any primary.
+            match primary {
+                Err(_) if self.has_accident => return Ok(()),
+                primary => self.deployment.tell_clients(primary?),
+            }
+            self.deployment.servers().into_iter().try_for_each(|server| self.order(server, "CONFIG REWRITE"))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn handover(&mut self, step: Step) -> Done {
+        let host = self.target(Step { pick: step.pick & !3, ..step }, true)?;
+        self.hand_over(host)?;
+        match self.heal()?.contains_key(&host) && !self.has_accident {
+            true => Err(format!("host {host} leads again after its handover").into()),
+            false => Ok(()),
+        }
+    }
+
+    /// maintenance.md: stops a process. SIGTERM is enough for a primary of Quorate in a cluster or under its Sentinels.
+    pub(super) fn take_down(&mut self, host: usize) -> Done {
+        let hands_over_itself = self.model.has_our_failover() && self.is_quorate(host);
+        if !hands_over_itself && self.deployment.role(host) == Role::Server && self.deployment.leads(host) {
+            self.hand_over(host)?;
+        }
+        self.stop(&[host])
+    }
+
+    /// Restarts a process. `change` edits its files while it is stopped.
+    pub(super) fn restart(&mut self, host: usize, change: &dyn Fn(&mut Site, usize) -> Done) -> Done {
+        self.take_down(host)?;
+        change(self, host)?;
+        self.start(&[host])
+    }
+
+    /// Restarts these processes in turn, the primaries last, and waits for the deployment in between.
+    fn roll(&mut self, mut hosts: Vec<usize>, change: &dyn Fn(&mut Site, usize) -> Done) -> Done {
+        while !hosts.is_empty() {
+            let primaries = self.deployment.primaries();
+            let host = hosts.remove(hosts.iter().position(|host| !primaries.contains(host)).unwrap_or(0));
+            self.restart(host, change)?;
+            // durable.md: while only some servers have the directive, the deployment is not as it should be.
+            match self.deployment.layout.is_durable == self.model.has(Setting::Durable) {
+                true => self.settle()?,
+                false => self.heal_without_sync_set()?,
+            };
+        }
+        Ok(())
+    }
+
+    fn heal_without_sync_set(&mut self) -> Done<Shards> {
+        self.note("sleep 3");
+        let was_durable = std::mem::take(&mut self.deployment.layout.is_durable);
+        let healed = self.heal();
+        self.deployment.layout.is_durable = was_durable;
+        healed
+    }
+
+    pub(super) fn restart_each(&mut self) -> Done {
+        self.roll(self.deployment.nodes.keys().copied().collect(), &|_, _| Ok(()))
+    }
+
+    pub(super) fn upgrade(&mut self) -> Done {
+        let new = Program::Quorate(self.builds.server.clone());
+        self.model.apply(Step { action: super::Action::Upgrade, pick: 0, accident: None });
+        let keeps = |role: Role| self.model.topology == Topology::RedisSentinel && role == Role::Sentinel;
+        let hosts =
+            self.deployment.nodes.iter().filter(|(_, (role, _))| !keeps(*role)).map(|(host, _)| *host).collect();
+        self.roll(hosts, &|site, host| {
+            let was_foreign = !site.is_quorate(host);
+            site.deployment.nodes.entry(host).and_modify(|node| node.1 = new.clone());
+            if was_foreign {
+                site.adopt(host)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Gives the file of a former Redis or Valkey server the directives that only Quorate has.
+    fn adopt(&mut self, host: usize) -> Done {
+        let leader = self.deployment.primaries().first().copied();
+        self.configure(host, leader.unwrap_or(host))
+    }
+
+    /// Stops all processes at once, as the end of a compose file or a planned cut of power does. `meanwhile` runs
+    /// before they start again.
+    pub(super) fn restart_all(&mut self, step: Step, meanwhile: impl FnOnce(&mut Site) -> Done) -> Done {
+        let mut hosts: Vec<usize> = self.deployment.nodes.keys().copied().collect();
+        self.stop(&hosts)?;
+        meanwhile(self)?;
+        let first = usize::from(step.pick) % hosts.len();
+        hosts.rotate_left(first);
+        self.start(&hosts)
+    }
+
+    /// persistence.md: changes the directives while the servers run, or in their files with a restart of each.
+    pub(super) fn change_persistence(&mut self, step: Step) -> Done {
+        self.model.apply(step);
+        let (directives, servers) = (persistence(self.model.persistence()), self.deployment.servers());
+        if !step.is_quick() {
+            return self.roll(servers, &|site, host| {
+                directives.iter().try_for_each(|(name, value)| site.edit(host, name, value))
+            });
+        }
+        for host in servers {
+            for (name, value) in directives {
+                self.deployment.order_words(host, &["CONFIG", "SET", name, value.trim_matches('"')])?;
+            }
+            self.order(host, "CONFIG REWRITE")?;
+            self.await_persistence(host)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until a server has finished its snapshot, and the rewrite of its append-only file.
+    pub(super) fn await_persistence(&mut self, host: usize) -> Done {
+        self.note("sleep 1");
+        self.wait("a server has written its files", |site| {
+            let info = site.deployment.info(host, "INFO persistence");
+            let fields = ["rdb_bgsave_in_progress", "aof_rewrite_in_progress", "aof_rewrite_scheduled"];
+            let busy = fields.into_iter().find(|field| info.number(field) != Some(0));
+            busy.map_or(Ok(()), |field| Err(format!("host {host} still has {field}")))
+        })
+    }
+
+    /// users.md: both passwords are valid until everyone uses the new one.
+    pub(super) fn change_password(&mut self) -> Done {
+        let new = format!("{}-again", self.password);
+        let (sentinels, servers) = self.sentinels_and_others();
+        servers.iter().try_for_each(|host| self.order(*host, &format!("ACL SETUSER default >{new}")))?;
+        servers.iter().try_for_each(|host| self.order(*host, &format!("CONFIG SET masterauth {new}")))?;
+        sentinels.iter().try_for_each(|host| self.order(*host, &format!("SENTINEL SET {NAME} auth-pass {new}")))?;
+        self.password.clone_from(&new);
+        self.tell_login();
+        self.await_clients()?;
+        for host in servers {
+            self.order(host, &format!("CONFIG SET requirepass {new}"))?;
+            self.order(host, "CONFIG REWRITE")?;
+        }
+        Ok(())
+    }
+
+    /// tls.md: replaces the files, and sets the directives again.
+    pub(super) fn change_certificate(&mut self) -> Done {
+        self.issue_certificate()?;
+        let (certificate, key) = (self.file("node.crt"), self.file("node.key"));
+        let line = format!("CONFIG SET tls-cert-file {} tls-key-file {}", certificate.display(), key.display());
+        self.sentinels_and_others().1.into_iter().try_for_each(|host| self.order(host, &line))
+    }
+
+    /// durable.md: restarts the replicas, hands over, and restarts the old primary.
+    pub(super) fn switch_durable(&mut self, step: Step) -> Done {
+        self.model.apply(step);
+        let is_on = self.model.has(Setting::Durable);
+        let edit = |site: &mut Site, host| site.edit(host, "sync-replication", if is_on { "yes" } else { "no" });
+        let primaries = self.deployment.primaries();
+        let replicas = self.deployment.servers().into_iter().filter(|host| !primaries.contains(host));
+        self.roll(replicas.collect(), &edit)?;
+        for host in primaries {
+            self.hand_over(host)?;
+            self.roll(vec![host], &edit)?;
+        }
+        self.deployment.layout.is_durable = is_on;
+        Ok(())
+    }
+
+    /// Gives one primary a larger share of the slots, or all the same.
+    pub(super) fn rebalance(&mut self, step: Step) -> Done {
+        let host = self.target(Step { pick: step.pick & !3, ..step }, true)?;
+        let weight = if step.target() == Target::Other { 1 } else { 2 };
+        let (entry, id) = (self.entry(host), self.id(host)?);
+        self.tool(&format!("cluster rebalance {entry} --weight {id}={weight}"))
+    }
+
+    /// The node ID of a server in a cluster.
+    pub(super) fn id(&mut self, host: usize) -> Done<String> {
+        self.wait("a node tells its ID", |site| site.deployment.say(host, "CLUSTER MYID"))
+    }
+}

@@ -1,0 +1,218 @@
+//! Plays one day: starts its deployment, takes its steps, and lets the oracles judge each.
+
+use std::fmt;
+use std::fs;
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use super::day::{Action, Day, Setting, Step};
+use super::model::Loss;
+use super::oracles::{Oracle, Violation};
+use super::site::{Builds, Done, Site};
+
+/// A violation, with the place in the day at which it was found.
+#[derive(Debug, Clone)]
+pub struct Finding {
+    /// The index of the step, and the step; `None` before the first step and after the last.
+    pub step: Option<(usize, Step)>,
+    pub violation: Violation,
+    /// The longest time for which the machine did not run a thread of the day that was ready, during that step.
+    pub stall: Duration,
+}
+
+impl Finding {
+    /// Whether another finding is probably the same fault.
+    pub fn resembles(&self, other: &Finding) -> bool {
+        let action = |finding: &Finding| finding.step.map(|(_, step)| step.action);
+        self.violation.oracle == other.violation.oracle && action(self) == action(other)
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.step {
+            Some((index, step)) => write!(f, "step {} ({step}), {}", index + 1, self.violation)?,
+            None => write!(f, "outside of the steps, {}", self.violation)?,
+        }
+        write!(f, " [longest stall of the machine: {} ms]", self.stall.as_millis())
+    }
+}
+
+#[derive(Debug)]
+pub struct Outcome {
+    /// Empty if the day has ended well.
+    pub findings: Vec<Finding>,
+    /// The steps that were begun.
+    pub steps: usize,
+    /// The acknowledged writes that the deployment held at its last check.
+    pub writes: usize,
+    /// The steps as shell commands, without the set-up.
+    pub commands: String,
+}
+
+/// Measures how late a sleeping thread wakes up. On a machine that starves it, servers starve too.
+struct Stalls(Arc<AtomicU64>);
+
+impl Stalls {
+    fn watch() -> Stalls {
+        const NAP: Duration = Duration::from_millis(20);
+        let longest = Arc::new(AtomicU64::new(0));
+        let weak = Arc::downgrade(&longest);
+        std::thread::spawn(move || {
+            while let Some(longest) = Weak::upgrade(&weak) {
+                let begun = Instant::now();
+                std::thread::sleep(NAP);
+                longest.fetch_max(begun.elapsed().saturating_sub(NAP).as_millis() as u64, Relaxed);
+            }
+        });
+        Stalls(longest)
+    }
+
+    fn take(&self) -> Duration {
+        Duration::from_millis(self.0.swap(0, Relaxed))
+    }
+}
+
+/// Plays a day. If it fails, `folder` gets its logs, its configuration files, and the script `day.sh`.
+///
+/// # Errors
+/// The hosts can't be created, a program is missing, or the folder can't be written.
+pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String> {
+    let (mut site, stalls, begun) = (Site::create(day, builds)?, Stalls::watch(), Instant::now());
+    let (mut findings, mut steps, mut reported) = (Vec::new(), 0, 0);
+    // Returns whether the day can go on.
+    let mut conclude = |site: &mut Site, step, done: Done| {
+        let failure = done.and_then(|()| site.judge_processes(begun.elapsed())).err();
+        site.violations.extend(failure.clone());
+        if failure.as_ref().is_some_and(|failure| failure.oracle == Oracle::Healing) {
+            // The first failure is the one that counts.
+            let _ = site.judge_status_of_failure();
+        }
+        let stall = stalls.take();
+        findings.extend(site.violations[reported..].iter().map(|violation| Finding {
+            step,
+            violation: violation.clone(),
+            stall,
+        }));
+        reported = site.violations.len();
+        failure.is_none()
+    };
+    let done = begin(&mut site);
+    let mut goes_on = conclude(&mut site, None, done);
+    let set_up = site.deployment.hosts.lan.journal.script().len();
+    for (index, step) in day.steps.iter().copied().enumerate() {
+        if goes_on {
+            site.note(format!("\n# step {}: {step}", index + 1));
+            let done = take(&mut site, step, day);
+            (goes_on, steps) = (conclude(&mut site, Some((index, step)), done), index + 1);
+        }
+    }
+    if goes_on {
+        let done = site.judge_copies();
+        conclude(&mut site, None, done);
+    }
+    let script = site.deployment.hosts.lan.journal.script();
+    if !findings.is_empty() {
+        keep(&site, day, &script, folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+    }
+    let writes = site.clients.record().writes.iter().filter(|write| write.is_acknowledged).count();
+    Ok(Outcome { findings, steps, writes, commands: script[set_up..].to_owned() })
+}
+
+fn begin(site: &mut Site) -> Done {
+    site.open()?;
+    site.fill()?;
+    let hosts: Vec<String> = (0..site.deployment.client_host())
+        .filter(|host| !site.deployment.sentinels().contains(host))
+        .map(|host| host.to_string())
+        .collect();
+    site.note(format!("write {} &", hosts.join(" ")));
+    site.clients.start(&site.deployment, &site.model);
+    site.await_clients()?;
+    site.clients.record().notices.clear();
+    Ok(())
+}
+
+/// Takes one step, waits until the deployment has healed, and judges it.
+fn take(site: &mut Site, step: Step, day: &Day) -> Done {
+    let (promise, mut after) = (site.model.promise(step), site.model.clone());
+    after.apply(step);
+    if day.has_action(Action::OldFolder) {
+        site.copy_folders()?;
+    }
+    let begun = Instant::now();
+    site.await_replicas()?;
+    if promise.loss == Loss::Recent {
+        secure(site)?;
+    }
+    site.has_accident =
+        step.action.is_accident() && step.action != Action::NewAddresses || step.accident == Some(Action::LoseData);
+    step.accident.inspect(|accident| site.schedule(step, *accident));
+    act(site, step)?;
+    site.model = after;
+    site.settle()?;
+    site.await_clients()?;
+    site.judge_step(promise, begun)?;
+    site.has_accident = false;
+    Ok(())
+}
+
+/// persistence.md: lets all writes so far reach the disks, as they do between two accidents of a real deployment.
+fn secure(site: &mut Site) -> Done {
+    for host in site.deployment.servers() {
+        site.await_persistence(host)?;
+        if site.model.has(Setting::Rdb) {
+            site.order(host, "SAVE")?;
+        }
+    }
+    site.sleep(if site.model.has(Setting::Everysec) { Duration::from_millis(2100) } else { Duration::ZERO })
+}
+
+fn act(site: &mut Site, step: Step) -> Done {
+    let victim = (step.accident == Some(Action::LoseData)).then(|| site.target(step, true)).transpose()?;
+    match step.action {
+        Action::Restart => site.restart(site.target(step, false)?, &|_, _| Ok(())),
+        Action::RestartEach => site.restart_each(),
+        Action::RestartAll => site.restart_all(step, |site| victim.map_or(Ok(()), |host| site.lose_data(host))),
+        Action::Handover => site.handover(step),
+        Action::AddNode => site.add_node(step),
+        Action::RemoveNode => site.remove_node(step),
+        Action::ReplaceNode => site.replace_node(step),
+        Action::AddShard => site.add_shard(step),
+        Action::RemoveShard => site.remove_shard(step),
+        Action::MoveReplica => site.move_replica(step),
+        Action::Rebalance => site.rebalance(step),
+        Action::ChangePersistence => site.change_persistence(step),
+        Action::ChangePassword => site.change_password(),
+        Action::ChangeCertificate => site.change_certificate(),
+        Action::SwitchDurable => site.switch_durable(step),
+        Action::Restore => site.restore(),
+        Action::Upgrade => site.upgrade(),
+        Action::KillAll | Action::PowerLoss => site.black_out(step, victim),
+        Action::NewAddresses => {
+            site.restart_all(step, |site| site.renumber(&site.deployment.nodes.keys().copied().collect::<Vec<_>>()))
+        }
+        Action::CpuLimit | Action::Partition | Action::FullDisk => site.disturb(step),
+        Action::Kill
+        | Action::Pause
+        | Action::LoseData
+        | Action::LoseFolder
+        | Action::OldFolder
+        | Action::NewAddress => site.strike(step),
+    }
+}
+
+fn keep(site: &Site, day: &Day, script: &str, folder: &Path) -> std::io::Result<()> {
+    fs::create_dir_all(folder)?;
+    for entry in fs::read_dir(site.deployment.hosts.path())? {
+        let path = entry?.path();
+        if let Some(name) = path.file_name()
+            && path.extension().is_some_and(|end| ["log", "conf", "crt", "key"].iter().any(|kept| end == *kept))
+        {
+            fs::copy(&path, folder.join(name))?;
+        }
+    }
+    fs::write(folder.join("day.sh"), format!("{}\n# {day}\n{script}", include_str!("prelude.sh")))
+}

@@ -1,0 +1,92 @@
+//! Takes a backup and restores it, with the steps of docs/backup.md. The application is stopped meanwhile.
+
+use std::fs;
+use std::path::Path;
+
+use super::day::Setting;
+use super::directives::ADMIN;
+use super::site::{Done, Site};
+use crate::faults::deployment::{Program, Role};
+
+impl Site {
+    pub(super) fn restore(&mut self) -> Done {
+        let gate = self.clients.gate();
+        let _closed = gate.write();
+        self.await_replicas()?;
+        let backup = self.file("backup");
+        self.note(format!("rm -rf {0}; mkdir {0}", backup.display()));
+        // There may be no earlier backup.
+        let _ = fs::remove_dir_all(&backup);
+        fs::create_dir(&backup).map_err(|error| error.to_string())?;
+        self.old_folders.clear();
+        if self.model.topology.is_cluster() { self.restore_cluster(&backup) } else { self.restore_primary(&backup) }
+    }
+
+    fn copy_file(&self, from: &Path, to: &Path) -> Done {
+        self.note(format!("cp {} {}", from.display(), to.display()));
+        Ok(fs::copy(from, to).map(drop).map_err(|error| format!("{}: {error}", from.display()))?)
+    }
+
+    fn restore_primary(&mut self, backup: &Path) -> Done {
+        let (primary, replicas) = self.heal()?.pop_first().unwrap_or_default();
+        let (snapshot, copy) = (self.deployment.data(primary).join("dump.rdb"), backup.join("dump.rdb"));
+        self.await_persistence(primary)?;
+        self.order(primary, "BGSAVE")?;
+        self.await_persistence(primary)?;
+        self.copy_file(&snapshot, &copy)?;
+        self.order(primary, "FLUSHALL")?;
+        let sentinels = self.deployment.sentinels();
+        [&sentinels[..], &replicas, &[primary]].into_iter().try_for_each(|hosts| self.stop(hosts))?;
+        self.deployment.remove_files(primary, |_| true)?;
+        self.copy_file(&copy, &snapshot)?;
+        let has_log = self.model.has(Setting::Everysec) || self.model.has(Setting::Always);
+        self.edit(primary, "appendonly", "no")?;
+        self.start(&[primary])?;
+        if has_log {
+            self.edit(primary, "appendonly", "yes")?;
+            self.order(primary, "CONFIG SET appendonly yes")?;
+            self.await_persistence(primary)?;
+        }
+        for host in &replicas {
+            self.deployment.remove_files(*host, |name| name == "dump.rdb" || name == "appendonlydir")?;
+        }
+        self.start(&replicas)?;
+        self.await_links()?;
+        self.start(&sentinels)
+    }
+
+    fn restore_cluster(&mut self, backup: &Path) -> Done {
+        let entry = self.entry(usize::MAX);
+        self.tool(&format!("cluster backup {entry} {}", backup.display()))?;
+        let hosts: Vec<usize> = self.deployment.nodes.keys().copied().collect();
+        hosts.iter().for_each(|host| self.deployment.hosts.kill(*host));
+        for host in &hosts {
+            self.deployment.remove_files(*host, |_| true)?;
+            self.configure(*host, *host)?;
+        }
+        self.start(&hosts)?;
+        self.form_cluster()?;
+        self.settle()?;
+        let files = fs::read_dir(backup).map_err(|error| error.to_string())?.flatten().map(|entry| entry.path());
+        let mut files: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "rdb")).collect();
+        files.sort();
+        for (index, file) in files.iter().enumerate() {
+            let host = self.provide(Role::Separate, 0)?;
+            self.deployment.nodes.insert(host, (Role::Separate, Program::Quorate(self.builds.server.clone())));
+            // The names of the snapshots contain node IDs, which differ in each run.
+            let (folder, snapshot) = (backup.display(), self.deployment.data(host).join("dump.rdb"));
+            self.note(format!("cp \"$(ls {folder}/*.rdb | sed -n {}p)\" {}", index + 1, snapshot.display()));
+            fs::copy(file, snapshot).map_err(|error| error.to_string())?;
+            self.start(&[host])?;
+            let login = match (self.model.has(Setting::Users), self.model.has(Setting::Password)) {
+                (true, _) => format!(" --from-user {ADMIN} --from-pass {}", self.password),
+                (_, true) => format!(" --from-pass {}", self.password),
+                _ => String::new(),
+            };
+            self.tool(&format!("cluster import {entry} --from {} --copy{login}", self.deployment.endpoint(host)))?;
+            self.stop(&[host])?;
+            self.deployment.nodes.remove(&host);
+        }
+        self.load_functions()
+    }
+}

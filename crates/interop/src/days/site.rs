@@ -1,0 +1,402 @@
+//! Gives the operator of a day its means: it starts and stops processes, edits their files, runs tools, and waits.
+//!
+//! The operator has one thread. An accident in the middle of a step begins and ends while that thread waits.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use quorate_client::Reply;
+use rustix::process::Signal;
+
+use super::clients::Clients;
+use super::day::{Day, Setting, Step, Target};
+use super::directives::{ADMIN, Process, SENTINEL_PASSWORD};
+use super::model::{Model, spare_hosts};
+use super::oracles::{Oracle, Violation};
+use crate::certificates::Authority;
+use crate::faults::Topology;
+use crate::faults::deployment::{Deployment, Layout, Program, Role};
+use crate::faults::fault::Fault;
+use crate::faults::journal::quoted;
+
+/// Time limit for a tool, and for each condition that is awaited. The balance replaces a dead replica after 30 s.
+pub(super) const LIMIT: Duration = Duration::from_secs(45);
+/// The time between two looks at the deployment.
+const POLL: Duration = Duration::from_millis(150);
+/// `down-after-milliseconds` and `cluster-node-timeout`.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The result of something that the operator does.
+pub(super) type Done<T = ()> = Result<T, Violation>;
+
+/// The programs that days run.
+#[derive(Debug, Clone)]
+pub struct Builds {
+    /// The build under test. Its tools are used in every day.
+    pub server: PathBuf,
+    /// The last release.
+    pub release: Option<PathBuf>,
+    pub redis: Option<PathBuf>,
+    pub valkey: Option<PathBuf>,
+}
+
+/// An accident in the middle of a step.
+pub(super) struct Interruption {
+    pub(super) host: usize,
+    pub(super) fault: Fault,
+    pub(super) begins: Instant,
+    /// `None` until it has begun.
+    pub(super) ends: Option<Instant>,
+}
+
+pub(super) struct Site {
+    pub(super) clients: Clients,
+    pub(super) deployment: Deployment,
+    pub(super) model: Model,
+    pub(super) builds: Builds,
+    pub(super) password: String,
+    authority: Option<Authority>,
+    pub(super) interruption: Option<Interruption>,
+    /// Whether the present step has had an accident. Then the operator may repeat a command, or promote a replica.
+    pub(super) has_accident: bool,
+    /// Violations that let the day go on.
+    pub(super) violations: Vec<Violation>,
+    /// The replies to the reads of the dataset.
+    pub(super) expected: Vec<Reply>,
+    /// The numbers of half transactions that were reported.
+    pub(super) known_halves: BTreeSet<u64>,
+    /// Earlier copies of the servers' folders.
+    pub(super) old_folders: BTreeMap<usize, PathBuf>,
+}
+
+impl Site {
+    /// Creates the hosts, without processes.
+    pub(super) fn create(day: &Day, builds: &Builds) -> Result<Site, String> {
+        let model = Model::new(day.topology, day.settings.clone());
+        let layout = Layout {
+            is_durable: model.has(Setting::Durable),
+            has_disks: day.has_action(super::Action::PowerLoss) || day.has_action(super::Action::FullDisk),
+            has_names: model.has(Setting::Names),
+            has_ipv6: model.has(Setting::Ipv6),
+            failover_timeout: 3 * TIMEOUT,
+            spare_hosts: spare_hosts(day),
+            ..Layout::new(day.topology, Program::Quorate(builds.server.clone()), TIMEOUT)
+        };
+        let mut site = Site {
+            clients: Clients::default(),
+            deployment: Deployment::create(layout)?,
+            authority: model.has_tls().then(Authority::new),
+            model,
+            builds: builds.clone(),
+            password: "first-password".to_owned(),
+            interruption: None,
+            has_accident: false,
+            violations: Vec::new(),
+            expected: Vec::new(),
+            known_halves: BTreeSet::new(),
+            old_folders: BTreeMap::new(),
+        };
+        for (setting, millis) in [(Setting::Delay, 5), (Setting::LongDelay, 60)] {
+            if site.model.has(setting) {
+                let clients = site.deployment.client_host();
+                site.deployment.hosts.lan.delay(clients, Duration::from_millis(millis))?;
+            }
+        }
+        for (host, (role, _)) in site.deployment.nodes.clone() {
+            if day.topology != Topology::RedisSentinel || role != Role::Sentinel {
+                let program = site.program(host, role)?;
+                site.deployment.nodes.insert(host, (role, program));
+            }
+        }
+        site.issue_certificate()?;
+        site.tell_login();
+        Ok(site)
+    }
+
+    /// The program of a new process.
+    pub(super) fn program(&self, host: usize, role: Role) -> Result<Program, String> {
+        let has = |setting| self.model.has(setting);
+        let needed = |path: &Option<PathBuf>, what: &str| path.clone().ok_or_else(|| format!("this day needs {what}"));
+        let is_second = host % 2 == 1;
+        Ok(if has(Setting::AllReleased) || has(Setting::SomeReleased) && is_second {
+            Program::Quorate(needed(&self.builds.release, "--release")?)
+        } else if has(Setting::SomeRedis) && is_second && role == Role::Server {
+            Program::Other(needed(&self.builds.redis, "redis-server")?)
+        } else if has(Setting::SomeValkey) && is_second && role == Role::Server {
+            Program::Other(needed(&self.builds.valkey, "valkey-server")?)
+        } else {
+            Program::Quorate(self.builds.server.clone())
+        })
+    }
+
+    pub(super) fn is_quorate(&self, host: usize) -> bool {
+        matches!(self.deployment.nodes.get(&host), Some((_, Program::Quorate(_))))
+    }
+
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.deployment.hosts.path().join(name)
+    }
+
+    /// Adds a line to the shell script of the day.
+    pub(super) fn note(&self, line: impl AsRef<str>) {
+        self.deployment.hosts.lan.journal.note(line);
+    }
+
+    /// Replaces the files of the certificate, if the day has TLS.
+    pub(super) fn issue_certificate(&self) -> Result<(), String> {
+        let Some(authority) = &self.authority else { return Ok(()) };
+        authority.issue("node");
+        for name in ["ca.crt", "node.crt", "node.key"] {
+            fs::copy(authority.file(name), self.file(name)).map_err(|error| format!("{name}: {error}"))?;
+        }
+        self.deployment.directory.lock().tls = Some(authority.client(Some("node")));
+        Ok(())
+    }
+
+    fn tls_options(&self) -> String {
+        let folder = self.deployment.hosts.path().display();
+        let options = format!(" --tls --cacert {folder}/ca.crt --cert {folder}/node.crt --key {folder}/node.key");
+        if self.model.has_tls() { options } else { String::new() }
+    }
+
+    /// Gives clients and tools the present password.
+    pub(super) fn tell_login(&self) {
+        let has = |setting| self.model.has(setting);
+        let user = Vec::from_iter(has(Setting::Users).then(|| ADMIN.to_owned()));
+        let password = (has(Setting::Users) || has(Setting::Password)).then(|| self.password.clone());
+        let mut directory = self.deployment.directory.lock();
+        directory.login = user.into_iter().chain(password).collect();
+        directory.sentinel_login = Vec::from_iter(has(Setting::SentinelPassword).then(|| SENTINEL_PASSWORD.to_owned()));
+        for (file, login) in [("server-options", &directory.login), ("sentinel-options", &directory.sentinel_login)] {
+            let login = match &login[..] {
+                [user, password] => format!(" --no-auth-warning --user {user} -a {password}"),
+                [password] => format!(" --no-auth-warning -a {password}"),
+                _ => String::new(),
+            };
+            self.note(format!("echo \"{login}{}\" > {file}", self.tls_options()));
+        }
+        self.passwords(&directory.login).iter().for_each(|(name, value)| self.note(format!("export {name}={value}")));
+    }
+
+    /// The variables with the passwords for tools.
+    fn passwords(&self, login: &[String]) -> Vec<(&'static str, String)> {
+        let of_sentinels =
+            self.model.has(Setting::SentinelPassword).then(|| ("QUORATE_SENTINEL_AUTH", SENTINEL_PASSWORD.to_owned()));
+        login.last().map(|password| ("REDISCLI_AUTH", password.clone())).into_iter().chain(of_sentinels).collect()
+    }
+
+    /// Writes a new configuration file for a process that joins `primary`.
+    pub(super) fn configure(&mut self, host: usize, primary: usize) -> Done {
+        let (name, folder) = (self.deployment.name(host), self.deployment.hosts.path().to_owned());
+        let (role, is_quorate) = (self.deployment.role(host), self.is_quorate(host));
+        let lines =
+            Process { model: &self.model, role, is_quorate, name: &name, password: &self.password, folder: &folder }
+                .lines();
+        Ok(self.deployment.configure(host, primary, &lines)?)
+    }
+
+    /// Replaces a directive in a configuration file.
+    pub(super) fn edit(&self, host: usize, name: &str, value: &str) -> Done {
+        let file = self.deployment.hosts.file(host);
+        self.note(format!("sed -i '/^{name} /d' {0}; echo '{name} {value}' >> {0}", file.display()));
+        let text = fs::read_to_string(&file).map_err(|error| error.to_string())?;
+        let others = text.lines().filter(|line| line.split(' ').next() != Some(name));
+        let text: String = others.chain([&*format!("{name} {value}")]).map(|line| format!("{line}\n")).collect();
+        Ok(fs::write(file, text).map_err(|error| error.to_string())?)
+    }
+
+    /// Starts processes at once, and waits until each has loaded its data.
+    pub(super) fn start(&mut self, hosts: &[usize]) -> Done {
+        hosts.iter().try_for_each(|host| self.deployment.start_process(*host))?;
+        for host in hosts {
+            self.note(format!("retry says PONG {} ping", self.deployment.cli(*host)));
+            self.wait("a process answers", |site| match site.deployment.say(*host, "PING") {
+                Err(why) if why.contains("LOADING") || why.ends_with("does not answer") => Err(why),
+                _ => Ok(()),
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Sends SIGTERM to processes at once, and waits until all have ended.
+    pub(super) fn stop(&mut self, hosts: &[usize]) -> Done {
+        if self.interruption.as_ref().is_some_and(|accident| hosts.contains(&accident.host) && accident.ends.is_some())
+        {
+            self.end_interruption()?;
+            // A process that has just started may not handle the signal yet.
+            self.wait("a process answers", |site| {
+                hosts.iter().try_for_each(|host| site.deployment.say(*host, "ROLE").map(drop))
+            })?;
+        }
+        // The operator does not start a process twice, so no accident hits one that it stops.
+        self.interruption.take_if(|accident| hosts.contains(&accident.host));
+        hosts.iter().try_for_each(|host| self.deployment.hosts.signal(*host, Signal::TERM).map(drop))?;
+        let deadline = Instant::now() + LIMIT;
+        for host in hosts {
+            self.note(format!("ended {host}"));
+            let status = loop {
+                match self.deployment.hosts.take_exit(*host) {
+                    Some(status) => break status,
+                    None if Instant::now() > deadline => return Err(format!("host {host} ignores SIGTERM").into()),
+                    None => self.sleep(POLL / 10)?,
+                }
+            };
+            if !status.success() {
+                let text = format!("the process on host {host} ends after SIGTERM with {status}");
+                self.violations.push(Violation { oracle: Oracle::Process, text });
+            }
+        }
+        Ok(())
+    }
+
+    /// Sleeps, and lets the interruption begin or end if it is due.
+    pub(super) fn sleep(&mut self, time: Duration) -> Done {
+        std::thread::sleep(time);
+        let now = Instant::now();
+        match &mut self.interruption {
+            Some(accident) if accident.ends.is_none() && now >= accident.begins => {
+                accident.ends = Some(now + TIMEOUT * 3 / 2);
+                self.has_accident = true;
+                accident.fault.cause(&mut self.deployment)?;
+            }
+            Some(Interruption { ends: Some(ends), .. }) if now >= *ends => self.end_interruption()?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn end_interruption(&mut self) -> Done {
+        let Some(accident) = self.interruption.take() else { return Ok(()) };
+        self.note("sleep 3");
+        Ok(accident.fault.undo(&mut self.deployment)?)
+    }
+
+    /// Waits until the interruption has begun and ended.
+    pub(super) fn outlast_interruption(&mut self) -> Done {
+        while self.interruption.is_some() {
+            self.sleep(POLL)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until `check` succeeds. A process that has ended by itself ends the wait.
+    pub(super) fn wait<T>(&mut self, what: &str, check: impl FnMut(&Site) -> Result<T, String>) -> Done<T> {
+        self.wait_for(LIMIT, what, check)
+    }
+
+    pub(super) fn wait_for<T>(
+        &mut self,
+        limit: Duration,
+        what: &str,
+        mut check: impl FnMut(&Site) -> Result<T, String>,
+    ) -> Done<T> {
+        let (begun, mut pause) = (Instant::now(), POLL / 8);
+        loop {
+            let hosts: Vec<usize> = self.deployment.nodes.keys().copied().collect();
+            if let Some((host, status)) =
+                hosts.into_iter().find_map(|host| Some((host, self.deployment.hosts.take_exit(host)?)))
+            {
+                let last = self.deployment.hosts.log(host).lines().last().unwrap_or_default().to_owned();
+                let text = format!("the process on host {host} has ended with {status}: {last}");
+                return Err(Violation { oracle: Oracle::Process, text });
+            }
+            match check(self) {
+                Ok(found) => return Ok(found),
+                Err(why) if begun.elapsed() > limit => {
+                    return Err(format!("waited {} s until {what}, but {why}", limit.as_secs()).into());
+                }
+                Err(_) => self.sleep(pause)?,
+            }
+            pause = (pause * 3 / 2).min(POLL * 3);
+        }
+    }
+
+    /// Does something. If an accident has made it fail, does it once more after the accident.
+    fn repeat_after_accident(&mut self, work: impl Fn(&mut Site) -> Done) -> Done {
+        match work(self) {
+            Err(_) if self.has_accident => {
+                self.outlast_interruption()?;
+                self.wait("the servers answer again", Site::check_reachable)?;
+                work(self)
+            }
+            done => done,
+        }
+    }
+
+    /// Sends a command that must succeed.
+    pub(super) fn order(&mut self, host: usize, line: &str) -> Done {
+        self.repeat_after_accident(|site| Ok(site.deployment.order(host, line)?))
+    }
+
+    /// Runs a tool that must succeed, such as `handover HOST:PORT`.
+    pub(super) fn tool(&mut self, line: &str) -> Done {
+        self.repeat_after_accident(|site| {
+            site.note(site.tool_line(line));
+            match site.run_tool(line)? {
+                (Some(0), _) => Ok(()),
+                (code, output) => {
+                    let last = output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
+                    let how = if code.is_some() { "fails" } else { "does not end" };
+                    Err(format!("quorate {line} {how}: {last}").into())
+                }
+            }
+        })
+    }
+
+    fn tool_words(&self, line: &str) -> Vec<String> {
+        let user = if self.model.has(Setting::Users) { format!(" --user {ADMIN}") } else { String::new() };
+        let (tool, rest) = line.split_once(' ').unwrap_or((line, ""));
+        let yes = if tool == "cluster" { " --yes" } else { "" };
+        super::dataset::words(&format!("{tool}{yes}{user}{} {rest}", self.tls_options()))
+    }
+
+    /// The shell command that runs a tool.
+    pub(super) fn tool_line(&self, line: &str) -> String {
+        let program = self.builds.server.display().to_string();
+        format!("on {} {}", self.deployment.client_host(), quoted([program].into_iter().chain(self.tool_words(line))))
+    }
+
+    /// Runs a tool on the clients' host. Returns its exit status and its output; no status if it did not end in time.
+    pub(super) fn run_tool(&mut self, line: &str) -> Done<(Option<i32>, String)> {
+        let failed = |error: std::io::Error| format!("can't run quorate {line}: {error}");
+        let (path, hosts) = (self.file("tool.out"), &self.deployment.hosts);
+        let output = File::create(&path).map_err(failed)?;
+        let mut command = hosts.command(self.builds.server.as_os_str());
+        command.args(self.tool_words(line)).envs(self.passwords(&self.deployment.directory.get().login));
+        command.stdin(Stdio::null()).stderr(output.try_clone().map_err(failed)?).stdout(output);
+        let mut child = hosts.lan.within(self.deployment.client_host(), || command.spawn())?.map_err(failed)?;
+        let (deadline, mut slept) = (Instant::now() + 2 * LIMIT, Ok(()));
+        while slept.is_ok() && Instant::now() < deadline && matches!(child.try_wait(), Ok(None)) {
+            slept = self.sleep(POLL / 10);
+        }
+        // The tool has usually ended already.
+        let _ = child.kill();
+        let (code, output) = (child.wait().map_err(failed)?.code(), fs::read_to_string(path).map_err(failed)?);
+        if !line.starts_with("status") || code != Some(0) {
+            self.deployment.hosts.append("tools.log", &format!("$ quorate {line}\n{output}"));
+        }
+        slept.map(|()| (code, output))
+    }
+
+    /// A server other than `host` that tools can ask, as HOST:PORT.
+    pub(super) fn entry(&self, host: usize) -> String {
+        let is_hit = |other: usize| self.interruption.as_ref().is_some_and(|accident| accident.host == other);
+        let other = self.deployment.servers().into_iter().find(|other| *other != host && !is_hit(*other));
+        self.deployment.endpoint(other.unwrap_or(host))
+    }
+
+    /// The host that a step is about. Only a server if `needs_data`.
+    pub(super) fn target(&self, step: Step, needs_data: bool) -> Done<usize> {
+        let (primaries, servers) = (self.deployment.primaries(), self.deployment.servers());
+        let others: Vec<usize> = self.deployment.nodes.keys().copied().filter(|host| !servers.contains(host)).collect();
+        let hosts = match step.target() {
+            Target::Primary => primaries,
+            Target::Other if !needs_data && !others.is_empty() => others,
+            _ => servers.into_iter().filter(|host| !primaries.contains(host)).collect(),
+        };
+        Ok(step.choose(&hosts).ok_or_else(|| "no server has the role that the step needs".to_owned())?)
+    }
+}

@@ -1,0 +1,69 @@
+//! Plays a few short operator days, if this machine allows network namespaces. `cargo xtask days` draws many more.
+
+use std::path::Path;
+
+use quorate_interop::binary;
+use quorate_interop::days::{Builds, Oracle, Outcome, play};
+use quorate_interop::faults::are_possible;
+
+fn outcome(day: &str, server: &Path, logs: &Path) -> Outcome {
+    let builds = Builds { server: server.to_owned(), release: None, redis: None, valkey: None };
+    play(&day.parse().unwrap(), &builds, logs).unwrap_or_else(|why| panic!("{why}"))
+}
+
+fn ends_well(day: &str) {
+    if !are_possible() {
+        return;
+    }
+    let logs = tempfile::tempdir().unwrap();
+    let outcome = outcome(day, Path::new(&binary()), logs.path());
+    if !outcome.findings.is_empty() {
+        let findings: Vec<String> = outcome.findings.iter().map(ToString::to_string).collect();
+        // A deployment that does not heal in time has missed a deadline. All other oracles judge safety.
+        let is_late = outcome.findings.iter().all(|finding| {
+            finding.violation.oracle == Oracle::Healing && finding.violation.text.starts_with("waited ")
+        });
+        let mark = if is_late { quorate_interop::deadline::MISSED_DEADLINE } else { "" };
+        panic!("{mark}{day}\n{}\nlogs: {}\n{}", findings.join("\n"), logs.keep().display(), outcome.commands);
+    }
+    assert!(outcome.writes > 0, "{outcome:?}");
+}
+
+#[test]
+fn a_durable_shard_under_sentinels_survives_a_kill_and_a_lost_folder() {
+    ends_well("sentinel durable,password,types,expiries,readers,transactions kill:0,lose-folder:2");
+}
+
+#[test]
+fn replicas_with_names_and_tls_get_a_new_certificate_and_a_new_primary() {
+    ends_well("replication everysec,tls,names,ipv6,functions,scripts change-certificate:0,kill:0");
+}
+
+#[test]
+fn a_cluster_gets_a_replica_and_loses_a_primary() {
+    ends_well("cluster rdb,types,blocking-pops,subscribers add-node:0,kill:8");
+}
+
+#[test]
+fn a_server_that_forgets_its_data_is_caught_and_leaves_a_script() {
+    if !are_possible() {
+        return;
+    }
+    let place = tempfile::tempdir().unwrap();
+    let (server, logs) = (place.path().join("forgetful"), place.path().join("logs"));
+    let script = format!(
+        "#!/bin/sh\n[ $1 = server ] && rm -f \"${{2%/*}}\"/data*/dump.rdb\nexec {} \"$@\"\n",
+        binary().display()
+    );
+    // Another program writes the file. A descriptor of this process could keep it busy in a child of another test.
+    let create = std::process::Command::new("sh")
+        .args(["-c", r#"printf %s "$1" > "$0" && chmod +x "$0""#])
+        .arg(&server)
+        .arg(script)
+        .status();
+    assert!(create.unwrap().success());
+    let outcome = outcome("replication rdb restart-all:0", &server, &logs);
+    assert!(outcome.findings.iter().any(|finding| finding.violation.oracle == Oracle::Loss), "{outcome:?}");
+    assert!(outcome.commands.contains("signal TERM 2\n") && logs.join("host0.log").is_file(), "{outcome:?}");
+    assert!(std::process::Command::new("bash").arg("-n").arg(logs.join("day.sh")).status().unwrap().success());
+}
