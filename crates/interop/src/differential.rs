@@ -47,8 +47,8 @@ pub enum Source {
     Only(Newer),
 }
 
-/// Options of all servers. The limit for strings keeps large offsets from taking much memory. With more cycles a
-/// second, blocked clients get their replies closer to their timeouts.
+/// Options of all servers for requests from the syntax. The limit for strings keeps large offsets from taking much memory. With
+/// more cycles a second, blocked clients get their replies closer to their timeouts.
 const OPTIONS: &[&str] = &["--proto-max-bulk-len", "1048576", "--databases", "4", "--hz", "500"];
 /// Longest wait for a reply. No request needs that long.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,8 +67,9 @@ const CLEAN: &[&[&str]] = &[
 /// # Panics
 /// If a server does not start, or does not answer a new client.
 pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
-    let start = |version| Server::start_newer(version, OPTIONS, None);
-    let (valkey, redis, ours) = (start(Newer::Valkey9)?, start(Newer::Redis88)?, Server::start(OPTIONS));
+    let options: &[&str] = if source == Source::Cases { &[] } else { OPTIONS };
+    let start = |version| Server::start_newer(version, options, None);
+    let (valkey, redis, ours) = (start(Newer::Valkey9)?, start(Newer::Redis88)?, Server::start(options));
     let (syntaxes, servers) = match source {
         Source::Syntax | Source::Cases => {
             (syntax::common(&mut valkey.connect(), &mut redis.connect()), [valkey, redis, ours])

@@ -35,6 +35,11 @@ const DIFFERENCES: &[Known] = &[
         why: "an integral result of INCRBYFLOAT is stored as an integer",
     },
     Known {
+        commands: &["zscan"],
+        given: "\"0.1\"",
+        why: "ZSCAN prints the shortest text of a score in every encoding",
+    },
+    Known {
         commands: &["zrangebylex", "zrevrangebylex"],
         given: "",
         why: "the order of members with different scores has no meaning here",

@@ -19,6 +19,8 @@ const KNOWN: &[(&str, &str, &str)] = &[
     ("cluster|replicas", "flags", ANSWERS),
     ("cluster|slaves", "flags", ANSWERS),
     ("cluster|count-failure-reports", "categories", RELEASED),
+    ("cluster|syncslots", "flags", "only nodes send it, and never in a transaction or a script"),
+    ("msetex", "keys", "its keys are found by a function, which COMMAND GETKEYS uses"),
     ("pubsub|help", "*", "it is about Pub/Sub"),
     ("wait", "categories", RELEASED),
     ("waitaof", "categories", RELEASED),

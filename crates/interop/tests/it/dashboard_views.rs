@@ -58,7 +58,7 @@ fn nodes_tell_keys_only_to_clients_with_the_token() {
     call(&mut client, &["CONFIG", "SET", "slowlog-log-slower-than", "-1"]);
     let nodes = addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let mut lock = Command::new(binary());
-    lock.args(["lock", "invoice:9", "--", "sleep", "60"]).env("QUORATE_LOCK_NODES", nodes);
+    lock.args(["lock", "invoice:9", "--", "sleep", "300"]).env("QUORATE_LOCK_NODES", nodes);
     let mut holder = lock.stdin(Stdio::null()).spawn().unwrap();
 
     let dashboard = Dashboard::watch(&addresses, &["--actions"]);

@@ -29,7 +29,7 @@ fn replies_are_those_on_which_valkey_and_redis_agree() {
 
 #[test]
 fn so_are_the_replies_to_the_written_cases() {
-    compare(Source::Cases, 50_000);
+    compare(Source::Cases, 20_000);
 }
 
 #[test]

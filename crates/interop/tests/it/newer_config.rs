@@ -95,9 +95,12 @@ const VALUES: [&str; 13] =
     ["", "abc", "-1", "3000000000", "99999999999999999999", "1.5", "10%", "yes", "1KB", "0", "a b", "70000", "NO"];
 
 /// Directives that would need other certificates, addresses or limits of the system. `locale-collate` has no effect
-/// here, so every name is accepted. `disable-thp` can be set at runtime, as in our first release.
+/// here, so every name is accepted. `disable-thp` can be set at runtime, as in our first release. The name of a node
+/// must stay one word in nodes.conf.
 fn is_left_out(name: &str) -> bool {
-    name.starts_with("tls-") || ["bind", "port", "dir", "maxclients", "locale-collate", "disable-thp"].contains(&name)
+    name == "cluster-announce-human-nodename"
+        || name.starts_with("tls-")
+        || ["bind", "port", "dir", "maxclients", "locale-collate", "disable-thp"].contains(&name)
 }
 
 #[test]
@@ -191,8 +194,8 @@ fn users_are_shown_as_newer_servers_show_them() {
                 let words: Vec<String> = words.map(|word| word.replace('_', " ")).collect();
                 assert_eq!(text(&client.call(&words).unwrap()), "OK", "{rules}");
                 let line = list(&mut client, &["ACL", "LIST"]).into_iter().find(|line| line.starts_with("user u "));
-                // Redis 8 shows this for every user, and Valkey 9 for none.
-                line.unwrap().replace(" sanitize-payload", "")
+                // Redis 8 shows this for every user, and Valkey 9 for none. Only Valkey has rules for databases.
+                line.unwrap().replace(" sanitize-payload", "").replace(" alldbs", "").replace("(alldbs ", "(")
             });
             assert_eq!(our, their, "{rules}");
         }

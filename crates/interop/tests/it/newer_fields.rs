@@ -15,6 +15,7 @@ use quorate_interop::{Server, TIMEOUT, await_that, free_port};
 const KNOWN: &[(&str, &str)] = &[
     ("INFO module ", "modules are not supported"),
     ("INFO module.", "modules are not supported"),
+    ("INFO acl_access_denied_tls_cert ", "certificates log no users in"),
     ("COMMAND module", "modules are not supported"),
 ];
 
