@@ -1,14 +1,19 @@
-//! Runs the command under the lock. Signals are passed on to it, and it is ended if the lock is lost.
+//! Runs the command under the lock. Signals are passed on to it, and it has ended before the lock expires.
+//!
+//! If the lock can't be extended, the command gets TERM shortly before the expiry, and KILL at the expiry. The watchdog
+//! (`watchdog.rs`) does the same if this process can't.
 
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
+use std::time::Duration;
 
 use quorate_redlock::{Guard, LockError};
 use rustix::process::{Pid, Signal};
 use tokio::process::{Child, Command};
-use tokio::signal::unix::{SignalKind, signal};
 
+use crate::signals::{self, Signals, Target};
+use crate::watchdog::{self, Watchdog};
 use crate::{CANNOT_RUN, LOST, NOT_ACQUIRED, NOT_FOUND, Run, UNUSABLE, complain};
 
 pub(crate) async fn run(run: &Run) -> ExitCode {
@@ -24,61 +29,111 @@ pub(crate) async fn run(run: &Run) -> ExitCode {
         Ok(signals) => signals,
         Err(error) => return complain(UNUSABLE, &error),
     };
-    let asked = tokio::select! {
-        locked = request.extend_for(run.max_hold.max(run.ttl)).lock() => locked,
-        // The lock is released on the servers that have granted it by then.
-        signal = signals.next() => return ended_by(signal),
+    let mut asking = std::pin::pin!(request.extend_for(run.max_hold.max(run.ttl)).lock());
+    let asked = loop {
+        tokio::select! {
+            locked = &mut asking => break locked,
+            signal = signals.next() => match signal {
+                Signal::TSTP => signals::suspend(),
+                // The lock is released on the servers that have granted it by then.
+                _ => return ended_by(signal),
+            },
+        }
     };
     let guard = match asked {
         Ok(guard) => guard,
         Err(error @ LockError::NotAcquired { .. }) => return complain(NOT_ACQUIRED, &error),
         Err(error) => return complain(UNUSABLE, &error),
     };
-    let code = match start(run, &guard) {
-        Ok(child) => attend(run, &guard, child, &mut signals).await,
-        Err(error) => {
-            let code = if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN };
-            complain(code, &format!("can't run {}: {error}", run.command[0].display()))
+    let code = match Watchdog::start(run.kill_after) {
+        Ok(watchdog) => {
+            let code = supervise(run, &guard, &watchdog, &mut signals).await;
+            watchdog.dismiss();
+            code
         }
+        Err(error) => complain(CANNOT_RUN, &format!("can't start the process that watches the command: {error}")),
     };
     guard.release().await;
     code
 }
 
-fn start(run: &Run, guard: &Guard) -> io::Result<Child> {
+/// The time of [`watchdog::now`] at which the command is killed: early enough for it to have ended at the lock's expiry.
+fn deadline(run: &Run, guard: &Guard) -> Duration {
+    (watchdog::now() + guard.valid_for()).saturating_sub((run.ttl / 20).min(Duration::from_millis(100)))
+}
+
+fn start(run: &Run, guard: &Guard, watchdog: &Watchdog) -> io::Result<(Child, Target)> {
     let mut command = Command::new(&run.command[0]);
     command.args(&run.command[1..]);
     if let Some(fence) = guard.fence() {
         command.env(&run.fence_env, fence.to_string());
     }
-    if !run.foreground {
+    let is_group = !run.foreground;
+    if is_group {
         command.process_group(0);
     }
-    command.spawn()
+    watchdog.watch(command.as_std_mut(), is_group);
+    let child = command.spawn()?;
+    let pid = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)).expect("nobody has waited for it");
+    Ok((child, Target { pid, is_group }))
 }
 
-/// Waits until the command ends, or ends it when the lock is lost.
-async fn attend(run: &Run, guard: &Guard, mut child: Child, signals: &mut Signals) -> ExitCode {
-    let target = Target { pid: child.id(), is_group: !run.foreground };
-    loop {
+/// Runs the command until it ends, or ends it when the lock is lost.
+async fn supervise(run: &Run, guard: &Guard, watchdog: &Watchdog, signals: &mut Signals) -> ExitCode {
+    let mut kill_at = deadline(run, guard);
+    watchdog.kill_at(kill_at);
+    let (mut child, target) = match start(run, guard, watchdog) {
+        Ok(started) => started,
+        Err(error) => {
+            let code = if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_RUN };
+            return complain(code, &format!("can't run {}: {error}", run.command[0].display()));
+        }
+    };
+    // Extensions begin with two thirds of the TTL left, so most of that remains for their retries.
+    let grace = run.kill_after.min(run.ttl / 10);
+    let why = loop {
+        let left = kill_at.saturating_sub(watchdog::now());
+        if left <= grace {
+            break "it was not extended in time; check the servers, --ttl and --max-hold".to_owned();
+        }
         tokio::select! {
             biased;
-            status = child.wait() => return ended(status),
-            loss = guard.lost() => {
-                eprintln!("quorate lock: the lock on {} is lost: {loss}", run.resource);
-                end(run, &target, &mut child).await;
-                return ExitCode::from(LOST);
-            }
-            signal = signals.next() => target.send(signal),
+            status = child.wait() => match watchdog::now() < kill_at {
+                true => return ended(status),
+                false => break "it has expired while this process stood still".to_owned(),
+            },
+            loss = guard.lost() => break loss.to_string(),
+            signal = signals.next() => match signal {
+                Signal::TSTP => {
+                    target.send(signal);
+                    signals::suspend();
+                    if watchdog::now() < kill_at {
+                        target.send(Signal::CONT);
+                    }
+                }
+                _ => target.pass_on(signal),
+            },
+            () = tokio::time::sleep((left - grace).min(run.ttl / 20)) => {}
         }
-    }
+        // A command that the watchdog may have killed gets no more time.
+        if watchdog::now() < kill_at && guard.is_valid() {
+            kill_at = deadline(run, guard);
+            watchdog.kill_at(kill_at);
+        }
+    };
+    // This comes first, because the message may block.
+    end(&target, &mut child, run.kill_after.min(kill_at.saturating_sub(watchdog::now()))).await;
+    eprintln!("quorate lock: the lock on {} is lost: {why}", run.resource);
+    ExitCode::from(LOST)
 }
 
-/// Sends TERM, and KILL after `kill_after`. Processes that the command has started get both signals too if they are in its group.
-async fn end(run: &Run, target: &Target, child: &mut Child) {
-    target.send(Signal::TERM);
-    // If waiting fails, the child is killed all the same.
-    let _ = tokio::time::timeout(run.kill_after, child.wait()).await;
+/// Sends TERM, and KILL after `grace`. Processes that the command has started get both signals too if they are in its group.
+async fn end(target: &Target, child: &mut Child, grace: Duration) {
+    if !grace.is_zero() {
+        target.pass_on(Signal::TERM);
+        // If waiting fails, the child is killed all the same.
+        let _ = tokio::time::timeout(grace, child.wait()).await;
+    }
     target.send(Signal::KILL);
     let _ = child.wait().await;
 }
@@ -95,46 +150,4 @@ fn ended(status: io::Result<ExitStatus>) -> ExitCode {
 
 fn ended_by(signal: Signal) -> ExitCode {
     ExitCode::from(u8::try_from(128 + signal.as_raw()).unwrap_or(u8::MAX))
-}
-
-/// The process or process group that gets the signals.
-struct Target {
-    pid: Option<u32>,
-    is_group: bool,
-}
-
-impl Target {
-    fn send(&self, signal: Signal) {
-        let Some(pid) = self.pid.and_then(|pid| i32::try_from(pid).ok()).and_then(Pid::from_raw) else { return };
-        // The process may have ended already.
-        let _ = match self.is_group {
-            true => rustix::process::kill_process_group(pid, signal),
-            false => rustix::process::kill_process(pid, signal),
-        };
-    }
-}
-
-/// The signals that are passed on to the command.
-struct Signals {
-    interrupt: tokio::signal::unix::Signal,
-    terminate: tokio::signal::unix::Signal,
-    hang_up: tokio::signal::unix::Signal,
-}
-
-impl Signals {
-    fn catch() -> io::Result<Signals> {
-        Ok(Signals {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-            hang_up: signal(SignalKind::hangup())?,
-        })
-    }
-
-    async fn next(&mut self) -> Signal {
-        tokio::select! {
-            _ = self.interrupt.recv() => Signal::INT,
-            _ = self.terminate.recv() => Signal::TERM,
-            _ = self.hang_up.recv() => Signal::HUP,
-        }
-    }
 }

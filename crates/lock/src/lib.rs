@@ -5,8 +5,10 @@
 //! lock is lost. The command finds the fencing token in its environment.
 
 mod command;
+mod signals;
 mod span;
 mod status;
+mod watchdog;
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -29,16 +31,33 @@ const NOT_FOUND: u8 = 127;
 const NODES: &str = "QUORATE_LOCK_NODES";
 const SHARD: &str = "QUORATE_LOCK_SHARD";
 
+/// The content of a PEM file.
+#[derive(Clone)]
+struct Pem(Vec<u8>);
+
+fn pem(path: &str) -> std::io::Result<Pem> {
+    std::fs::read(path).map(Pem)
+}
+
 #[derive(clap::Args)]
 struct Nodes {
-    /// Servers that grant the lock, as host:port or redis://[user][:password@]host[:port][/db]; list an odd number of independent
-    /// ones (default: the variable QUORATE_LOCK_NODES).
+    /// Servers that grant the lock, as host:port or redis://[user][:password@]host[:port][/db], with rediss:// for TLS; list
+    /// an odd number of independent ones (default: the variable QUORATE_LOCK_NODES).
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
     nodes: Vec<String>,
     /// All servers of one shard with sync-replication, which grants the lock in place of a majority (default: the variable
     /// QUORATE_LOCK_SHARD).
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', conflicts_with = "nodes")]
     shard: Vec<String>,
+    /// Trust the certificate authorities in this PEM file for rediss:// addresses (default: those of the system).
+    #[arg(long, value_name = "FILE", value_parser = pem)]
+    cacert: Option<Pem>,
+    /// Present the client certificate in this PEM file.
+    #[arg(long, value_name = "FILE", value_parser = pem, requires = "key")]
+    cert: Option<Pem>,
+    /// Use the private key in this PEM file for the client certificate.
+    #[arg(long, value_name = "FILE", value_parser = pem, requires = "cert")]
+    key: Option<Pem>,
 }
 
 #[derive(Parser)]
@@ -80,7 +99,7 @@ struct Run {
     /// Environment variable that passes the fencing token to the command.
     #[arg(long, value_name = "NAME", default_value = "FENCING_TOKEN", value_parser = variable)]
     fence_env: String,
-    /// Time between SIGTERM and SIGKILL, if the command must be ended.
+    /// Time between SIGTERM and SIGKILL, if the command must be ended; SIGKILL never comes later than the expiry of the lock.
     #[arg(long, default_value = "5s", value_parser = span::parse)]
     kill_after: Duration,
     /// Keep the command in this process group, so that it can read from the terminal. If the lock is lost, processes that the
@@ -119,6 +138,9 @@ pub fn command() -> clap::Command {
 
 /// Runs `quorate lock` with the arguments that follow it.
 pub fn run(words: &[std::ffi::OsString]) -> ExitCode {
+    if words == [watchdog::WORD] {
+        return watchdog::run();
+    }
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return complain(UNUSABLE, &error),
@@ -157,7 +179,13 @@ impl Nodes {
                 None => shard = listed(SHARD).unwrap_or_default(),
             }
         }
-        let builder = RedLock::builder().extend_for(MAX_TTL);
+        let mut builder = RedLock::builder().extend_for(MAX_TTL);
+        if let Some(Pem(authorities)) = &self.cacert {
+            builder = builder.authorities(authorities.clone());
+        }
+        if let (Some(Pem(certificate)), Some(Pem(key))) = (&self.cert, &self.key) {
+            builder = builder.client_certificate(certificate.clone(), key.clone());
+        }
         match shard.is_empty() {
             true => builder.nodes(nodes.iter().map(|node| node.trim())).build(),
             false => builder.shard(shard.iter().map(|node| node.trim())).build(),

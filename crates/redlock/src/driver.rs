@@ -25,6 +25,8 @@ mod request;
 mod session;
 #[doc(hidden)]
 pub mod test_servers;
+#[cfg(feature = "tls")]
+mod tls;
 mod wire;
 
 pub use builder::{BuildError, Builder};

@@ -46,6 +46,7 @@ mod linearizability;
 mod local;
 mod lock_command;
 mod lock_node;
+mod lock_signals;
 mod logs;
 mod maintenance;
 mod metrics;

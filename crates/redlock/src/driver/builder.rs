@@ -19,6 +19,8 @@ pub struct Builder {
     nodes: Vec<Listed>,
     defaults: Defaults,
     allows_even: bool,
+    #[cfg(feature = "tls")]
+    certificates: super::tls::Certificates,
 }
 
 /// The addresses that have one vote.
@@ -142,6 +144,22 @@ impl Builder {
         self
     }
 
+    /// Trusts the certificate authorities in this PEM text for `rediss://` addresses, in place of those of the system.
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub fn authorities(mut self, pem: Vec<u8>) -> Builder {
+        self.certificates.authorities = Some(pem);
+        self
+    }
+
+    /// Presents this certificate at `rediss://` addresses. The certificate and its private key are PEM texts.
+    #[cfg(feature = "tls")]
+    #[must_use]
+    pub fn client_certificate(mut self, certificate: Vec<u8>, key: Vec<u8>) -> Builder {
+        self.certificates.client = Some(redis::ClientTlsConfig { client_cert: certificate, client_key: key });
+        self
+    }
+
     /// Creates the lock without connecting to the servers.
     ///
     /// # Errors
@@ -156,6 +174,8 @@ impl Builder {
             let mut infos: Vec<ConnectionInfo> = Vec::new();
             for text in texts {
                 let info = parse(text)?;
+                #[cfg(feature = "tls")]
+                let info = self.certificates.apply(info)?;
                 let mut known = servers.iter().flat_map(|servers| &servers.infos).chain(&infos);
                 if known.any(|other| other.addr() == info.addr()) {
                     return Err(BuildError::Twice { address: info.addr().to_string() });

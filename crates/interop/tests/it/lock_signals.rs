@@ -1,0 +1,115 @@
+//! Tests that the command of `quorate lock` never runs beside the next holder, whatever happens to `quorate lock`.
+//! Also its connections with TLS.
+
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+use quorate_interop::certificates::Authority;
+use quorate_interop::{Server, await_that, binary, free_port};
+
+/// `quorate lock`, and the output of its command.
+struct Holder {
+    wrapper: Child,
+    output: BufReader<ChildStdout>,
+}
+
+impl Holder {
+    /// Runs a script under the lock, and returns its first line too.
+    fn start(server: &Server, options: &str, script: &str) -> (Holder, String) {
+        let mut command = lock(server, options);
+        let mut wrapper = command.args(["sh", "-c", script]).process_group(0).stdout(Stdio::piped()).spawn().unwrap();
+        let mut holder = Holder { output: BufReader::new(wrapper.stdout.take().unwrap()), wrapper };
+        let line = holder.line();
+        (holder, line)
+    }
+
+    fn line(&mut self) -> String {
+        let mut line = String::new();
+        self.output.read_line(&mut line).unwrap();
+        line.trim().to_owned()
+    }
+
+    fn signal(&self, name: &str) {
+        assert!(Command::new("kill").args(["-s", name, &self.wrapper.id().to_string()]).status().unwrap().success());
+    }
+}
+
+impl Drop for Holder {
+    fn drop(&mut self) {
+        let _ = self.wrapper.kill();
+        let _ = self.wrapper.wait();
+    }
+}
+
+fn lock(server: &Server, options: &str) -> Command {
+    let mut command = Command::new(binary());
+    command.args(["lock", "--nodes", &server.address().to_string()]).args(options.split(' ')).arg("--");
+    command.stdin(Stdio::null());
+    command
+}
+
+/// The letter of a process' state; `None` if it has ended.
+fn state(pid: &str) -> Option<char> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    text.rsplit_once(") ")?.1.chars().next().filter(|state| !"ZX".contains(*state))
+}
+
+#[test]
+fn the_command_has_ended_when_the_next_holder_begins() {
+    let server = Server::start(&[]);
+    // The process that counts is a child of the command, and only KILL ends it.
+    let stubborn = "trap '' TERM TSTP; sleep 100 & echo $!; wait";
+    let play = |signal: &str| {
+        let (mut holder, pid) = Holder::start(&server, &format!("{signal} --ttl 3s"), stubborn);
+        holder.signal(signal);
+        let look = format!("cat /proc/{pid}/status 2>/dev/null; true");
+        let seen = lock(&server, &format!("{signal} --wait 60s")).args(["sh", "-c", &look]).output().unwrap();
+        assert!(seen.status.success(), "{signal}");
+        let seen = String::from_utf8_lossy(&seen.stdout);
+        assert!(!seen.contains("(sleeping)") && !seen.contains("(stopped)"), "after {signal}: {seen}");
+        if matches!(signal, "STOP" | "TSTP") {
+            holder.signal("CONT");
+            assert_eq!(holder.wrapper.wait().unwrap().code(), Some(121), "{signal}");
+        }
+    };
+    std::thread::scope(|scope| {
+        ["KILL", "STOP", "TSTP", "VTALRM"].map(|signal| scope.spawn(move || play(signal))).map(drop)
+    });
+}
+
+#[test]
+fn signals_reach_the_command_and_leave_it_the_lock() {
+    let server = Server::start(&[]);
+    let script =
+        "for s in USR1 USR2 ALRM; do trap \"echo $s\" $s; done; echo $$; for i in $(seq 600); do sleep .1; done 2>&-";
+    let (mut holder, pid) = Holder::start(&server, "r --ttl 10m", script);
+    holder.signal("TSTP");
+    let wrapper = holder.wrapper.id().to_string();
+    await_that("both are stopped", || [&pid, &wrapper].iter().all(|pid| state(pid) == Some('T')));
+    holder.signal("CONT");
+    for signal in ["USR1", "USR2", "ALRM"] {
+        holder.signal(signal);
+        assert_eq!(holder.line(), signal);
+    }
+    assert_eq!(lock(&server, "r --wait 0").arg("true").output().unwrap().status.code(), Some(120));
+    holder.signal("TERM");
+    assert_eq!(holder.wrapper.wait().unwrap().code(), Some(128 + 15));
+}
+
+#[test]
+fn a_lock_is_taken_over_tls() {
+    let (authority, port) = (Authority::new(), free_port());
+    authority.issue("node");
+    let options = authority.options("node", Some(port));
+    let _server = Server::start(&options.iter().map(String::as_str).collect::<Vec<_>>());
+    let status = |files: &[(&str, &str)]| {
+        let mut command = Command::new(binary());
+        command.args(["lock", "r", "--nodes", &format!("rediss://127.0.0.1:{port}")]);
+        files.iter().for_each(|(option, file)| _ = command.args([option, authority.path(file).as_str()]));
+        command.args(["--", "true"]).output().unwrap().status.code()
+    };
+    let files = [("--cacert", "ca.crt"), ("--cert", "node.crt"), ("--key", "node.key")];
+    assert_eq!(status(&files), Some(0));
+    assert_eq!(status(&files[1..]), Some(122), "the system does not know this authority");
+}
