@@ -169,6 +169,8 @@ pub(crate) struct Node {
     pub(crate) ping_sent: Option<Now>,
     /// That ping is so old that other nodes should ping the node, too.
     pub(crate) is_late: bool,
+    /// Since when it has called itself a replica, although it still owns slots here (`slots/demotion.rs`).
+    pub(crate) demoted_since: Option<Mono>,
     /// Another node has reported that its own ping to the node is as old.
     pub(crate) is_doubted: bool,
     /// When the node last answered this node or another one.
@@ -230,6 +232,7 @@ impl Node {
             acceptor_state: None,
             ping_sent: None,
             is_late: false,
+            demoted_since: None,
             is_doubted: false,
             pong_received: None,
             heard: now,

@@ -1,6 +1,7 @@
 //! Sets of hash slots: one bit for each of the 16384 slots, as the bus carries them.
 
 pub(crate) mod claims;
+mod demotion;
 pub(crate) mod export;
 pub(crate) mod import;
 pub(crate) mod map;

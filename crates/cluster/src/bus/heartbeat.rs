@@ -275,9 +275,7 @@ impl Cluster {
             self.on_pong(sender);
             self.confirm(sender);
         }
-        // After a partition, an old link delivers packets from before the sender's promotion. They must not undo it.
-        let is_outdated = header.primary.is_some() && header.current_epoch < self.nodes[sender].config_epoch;
-        if !is_outdated {
+        if self.accept_role(sender, header) {
             self.note_role(sender, header);
             self.note_claims(sender, header);
         }
@@ -640,7 +638,7 @@ mod tests {
         let slots = Slots::of_range(0, 99);
         let base = || Header { slots: slots.clone(), ..header(NodeFlags::default()) };
         for (body, epoch, is_late) in
-            [(ping(), 6, true), (Body::AuthRequest, 7, true), (ping(), 7, false), (Body::AuthRequest, 8, false)]
+            [(ping(), 6, true), (Body::AuthRequest, 7, true), (ping(), 7, true), (Body::AuthRequest, 8, false)]
         {
             let mut machine = machine();
             // Only voters look at requests for votes.
@@ -651,6 +649,32 @@ mod tests {
             receive(&mut machine, of_replica, body.clone());
             assert_eq!(machine.nodes[id(2)].leads_shard(), is_late, "{body:?} in epoch {epoch}");
         }
+    }
+
+    #[test]
+    fn the_slots_of_a_node_that_has_become_a_replica_keep_an_owner() {
+        let ping = || Body::Heartbeat { kind: Heartbeat::Ping, entries: Vec::new(), extensions: Vec::new() };
+        let saved = |seed| SavedNode { flags: NodeFlags::PRIMARY, ..SavedNode::new(id(seed)) };
+        let me = SavedNode { flags: NodeFlags::MYSELF.and(NodeFlags::PRIMARY), ..saved(1) };
+        let conf = NodesConf { nodes: vec![me, saved(2), saved(3)], ..NodesConf::default() };
+        let mut machine = Cluster::new(Config::default(), Some(conf), 1, NOW);
+        machine.handle(NOW, Input::Accepted { link: LINK, from: "10.0.0.2".into(), local: "10.0.0.1".into() });
+        let claim = |epoch, last| Header {
+            current_epoch: Epoch(epoch),
+            config_epoch: Epoch(epoch),
+            slots: Slots::of_range(0, last),
+            ..header(NodeFlags::default())
+        };
+        receive(&mut machine, claim(1, 99), ping());
+        // Its new primary has half of its slots. The claim to the other half is still on its way.
+        let of_replica = || Header { primary: Some(id(3)), ..claim(2, 49) };
+        receive(&mut machine, of_replica(), ping());
+        assert_eq!(machine.nodes[id(3)].slots, Slots::of_range(0, 49));
+        assert_eq!(machine.nodes[id(2)].slots, Slots::of_range(50, 99));
+
+        let packet = Packet { header: Some(Box::new(of_replica())), body: ping() };
+        machine.handle(Now { mono: NOW.mono + Duration::from_secs(2), ..NOW }, Input::Received { link: LINK, packet });
+        assert!(machine.nodes[id(2)].is_replica() && machine.nodes[id(2)].slots.is_empty(), "no claim has come");
     }
 
     #[test]

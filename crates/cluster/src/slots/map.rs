@@ -138,6 +138,11 @@ impl Map {
         !self.held.is_empty()
     }
 
+    /// Whether this node knows no other node and has no slots, as after CLUSTER RESET.
+    pub fn is_blank(&self) -> bool {
+        self.nodes.len() == 1 && !self.owners.contains(&self.me)
+    }
+
     /// Whether the migration `id` may write to `slot`.
     pub fn may_import(&self, id: TransferId, slot: u16) -> bool {
         self.imports.get(&id).is_some_and(|slots| slots.has(slot))
