@@ -1,6 +1,7 @@
 //! A connection to one node. Requests are sent together, replies come in their order, and every exchange has a time limit.
 
 use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use quorate_resp::{Reply, ReplyReader, encode_request};
@@ -45,6 +46,13 @@ impl NodeConnection {
             }
         }
         refusal.map_or(Ok(connection), |said| Err(Fault::Denied(said)))
+    }
+
+    /// Takes over a connection to the server in this process. `limit` is the longest wait for an answer.
+    pub(crate) fn within_process(socket: UnixStream, limit: Duration) -> std::io::Result<NodeConnection> {
+        socket.set_nonblocking(true)?;
+        let stream = MaybeTlsStream::Local(tokio::net::UnixStream::from_std(socket)?);
+        Ok(NodeConnection { stream, input: ReplyReader::default(), limit })
     }
 
     /// Sends the requests, and waits for all replies.

@@ -1,27 +1,43 @@
-//! `quorate handover`: promotes another server before this one is stopped. It serves rolling updates, reboots and the preStop hook
-//! of a pod.
+//! The handover: another server takes the place of a primary that is about to stop. `quorate handover`, the dashboard and
+//! a server's own shutdown all run this code.
 //!
-//! It plans like the dashboard, and waits until the roles have changed. A server that is no primary, or has no slots, has nothing
-//! to hand over.
+//! **The rule.** The primary holds writes before any replica is promoted. It releases them only when it has been replaced,
+//! or when nobody can replace it any more. A fallback may be slower, but none skips the hold.
+//!
+//! | deployment | the hold | the promotion |
+//! | --- | --- | --- |
+//! | replicas alone (`replicas.rs`) | FAILOVER TO | the primary asks its replica |
+//! | a cluster (`replicas.rs`) | CLUSTER FAILOVER at a replica | the replica wins an election |
+//! | Sentinels that coordinate (`sentinels.rs`) | a Sentinel sends FAILOVER TO | the primary asks its replica |
+//! | other Sentinels (`sentinels.rs`) | FAILOVER HOLD, or CLIENT PAUSE | SENTINEL FAILOVER, when the replicas have all writes |
+//!
+//! Each hold has a time limit at the server, so that it also ends if this process dies. `hold.rs` ends it sooner.
 
-use std::net::SocketAddr;
+mod hold;
+mod peer;
+mod replicas;
+mod sentinels;
+
+use std::io;
+use std::os::unix::net::UnixStream;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
-use quorate_resp::Reply;
+use anyhow::{Context as _, Result, anyhow, bail};
 use quorate_tls::Outgoing;
-use quorate_topology::{Action, Address, Command, Explorer, Facts, Group, Pace, Part, Role, Topology};
+use quorate_topology::Address;
+use quorate_topology::handover::{FailoverState, ServerState};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::connection::NodeConnection;
+use self::hold::Hold;
+use self::peer::Peer;
 use crate::options::{Access, ConnectOptions, address};
-use crate::watch::Watch;
 
 /// The delay between two attempts.
-const AGAIN: Duration = Duration::from_millis(500);
-
-/// Time for a coordinated failover, before the Sentinel is told to fail over without the primary's help.
-const GENTLE: Duration = Duration::from_secs(5);
-
+const AGAIN: Duration = Duration::from_millis(250);
+/// The time between two looks at a step that is under way.
+const LOOK: Duration = Duration::from_millis(10);
 /// The maximum time for the answer of a node, if there is no option for it.
 const ANSWER: Duration = Duration::from_secs(2);
 
@@ -29,13 +45,13 @@ const ANSWER: Duration = Duration::from_secs(2);
 #[command(
     name = "quorate handover",
     about = "Promote another server, so that a primary can be stopped",
-    after_help = "With Sentinels, one of them starts a failover. Without Sentinels, the replica with the least lag takes over: by CLUSTER \
-                  FAILOVER in a cluster, otherwise by FAILOVER. The other replicas then \
-                  follow the new primary.\n\n\
+    after_help = "The primary holds writes back until a replica has all of them and has taken over, so no write is lost. \
+                  Sentinels choose the replica if there are any. Otherwise the lowest replica-priority decides, and then the least \
+                  lag. The other replicas then follow the new primary.\n\n\
                   The command returns when the server is no longer a primary and can be stopped. It returns at once if the server is \
-                  a replica, or has no slots.\n\n\
-                  Set the password in QUORATE_AUTH or REDISCLI_AUTH. If Sentinels have another password, set QUORATE_SENTINEL_AUTH \
-                  too.\n\n\
+                  a replica, or has no slots. If it gives up or is interrupted, the primary accepts writes again.\n\n\
+                  Set the password in QUORATE_AUTH or REDISCLI_AUTH. If Redis' Sentinels have another password, set \
+                  QUORATE_SENTINEL_AUTH too.\n\n\
                   Examples:\n  \
                   quorate handover 127.0.0.1:6379              then stop the server\n  \
                   quorate handover --within 25 10.0.0.1:6379   gives up after 25 s, with exit status 1"
@@ -53,240 +69,187 @@ pub(crate) struct Options {
 
 pub(crate) async fn hand_over(options: Options) -> Result<u8> {
     let connect_options = options.access.connect_options()?;
-    let within = Duration::from_secs(options.within);
-    let done = replace(&options.server, &connect_options, within, false, &|line| println!("{line}")).await;
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    let interrupted = async {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+        }
+    };
+    let tell = |line: &str| println!("{line}");
+    let done =
+        replace(&options.server, &connect_options, Duration::from_secs(options.within), &tell, interrupted).await;
     done.map(|()| 0).context("don't stop the server yet")
 }
 
-/// The login of a server that hands over itself.
-#[derive(Debug, Clone, Default)]
-pub struct Login {
-    /// `None` for the default user.
-    pub user: Option<String>,
-    /// The passwords to try, in this order.
-    pub passwords: Vec<String>,
-    /// The TLS settings; `None` for connections without TLS.
-    pub tls: Option<Outgoing>,
-}
-
-/// Promotes another server in place of this process, which listens at `own`. Returns when that has happened. `tell`
-/// gets a line for each step.
-///
-/// # Errors
-/// No other server has taken over `within` this time. With `needs_coordinator`, this server must also be in a cluster,
-/// or a Sentinel must watch it.
-pub fn step_down(
-    own: SocketAddr,
-    login: Login,
-    within: Duration,
-    needs_coordinator: bool,
-    tell: &dyn Fn(&str),
-) -> Result<()> {
-    let Login { user, passwords, tls } = login;
-    let connect_options = ConnectOptions { user, passwords, limit: ANSWER, tls };
-    let server = Address { host: own.ip().to_string(), port: own.port() };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(replace(&server, &connect_options, within, needs_coordinator, tell))
-}
-
-async fn replace(
+/// Promotes another server in place of the one at this address. Gives up `within` this time, or when `interrupted` is ready.
+pub(crate) async fn replace(
     server: &Address,
     connect_options: &ConnectOptions,
     within: Duration,
+    tell: &dyn Fn(&str),
+    interrupted: impl Future<Output = ()>,
+) -> Result<()> {
+    // Sentinels need not know the user of the servers.
+    let as_default = connect_options.user.as_ref().map(|_| ConnectOptions { user: None, ..connect_options.clone() });
+    let anonymous = ConnectOptions { passwords: Vec::new(), ..connect_options.clone() };
+    let logins: Vec<ConnectOptions> =
+        [connect_options.clone()].into_iter().chain(as_default).chain([anonymous]).collect();
+    let routes = Routes { servers: &logins, sentinels: &logins, needs_coordinator: false };
+    Handover::new(Peer::at(server.clone(), &logins), routes, within, tell).finish(interrupted).await
+}
+
+/// A login at another server or at a Sentinel.
+#[derive(Debug, Clone)]
+pub struct Login {
+    /// `None` for the default user.
+    pub user: Option<String>,
+    pub password: String,
+}
+
+/// The means of a server that hands over by itself.
+pub struct StepDown<'a> {
+    /// Opens a connection to this server that needs no login, and may run every command.
+    pub connect: &'a dyn Fn() -> io::Result<UnixStream>,
+    /// The logins to try at its replicas, in this order.
+    pub servers: Vec<Login>,
+    /// The same for Sentinels.
+    pub sentinels: Vec<Login>,
+    /// The TLS settings for both; `None` for connections without TLS.
+    pub tls: Option<Outgoing>,
+    pub within: Duration,
+    /// Whether it must be in a cluster, or a Sentinel must watch it.
+    pub needs_coordinator: bool,
+    /// Another thread sets this to call the handover off.
+    pub is_called_off: &'a AtomicBool,
+}
+
+/// Promotes another server in place of this process. Returns when that has happened. `tell` gets a line for each step.
+///
+/// # Errors
+/// No other server has taken over in time, or other replicas still follow this one.
+pub fn step_down(means: &StepDown<'_>, tell: &dyn Fn(&str)) -> Result<()> {
+    let options = |logins: &[Login]| -> Vec<ConnectOptions> {
+        let with = |user, passwords| ConnectOptions { user, passwords, limit: ANSWER, tls: means.tls.clone() };
+        let named = logins.iter().map(|login| with(login.user.clone(), vec![login.password.clone()]));
+        named.chain([with(None, Vec::new())]).collect()
+    };
+    let (servers, sentinels) = (options(&means.servers), options(&means.sentinels));
+    let routes = Routes { servers: &servers, sentinels: &sentinels, needs_coordinator: means.needs_coordinator };
+    let called_off = async {
+        while !means.is_called_off.load(Ordering::Relaxed) {
+            sleep(LOOK).await;
+        }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let done = runtime.block_on(Handover::new(Peer::own(means.connect), routes, means.within, tell).finish(called_off));
+    // A name that is still being resolved must not delay the shutdown.
+    runtime.shutdown_background();
+    done
+}
+
+/// The ways to the other parties. Each list has at least one login.
+#[derive(Clone, Copy)]
+struct Routes<'a> {
+    servers: &'a [ConnectOptions],
+    sentinels: &'a [ConnectOptions],
     needs_coordinator: bool,
-    tell: &dyn Fn(&str),
-) -> Result<()> {
-    let mut watch = Watch::new(std::slice::from_ref(server), connect_options.clone(), Pace::default());
-    let handing = async {
-        watch.until("exploring the deployment", Explorer::is_settled).await;
-        let command = loop {
-            let Some(command) = order(watch.explorer().topology(), server)? else {
-                tell(&format!("{server} has nothing to hand over: it can be stopped"));
-                return Ok(());
-            };
-            ensure!(!needs_coordinator || !is_plain(&command), "{server} is in no cluster, and no Sentinel was found");
-            tell(&format!("{}: {}", command.at, command.words.join(" ")));
-            match give_gently(&command, connect_options).await {
-                Err(why) if will_pass(&why) => {
-                    tell(&format!("{} answers: {why}; trying again", command.at));
-                    let again = tokio::time::Instant::now() + AGAIN;
-                    // Meanwhile the watch must go on.
-                    while tokio::time::timeout_at(again, watch.step()).await.is_ok() {}
-                }
-                Err(why) => bail!("the handover failed at {}: {why}", command.at),
-                Ok(()) => break command,
-            }
+}
+
+/// A handover in progress.
+struct Handover<'a> {
+    /// The primary that is to be replaced.
+    old: Peer<'a>,
+    routes: Routes<'a>,
+    within: Duration,
+    deadline: Instant,
+    tell: &'a dyn Fn(&str),
+    hold: Hold,
+    /// The event that the handover waits for.
+    awaited: String,
+}
+
+impl<'a> Handover<'a> {
+    fn new(old: Peer<'a>, routes: Routes<'a>, within: Duration, tell: &'a dyn Fn(&str)) -> Handover<'a> {
+        let awaited = format!("an answer of {old}");
+        Handover { old, routes, within, deadline: Instant::now() + within, tell, hold: Hold::None, awaited }
+    }
+
+    /// Runs the handover to its end. However it fails, the hold is released if that is safe.
+    async fn finish(mut self, interrupted: impl Future<Output = ()>) -> Result<()> {
+        let (deadline, seconds) = (self.deadline, self.within.as_secs());
+        let ended = tokio::select! {
+            outcome = self.run() => Ok(outcome),
+            () = sleep_until(deadline) => Err(format!("did not finish within {seconds} s")),
+            () = interrupted => Err("was interrupted".to_owned()),
         };
-        let has_left = |explorer: &Explorer| !leads(explorer.topology(), server);
-        if tokio::time::timeout(GENTLE, watch.until("handing over", has_left)).await.is_err()
-            && is_for_sentinel(&command)
-        {
-            // The Sentinel has given up if the primary refuses to hand over. An error means that it has not.
-            let _ = give(&command, connect_options).await;
+        let error = match ended {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => error,
+            Err(_) if self.hold == Hold::Over => {
+                self.tell_success();
+                return Ok(());
+            }
+            Err(how) => anyhow!("the handover {how}, while it waited for {}", self.awaited),
+        };
+        match self.release().await {
+            Ok(()) => Err(error),
+            Err(held) => bail!("{error:#}; {held:#}"),
         }
-        watch.until("handing over", has_left).await;
-        // Sentinels and clusters do this themselves.
-        if is_plain(&command) {
-            redirect_replicas(&mut watch, server, connect_options, tell).await?;
+    }
+
+    async fn run(&mut self) -> Result<()> {
+        let mut state = self.look().await?;
+        while state.failover != FailoverState::None {
+            self.wait_for("the end of another failover", LOOK).await;
+            state = self.look().await?;
         }
-        if is_for_sentinel(&command) {
-            // The server may stop before its Sentinels tell it to store its new role. Without a file it refuses.
-            let words = vec!["CONFIG".to_owned(), "REWRITE".to_owned()];
-            let _ = give(&Command { at: server.clone(), words, unless: None }, connect_options).await;
+        if state.follows.is_some() || (state.is_cluster_node && self.shard().await?.1 == 0) {
+            (self.tell)(&format!("{} has nothing to hand over: it can be stopped", self.old));
+            return Ok(());
         }
-        tell(&format!("{server} is no longer a primary: it can be stopped"));
+        if state.is_cluster_node {
+            self.hand_over_in_cluster().await?;
+        } else if !self.hand_over_under_sentinels(&state).await? {
+            if self.routes.needs_coordinator {
+                bail!("{} is in no cluster, and no Sentinel was found", self.old);
+            }
+            self.hand_over_directly().await?;
+        }
+        self.tell_success();
         Ok(())
-    };
-    match tokio::time::timeout(within, handing).await {
-        Ok(done) => done,
-        Err(_) => bail!("the handover did not finish within {} s", within.as_secs()),
     }
-}
 
-/// Whether the primary itself gets the command, because neither a cluster nor a Sentinel coordinates the handover.
-fn is_plain(command: &Command) -> bool {
-    command.words.first().is_some_and(|word| word == "FAILOVER")
-}
+    fn tell_success(&self) {
+        (self.tell)(&format!("{} is no longer a primary: it can be stopped", self.old));
+    }
 
-fn is_for_sentinel(command: &Command) -> bool {
-    command.words.first().is_some_and(|word| word == "SENTINEL")
-}
+    /// The current state of the old primary.
+    async fn look(&mut self) -> Result<ServerState> {
+        let reply = self.old.ask(&["INFO"]).await?;
+        ServerState::read(&reply).with_context(|| format!("{} is no server with data", self.old))
+    }
 
-/// Sends the command. If it is for a Sentinel that can coordinate a failover, the primary hands over, and no write is
-/// lost.
-async fn give_gently(command: &Command, connect_options: &ConnectOptions) -> Result<(), String> {
-    if is_for_sentinel(command) {
-        let mut gentle = command.clone();
-        gentle.words.push("COORDINATED".to_owned());
-        match give(&gentle, connect_options).await {
-            // Redis' Sentinels don't know the option.
-            Err(why) if !will_pass(&why) => {}
-            done => return done,
+    /// Like [`Handover::look`], but fails if the primary has no replica left.
+    async fn look_for_replicas(&mut self) -> Result<ServerState> {
+        let state = self.look().await?;
+        if state.follows.is_none() && state.replicas.is_empty() {
+            bail!("{} has no replica that could take its place", self.old);
         }
+        Ok(state)
     }
-    give(command, connect_options).await
-}
 
-fn leads(topology: &Topology, server: &Address) -> bool {
-    // A server that doesn't answer may still be a primary.
-    topology.node(server).is_some_and(|node| node.live().is_none_or(Facts::is_primary))
-}
-
-/// Lets the other replicas of the old primary follow the new one, and waits until they are linked to it.
-async fn redirect_replicas(
-    watch: &mut Watch,
-    old: &Address,
-    connect_options: &ConnectOptions,
-    tell: &dyn Fn(&str),
-) -> Result<()> {
-    let Some((new, replicas)) = left_behind(watch.explorer().topology(), old) else {
-        bail!("{old} is no longer a primary, but names no new one; check the replicas with quorate status")
-    };
-    for replica in &replicas {
-        let words = ["REPLICAOF", &new.host, &new.port.to_string()].map(str::to_owned).to_vec();
-        let command = Command { at: replica.clone(), words, unless: None };
-        tell(&format!("{replica}: {}", command.words.join(" ")));
-        if let Err(why) = give(&command, connect_options).await {
-            bail!("{replica} still follows {old}, because it refused REPLICAOF: {why}");
-        }
+    async fn wait_for(&mut self, event: impl Into<String>, time: Duration) {
+        self.awaited = event.into();
+        sleep(time).await;
     }
-    let follows = |topology: &Topology, replica: &Address| {
-        let role = topology.node(replica).and_then(|node| node.live()).map(|facts| &facts.role);
-        let is_new = |of: &Address| topology.known_as(of) == topology.known_as(&new);
-        matches!(role, Some(Role::Replica { of, is_linked: true, .. }) if is_new(of))
-    };
-    let all_follow = |explorer: &Explorer| replicas.iter().all(|replica| follows(explorer.topology(), replica));
-    watch.until("moving the other replicas to the new primary", all_follow).await;
-    Ok(())
-}
 
-/// The new primary, which the old one follows now, and the replicas that still follow the old one.
-fn left_behind(topology: &Topology, old: &Address) -> Option<(Address, Vec<Address>)> {
-    let old = topology.node(old)?;
-    let new = old.live()?.primary()?;
-    let follows_old = |facts: &Facts| facts.primary().is_some_and(|of| *topology.known_as(of) == old.address);
-    // The last answers of the new primary may be older than its promotion.
-    let replicas =
-        topology.live().filter(|(node, facts)| node.address != *topology.known_as(new) && follows_old(facts));
-    Some((new.clone(), replicas.map(|(node, _)| node.address.clone()).collect()))
-}
-
-/// The command that starts the handover. None if the server has nothing to hand over.
-fn order(topology: &Topology, server: &Address) -> Result<Option<Command>> {
-    let Some(node) = topology.node(server) else { bail!("{server} is not part of the deployment") };
-    let Some(facts) = node.live() else {
-        bail!("{server} does not answer: {}", node.fault().map(ToString::to_string).unwrap_or_default())
-    };
-    if !facts.is_primary() {
-        return Ok(None);
+    fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now()).max(Duration::from_millis(1))
     }
-    let owns = facts.cluster.as_ref().and_then(|cluster| cluster.myself()).map(|own| own.slot_count());
-    if owns == Some(0) {
-        return Ok(None);
-    }
-    let watched_as = topology.groups().into_iter().find_map(|group| match group {
-        Group::Tree { name, branches, .. } if branches.first().is_some_and(|top| top.address == node.address) => name,
-        _ => None,
-    });
-    if let Some(name) = watched_as {
-        return Ok(Some(first_command(topology, &Action::FailOver(name))?));
-    }
-    let candidates = topology
-        .live()
-        .filter(|(_, other)| other.primary().is_some_and(|primary| *topology.known_as(primary) == node.address));
-    let closest = candidates.filter_map(|(other, _)| Some((topology.lag(&other.address)?, &other.address))).min();
-    let Some((_, closest)) = closest else {
-        ensure!(facts.replicas.is_empty(), "no replica of {server} is up and linked; check them with quorate status");
-        bail!("{server} has no replica that could take its place");
-    };
-    if facts.part == Part::ClusterNode {
-        return Ok(Some(first_command(topology, &Action::Promote(closest.clone()))?));
-    }
-    let words = ["FAILOVER", "TO", &closest.host, &closest.port.to_string()].map(str::to_owned).to_vec();
-    Ok(Some(Command { at: node.address.clone(), words, unless: None }))
-}
 
-fn first_command(topology: &Topology, action: &Action) -> Result<Command> {
-    let plan = topology.plan(action).map_err(anyhow::Error::msg)?;
-    plan.steps.into_iter().next().map(|step| step.command).ok_or_else(|| anyhow::anyhow!("there is nothing to do"))
-}
-
-/// Whether a refusal is temporary: a replica has just connected, or a failover is under way.
-fn will_pass(said: &str) -> bool {
-    ["INPROG", "NOGOODSLAVE", "LOADING", "CLUSTERDOWN"].iter().any(|word| said.starts_with(word))
-        || said.contains("is not online")
-}
-
-/// Sends the command. The error is the error reply, or the fault of the connection.
-async fn give(command: &Command, connect_options: &ConnectOptions) -> Result<(), String> {
-    let said = async {
-        let mut connection = NodeConnection::connect(&command.at, connect_options).await?;
-        connection.ask(std::slice::from_ref(&command.words)).await
-    };
-    match said.await.map(|mut replies| replies.pop()) {
-        Ok(Some(Reply::Error(error))) => Err(String::from_utf8_lossy(&error).into_owned()),
-        Ok(_) => Ok(()),
-        Err(fault) => Err(fault.to_string()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_will_pass_is_waited_for_and_what_will_not_is_told() {
-        for said in [
-            "ERR FAILOVER target replica is not online.",
-            "NOGOODSLAVE No suitable replica to promote",
-            "INPROG Failover already in progress",
-        ] {
-            assert!(will_pass(said), "{said}");
-        }
-        for said in
-            ["ERR FAILOVER requires connected replicas.", "NOAUTH Authentication required.", "connection refused"]
-        {
-            assert!(!will_pass(said), "{said}");
-        }
+    /// Reports a command that changes something.
+    fn announce(&self, to: &dyn std::fmt::Display, words: &[&str]) {
+        (self.tell)(&format!("{to}: {}", words.join(" ")));
     }
 }

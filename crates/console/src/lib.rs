@@ -22,7 +22,7 @@ mod top;
 mod watch;
 
 pub use dashboard::start as serve_dashboard;
-pub use handover::{Login, step_down};
+pub use handover::{Login, StepDown, step_down};
 pub use local::{Deployment, Plan, Strategy};
 
 use std::ffi::OsString;

@@ -4,7 +4,7 @@ use std::io::{self, ErrorKind};
 
 use quorate_tls::{Outgoing, Stream};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 
 /// The free space of the buffer before a read, in bytes.
 const ROOM: usize = 16 << 10;
@@ -12,6 +12,8 @@ const ROOM: usize = 16 << 10;
 pub(crate) enum MaybeTlsStream {
     Plain(TcpStream),
     Encrypted(TcpStream, Box<Stream>),
+    /// One end of a socket pair within this process.
+    Local(UnixStream),
 }
 
 impl MaybeTlsStream {
@@ -32,6 +34,7 @@ impl MaybeTlsStream {
     pub(crate) async fn read(&mut self, input: &mut Vec<u8>) -> io::Result<usize> {
         match self {
             MaybeTlsStream::Plain(socket) => socket.read_buf(input).await,
+            MaybeTlsStream::Local(socket) => socket.read_buf(input).await,
             MaybeTlsStream::Encrypted(socket, tls) => {
                 input.reserve(ROOM);
                 until_done(socket, Interest::READABLE, || tls.read_behind(&*socket, input)).await
@@ -42,6 +45,7 @@ impl MaybeTlsStream {
     pub(crate) async fn write_all(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         match self {
             MaybeTlsStream::Plain(socket) => socket.write_all(bytes).await,
+            MaybeTlsStream::Local(socket) => socket.write_all(bytes).await,
             MaybeTlsStream::Encrypted(socket, tls) => {
                 while !bytes.is_empty() {
                     let count = until_done(socket, Interest::WRITABLE, || tls.write(&*socket, bytes)).await?;

@@ -179,7 +179,7 @@ async fn listen(address: Address, channels: Channels, connect_options: ConnectOp
 }
 
 /// The channel and the payload of a Pub/Sub message.
-fn message_of(message: Reply) -> Option<(String, String)> {
+pub(crate) fn message_of(message: Reply) -> Option<(String, String)> {
     let (Reply::Array(items) | Reply::Push(items)) = message else { return None };
     let text = |reply: &Reply| match reply {
         Reply::Bulk(text) => Some(String::from_utf8_lossy(text).into_owned()),

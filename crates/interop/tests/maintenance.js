@@ -162,7 +162,7 @@ async function main() {
   const outcome = `${reconnects} reconnects, ${lost} lost, ${failed} errors ${JSON.stringify(errors)}`;
   console.log(`${name}: ${rate} requests/s, p99.9 ${p999.toFixed(1)} ms (idle ${idle.toFixed(1)}), ${outcome}`);
   console.log(`  slowest call of each operation, ms: ${slowest.join(' ')}`);
-  if (failed || lost || reconnects > MOST_RECONNECTS || p999 > Number(process.env.P999_MS)) process.exit(1);
+  if (failed || lost || reconnects > MOST_RECONNECTS) process.exit(1);
   console.log('all is well');
 }
 

@@ -67,6 +67,7 @@ pub enum LinkEvent {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FailoverEvent {
     Requested { target: Option<Addr> },
+    Held,
     Synced { to: Addr },
     Forced { to: Addr },
     Aborted { target: Option<Addr>, why: &'static str },
@@ -231,6 +232,7 @@ impl std::fmt::Display for FailoverEvent {
         let name = |target: &Option<Addr>| target.as_ref().map_or("any replica".into(), Addr::to_string);
         match self {
             FailoverEvent::Requested { target } => write!(f, "FAILOVER requested to {}.", name(target)),
+            FailoverEvent::Held => f.write_str("FAILOVER HOLD: writes wait until a Sentinel has promoted a replica."),
             FailoverEvent::Synced { to } => write!(f, "Failover target {to} is synced, failing over."),
             FailoverEvent::Forced { to } => write!(f, "FAILOVER to {to} time out exceeded, failing over."),
             FailoverEvent::Aborted { target, why } => write!(f, "FAILOVER to {} aborted: {why}", name(target)),

@@ -11,6 +11,9 @@
 //!    └◄── declined or ABORT: we lead again, under a new id, and writes resume ◄───────────┘
 //! ```
 //!
+//! FAILOVER HOLD is for Sentinels that promote a replica without asking its primary. It stays in *Catching up* until this
+//! server is told to follow, or until the timeout.
+//!
 //! While writes are paused, nothing else may change our offset: no PING, and no GETACK for clients that wait. If the
 //! target lags, one GETACK is sent, so that we needn't wait for its next regular acknowledgement.
 //!
@@ -25,6 +28,9 @@ use quorate_stdx::{Mono, Offset, ReplId};
 
 use crate::wire::PsyncReply;
 use crate::{Addr, OrderRefusal};
+
+/// The least time for the handshake with a target that has caught up, if the FAILOVER has a timeout.
+pub(crate) const HANDSHAKE: Duration = Duration::from_secs(5);
 
 /// The state of a FAILOVER.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +49,8 @@ pub(crate) enum Handover {
         to: Addr,
         /// The timeout has expired, so the target may lack some of our data.
         forced: bool,
+        /// When to give up, if the target has not been asked by then; `None` waits forever.
+        deadline: Option<Mono>,
     },
 }
 
@@ -55,6 +63,8 @@ pub(crate) struct Plan {
     pub(crate) force: bool,
     /// `None` waits forever.
     pub(crate) deadline: Option<Mono>,
+    /// Ask no replica to take over: a Sentinel promotes one.
+    pub(crate) only_holds: bool,
 }
 
 /// The state of the server when FAILOVER is requested. `alone` means that no replica is connected. `target_online` is
@@ -146,12 +156,21 @@ impl Handover {
         *self != Handover::None
     }
 
-    /// The time at which the target must have caught up. `None` if there is no limit, or once the handover to the target
-    /// has begun.
-    pub(crate) fn deadline(&self) -> Option<Mono> {
+    /// The plan of a FAILOVER HOLD that is under way.
+    pub(crate) fn hold(&mut self) -> Option<&mut Plan> {
+        match self {
+            Handover::Pausing(plan) | Handover::CatchingUp { plan, .. } if plan.only_holds => Some(plan),
+            _ => None,
+        }
+    }
+
+    /// The time at which the handover is given up or forced. `None` if there is no limit. There is none once the target
+    /// `is_asked` to take over.
+    pub(crate) fn deadline(&self, is_asked: bool) -> Option<Mono> {
         match self {
             Handover::Pausing(plan) | Handover::CatchingUp { plan, .. } => plan.deadline,
-            Handover::None | Handover::HandingOver { .. } => None,
+            Handover::HandingOver { deadline, .. } => deadline.filter(|_| !is_asked),
+            Handover::None => None,
         }
     }
 }

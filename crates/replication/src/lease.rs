@@ -120,6 +120,7 @@ pub enum Standing {
 struct Sentinel {
     /// The end of its last confirmation.
     until: Mono,
+    term: Duration,
     sentinels: u32,
     timeout: Duration,
 }
@@ -132,6 +133,8 @@ pub struct Lease {
     sentinels: BTreeMap<ReplId, Sentinel>,
     /// The primary that the last hello named, except during a wait after a freeze.
     named: Option<String>,
+    /// The time of the last hello, in any role.
+    hello_at: Option<Mono>,
     /// The start and the end of the wait for Sentinels after a freeze or a restart.
     woken: Option<(Mono, Mono)>,
     held: bool,
@@ -149,6 +152,7 @@ impl Lease {
             enabled,
             sentinels: BTreeMap::new(),
             named: None,
+            hello_at: None,
             woken: is_remembered.then_some((now, now + HEARING)),
             held: false,
             is_remembered,
@@ -174,6 +178,16 @@ impl Lease {
     /// Number of Sentinels that have confirmed this primary and are not gone. Only the silence of these counts.
     pub fn sentinels(&self) -> usize {
         self.sentinels.len()
+    }
+
+    /// Whether a Sentinel of any make has sent a hello within [`HEARING`].
+    pub fn has_heard_sentinel(&self, now: Mono) -> bool {
+        self.hello_at.is_some_and(|at| now.since(at) < HEARING)
+    }
+
+    /// The longest term that a Sentinel grants; zero if there is no Sentinel.
+    pub fn term(&self) -> Duration {
+        self.sentinels.values().map(|sentinel| sentinel.term).max().unwrap_or_default()
     }
 
     /// Until this time, writes may be accepted without another input. Later, hand in [`Input::Timeout`] first. `None`
@@ -255,13 +269,17 @@ impl Lease {
         let sentinels = sentinels.max(1);
         match self.sentinels.get_mut(&by) {
             Some(known) => {
-                *known =
-                    Sentinel { until: until.map_or(known.until, |until| known.until.max(until)), sentinels, timeout };
+                *known = Sentinel {
+                    until: until.map_or(known.until, |until| known.until.max(until)),
+                    term,
+                    sentinels,
+                    timeout,
+                };
             }
             // A Sentinel counts from its first valid confirmation on. So a new Sentinel can't cause a hold.
             None if until.is_some_and(|until| until > self.now) => {
                 let until = until.unwrap_or(self.now);
-                self.sentinels.insert(by, Sentinel { until, sentinels, timeout });
+                self.sentinels.insert(by, Sentinel { until, term, sentinels, timeout });
             }
             None => {}
         }
@@ -286,6 +304,7 @@ impl Lease {
     }
 
     fn on_hello(&mut self, by: ReplId, names: String) {
+        self.hello_at = Some(self.now);
         // The confirmations of this Sentinel say more than its hellos.
         if !self.leads || self.sentinels.contains_key(&by) {
             return;

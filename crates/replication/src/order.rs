@@ -29,8 +29,13 @@ pub enum Order {
         /// Time for the target to catch up; `None` waits forever.
         timeout: Option<Duration>,
     },
+    /// FAILOVER HOLD: holds writes while a Sentinel promotes a replica, until this server is told to follow. If writes
+    /// are held in this way already, it sets the time anew.
+    Hold { timeout: Duration },
     /// FAILOVER ABORT.
     AbortFailover,
+    /// FAILOVER CANCEL: like ABORT, but it is refused once the target may have taken over.
+    CancelFailover,
     /// DEBUG CHANGE-REPL-ID: gives the history a new random id, so that replicas that reconnect need a full resync.
     Rename,
 }
@@ -67,6 +72,8 @@ pub enum OrderRefusal {
     FailingOver,
     /// FAILOVER ABORT without a FAILOVER.
     NoFailover,
+    /// FAILOVER CANCEL after the target was asked to take over.
+    TargetAsked,
     /// Only a primary can hand over.
     NotAPrimary,
     /// No replica is connected.
@@ -97,6 +104,7 @@ impl OrderRefusal {
             OrderRefusal::FailoverInProgress => "-ERR FAILOVER already in progress.",
             OrderRefusal::FailingOver => "-ERR REPLICAOF not allowed while failing over.",
             OrderRefusal::NoFailover => "-ERR No failover in progress.",
+            OrderRefusal::TargetAsked => "-ERR FAILOVER can't be cancelled, because the target may have taken over.",
             OrderRefusal::NotAPrimary => "-ERR FAILOVER is not valid when server is a replica.",
             OrderRefusal::NoReplicas => "-ERR FAILOVER requires connected replicas.",
             OrderRefusal::ForceNeedsTargetAndTimeout => {

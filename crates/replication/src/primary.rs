@@ -686,6 +686,17 @@ impl Primary {
         peers.map(Peer::is_online).reduce(|a, b| a || b)
     }
 
+    /// The announced address of the replica that `target` means. Sentinels resolve names, so they may send the IP address
+    /// from which a replica connects, although it announces a name.
+    pub(crate) fn announced_as(&self, target: Addr) -> Addr {
+        let has_name = |peer: &&Peer| peer.addr().host.parse::<std::net::IpAddr>().is_err();
+        let is_meant = |peer: &&Peer| peer.ip == target.host && peer.introduction.port == target.port;
+        match self.peers.values().filter(has_name).filter(is_meant).collect::<Vec<_>>()[..] {
+            [peer] if self.is_online(&target).is_none() => peer.addr(),
+            _ => target,
+        }
+    }
+
     pub(crate) fn is_alone(&self) -> bool {
         self.peers.is_empty()
     }

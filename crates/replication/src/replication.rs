@@ -26,7 +26,7 @@ use quorate_stdx::{Machine, Mono, Now, Offset, ReplId, Rng};
 
 use crate::backlog::Backlog;
 use crate::event::{FailoverEvent, PeerEvent};
-use crate::handover::{Handover, Plan, Situation, Takeover, may_hand_over};
+use crate::handover::{HANDSHAKE, Handover, Plan, Situation, Takeover, may_hand_over};
 use crate::primary::{self, Asks, DropReason, Primary, Refusal};
 use crate::replica::{self, Replica, Turn};
 use crate::wakes::Earliest;
@@ -317,6 +317,13 @@ impl Replication {
 
     fn on_ordered(&mut self, now: Mono, by: OrderId, order: Order) {
         let answer = match order {
+            Order::Follow { to, by } if self.handover.hold().is_some() => {
+                let answer = self.on_follow(now, to.clone(), by);
+                self.handover = Handover::None;
+                self.announce(FailoverEvent::Done { to });
+                self.out.push_back(Output::ResumeWrites);
+                answer
+            }
             Order::Follow { .. } | Order::Lead if self.handover.is_under_way() => {
                 Answer::Refused(OrderRefusal::FailingOver)
             }
@@ -328,10 +335,22 @@ impl Replication {
                 Answer::Ok
             }
             Order::Failover { target, force, timeout } => {
-                return self.on_failover(now, by, target, force, timeout);
+                let target = target.map(|target| self.primary.announced_as(target));
+                return self.on_failover(now, by, Plan { target, force, deadline: None, only_holds: false }, timeout);
             }
-            Order::AbortFailover if !self.handover.is_under_way() => Answer::Refused(OrderRefusal::NoFailover),
-            Order::AbortFailover => {
+            Order::Hold { timeout } => {
+                let Some(plan) = self.handover.hold() else {
+                    let plan = Plan { target: None, force: false, deadline: None, only_holds: true };
+                    return self.on_failover(now, by, plan, Some(timeout));
+                };
+                plan.deadline = Some(now + timeout);
+                Answer::Ok
+            }
+            Order::AbortFailover | Order::CancelFailover if !self.handover.is_under_way() => {
+                Answer::Refused(OrderRefusal::NoFailover)
+            }
+            Order::CancelFailover if self.replica.has_asked_takeover() => Answer::Refused(OrderRefusal::TargetAsked),
+            Order::AbortFailover | Order::CancelFailover => {
                 self.abort_handover(now, "Failover manually aborted");
                 Answer::Ok
             }
@@ -394,14 +413,8 @@ impl Replication {
 
     // ---- FAILOVER ---------------------------------------------------------------------------------------
 
-    fn on_failover(
-        &mut self,
-        now: Mono,
-        by: OrderId,
-        target: Option<Addr>,
-        force: bool,
-        timeout: Option<std::time::Duration>,
-    ) {
+    fn on_failover(&mut self, now: Mono, by: OrderId, plan: Plan, timeout: Option<std::time::Duration>) {
+        let (target, force) = (plan.target.clone(), plan.force);
         let situation = Situation {
             failing_over: self.handover.is_under_way(),
             primary: self.standing() == Standing::Primary,
@@ -415,9 +428,8 @@ impl Replication {
         let begins = answer == Answer::Ok;
         self.out.push_back(Output::Answer { by, answer });
         if begins {
-            self.announce(FailoverEvent::Requested { target: target.clone() });
-            let deadline = timeout.map(|timeout| now + timeout);
-            self.handover = Handover::Pausing(Plan { target, force, deadline });
+            self.announce(if plan.only_holds { FailoverEvent::Held } else { FailoverEvent::Requested { target } });
+            self.handover = Handover::Pausing(Plan { deadline: timeout.map(|timeout| now + timeout), ..plan });
             self.out.push_back(Output::PauseWrites);
         }
     }
@@ -434,7 +446,9 @@ impl Replication {
     }
 
     fn hand_over_if_caught_up(&mut self, now: Mono) {
-        let Handover::CatchingUp { plan, asked_at } = &self.handover else { return };
+        let Handover::CatchingUp { plan: plan @ Plan { only_holds: false, .. }, asked_at } = &self.handover else {
+            return;
+        };
         if asked_at.is_some_and(|asked_at| self.backlog.end() <= asked_at) {
             return; // The end of the log behind GETACK has not been reported yet.
         }
@@ -445,7 +459,8 @@ impl Replication {
     }
 
     fn hand_over(&mut self, now: Mono, to: Addr, forced: bool) {
-        self.handover = Handover::HandingOver { to: to.clone(), forced };
+        let deadline = self.handover.deadline(false).filter(|_| !forced).map(|at| at.max(now + HANDSHAKE));
+        self.handover = Handover::HandingOver { to: to.clone(), forced, deadline };
         self.follow(now, to, false, Takeover::Ask);
     }
 
@@ -487,7 +502,7 @@ impl Replication {
     /// Aborts an unforced handover if the target's link broke before we asked it to take over. It may have restarted
     /// with less data than it had acknowledged. Once it has been asked, its answer decides.
     fn abort_if_target_left(&mut self, now: Mono) {
-        if let Handover::HandingOver { to, forced: false } = &self.handover
+        if let Handover::HandingOver { to, forced: false, .. } = &self.handover
             && !self.replica.has_asked_takeover()
             && self.primary.is_online(to) != Some(true)
         {
@@ -562,7 +577,7 @@ impl Replication {
 
     fn on_timeout(&mut self, now: Mono) {
         // The end of a handover may start other timers, so it comes first.
-        if self.handover.deadline().is_some_and(|deadline| deadline <= now) {
+        if self.handover.deadline(self.replica.has_asked_takeover()).is_some_and(|deadline| deadline <= now) {
             self.on_handover_overdue(now);
         }
         let (mut cx, primary, replica) = self.rooms(now);
@@ -579,6 +594,10 @@ impl Replication {
                 self.announce(FailoverEvent::Forced { to: to.clone() });
                 self.hand_over(now, to, true);
             }
+            Handover::CatchingUp { plan: Plan { only_holds: true, .. }, .. } => {
+                self.abort_handover(now, "No replica was promoted before timeout");
+            }
+            Handover::HandingOver { .. } => self.abort_handover(now, "Failover target did not answer before timeout"),
             _ => self.abort_handover(now, "Replica never caught up before timeout"),
         }
     }
@@ -692,7 +711,7 @@ impl Machine for Replication {
         if let Some(at) = self.backlog_release_at() {
             earliest.at(at, Timer::BacklogTtl);
         }
-        if let Some(at) = self.handover.deadline() {
+        if let Some(at) = self.handover.deadline(self.replica.has_asked_takeover()) {
             earliest.at(at, Timer::Handover);
         }
         earliest.0

@@ -15,6 +15,8 @@ pub struct Frame<'a> {
     pub kind: u8,
     /// The first 16 bytes of a request's first word. `None` for a reply, and for a request without words.
     pub name: Option<&'a [u8]>,
+    /// Its end in the bytes that were passed last.
+    pub end: usize,
 }
 
 /// The position in one direction of a connection.
@@ -48,6 +50,7 @@ impl Framer {
 
     /// Passes the next bytes, and calls `on_frame` for each frame that ends in them.
     pub fn feed(&mut self, mut bytes: &[u8], mut on_frame: impl FnMut(Frame<'_>)) {
+        let len = bytes.len();
         while let Some(&first) = bytes.first() {
             if self.kind.is_none() {
                 (self.kind, self.elements, self.has_name) = (Some(first), 1, false);
@@ -56,7 +59,8 @@ impl Framer {
             let used = if self.missing > 0 { self.skip_string(bytes) } else { self.read_line(bytes) };
             bytes = &bytes[used..];
             if let Some(kind) = self.kind.take_if(|_| self.elements == 0) {
-                on_frame(Frame { kind, name: (self.is_for_requests && self.has_name).then_some(&self.name) });
+                let name = (self.is_for_requests && self.has_name).then_some(&self.name[..]);
+                on_frame(Frame { kind, name, end: len - bytes.len() });
             }
         }
     }

@@ -168,6 +168,13 @@ impl Core {
 
     // ---- connections ----------------------------------------------------------------------------------------
 
+    /// Has a host name resolved that no link uses, so that it can be compared with addresses.
+    pub(crate) fn resolve(&mut self, host: &str) {
+        if self.globals.resolve_hostnames && self.names.look_up(host, self.mono()) == crate::names::Known::Ask {
+            self.push(Output::Resolve { host: host.to_owned() });
+        }
+    }
+
     pub(crate) fn new_node(&mut self) -> NodeId {
         self.next_id += 1;
         NodeId(self.next_id)

@@ -12,6 +12,7 @@ use crate::address::Addr;
 use crate::core::{Core, NodeId};
 use crate::event::Level;
 use crate::failover::Failover;
+use crate::handover::Stage;
 use crate::machine::Timer;
 use crate::primary::{Primary, Reconfiguration};
 
@@ -32,7 +33,9 @@ impl Primary {
             self.peers.values_mut().for_each(|peer| peer.was_asked_where = false);
         }
         match self.failover.clone() {
-            Failover::Awaiting { epoch, replica, .. } | Failover::HandingOver { epoch, replica, .. }
+            Failover::HandingOver { .. } if self.server.node.id == node => self.on_handover_info(core),
+            Failover::Awaiting { epoch, replica, .. }
+            | Failover::HandingOver { epoch, replica, stage: Stage::Told | Stage::Accepted, .. }
                 if leads && replica == addr && self.server.node.id != node =>
             {
                 self.on_promoted(core, epoch, addr);

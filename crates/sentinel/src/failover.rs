@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   None ──► Electing ──► Selecting ──► Promoting ──► Awaiting ──► Reconfiguring ──► (the promoted replica is primary)
-//!    │                                                   ▲
-//!    └──► HandingOver ───────────────────────────────────┘  SENTINEL FAILOVER .. COORDINATED
+//!    │                                                                    ▲
+//!    └──► Preparing ──► HandingOver (`handover.rs`) ──────────────────────┘
 //! ```
 //!
 //! Events name the states as in Redis: `wait_start`, `select_slave`, `send_slaveof_noone`, `wait_promotion`,
@@ -20,11 +20,12 @@ use crate::address::Addr;
 use crate::choice::{self, Candidate, Limits};
 use crate::core::Core;
 use crate::event::Level;
+use crate::handover::Stage;
 use crate::machine::{Output, Timer};
 use crate::primary::{Primary, Reconfiguration};
 use crate::wire::{self, Tag};
 
-/// Maximum wait for fresh INFO of all reachable replicas, before one is chosen.
+/// Maximum wait for fresh INFO of all reachable replicas before one is chosen, in addition to their round trip.
 const FRESH_WAIT: Duration = Duration::from_millis(200);
 /// Time between INFO requests during a promotion.
 const LOOK: Duration = Duration::from_millis(20);
@@ -61,11 +62,21 @@ pub(crate) enum Failover {
         replica: Addr,
         since: Mono,
     },
+    /// This Sentinel chooses the replica to which the primary will hand over.
+    Preparing {
+        epoch: u64,
+        since: Mono,
+        /// The longest time for which the primary may hold writes.
+        timeout: Duration,
+    },
     /// The primary was told to hand over to the chosen replica.
     HandingOver {
         epoch: u64,
         replica: Addr,
         since: Mono,
+        /// The time at which the handover is aborted.
+        until: Mono,
+        stage: Stage,
     },
     /// The promoted replica is a primary. The other replicas are told to follow it.
     Reconfiguring {
@@ -77,6 +88,11 @@ pub(crate) enum Failover {
 impl Failover {
     pub(crate) fn is_none(&self) -> bool {
         *self == Failover::None
+    }
+
+    /// Whether a replica may be promoted without the consent of the primary, or has been promoted.
+    pub(crate) fn may_depose(&self) -> bool {
+        !matches!(self, Failover::None | Failover::Preparing { .. } | Failover::HandingOver { .. })
     }
 
     /// The replica that has already become a primary.
@@ -134,7 +150,7 @@ impl Failover {
         match self {
             Failover::None => "none",
             Failover::Electing { .. } => "wait_start",
-            Failover::Selecting { .. } => "select_slave",
+            Failover::Selecting { .. } | Failover::Preparing { .. } => "select_slave",
             Failover::Promoting { .. } => "send_slaveof_noone",
             Failover::Awaiting { .. } | Failover::HandingOver { .. } => "wait_promotion",
             Failover::Reconfiguring { .. } => "reconf_slaves",
@@ -158,7 +174,9 @@ impl Primary {
             }
             Failover::Selecting { epoch, since } => self.select(core, epoch, since),
             Failover::Promoting { epoch, replica, since } => self.promote(core, epoch, &replica, since),
-            Failover::Awaiting { replica, since, .. } | Failover::HandingOver { replica, since, .. } => {
+            Failover::Preparing { epoch, since, timeout } => self.prepare_handover(core, epoch, since, timeout),
+            Failover::HandingOver { .. } => self.watch_handover(core),
+            Failover::Awaiting { replica, since, .. } => {
                 let is_down = self.replicas.get(&replica).is_none_or(|server| server.node.down.is_some());
                 if is_down || core.due(since + self.watch.failover_timeout, Timer::Failover) {
                     self.abort(core, "-failover-abort-slave-timeout");
@@ -177,7 +195,7 @@ impl Primary {
 
     // ---- the choice -----------------------------------------------------------------------------------------
 
-    fn candidates(&self, core: &Core) -> Vec<Candidate> {
+    pub(crate) fn candidates(&self, core: &Core) -> Vec<Candidate> {
         let now = core.mono();
         let has_synced = |info: &crate::info::Info| {
             #[cfg(test)]
@@ -210,7 +228,7 @@ impl Primary {
         self.replicas.iter().map(candidate).collect()
     }
 
-    fn limits(&self, core: &Core) -> Limits {
+    pub(crate) fn limits(&self, core: &Core) -> Limits {
         let down_for = self.server.node.down.map_or(Duration::ZERO, |since| core.mono().since(since));
         let info_periods = if self.server.node.down.is_some() { 5 } else { 3 };
         Limits {
@@ -226,13 +244,19 @@ impl Primary {
         choice::best(&self.candidates(core), &self.limits(core)).map(|best| best.addr.clone())
     }
 
-    fn select(&mut self, core: &mut Core, epoch: u64, since: Mono) {
-        // An INFO from before the failure does not show which replica has the most data now.
-        let fresh_from = self.server.node.down.unwrap_or(since);
-        let is_stale = |server: &crate::primary::Server| {
+    /// Whether a choice that began at `since` must still wait for a replica's INFO that is not older than `fresh_from`.
+    pub(crate) fn awaits_info(&self, core: &mut Core, since: Mono, fresh_from: Mono) -> bool {
+        let is_stale = |server: &&crate::primary::Server| {
             server.node.is_reachable() && server.info_at.is_none_or(|at| at < fresh_from)
         };
-        if self.replicas.values().any(is_stale) && !core.due(since + FRESH_WAIT, Timer::Failover) {
+        let round_trip =
+            self.replicas.values().filter(is_stale).map(|server| server.node.link.round_trips.usual()).max();
+        round_trip.is_some_and(|round_trip| !core.due(since + FRESH_WAIT + round_trip, Timer::Failover))
+    }
+
+    fn select(&mut self, core: &mut Core, epoch: u64, since: Mono) {
+        // An INFO from before the failure does not show which replica has the most data now.
+        if self.awaits_info(core, since, self.server.node.down.unwrap_or(since)) {
             return;
         }
         let (candidates, limits) = (self.candidates(core), self.limits(core));
@@ -266,6 +290,11 @@ impl Primary {
     /// Tells a server to follow `to`, or to become a primary, and requests its INFO. Returns false if there is no
     /// connection.
     pub(crate) fn tell(&mut self, core: &mut Core, who: &Addr, to: Option<&Addr>) -> bool {
+        let run_id = |addr: &Addr| self.servers().find(|server| server.node.addr == *addr)?.run_id;
+        if to.is_some_and(|to| run_id(to).is_some() && run_id(to) == run_id(who)) {
+            // Two addresses lead to one server, which must not follow itself.
+            return false;
+        }
         let watch = self.watch.clone();
         let to = to.map(|to| Addr::new(core.names.shown(&to.host, core.globals.announce_hostnames), to.port));
         let Some(server) = self.servers_mut().find(|server| server.node.addr == *who) else { return false };
@@ -376,42 +405,24 @@ impl Primary {
 
     // ---- by order of an operator ----------------------------------------------------------------------------
 
-    /// Starts a failover without an election (SENTINEL FAILOVER).
+    /// Starts a failover without an election (SENTINEL FAILOVER). With `handover`, the primary hands over, and holds
+    /// writes for at most this time.
     ///
     /// # Errors
     /// The error reply for the client.
-    pub(crate) fn on_ordered(&mut self, core: &mut Core, is_coordinated: bool) -> Result<(), &'static str> {
+    pub(crate) fn on_ordered(&mut self, core: &mut Core, handover: Option<Duration>) -> Result<(), &'static str> {
         if !self.failover.is_none() {
             return Err("INPROG Failover already in progress");
         }
-        let Some(best) = self.best_replica(core) else { return Err("NOGOODSLAVE No suitable replica to promote") };
-        if !is_coordinated {
-            self.begin(core, true);
-            return Ok(());
+        if self.best_replica(core).is_none() {
+            // The next attempt finds a replica that has connected since the last INFO.
+            self.servers_mut().for_each(|server| server.node.link.want_info());
+            return Err("NOGOODSLAVE No suitable replica to promote");
         }
-        if !self.server.node.is_reachable() {
-            return Err("NOGOODPRIMARY The primary can't be reached to hand over");
+        match handover {
+            Some(timeout) => return self.begin_handover(core, timeout),
+            None => self.begin(core, true),
         }
-        self.timeline.begin(core.now);
-        core.epoch += 1;
-        let epoch = core.epoch;
-        core.save();
-        self.announce(core, Level::Warning, "+new-epoch", epoch.to_string());
-        self.announce_self(core, Level::Warning, "+try-failover");
-        self.announce_replica(core, Level::Warning, "+selected-slave", &best);
-        let to = Addr::new(core.names.shown(&best.host, false), best.port);
-        let watch = self.watch.clone();
-        self.server.node.send(core, Tag::Handover, wire::hand_over(&to, watch.failover_timeout), &watch);
-        self.announce_replica(core, Level::Notice, "+failover-state-wait-promotion", &best);
-        self.failover = Failover::HandingOver { epoch, replica: best, since: core.mono() };
         Ok(())
-    }
-
-    /// Aborts the failover if the primary refuses to hand over.
-    pub(crate) fn on_handover_refused(&mut self, core: &mut Core, error: &str) {
-        if matches!(self.failover, Failover::HandingOver { .. }) {
-            self.timeline.tell(core.now, format!("the primary refuses to hand over: {error}"));
-            self.abort(core, "-failover-abort-slave-timeout");
-        }
     }
 }

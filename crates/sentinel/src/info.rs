@@ -28,6 +28,10 @@ pub struct Info {
     pub settled: u64,
     /// Whether it supports leases (`TENURE`).
     pub has_lease: bool,
+    /// Whether it loads its data. Then its offsets and its replication id are not final.
+    pub is_loading: bool,
+    /// Whether a FAILOVER is under way.
+    pub is_failing_over: bool,
 }
 
 /// The role that a server reports.
@@ -107,6 +111,8 @@ struct Fields<'a> {
     replicas: Vec<Addr>,
     settled: u64,
     has_lease: bool,
+    is_loading: bool,
+    is_failing_over: bool,
 }
 
 impl<'a> Fields<'a> {
@@ -115,6 +121,8 @@ impl<'a> Fields<'a> {
             b"run_id" => self.run_id = ReplId::parse(value),
             b"role" => self.role = value,
             b"tenure" => self.has_lease = true,
+            b"loading" => self.is_loading = value == b"1",
+            b"master_failover_state" => self.is_failing_over = value != b"no-failover",
             b"master_host" => self.primary.0 = value,
             b"master_port" => self.primary.1 = value,
             b"master_link_status" => self.is_linked = value == b"up",
@@ -167,6 +175,8 @@ impl<'a> Fields<'a> {
             log_end: self.primary_offset.unwrap_or(0),
             settled: self.settled,
             has_lease: self.has_lease,
+            is_loading: self.is_loading,
+            is_failing_over: self.is_failing_over,
         })
     }
 }

@@ -77,7 +77,9 @@ mod tests {
 
     fn info(history: Option<u8>, offset: u64, log_end: u64) -> Info {
         let role = Role::Primary { replicas: Vec::new() };
-        Info { run_id: None, role, history: history.map(id), offset, log_end, settled: 0, has_lease: false }
+        let (has_lease, is_loading, is_failing_over) = (false, false, false);
+        let history = history.map(id);
+        Info { run_id: None, role, history, offset, log_end, settled: 0, has_lease, is_loading, is_failing_over }
     }
 
     #[test]

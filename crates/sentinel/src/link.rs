@@ -22,6 +22,7 @@ use crate::core::{Core, NodeId};
 use crate::hello::{CHANNEL, Hello};
 use crate::machine::{ConnId, LostReason, Output, Timer};
 use crate::names::Known;
+use crate::round_trips::RoundTrips;
 use crate::settings::Watch;
 use crate::wire::{self, Tag};
 
@@ -112,6 +113,7 @@ pub(crate) struct Link {
     published: Option<Mono>,
     info_asked: Option<Mono>,
     pub(crate) lease: LeaseRenewal,
+    pub(crate) round_trips: RoundTrips,
 }
 
 /// The state of the primary's lease on this connection.
@@ -123,16 +125,6 @@ pub(crate) struct LeaseRenewal {
     pub(crate) confirmed: Option<Mono>,
     /// Whether the reply to it is still missing.
     pub(crate) waits: bool,
-}
-
-impl LeaseRenewal {
-    /// Handles the reply to a renewal. The first renewal had no stamp, so it was not valid, and is repeated at once.
-    pub(crate) fn on_stamp(&mut self, stamp: i64) {
-        if self.stamp <= 0 && stamp > 0 {
-            self.confirmed = None;
-        }
-        (self.stamp, self.waits) = (stamp, false);
-    }
 }
 
 impl Link {
@@ -152,6 +144,7 @@ impl Link {
             published: None,
             info_asked: None,
             lease: LeaseRenewal::default(),
+            round_trips: RoundTrips::default(),
         }
     }
 
@@ -198,10 +191,25 @@ impl Link {
     pub(crate) fn on_pong(&mut self, now: Mono, is_good: bool) {
         self.last_reply = now;
         if is_good {
+            if self.waiting_since.is_some() {
+                self.round_trips.note(now.since(self.last_ping));
+            }
             self.last_ok = now;
             self.waiting_since = None;
             self.refused = None;
         }
+    }
+
+    /// Records the reply to a renewal of the lease. The first renewal had no stamp, so it was not valid, and is repeated
+    /// at once.
+    pub(crate) fn on_stamp(&mut self, now: Mono, stamp: i64) {
+        if let Some(sent) = self.lease.confirmed {
+            self.round_trips.note(now.since(sent));
+        }
+        if self.lease.stamp <= 0 && stamp > 0 {
+            self.lease.confirmed = None;
+        }
+        (self.lease.stamp, self.lease.waits) = (stamp, false);
     }
 
     /// Closes both connections. They are reopened at the time `again_at`.

@@ -61,6 +61,8 @@ pub enum Input {
         conn: Option<ConnId>,
         hello: Hello,
     },
+    /// A request for a handover has arrived on a server's channel.
+    Requested { conn: ConnId, request: crate::handover::Request },
     /// Another Sentinel asks whether a primary is down. If it names a candidate, it also asks for a vote.
     Asked {
         /// The client that waits for the answer.
@@ -396,6 +398,12 @@ impl Sentinel {
                 self.with(conn, |core, primary, node| primary.on_answer(core, node, tag, answer))
             }
             Input::Heard { conn, hello } => self.on_hello(conn, &hello),
+            Input::Requested { conn, request } => self.with(conn, |core, primary, node| {
+                // A replica repeats the message, perhaps much later.
+                if primary.server.node.id == node {
+                    primary.on_request(core, &request);
+                }
+            }),
             Input::Asked { by, primary, epoch, candidate } => self.on_asked(by, &primary, epoch, candidate),
             Input::Ordered { by, order } => {
                 self.on_order(by, order);
@@ -504,7 +512,8 @@ impl Sentinel {
                 return Ok(Reply::Count(count));
             }
             Order::Failover { name, is_coordinated } => {
-                primaries.get_mut(&name).ok_or(NO_SUCH)?.on_ordered(core, is_coordinated)?;
+                let primary = primaries.get_mut(&name).ok_or(NO_SUCH)?;
+                primary.on_ordered(core, is_coordinated.then_some(primary.watch.failover_timeout))?;
             }
             Order::Watch { name, changes } => {
                 let primary = primaries.get_mut(&name).ok_or(NO_SUCH)?;
@@ -607,6 +616,7 @@ fn pass(core: &mut Core, primary: &mut Primary) {
     primary.judge_together(core);
     primary.stand(core);
     primary.advance(core);
+    primary.forget_double(core);
     primary.correct(core);
     primary.forget_the_dead(core);
 }

@@ -46,6 +46,8 @@ pub(crate) struct Server {
     pub(crate) leads_since: Option<Mono>,
     /// The time at which a restart was noticed; `None` once it serves requests again.
     pub(crate) rebooted: Option<Mono>,
+    /// Whether it has restarted as the primary, and has not reported its data since.
+    pub(crate) is_unchecked: bool,
     /// The time at which this primary was noticed to have restarted with less data than its replicas hold.
     pub(crate) emptied: Option<Mono>,
     /// Its progress in following the promoted replica.
@@ -85,6 +87,7 @@ impl Server {
             was_primary: false,
             leads_since: None,
             rebooted: None,
+            is_unchecked: false,
             emptied: None,
             reconfiguration: Reconfiguration::No,
             corrected: None,
@@ -122,6 +125,8 @@ pub(crate) struct Peer {
     pub(crate) vote: Option<(ReplId, u64)>,
     /// Whether it was asked for its configuration on the current connection.
     pub(crate) was_asked_where: bool,
+    /// The epoch of the failover about whose end it was asked, until it answers.
+    pub(crate) asked_outcome: Option<u64>,
     pub(crate) report: Report,
 }
 
@@ -146,6 +151,8 @@ pub(crate) struct Primary {
     pub(crate) lineage: Lineage,
     /// This Sentinel starts no failover before this time.
     pub(crate) hold_until: Option<Mono>,
+    /// The candidates that have got its vote, and may lead a failover.
+    pub(crate) backed: BTreeMap<ReplId, crate::lease::Backing>,
     /// This Sentinel renews no lease before this time. It is set after a restart if the result of an election is
     /// unknown.
     pub(crate) confirms_from: Mono,
@@ -186,6 +193,7 @@ impl Primary {
             failover: Failover::None,
             lineage: Lineage::default(),
             hold_until: None,
+            backed: BTreeMap::new(),
             confirms_from: match leader_epoch > saved.config_epoch {
                 true => core.mono() + core.periods.election,
                 false => core.mono(),
@@ -393,6 +401,9 @@ impl Primary {
         if let Some(period) = self.failover.info_period(core.mono()) {
             return period.min(core.periods.info);
         }
+        if self.server.is_unchecked && self.server.node.is_reachable() {
+            return crate::restart::LOOK.min(core.periods.info);
+        }
         // At the beginning, each INFO may reveal new replicas.
         let is_new = core.mono().since(self.since) < core.periods.info;
         let is_busy =
@@ -420,7 +431,7 @@ impl Primary {
             server.node.on_opened(core, conn, local, &care);
         } else if let Some(peer) = peers.values_mut().find(|peer| peer.node.id == node) {
             care.credentials = of_sentinels(&user, &password);
-            (peer.was_asked_where, peer.report.was_asked) = (false, false);
+            (peer.was_asked_where, peer.report.was_asked, peer.asked_outcome) = (false, false, None);
             peer.node.on_opened(core, conn, local, &care);
         }
     }
@@ -437,6 +448,9 @@ impl Primary {
         } else {
             return;
         };
+        if is_primary && lost == Lost::Commands {
+            self.on_handover_answered(core, None);
+        }
         match lost {
             Lost::Commands => self.timeline.note(core.now, format!("the link to {kind} {addr} closed ({why:?})")),
             Lost::Attempt { is_evidence: true } => {
@@ -451,6 +465,7 @@ impl Primary {
         let watch = self.watch.clone();
         if let Some((id, peer)) = self.peer_mut(node) {
             peer.node.link.on_reply();
+            let is_configuration = matches!(answer, Answer::Configuration { .. });
             match answer {
                 Answer::Alive { .. } => peer.node.link.on_pong(now, true),
                 Answer::Busy | Answer::Error(_) if tag == Tag::Ping => peer.node.link.on_pong(now, false),
@@ -465,6 +480,9 @@ impl Primary {
                 }
                 Answer::Sentinels(ids) => peer.report.knows = Some(ids),
                 _ => {}
+            }
+            if tag == Tag::Outcome {
+                self.on_outcome(id, is_configuration);
             }
             core.acted();
             return;
@@ -492,13 +510,14 @@ impl Primary {
                 let text = format!("{} denies access to this Sentinel: {error}", server.node.addr);
                 self.timeline.tell(core.now, text);
             }
-            Answer::Stamp(stamp) => server.node.link.lease.on_stamp(stamp),
+            Answer::Stamp(stamp) => server.node.link.on_stamp(now, stamp),
             Answer::Error(_) if tag == Tag::Ping => server.node.link.on_pong(now, false),
             Answer::Error(error) if tag == Tag::Auth => {
                 let text = format!("{} refuses the login of this Sentinel: {error}", server.node.addr);
                 self.timeline.tell(core.now, text);
             }
-            Answer::Error(error) if tag == Tag::Handover => self.on_handover_refused(core, &error),
+            Answer::Error(error) if tag == Tag::Handover => self.on_handover_answered(core, Some(&error)),
+            Answer::Done if tag == Tag::Handover => self.on_handover_answered(core, None),
             Answer::Error(error) if tag == Tag::Order => {
                 let text = format!("{} refuses an order of this Sentinel: {error}", server.node.addr);
                 self.timeline.note(core.now, text);
@@ -535,10 +554,18 @@ impl Primary {
             server.follows_since = now;
         }
         let addr = server.node.addr.clone();
+        if let Role::Replica(following) = &info.role {
+            core.resolve(&following.of.host);
+        }
         if restarted {
             self.on_restart(core, is_primary, &addr);
         }
-        self.note_lineage(core, is_primary, &info);
+        if is_primary {
+            self.check_data(core);
+        }
+        if !info.is_loading {
+            self.note_lineage(core, is_primary, &info);
+        }
         for replica in known {
             if self.add_replica(core, replica.clone()) {
                 core.save();
@@ -549,19 +576,6 @@ impl Primary {
             self.announce_role(core, is_primary, leads, &addr);
         }
         self.follow_up(core, node);
-    }
-
-    fn on_restart(&mut self, core: &mut Core, is_primary: bool, addr: &Addr) {
-        if is_primary {
-            self.server.rebooted = Some(core.mono());
-            let offset = |server: &Server| server.info.as_ref().map_or(0, |info| info.offset);
-            if self.watch.crash_evidence && self.server.says_it_leads && offset(&self.server) < self.most_held() {
-                self.server.emptied = Some(core.mono());
-            }
-            self.announce_self(core, Level::Warning, "+reboot");
-        } else {
-            self.announce_replica(core, Level::Notice, "+reboot", addr);
-        }
     }
 
     fn announce_role(&mut self, core: &mut Core, is_primary: bool, leads: bool, addr: &Addr) {
@@ -576,6 +590,8 @@ impl Primary {
     /// Handles a hello about this primary, from a channel or directly.
     pub(crate) fn on_hello(&mut self, core: &mut Core, hello: &Hello, is_direct: bool) {
         self.meet(core, hello);
+        // The sender will ask about the primary by this name.
+        core.resolve(&hello.primary.host);
         if let Some(peer) = self.peers.get_mut(&hello.id) {
             peer.heard = Some(core.mono());
             if is_direct {
@@ -670,7 +686,7 @@ impl Primary {
         old.was_primary = true;
         for server in [&mut old, &mut self.server] {
             (server.rebooted, server.emptied, server.leads_since) = (None, None, None);
-            (server.role_since, server.follows_since) = (now, now);
+            (server.role_since, server.follows_since, server.is_unchecked) = (now, now, false);
         }
         self.former.retain(|addr| addr != to && *addr != old.node.addr);
         self.former.insert(0, old.node.addr.clone());
@@ -737,35 +753,6 @@ impl Primary {
         self.servers_mut().for_each(|server| server.node.link.restart_clock(now));
         self.peers.values_mut().for_each(|peer| peer.node.link.restart_clock(now));
     }
-
-    /// Removes replicas and Sentinels that have been down for longer than `forget-after`.
-    pub(crate) fn forget_the_dead(&mut self, core: &mut Core) {
-        let Some(age) = core.globals.forget_after else { return };
-        let is_dead =
-            |core: &mut Core, node: &Node| node.down.is_some_and(|since| core.due(since + age, Timer::Forget));
-        let replicas: Vec<Addr> = self
-            .replicas
-            .iter()
-            .filter(|(_, server)| is_dead(core, &server.node))
-            .map(|(addr, _)| addr.clone())
-            .collect();
-        let peers: Vec<ReplId> =
-            self.peers.iter().filter(|(_, peer)| is_dead(core, &peer.node)).map(|(id, _)| *id).collect();
-        replicas.iter().for_each(|addr| self.forget_replica(core, addr));
-        peers.into_iter().for_each(|id| self.forget_peer(core, id));
-    }
-
-    pub(crate) fn forget_replica(&mut self, core: &mut Core, addr: &Addr) {
-        self.announce_replica(core, Level::Notice, "-slave", addr);
-        self.replicas.remove(addr).into_iter().for_each(|mut server| server.node.link.close(core, core.mono()));
-        core.save();
-    }
-
-    pub(crate) fn forget_peer(&mut self, core: &mut Core, id: ReplId) {
-        self.announce_peer(core, "-sentinel", id);
-        self.peers.remove(&id).into_iter().for_each(|mut peer| peer.node.link.close(core, core.mono()));
-        core.save();
-    }
 }
 
 impl Peer {
@@ -778,6 +765,7 @@ impl Peer {
             says_down: None,
             vote: None,
             was_asked_where: false,
+            asked_outcome: None,
             report: Report::default(),
         }
     }

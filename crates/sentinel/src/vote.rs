@@ -23,6 +23,7 @@ use quorate_stdx::{Mono, ReplId};
 use crate::core::Core;
 use crate::event::Level;
 use crate::failover::Failover;
+use crate::lease::Backing;
 use crate::machine::{Output, Reply, Timer};
 use crate::primary::{Peer, Primary};
 
@@ -72,6 +73,8 @@ impl Primary {
                 // Let the candidate lead the failover. If it does not succeed, stand for election later.
                 self.candidacy = None;
                 self.hold(core, core.periods.election.min(self.watch.failover_timeout * 2));
+                let ask_at = core.mono();
+                self.backed.extend(self.hold_until.map(|until| (candidate, Backing { epoch, until, ask_at })));
             }
         }
         self.leader.map(|leader| (leader, self.leader_epoch))

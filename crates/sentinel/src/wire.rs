@@ -30,6 +30,8 @@ pub enum Tag {
     Ask,
     /// SENTINEL MASTER, whose reply contains the configuration and its epoch.
     Configuration,
+    /// The same, to learn whether a failover has ended.
+    Outcome,
     /// SENTINEL SENTINELS.
     Sentinels,
     /// The EXEC that changes the role of a server or its primary.
@@ -100,7 +102,7 @@ pub fn read(tag: Tag, reply: Reply) -> Answer {
         },
         (Tag::Ask, Reply::Array(items)) => opinion(&items).unwrap_or_else(|| Answer::Nonsense("an opinion".to_owned())),
         (Tag::Lease, Reply::Int(stamp)) => Answer::Stamp(stamp),
-        (Tag::Configuration, reply) => {
+        (Tag::Configuration | Tag::Outcome, reply) => {
             configuration(reply).unwrap_or_else(|| Answer::Nonsense("a configuration".to_owned()))
         }
         (Tag::Sentinels, Reply::Array(items)) => {

@@ -314,7 +314,7 @@ fn role(info: &Info) -> Option<Role> {
 }
 
 /// `ip=127.0.0.1,port=6380,state=online,offset=42,lag=0`
-fn attached(value: &str) -> Option<Attached> {
+pub(crate) fn attached(value: &str) -> Option<Attached> {
     let number = |name| part(value, name).and_then(|text| text.parse().ok()).unwrap_or(0);
     Some(Attached {
         address: Address::of(part(value, "ip")?, part(value, "port")?)?,

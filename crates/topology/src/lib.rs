@@ -24,6 +24,7 @@ mod explorer;
 mod facts;
 mod failover;
 mod groups;
+pub mod handover;
 mod health;
 mod info;
 mod node;

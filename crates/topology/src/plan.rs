@@ -9,7 +9,7 @@ use crate::address::Address;
 use crate::cluster::{Cluster, Member, SLOTS};
 use crate::effect::{Change, Effect};
 use crate::facts::{Facts, Part};
-use crate::node::Topology;
+use crate::node::{Node, Topology};
 
 /// A change that the user requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -85,11 +85,14 @@ pub struct Plan {
     pub warnings: Vec<String>,
     /// The node that joins the cluster. The plan is incomplete until [`Plan::admit`] has accepted its answers.
     pub newcomer: Option<Address>,
+    /// A primary that answers, and that the step replaces. The caller must run a handover in place of the step's command,
+    /// which would lose the last writes.
+    pub hands_over: Option<Address>,
 }
 
 impl Plan {
     fn of(title: String, steps: Vec<PlanStep>, warnings: Vec<String>) -> Plan {
-        Plan { title, slot_moves: None, steps, warnings, newcomer: None }
+        Plan { title, slot_moves: None, steps, warnings, newcomer: None, hands_over: None }
     }
 }
 
@@ -132,7 +135,13 @@ impl Topology {
             seen_by: self.live().filter(|(_, facts)| watches(facts)).map(|(node, _)| node.address.clone()).collect(),
         };
         let step = PlanStep { text, command, effect: Some(effect) };
-        Ok(Plan::of(format!("Fail {name} over"), vec![step], warnings))
+        let leads = |node: &&Node| node.live().is_some_and(Facts::is_primary);
+        let hands_over = self.node(&watched.primary).filter(leads).map(|node| node.address.clone());
+        if hands_over.is_none() {
+            warnings
+                .push(format!("{} does not answer as a primary: writes that only it has are lost", watched.primary));
+        }
+        Ok(Plan { hands_over, ..Plan::of(format!("Fail {name} over"), vec![step], warnings) })
     }
 
     fn plan_promotion(&self, replica: &Address) -> Result<Plan, String> {
@@ -263,7 +272,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::node::{Node, State};
+    use crate::node::State;
     use crate::question::Question;
     use quorate_resp::Reply;
 

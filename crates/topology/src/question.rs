@@ -47,7 +47,7 @@ impl Question {
 }
 
 /// The channel on which Sentinels introduce themselves to each other, on the servers that they watch.
-pub(crate) const HELLO: &str = "__sentinel__:hello";
+pub const HELLO: &str = "__sentinel__:hello";
 
 /// The channels to subscribe to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

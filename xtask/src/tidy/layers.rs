@@ -48,7 +48,10 @@ pub(super) const LAYERS: &[Layer] = &[
     // It parses replies, so that no malformed reply reaches the machine.
     machine("quorate-sentinel", Only(&["quorate-resp", "quorate-stdx"])),
     Layer {
-        driver: Some(Driver { module: "driver", may_use: &["futures-util", "rand", "redis", "rustix", "tokio"] }),
+        driver: Some(Driver {
+            module: "driver",
+            may_use: &["futures-util", "rand", "redis", "rustix", "rustls", "tokio"],
+        }),
         ..machine("quorate-redlock", Only(&["quorate-stdx"]))
     },
     // Scripts call requests and return replies.

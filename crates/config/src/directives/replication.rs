@@ -28,6 +28,8 @@ pub struct Replication {
     pub unreplicated_max: Duration,
     /// `failover-relay-time`: time for which a primary that hands over by FAILOVER relays clients to the new primary.
     pub relay_time: Duration,
+    /// `failover-send-moving`: such a primary tells the clients that listen to notifications to connect to the new one.
+    pub sends_moving: bool,
     /// `replica-serve-stale-data`: answer reads while the primary is unreachable.
     pub serve_stale_data: bool,
     /// `replica-read-only`.
@@ -113,6 +115,7 @@ impl Default for Replication {
             lease: true,
             unreplicated_max: Duration::from_millis(100),
             relay_time: Duration::from_secs(10),
+            sends_moving: false,
             serve_stale_data: true,
             read_only: true,
             diskless_sync: true,
@@ -214,6 +217,7 @@ pub(super) static TABLE: &[Spec] = &[
         |c, n| c.replication.relay_time = from_seconds(n),
     )
     .ours(),
+    switch("failover-send-moving", |c| c.replication.sends_moving, |c, on| c.replication.sends_moving = on).ours(),
     switch("replica-serve-stale-data", |c| c.replication.serve_stale_data, |c, on| c.replication.serve_stale_data = on)
         .also(&["slave-serve-stale-data"]),
     switch("replica-read-only", |c| c.replication.read_only, |c, on| c.replication.read_only = on)

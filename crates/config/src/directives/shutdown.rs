@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::choice;
 use crate::config::{Config, from_seconds, seconds};
 use crate::quantity::{INT, decimal};
-use crate::spec::{Flags, How, Lines, Refusal, Spec, number, special};
+use crate::spec::{Flags, How, Lines, Refusal, Spec, number, special, text};
+use crate::text::{Secret, Text, shown};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Shutdown {
@@ -13,6 +14,10 @@ pub struct Shutdown {
     pub timeout: Duration,
     /// `shutdown-handover-timeout`: maximum time for a replica to take over before a primary stops; zero for none.
     pub handover_timeout: Duration,
+    /// `shutdown-handover-sentinel-user`: the user as which a primary that stops asks Sentinels for a failover.
+    pub sentinel_user: Option<Text>,
+    /// `shutdown-handover-sentinel-pass`: the password of that user. Only Redis' and Valkey's Sentinels need a login.
+    pub sentinel_password: Option<Secret>,
     /// `shutdown-on-sigint`.
     pub on_sigint: ShutdownOptions,
     /// `shutdown-on-sigterm`.
@@ -24,6 +29,8 @@ impl Default for Shutdown {
         Shutdown {
             timeout: Duration::from_secs(10),
             handover_timeout: Duration::from_secs(10),
+            sentinel_user: None,
+            sentinel_password: None,
             on_sigint: ShutdownOptions::default(),
             on_sigterm: ShutdownOptions::default(),
         }
@@ -67,6 +74,20 @@ pub(super) static TABLE: &[Spec] = &[
         |c| seconds(c.shutdown.handover_timeout),
         |c, n| c.shutdown.handover_timeout = from_seconds(n),
     )
+    .ours(),
+    text(
+        "shutdown-handover-sentinel-user",
+        |c| shown(&c.shutdown.sentinel_user),
+        |c, text| c.shutdown.sentinel_user = Text::unless_empty(text),
+    )
+    .is(Flags::SENSITIVE)
+    .ours(),
+    text(
+        "shutdown-handover-sentinel-pass",
+        |c| Secret::shown(&c.shutdown.sentinel_password),
+        |c, text| c.shutdown.sentinel_password = Secret::unless_empty(text),
+    )
+    .is(Flags::SENSITIVE)
     .ours(),
     special(
         "shutdown-on-sigint",

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::board::{Request, RequestKind};
 use crate::connection::NodeConnection;
+use crate::handover;
 use crate::options::ConnectOptions;
 
 /// The number of plans that wait for a confirmation; the oldest are dropped.
@@ -23,6 +24,8 @@ const JOBS: usize = 8;
 /// How long to repeat a command after a temporary error (`PASSING`), and the delay between two attempts (`AGAIN`).
 const PASSING: Duration = Duration::from_secs(15);
 const AGAIN: Duration = Duration::from_millis(200);
+/// The maximum time for a handover.
+const HANDOVER: Duration = Duration::from_secs(30);
 /// How long to wait until all nodes see the effect of a step.
 const SPREADING: Duration = Duration::from_secs(60);
 
@@ -39,13 +42,15 @@ enum Step {
     /// Move slots in the cluster of this node.
     Slots(SocketAddr, PlannedMove),
     Command(PlanStep),
+    /// Replace this primary by a handover, in place of the step's command.
+    Handover(Address, PlanStep),
 }
 
 impl Step {
     fn text(&self) -> &str {
         match self {
             Step::Slots(_, step) => &step.text,
-            Step::Command(step) => &step.text,
+            Step::Command(step) | Step::Handover(_, step) => &step.text,
         }
     }
 }
@@ -227,7 +232,7 @@ async fn admit(mut plan: Plan, connect_options: &ConnectOptions) -> Result<Plan,
 
 /// Completes a plan with the slots that move.
 fn add_slot_moves(plan: Plan, connect_options: &ConnectOptions) -> Result<CompletePlan, String> {
-    let Plan { title, slot_moves, steps, warnings, newcomer: _ } = plan;
+    let Plan { title, slot_moves, steps, warnings, hands_over, newcomer: _ } = plan;
     let mut plan = CompletePlan { title, steps: Vec::new(), warnings };
     if let Some(slot_moves) = slot_moves {
         let (SlotMoves::Rebalance { via: entry } | SlotMoves::Drain { from: entry }) = &slot_moves;
@@ -240,7 +245,10 @@ fn add_slot_moves(plan: Plan, connect_options: &ConnectOptions) -> Result<Comple
         let moves = moves.map_err(|error| format!("{error:#}"))?;
         plan.steps.extend(moves.into_iter().map(|step| Step::Slots(entry, step)));
     }
-    plan.steps.extend(steps.into_iter().map(Step::Command));
+    plan.steps.extend(steps.into_iter().map(|step| match &hands_over {
+        Some(primary) => Step::Handover(primary.clone(), step),
+        None => Step::Command(step),
+    }));
     Ok(plan)
 }
 
@@ -272,6 +280,14 @@ async fn perform(job: u64, steps: Vec<Step>, connect_options: ConnectOptions, se
                 (Ok(()), Some(effect)) => await_effect(effect, &connect_options, report).await,
                 (sent, _) => sent,
             },
+            Step::Handover(primary, step) => {
+                let tell = |line: &str| report((0, 0), line);
+                let replaced = handover::replace(&primary, &connect_options, HANDOVER, &tell, std::future::pending());
+                match (replaced.await, &step.effect) {
+                    (Ok(()), Some(effect)) => await_effect(effect, &connect_options, report).await,
+                    (replaced, _) => replaced.map_err(|error| format!("{error:#}")),
+                }
+            }
             Step::Slots(entry, step) => {
                 let connect_options = connect_options.clone();
                 blocking(move || {

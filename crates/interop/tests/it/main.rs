@@ -34,6 +34,7 @@ mod durability;
 mod durable;
 mod files;
 mod foreign_history;
+mod handover;
 mod held_writes;
 mod helm;
 mod hostile_primary;

@@ -5,12 +5,14 @@
 //!
 //! | variable | effect |
 //! | --- | --- |
-//! | `QUORATE_MEASURE` | 20,000 requests a second over 50 connections, and a p99.9 of at most 50 ms |
+//! | `QUORATE_MEASURE` | 50 connections, and 3 s between operations |
 //! | `MAINTENANCE_VALKEY` | the same operations with Valkey |
 //!
-//! A measurement adds a client without a library (`steady.rs`). The servers cause at most its latency.
+//! A measurement then repeats the operations with only a client without a library (`steady.rs`), at 2,000 requests a second.
+//! Its p99.9 must be at most 50 ms. That of a library is only printed: it contains the library's pause before it connects
+//! again.
 //!
-//! The scripts get the kind of deployment as `MODE`, and `CONNECTIONS`, `LISTENS` and `P999_MS`. The file
+//! The scripts get the kind of deployment as `MODE`, and `CONNECTIONS` and `LISTENS`. The file
 //! `OPERATIONS` has a line for the start of each operation, in Unix milliseconds.
 //!
 //! If a library is not installed, it is left out with a message. `cargo xtask peers` installs them.
@@ -35,7 +37,24 @@ fn make() -> Make {
     if std::env::var_os("MAINTENANCE_VALKEY").is_some() { Make::Valkey } else { Make::Ours }
 }
 
-/// The installed libraries, which write until [`Clients::end`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// The installed libraries with their default options. They listen to notifications.
+    Libraries,
+    /// The same with RESP2.
+    Resp2,
+    /// A client without a library, alone.
+    Bare,
+}
+
+fn maintain_with_libraries(maintain: fn(Kind)) {
+    maintain(Kind::Libraries);
+    if is_measurement() {
+        maintain(Kind::Bare);
+    }
+}
+
+/// Clients that write until [`Clients::end`].
 struct Clients {
     libraries: Vec<BackgroundWriter>,
     bare: Option<Steady>,
@@ -43,7 +62,7 @@ struct Clients {
 }
 
 impl Clients {
-    fn start(mode: &str, listen: bool, seeds: &[Process], servers: &[Process]) -> Clients {
+    fn start(mode: &str, kind: Kind, seeds: &[Process], servers: &[Process]) -> Clients {
         let of_node = |library: &str, module: &str| {
             let mut program = peers::node(module, "maintenance.js")?;
             program.env("LIBRARY", library);
@@ -54,22 +73,21 @@ impl Clients {
             of_node("ioredis", "ioredis"),
             of_node("node-redis", "@redis/client"),
         ];
-        let (connections, limit) = if is_measurement() { ([6, 22, 22], "50") } else { ([3; 3], "30000") };
+        let connections = if is_measurement() { [6, 22, 22] } else { [3; 3] };
         let operations = NamedTempFile::new().unwrap();
         let start = |(program, connections): (Option<Command>, usize)| {
-            let mut program = program?;
+            let mut program = program.filter(|_| kind != Kind::Bare)?;
             program.env("OPERATIONS", operations.path()).envs([
                 ("MODE", mode),
                 ("CONNECTIONS", &connections.to_string()),
-                ("LISTENS", &listen.to_string()),
-                ("P999_MS", limit),
+                ("LISTENS", &(kind == Kind::Libraries).to_string()),
             ]);
             Some(BackgroundWriter::start(program, seeds.iter().map(Process::port)))
         };
         let libraries = programs.into_iter().zip(connections).filter_map(start).collect();
         let seeds = servers.iter().map(Process::address).collect();
-        let plan = Plan { seeds, rate: 1000, timeout: TIMEOUT, password: None };
-        Clients { libraries, bare: is_measurement().then(|| Steady::start(plan)), operations }
+        let plan = Plan { seeds, rate: 2000, timeout: TIMEOUT, password: None };
+        Clients { libraries, bare: (kind == Kind::Bare).then(|| Steady::start(plan)), operations }
     }
 
     /// Lets the clients work until the next operation: for 3 s in a measurement, as an operator would.
@@ -92,6 +110,7 @@ impl Clients {
         if let Some(report) = self.bare.map(Steady::finish) {
             println!("without a library: {report}");
             assert_eq!(report.lost, 0);
+            assert!(report.latency(0.999) <= Duration::from_millis(50));
         }
         let outcomes: Vec<_> = self.libraries.into_iter().map(BackgroundWriter::outcome).collect();
         outcomes.iter().for_each(|(Ok(output) | Err(output))| print!("{output}"));
@@ -133,24 +152,24 @@ fn hand_over(from: &Process, to: &Process) {
 
 #[test]
 fn clients_of_one_primary_notice_no_failover_and_no_restart() {
-    maintain_pair(true);
+    maintain_with_libraries(maintain_pair);
 }
 
 #[test]
 fn resp2_clients_of_one_primary_notice_no_failover() {
-    maintain_pair(false);
+    maintain_pair(Kind::Resp2);
 }
 
-fn maintain_pair(listen: bool) {
+fn maintain_pair(kind: Kind) {
     let servers = pair();
-    let clients = Clients::start("plain", listen, &servers[..1], &servers);
+    let clients = Clients::start("plain", kind, &servers[..1], &servers);
     let [mut first, mut second] = servers;
     clients.restart(&mut second);
     await_link(&second);
     clients.rest();
     hand_over(&first, &second);
-    // Other clients know no address but that of this server.
-    if listen {
+    // The libraries know no address but that of this server.
+    if kind == Kind::Bare {
         assert_eq!(first.call(&["CONFIG", "REWRITE"]), ok());
         clients.restart(&mut first);
         await_link(&first);
@@ -162,17 +181,17 @@ fn maintain_pair(listen: bool) {
 
 #[test]
 fn clients_of_sentinels_notice_no_failover_and_no_restart() {
-    maintain_sentinels(true);
+    maintain_with_libraries(maintain_sentinels);
 }
 
 #[test]
 fn resp2_clients_of_sentinels_notice_no_failover_and_no_restart() {
-    maintain_sentinels(false);
+    maintain_sentinels(Kind::Resp2);
 }
 
-fn maintain_sentinels(listen: bool) {
+fn maintain_sentinels(kind: Kind) {
     let mut deployment = Deployment::start(&[make(); 3], &[make(); 3], "").unwrap();
-    let clients = Clients::start("sentinel", listen, &deployment.sentinels, &deployment.servers);
+    let clients = Clients::start("sentinel", kind, &deployment.sentinels, &deployment.servers);
     let fail_over = |deployment: &Deployment| {
         clients.rest();
         let old = deployment.servers[deployment.await_stable_roles()].port();
@@ -244,17 +263,17 @@ fn move_slots(source: &Process, target: &Process, (first, last): (u16, u16)) {
 
 #[test]
 fn clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart() {
-    maintain_cluster(true);
+    maintain_with_libraries(maintain_cluster);
 }
 
 #[test]
 fn resp2_clients_of_a_cluster_notice_no_failover_no_move_of_slots_and_no_restart() {
-    maintain_cluster(false);
+    maintain_cluster(Kind::Resp2);
 }
 
-fn maintain_cluster(listen: bool) {
+fn maintain_cluster(kind: Kind) {
     let mut nodes = cluster(3);
-    let clients = Clients::start("cluster", listen, &nodes, &nodes);
+    let clients = Clients::start("cluster", kind, &nodes, &nodes);
     // Each primary gives all its slots to the next. The first one never has none.
     for (source, slots) in [(0, (0, 2999)), (1, (5461, 10921)), (2, (10922, 16383)), (0, (3000, 5460))] {
         clients.rest();
@@ -275,16 +294,13 @@ fn maintain_cluster(listen: bool) {
 fn the_connection_of_a_sentinel_is_never_relayed() {
     let [old, new] = pair();
     hand_over(&old, &new);
-    for (name, role) in [("application", "master"), ("sentinel-01234567-cmd", "slave")] {
+    for (name, is_relayed) in [("application", true), ("sentinel-01234567-cmd", false)] {
         let mut client = Client::connect(old.address(), TIMEOUT).unwrap();
         client.push(&["CLIENT", "SETNAME", name]);
-        client.push(&["PUBLISH", "news", "hello"]);
-        client.push(&["ROLE"]);
+        client.push(&["SET", "key", "value"]);
         client.flush().unwrap();
-        let [_, _, Reply::Array(told)] = [(); 3].map(|()| client.receive().unwrap()) else {
-            panic!("{name} gets no role")
-        };
-        assert_eq!(told[0], Reply::Bulk(role.into()), "{name}");
+        let [_, reply] = [(); 2].map(|()| client.receive().ok());
+        assert_eq!(reply == ok(), is_relayed, "{name}: {reply:?}");
     }
 }
 
@@ -357,6 +373,7 @@ impl Listener {
 #[test]
 fn the_parsers_of_client_libraries_understand_every_message() {
     let [primary, replica] = pair();
+    assert_eq!(primary.call(&["CONFIG", "SET", "failover-send-moving", "yes"]), ok());
     let mut listener = Listener::connect(primary.address());
 
     // A shutdown waits for a replica that lags behind, until it is aborted.

@@ -11,7 +11,7 @@ use super::{DropReason, RDB_ONLY_GRACE};
 #[derive(Debug)]
 pub(super) struct Peer {
     /// The address from which it connects.
-    ip: String,
+    pub(super) ip: String,
     pub(super) introduction: Introduction,
     /// It asked with SYNC. So it sends no acknowledgements, and its silence means nothing.
     pub(super) legacy: bool,

@@ -32,6 +32,8 @@ pub(crate) struct Server {
     /// Whether it supports leases. `confirmed` has the end of each Sentinel's lease.
     pub(crate) has_lease: bool,
     pub(crate) confirmed: BTreeMap<String, u64>,
+    /// The longest term that it has got, in microseconds, but at least that of a near Sentinel.
+    pub(crate) term: u64,
 }
 
 /// The role change that a command has caused.
@@ -63,6 +65,7 @@ impl Server {
             down_since: 0,
             has_lease: false,
             confirmed: BTreeMap::new(),
+            term: 100 * MS,
         }
     }
 
@@ -73,6 +76,7 @@ impl Server {
         if self.follows.is_none() && stamp > 0 && stamp <= now {
             let until = self.confirmed.entry(words[2].clone()).or_default();
             *until = (*until).max(stamp + term);
+            self.term = self.term.max(term);
         }
         Reply::Int(i64::try_from(now).expect("a moment"))
     }

@@ -20,8 +20,6 @@ use super::server::{Server, Turned, history};
 
 pub(crate) const MS: u64 = 1000;
 pub(crate) const SECOND: u64 = 1_000_000;
-/// The duration of a lease, in microseconds.
-const TERM: u64 = 100 * MS;
 /// The name of the only primary.
 pub(crate) const NAME: &str = "m";
 
@@ -643,7 +641,8 @@ impl World {
                 let first = self.sentinels.len();
                 let leads = |(index, server): (usize, &Server)| server.follows.is_none().then_some(index + first);
                 let leading = self.servers.iter().enumerate().filter_map(leads).filter(|host| *host != to).collect();
-                self.at(self.now + TERM, Event::Unconfirmed(addr, leading));
+                let term = self.servers.iter().map(|server| server.term).max().unwrap_or(0);
+                self.at(self.now + term, Event::Unconfirmed(addr, leading));
             }
             self.kick_clients(to, key);
         }

@@ -13,6 +13,7 @@ use quorate_replication::{
     Addr, Authority, Input, Order, PeerId, PeerState, PrimaryView, Psync, Replconf, Resync, RoleView, View, resync,
 };
 use quorate_resp::ReplyWriter;
+use quorate_stdx::Offset;
 
 use crate::control::server::Server;
 use crate::data::clients::client::{Blocked, Kind, Peer};
@@ -117,7 +118,13 @@ fn failover(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
         ));
     }
-    let (mut target, mut force, mut timeout, mut abort) = (None, false, None, false);
+    if args.len() == 2 && args.is(1, "abort") {
+        return give(cx, Order::AbortFailover);
+    }
+    if args.len() == 2 && args.is(1, "cancel") {
+        return give(cx, Order::CancelFailover);
+    }
+    let (mut target, mut force, mut timeout, mut hold) = (None, false, None, false);
     let mut at = 1;
     while at < args.len() {
         let left = args.len() - at - 1;
@@ -127,8 +134,8 @@ fn failover(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
                 u64::try_from(millis).map_err(|_| CommandError::text("ERR FAILOVER timeout must be greater than 0"))?;
             timeout = Some(Duration::from_millis(millis));
             at += 2;
-        } else if args.is(at, "abort") && args.len() == 2 {
-            abort = true;
+        } else if args.is(at, "hold") && !hold {
+            hold = true;
             at += 1;
         } else if args.is(at, "to") && left >= 2 && target.is_none() {
             target = Some(address(args, at + 1, at + 2)?);
@@ -140,7 +147,11 @@ fn failover(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             return Err(CommandError::text("ERR syntax error"));
         }
     }
-    give(cx, if abort { Order::AbortFailover } else { Order::Failover { target, force, timeout } })
+    match timeout {
+        _ if !hold => give(cx, Order::Failover { target, force, timeout }),
+        Some(timeout) if target.is_none() && !force => give(cx, Order::Hold { timeout }),
+        _ => Err(CommandError::text("ERR FAILOVER HOLD requires a timeout, and accepts no other option.")),
+    }
 }
 
 fn role(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -278,7 +289,25 @@ fn replconf(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 // ---- waiting ----------------------------------------------------------------------------------------------
 
+/// The offset that a client's WAIT waits for. The client may have written to our former primary through the same
+/// connection, if that relays it. So the offset is at least that of our promotion.
+fn written(cx: &Cx<'_, '_>) -> Offset {
+    cx.server()
+        .history
+        .load()
+        .previous()
+        .map_or(cx.session.written, |(_, promoted_at)| promoted_at.max(cx.session.written))
+}
+
 fn wait(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    let has_handed_over = matches!(&cx.server().published().role, Role::Replica(replica) if replica.has_handed_over);
+    if has_handed_over && cx.session.written > Offset(0) {
+        // The client can't be relayed. This server only knows that its successor has the client's writes.
+        args.int(1)?;
+        timeout(cx, args, 2)?;
+        cx.reply().int(1);
+        return Ok(());
+    }
     if cx.data.published().role != Role::Primary {
         return Err(CommandError::text(
             "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is \
@@ -289,7 +318,7 @@ fn wait(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // As in Redis, a negative number is no error. It is reached at once.
     let replicas = usize::try_from(args.int(1)?).unwrap_or(0);
     let timeout = timeout(cx, args, 2)?;
-    let offset = cx.session.written;
+    let offset = written(cx);
     let have = cx.data.replicas.count_acked(offset);
     if have >= replicas || cx.origin != Origin::Client {
         cx.reply().int(have as i64);
@@ -315,7 +344,7 @@ fn waitaof(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if local == 1 && cx.server().aof.phase() == Phase::Off {
         return Err(CommandError::text("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."));
     }
-    let offset = cx.session.written;
+    let offset = written(cx);
     let have = cx.data.replicas.count_fsynced(offset);
     let has = cx.server().aof.durable_offset().is_some_and(|upto| upto >= offset);
     if (have >= replicas && (has || local == 0)) || cx.origin != Origin::Client {

@@ -214,7 +214,7 @@ impl Node {
         self.submit(server, Input::ImportClosed { id });
     }
 
-    fn submit(&self, server: &Server, input: Input) {
+    pub(super) fn submit(&self, server: &Server, input: Input) {
         let mut inner = self.inner.lock();
         inner.machine.handle(server.now(), input);
         inner.sort();
@@ -286,7 +286,8 @@ impl Node {
     fn perform_task(&self, server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, task: Output) {
         match task {
             Output::Publish(map) => {
-                let routing = Arc::new(Routing::new(map, &server.config.load()));
+                let routing = Routing::new(map, &server.config.load());
+                let routing = Arc::new(routing.after(server.published().cluster.as_deref()));
                 let held_some = server.published().cluster.as_ref().is_some_and(|routing| routing.map.holds_any());
                 if let Some(load) = &server.published().slot_load {
                     load.forget(|slot| routing.map.is_held_here(slot.index() as u16));
@@ -313,7 +314,9 @@ impl Node {
             Output::PauseWrites => {
                 let offset = server.control.hold_writes(server);
                 server.maintenance.announce(server, Event::FailingOver);
-                self.submit(server, Input::WritesPaused { offset });
+                if let Some(offset) = offset {
+                    self.submit(server, Input::WritesPaused { offset });
+                }
             }
             Output::ResumeWrites => {
                 server.publish(|next| next.handover = false);
@@ -441,7 +444,7 @@ pub fn attach(server: &Arc<Server>) {
         node.configure(&server, &change.config);
         let map = server.published().cluster.as_ref().map(|routing| Arc::clone(&routing.map));
         if let Some(map) = map {
-            let routing = Arc::new(Routing::new(map, &change.config));
+            let routing = Arc::new(Routing::new(map, &change.config).after(server.published().cluster.as_deref()));
             server.publish(|next| next.cluster = Some(routing));
         }
     });

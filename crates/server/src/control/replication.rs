@@ -17,6 +17,7 @@
 //! **The log's end.** Before each input the machine gets the end of the log, read from the log itself. So decisions
 //! that it makes while the data plane stands still rest on exact offsets.
 
+mod drain;
 pub mod lease;
 mod perform;
 pub mod settings;
@@ -87,8 +88,12 @@ struct Inner {
     told: bool,
     answers: BTreeMap<OrderId, Answer>,
     orders: u64,
-    /// Clients in WAIT and WAITAOF, with the offset that they wait for.
-    waits: BTreeMap<WaitId, Goal>,
+    /// Clients in WAIT and WAITAOF, with the offset that they wait for and their deadline.
+    waits: BTreeMap<WaitId, (Goal, Option<Mono>)>,
+    /// Writes are paused for a handover, but its machine has not been told yet.
+    drain: Option<drain::Drain>,
+    /// Whether our primary may get the requests of our former clients.
+    successor: Successor,
     /// The link to our primary, if there is one.
     upstream: Option<Arc<upstream::Upstream>>,
     /// Snapshots for replicas that are being taken or sent.
@@ -116,6 +121,17 @@ struct LinkState {
     is_stuck: bool,
 }
 
+/// The relation of our primary to the last handover of this server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Successor {
+    None,
+    /// This server has handed over to it.
+    First,
+    /// This server was told to follow it afterwards. It is a successor unless it replaces our data: then it may belong to
+    /// another deployment.
+    Later,
+}
+
 /// Why [`Inner::run`] has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Left {
@@ -138,6 +154,8 @@ impl Control {
             answers: BTreeMap::new(),
             orders: 0,
             waits: BTreeMap::new(),
+            drain: None,
+            successor: Successor::None,
             upstream: None,
             snapshots: BTreeMap::new(),
             postponed: None,
@@ -203,6 +221,7 @@ impl Control {
     fn timeout(&self, now: Mono, rest: Duration) -> Duration {
         let mut inner = self.inner.lock();
         let tick = if inner.postponed.is_some() { SHORT_TICK } else { rest };
+        let tick = if inner.drain.is_some() { drain::LOOK } else { tick };
         let due = inner.machine.poll_timeout().map_or(tick, |(at, _)| at.since(now).min(tick));
         inner.sleeps_until = now + due;
         due
@@ -214,10 +233,17 @@ impl Control {
             inner.inputs.push_back(Input::Timeout);
         }
         inner.retry_postponed(server);
+        let is_drained = inner.drain.take_if(|drain| drain.is_done(server)).is_some();
+        if is_drained && server.node().is_none() {
+            inner.inputs.push_back(Input::WritesPaused);
+        }
         let left = inner.run(server, None);
         drop(inner);
         if left == Left::NeedsExclusive {
             self.stand_still(server, member);
+        }
+        if let Some(node) = server.node().filter(|_| is_drained && server.published().handover) {
+            node.submit(server, quorate_cluster::Input::WritesPaused { offset: log_end(server) });
         }
         if let Some(node) = server.node()
             && node.has_tasks(server)
@@ -281,11 +307,14 @@ impl Control {
     }
 
     /// Holds writes for a manual failover of the cluster, and returns the end of the log. The lock keeps a PING for the
-    /// replicas from being appended in between.
-    pub fn hold_writes(&self, server: &Server) -> u64 {
-        let _inner = self.inner.lock();
+    /// replicas from being appended in between. `None` if replies must be sent first: then the control thread reports the
+    /// end of the log to the cluster's machine.
+    pub fn hold_writes(&self, server: &Server) -> Option<u64> {
+        let mut inner = self.inner.lock();
         server.publish(|next| next.handover = true);
-        server.replog.backlog().map_or(0, |held| held.end.0)
+        inner.drain = drain::Drain::begin(server);
+        self.wake();
+        inner.drain.is_none().then(|| log_end(server))
     }
 
     /// Makes this server a primary. It first applies the data that it has received from its primary. With
@@ -314,7 +343,7 @@ impl Control {
     /// Lets a client wait for acknowledgements. Its thread gets the reply by mail.
     pub fn wait(&self, server: &Arc<Server>, client: ClientId, goal: Goal, deadline: Option<Mono>) {
         let id = WaitId(client.0);
-        self.inner.lock().waits.insert(id, goal);
+        self.inner.lock().waits.insert(id, (goal, deadline));
         self.submit(server, Input::Primary(primary::Input::Wait { id, goal, deadline }));
     }
 
@@ -330,7 +359,7 @@ impl Control {
     /// of a timeout. Returns whether the client was waiting here.
     pub fn end_wait(&self, server: &Arc<Server>, client: ClientId, error: Option<&[u8]>) -> bool {
         let id = WaitId(client.0);
-        let Some(goal) = self.inner.lock().waits.remove(&id) else { return false };
+        let Some((goal, _)) = self.inner.lock().waits.remove(&id) else { return false };
         self.submit(server, Input::Primary(primary::Input::WaitAbandoned { id }));
         let reply = error.map_or_else(
             || {
@@ -355,6 +384,12 @@ impl Control {
         if left == Left::NeedsExclusive {
             self.wake();
         }
+    }
+
+    /// The address to which the relay connects: the source of our replication stream, if that is a successor.
+    pub fn relay_address(&self) -> Option<std::net::SocketAddr> {
+        let inner = self.inner.lock();
+        inner.upstream.as_ref().filter(|upstream| upstream.streams() && inner.successor != Successor::None)?.address()
     }
 
     /// The state that INFO and ROLE show, with the current end of the log.
@@ -385,6 +420,10 @@ impl Control {
         // A full channel means that the thread is about to wake up anyway.
         let _ = self.nudge.try_send(());
     }
+}
+
+fn log_end(server: &Server) -> u64 {
+    server.replog.backlog().map_or(0, |held| held.end.0)
 }
 
 /// Whether writes are held because a replica in the cluster takes over. The replica waits until it has exactly our

@@ -19,7 +19,7 @@ use crate::control::replication::{Control, settings};
 use crate::control::sync_set::witness::Witness;
 use crate::control::sync_set::{self, SyncSetThread};
 use crate::data::clients::client::ClientId;
-use crate::data::clients::handoff::RelayHandoff;
+use crate::data::clients::handoff::Batch;
 use crate::data::drivers::Drivers;
 use crate::data::replication::commit_point::CommitPoint;
 use crate::data::request::call::Cx;
@@ -138,8 +138,12 @@ impl Drivers for Arc<Server> {
         }
     }
 
-    fn relay(&self, handoff: RelayHandoff) {
-        self.relay.take(self, handoff);
+    fn relay(&self, batch: Batch) {
+        self.relay.run(self, batch);
+    }
+
+    fn end_relay(&self, client: ClientId) {
+        self.relay.forget(client);
     }
 
     fn write_log(&self) {

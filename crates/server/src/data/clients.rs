@@ -7,5 +7,6 @@ pub mod client_table;
 pub mod handoff;
 pub mod mail;
 pub mod permit;
+pub mod relay_state;
 pub mod sessions;
 pub mod users;

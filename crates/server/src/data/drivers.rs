@@ -7,7 +7,7 @@ use quorate_replication::Input;
 use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::client::ClientId;
-use crate::data::clients::handoff::RelayHandoff;
+use crate::data::clients::handoff::Batch;
 
 /// The server implements this. Commands in `admin/` reach the whole server through [`Any`].
 pub trait Drivers: Any + Send + Sync {
@@ -23,8 +23,11 @@ pub trait Drivers: Any + Send + Sync {
     /// Wakes the threads that poll, after a change has ended their idle backoff.
     fn wake_pollers(&self);
 
-    /// Connects a client to the new primary.
-    fn relay(&self, handoff: RelayHandoff);
+    /// Runs requests of a client at the new primary.
+    fn relay(&self, batch: Batch);
+
+    /// Reports that a client which has been relayed is gone.
+    fn end_relay(&self, client: ClientId);
 
     /// Has the log written to the append-only file, or synced. A network thread calls this before it sends replies.
     fn write_log(&self);

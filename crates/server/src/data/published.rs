@@ -133,6 +133,8 @@ pub struct Following {
     pub has_history: bool,
     /// Whether the primary has writes that this replica failed to apply or to load.
     pub is_stuck: bool,
+    /// Whether this server was the primary, and has handed all its writes over to the one that it follows.
+    pub has_handed_over: bool,
     /// Until then, this server relays clients to the replica that has taken its place (`data/request/route/relay.rs`). `None` if it
     /// was no primary before.
     pub relays_until: Option<Mono>,

@@ -82,6 +82,11 @@ impl Scripts {
         self.cache.get(id).is_some()
     }
 
+    /// Adds the script of an EVAL that runs elsewhere. One that does not compile can't be run by its name.
+    pub fn remember(&self, source: &[u8]) {
+        self.cache.add(ScriptId::of(source), source, Retention::Evictable);
+    }
+
     /// Empties the cache (SCRIPT FLUSH).
     pub fn flush(&self) {
         self.cache.clear();

@@ -370,17 +370,24 @@ impl Data {
     pub fn following(&self) -> Following {
         let config = self.config.load();
         let (read_only, serves_stale) = (config.replication.read_only, config.replication.serve_stale_data);
+        let published = self.published();
         // Only a primary that hands over becomes a replica while writes wait.
-        let hands_over = !self.is_clustered && self.published().handover;
-        let relays_until = hands_over.then(|| self.mono() + config.replication.relay_time);
+        let has_handed_over = published.handover;
+        let relays_until = match &published.role {
+            _ if self.is_clustered => None,
+            Role::Primary => has_handed_over.then(|| self.mono() + config.replication.relay_time),
+            Role::Replica(before) => before.relays_until,
+        };
+        let (link_up, has_history, gates_open) = (false, false, false);
         Following {
             read_only,
             serves_stale,
-            link_up: false,
-            has_history: false,
+            link_up,
+            has_history,
             is_stuck: false,
+            has_handed_over,
             relays_until,
-            gates_open: false,
+            gates_open,
         }
     }
 
@@ -442,12 +449,14 @@ fn published_at_start(config: &Config) -> Published {
         let replication = &config.replication;
         let (read_only, serves_stale) = (replication.read_only, replication.serve_stale_data);
         let (link_up, has_history, relays_until, gates_open) = (false, false, None, false);
+        let has_handed_over = false;
         published.role = Role::Replica(Following {
             read_only,
             serves_stale,
             link_up,
             has_history,
             is_stuck: false,
+            has_handed_over,
             relays_until,
             gates_open,
         });

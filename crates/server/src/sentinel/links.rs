@@ -117,6 +117,9 @@ impl Peer {
             if channel != hello::CHANNEL.as_bytes() {
                 return None;
             }
+            if let Some(request) = quorate_sentinel::handover::Request::parse(text) {
+                return Some(Input::Requested { conn, request });
+            }
             return match hello::parse(text) {
                 Ok(hello) => Some(Input::Heard { conn: Some(conn), hello }),
                 Err(error) => {

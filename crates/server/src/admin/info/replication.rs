@@ -24,6 +24,8 @@ pub(super) fn section(lines: &mut Lines, server: &Arc<Server>) {
     };
     lines.field("tenure", word);
     lines.field("tenure_monitors", monitors);
+    lines.field("lease_term_ms", server.lease.term().as_millis());
+    lines.flag("sentinel_heard", server.lease.has_heard_sentinel(server.mono()));
     if let Some(node) = server.node() {
         let (age, is_held) = node.unreplicated(server);
         lines.field("unreplicated_age_ms", age.as_millis());

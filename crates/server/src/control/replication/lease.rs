@@ -65,6 +65,16 @@ impl LeaseDriver {
         self.machine.lock().poll_timeout()
     }
 
+    /// See [`Lease::has_heard_sentinel`].
+    pub fn has_heard_sentinel(&self, now: Mono) -> bool {
+        self.machine.lock().has_heard_sentinel(now)
+    }
+
+    /// See [`Lease::term`].
+    pub fn term(&self) -> std::time::Duration {
+        self.machine.lock().term()
+    }
+
     /// The state of the lease, and the number of Sentinels whose silence would be noticed.
     pub fn standing(&self) -> (Standing, usize) {
         let machine = self.machine.lock();

@@ -8,7 +8,7 @@ use quorate_replication::wire::{Request, continue_line, full_resync_line};
 use quorate_replication::{Event, FullReason, Input, Output, PeerEvent, Role, WaitId, lease, replica};
 
 use super::upstream::{self, Go};
-use super::{Inner, LinkState};
+use super::{Inner, LinkState, Successor};
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::mail::Mail;
@@ -64,7 +64,10 @@ impl Inner {
             Output::PauseWrites => {
                 server.publish(|next| next.handover = true);
                 server.maintenance.announce(server, Planned::FailingOver);
-                self.inputs.push_front(Input::WritesPaused);
+                self.drain = super::drain::Drain::begin(server);
+                if self.drain.is_none() {
+                    self.inputs.push_front(Input::WritesPaused);
+                }
             }
             Output::ResumeWrites => {
                 server.publish(|next| next.handover = false);
@@ -93,6 +96,12 @@ impl Inner {
         self.told_link = LinkState::default();
         let was_replica = server.published().role != PublishedRole::Primary;
         let leads = published == PublishedRole::Primary;
+        self.successor = match self.successor {
+            _ if leads => Successor::None,
+            _ if !was_replica && server.published().handover => Successor::First,
+            Successor::None => Successor::None,
+            Successor::First | Successor::Later => Successor::Later,
+        };
         server.lease.submit(server, lease::Input::Role { leads });
         server.commit_point.on_role(server, leads);
         if let Some(set) = &server.sync_set {
@@ -208,8 +217,13 @@ impl Inner {
 
     /// Sends the reply to a client that waited for acknowledgements.
     fn end_wait(&mut self, server: &Server, id: WaitId, local: bool, replicas: usize, why: WaitEnd) {
-        let Some(goal) = self.waits.remove(&id) else { return };
+        let Some((goal, deadline)) = self.waits.remove(&id) else { return };
         let reply = match why {
+            WaitEnd::RoleChanged if self.successor == Successor::First => {
+                let request = wait_request(goal, deadline.map(|at| at.since(server.mono())));
+                server.mail_client(ClientId(id.0), |client| Mail::Repeat { client, request });
+                return;
+            }
             WaitEnd::RoleChanged => crate::data::request::blocked::UNBLOCKED.to_vec(),
             WaitEnd::NoFile => {
                 b"-ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.\r\n".to_vec()
@@ -264,6 +278,9 @@ impl Inner {
                 }
             }
             R::Load { link } => {
+                if self.successor == Successor::Later {
+                    self.successor = Successor::None;
+                }
                 if let Some(set) = &server.sync_set {
                     set.on_replaced();
                 }
@@ -318,6 +335,15 @@ fn announce(server: &Server, event: &Event) {
         quorate_replication::Level::Notice => log::notice(&event.to_string()),
         quorate_replication::Level::Warning => log::warning(&event.to_string()),
     }
+}
+
+/// Encodes a WAIT or WAITAOF for the time that is `left`; `None` waits forever.
+fn wait_request(goal: Goal, left: Option<std::time::Duration>) -> Vec<u8> {
+    let (replicas, millis) = (goal.replicas.to_string(), left.map_or(0, |left| left.as_millis().max(1)).to_string());
+    let start: &[&str] = if goal.durable { &["WAITAOF", if goal.local { "1" } else { "0" }] } else { &["WAIT"] };
+    let mut request = Vec::new();
+    quorate_resp::encode_request(&mut request, &[start, &[&replicas, &millis]].concat());
+    request
 }
 
 /// Encodes the reply of WAIT, or of WAITAOF if `goal` is about disks.

@@ -104,6 +104,11 @@ impl Upstream {
         self.streams.load(Ordering::Acquire)
     }
 
+    /// The address at which the primary was reached; `None` before that, and after the end of the connection.
+    pub fn address(&self) -> Option<std::net::SocketAddr> {
+        self.socket.get()?.tcp()?.peer_addr().ok()
+    }
+
     pub fn has_ended(&self) -> bool {
         self.handle.has_ended()
     }

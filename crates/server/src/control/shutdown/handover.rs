@@ -1,22 +1,29 @@
-//! Before a primary stops, a replica takes over. This works like `quorate handover`, on a thread of its own.
+//! Before a primary stops, a replica takes over. This runs the code of `quorate handover` on a thread of its own.
 //!
-//! SIGTERM does so by itself only if a cluster or Quorate's Sentinels coordinate the failover. Without them, this server
-//! would start again as a second primary, with the configuration that it had before.
+//! The thread reaches this server over a socket pair, so no port, certificate, user or limit of clients is in its way. It
+//! reaches the others as replication does.
+//!
+//! SIGTERM hands over by itself only if a cluster or Sentinels coordinate the failover. Without them, this server would
+//! start again as a second primary, with the configuration that it had before.
 
+use std::io;
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_cluster::SLOTS;
-use quorate_config::{Config, Secret, ShutdownOptions};
-use quorate_console::Login;
+use quorate_config::{Config, Secret, ShutdownOptions, Text};
+use quorate_console::{Login, StepDown};
 use quorate_replication::lease::Standing;
 
 use crate::control::server::Server;
+use crate::data::clients::mail::Mail;
 use crate::data::published::{Loading, Role};
-use crate::os::dial::own_address;
 use crate::os::log;
 use crate::os::process;
+use crate::os::socket::Socket;
 
 /// Time for clients to find the new primary, before this server closes their connections.
 const FAREWELL: Duration = Duration::from_secs(1);
@@ -25,16 +32,24 @@ const FAREWELL: Duration = Duration::from_secs(1);
 pub(super) enum Handover {
     /// It was not considered yet.
     Due,
-    UnderWay {
-        thread: JoinHandle<()>,
-        /// When the server stops as a primary.
-        until: Instant,
-    },
+    UnderWay(Task),
     /// A replica has taken over. Clients that don't know this yet still get an answer.
     Farewell {
         until: Instant,
     },
     Over,
+}
+
+/// The thread that hands over. It gives up at its timeout, or when this value is dropped, as by SHUTDOWN ABORT.
+pub(super) struct Task {
+    thread: JoinHandle<()>,
+    is_called_off: Arc<AtomicBool>,
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        self.is_called_off.store(true, Ordering::Relaxed);
+    }
 }
 
 /// The options of a shutdown by SIGTERM, from `shutdown-on-sigterm` and the state of this server.
@@ -45,10 +60,9 @@ pub fn options_of_sigterm(server: &Server) -> ShutdownOptions {
 
 /// Whether others know about a failover of this primary, and keep it from leading when it starts again.
 fn is_coordinated(server: &Server) -> bool {
-    match &server.published().cluster {
-        Some(_) => true,
-        None => server.lease.standing().0 != Standing::Unwatched,
-    }
+    server.published().cluster.is_some()
+        || server.lease.standing().0 != Standing::Unwatched
+        || server.lease.has_heard_sentinel(server.mono())
 }
 
 impl Handover {
@@ -57,6 +71,10 @@ impl Handover {
         let may_wait = options.failover && !options.now;
         match self {
             Handover::Due if may_wait && has_successor(server) => *self = begin(server),
+            Handover::UnderWay(task) if may_wait && !task.thread.is_finished() => {}
+            Handover::UnderWay(_) if !options.now && server.published().role != Role::Primary => {
+                *self = Handover::Farewell { until: Instant::now() + FAREWELL };
+            }
             // An operator or a pod's hook may have handed over a moment ago.
             Handover::Due if !options.now && server.published().role != Role::Primary => {
                 let until = server.maintenance.failed_over_at.lock().map(|at| at + FAREWELL);
@@ -64,54 +82,38 @@ impl Handover {
                     .filter(|until| Instant::now() < *until)
                     .map_or(Handover::Over, |until| Handover::Farewell { until });
             }
-            Handover::UnderWay { thread, until }
-                if may_wait && !thread.is_finished() && Instant::now() < *until && !is_alone(server) => {}
-            // The replica that takes over may close its link before this server learns of it.
-            Handover::UnderWay { .. } if server.published().role != Role::Primary || is_alone(server) => {
-                *self = Handover::Farewell { until: Instant::now() + FAREWELL };
-            }
             Handover::Farewell { until } if !options.now && Instant::now() < *until => {}
-            // The thread ends by itself. Its lines in the log say what has happened.
-            Handover::Due | Handover::UnderWay { .. } | Handover::Farewell { .. } => *self = Handover::Over,
+            // The thread's lines in the log say what has happened.
+            Handover::Due | Handover::UnderWay(_) | Handover::Farewell { .. } => *self = Handover::Over,
             Handover::Over => {}
         }
-        matches!(self, Handover::UnderWay { .. } | Handover::Farewell { .. })
+        matches!(self, Handover::UnderWay(_) | Handover::Farewell { .. })
     }
 }
 
-/// Whether this server is a primary with a replica that may take over. A cluster node also needs slots.
+/// Whether this server is a primary with a replica that may take over, or is about to be replaced. A cluster node also
+/// needs slots.
 fn has_successor(server: &Server) -> bool {
     let published = server.published();
     let has_slots = |map: &quorate_cluster::Map| (0..SLOTS).any(|slot| map.is_ours(slot));
-    published.role == Role::Primary
+    let is_ready = published.role == Role::Primary
         && published.loading == Loading::No
         && published.cluster.as_ref().is_none_or(|routing| has_slots(&routing.map))
-        && !is_alone(server)
-}
-
-/// Whether this server is a primary without any replica. The last one may have stopped too.
-fn is_alone(server: &Server) -> bool {
-    server.published().role == Role::Primary && server.replicas.all().is_empty()
+        && !server.replicas.all().is_empty();
+    is_ready || published.handover
 }
 
 fn begin(server: &Arc<Server>) -> Handover {
     let config = server.config.load_full();
-    let within = config.shutdown.handover_timeout;
-    if within.is_zero() {
+    if config.shutdown.handover_timeout.is_zero() {
         return Handover::Over;
     }
     log::notice("Handing over to a replica before shutting down.");
     process::notify("STATUS=Handing over to a replica before shutting down");
-    let (address, login) = (own_address(&config), login(server, &config));
-    let needs_coordinator = !config.shutdown.on_sigterm.failover && is_coordinated(server);
-    let work = move || {
-        let tell = |line: &str| log::notice(&format!("Handover: {line}"));
-        if let Err(error) = quorate_console::step_down(address, login, within, needs_coordinator, &tell) {
-            log::warning(&format!("No replica has taken over before the shutdown: {error:#}"));
-        }
-    };
-    match std::thread::Builder::new().name("handover".to_owned()).spawn(work) {
-        Ok(thread) => Handover::UnderWay { thread, until: Instant::now() + within },
+    let is_called_off = Arc::<AtomicBool>::default();
+    let (server, flag) = (Arc::clone(server), Arc::clone(&is_called_off));
+    match std::thread::Builder::new().name("handover".to_owned()).spawn(move || run(&server, &config, &flag)) {
+        Ok(thread) => Handover::UnderWay(Task { thread, is_called_off }),
         Err(error) => {
             log::warning(&format!("Can't start a thread to hand over before the shutdown: {error}"));
             Handover::Over
@@ -119,13 +121,37 @@ fn begin(server: &Arc<Server>) -> Handover {
     }
 }
 
-/// The login at this server, at the other ones and at Sentinels. All are expected to have the same passwords.
-fn login(server: &Server, config: &Config) -> Login {
-    let text = |secret: &Secret| String::from_utf8_lossy(secret.reveal()).into_owned();
-    let tls = server.tls.load_full().filter(|_| config.network.port == 0);
-    let (own, replication) = (&config.security.password, &config.replication);
+fn run(server: &Server, config: &Config, is_called_off: &AtomicBool) {
+    let replication = &config.replication;
     // The default user may do more than the user of replication.
-    let user = replication.user.as_ref().filter(|_| own.is_none()).map(ToString::to_string);
-    let passwords = own.iter().chain(&replication.password).map(text).collect();
-    Login { user, passwords, tls: tls.map(|tls| tls.outgoing().clone()) }
+    let servers = [login(None, &config.security.password), login(replication.user.as_ref(), &replication.password)];
+    let of_sentinels = login(config.shutdown.sentinel_user.as_ref(), &config.shutdown.sentinel_password);
+    let tls = server.tls.load_full().filter(|_| config.tls.replication || config.network.port == 0);
+    let means = StepDown {
+        connect: &|| connect(server),
+        sentinels: of_sentinels.into_iter().chain(servers.iter().flatten().cloned()).collect(),
+        servers: servers.into_iter().flatten().collect(),
+        tls: tls.map(|tls| tls.outgoing().clone()),
+        within: config.shutdown.handover_timeout,
+        needs_coordinator: !config.shutdown.on_sigterm.failover && is_coordinated(server),
+        is_called_off,
+    };
+    match quorate_console::step_down(&means, &|line| log::notice(&format!("Handover: {line}"))) {
+        Ok(()) => {}
+        Err(error) if server.published().role != Role::Primary => log::warning(&format!("Handover: {error:#}")),
+        Err(error) => log::warning(&format!("No replica has taken over before the shutdown: {error:#}")),
+    }
+}
+
+fn login(user: Option<&Text>, password: &Option<Secret>) -> Option<Login> {
+    let password = String::from_utf8_lossy(password.as_ref()?.reveal()).into_owned();
+    Some(Login { user: user.map(ToString::to_string), password })
+}
+
+/// Opens a connection to this server that may do everything.
+fn connect(server: &Server) -> io::Result<UnixStream> {
+    let (ours, theirs) = UnixStream::pair()?;
+    theirs.set_nonblocking(true)?;
+    server.mail(0, Mail::AdoptOwn(Socket::Unix(mio::net::UnixStream::from_std(theirs))));
+    Ok(ours)
 }

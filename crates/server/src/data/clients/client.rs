@@ -16,6 +16,7 @@ use quorate_resp::{Protocol, ReplyWriter, RequestParser};
 use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::permit::ConnectionPermit;
+use crate::data::clients::relay_state::RelayState;
 use crate::data::clients::sessions::{Owner, SessionCell};
 use crate::data::published::Published;
 use crate::data::push::maintenance::Endpoint;
@@ -329,8 +330,8 @@ pub struct Session {
     pub maintenance: Option<Endpoint>,
     /// It was told to connect to another server (MOVING).
     pub is_moving: bool,
-    /// The relay has returned it, so its requests are answered here even if they concern the new primary.
-    pub stays: bool,
+    /// Set once a request of it has been relayed to a new primary.
+    pub relay: Option<Box<RelayState>>,
     /// Bytes that it contributes to its thread's sum for `maxmemory-clients`.
     pub weight: usize,
     /// Bytes read since it connected.
@@ -408,7 +409,7 @@ impl Session {
             redirect: false,
             maintenance: None,
             is_moving: false,
-            stays: false,
+            relay: None,
             weight: 0,
             bytes_in: 0,
             bytes_out: 0,

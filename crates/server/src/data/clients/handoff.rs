@@ -1,17 +1,16 @@
-//! Connections on their way between a network thread and another thread: the observers' thread, the relay, or the
-//! thread that has connected to our primary.
+//! Connections on their way between a network thread and another thread: the observers' thread, or the thread that has
+//! connected to our primary. Also the requests on their way to the relay.
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use quorate_config::Config;
-use quorate_keyspace::Db;
 use quorate_replication::LinkId;
 use quorate_resp::{Protocol, encode_request};
+use quorate_scripting::ScriptId;
 
 use crate::data::clients::client::{Client, Session, Socket};
+use crate::data::clients::relay_state::ConnectionSettings;
 
 /// Identifies the observers' thread where the number of a network thread is expected.
 pub const OBSERVERS: usize = usize::MAX;
@@ -67,84 +66,71 @@ impl UpstreamHandle {
     }
 }
 
-/// A client on its way from its network thread to the relay.
-pub struct RelayHandoff {
+/// Requests of one client on their way from its network thread to the relay.
+pub struct Batch {
     pub client: Arc<Client>,
-    pub near: Socket,
-    /// Its requests that were not run.
-    pub input: Vec<u8>,
-    /// Replies that were not sent yet.
-    pub unsent: Vec<u8>,
-    pub greeting: Vec<u8>,
-    /// For each request of the greeting: whether the new primary must accept it.
-    pub steps: VecDeque<bool>,
-    /// The greeting opens a transaction.
-    pub has_transaction: bool,
+    pub settings: ConnectionSettings,
+    /// Scripts of this server that the requests name.
+    pub scripts: Vec<(ScriptId, Arc<[u8]>)>,
+    pub requests: Vec<u8>,
+    /// One entry for each request.
+    pub replies: Vec<ReplyUse>,
+    /// The client relies on keys that earlier batches have watched.
+    pub needs_watch: bool,
+    /// Keys are watched after this batch.
+    pub leaves_watch: bool,
+    /// The requests may select another database.
+    pub selects: bool,
 }
 
-impl RelayHandoff {
-    /// Takes the connection and its buffers out of a session.
-    ///
-    /// # Errors
-    /// The process has no descriptor left.
-    pub fn of(client: &Arc<Client>, session: &mut Session, config: &Config) -> io::Result<RelayHandoff> {
-        let near = session.socket.try_clone()?;
-        let (greeting, steps) = greet(config, session);
-        let unsent = session.out.split_off(session.sent);
-        (session.out, session.sent) = (Vec::new(), 0);
-        let input = std::mem::take(&mut session.input);
-        let has_transaction = session.transaction.is_some();
-        Ok(RelayHandoff { client: Arc::clone(client), near, input, unsent, greeting, steps, has_transaction })
+/// What the relay does with a reply of the new primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplyUse {
+    /// The client gets it.
+    Pass,
+    Drop,
+    /// Like `Drop`, but an error means that the client can't be relayed.
+    Check,
+    /// It is the reply to ROLE. The batch ends when this server has reached the offset in it.
+    CatchUp,
+}
+
+impl Batch {
+    pub fn new(client: &Arc<Client>, settings: ConnectionSettings, needs_watch: bool) -> Batch {
+        Batch {
+            client: Arc::clone(client),
+            settings,
+            scripts: Vec::new(),
+            requests: Vec::new(),
+            replies: Vec::new(),
+            needs_watch,
+            leaves_watch: needs_watch,
+            selects: false,
+        }
+    }
+
+    pub fn push(&mut self, words: &[&[u8]], reply: ReplyUse) {
+        encode_request(&mut self.requests, words);
+        self.replies.push(reply);
     }
 }
 
-/// The requests that give a connection the state of a session. For each, whether the session depends on it.
-fn greet(config: &Config, session: &Session) -> (Vec<u8>, VecDeque<bool>) {
-    let (mut requests, mut steps) = (Vec::new(), VecDeque::new());
-    let mut ask = |words: &[&[u8]], is_needed: bool| {
-        encode_request(&mut requests, words);
-        steps.push_back(is_needed);
-    };
-    match (&config.replication.user, &config.replication.password) {
-        (Some(user), Some(password)) => ask(&[b"AUTH", user.as_bytes(), password.reveal()], true),
-        (None, Some(password)) => ask(&[b"AUTH", password.reveal()], true),
-        (_, None) => {}
-    }
-    // Without any other request, its reply shows that the new primary answers.
-    ask(&[b"PING"], true);
-    if session.protocol == Protocol::Resp3 {
-        ask(&[b"HELLO", b"3"], true);
-    }
-    if session.db != Db(0) {
-        ask(&[b"SELECT", session.db.0.to_string().as_bytes()], true);
-    }
-    if !session.name.is_empty() {
-        ask(&[b"CLIENT", b"SETNAME", &session.name], false);
-    }
-    for (option, value) in [("LIB-NAME", &session.lib_name), ("LIB-VER", &session.lib_version)] {
-        if !value.is_empty() {
-            ask(&[b"CLIENT", b"SETINFO", option.as_bytes(), value], false);
-        }
-    }
-    for (option, is_set) in [("NO-EVICT", session.no_evict), ("NO-TOUCH", session.no_touch)] {
-        if is_set {
-            ask(&[b"CLIENT", option.as_bytes(), b"ON"], false);
-        }
-    }
-    if let Some(waits) = session.waits {
-        let choice: &[u8] = if waits { b"ON" } else { b"OFF" };
-        // A client that relies on durable replies must not lose them.
-        ask(&[b"CLIENT", b"SYNC-REPLICATION", choice], waits);
-    }
-    if let Some(endpoint) = session.maintenance {
-        let word = endpoint.word().as_bytes();
-        ask(&[b"CLIENT", b"MAINT_NOTIFICATIONS", b"ON", b"moving-endpoint-type", word], false);
-    }
-    if let Some(transaction) = &session.transaction {
-        ask(&[b"MULTI"], true);
-        for queued in &transaction.queue {
-            ask(&queued.words.iter().map(Vec::as_slice).collect::<Vec<_>>(), true);
-        }
-    }
-    (requests, steps)
+/// The outcome of a [`Batch`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BatchEnd {
+    Answered(RelayPhase),
+    /// The new primary has got none of the requests.
+    Refused,
+    /// The connection to the new primary has ended, with requests of unknown outcome or with watched keys.
+    Broken,
+}
+
+/// How far this server is from its end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RelayPhase {
+    Running,
+    /// A relayed client is closed as soon as it waits for nothing.
+    Ending,
+    /// It is also closed if it has sent further requests.
+    Draining,
 }

@@ -9,7 +9,7 @@ use quorate_acl::{Reason, User};
 use quorate_keyspace::Ticket;
 
 use crate::data::clients::client::{ClientId, Peer, Socket};
-use crate::data::clients::handoff::{ObserverHandoff, ReturnHandoff, UpstreamHandle};
+use crate::data::clients::handoff::{BatchEnd, ObserverHandoff, ReturnHandoff, UpstreamHandle};
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::push::maintenance::Notice;
 use crate::data::push::pubsub::Message;
@@ -27,6 +27,8 @@ pub enum Mail {
         /// Error to send before the connection is closed. With TLS that is possible only after the handshake.
         refusal: Option<&'static str>,
     },
+    /// Gives the thread a connection from this process itself, which may do everything.
+    AdoptOwn(Socket),
     /// A Pub/Sub message for subscribers among its clients.
     Message {
         /// IDs of the subscribers.
@@ -93,15 +95,24 @@ pub enum Mail {
     Look(ClientId),
     /// Clients that a pause (CLIENT PAUSE) holds back may continue.
     Resume,
-    /// The relay connects one of its clients to the new primary.
+    /// The next request of one of its clients is for the new primary.
     Relay(ClientId),
+    /// The new primary has answered requests of one of its clients.
+    Relayed {
+        client: ClientId,
+        /// Whole replies in RESP.
+        replies: Vec<u8>,
+        /// Set if the batch has ended.
+        end: Option<BatchEnd>,
+    },
+    /// One of its clients was in WAIT or WAITAOF when this server handed its role over. This request runs in its place.
+    Repeat { client: ClientId, request: Vec<u8> },
     /// One of its clients was blocked on keys when this server handed its role over. The client's request runs again,
     /// so that it reaches the new primary.
     Again(Arc<Waiter>),
     /// For the observers' thread: a Sentinel's connection that it serves from now on.
     Observe(Box<ObserverHandoff>),
-    /// The observers' thread returns a Sentinel's connection: it needs its network thread, or has ended. The relay
-    /// returns connections in the same way.
+    /// The observers' thread returns a Sentinel's connection: it needs its network thread, or has ended.
     Back {
         client: ClientId,
         /// Its unread input and unsent output.

@@ -244,6 +244,7 @@ impl Worker {
     fn deliver(&mut self, mail: Mail) {
         match mail {
             Mail::Adopt { socket, peer, permit, refusal } => self.adopt(socket, peer, permit, refusal),
+            Mail::AdoptOwn(socket) => self.adopt_own(socket),
             Mail::Message { clients, message } => self.pass_message(&clients, &message),
             Mail::Maintenance(notice) => self.pass_notice(&notice),
             Mail::Stale { client, note } => self.tell_stale_by_mail(client, note),
@@ -290,22 +291,27 @@ impl Worker {
             }
             Mail::Back { client, back } => self.take_back(client, back),
             Mail::Relay(client) => self.relay(client),
+            Mail::Relayed { client, replies, end } => self.take_relayed(client, &replies, end),
+            Mail::Repeat { client, request } => self.repeat(client, request),
             Mail::Again(waiter) => self.ask_again(&waiter),
             Mail::Observe(_) | Mail::ResetStatistics => {}
             Mail::Durable => {
                 self.release();
                 self.acknowledge_durable();
             }
-            Mail::Resume => {
-                let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
-                for client in clients {
-                    let mut session = self.thread.presence.session(&client);
-                    if matches!(session.blocked, Some(Blocked::OnPause)) {
-                        session.blocked = None;
-                        self.thread.local.stats.gauges.blocked.add(-1);
-                        self.go_on(&client);
-                    }
-                }
+            Mail::Resume => self.resume(),
+        }
+    }
+
+    /// Sends the requests that wait for the end of a pause through the gates again.
+    fn resume(&mut self) {
+        let clients: Vec<_> = self.thread.net.clients.values().cloned().collect();
+        for client in clients {
+            let mut session = self.thread.presence.session(&client);
+            if matches!(session.blocked, Some(Blocked::OnPause)) {
+                session.blocked = None;
+                self.thread.local.stats.gauges.blocked.add(-1);
+                self.go_on(&client);
             }
         }
     }
@@ -329,6 +335,14 @@ impl Worker {
         session.refuse(refusal);
         if let Some(client) = self.thread.net.register(&self.thread.data, session) {
             self.queue_write(&client);
+            self.read(&client, false);
+        }
+    }
+
+    fn adopt_own(&mut self, socket: Socket) {
+        let session = Session::new(socket, Peer::Unix(String::new()), self.thread.now.mono);
+        if let Some(client) = self.thread.net.register(&self.thread.data, session) {
+            self.thread.presence.session(&client).trust();
             self.read(&client, false);
         }
     }

@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | `MIGRATING`, `MIGRATED` | writes wait before a shutdown, and the shutdown was given up |
 //! | `FAILING_OVER`, `FAILED_OVER` | a replica is about to take over, and this attempt has ended |
-//! | `MOVING` | the replica has taken over, outside of a cluster |
+//! | `MOVING` | the replica has taken over, outside of a cluster; only with `failover-send-moving yes` |
 //! | `SMIGRATING`, `SMIGRATED` | slots are about to move to another node of the cluster, and have moved |
 //!
 //! No document defines the messages. These are the forms that the parsers of redis-py 8.1.0 and 8.2.1, node-redis 6.4.0,
@@ -16,7 +16,10 @@
 //!   clock.
 //! - No two clients agree on the notation of an IPv6 address with a port. So no message contains one.
 //! - redis-py follows MOVING to another host, but always to its old port.
-//! - node-redis follows MOVING without its subscriptions. So its subscribers stay, and get messages from the replica.
+//! - node-redis follows MOVING without its subscriptions, and Lettuce without its watched keys and its transaction. So a
+//!   client with any of these gets no MOVING. The replica and its relay serve it.
+//! - After MOVING, ioredis never returns to the address of its configuration, which may be that of a proxy. node-redis 6.4
+//!   can't connect again. So the operator must switch MOVING on.
 //!
 //! Messages travel as mail to all network threads. An ordinary request pays nothing for them.
 
@@ -59,15 +62,6 @@ impl Endpoint {
             b"internal-fqdn" | b"external-fqdn" => Some(Endpoint::Name),
             b"none" => Some(Endpoint::None),
             _ => None,
-        }
-    }
-
-    /// The inverse of [`Endpoint::named`].
-    pub fn word(self) -> &'static str {
-        match self {
-            Endpoint::Ip => "internal-ip",
-            Endpoint::Name => "internal-fqdn",
-            Endpoint::None => "none",
         }
     }
 }
@@ -115,6 +109,8 @@ pub struct Notice {
 struct Recipient<'a> {
     endpoint: Endpoint,
     is_encrypted: bool,
+    /// It has connected over a loopback address.
+    is_local: bool,
     /// The name of its library, as it has told us.
     library: &'a [u8],
     /// The port at which it has connected; `None` for a Unix socket.
@@ -129,13 +125,14 @@ impl Notice {
         // An operator who sends FAILOVER and then INFO wants to see this server.
         let administers = |flags: Flags| flags.any(Flags::ADMIN.and(Flags::DANGEROUS));
         let moves = matches!(self.event, Event::Moving(_));
-        let would_go_deaf = session.is_subscriber() && session.lib_name.starts_with(b"node-redis");
-        if moves && (would_go_deaf || session.last_spec().is_some_and(|spec| administers(spec.flags))) {
+        let has_state = session.is_subscriber() || session.watch.is_some() || session.transaction.is_some();
+        if moves && (has_state || session.last_spec().is_some_and(|spec| administers(spec.flags))) {
             return;
         }
         let recipient = Recipient {
             endpoint,
             is_encrypted: session.socket.is_encrypted(),
+            is_local: session.peer.is_local(),
             library: &session.lib_name,
             port: match &session.peer {
                 Peer::Inet { local, .. } => Some(local.port()),
@@ -203,7 +200,12 @@ impl Destination {
         // A client with TLS that wants a name compares it with the certificate.
         let needs_name = client.is_encrypted && client.endpoint == Endpoint::Name;
         let keeps_port = client.library.starts_with(b"redis-py");
+        let is_own_host = match self.host.parse::<std::net::Ipv4Addr>() {
+            Ok(ip) => ip.is_loopback() || ip.is_unspecified(),
+            Err(_) => self.host.eq_ignore_ascii_case("localhost"),
+        };
         !self.host.contains(':')
+            && (client.is_local || !is_own_host)
             && self.is_encrypted == client.is_encrypted
             && !(is_ip && needs_name)
             && client.port.is_some_and(|port| port == self.port || !keeps_port)
@@ -286,7 +288,8 @@ impl Maintenance {
         self.announce(data, Event::FailedOver);
         let config = data.config.load();
         // In a cluster, redirections lead clients to the new primary.
-        let primary = config.replication.primary.as_ref().filter(|_| !data.is_clustered);
+        let primary =
+            config.replication.primary.as_ref().filter(|_| config.replication.sends_moving && !data.is_clustered);
         if let Some(primary) = primary.filter(|_| data.published().role != Role::Primary) {
             let (host, port, is_encrypted) = (primary.host.to_string(), primary.port, config.tls.replication);
             self.announce(data, Event::Moving(Destination { host, port, is_encrypted }));
@@ -325,8 +328,13 @@ impl Maintenance {
 mod tests {
     use super::*;
 
-    const PLAIN: Recipient<'static> =
-        Recipient { endpoint: Endpoint::Ip, is_encrypted: false, library: b"node-redis", port: Some(6379) };
+    const PLAIN: Recipient<'static> = Recipient {
+        endpoint: Endpoint::Ip,
+        is_encrypted: false,
+        is_local: false,
+        library: b"node-redis",
+        port: Some(6379),
+    };
 
     fn encoded(event: Event, to: Recipient<'_>) -> String {
         let mut out = Vec::new();
@@ -367,6 +375,10 @@ mod tests {
         let over_tls = Event::Moving(Destination { host: "10.0.0.2".to_owned(), port: 6379, is_encrypted: true });
         assert!(told(destination("10.0.0.2", 6379), redis_py) && !told(destination("10.0.0.2", 6380), redis_py));
         assert!(!told(destination("::1", 6379), PLAIN));
+        for host in ["127.0.0.2", "localhost"] {
+            assert!(!told(destination(host, 6379), PLAIN), "{host} is the client's own host");
+            assert!(told(destination(host, 6379), Recipient { is_local: true, ..PLAIN }));
+        }
         assert!(!told(destination("10.0.0.2", 6379), Recipient { port: None, ..PLAIN }));
         assert!(told(destination("10.0.0.2", 6379), named));
         assert!(!told(over_tls.clone(), PLAIN) && told(over_tls.clone(), Recipient { is_encrypted: true, ..PLAIN }));

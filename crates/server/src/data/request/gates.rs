@@ -221,7 +221,7 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
         return Gate::Refused(CommandError::text("OOM command not allowed when used memory > 'maxmemory'."));
     }
     if let Some(error) = refuse_write(data, published, command, writes) {
-        return relay::divert(data, published, session, command, writes).unwrap_or(Gate::Refused(error));
+        return relay::divert(data, published, session, command, args).unwrap_or(Gate::Refused(error));
     }
     if session.protocol == quorate_resp::Protocol::Resp2 && session.is_subscriber() && !allowed_in_subscription(command)
     {
@@ -233,7 +233,7 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     if let Role::Replica(replica) = &published.role
         && !replica.gates_open
     {
-        if let Some(diverted) = relay::divert(data, published, session, command, writes) {
+        if let Some(diverted) = relay::divert(data, published, session, command, args) {
             return diverted;
         }
         if !replica.link_up && !replica.serves_stale && !always_has(session, command, flags, Flags::STALE) {
@@ -260,7 +260,9 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     {
         return gate;
     }
-    if published.is_paused(may_write)
+    // A change of roles would make the outcome of a read unknown whose reply waits for replicas.
+    let may_be_held = published.handover && reads && session.waits.unwrap_or(data.commit_point.is_on());
+    if published.is_paused(may_write || may_be_held)
         && session.kind != Kind::Replica
         && !is_hello
         && !is_awaited(data, published, session)

@@ -9,6 +9,7 @@ pub mod relay;
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use quorate_cluster::{Address, Asked, Map, NodeEndpoint, Route};
 use quorate_commands::{Args, CommandError, Flags, Indices, Keys, Origin, Spec};
@@ -31,7 +32,12 @@ pub struct Routing {
     endpoint: EndpointKind,
     /// Nodes use TLS among themselves. The first port in each address is then the one for TLS.
     encrypted: bool,
+    /// After CLUSTER RESET: the last map of the cluster that this node has left, and until when it redirects by this map.
+    former: Option<(Arc<Map>, Instant)>,
 }
+
+/// Time for clients to learn that a node has left its cluster.
+const AFTER_RESET: Duration = Duration::from_secs(60);
 
 impl Routing {
     pub fn new(map: Arc<Map>, config: &Config) -> Routing {
@@ -41,6 +47,26 @@ impl Routing {
             pubsub_when_down: config.cluster.pubsub_when_down,
             endpoint: config.cluster.endpoint,
             encrypted: config.tls.cluster,
+            former: None,
+        }
+    }
+
+    /// Makes this routing the successor of `before`.
+    pub fn after(mut self, before: Option<&Routing>) -> Routing {
+        if let Some(before) = before.filter(|_| self.map.is_blank()) {
+            let left = before.map.is_ok.then(|| (Arc::clone(&before.map), Instant::now() + AFTER_RESET));
+            self.former = left.or_else(|| before.former.clone());
+        }
+        self
+    }
+
+    /// The error for a slot without an owner.
+    #[cold]
+    fn unserved(&self, slot: u16, otherwise: bool) -> CommandError {
+        let former = self.former.as_ref().filter(|(map, until)| !map.is_ours(slot) && Instant::now() < *until);
+        match former.and_then(|(map, _)| map.owner(slot)) {
+            Some(owner) => error(self, slot, Route::Moved(owner), otherwise),
+            None => CommandError::text("CLUSTERDOWN Hash slot not served"),
         }
     }
 
@@ -213,7 +239,7 @@ fn decide(routing: &Routing, command: &Command, slot: Slot, asked: Asked, otherw
     let number = slot.index() as u16;
     let is_pubsub = command.spec.flags.has(Flags::PUBSUB);
     if routing.map.owner(number).is_none() {
-        return Verdict::Refused(CommandError::text("CLUSTERDOWN Hash slot not served"));
+        return Verdict::Refused(routing.unserved(number, otherwise));
     }
     if !routing.map.is_ok {
         let (may_read, may_publish) = (routing.reads_when_down, routing.pubsub_when_down);

@@ -24,6 +24,7 @@ use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::published::Role;
 use crate::data::replication::commit_point::{Fate, Held};
+use crate::data::request::route::relay;
 use crate::data::stats::Statistics;
 
 /// The error for requests whose outcome is unknown.
@@ -65,7 +66,10 @@ impl Worker {
         let (mut goes, mut asks) = (Vec::new(), false);
         for client in std::mem::take(&mut self.writes) {
             let mut session = self.thread.presence.session(&client);
-            if session.awaits_replicas(by_default) && !data.commit_point.may_serve(&mut session.roles, leads) {
+            if session.awaits_replicas(by_default)
+                && !data.commit_point.may_serve(&mut session.roles, leads)
+                && !relay::keeps(&data, &self.thread.local.published, &session)
+            {
                 disclaim(&self.thread.local.stats, &mut session);
                 session.closing.get_or_insert(Closing::AfterReplies);
             }

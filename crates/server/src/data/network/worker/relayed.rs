@@ -1,38 +1,73 @@
-//! Passes clients of a former primary to the relay; see `data/request/route/relay.rs`.
+//! Passes requests of a former primary's clients to the relay, and takes the replies; see `data/request/route/relay.rs`.
+//!
+//! A client is blocked while the new primary runs a batch of its requests. So its replies keep their order, whichever
+//! server gives them.
+
+mod batch;
 
 use std::time::Duration;
 
 use quorate_resp::RequestParser;
 
-use crate::data::clients::client::{Blocked, Client, ClientId};
-use crate::data::clients::handoff::RelayHandoff;
+use crate::data::clients::client::{Blocked, Client, ClientId, Closing, ReplyMode, Session};
+use crate::data::clients::handoff::{BatchEnd, RelayPhase};
+use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::request::blocked::Waiter;
+use crate::data::request::dispatch;
 
 impl Worker {
-    /// Lets the relay connect a client to the new primary. Its request is still in its input.
+    /// Sends the requests at the start of a client's input to the new primary.
     #[cold]
     pub(super) fn relay(&mut self, id: ClientId) {
         let Some(client) = self.thread.client(id) else { return };
-        let mut session = self.thread.presence.session(&client);
-        let is_waiting = matches!(session.blocked, Some(Blocked::OnPause)) && session.closing.is_none();
-        // Replies of this turn may still be held back.
-        let is_unjudged = session.pending() > 0 && session.awaits_replicas(self.thread.data.commit_point.is_on());
-        if !is_waiting || session.aside || session.held.is_some() || is_unjudged {
-            // If it still waits, the next sweep sends its request through the gates again.
+        let Thread { data, presence, local, .. } = &mut self.thread;
+        let mut session = presence.session(&client);
+        if !matches!(session.blocked, Some(Blocked::OnPause)) || session.closing.is_some() {
             return;
         }
-        session.stays = true;
+        if let Some(batch) = batch::collect(data, &local.published, &client, &mut session) {
+            session.blocked = Some(Blocked::OnAnswer { until: None });
+            return data.drivers().relay(batch);
+        }
+        // The role has changed again since the request passed the gates.
         session.blocked = None;
-        self.thread.local.stats.gauges.blocked.add(-1);
-        let Ok(handoff) = RelayHandoff::of(&client, &mut session, &self.thread.data.config.load()) else {
-            return self.go_on(&client);
+        local.stats.gauges.blocked.add(-1);
+        self.go_on(&client);
+    }
+
+    /// Takes whole replies of the new primary. `end` comes with the last ones of a batch.
+    #[cold]
+    pub(super) fn take_relayed(&mut self, id: ClientId, replies: &[u8], end: Option<BatchEnd>) {
+        let Some(client) = self.thread.client(id) else { return };
+        let mut session = self.thread.presence.session(&client);
+        dispatch::append_reply(&mut session, replies);
+        let mut is_next_local = false;
+        if let Some(end) = end {
+            is_next_local = end_batch(&mut session, replies, end);
+            session.blocked = None;
+            self.thread.local.stats.gauges.blocked.add(-1);
+        }
+        self.weigh(&client);
+        if is_next_local {
+            self.run_next_here(&client);
+        }
+        self.go_on(&client);
+    }
+
+    /// Runs the first request of a client's input on this server, and no further one.
+    fn run_next_here(&mut self, client: &std::sync::Arc<Client>) {
+        let set = |session: &mut Session, is_next_local| {
+            session.relay.iter_mut().for_each(|state| state.is_next_local = is_next_local);
         };
-        // The poll has known it since it connected.
-        let _ = session.socket.source().deregister(self.thread.net.poll.registry());
-        session.aside = true;
-        session.parser = RequestParser::default();
-        self.thread.data.drivers().relay(handoff);
+        let mut session = self.thread.presence.session(client);
+        let len = batch::first_len(&session.input);
+        let mut rest = session.input.split_off(len);
+        set(&mut session, true);
+        self.run_buffered(client);
+        let mut session = self.thread.presence.session(client);
+        set(&mut session, false);
+        session.input.append(&mut rest);
     }
 
     /// Runs the request of a blocked client again.
@@ -52,6 +87,17 @@ impl Worker {
         }
     }
 
+    /// Runs a request in place of the one for whose answer a client waits.
+    #[cold]
+    pub(super) fn repeat(&mut self, id: ClientId, request: Vec<u8>) {
+        let Some(client) = self.thread.client(id) else { return };
+        if self.thread.presence.session(&client).blocked.take().is_some() {
+            self.thread.local.stats.gauges.blocked.add(-1);
+            self.put_first(&client, request);
+            self.go_on(&client);
+        }
+    }
+
     /// Puts a request before those that a client has sent meanwhile.
     fn put_first(&mut self, client: &Client, mut request: Vec<u8>) {
         let mut session = self.thread.presence.session(client);
@@ -60,4 +106,38 @@ impl Worker {
         // It may have begun to read the next request.
         session.parser = RequestParser::default();
     }
+}
+
+/// Applies the end of a batch to its session. Returns whether the batch's request has yet to run here.
+fn end_batch(session: &mut Session, last_replies: &[u8], end: BatchEnd) -> bool {
+    let Some(state) = &mut session.relay else { return false };
+    let done = state.under_way.take().unwrap_or_default();
+    let phase = match end {
+        BatchEnd::Answered(_) if done.len == 0 => return true,
+        BatchEnd::Answered(phase) => phase,
+        BatchEnd::Refused => {
+            state.is_refused = true;
+            return false;
+        }
+        BatchEnd::Broken => {
+            session.closing = Some(Closing::AfterReplies);
+            return false;
+        }
+    };
+    session.input.drain(..done.len);
+    if session.replies == ReplyMode::Skip {
+        session.replies = ReplyMode::On;
+    }
+    if done.is_transaction {
+        (session.transaction, session.watch) = (None, None);
+        let has_run = last_replies.starts_with(b"*") && !last_replies.starts_with(b"*-");
+        session.db = done.selects.filter(|_| has_run).unwrap_or(session.db);
+    }
+    let is_last = phase == RelayPhase::Draining || (phase == RelayPhase::Ending && session.input.is_empty());
+    if is_last && session.transaction.is_none() && session.watch.is_none() {
+        // Without the cork, the end only follows in a packet of its own.
+        let _ = session.socket.set_corked(true);
+        session.closing = Some(Closing::AfterReplies);
+    }
+    false
 }

@@ -89,6 +89,9 @@ impl Worker {
         }
         data.trackers.sent(&mut session);
         data.maintenance.forget(&mut session);
+        if session.relay.take().is_some() {
+            data.drivers().end_relay(client.id);
+        }
         if session.kind == Kind::Monitor {
             data.monitors.remove(client.id);
         }

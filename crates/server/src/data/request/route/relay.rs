@@ -1,65 +1,151 @@
 //! Decides which requests a former primary relays.
 //!
 //! After a FAILOVER, clients still send requests to the old primary. Some client libraries pass READONLY on to the
-//! application, and without Sentinels they find no other server. So for `failover-relay-time` the old primary connects
-//! such a client to the new one (`control/relay.rs`). Then all its requests go there, so it reads its own writes.
+//! application, and without Sentinels they find no other server. So for `failover-relay-time` the old primary passes their
+//! requests for data on to the new one (`worker/relayed.rs`, `control/relay.rs`). A client that was relayed once stays so.
 //!
-//! Requests that neither read nor write data are still answered here. An operator who asks for INFO gets that of this
-//! server.
+//! The decision is made for each request, and the session stays here. So a command about a server or a connection always
+//! reaches the server that the client has connected to. State that belongs to one process is handled like this:
+//!
+//! | state | handling |
+//! | --- | --- |
+//! | login, subscriptions, name, protocol, database | They stay here. The relay's connection gets the settings that it needs |
+//! | an open transaction | It is queued here, and sent as a whole with EXEC |
+//! | watched keys | WATCH is relayed. If keys were watched here, EXEC fails, and the client repeats its transaction |
+//! | scripts | Both servers get each script that the client loads or uses |
+//! | cursors | A cursor is valid in one process only, so scans run here. A scan begins when this server has caught up |
+//! | the offset of WAIT | The new primary waits at least for the offset at which it was promoted |
+//! | tracked keys | Clients with CLIENT TRACKING are not relayed |
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_commands::Flags;
+use quorate_commands::{Args, CommandError, Flags};
 use quorate_config::Config;
+use quorate_resp::Protocol;
+use quorate_stdx::Mono;
 
-use crate::data::clients::client::{Kind, ReplyMode, Session};
+use crate::data::clients::client::{Kind, Session, Transaction};
 use crate::data::published::{Following, Published, Role};
 use crate::data::request::gates::Gate;
 use crate::data::request::table::Command;
 use crate::data::state::Data;
 
-/// Returns the gate for a request that concerns the new primary; `None` if this replica answers it as usual. `writes`
-/// says whether the request writes.
+/// The server that runs a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Destination {
+    Here,
+    Primary,
+    /// First the new primary, and then this server, which replies.
+    Both,
+    /// This server, when it has all that the new primary has written so far.
+    HereCaughtUp,
+}
+
+/// Returns the gate for a request that concerns the new primary; `None` if this replica answers it as usual.
 #[cold]
-pub fn divert(data: &Data, published: &Published, session: &Session, command: &Command, writes: bool) -> Option<Gate> {
-    let Role::Replica(Following { relays_until: Some(until), .. }) = published.role else { return None };
-    if data.mono() >= until || !concerns_data(session, command, writes) {
+pub fn divert(
+    data: &Data,
+    published: &Published,
+    session: &Session,
+    command: &Command,
+    args: Args<'_>,
+) -> Option<Gate> {
+    let Role::Replica(following @ Following { relays_until: Some(until), .. }) = &published.role else { return None };
+    let state = session.relay.as_deref().filter(|state| state.handover == *until);
+    if destination(session, command, args) == Destination::Here {
         return None;
     }
     if published.handover {
-        // The new primary has not confirmed its role.
-        return writes.then_some(Gate::Wait);
+        // The new primary has not confirmed its role. Until then, this server's data are the latest.
+        return (!following.serves_stale || !command.spec.flags.has(Flags::READONLY)).then_some(Gate::Wait);
     }
-    if let Some(watch) = &session.watch {
-        // The new primary does not know the watched keys. So the transaction must fail, and the client repeats it.
+    if state.is_some_and(|state| state.is_next_local) {
+        return None;
+    }
+    if !is_relayed(data, session, *until) {
+        // Durable writes promise a client of the primary that no read is old.
+        let is_misled =
+            data.commit_point.is_on() && session.waits != Some(false) && session.roles != data.commit_point.roles();
+        let error =
+            CommandError::text("READONLY This server has handed over, and may have old data. Connect to the primary.");
+        return (is_misled && command.spec.flags.has(Flags::READONLY)).then_some(Gate::Refused(error));
+    }
+    let Some(transaction) = &session.transaction else { return Some(Gate::Relay) };
+    let has_watched_here = session.watch.as_ref().filter(|watch| !watch.keys.is_empty());
+    if let Some(watch) = has_watched_here {
         watch.flag.store(true, Ordering::Release);
-        return session.transaction.is_some().then_some(Gate::Open);
     }
-    may_leave(&data.config.load(), session).then_some(Gate::Relay)
+    // Other commands are queued, and an EXEC that must fail does so here.
+    let is_ready = command.spec.name == "exec" && !transaction.broken && has_watched_here.is_none();
+    Some(if is_ready { Gate::Relay } else { Gate::Open })
 }
 
-fn concerns_data(session: &Session, command: &Command, writes: bool) -> bool {
+/// Whether a client of a former primary can't mistake this replica's data for the latest: it is relayed, or only gets
+/// messages. With durable writes, all other clients must connect again.
+#[cold]
+pub fn keeps(data: &Data, published: &Published, session: &Session) -> bool {
+    let Role::Replica(Following { relays_until: Some(until), .. }) = published.role else { return false };
+    (session.is_subscriber() && session.protocol == Protocol::Resp2) || is_relayed(data, session, until)
+}
+
+/// Whether a client is relayed after the handover whose `failover-relay-time` lasts `until` then.
+fn is_relayed(data: &Data, session: &Session, until: Mono) -> bool {
+    let state = session.relay.as_deref().filter(|state| state.handover == until);
+    state.map_or(data.mono() < until, |state| !state.is_refused) && may_leave(&data.config.load(), session)
+}
+
+/// The server that runs a request of a client that is relayed.
+pub fn destination(session: &Session, command: &Command, args: Args<'_>) -> Destination {
     let flags = command.spec.flags;
-    let reads = flags.has(Flags::READONLY) && !session.readonly;
-    writes || reads || flags.has(Flags::MAY_REPLICATE) || command.spec.name == "watch"
+    let cursor = match command.full_name.as_str() {
+        "exec" => return session.transaction.as_ref().map_or(Destination::Here, |queued| of_exec(session, queued)),
+        // An operator may want to empty this server. That must not empty the new primary.
+        "flushall" | "flushdb" => return Destination::Here,
+        "script|load" | "script|flush" => return Destination::Both,
+        "watch" | "wait" | "waitaof" | "script|exists" | "function|list" | "function|dump" | "eval" | "evalsha"
+        | "fcall" => return Destination::Primary,
+        _ if flags.has(Flags::ADMIN) => return Destination::Here,
+        _ if flags.any(Flags::WRITE.and(Flags::MAY_REPLICATE)) && !flags.has(Flags::READONLY) => {
+            return Destination::Primary;
+        }
+        _ if session.readonly || !flags.has(Flags::READONLY) => return Destination::Here,
+        "scan" => args.at(1),
+        "hscan" | "sscan" | "zscan" => args.at(2),
+        _ => return Destination::Primary,
+    };
+    if cursor == b"0" { Destination::HereCaughtUp } else { Destination::Here }
 }
 
-/// Whether a connection to the new primary can replace this one. It can if it needs no other login than replication, and
-/// no state that is lost on the way. A Sentinel must never take the new primary for this server.
+/// A transaction goes to the new primary if it concerns data, and nothing about this server. Otherwise it runs here, where
+/// its writes are refused.
+fn of_exec(session: &Session, transaction: &Transaction) -> Destination {
+    let mut concerns_data = session.watch.is_some();
+    for queued in &transaction.queue {
+        let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+        let spec = queued.command.spec;
+        match destination(session, queued.command, Args::new(&words)) {
+            Destination::Primary | Destination::Both => concerns_data = true,
+            _ if spec.flags.has(Flags::READONLY) && !spec.flags.has(Flags::ADMIN) => {}
+            _ if matches!(spec.name, "ping" | "echo" | "time" | "select" | "unwatch") => {}
+            _ => return Destination::Here,
+        }
+    }
+    if concerns_data { Destination::Primary } else { Destination::Here }
+}
+
+/// Whether the relay can act for this client. It can if the configuration has the password of its user. A Sentinel must never
+/// take the new primary for this server.
 fn may_leave(config: &Config, session: &Session) -> bool {
     session.kind == Kind::Normal
         && !session.observes
-        && !session.stays
-        && session.replies == ReplyMode::On
         && session.tracking.is_none()
-        && !session.is_subscriber()
-        && session.transaction.as_ref().is_none_or(|transaction| !transaction.broken)
-        && session.user_name() == login(config)
+        && !(session.is_subscriber() && session.protocol == Protocol::Resp2)
+        && (session.user_name() == quorate_acl::DEFAULT || session.user_name() == login(config))
 }
 
 /// The user as which replication logs in.
-fn login(config: &Config) -> &[u8] {
+pub fn login(config: &Config) -> &[u8] {
     let replication = &config.replication;
     let user = replication.user.as_ref().filter(|_| replication.password.is_some());
     user.map_or(b"default", |user| user.as_bytes())

@@ -1,0 +1,336 @@
+//! Crosses the ways to ask for a handover with deployments and their settings. Each cell runs under load, and must lose no
+//! acknowledged write and fail over once.
+//!
+//! By default, 12 cells run that contain each pair of values. `HANDOVER_CELLS=all` runs all 192. Any other value selects
+//! the cells whose description contains it, such as `Sigterm Quorate names`. A full stop ends a description.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use quorate_client::Client;
+use quorate_interop::certificates::Authority;
+use quorate_interop::deployment::{Make, Process};
+use quorate_interop::{TIMEOUT, await_that, free_port, is_redis_installed, pause};
+
+use super::{SERVER, run, say, shown, tool};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Way {
+    Sigterm,
+    Tool,
+    ShutdownFailover,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Coordinator {
+    Nobody,
+    Quorate,
+    Redis,
+    Cluster,
+}
+
+/// Servers and Sentinels announce host names.
+const NAMES: u8 = 1;
+/// Replication, Sentinels and the cluster bus use TLS. Each process also has a plain port.
+const TLS: u8 = 2;
+/// Each role has the least rights of docs/users.md, and Sentinels have passwords of their own.
+const RIGHTS: u8 = 4;
+const DURABLE: u8 = 8;
+
+/// The settings of the cells that always run, for each way and each coordinator.
+const COVERING: [[u8; 4]; 3] = [
+    [TLS | RIGHTS, NAMES | TLS | RIGHTS | DURABLE, NAMES | RIGHTS, DURABLE],
+    [NAMES | DURABLE, NAMES, TLS | DURABLE, NAMES | TLS | RIGHTS],
+    [0, TLS, NAMES | TLS | RIGHTS | DURABLE, RIGHTS | DURABLE],
+];
+
+const USERS: &str = "user default on nopass -@all +ping
+user admin on >admin ~* &* +@all
+user replica on >replica resetchannels -@all +psync +replconf +ping +info +syncset|vote
+user node on >node ~* &* +@all
+user sentinel on >sentinel allchannels +multi +slaveof +ping +exec +subscribe +config|rewrite +role +publish +info \
++client|setname +client|kill +script|kill +tenure|confirm +failover
+";
+
+const USERS_OF_SENTINELS: &str = "user default on nopass -@all +ping
+user admin on >admin allchannels +@all
+user peer on >peer allchannels +@all
+sentinel sentinel-user peer
+sentinel sentinel-pass peer
+sentinel auth-user mymaster sentinel
+sentinel auth-pass mymaster sentinel
+";
+
+#[derive(Clone, Copy)]
+struct Cell {
+    way: Way,
+    coordinator: Coordinator,
+    settings: u8,
+}
+
+impl std::fmt::Display for Cell {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:?} {:?}", self.way, self.coordinator)?;
+        let names = [(NAMES, "names"), (TLS, "tls"), (RIGHTS, "rights"), (DURABLE, "durable")];
+        names.iter().filter(|(setting, _)| self.has(*setting)).try_for_each(|(_, name)| write!(f, " {name}"))
+    }
+}
+
+impl Cell {
+    fn has(self, setting: u8) -> bool {
+        self.settings & setting != 0
+    }
+
+    fn host(self) -> &'static str {
+        if self.has(NAMES) { "localhost" } else { "127.0.0.1" }
+    }
+
+    fn try_connect(self, process: &Process) -> Option<Client> {
+        let mut client = Client::connect(process.address(), TIMEOUT).ok()?;
+        if self.has(RIGHTS) {
+            client.call(&["AUTH", "admin", "admin"]).ok()?;
+        }
+        Some(client)
+    }
+
+    /// The reply to a request; empty if the connection ends, as it does when a Sentinel changes a role.
+    fn ask(self, process: &Process, line: &str) -> String {
+        let reply = self.try_connect(process).and_then(|mut client| client.call(&Vec::from_iter(line.split(' '))).ok());
+        reply.as_ref().map(shown).unwrap_or_default()
+    }
+
+    fn field(self, server: &Process, name: &str) -> String {
+        let info = self.ask(server, "INFO");
+        info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().to_owned()
+    }
+}
+
+/// A server, and the ports at which the others reach it.
+struct Node {
+    process: Process,
+    port: u16,
+    bus: u16,
+}
+
+fn start_server(cell: Cell, authority: &Authority, primary: Option<&Node>) -> Node {
+    let (tls_port, bus, is_cluster) = (free_port(), free_port(), cell.coordinator == Coordinator::Cluster);
+    let mut lines = vec![SERVER.to_owned(), "shutdown-handover-timeout 60".to_owned()];
+    let mut add = |is_wanted: bool, text: String| lines.extend(is_wanted.then_some(text));
+    add(cell.coordinator == Coordinator::Nobody && cell.way == Way::Sigterm, "shutdown-on-sigterm failover".into());
+    add(is_cluster, format!("cluster-enabled yes\ncluster-port {bus}"));
+    add(cell.has(NAMES), "replica-announce-ip localhost\ncluster-announce-hostname localhost".into());
+    add(cell.has(TLS), format!("{}tls-replication yes\ntls-cluster yes", authority.lines("node", Some(tls_port))));
+    add(cell.has(DURABLE), "sync-replication yes".into());
+    let user = if is_cluster { "node" } else { "replica" };
+    add(cell.has(RIGHTS), format!("{USERS}masteruser {user}\nmasterauth {user}"));
+    let login = "shutdown-handover-sentinel-user peer\nshutdown-handover-sentinel-pass peer";
+    add(cell.has(RIGHTS) && cell.coordinator == Coordinator::Redis, login.into());
+    lines.extend(primary.filter(|_| !is_cluster).map(|primary| format!("replicaof {} {}", cell.host(), primary.port)));
+    let process = Process::server(Make::Ours, &lines.join("\n"));
+    Node { port: if cell.has(TLS) { tls_port } else { process.port() }, bus, process }
+}
+
+/// Starts a primary, which comes first, and two replicas.
+fn start_servers(cell: Cell, authority: &Authority) -> [Node; 3] {
+    let primary = start_server(cell, authority, None);
+    let replicas = [(); 2].map(|()| start_server(cell, authority, Some(&primary)));
+    if cell.coordinator == Coordinator::Cluster {
+        assert_eq!(cell.ask(&primary.process, "CLUSTER ADDSLOTSRANGE 0 16383"), "OK");
+        let follow = format!("CLUSTER REPLICATE {}", cell.ask(&primary.process, "CLUSTER MYID"));
+        for replica in &replicas {
+            cell.ask(&replica.process, &format!("CLUSTER MEET 127.0.0.1 {} {}", primary.port, primary.bus));
+            await_that("the replica knows its primary", || cell.ask(&replica.process, &follow) == "OK");
+        }
+        await_that("all nodes know the roles", || {
+            let knows = |node: &Node| cell.ask(&node.process, "CLUSTER NODES").matches("slave").count() == 2;
+            let works = |node: &Node| cell.ask(&node.process, "CLUSTER INFO").contains("cluster_state:ok");
+            replicas.iter().chain([&primary]).all(|node| knows(node) && works(node))
+        });
+    }
+    await_that("the replicas are linked", || {
+        replicas.iter().all(|replica| cell.field(&replica.process, "master_link_status") == "up")
+            && (!cell.has(DURABLE) || cell.field(&primary.process, "sync_repl_members") == "3")
+    });
+    let [first, second] = replicas;
+    [primary, first, second]
+}
+
+fn start_sentinels(cell: Cell, authority: &Authority, primary: &Node) -> Vec<Process> {
+    let make = match cell.coordinator {
+        Coordinator::Quorate => Make::Ours,
+        Coordinator::Redis => Make::Redis,
+        Coordinator::Nobody | Coordinator::Cluster => return Vec::new(),
+    };
+    let start = |number: u32| {
+        let mut lines = format!("sentinel myid {:040x}\n", u64::from(primary.port) << 40 | u64::from(number) << 32);
+        if cell.has(NAMES) {
+            lines +=
+                "sentinel resolve-hostnames yes\nsentinel announce-hostnames yes\nsentinel announce-ip localhost\n";
+        }
+        lines += &format!("sentinel monitor mymaster {} {} 2\n", cell.host(), primary.port);
+        if cell.has(TLS) {
+            lines += &format!("{}tls-replication yes\n", authority.lines("node", Some(free_port())));
+        }
+        Process::sentinel(make, &(lines + if cell.has(RIGHTS) { USERS_OF_SENTINELS } else { "" }))
+    };
+    let sentinels: Vec<Process> = (0..3).map(start).collect();
+    await_that("the Sentinels know the replicas and each other", || {
+        sentinels.iter().all(|sentinel| {
+            cell.ask(sentinel, "SENTINEL REPLICAS mymaster").matches("master-link-status ok").count() == 2
+                && cell.ask(sentinel, "SENTINEL CKQUORUM mymaster").starts_with("OK 3")
+        })
+    });
+    sentinels
+}
+
+/// The state that the test shares with its writers.
+#[derive(Default)]
+struct Load {
+    is_over: AtomicBool,
+    acknowledged: AtomicUsize,
+}
+
+impl Load {
+    fn await_writes(&self) {
+        let goal = self.acknowledged.load(Ordering::Relaxed) + 60;
+        await_that("the clients write", || self.acknowledged.load(Ordering::Relaxed) >= goal);
+    }
+}
+
+/// Ends the writers, also after a panic.
+struct EndOfLoad<'a>(&'a Load);
+
+impl Drop for EndOfLoad<'_> {
+    fn drop(&mut self) {
+        self.0.is_over.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Adds members to a set, and reads in between. It stays with a server for as long as that answers without an error.
+/// Returns the acknowledged members, and the errors other than redirections.
+fn write(cell: Cell, name: usize, servers: &[Node], load: &Load) -> (Vec<String>, BTreeSet<String>) {
+    let (mut acknowledged, mut errors) = (Vec::new(), BTreeSet::new());
+    let mut members = (0..).map(|number| format!("{name}:{number}"));
+    for server in servers.iter().cycle().take_while(|_| !load.is_over.load(Ordering::Relaxed)) {
+        pause();
+        let Some(mut client) = cell.try_connect(&server.process) else { continue };
+        while !load.is_over.load(Ordering::Relaxed) {
+            let member = members.next().unwrap();
+            let mut call =
+                |command| client.call(&[command, "set", &member]).as_ref().map_or("closed".to_owned(), shown);
+            let mut reply = call("SADD");
+            if reply == "1" {
+                load.acknowledged.fetch_add(1, Ordering::Relaxed);
+                reply = call("SISMEMBER");
+                acknowledged.push(member);
+            }
+            if reply != "1" {
+                errors.extend(reply.split(' ').next().filter(|word| *word != "-MOVED").map(str::to_owned));
+                break;
+            }
+            pause();
+        }
+    }
+    (acknowledged, errors)
+}
+
+fn ask_for_handover(cell: Cell, authority: &Authority, old: &Node) {
+    match cell.way {
+        Way::Sigterm => old.process.signal("-TERM"),
+        Way::ShutdownFailover => assert_eq!(cell.ask(&old.process, "SHUTDOWN FAILOVER"), ""),
+        Way::Tool => {
+            let mut command = tool(&format!("{}:{}", cell.host(), old.port), 60);
+            if cell.has(RIGHTS) {
+                command.args(["--user", "admin"]).env("QUORATE_AUTH", "admin");
+            }
+            if cell.has(TLS) {
+                command.args(["--tls", "--cacert", &authority.path("ca.crt")]);
+                command.args(["--cert", &authority.path("node.crt"), "--key", &authority.path("node.key")]);
+            }
+            let (is_done, said) = run(&mut command);
+            assert!(is_done, "{cell}: {said}");
+        }
+    }
+    // A server that can't hand over also ends, so its log must show the handover.
+    await_that("the old primary is done", || match cell.way {
+        Way::Tool => true,
+        _ => std::net::TcpStream::connect(old.process.address()).is_err(),
+    });
+    assert!(!old.process.log().contains("No replica has taken over"), "{cell}");
+}
+
+fn play(cell: Cell) {
+    println!("{cell}");
+    let authority = Authority::new();
+    authority.issue("node");
+    let servers = start_servers(cell, &authority);
+    let sentinels = start_sentinels(cell, &authority, &servers[0]);
+    let history = cell.field(&servers[0].process, "master_replid");
+    let load = Load::default();
+    let written: Vec<_> = std::thread::scope(|scope| {
+        let end = EndOfLoad(&load);
+        let (servers, load) = (&servers, &load);
+        let writers = [0, 1, 2].map(|name| scope.spawn(move || write(cell, name, servers, load)));
+        load.await_writes();
+        ask_for_handover(cell, &authority, &servers[0]);
+        load.await_writes();
+        drop(end);
+        writers.into_iter().map(|writer| writer.join().unwrap()).collect()
+    });
+
+    let leaders: Vec<&Node> = servers.iter().filter(|node| cell.field(&node.process, "role") == "master").collect();
+    let [new] = leaders[..] else { panic!("{cell}: {} servers lead", leaders.len()) };
+    assert_eq!(cell.field(&new.process, "master_replid2"), history, "{cell}: it is not the first successor");
+    for sentinel in &sentinels {
+        await_that("the Sentinel has switched", || sentinel.log().contains("+switch-master"));
+        let named = cell.ask(sentinel, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster");
+        assert_eq!(named, format!("{} {}", cell.host(), new.port), "{cell}");
+    }
+    let attempts: usize = sentinels.iter().map(|sentinel| sentinel.log().matches("+try-failover").count()).sum();
+    assert_eq!(attempts, usize::from(!sentinels.is_empty()), "{cell}: attempts of the Sentinels");
+
+    let kept = say(&mut cell.try_connect(&new.process).unwrap(), "SMEMBERS set");
+    let kept: BTreeSet<&str> = kept.split(' ').collect();
+    let acknowledged = || written.iter().flat_map(|(members, _)| members);
+    let lost = acknowledged().filter(|member| !kept.contains(member.as_str())).count();
+    let errors: BTreeSet<&str> = written.iter().flat_map(|(_, errors)| errors).map(String::as_str).collect();
+    println!("    {} acknowledged, {lost} lost, errors {errors:?}", acknowledged().count());
+    assert_eq!(lost, 0, "{cell}");
+    // The relay has only the rights of replication. Clients of a server that has stopped try the other replica, too.
+    let must_leave = cell.way != Way::Tool || (cell.has(RIGHTS) && cell.coordinator != Coordinator::Cluster);
+    let expected: &[&str] = if must_leave { &["-READONLY", "closed"] } else { &[] };
+    assert!(errors.iter().all(|error| expected.contains(error)), "{cell}: {errors:?}");
+}
+
+fn play_all(coordinator: Coordinator) {
+    let wanted = std::env::var("HANDOVER_CELLS").ok();
+    let ways = [Way::Sigterm, Way::Tool, Way::ShutdownFailover];
+    let all = (0..16).flat_map(|settings| ways.map(|way| Cell { way, coordinator, settings }));
+    let is_wanted = |cell: &Cell| match wanted.as_deref() {
+        None => cell.settings == COVERING[cell.way as usize][coordinator as usize],
+        Some(text) => text == "all" || format!("{cell}.").contains(text),
+    };
+    all.filter(is_wanted).for_each(play);
+}
+
+#[test]
+fn no_way_to_ask_loses_a_write_without_sentinels() {
+    play_all(Coordinator::Nobody);
+}
+
+#[test]
+fn no_way_to_ask_loses_a_write_under_our_sentinels() {
+    play_all(Coordinator::Quorate);
+}
+
+#[test]
+fn no_way_to_ask_loses_a_write_under_sentinels_of_redis() {
+    if is_redis_installed() {
+        play_all(Coordinator::Redis);
+    }
+}
+
+#[test]
+fn no_way_to_ask_loses_a_write_in_a_cluster() {
+    play_all(Coordinator::Cluster);
+}

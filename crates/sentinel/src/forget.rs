@@ -1,0 +1,62 @@
+//! Removes replicas and Sentinels from the state of a primary.
+
+use quorate_stdx::ReplId;
+
+use crate::address::Addr;
+use crate::core::Core;
+use crate::event::Level;
+use crate::link::Node;
+use crate::machine::Timer;
+use crate::primary::{Primary, Server};
+
+impl Primary {
+    /// Forgets a replica that is another known server under a second name or address. That shows only when the name has
+    /// been resolved, and both have answered.
+    pub(crate) fn forget_double(&mut self, core: &mut Core) {
+        if !self.failover.is_none() {
+            return;
+        }
+        let is_same = |one: &Server, other: &Server| {
+            one.run_id.is_some()
+                && one.run_id == other.run_id
+                && core.names.same_place(&one.node.addr, &other.node.addr)
+        };
+        // The primary stays, and otherwise a name, because it outlives an address.
+        let rank =
+            |server: &Server| (server.node.id != self.server.node.id, server.node.addr.ip().is_some(), server.node.id);
+        let is_double =
+            |server: &&Server| self.servers().any(|kept| is_same(kept, server) && rank(kept) < rank(server));
+        if let Some(addr) = self.replicas.values().find(is_double).map(|server| server.node.addr.clone()) {
+            self.forget_replica(core, &addr);
+        }
+    }
+
+    /// Removes replicas and Sentinels that have been down for longer than `forget-after`.
+    pub(crate) fn forget_the_dead(&mut self, core: &mut Core) {
+        let Some(age) = core.globals.forget_after else { return };
+        let is_dead =
+            |core: &mut Core, node: &Node| node.down.is_some_and(|since| core.due(since + age, Timer::Forget));
+        let replicas: Vec<Addr> = self
+            .replicas
+            .iter()
+            .filter(|(_, server)| is_dead(core, &server.node))
+            .map(|(addr, _)| addr.clone())
+            .collect();
+        let peers: Vec<ReplId> =
+            self.peers.iter().filter(|(_, peer)| is_dead(core, &peer.node)).map(|(id, _)| *id).collect();
+        replicas.iter().for_each(|addr| self.forget_replica(core, addr));
+        peers.into_iter().for_each(|id| self.forget_peer(core, id));
+    }
+
+    pub(crate) fn forget_replica(&mut self, core: &mut Core, addr: &Addr) {
+        self.announce_replica(core, Level::Notice, "-slave", addr);
+        self.replicas.remove(addr).into_iter().for_each(|mut server| server.node.link.close(core, core.mono()));
+        core.save();
+    }
+
+    pub(crate) fn forget_peer(&mut self, core: &mut Core, id: ReplId) {
+        self.announce_peer(core, "-sentinel", id);
+        self.peers.remove(&id).into_iter().for_each(|mut peer| peer.node.link.close(core, core.mono()));
+        core.save();
+    }
+}

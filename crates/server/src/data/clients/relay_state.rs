@@ -1,0 +1,82 @@
+//! The part of a session that the relay to a new primary needs; see `data/request/route/relay.rs`.
+
+use quorate_keyspace::Db;
+use quorate_resp::Protocol;
+use quorate_stdx::Mono;
+
+/// The state of a client that has been relayed.
+#[derive(Debug)]
+pub struct RelayState {
+    /// Identifies the handover that the rest belongs to: the end of its `failover-relay-time`.
+    pub handover: Mono,
+    /// The new primary has not accepted the client, so this server answers it like any replica.
+    pub is_refused: bool,
+    /// The new primary has done its part of the next request, and the rest runs here.
+    pub is_next_local: bool,
+    /// The batch that the new primary is running.
+    pub under_way: Option<UnderWay>,
+}
+
+/// The changes to a session when the new primary has answered a batch. Until then its requests stay in the input, so a
+/// refusal changes nothing.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct UnderWay {
+    /// Bytes of the input that the batch answers; 0 if its request also runs here.
+    pub len: usize,
+    /// The batch is the client's transaction.
+    pub is_transaction: bool,
+    /// The database that this transaction selects.
+    pub selects: Option<Db>,
+}
+
+/// The settings of a connection on which replies depend, or by which operators recognize it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConnectionSettings {
+    /// Its user is that of replication. Otherwise it is the default user.
+    pub as_replication: bool,
+    pub protocol: Protocol,
+    pub db: Db,
+    /// CLIENT NO-TOUCH.
+    pub no_touch: bool,
+    /// CLIENT SYNC-REPLICATION.
+    pub waits: Option<bool>,
+    /// CLIENT SETNAME.
+    pub name: Vec<u8>,
+}
+
+impl ConnectionSettings {
+    /// The settings of a new connection.
+    pub const FRESH: ConnectionSettings = ConnectionSettings {
+        as_replication: true,
+        protocol: Protocol::Resp2,
+        db: Db(0),
+        no_touch: false,
+        waits: None,
+        name: Vec::new(),
+    };
+
+    /// Whether requests lead from these settings to `next`. None takes CLIENT SYNC-REPLICATION back, as RESET does.
+    pub fn can_change_to(&self, next: &ConnectionSettings) -> bool {
+        self.as_replication == next.as_replication && (self.waits.is_none() || next.waits.is_some())
+    }
+
+    /// Passes the requests that lead from these settings to `next`, each with whether it must succeed.
+    pub fn change_to(&self, next: &ConnectionSettings, mut ask: impl FnMut(&[&[u8]], bool)) {
+        if self.protocol != next.protocol {
+            ask(&[b"HELLO", if next.protocol == Protocol::Resp3 { b"3" } else { b"2" }], true);
+        }
+        if self.db != next.db {
+            ask(&[b"SELECT", next.db.0.to_string().as_bytes()], true);
+        }
+        if self.no_touch != next.no_touch {
+            ask(&[b"CLIENT", b"NO-TOUCH", if next.no_touch { b"ON" } else { b"OFF" }], false);
+        }
+        if let Some(waits) = next.waits.filter(|_| self.waits != next.waits) {
+            // A client that relies on durable replies must not lose them.
+            ask(&[b"CLIENT", b"SYNC-REPLICATION", if waits { b"ON" } else { b"OFF" }], waits);
+        }
+        if self.name != next.name {
+            ask(&[b"CLIENT", b"SETNAME", &next.name], false);
+        }
+    }
+}

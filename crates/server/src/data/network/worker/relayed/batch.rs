@@ -1,0 +1,141 @@
+//! Collects the requests at the start of a client's input that go to the new primary together.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_commands::Args;
+use quorate_keyspace::Db;
+use quorate_resp::{Limits, Parsed, RequestParser, encode_request};
+use quorate_scripting::ScriptId;
+
+use crate::data::clients::client::{Client, ReplyMode, Session};
+use crate::data::clients::handoff::{Batch, ReplyUse};
+use crate::data::clients::relay_state::{ConnectionSettings, RelayState, UnderWay};
+use crate::data::published::{Following, Published, Role};
+use crate::data::request::dispatch::resolve;
+use crate::data::request::gates::Gate;
+use crate::data::request::guard;
+use crate::data::request::route::relay::{self, Destination};
+use crate::data::request::table::Command;
+use crate::data::state::Data;
+
+/// No further request joins a batch of this size, in bytes.
+const BATCH_MAX: usize = 256 << 10;
+
+/// Makes a batch, and records it in the session. `None` if the first request is not for the new primary.
+pub(super) fn collect(
+    data: &Data,
+    published: &Published,
+    client: &Arc<Client>,
+    session: &mut Session,
+) -> Option<Batch> {
+    let Role::Replica(Following { relays_until: Some(handover), .. }) = published.role else { return None };
+    let mut batch = Batch::new(client, settings_of(data, session), is_watching(session));
+    let (input, mut parser) = (std::mem::take(&mut session.input), RequestParser::default());
+    let mut done = UnderWay::default();
+    while done.len < BATCH_MAX
+        && let Parsed::Request(len) =
+            parser.parse(&input[done.len..], &Limits::authenticated(published.settings.max_string))
+    {
+        let words: Vec<&[u8]> = parser.arguments(&input[done.len..]).collect();
+        let args = Args::new(&words);
+        let Some(command) = relayed_command(data, published, session, args) else { break };
+        match relay::destination(session, command, args) {
+            Destination::Primary if command.spec.name == "exec" => {
+                add_transaction(data, session, &mut batch, &mut done)
+            }
+            Destination::Primary => add(data, &mut batch, command, &words, ReplyUse::Pass),
+            _ if done.len > 0 => break,
+            Destination::Both => {
+                add(data, &mut batch, command, &words, ReplyUse::Drop);
+                break;
+            }
+            Destination::Here | Destination::HereCaughtUp => {
+                batch.push(&[b"ROLE"], ReplyUse::CatchUp);
+                break;
+            }
+        }
+        if command.spec.name == "watch" {
+            // A watch without keys stands for those at the new primary. It fails an EXEC that runs here after all.
+            session.watch.get_or_insert_default().flag.store(true, Ordering::Release);
+            batch.leaves_watch = true;
+        }
+        // The gates have counted the first request.
+        session.commands += u64::from(done.len > 0);
+        session.last_command = Some(command);
+        done.len += len;
+        if done.is_transaction || session.replies == ReplyMode::Skip {
+            break;
+        }
+        drop(words);
+        parser.clear();
+    }
+    session.input = input;
+    if batch.replies.is_empty() {
+        return None;
+    }
+    session.relay =
+        Some(Box::new(RelayState { handover, is_refused: false, is_next_local: false, under_way: Some(done) }));
+    Some(batch)
+}
+
+/// The length of the complete request at the start of an input, in bytes.
+pub(super) fn first_len(input: &[u8]) -> usize {
+    match RequestParser::default().parse(input, &Limits::authenticated(input.len())) {
+        Parsed::Request(len) => len,
+        Parsed::Incomplete(_) | Parsed::Error(_) => 0,
+    }
+}
+
+/// The command of a request, if the gates would relay it.
+fn relayed_command(data: &Data, published: &Published, session: &Session, args: Args<'_>) -> Option<&'static Command> {
+    args.get(0)?;
+    let command = resolve(args).ok()?;
+    let is_allowed =
+        session.unrestricted || (!session.is_stranger(published) && guard::judge(session, command, args).is_none());
+    (is_allowed && matches!(relay::divert(data, published, session, command, args), Some(Gate::Relay)))
+        .then_some(command)
+}
+
+fn add(data: &Data, batch: &mut Batch, command: &Command, words: &[&[u8]], reply: ReplyUse) {
+    let names = match command.full_name.as_str() {
+        "evalsha" | "evalsha_ro" => &words[1..2],
+        "script|exists" => &words[2..],
+        "eval" | "eval_ro" => {
+            // The client may use the script's name after this server has become the primary again.
+            data.scripts.remember(words[1]);
+            &[]
+        }
+        _ => &[],
+    };
+    let ids = names.iter().filter_map(|name| ScriptId::parse(name));
+    batch.scripts.extend(ids.filter_map(|id| Some((id, data.scripts.source(&id)?))));
+    encode_request(&mut batch.requests, words);
+    batch.replies.push(reply);
+}
+
+/// Adds the client's transaction. The client has got the replies to all but EXEC from this server.
+fn add_transaction(data: &Data, session: &Session, batch: &mut Batch, done: &mut UnderWay) {
+    batch.push(&[b"MULTI"], ReplyUse::Drop);
+    for queued in session.transaction.iter().flat_map(|transaction| &transaction.queue) {
+        let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+        add(data, batch, queued.command, &words, ReplyUse::Drop);
+        if queued.command.spec.name == "select" {
+            let db = std::str::from_utf8(words[1]).ok().and_then(|db| db.parse().ok()).map(Db);
+            done.selects =
+                db.filter(|db| u64::from(db.0) < u64::from(data.config.load().general.databases)).or(done.selects);
+        }
+    }
+    batch.push(&[b"EXEC"], ReplyUse::Pass);
+    (batch.leaves_watch, batch.selects, done.is_transaction) = (false, done.selects.is_some(), true);
+}
+
+fn is_watching(session: &Session) -> bool {
+    session.watch.as_ref().is_some_and(|watch| watch.keys.is_empty())
+}
+
+fn settings_of(data: &Data, session: &Session) -> ConnectionSettings {
+    let Session { protocol, db, no_touch, waits, .. } = *session;
+    let as_replication = session.user_name() == relay::login(&data.config.load());
+    ConnectionSettings { as_replication, protocol, db, no_touch, waits, name: session.name.clone() }
+}

@@ -1,0 +1,263 @@
+//! The facts and the decisions of a handover: how far it is, which replica takes over, and which ones must have all
+//! writes before a Sentinel may choose.
+//!
+//! Servers are identified by their run IDs and replication IDs. One server can have several names and addresses, and each
+//! party may know another one.
+
+use std::time::Duration;
+
+use quorate_resp::Reply;
+
+use crate::address::Address;
+use crate::cluster::{Cluster, Member};
+use crate::facts::{Attached, attached};
+use crate::info::Info;
+use crate::pairs::{Pairs, text};
+
+pub use crate::question::HELLO;
+
+/// `replica-priority`, if the operator has not set it.
+const DEFAULT_PRIORITY: u64 = 100;
+
+/// `master_failover_state`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailoverState {
+    None,
+    /// The server is a primary that holds writes.
+    Holding,
+    /// The server follows its successor, which has not confirmed its new role.
+    Switching,
+}
+
+/// The part of a server's INFO that a handover needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServerState {
+    pub run_id: String,
+    pub is_cluster_node: bool,
+    /// The address of its primary; `None` for a primary.
+    pub follows: Option<Address>,
+    /// Whether it receives the stream of its primary.
+    pub is_linked: bool,
+    pub failover: FailoverState,
+    /// The replication ID.
+    pub history: String,
+    /// The replication offset in bytes.
+    pub offset: u64,
+    pub replicas: Vec<Attached>,
+    /// `replica-priority`.
+    pub priority: u64,
+    /// Whether a Sentinel has sent it a hello in the last seconds. Only Quorate tells this.
+    pub has_heard_sentinel: bool,
+}
+
+impl ServerState {
+    /// Reads the reply to INFO. `None` if it does not come from a server with data.
+    pub fn read(reply: &Reply) -> Option<ServerState> {
+        let info = Info::read(reply);
+        let follows = match info.get("role")? {
+            "master" => None,
+            "slave" => Some(Address::of(info.get("master_host")?, info.get("master_port")?)?),
+            _ => return None,
+        };
+        Some(ServerState {
+            run_id: info.get("run_id").unwrap_or_default().to_owned(),
+            is_cluster_node: info.flag("cluster_enabled"),
+            follows,
+            is_linked: info.get("master_link_status") == Some("up"),
+            failover: match info.get("master_failover_state") {
+                Some("waiting-for-sync") => FailoverState::Holding,
+                Some("failover-in-progress") => FailoverState::Switching,
+                _ => FailoverState::None,
+            },
+            history: info.get("master_replid").unwrap_or_default().to_owned(),
+            offset: info.number("master_repl_offset"),
+            replicas: info.numbered("slave").filter_map(|(_, value)| attached(value)).collect(),
+            priority: info.get("slave_priority").map_or(DEFAULT_PRIORITY, |_| info.number("slave_priority")),
+            has_heard_sentinel: info.flag("sentinel_heard"),
+        })
+    }
+
+    /// Whether another server is the primary, and has confirmed that.
+    pub fn is_replaced(&self) -> bool {
+        self.follows.is_some() && self.failover == FailoverState::None
+    }
+}
+
+/// Whether a replica can take over. Better ones are less.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fitness {
+    Ready {
+        priority: u64,
+        /// Bytes of the replication stream that it lacks.
+        lag: u64,
+    },
+    /// It answers, but does not tell its state to this login.
+    Unknown,
+    /// It does not receive the stream yet.
+    Syncing,
+    Unreachable,
+    /// The operator has excluded it from failovers.
+    Excluded,
+}
+
+impl Fitness {
+    /// Judges a replica by its own INFO.
+    pub fn of(replica: &ServerState, primary: &ServerState) -> Fitness {
+        if replica.priority == 0 {
+            Fitness::Excluded
+        } else if !replica.is_linked || replica.history != primary.history {
+            Fitness::Syncing
+        } else {
+            Fitness::Ready { priority: replica.priority, lag: primary.offset.saturating_sub(replica.offset) }
+        }
+    }
+}
+
+/// The replicas of the node that has answered CLUSTER NODES, and the number of its slots.
+pub fn shard_of(nodes: &Reply) -> (Vec<Member>, u32) {
+    let cluster = Cluster::read(nodes, &Reply::Null);
+    let Some(own) = cluster.myself() else { return (Vec::new(), 0) };
+    let replicas = cluster.members.iter().filter(|member| member.primary.as_ref() == Some(&own.id));
+    (replicas.cloned().collect(), own.slot_count())
+}
+
+/// The address of a node for connections with TLS, from the reply to CLUSTER SHARDS.
+pub fn tls_address(shards: &Reply, id: &str) -> Option<Address> {
+    let Reply::Array(shards) = shards else { return None };
+    let lists = shards.iter().filter_map(|shard| match shard {
+        Reply::Array(fields) => fields.iter().skip_while(|field| text(field).as_deref() != Some("nodes")).nth(1),
+        _ => None,
+    });
+    let node = lists.flat_map(Pairs::list).find(|node| node.get("id") == Some(id))?;
+    Address::of(node.get("ip")?, node.get("tls-port")?)
+}
+
+/// A Sentinel, as its hello describes it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Hello {
+    pub from: Address,
+    pub id: String,
+    /// The name under which it watches the primary.
+    pub name: String,
+    /// The epoch of the failover that has chosen its primary.
+    pub config_epoch: u64,
+}
+
+impl Hello {
+    /// Reads `ip,port,runid,epoch,name,primary ip,primary port,primary epoch`.
+    pub fn read(payload: &str) -> Option<Hello> {
+        let [host, port, id, _, name, _, _, epoch] = payload.split(',').collect::<Vec<_>>()[..] else { return None };
+        let (id, name) = (id.to_owned(), name.to_owned());
+        Some(Hello { from: Address::of(host, port)?, id, name, config_epoch: epoch.parse().ok()? })
+    }
+}
+
+/// The message on the channel of hellos that asks a Sentinel of Quorate to replace the primary with this run ID. Without
+/// a `sentinel`, it only asks all of them for a hello. `handover.rs` of `quorate-sentinel` reads it.
+pub fn request(sentinel: Option<&str>, run_id: &str, timeout: Duration) -> String {
+    format!("handover {} {run_id} {}", sentinel.unwrap_or("*"), timeout.as_millis().max(1))
+}
+
+/// The reply to SENTINEL MASTER.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SentinelView {
+    /// The run ID of the server that it takes for the primary.
+    pub run_id: String,
+    pub is_failing_over: bool,
+    pub failover_timeout: Duration,
+}
+
+impl SentinelView {
+    pub fn read(reply: &Reply) -> Option<SentinelView> {
+        let pairs = Pairs::read(reply);
+        Some(SentinelView {
+            run_id: pairs.get("runid")?.to_owned(),
+            is_failing_over: pairs.words("flags").iter().any(|flag| flag == "failover_in_progress"),
+            failover_timeout: Duration::from_millis(pairs.number("failover-timeout").min(u32::MAX.into())),
+        })
+    }
+}
+
+/// The replicas among which a Sentinel will choose, from its reply to SENTINEL REPLICAS. `None` if the operator has
+/// excluded all replicas that it knows.
+pub fn favourites(replicas: &Reply) -> Option<Vec<Address>> {
+    let all = Pairs::list(replicas);
+    let priority = |replica: &Pairs| replica.number("slave-priority");
+    if !all.is_empty() && all.iter().all(|replica| priority(replica) == 0) {
+        return None;
+    }
+    let is_up = |replica: &&Pairs| !replica.words("flags").iter().any(|flag| flag.ends_with("_down"));
+    let eligible = || all.iter().filter(is_up).filter(|replica| priority(replica) > 0);
+    let best = eligible().map(priority).min();
+    let chosen = eligible().filter(|replica| Some(priority(replica)) == best);
+    Some(chosen.filter_map(|replica| Address::of(replica.get("ip")?, replica.get("port")?)).collect())
+}
+
+/// Reads the reply to SENTINEL GET-MASTER-ADDR-BY-NAME.
+pub fn named_primary(reply: &Reply) -> Option<Address> {
+    let Reply::Array(items) = reply else { return None };
+    Address::of(&text(items.first()?)?, &text(items.get(1)?)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn state(lines: &str) -> ServerState {
+        ServerState::read(&Reply::Bulk(lines.replace(' ', "\r\n").into_bytes())).unwrap()
+    }
+
+    fn list(words: &str) -> Reply {
+        Reply::Array(words.split(' ').map(|word| Reply::Bulk(word.into())).collect())
+    }
+
+    #[test]
+    fn the_priority_of_a_replica_counts_before_its_lag() {
+        let primary = state("role:master master_replid:a master_repl_offset:90");
+        let fitness = |lines: &str| {
+            let replica = state(&format!("{lines} role:slave master_host:h master_port:1 master_link_status:up"));
+            Fitness::of(&replica, &primary)
+        };
+        let best_first = [
+            fitness("master_replid:a slave_priority:10 master_repl_offset:1"),
+            fitness("master_replid:a slave_priority:100 master_repl_offset:90"),
+            fitness("master_replid:a master_repl_offset:80"),
+            Fitness::Unknown,
+            fitness("master_replid:stranger slave_priority:1 master_repl_offset:90"),
+            fitness("master_replid:a slave_priority:0 master_repl_offset:90"),
+        ];
+        assert!(best_first.is_sorted_by(|one, next| one < next), "{best_first:?}");
+        assert_eq!(best_first[5], Fitness::Excluded);
+    }
+
+    #[test]
+    fn a_server_is_replaced_only_when_its_successor_has_confirmed() {
+        let replica = "role:slave master_host:h master_port:1";
+        assert!(state(&format!("{replica} master_failover_state:no-failover")).is_replaced());
+        assert!(!state(&format!("{replica} master_failover_state:failover-in-progress")).is_replaced());
+        assert!(!state("role:master").is_replaced());
+    }
+
+    #[test]
+    fn a_sentinel_chooses_among_the_live_replicas_with_the_best_priority() {
+        let ports = |replicas: &[(u16, &str, u32)]| {
+            let line = |(port, flags, priority): &(u16, &str, u32)| {
+                list(&format!("ip h port {port} flags {flags} slave-priority {priority}"))
+            };
+            let found = favourites(&Reply::Array(replicas.iter().map(line).collect()));
+            found.map(|found| found.iter().map(|address| address.port).collect::<Vec<_>>())
+        };
+        let all = [(1, "s_down,slave", 1), (2, "slave", 0), (3, "slave", 5), (4, "slave", 5), (5, "slave", 9)];
+        assert_eq!(ports(&all), Some(vec![3, 4]));
+        assert_eq!(ports(&all[..2]), Some(vec![]));
+        assert_eq!(ports(&all[1..2]), None);
+        assert_eq!(ports(&[]), Some(vec![]));
+    }
+
+    #[test]
+    fn a_request_is_no_hello() {
+        let hello = Hello::read("10.0.0.1,26379,abc,7,m,h,6379,5").unwrap();
+        assert_eq!((hello.from.port, hello.name.as_str(), hello.config_epoch), (26379, "m", 5));
+        assert_eq!(Hello::read(&request(Some("abc"), "def", Duration::ZERO)), None);
+    }
+}
