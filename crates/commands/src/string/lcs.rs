@@ -17,9 +17,6 @@ pub(crate) static LCS: Spec = Spec {
     ..Spec::BLANK
 };
 
-/// Maximum size of the table in bytes.
-const TABLE_MAX: usize = 512 << 20;
-
 #[derive(Default)]
 struct Options {
     len: bool,
@@ -59,7 +56,7 @@ fn lcs(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     };
     let (a, b) = (text(cx, args.at(1))?, text(cx, args.at(2))?);
     let options = options(args)?;
-    let table = Table::of(&a, &b)
+    let table = Table::of(&a, &b, cx.settings.max_string)
         .ok_or(CommandError::text("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"))?;
     if options.len {
         cx.reply.count(table.at(a.len(), b.len()));
@@ -107,10 +104,10 @@ struct Table {
 }
 
 impl Table {
-    /// `None` if the table would exceed [`TABLE_MAX`].
-    fn of(a: &[u8], b: &[u8]) -> Option<Table> {
+    /// `None` if the table would exceed `max_bytes`.
+    fn of(a: &[u8], b: &[u8], max_bytes: usize) -> Option<Table> {
         let width = b.len() + 1;
-        let cells = (a.len() + 1).checked_mul(width).filter(|&cells| cells <= TABLE_MAX / size_of::<u32>())?;
+        let cells = (a.len() + 1).checked_mul(width).filter(|&cells| cells <= max_bytes / size_of::<u32>())?;
         let mut table = Table { width, lengths: vec![0; cells] };
         for i in 1..=a.len() {
             for j in 1..=b.len() {

@@ -71,8 +71,8 @@ impl Report {
         requests.reverse();
         requests.push(line(request));
         let given = given.map_or_else(|| "no reply".to_owned(), shown);
-        let reason = known::reason(&request.command, &given);
         let (command, expected) = (request.command.clone(), shown(expected));
+        let reason = known::reason(&command, &expected, &given);
         self.differences.push(Difference { count: 1, command, reason, requests, expected, given, outlines });
     }
 }
