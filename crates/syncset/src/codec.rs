@@ -13,7 +13,7 @@
 //! ```
 //!
 //! The first line names the version, and the last one shows that nothing is missing. A membership that may be absent
-//! begins with `+` or is `-`. Version 1 has no `source`, no `left` and no promise. A state without them is written in it.
+//! begins with `+` or is `-`. Version 1 has no `source`, no `left` and no promise. A mere witness still writes it.
 //!
 //! A voter of the first release refuses additional words. So a promise is named only if it is longer than [`PROMISE`], in
 //! microseconds, and a lineage only if the request has asked for it.
@@ -153,7 +153,11 @@ impl Reply {
 impl Saved {
     pub fn to_text(&self) -> String {
         let has_promise = self.votes.values().any(|vote| vote.promise.is_some());
-        let version = if has_promise || self.source.is_some() || self.left.is_some() { VERSION } else { 1 };
+        let version = if has_promise || self.shard.is_some() || self.source.is_some() || self.left.is_some() {
+            VERSION
+        } else {
+            1
+        };
         let mut text = format!("{TITLE} {version}\n");
         let mut push = |line: &mut Line| writeln!(text, "{}", line.0).expect("a string takes everything");
         push(Line::default().word("data").maybe_id(self.shard).word(completeness(self.is_complete)));
@@ -567,7 +571,7 @@ mod tests {
     fn the_texts_of_the_first_release_stay_as_they_are() {
         let [a, b] = ["a", "b"].map(|digit| digit.repeat(40));
         let membership = format!("{a} 1 2 {b} 1 {b} 1 {b} host 7");
-        let file = format!("quorate-sync-set 1\ndata {a} complete\nvote {a} 1 {b} + {membership}\nend\n");
+        let file = format!("quorate-sync-set 1\ndata - lacking\nvote {a} 1 {b} + {membership}\nend\n");
         assert_eq!(Saved::parse(&file).unwrap().to_text(), file);
         let proposal = format!("propose {membership} 5 {a} 9");
         for (request, basic) in [(format!("{proposal} 700000"), proposal), (format!("compare {a}"), format!("ask {a}"))]

@@ -73,8 +73,10 @@ impl SyncSet {
 
     fn on_loaded(&mut self, is_intact: bool) {
         self.core.basis = Basis::Files;
-        if !is_intact {
-            self.core.set_complete(false);
+        self.core.voter.saved_mut().is_complete &= is_intact;
+        // This also replaces a file of the first release, which has no record beside it.
+        if self.core.shard().is_some() {
+            self.core.store();
         }
     }
 

@@ -16,6 +16,7 @@ const SILENCE: u32 = 5000;
 #[derive(clap::Parser)]
 #[command(
     name = "quorate up",
+    override_usage = "quorate up [OPTIONS] <STRATEGY> [-- DIRECTIVES...]",
     about = "Start a deployment on this machine and leave it running",
     after_help = "Examples:\n  quorate up cluster --dashboard       then open http://127.0.0.1:7379\n  \
                   quorate up sentinel --nodes 5        a primary, four replicas and three Sentinels\n  \

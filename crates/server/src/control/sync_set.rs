@@ -82,7 +82,7 @@ impl SyncSetThread {
         Ok(Some(SyncSetThread {
             member: file.member(),
             first_shard: saved.shard,
-            proof: Proof::new(file.member()),
+            proof: Proof::new(file.member(), file.is_inherited()),
             saved: Mutex::new(Some((file, saved))),
             is_stored: AtomicBool::new(false),
             sender,

@@ -35,7 +35,18 @@ fn the_first_handshake_of_a_member_names_its_shard() {
 /// `appendfsync always`.
 type Ending = (&'static str, fn(&mut Process), bool);
 
-const ENDINGS: [Ending; 8] = [
+/// Ends a server, and leaves its folder as the first release would.
+fn end_as_first_release(server: &mut Process) {
+    server.kill();
+    let _ = std::fs::remove_file(folder(server).join("sync-set.proof"));
+    let file = folder(server).join("sync-set.conf");
+    let text = std::fs::read_to_string(&file).unwrap().replace("quorate-sync-set 2", "quorate-sync-set 1");
+    std::fs::write(file, text).unwrap();
+}
+
+const ENDINGS: [Ending; 10] = [
+    (ALWAYS, end_as_first_release, true),
+    ("", end_as_first_release, false),
     (ALWAYS, |_| {}, true),
     ("appendonly yes", shut_down, true),
     ("", shut_down, false),

@@ -14,12 +14,16 @@ use crate::os::process::plain;
 
 /// The first word of the first line.
 const MEMBER: &str = "member ";
+/// The second line in the first release. Later ones write it only for a voter without data.
+const FIRST_TITLE: &str = "\nquorate-sync-set 1\n";
 
 pub(super) struct VotesFile {
     path: PathBuf,
     member: ReplId,
     /// The lock lasts while the file is open. `None` while the file can't be opened for writing.
     locked: Option<File>,
+    /// A server of the first release has written it last.
+    is_inherited: bool,
 }
 
 impl VotesFile {
@@ -41,7 +45,9 @@ impl VotesFile {
             other => other.ok(),
         };
         crate::persist::leftovers::clean_beside(&path);
-        let known = match locked.as_ref().map_or_else(|| replace::read(&path), replace::read_locked) {
+        let text = locked.as_ref().map_or_else(|| replace::read(&path), replace::read_locked);
+        let is_inherited = text.as_ref().is_ok_and(|text| String::from_utf8_lossy(text).contains(FIRST_TITLE));
+        let known = match text {
             Ok(text) => parse(&String::from_utf8_lossy(&text)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(plain(&error)),
@@ -51,11 +57,15 @@ impl VotesFile {
             None
         });
         let (member, saved) = known.unwrap_or_else(|| (ReplId::random(&mut Rng::new(seed)), Saved::default()));
-        Ok((VotesFile { path, member, locked }, saved))
+        Ok((VotesFile { path, member, locked, is_inherited }, saved))
     }
 
     pub(super) fn member(&self) -> ReplId {
         self.member
+    }
+
+    pub(super) fn is_inherited(&self) -> bool {
+        self.is_inherited
     }
 
     pub(super) fn path(&self) -> &Path {

@@ -10,6 +10,9 @@
 //!
 //! A record names its member and its folders, and the loaded dataset must reach its offset. So it says nothing about a copy,
 //! about files that were moved away, or about a snapshot that was never saved.
+//!
+//! The first release wrote no records. So the first start after it still infers `synced` from its settings, if there is an
+//! append-only file.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -33,6 +36,8 @@ pub(super) struct Proof {
     path: PathBuf,
     /// The first words of a record: our id and the identity of our folder.
     owner: String,
+    /// The last process was of the first release.
+    is_inherited: bool,
     state: Mutex<State>,
 }
 
@@ -78,10 +83,15 @@ fn remove(path: &Path) -> Result<(), String> {
 }
 
 impl Proof {
-    pub(super) fn new(member: ReplId) -> Proof {
+    pub(super) fn new(member: ReplId, is_inherited: bool) -> Proof {
         let path = std::path::absolute(FILE).unwrap_or_else(|_| FILE.into());
         crate::persist::leftovers::clean_beside(&path);
-        Proof { path, owner: format!("{member} {}", identity(Path::new("."))), state: Mutex::new(State::Absent) }
+        Proof {
+            path,
+            owner: format!("{member} {}", identity(Path::new("."))),
+            is_inherited,
+            state: Mutex::new(State::Absent),
+        }
     }
 
     fn synced(&self, config: &Config) -> String {
@@ -108,7 +118,7 @@ impl Proof {
             self.revoke(&mut state);
         }
         storage.commit_point.withhold_acks(waits_for_disk(&config));
-        is_synced || is_stopped
+        is_synced || is_stopped || (self.is_inherited && waits_for_disk(&config) && loaded.is_some())
     }
 
     /// Writes `synced` if it has become true. The machine must have stored any earlier loss.
