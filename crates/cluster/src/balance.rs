@@ -1,7 +1,7 @@
 //! Automatic balance (`cluster-balance yes`): one node, the *coordinator*, gives the nodes their work, one change at a time.
 //!
 //! ```text
-//!   all nodes ── status: zone, load, departure ──► coordinator ── plan (pure) ──► the next change
+//!   all nodes ── status: zone, load, copies ─────► coordinator ── plan (pure) ──► the next change
 //!       ▲                                                                             │
 //!       └──────────── heartbeat, with the change that is under way ◄──────────────────┘
 //! ```

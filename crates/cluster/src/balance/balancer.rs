@@ -1,7 +1,7 @@
 //! The balancer of a node. It backs a coordinator or stands for that office itself, and it begins and ends the changes that this node
 //! carries out. The text of `balance` has the rules and the reasons for them.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_stdx::{Mono, Now, UnixMs};
@@ -20,8 +20,6 @@ const A_RANK: Duration = Duration::from_millis(300);
 const MOST_RANKS: usize = 10;
 /// A candidate without a majority gives up after this time.
 const CANDIDACY: Duration = Duration::from_secs(4);
-/// Most leaving nodes in a heartbeat.
-const MOST_LEAVING: usize = 100;
 
 /// An action that the balancer wants.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,8 +59,6 @@ pub(crate) struct Balancer {
     pub(super) limits: Limits,
     /// This node has announced its departure.
     pub(super) leaves: bool,
-    /// All nodes that have announced their departure.
-    leaving: BTreeSet<NodeId>,
     pub(super) coordinating: Option<CoordinatorState>,
     outputs: VecDeque<BalancerOutput>,
 }
@@ -105,7 +101,7 @@ impl Balancer {
     pub(crate) fn steer(&mut self, now: Now, order: Steering) {
         match order {
             Steering::Leave(leaves) => {
-                (self.leaves, self.is_released, self.has_news) = (leaves, false, true);
+                (self.leaves, self.is_released) = (leaves, false);
                 return;
             }
             Steering::Pause(until) => self.limits.paused_until = until.unwrap_or(Limits::FOREVER),
@@ -154,7 +150,6 @@ impl Balancer {
             if self.coordinating.take().is_some() {
                 self.log(format!("{from} coordinates the balance of the cluster instead of this node"));
             }
-            self.leaving = heartbeat.leaving.iter().copied().collect();
             self.obey(now, own, from, heartbeat);
         } else if from < own.id
             && self.coordinating.as_ref().is_none_or(|coordinating| coordinating.leads_since.is_none())
@@ -307,7 +302,6 @@ impl Balancer {
             releases: coordinating.released.contains(&to),
             task: coordinating.task.as_ref().map(|ordered| ordered.task),
             limits: self.limits,
-            leaving: self.leaving.iter().copied().take(MOST_LEAVING).collect(),
         }
     }
 
@@ -334,8 +328,7 @@ impl Balancer {
             }
             return;
         }
-        coordinating.plan_nodes(at, own, scene, settings.measure, &self.leaving);
-        self.leaving = coordinating.planned.iter().filter(|entry| entry.leaves).map(|entry| entry.id).collect();
+        coordinating.plan_nodes(at, own, scene, settings.measure);
         let wishes = coordinating.wishes(settings, &self.limits);
         let table = Table::new(&coordinating.planned, &wishes);
         let is_calm = scene.is_whole && table.hindrance().is_none();
@@ -379,7 +372,6 @@ mod tests {
     fn own() -> Own {
         let report = Report {
             zone: "".into(),
-            leaves: false,
             is_empty: false,
             is_synced: true,
             is_busy: false,
@@ -414,7 +406,6 @@ mod tests {
             releases: false,
             task,
             limits: Limits::default(),
-            leaving: Vec::new(),
         }
     }
 

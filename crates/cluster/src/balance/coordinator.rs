@@ -249,15 +249,8 @@ impl CoordinatorState {
         }
     }
 
-    /// Updates the state of all nodes for the plan. `leaving` are those that have announced their departure.
-    pub(super) fn plan_nodes(
-        &mut self,
-        now: Mono,
-        own: &Own,
-        scene: &Scene,
-        wanted: Measure,
-        leaving: &BTreeSet<NodeId>,
-    ) {
+    /// Updates the state of all nodes for the plan.
+    pub(super) fn plan_nodes(&mut self, now: Mono, own: &Own, scene: &Scene, wanted: Measure) {
         let report = |id: NodeId| match id == own.id {
             true => Some(&own.report),
             false => self.members.get(&id).map(|member| &member.report),
@@ -269,7 +262,6 @@ impl CoordinatorState {
         let entry = |known: &Known| {
             let member = self.members.get(&known.id);
             let is_heard = known.id == own.id || member.is_none_or(|member| now.since(member.heard) <= LEASE);
-            let has_told = report(known.id).map_or_else(|| leaving.contains(&known.id), |report| report.leaves);
             let has_been = |is_up: bool, time: Duration| {
                 let seen = self.liveness.get(&known.id).filter(|seen| seen.is_up == is_up);
                 seen.is_some_and(|seen| now.since(seen.since) >= time)
@@ -292,7 +284,7 @@ impl CoordinatorState {
                 is_synced: report(known.id).map_or_else(|| has_been(true, LOSS), |report| report.is_synced),
                 is_empty: report(known.id).is_some_and(|report| report.is_empty),
                 is_busy: report(known.id).is_some_and(|report| report.is_busy),
-                leaves: has_told || known.leaves,
+                leaves: known.leaves,
                 is_gone: known.has_failed && has_been(false, LEASE),
                 zone: report(known.id).map(|report| report.zone.clone()).unwrap_or_default(),
             }

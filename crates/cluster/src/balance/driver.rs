@@ -177,7 +177,6 @@ impl Cluster {
         };
         let report = Report {
             zone: settings.zone.clone(),
-            leaves: balancer.leaves,
             is_empty: load.is_empty && self.is_ok(),
             is_synced: me.is_primary() || self.has_all_data(),
             is_busy: moves_some && balancer.doing.is_none(),
@@ -206,7 +205,7 @@ impl Cluster {
             slots: node.slots.len() as u64,
             is_up: node.is_fine(),
             has_failed: node.is_failed(),
-            leaves: node.leaves(),
+            leaves: if node.id == self.me { self.leaves() } else { node.leaves() },
         };
         let are_fine = self.nodes.iter().all(|node| node.is_fine() || !node.leads_shard());
         Scene {

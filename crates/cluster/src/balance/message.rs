@@ -47,8 +47,6 @@ pub(crate) struct Heartbeat {
     /// The change that is under way.
     pub(crate) task: Option<Task>,
     pub(crate) limits: Limits,
-    /// Nodes that have announced their departure. If the sender fails, the next coordinator knows them.
-    pub(crate) leaving: Vec<NodeId>,
 }
 
 /// The answer to a heartbeat.
@@ -79,8 +77,6 @@ pub(crate) struct StatusReport {
 pub(crate) struct Report {
     /// `availability-zone`; empty if unknown.
     pub(crate) zone: Arc<str>,
-    /// It has announced its departure.
-    pub(crate) leaves: bool,
     /// It holds no keys, and sees that the cluster works. So it can serve slots at once.
     pub(crate) is_empty: bool,
     /// It is a primary, or has all data of its primary.
@@ -139,8 +135,8 @@ impl Heartbeat {
             put_task(out, task);
         }
         put_limits(out, &self.limits);
-        put(out, [self.leaving.len() as u64]);
-        self.leaving.iter().for_each(|node| out.extend(node.digits()));
+        // Earlier releases expect the length of a list here.
+        put(out, [0]);
     }
 
     fn decode(fields: &mut Fields<'_>) -> Option<Heartbeat> {
@@ -148,20 +144,18 @@ impl Heartbeat {
         let [leads, is_new, releases, has_task] = fields.bits()?;
         let task = if has_task { Some(fields.task()?) } else { None };
         let limits = fields.limits()?;
-        let [count] = fields.numbers()?;
-        // The loop ends with the message, whatever the count says.
-        let leaving = (0..count).map(|_| fields.node()).collect::<Option<_>>()?;
+        let [_unused] = fields.numbers()?;
         let (sent, echo) = (Mono(sent), Mono(echo));
-        Some(Heartbeat { term, sent, run, echo, leads, is_new, releases, task, limits, leaving })
+        Some(Heartbeat { term, sent, run, echo, leads, is_new, releases, task, limits })
     }
 }
 
 impl StatusReport {
     fn encode(&self, out: &mut Vec<u8>) {
-        let Report { zone, leaves, is_empty, is_synced, is_busy, strain, measure, weight, lightest } = &self.report;
+        let Report { zone, is_empty, is_synced, is_busy, strain, measure, weight, lightest } = &self.report;
         put(out, [self.term, self.run, self.sent.0, self.echo.0, *weight, *lightest]);
         out.push(bits([self.backs, self.is_outdated, self.doing.is_some(), self.done.is_some()]));
-        out.push(bits([*leaves, *is_empty, *is_synced, *is_busy]));
+        out.push(bits([false, *is_empty, *is_synced, *is_busy]));
         out.extend([*strain, *measure as u8]);
         if let Some(task) = &self.doing {
             put_task(out, task);
@@ -178,7 +172,7 @@ impl StatusReport {
     fn decode(fields: &mut Fields<'_>) -> Option<StatusReport> {
         let [term, run, sent, echo, weight, lightest] = fields.numbers()?;
         let [backs, is_outdated, is_doing, has_done] = fields.bits()?;
-        let [leaves, is_empty, is_synced, is_busy] = fields.bits()?;
+        let [_unused, is_empty, is_synced, is_busy] = fields.bits()?;
         let [strain, measure] = fields.take()?;
         let measure = *Measure::ALL.get(usize::from(measure))?;
         let doing = if is_doing { Some(fields.task()?) } else { None };
@@ -192,7 +186,7 @@ impl StatusReport {
         let limits = fields.limits()?;
         let [length] = fields.take()?;
         let zone = std::str::from_utf8(fields.0.get(..usize::from(length))?).ok()?.into();
-        let report = Report { zone, leaves, is_empty, is_synced, is_busy, strain, measure, weight, lightest };
+        let report = Report { zone, is_empty, is_synced, is_busy, strain, measure, weight, lightest };
         let (sent, echo) = (Mono(sent), Mono(echo));
         Some(StatusReport { term, run, sent, echo, backs, is_outdated, doing, done, limits, report })
     }
@@ -297,7 +291,6 @@ mod tests {
         ];
         let report = Report {
             zone: "eu-1\u{fc}".into(),
-            leaves: true,
             is_empty: false,
             is_synced: true,
             is_busy: false,
@@ -319,7 +312,6 @@ mod tests {
                 releases: true,
                 task: Some(task),
                 limits,
-                leaving: vec![node(4), node(5)],
             }));
             samples.push(Message::StatusReport(StatusReport {
                 term: 4,
@@ -364,9 +356,6 @@ mod tests {
         #[test]
         fn no_bytes_make_it_panic(kind in 0u8..4, rest in prop::collection::vec(any::<u8>(), 0..600)) {
             let mut data = [&MODULE[..], &[0, 0, 0, 0, kind], &rest].concat();
-            let _ = Message::decode(&data);
-            // A huge count of leaving nodes must not take memory.
-            data.extend([255; 64]);
             let _ = Message::decode(&data);
         }
 

@@ -316,8 +316,7 @@ impl World {
             slots: entry.slots,
             is_up: self.is_reachable(entry.id),
             has_failed: self.hosts[&entry.id].silent_since.is_some_and(|since| self.now.since(since) > FAILOVER),
-            // These nodes send no heartbeats, so the coordinator depends on their status reports.
-            leaves: false,
+            leaves: entry.leaves,
         };
         let nodes: Vec<Known> = self.planned.iter().map(known).collect();
         let is_whole = nodes.iter().all(|known| known.is_up || !known.is_voter());
@@ -369,7 +368,6 @@ impl World {
         let entry = &self.planned[self.place(id)];
         let report = Report {
             zone: entry.zone.clone(),
-            leaves: self.hosts[&id].balancer.leaves,
             is_empty: entry.is_empty,
             is_synced: entry.is_synced,
             is_busy: false,
