@@ -101,6 +101,8 @@ pub struct Cluster {
     pub(crate) has_turned: bool,
     /// The primary and its address that replication was told last.
     following: Option<(NodeId, Arc<str>, u16)>,
+    /// An operator has named this node's primary, and replication has not been told yet.
+    pub(crate) has_consent: bool,
     published: Option<Arc<Map>>,
     out: VecDeque<Output>,
 }
@@ -158,6 +160,7 @@ impl Cluster {
             is_map_dirty: true,
             has_turned: true,
             following: None,
+            has_consent: false,
             published: None,
             out: VecDeque::new(),
         };
@@ -468,10 +471,14 @@ impl Cluster {
             Some((primary.id, ip, primary.address.port_for(self.config.follows_otherwise)))
         });
         // While its primary's address is unknown, a replica continues to follow the last known one.
-        if wanted != self.following && (wanted.is_some() || self.myself().is_primary()) {
+        let has_consent = wanted.is_some() && std::mem::take(&mut self.has_consent);
+        if (wanted != self.following || has_consent) && (wanted.is_some() || self.myself().is_primary()) {
             self.following.clone_from(&wanted);
             match wanted {
-                Some((node, ip, port)) => self.push(Output::Follow { node, ip: ip.to_string(), port }),
+                Some((node, ip, port)) => {
+                    let consents = has_consent || self.has_foreign_data();
+                    self.push(Output::Follow { node, ip: ip.to_string(), port, consents });
+                }
                 None => {
                     let has_all = std::mem::take(&mut self.has_all);
                     self.push(Output::Lead { has_all });

@@ -186,6 +186,9 @@ pub enum Output {
         ip: String,
         /// The port for clients.
         port: u16,
+        /// The primary's data replace ours, however few they are: ours belong to another shard, or an operator has named this
+        /// primary.
+        consents: bool,
     },
     /// Become a primary.
     Lead {

@@ -222,6 +222,7 @@ impl Cluster {
             return Err("To set a master the node must be empty and without assigned slots.".into());
         }
         self.follow(primary);
+        self.has_consent = true;
         self.state.is_stale = true;
         self.tell(|_| true);
         Ok(())

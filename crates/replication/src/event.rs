@@ -55,7 +55,7 @@ pub enum LinkEvent {
     FullResync { id: ReplId, at: Offset },
     Continued { renamed: Option<ReplId> },
     SyncAborted { error: String },
-    OfferRefused { refused: RefusedOffer, ours: u64 },
+    OfferRefused { refused: RefusedOffer, ours: u64, in_cluster: bool },
     DataKept { why: &'static str },
     Loading,
     Loaded,
@@ -203,7 +203,12 @@ impl std::fmt::Display for LinkEvent {
                 write!(f, "Successful partial resynchronization with master. Its replication ID changed to {id}")
             }
             LinkEvent::SyncAborted { error } => write!(f, "MASTER aborted replication with an error: {error}"),
-            LinkEvent::OfferRefused { refused, ours } => write!(
+            LinkEvent::OfferRefused { refused, ours, in_cluster: true } => write!(
+                f,
+                "Full resync refused, {ours} keys kept: {refused}. Send CLUSTER REPLICATE with the master's ID to accept \
+                 it, or CLUSTER FAILOVER FORCE to make this node the primary (replica-refuse-empty-primary)"
+            ),
+            LinkEvent::OfferRefused { refused, ours, in_cluster: false } => write!(
                 f,
                 "Full resync refused, {ours} keys kept: {refused}. Repeat REPLICAOF to accept it, \
                  or run REPLICAOF NO ONE to make this server a primary (replica-refuse-empty-primary)"

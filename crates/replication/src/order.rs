@@ -48,9 +48,13 @@ pub enum Authority {
     Operator,
     /// The order comes from a configuration file or from the sync set.
     Standing,
-    /// The cluster gave the order. The primary must be the node with this ID: its address may belong to another one by
-    /// now.
-    Cluster(ReplId),
+    /// The cluster gave the order.
+    Cluster {
+        /// The primary must be the node with this ID: its address may belong to another one by now.
+        node: ReplId,
+        /// The cluster accepts the dataset of this node, because it has moved this server there.
+        consents: bool,
+    },
 }
 
 /// The reply to an order.

@@ -301,11 +301,21 @@ impl Replica {
         self.connect(cx);
     }
 
-    /// From the next handshake on, the primary must be this node of the cluster.
-    pub(crate) fn expect_node(&mut self, node: Option<ReplId>) {
+    /// From the next handshake on, the primary must be this node of the cluster. With `consent`, its first dataset is
+    /// accepted however late it comes.
+    pub(crate) fn expect_node(&mut self, node: Option<ReplId>, consent: bool) {
         if let Some(upstream) = &mut self.upstream {
             upstream.node = node;
+            if consent && node.is_some() {
+                upstream.consent = Consent::Any;
+            }
         }
+    }
+
+    /// Whether the primary must be another node of the cluster than `node`.
+    pub(crate) fn expects_other_than(&self, node: Option<ReplId>) -> bool {
+        let expected = self.upstream.as_ref().and_then(|upstream| upstream.node);
+        expected.zip(node).is_some_and(|(expected, node)| expected != node)
     }
 
     /// Follows no primary any more.
@@ -576,7 +586,8 @@ impl Replica {
             _ => verdict,
         };
         let Err(refused) = verdict else { return Turn::Replace };
-        cx.announce(LinkEvent::OfferRefused { refused, ours });
+        let in_cluster = self.upstream.as_ref().is_some_and(|upstream| upstream.node.is_some());
+        cx.announce(LinkEvent::OfferRefused { refused, ours, in_cluster });
         self.close_link(cx);
         if let Some(upstream) = &mut self.upstream {
             upstream.on_refused(&offer, refused);
@@ -597,6 +608,7 @@ impl Replica {
             behind: at < cx.backlog.end(),
             origin: offer.origin,
             unheard: heard.map(|heard| cx.now.since(heard)),
+            refused: self.upstream.as_ref().and_then(|upstream| upstream.refusal_of(offer)),
             followed,
         }
     }

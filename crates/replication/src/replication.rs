@@ -364,8 +364,13 @@ impl Replication {
     }
 
     fn on_follow(&mut self, now: Mono, to: Addr, by: Authority) -> Answer {
-        let consent = by == Authority::Operator;
-        let follows_it = self.replica.following().is_some_and(|primary| primary.same_place(&to));
+        let (node, consent) = match by {
+            Authority::Operator => (None, true),
+            Authority::Standing => (None, false),
+            Authority::Cluster { node, consents } => (Some(node), consents),
+        };
+        let is_there = self.replica.following().is_some_and(|primary| primary.same_place(&to));
+        let follows_it = is_there && !self.replica.expects_other_than(node);
         let answer = if follows_it {
             let (mut cx, _, replica) = self.rooms(now);
             let has_new_consent = consent && replica.consent_to_refused(&mut cx);
@@ -374,10 +379,7 @@ impl Replication {
             self.follow(now, to, consent, Takeover::No);
             Answer::Ok
         };
-        self.replica.expect_node(match by {
-            Authority::Cluster(node) => Some(node),
-            Authority::Operator | Authority::Standing => None,
-        });
+        self.replica.expect_node(node, consent && !follows_it);
         answer
     }
 

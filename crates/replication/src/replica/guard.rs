@@ -15,6 +15,8 @@
 //! But if the primary has run since before we lost it, nothing is refused. Then it only lacks keys that its clients
 //! removed.
 //!
+//! In a cluster, a refused history stays refused until an operator accepts it, however many keys it gains.
+//!
 //! The decision is made after the first bytes of the snapshot, and before the first change to our dataset.
 
 use std::time::Duration;
@@ -47,6 +49,8 @@ pub struct Replacement {
     pub unheard: Option<Duration>,
     /// The `run_id` of the last process at this address whose stream we received, if it is known.
     pub followed: Option<ReplId>,
+    /// In a cluster: why this history was refused before.
+    pub refused: Option<RefusedOffer>,
 }
 
 /// The reason why a dataset is refused.
@@ -79,6 +83,12 @@ impl std::fmt::Display for RefusedOffer {
 pub fn may_replace(case: &Replacement) -> Result<(), RefusedOffer> {
     if !case.guarded || case.ours == 0 || case.consent || case.related {
         return Ok(());
+    }
+    match case.refused {
+        // The primary's new keys don't bring the lost ones back.
+        Some(RefusedOffer::Empty) if case.theirs != Some(0) => return Err(RefusedOffer::StartedEmpty),
+        Some(why) => return Err(why),
+        None => {}
     }
     let is_the_same = case.origin.run.is_some() && case.origin.run == case.followed;
     let restarted = if is_the_same { Some(false) } else { was_restarted(case.origin.uptime, case.unheard) };
@@ -119,6 +129,7 @@ mod tests {
         origin: Origin { uptime: None, started: Started::Unknown, run: None, is_plain: false },
         unheard: None,
         followed: None,
+        refused: None,
     };
 
     fn origin(uptime: u64, started: Started) -> Origin {
@@ -136,6 +147,13 @@ mod tests {
         let told = origin(0, Started::Empty);
         let case = Replacement { origin: told, unheard: Some(SECOND), ..CASE };
         check("it even says so", case, Err(RefusedOffer::Empty));
+    }
+
+    #[test]
+    fn new_writes_do_not_make_a_refused_history_acceptable() {
+        let grown = Replacement { theirs: Some(200), behind: false, refused: Some(RefusedOffer::Empty), ..CASE };
+        check("it has more keys than we by now", grown, Err(RefusedOffer::StartedEmpty));
+        check("an operator wants it", Replacement { consent: true, ..grown }, Ok(()));
     }
 
     #[test]

@@ -20,6 +20,8 @@ pub(super) enum Consent {
     First { until: Mono },
     /// Only this history, which was offered first.
     To(ReplId),
+    /// Any history. The primary is a node that the cluster has named by its ID, and our data belong to another shard.
+    Any,
 }
 
 /// The primary that we follow.
@@ -41,6 +43,8 @@ pub(super) struct Upstream {
     pub(super) down_since: Option<Mono>,
     /// Whether its last dataset was refused.
     pub(super) refused: bool,
+    /// The history that was refused last, and why.
+    refusal: Option<(ReplId, RefusedOffer)>,
     /// Whether our dataset is a state of its history. This is so once it has let us continue, or once we have loaded
     /// its snapshot. Before that, our offset can't be compared with those of its other replicas.
     pub(super) has_history: bool,
@@ -131,6 +135,7 @@ impl Upstream {
             run: None,
             down_since: None,
             refused: false,
+            refusal: None,
             has_history: false,
             trouble: Trouble::default(),
             streams_from: Offset(0),
@@ -173,13 +178,21 @@ impl Upstream {
 
     pub(super) fn on_refused(&mut self, offer: &Offer, refused: RefusedOffer) {
         (self.refused, self.has_history) = (true, offer.had_history);
+        self.refusal = offer.history.map(|(id, _)| (id, refused));
         self.trouble.error = Some(format!("full resync refused: {refused}"));
+    }
+
+    /// Why the offered history was refused before, if the primary is a node of a cluster.
+    pub(super) fn refusal_of(&self, offer: &Offer) -> Option<RefusedOffer> {
+        let (refused, why) = self.refusal.filter(|_| self.node.is_some())?;
+        offer.history.is_some_and(|(id, _)| id == refused).then_some(why)
     }
 
     /// Whether an operator's order accepts the offered history. It accepts only the first one that is offered.
     fn has_consent(&mut self, now: Mono, offered: Option<ReplId>) -> bool {
         let covered = match self.consent {
             Consent::None => false,
+            Consent::Any => return true,
             Consent::First { until } => now < until,
             Consent::To(id) => offered == Some(id),
         };

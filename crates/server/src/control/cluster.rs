@@ -302,10 +302,10 @@ impl Node {
                 }
                 self.has_new_map.store(true, Ordering::Release);
             }
-            Output::Follow { node, ip, port } => {
+            Output::Follow { node, ip, port, consents } => {
                 let to = replication::Addr::new(ip, port);
                 let node = ReplId::parse(&node.digits()).expect("both IDs have 40 hexadecimal digits");
-                let by = replication::Authority::Cluster(node);
+                let by = replication::Authority::Cluster { node, consents };
                 server.control.order(server, everyone, replication::Order::Follow { to, by });
             }
             Output::Lead { has_all } => {
