@@ -12,7 +12,6 @@
 //! - `message`: the messages, which nodes without this feature ignore
 //! - `driver`: carries changes out with the machine's own means: replication orders, failovers and slot migrations
 //! - `choice`: the slots that a primary gives away
-//! - `departure`: each node forgets those that have left
 //!
 //! # One change at a time
 //!
@@ -36,7 +35,6 @@ mod balancer;
 mod change;
 mod choice;
 mod coordinator;
-mod departure;
 mod driver;
 mod message;
 mod plan;
@@ -88,6 +86,10 @@ pub struct NodeLoad {
     pub is_empty: bool,
     /// Processor time that clients use, in percent of the threads that serve them.
     pub strain: u8,
+    /// For a replica: whether it is copying the dataset of its primary.
+    pub is_syncing: bool,
+    /// For a replica: why it can't follow its primary.
+    pub link_error: Option<String>,
     /// The weight of each slot in the wanted measure: keys, microseconds or bytes per second. Empty if all slots weigh the same, or if
     /// this node doesn't measure them.
     pub weights: Vec<u64>,

@@ -18,9 +18,12 @@ use crate::failover::election::Election;
 use crate::failover::health::HealthCheck;
 use crate::failover::isolation::Isolation;
 use crate::failover::manual::Manual;
+use crate::failover::restart::Restart;
 use crate::interface::{Input, LinkId, Output, ReplicaStatus, Timer};
 use crate::membership::identity::Membership;
 use crate::membership::joining::Joining;
+use crate::membership::rejoining::Rejoining;
+use crate::membership::retirement::Retirement;
 use crate::node::{Address, Node, Role};
 use crate::nodes::{Count, Nodes};
 use crate::nodes_conf::NodesConf;
@@ -45,6 +48,9 @@ pub struct Cluster {
     pub(crate) me: NodeId,
     pub(crate) membership: Membership,
     pub(crate) joining: Joining,
+    pub(crate) rejoining: Rejoining,
+    pub(crate) retirement: Retirement,
+    pub(crate) restart: Restart,
     pub(crate) nodes: Nodes,
     /// A node that keeps this one from its vote; see `voters`.
     pub(crate) stranger: Option<NodeId>,
@@ -123,7 +129,10 @@ impl Cluster {
             now,
             me: me.id,
             membership: Membership::of(saved.cluster),
-            joining: Joining::of(saved.acceptor_state),
+            joining: Joining::of(saved.acceptor_state, now.mono),
+            rejoining: Rejoining::after_start(!is_new),
+            retirement: Retirement::default(),
+            restart: Restart::default(),
             nodes: Nodes::new(saved.nodes.iter().map(|node| Node::of_saved(node, now)).collect()),
             stranger: None,
             unclaimed: Slots::none(),
@@ -165,11 +174,14 @@ impl Cluster {
             out: VecDeque::new(),
         };
         machine.adopt_saved_slots(&saved.nodes);
-        machine.nodes.change_all(|node| node.has_vote = saved.voters.contains(&node.id));
+        machine.nodes.change_all(|node| {
+            (node.has_vote, node.has_saved_keys) = (saved.voters.contains(&node.id), saved.savers.contains(&node.id));
+        });
         // Some may be slots of our own, which we may still lose to an earlier claim.
         machine.dirty = saved.dirty;
-        let timeout = machine.config.election_timeout() * 2;
-        machine.health_check = HealthCheck::starting(machine.myself().leads_shard(), now.mono + timeout);
+        if !is_new {
+            machine.note_restart();
+        }
         machine.adopt_saved_grants(saved.granted);
         machine.adopt_saved_claims(saved.claimed);
         machine.adopt_announcement();
@@ -349,7 +361,11 @@ impl Cluster {
         assert!(id != self.me, "a node never forgets itself");
         self.assign_slots(&self.nodes[id].slots.clone(), None);
         self.drop_link(id);
-        self.nodes.remove(id);
+        if self.nodes.remove(id).is_some_and(|node| node.is_probe()) {
+            // Nothing refers to a probe, but the indexes of the other nodes have changed.
+            self.is_map_dirty = true;
+            return;
+        }
         self.nodes.change_all(|other| {
             other.reports.remove(&id);
             if other.role == (Role::Replica { of: Some(id) }) {
@@ -405,9 +421,11 @@ impl Cluster {
         let (dirty, data, balance) = (self.dirty.clone(), self.data, self.balance.to_saved());
         let (cluster, acceptor_state) = (self.membership.cluster, self.joining.acceptor_state.clone());
         let voters = self.nodes.iter().filter(|node| node.has_vote).map(|node| node.id).collect();
+        let savers = self.replicas(self.me).filter(|node| node.has_saved_keys).map(|node| node.id).collect();
         NodesConf {
             nodes,
             voters,
+            savers,
             cluster,
             acceptor_state,
             current_epoch,
@@ -477,6 +495,8 @@ impl Cluster {
             match wanted {
                 Some((node, ip, port)) => {
                     let consents = has_consent || self.has_foreign_data();
+                    #[cfg(test)]
+                    let consents = consents && !self.config.has(crate::config::Planted::MovesWithoutConsent);
                     self.push(Output::Follow { node, ip: ip.to_string(), port, consents });
                 }
                 None => {
@@ -495,6 +515,7 @@ impl Machine for Cluster {
 
     fn handle(&mut self, now: Now, input: Input) {
         self.note_standstill(now.mono);
+        self.note_gap(now.mono);
         self.now = now;
         let is_routine = matches!(input, Input::Received { .. } | Input::Replication(_) | Input::Publish(_));
         let is_timeout = matches!(input, Input::Timeout);
@@ -557,7 +578,10 @@ impl Cluster {
             self.look_for_orphans();
             self.tend_identity();
             self.tend_joining();
+            self.tend_rejoining();
+            self.tend_retirement();
             self.tend_vote();
+            self.tend_restart();
             self.tend_health_check();
             self.tend_exports();
             self.tend_imports();
@@ -597,7 +621,8 @@ impl Cluster {
             && moves_nothing
             && self.reshard.is_calm()
             && !self.balance.is_at_work()
-            && !self.health_check.is_troubled()
+            && !self.health_check.hangs
+            && self.restart.is_calm()
             && self.nodes.count(Count::Unwell) == 1
     }
 

@@ -105,6 +105,14 @@ pub(crate) enum Planted {
     TakesVoteInMinority,
     /// A node announces its departure only to the coordinator.
     HidesDeparture,
+    /// A primary that has restarted leads with whatever it has.
+    LeadsAfterRestart,
+    /// A replica keeps the data of another shard rather than copy an empty primary.
+    MovesWithoutConsent,
+    /// Dead nodes keep their votes.
+    KeepsDeadVoters,
+    /// The members of a working cluster don't greet their seeds.
+    IgnoresSeeds,
 }
 
 impl Default for Config {
@@ -145,6 +153,12 @@ impl Default for Config {
 }
 
 impl Config {
+    /// Whether this deliberate bug is in place.
+    #[cfg(test)]
+    pub(crate) fn has(&self, bug: Planted) -> bool {
+        self.planted == Some(bug)
+    }
+
     /// Time limit of an election: twice the node timeout, at least 2 s.
     pub(crate) fn election_timeout(&self) -> Duration {
         (self.node_timeout * 2).max(Duration::from_secs(2))

@@ -52,6 +52,7 @@ pub enum Event {
     DataPlaneHangs,
     DataPlaneGetsOn,
     CameBackEmpty,
+    CameBackBehind,
     LeadsNothing,
     WritesWait,
     WritesGoOn,
@@ -151,7 +152,7 @@ impl std::fmt::Display for Event {
             Event::DataPlaneHangs | Event::DataPlaneGetsOn | Event::CameBackEmpty | Event::LeadsNothing => {
                 f.write_str(self.health_check())
             }
-            Event::WritesWait | Event::WritesGoOn => f.write_str(self.health_check()),
+            Event::CameBackBehind | Event::WritesWait | Event::WritesGoOn => f.write_str(self.health_check()),
             Event::Forgotten { node, by } => write!(f, "Node {node} is forgotten at the request of node {by}"),
             Event::ExportBegins { .. } | Event::ImportBegins { .. } => self.fmt_transfer(f),
             Event::TransferInDoubt { .. } | Event::TransferEnded { .. } => self.fmt_transfer(f),
@@ -184,8 +185,11 @@ impl Event {
             Event::DataPlaneHangs => "No command progressed for the node timeout: this node reports itself as failed",
             Event::DataPlaneGetsOn => "Commands make progress again: this node answers the cluster again",
             Event::CameBackEmpty => "This primary has restarted without its data: it waits for a replica to take over",
+            Event::CameBackBehind => {
+                "This primary has restarted with older data than a replica, which should take over"
+            }
             Event::LeadsNothing => {
-                "No replica has taken over from this primary, which has restarted without data: it serves as it is"
+                "No replica has taken over from this primary, which has restarted with less data: it serves as it is"
             }
             Event::WritesWait => {
                 "Writes wait: a replica and too many primaries don't answer, so this node may be cut off"

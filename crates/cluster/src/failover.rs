@@ -6,4 +6,5 @@ pub(crate) mod health;
 pub(crate) mod isolation;
 pub(crate) mod manual;
 pub(crate) mod replica_migration;
+pub(crate) mod restart;
 pub(crate) mod voters;

@@ -18,6 +18,16 @@ pub struct NodeId {
 pub type ShardId = NodeId;
 
 impl NodeId {
+    /// The IDs with commas between them.
+    pub(crate) fn join(ids: &[NodeId]) -> String {
+        ids.iter().map(NodeId::to_string).collect::<Vec<_>>().join(",")
+    }
+
+    /// The inverse of [`NodeId::join`].
+    pub(crate) fn parse_list(text: &[u8]) -> Option<Vec<NodeId>> {
+        text.split(|byte| *byte == b',').filter(|_| !text.is_empty()).map(NodeId::parse).collect()
+    }
+
     /// Parses exactly 40 lower-case hexadecimal digits; `None` for anything else.
     pub fn parse(text: &[u8]) -> Option<NodeId> {
         let digits: &[u8; 40] = text.try_into().ok()?;

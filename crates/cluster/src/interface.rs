@@ -125,6 +125,11 @@ pub struct ReplicaStatus {
     /// Whether this node has a primary's data: they came from a primary, were loaded, or are being loaded. False after an empty
     /// start.
     pub has_data: bool,
+    /// Whether this node is loading a dataset.
+    pub is_loading: bool,
+    /// Whether this node holds keys, and saves them to disk.
+    pub has_saved_keys: bool,
+    pub memory: MemoryUse,
     /// How long no network thread has made progress. An idle thread counts as progress.
     pub rests_for: Duration,
     /// With `sync-replication`: this node has all acknowledged writes, as far as it knows.
@@ -139,6 +144,16 @@ pub struct ReplicaStatus {
     pub syncs: u64,
     /// For a primary: how far its replicas are.
     pub followers: Followers,
+}
+
+/// The memory of a node, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct MemoryUse {
+    pub used: u64,
+    /// The part of `used` that moves with the node's slots, roughly.
+    pub dataset: u64,
+    /// `maxmemory`; 0 if there is no limit.
+    pub limit: u64,
 }
 
 /// How much of this primary's stream its replicas have. Offsets are in bytes.

@@ -17,12 +17,13 @@
 //! and `cluster` is the machine. Its modules are grouped by subject:
 //!
 //! - `bus`: packets, links, and the state that nodes exchange in heartbeats
-//! - `membership`: the cluster's ID, nodes that find each other, and the bootstrap of a new cluster
-//! - `failover`: failed nodes, voters, elections, CLUSTER FAILOVER, and primaries that may be cut off
+//! - `membership`: the cluster's ID, nodes that find each other, the bootstrap of a new cluster, and dead nodes
+//! - `failover`: failed nodes, voters, elections, CLUSTER FAILOVER, and primaries that have restarted or may be cut off
 //! - `slots`: ownership of slots, and their migration as a whole or key by key
 //! - `balance`: a coordinator that gives each node its work
 //! - `state`: cluster_state
 //! - `orders`: operators' commands
+//! - `problems`: what this node waits for, in words for operators
 //!
 //! # Duties of the driver
 //!
@@ -52,6 +53,7 @@ mod node;
 mod nodes;
 mod nodes_conf;
 mod orders;
+mod problems;
 #[cfg(test)]
 mod sim;
 mod slots;
@@ -68,12 +70,14 @@ pub use event::{Event, Level, MemberEvent, Refusal};
 pub use failover::voters::VotePolicy;
 pub use flags::NodeFlags;
 pub use id::{ClusterId, NodeId, ShardId};
-pub use interface::{CloseReason, Followers, Input, LinkId, Output, ReplicaStatus, Seed, Timer};
+pub use interface::{CloseReason, Followers, Input, LinkId, MemoryUse, Output, ReplicaStatus, Seed, Timer};
 pub use membership::bootstrap::AcceptorState;
 pub use membership::placement;
+pub use membership::retirement::AbsentVoters;
 pub use node::{Address, ClientAddress, Health, Reach, Role};
 pub use nodes_conf::{ConfError, DataOrigin, NodesConf, SavedGrant, SavedNode};
 pub use orders::{Answer, Order, OrderId, SlotOrder};
+pub use problems::Problems;
 pub use slots::export::ExportNews;
 pub use slots::import::is_temporary_refusal;
 pub use slots::map::{Asked, Map, NodeEndpoint, Route};

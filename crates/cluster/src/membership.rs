@@ -4,3 +4,5 @@ pub(crate) mod bootstrap;
 pub(crate) mod identity;
 pub(crate) mod joining;
 pub mod placement;
+pub(crate) mod rejoining;
+pub(crate) mod retirement;

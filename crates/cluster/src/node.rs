@@ -9,6 +9,7 @@ use quorate_stdx::{Mono, Now};
 
 use crate::bus::packet::{Extension, Gossip, Identity};
 use crate::membership::bootstrap::AcceptorState;
+use crate::membership::retirement::AbsentVoters;
 use crate::{Epoch, LinkId, NodeFlags, NodeId, SavedNode, ShardId, Slots};
 
 /// The address and the ports of a node.
@@ -23,6 +24,14 @@ pub struct Address {
 }
 
 impl Address {
+    /// `IP:PORT`, for people.
+    pub(crate) fn to_text(&self) -> String {
+        match self.ip.as_deref().unwrap_or_default() {
+            ip if ip.contains(':') => format!("[{ip}]:{}", self.port),
+            ip => format!("{ip}:{}", self.port),
+        }
+    }
+
     /// The port for a client. With `otherwise`, the client uses TLS and the nodes don't, or the other way round.
     pub fn port_for(&self, otherwise: bool) -> u16 {
         if otherwise && self.second_port > 0 { self.second_port } else { self.port }
@@ -159,6 +168,16 @@ pub(crate) struct Node {
     pub(crate) has_vote: bool,
     /// Whether the node knows of such votes; `None` if it has sent nothing since this node started.
     pub(crate) counts_all_voters: Option<bool>,
+    /// The node's last report of the voters that it can't reach; `None` if it has sent none.
+    pub(crate) absent_voters: Option<AbsentVoters>,
+    /// Whether the node's last answer has shown that it knows this one; `None` before the first.
+    pub(crate) knows_us: Option<bool>,
+    /// When this node first heard of the node; 0 if that was before its own start.
+    pub(crate) joined: Mono,
+    /// The node holds keys of its shard, and saves them to disk. nodes.conf remembers this of our own replicas.
+    pub(crate) has_saved_keys: bool,
+    /// When the node last reported itself as failed.
+    pub(crate) resigned_at: Option<Mono>,
     /// The node has proved since this node started that it knows `cluster-secret`.
     pub(crate) is_proven: bool,
     /// The node has been told that this node knows it.
@@ -227,6 +246,11 @@ impl Node {
             identity: None,
             has_vote: false,
             counts_all_voters: None,
+            absent_voters: None,
+            knows_us: None,
+            joined: now,
+            has_saved_keys: false,
+            resigned_at: None,
             is_proven: false,
             is_confirmed: false,
             acceptor_state: None,
@@ -268,6 +292,7 @@ impl Node {
             shard: saved.shard,
             role,
             config_epoch: saved.config_epoch,
+            joined: Mono(0),
             health,
             told: NodeFlags::default().and_if(saved.flags.any(NodeFlags::NO_FAILOVER), NodeFlags::NO_FAILOVER),
             // The times of the file don't count: this node did not listen while it was down.
@@ -373,6 +398,21 @@ impl Node {
     /// Whether its last heartbeat has announced its departure. `Cluster::leaves` tells that of our own node.
     pub(crate) fn leaves(&self) -> bool {
         self.identity.is_some_and(|identity| identity.leaves)
+    }
+
+    /// Whether the node has sent a heartbeat since this one started.
+    pub(crate) fn is_heard(&self) -> bool {
+        self.counts_all_voters.is_some()
+    }
+
+    /// Whether the node loads its data or waits for those of a replica.
+    pub(crate) fn is_preparing(&self) -> bool {
+        self.identity.is_some_and(|identity| identity.is_preparing)
+    }
+
+    /// Whether this is a handshake with an address of `cluster-join`, where no node may run at all.
+    pub(crate) fn is_probe(&self) -> bool {
+        self.is_in_handshake() && self.contact == Contact::Seed
     }
 
     pub(crate) fn is_failed(&self) -> bool {

@@ -4,7 +4,7 @@
 //! <id> <ip>:<port>@<bus port>[,<host name>] <flags> <primary or -> <ping> <pong> <epoch> <link> <slots...>
 //! vars currentEpoch <n> lastVoteEpoch <n> [nodes <id>,<key>=<value>[,...][;...]]
 //!      [granted|claimed <migration>:<node>:<epoch>:<slots>]... [dirty <slots>] [data <origin>]
-//!      [cluster <id>] [founding <acceptor state>] [balance <limits>] [votes <id>[,...]]
+//!      [cluster <id>] [founding <acceptor state>] [balance <limits>] [seats <id>[,...]] [savers <id>[,...]]
 //! ```
 //!
 //! CLUSTER NODES answers with the same lines, without the last one.
@@ -45,6 +45,8 @@ pub struct NodesConf {
     pub data: DataOrigin,
     /// The nodes that vote with and without slots.
     pub voters: Vec<NodeId>,
+    /// The replicas of this node that save keys to disk.
+    pub savers: Vec<NodeId>,
     pub(crate) balance: SavedBalance,
 }
 
@@ -197,8 +199,10 @@ impl NodesConf {
         if self.balance != SavedBalance::default() {
             let _ = write!(file, " balance {}", self.balance);
         }
-        if !self.voters.is_empty() {
-            let _ = write!(file, " seats {}", self.voters.iter().map(NodeId::to_string).collect::<Vec<_>>().join(","));
+        for (name, ids) in [("seats", &self.voters), ("savers", &self.savers)] {
+            if !ids.is_empty() {
+                let _ = write!(file, " {name} {}", NodeId::join(ids));
+            }
         }
         file.push('\n');
         file
@@ -210,6 +214,7 @@ fn vars(words: &[&[u8]]) -> Result<NodesConf, &'static str> {
     let (mut current, mut vote, mut granted, mut claimed) = (None, None, Vec::new(), Vec::new());
     let (mut dirty, mut data, mut balance) = (Slots::none(), DataOrigin::Primary, SavedBalance::default());
     let (mut cluster, mut acceptor_state, mut voters) = (None, AcceptorState::default(), Vec::new());
+    let mut savers = Vec::new();
     for pair in words.chunks(2) {
         let [name, value] = pair else { return Err("a variable has no value") };
         let epoch = || number::<u64>(value).map(Epoch).ok_or("an epoch is not a number");
@@ -225,10 +230,8 @@ fn vars(words: &[&[u8]]) -> Result<NodesConf, &'static str> {
                 acceptor_state = AcceptorState::parse(value).ok_or("the plan of a new cluster is invalid")?
             }
             b"cluster" => cluster = Some(ClusterId::parse(value).ok_or("the cluster's ID is invalid")?),
-            b"seats" => {
-                let ids = value.split(|byte| *byte == b',').map(NodeId::parse);
-                voters = ids.collect::<Option<_>>().ok_or("the ID of a voter is invalid")?;
-            }
+            b"seats" => voters = NodeId::parse_list(value).ok_or("the ID of a voter is invalid")?,
+            b"savers" => savers = NodeId::parse_list(value).ok_or("the ID of a replica is invalid")?,
             // A later version may write more.
             b"balance" => balance = SavedBalance::parse(value).unwrap_or_default(),
             _ => {} // A later version may remember more.
@@ -239,6 +242,7 @@ fn vars(words: &[&[u8]]) -> Result<NodesConf, &'static str> {
     Ok(NodesConf {
         nodes,
         voters,
+        savers,
         cluster,
         acceptor_state,
         current_epoch,

@@ -11,7 +11,7 @@ use crate::node::{Address, Contact, Role};
 use crate::{Epoch, NodeId, ShardId, Slots, Steering, TransferId};
 
 /// How long a forgotten node may not come back.
-const BAN: Duration = Duration::from_secs(60);
+pub(crate) const BAN: Duration = Duration::from_secs(60);
 
 /// The client that waits for an answer. The server numbers its clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -137,7 +137,7 @@ impl Cluster {
                 self.greet(address, Contact::Order);
                 Answer::Ok
             }
-            Order::Forget(node) => self.forget(node).into(),
+            Order::Forget(node) => self.forget(node, BAN).into(),
             Order::Replicate { primary, is_empty } => self.replicate(primary, is_empty).into(),
             Order::Detach => {
                 self.detach();
@@ -170,7 +170,8 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn forget(&mut self, node: NodeId) -> Result<(), String> {
+    /// Makes all nodes forget `node`. Gossip does not bring it back for the time of `ban`.
+    pub(crate) fn forget(&mut self, node: NodeId, ban: Duration) -> Result<(), String> {
         if node == self.me {
             return Err("I tried hard but I can't forget myself...".into());
         }
@@ -182,7 +183,7 @@ impl Cluster {
             let is_forgotten = self.banned.get(&node).is_some_and(|until| *until > self.now.mono);
             return if is_forgotten { Ok(()) } else { Err(format!("Unknown node {node}")) };
         }
-        self.banned.insert(node, self.now.mono + BAN);
+        self.banned.insert(node, self.now.mono + ban);
         self.remove_node(node);
         self.state.is_stale = true;
         // Others learn of it at once, as long as it is news.
@@ -264,6 +265,7 @@ impl Cluster {
         self.membership = crate::membership::identity::Membership::default();
         self.myself_mut().has_vote = false;
         self.joining = crate::membership::joining::Joining::dismissed();
+        (self.rejoining, self.retirement, self.restart) = Default::default();
         self.balance = crate::balance::Balance::new(crate::balance::SavedBalance::default(), self.now.mono);
         let shard = ShardId::random(&mut self.rng);
         self.myself_mut().shard = Some(shard);

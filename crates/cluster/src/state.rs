@@ -12,7 +12,7 @@ use crate::node::{Health, Node};
 use crate::nodes::Count;
 
 /// A primary accepts no writes for this long after its start. A replica may have replaced it, and it learns so in this time.
-const WRITABLE_DELAY: Duration = Duration::from_secs(2);
+pub(crate) const WRITABLE_DELAY: Duration = Duration::from_secs(2);
 /// A primary that was in the minority waits for the node timeout before it accepts writes again. These are the shortest and the
 /// longest wait.
 const REJOIN_DELAY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
@@ -24,7 +24,7 @@ pub(crate) struct State {
     pub(crate) is_stale: bool,
     /// A tick has come. `is_ok` depends on time, too.
     pub(crate) is_due: bool,
-    started: Mono,
+    pub(crate) started: Mono,
     /// When this node last saw no majority.
     minority_at: Option<Mono>,
 }
@@ -47,12 +47,13 @@ impl Cluster {
             self.state.is_stale = true;
             return;
         }
-        let has_majority = self.nodes.count(Count::FineVoters) >= self.majority();
+        let has_majority = self.has_majority();
         // Without any voter, this node has had no slots that a replica could have taken over.
         if !has_majority && self.voters() > 0 {
             self.state.minority_at = Some(now);
+            self.note_away();
         }
-        let is_ok = has_majority && !self.yields() && (!self.config.full_coverage || self.is_covered());
+        let is_ok = has_majority && self.may_lead() && (!self.config.full_coverage || self.is_covered());
         if is_ok == self.state.is_ok {
             return;
         }
@@ -63,8 +64,14 @@ impl Cluster {
             return;
         }
         self.state.is_ok = is_ok;
+        self.end_comparison();
         self.is_map_dirty = true;
         self.announce(Event::StateChanged { is_ok });
+    }
+
+    /// Whether this node reaches a majority of the voters.
+    pub(crate) fn has_majority(&self) -> bool {
+        self.nodes.count(Count::FineVoters) - self.count_estranged_voters() >= self.majority()
     }
 
     /// How long a primary that may have been replaced waits for the news of it.

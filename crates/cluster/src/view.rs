@@ -123,7 +123,7 @@ impl Cluster {
             ok: slots(Node::is_fine),
             suspected: slots(|node| node.health == Health::Suspected),
             failed: slots(Node::is_failed),
-            known: self.nodes.len(),
+            known: self.nodes.iter().filter(|node| !node.is_probe()).count(),
             size: self.shard_count(),
             voters: self.voters(),
             is_witness: self.is_witness(),
@@ -141,7 +141,8 @@ impl Cluster {
             // The slot states belong to the primary, which shows them itself.
             nodes.iter_mut().for_each(|node| (node.migrating, node.importing) = (Vec::new(), Vec::new()));
         }
-        nodes.extend(self.nodes.iter().filter(|node| node.is_in_handshake()).map(|node| node.to_saved(self.me)));
+        let greeted = self.nodes.iter().filter(|node| node.is_in_handshake() && !node.is_probe());
+        nodes.extend(greeted.map(|node| node.to_saved(self.me)));
         nodes
     }
 

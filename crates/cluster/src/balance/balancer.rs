@@ -336,6 +336,7 @@ impl Balancer {
         let may_begin = is_calm && at >= coordinating.rests_until && !self.limits.is_paused(now.unix);
         let next = if may_begin { table.next_change() } else { None };
         coordinating.released = released;
+        coordinating.failed.take_if(|_| may_begin && next.is_none());
         if let Some(change) = next {
             if coordinating.setbacks == 0 {
                 self.log(format!("Balance: {change}"));
@@ -379,6 +380,9 @@ mod tests {
             measure: Measure::Slots,
             weight: 1,
             lightest: 1,
+            bytes: 0,
+            room: u64::MAX,
+            failure: "".into(),
         };
         Own { id: node(1), is_voter: true, report }
     }

@@ -49,7 +49,7 @@ pub(super) struct Member {
     since: Mono,
     /// When this node sent the latest heartbeat with which the other one has backed it.
     backed_at: Option<Mono>,
-    report: Report,
+    pub(super) report: Report,
 }
 
 /// The observations of a node that don't come from its status reports.
@@ -89,6 +89,8 @@ pub(super) struct CoordinatorState {
     pub(super) rests_until: Mono,
     /// Number of failed changes in a row.
     pub(super) setbacks: u32,
+    /// The last change, if it has failed and the cluster still needs one.
+    pub(super) failed: Option<Task>,
     /// The part of an average shard that may move at a time, of [`WHOLE`].
     pace: u64,
     /// The state of the nodes when the plan was last made.
@@ -113,6 +115,7 @@ impl CoordinatorState {
             task: None,
             rests_until: now,
             setbacks: 0,
+            failed: None,
             pace: FIRST_PACE,
             planned: Vec::new(),
             measure: Measure::Slots,
@@ -219,6 +222,7 @@ impl CoordinatorState {
         let Some(Ordered { task, since, .. }) = self.task.take() else { return };
         let took = now.since(since);
         let (shortest, longest) = REST;
+        self.failed = (!succeeded).then_some(task);
         if !succeeded {
             self.rests_until = now + (SETBACK * (1 << self.setbacks.min(6))).min(longest);
             self.setbacks += 1;
@@ -284,6 +288,8 @@ impl CoordinatorState {
                 is_synced: report(known.id).map_or_else(|| has_been(true, LOSS), |report| report.is_synced),
                 is_empty: report(known.id).is_some_and(|report| report.is_empty),
                 is_busy: report(known.id).is_some_and(|report| report.is_busy),
+                bytes: report(known.id).map_or(0, |report| report.bytes),
+                room: report(known.id).map_or(u64::MAX, |report| report.room),
                 leaves: known.leaves,
                 is_gone: known.has_failed && has_been(false, LEASE),
                 zone: report(known.id).map(|report| report.zone.clone()).unwrap_or_default(),

@@ -1,5 +1,6 @@
 //! Connects the balancer with the machine: tells it the state of the cluster, and carries its changes out.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_stdx::Mono;
@@ -14,10 +15,16 @@ use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::interface::Output;
 use crate::node::Node;
-use crate::{Answer, NodeId, Order, SLOTS, Slots};
+use crate::{Answer, MemoryUse, NodeId, Order, Problems, SLOTS, Slots};
 
 /// A new replica may take this long for its data before other changes go on.
 const LONGEST_SYNC: Duration = Duration::from_secs(600);
+/// The same for one that doesn't even copy them.
+const LONGEST_STALL: Duration = Duration::from_secs(15);
+
+/// The plan fills a node up to this part of its `maxmemory`, in percent. The rest is for its own clients.
+const FILL: u64 = 85;
+
 /// Interval between two measurements of this node's load.
 const MEASUREMENT: Duration = Duration::from_secs(5);
 
@@ -26,6 +33,10 @@ pub(crate) struct Balance {
     balancer: Balancer,
     /// When the change that this node carries out has begun.
     begun: Mono,
+    /// When this node was last seen to copy the data of its new primary.
+    synced_at: Mono,
+    /// Why its last change has failed; empty if it has not.
+    failure: Arc<str>,
     /// The slots that it moves.
     moving: Slots,
     load: NodeLoad,
@@ -57,6 +68,8 @@ impl Balance {
         Balance {
             balancer: Balancer::new(saved, now),
             begun: now,
+            synced_at: now,
+            failure: Arc::default(),
             moving: Slots::none(),
             load: NodeLoad::default(),
             next_measurement: now,
@@ -103,9 +116,6 @@ impl Cluster {
             self.push(Output::MeasureLoad(settings.measure));
         }
         self.look_at_change();
-        if self.is_ok() && !self.balance.balancer.limits.is_paused(now.unix) {
-            self.forget_departed(&settings);
-        }
         let (own, scene) = (self.own_state(&settings), self.scene());
         self.balance.balancer.tick(now, &own, &scene, &settings);
         self.perform_outputs();
@@ -128,6 +138,9 @@ impl Cluster {
     }
 
     pub(crate) fn on_load(&mut self, load: NodeLoad) {
+        if load.is_syncing {
+            self.balance.synced_at = self.now.mono;
+        }
         self.balance.load = load;
     }
 
@@ -150,6 +163,17 @@ impl Cluster {
         self.config.balance.is_some() && self.balance.balancer.leaves
     }
 
+    /// The cluster has forgotten this node, so its departure is over.
+    pub(crate) fn end_departure(&mut self) {
+        self.balance.balancer.steer(self.now, Steering::Leave(false));
+        self.is_conf_dirty = true;
+    }
+
+    /// Whether the balance is on, and no operator has paused it.
+    pub(crate) fn is_balancing(&self) -> bool {
+        self.config.balance.is_some() && !self.balance.balancer.limits.is_paused(self.now.unix)
+    }
+
     /// Whether a coordinator decides which primary each replica follows.
     pub(crate) fn has_coordinator(&self) -> bool {
         self.config.balance.is_some() && self.balance.balancer.coordinator(self.now.mono).is_some()
@@ -167,7 +191,8 @@ impl Cluster {
 
     fn own_state(&self, settings: &BalanceSettings) -> Own {
         let me = self.myself();
-        let Balance { balancer, load, .. } = &self.balance;
+        let Balance { balancer, load, failure, .. } = &self.balance;
+        let MemoryUse { used, dataset, limit } = self.status.memory;
         let moves_some = !self.exports.is_empty() || !self.migrating.is_empty() || !self.importing.is_empty();
         let is_measured = settings.measure != Measure::Slots && load.weights.len() == usize::from(SLOTS);
         let weights = || me.slots.iter().map(|slot| load.weights[usize::from(slot)].max(1));
@@ -184,6 +209,9 @@ impl Cluster {
             measure: if is_measured { settings.measure } else { Measure::Slots },
             weight,
             lightest,
+            bytes: dataset,
+            room: if limit == 0 { u64::MAX } else { (limit / 100 * FILL).saturating_sub(used) },
+            failure: Arc::clone(failure),
         };
         Own { id: self.me, is_voter: me.leads_shard(), report }
     }
@@ -224,10 +252,10 @@ impl Cluster {
                 }
                 BalancerOutput::Tell(..) => {}
                 BalancerOutput::Begin(change) => {
-                    self.balance.begun = self.now.mono;
+                    (self.balance.begun, self.balance.synced_at) = (self.now.mono, self.now.mono);
                     if let Err(why) = self.begin_change(&change) {
                         self.announce(Event::Balance(format!("Balance: {change}: {why}")));
-                        self.balance.balancer.finish(false);
+                        self.end_change(Err(why));
                     }
                     self.is_conf_dirty |= self.has_news;
                 }
@@ -269,27 +297,76 @@ impl Cluster {
         let Some(task) = self.balance.balancer.doing else { return };
         let moving = &self.balance.moving;
         let end = match task.change {
-            Change::Follow { of, .. } => {
-                let follows = self.myself().primary() == Some(of);
-                let is_late = self.now.mono.since(self.balance.begun) > LONGEST_SYNC;
-                (!follows || self.has_all_data() || is_late).then(|| follows && self.has_all_data())
-            }
-            Change::Promote { .. } => {
-                let leads = self.myself().is_primary();
-                (leads || !self.is_by_hand()).then_some(leads)
-            }
-            Change::Move { to, .. } => {
+            Change::Follow { of, .. } => self.end_of_sync(of),
+            Change::Promote { .. } if self.myself().is_primary() => Some(Ok(())),
+            Change::Promote { .. } => (!self.is_by_hand()).then(|| Err("the failover has timed out".to_owned())),
+            Change::Move { to, .. } if self.owns(to, moving) => Some(Ok(())),
+            Change::Move { .. } => {
                 let is_over = self.exports.values().all(|export| export.slots.common(moving).is_empty());
-                is_over.then(|| self.owns(to, moving))
+                let ended = self.ended.iter().find(|ended| ended.exports && ended.slots == *moving);
+                is_over.then(|| Err(ended.map(|ended| ended.message.clone()).unwrap_or_default()))
             }
-            Change::Forget { node } => Some(!self.nodes.has(node)),
+            Change::Forget { node } => Some(if self.nodes.has(node) { Err(String::new()) } else { Ok(()) }),
         };
-        if let Some(succeeded) = end {
-            self.balance.balancer.finish(succeeded);
+        if let Some(outcome) = end {
+            self.end_change(outcome);
         }
     }
 
+    /// The outcome of this node's move to the primary `of`; `None` while it copies the data. A replica that is stuck keeps trying,
+    /// but other changes don't wait for it.
+    fn end_of_sync(&self, of: NodeId) -> Option<Result<(), String>> {
+        let Balance { begun, synced_at, load, .. } = &self.balance;
+        if self.myself().primary() != Some(of) {
+            return Some(Err("the node has got another role".to_owned()));
+        }
+        if self.has_all_data() {
+            return Some(Ok(()));
+        }
+        let is_stuck = self.now.mono.since(*synced_at) > LONGEST_STALL || self.now.mono.since(*begun) > LONGEST_SYNC;
+        is_stuck
+            .then(|| Err(load.link_error.clone().unwrap_or_else(|| "the node has not got the data in time".to_owned())))
+    }
+
+    fn end_change(&mut self, outcome: Result<(), String>) {
+        self.balance.balancer.finish(outcome.is_ok());
+        self.balance.failure = outcome.err().unwrap_or_default().into();
+    }
+
     // ---- operators --------------------------------------------------------------------------------------
+
+    /// The change that has failed last, with the reason. Only the coordinator knows it.
+    fn failed_change(&self) -> Option<String> {
+        let coordinating = self.balance.balancer.coordinating.as_ref()?;
+        let task = coordinating.failed?;
+        let told = coordinating.members.get(&task.by).map(|member| &member.report.failure);
+        let why = if task.by == self.me { Some(&self.balance.failure) } else { told };
+        let why = why.filter(|why| !why.is_empty()).map_or("see the log of its node", |why| why);
+        Some(format!("the change \"{}\" has failed: {why}", task.change))
+    }
+
+    /// Adds the reasons why the balance that this node coordinates doesn't get on.
+    pub(crate) fn add_balance_problems(&self, found: &mut Problems) {
+        let balancer = &self.balance.balancer;
+        let Some(settings) = &self.config.balance else { return };
+        if balancer.leaves {
+            found.warnings.push(match balancer.is_released {
+                true => "has left the cluster. Stop its process".to_owned(),
+                false => {
+                    "has announced its departure, but is still needed. quorate cluster balance shows why".to_owned()
+                }
+            });
+        }
+        let Some(coordinating) = balancer.coordinating.as_ref().filter(|state| state.leads_since.is_some()) else {
+            return;
+        };
+        let wishes = coordinating.wishes(settings, &balancer.limits);
+        let memory = Table::new(&coordinating.planned, &wishes).lack_of_memory();
+        for text in self.failed_change().into_iter().chain(memory) {
+            let named = |text: String, node: &Node| text.replace(&node.id.to_string(), &self.name_of(node.id));
+            found.problems.push(format!("can't balance the cluster: {}", self.nodes.iter().fold(text, named)));
+        }
+    }
 
     fn balance_state(&self) -> &'static str {
         let Some(settings) = &self.config.balance else { return "off" };
@@ -347,7 +424,8 @@ impl Cluster {
             view.plan = plan::outlook(coordinating.planned.clone(), &wishes).iter().map(Change::to_string).collect();
             // Slots move in several steps.
             view.plan.dedup();
-            view.lacks = Table::new(&coordinating.planned, &wishes).lacks();
+            view.lacks =
+                self.failed_change().into_iter().chain(Table::new(&coordinating.planned, &wishes).lacks()).collect();
             if coordinating.measure != settings.measure && !coordinating.planned.is_empty() {
                 let word = settings.measure.word();
                 view.lacks.push(format!(

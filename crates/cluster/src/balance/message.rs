@@ -21,6 +21,8 @@ const STATUS_REPORT: u8 = 2;
 const PREFIX: usize = 13;
 /// Longest zone, in bytes. A longer one is cut off.
 const LONGEST_ZONE: usize = 200;
+/// Longest reason for a failure, in bytes.
+const LONGEST_FAILURE: usize = 255;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Message {
@@ -90,6 +92,12 @@ pub(crate) struct Report {
     pub(crate) weight: u64,
     /// The weight of its lightest slot; 0 if it has none.
     pub(crate) lightest: u64,
+    /// Bytes of its dataset.
+    pub(crate) bytes: u64,
+    /// Bytes that it can take in addition; the greatest number if there is no limit, or the sender doesn't tell.
+    pub(crate) room: u64,
+    /// Why its last change has failed; empty if it has not.
+    pub(crate) failure: Arc<str>,
 }
 
 impl Message {
@@ -152,7 +160,8 @@ impl Heartbeat {
 
 impl StatusReport {
     fn encode(&self, out: &mut Vec<u8>) {
-        let Report { zone, is_empty, is_synced, is_busy, strain, measure, weight, lightest } = &self.report;
+        let Report { zone, is_empty, is_synced, is_busy, strain, measure, weight, lightest, bytes, room, failure } =
+            &self.report;
         put(out, [self.term, self.run, self.sent.0, self.echo.0, *weight, *lightest]);
         out.push(bits([self.backs, self.is_outdated, self.doing.is_some(), self.done.is_some()]));
         out.push(bits([false, *is_empty, *is_synced, *is_busy]));
@@ -164,9 +173,9 @@ impl StatusReport {
             put(out, [id.term, id.number, u64::from(succeeded)]);
         }
         put_limits(out, &self.limits);
-        let zone = &zone[..zone.floor_char_boundary(LONGEST_ZONE)];
-        out.push(zone.len() as u8);
-        out.extend(zone.as_bytes());
+        put_text(out, zone, LONGEST_ZONE);
+        put(out, [*bytes, *room]);
+        put_text(out, failure, LONGEST_FAILURE);
     }
 
     fn decode(fields: &mut Fields<'_>) -> Option<StatusReport> {
@@ -184,9 +193,14 @@ impl StatusReport {
             false => None,
         };
         let limits = fields.limits()?;
-        let [length] = fields.take()?;
-        let zone = std::str::from_utf8(fields.0.get(..usize::from(length))?).ok()?.into();
-        let report = Report { zone, is_empty, is_synced, is_busy, strain, measure, weight, lightest };
+        let zone = fields.text()?;
+        // The reports of earlier releases end here.
+        let ([bytes, room], failure) = match fields.0 {
+            [] => ([0, u64::MAX], Arc::default()),
+            _ => (fields.numbers()?, fields.text()?),
+        };
+        let report =
+            Report { zone, is_empty, is_synced, is_busy, strain, measure, weight, lightest, bytes, room, failure };
         let (sent, echo) = (Mono(sent), Mono(echo));
         Some(StatusReport { term, run, sent, echo, backs, is_outdated, doing, done, limits, report })
     }
@@ -194,6 +208,13 @@ impl StatusReport {
 
 fn put<const N: usize>(out: &mut Vec<u8>, numbers: [u64; N]) {
     numbers.iter().for_each(|number| out.extend(number.to_be_bytes()));
+}
+
+/// A text of at most `longest` bytes, behind its length.
+fn put_text(out: &mut Vec<u8>, text: &str, longest: usize) {
+    let text = &text[..text.floor_char_boundary(longest)];
+    out.push(text.len() as u8);
+    out.extend(text.as_bytes());
 }
 
 /// Four flags in a byte.
@@ -241,6 +262,13 @@ impl Fields<'_> {
     fn bits(&mut self) -> Option<[bool; 4]> {
         let [byte] = self.take()?;
         Some([0, 1, 2, 3].map(|bit| (byte >> bit) & 1 == 1))
+    }
+
+    fn text(&mut self) -> Option<Arc<str>> {
+        let [length] = self.take()?;
+        let (text, rest) = self.0.split_at_checked(usize::from(length))?;
+        self.0 = rest;
+        Some(std::str::from_utf8(text).ok()?.into())
     }
 
     fn node(&mut self) -> Option<NodeId> {
@@ -298,6 +326,9 @@ mod tests {
             measure: Measure::Keys,
             weight: 1 << 40,
             lightest: 7,
+            bytes: 1 << 33,
+            room: 5,
+            failure: "OOM".into(),
         };
         let mut samples = Vec::new();
         for change in changes {
@@ -345,7 +376,16 @@ mod tests {
         for message in samples() {
             let mut data = message.encode();
             for end in 0..data.len() {
-                assert_eq!(Message::decode(&data[..end]), None, "{message:?} at {end}");
+                match Message::decode(&data[..end]) {
+                    Some(Message::StatusReport(StatusReport { report, .. })) => {
+                        assert!(
+                            data[..end].ends_with(report.zone.as_bytes()),
+                            "only earlier releases end with the zone"
+                        );
+                        assert_eq!(report.room, u64::MAX);
+                    }
+                    other => assert_eq!(other, None, "{message:?} at {end}"),
+                }
             }
             data[0] ^= 1;
             assert_eq!(Message::decode(&data), None);

@@ -11,6 +11,8 @@
 //! 6. Give a shard whose replicas are all in its primary's zone one from another zone, if there is one to spare.
 //! 7. Move slots from the primary with the greatest weight to the one with the smallest.
 //!
+//! Slots move only to a primary with room for their keys. A shard is emptied only if the others have room for all of it.
+//!
 //! **It ends.** No rule undoes what an earlier one has done. Rules 2, 4 and 6 only take replicas that no shard misses, and rule 6 none
 //! from the new shard. A new shard gets replicas only once there are enough for it. Rule 7 moves at most the difference from the
 //! average, so the sum of the squared weights falls.
@@ -41,6 +43,10 @@ pub(crate) struct PlannedNode {
     pub(crate) weight: u64,
     /// The weight of its lightest slot; 0 if it has none.
     pub(crate) lightest: u64,
+    /// Bytes of its dataset.
+    pub(crate) bytes: u64,
+    /// Bytes that it can take in addition; the greatest number if there is no limit.
+    pub(crate) room: u64,
     pub(crate) presence: Presence,
     /// It answers the coordinator. Redis and Valkey nodes don't, and neither do nodes with `cluster-balance no`.
     pub(crate) takes_part: bool,
@@ -376,10 +382,29 @@ impl<'s> Table<'s> {
 
     /// Moves all slots of a node to the lightest shard, or to a new one if that needs no replicas.
     fn empty(&self, from: usize) -> Option<Change> {
-        let new = (0..self.planned.len()).filter(|node| self.wanted == 0 && self.is_free(*node));
-        let may_take = |to: &usize| *to != from && self.is_as_safe(*to, from);
-        let to = self.lasting_shards().chain(new).filter(may_take).min_by_key(|to| self.size(*to))?;
-        self.transfer(from, to, Amount::ALL)
+        let has_room = |to: &usize| self.fitting(from, *to) > 0 && self.is_as_safe(*to, from);
+        let to = self.heirs(from).filter(has_room).min_by_key(|to| self.size(*to))?;
+        self.transfer(from, to, Amount::ALL).filter(|_| self.missing_room(from) == 0)
+    }
+
+    /// The primaries that can take over the slots of a shard that ends.
+    fn heirs(&self, from: usize) -> impl Iterator<Item = usize> {
+        let new = (0..self.planned.len()).filter(move |node| self.wanted == 0 && self.is_free(*node));
+        self.lasting_shards().chain(new).filter(move |to| *to != from)
+    }
+
+    /// Bytes of a shard for which its heirs have no room.
+    fn missing_room(&self, from: usize) -> u64 {
+        self.heirs(from).fold(self.planned[from].bytes, |missing, to| missing.saturating_sub(self.planned[to].room))
+    }
+
+    /// The weight of the slots of `from` for whose keys `to` has room, if all weight takes memory alike.
+    fn fitting(&self, from: usize, to: usize) -> u64 {
+        let (giver, room) = (&self.planned[from], self.planned[to].room);
+        match giver.bytes <= room {
+            true => u64::MAX,
+            false => (u128::from(giver.weight) * u128::from(room) / u128::from(giver.bytes)) as u64,
+        }
     }
 
     /// Whether slots of `from` will have as many copies at `to`, or at least as many as they should.
@@ -427,7 +452,9 @@ impl<'s> Table<'s> {
         let share = shards.iter().map(|lead| weight(*lead)).sum::<u64>().checked_div(shards.len() as u64)?;
         let tolerated = (share * self.wishes.measure.tolerance() / 100).max(1);
         shards.iter().rev().take_while(|from| weight(**from) > share).find_map(|from| {
-            let to = *shards.iter().find(|to| *to != from && self.is_as_safe(**to, *from))?;
+            let to = *shards
+                .iter()
+                .find(|to| *to != from && self.is_as_safe(**to, *from) && self.fitting(*from, **to) > 0)?;
             let (excess, lack) = (weight(*from) - share, share.saturating_sub(weight(to)));
             let most = excess.min(lack);
             let is_worth_it = excess.max(lack) > tolerated && self.has_slot_of(*from, most);
@@ -441,11 +468,13 @@ impl<'s> Table<'s> {
     }
 
     fn transfer(&self, from: usize, to: usize, most: u64) -> Option<Change> {
-        if most == 0 || !self.wishes.may_move {
+        let fitting = self.fitting(from, to);
+        let most = if most == Amount::ALL { most } else { most.min(fitting) };
+        if most.min(fitting) < self.planned[from].lightest.max(1) || !self.wishes.may_move {
             return None;
         }
         let share = self.weight() / self.shards.max(1) as u64;
-        let enough = (share.saturating_mul(self.wishes.pace) / WHOLE).clamp(1, most);
+        let enough = (share.saturating_mul(self.wishes.pace) / WHOLE).clamp(1, most.min(fitting));
         let amount = Amount { measure: self.wishes.measure, most, enough };
         Some(Change::Move { from: self.planned[from].id, to: self.planned[to].id, amount })
     }
@@ -464,9 +493,24 @@ impl<'s> Table<'s> {
         self.planned.iter().filter(is_unneeded).map(|entry| entry.id)
     }
 
+    /// Why a shard that must end keeps its slots, if the reason is memory.
+    pub(crate) fn lack_of_memory(&self) -> Option<String> {
+        let from =
+            self.dissolved().filter(|from| self.heirs(*from).next().is_some() && self.missing_room(*from) > 0)?;
+        Some(format!(
+            "the keys of {} don't fit on the other primaries, which lack {} MiB of memory. Raise maxmemory, delete keys or add nodes",
+            self.planned[from].id,
+            self.missing_room(from).div_ceil(1 << 20)
+        ))
+    }
+
     /// What the cluster lacks, in sentences without a full stop. These conditions may end by themselves.
     pub(crate) fn lacks(&self) -> Vec<String> {
         let mut lacks = Vec::from_iter(self.hindrance());
+        lacks.extend(self.lack_of_memory());
+        for lead in self.lasting_shards().filter(|lead| self.planned[*lead].room == 0) {
+            lacks.push(format!("{} gets no more slots, because it is close to its maxmemory", self.planned[lead].id));
+        }
         for lead in self.shards() {
             let (id, copies) = (self.planned[lead].id, self.replicas[lead].copies);
             if copies < self.wanted {
@@ -527,6 +571,10 @@ pub(crate) fn apply(planned: &mut Vec<PlannedNode>, change: &Change) {
             (planned[taker].slots, planned[taker].weight) =
                 (planned[taker].slots + count, planned[taker].weight + moved);
             planned[taker].lightest = each;
+            let bytes = (u128::from(planned[giver].bytes) * u128::from(moved) / u128::from(weight.max(1))) as u64;
+            planned[giver].bytes = planned[giver].bytes.saturating_sub(bytes);
+            planned[taker].bytes = planned[taker].bytes.saturating_add(bytes);
+            planned[taker].room = planned[taker].room.saturating_sub(bytes);
             if count == slots {
                 // A primary without slots and its replicas follow their new owner, unless they leave.
                 let follows = |entry: &&mut PlannedNode| !entry.leaves && (entry.id == from || entry.of == Some(from));
@@ -566,6 +614,8 @@ mod tests {
             slots,
             weight: slots,
             lightest: slots.min(1),
+            bytes: 0,
+            room: u64::MAX,
             presence: Presence::Up,
             takes_part: true,
             is_settled: true,
@@ -631,6 +681,20 @@ mod tests {
         // A single one is an additional replica.
         let (planned, changes) = settle([pairs(), vec![primary(21, 0)]].concat());
         assert_eq!((slots(&planned).len(), changes), (3, 1), "{planned:?}");
+    }
+
+    #[test]
+    fn slots_move_only_as_far_as_there_is_room_for_their_keys() {
+        let sized = |number, slots, bytes, room| PlannedNode { bytes, room, ..primary(number, slots) };
+        let leaving = PlannedNode { leaves: true, ..sized(1, 8192, 100 << 20, 0) };
+        let too_small = vec![leaving.clone(), sized(2, 4096, 0, 40 << 20), sized(3, 4096, 0, 50 << 20)];
+        assert_eq!(next(&too_small), None);
+        let lack = Table::new(&too_small, &WISHES).lack_of_memory().unwrap();
+        assert!(lack.contains("lack 10 MiB"), "{lack}");
+        let (planned, _) = settle(vec![leaving, sized(2, 4096, 0, 20 << 20), sized(3, 4096, 0, 90 << 20)]);
+        assert!(planned[0].slots == 0 && planned[1].bytes <= 20 << 20 && planned[2].bytes <= 90 << 20, "{planned:#?}");
+        let (planned, _) = settle(vec![sized(1, 16384, 160 << 20, 0), sized(2, 0, 0, 10 << 20)]);
+        assert_eq!(slots(&planned), [15360, 1024], "a small new node gets less than its share");
     }
 
     #[test]

@@ -171,6 +171,8 @@ impl World {
             slots: 0,
             weight: 0,
             lightest: 0,
+            bytes: 0,
+            room: u64::MAX,
             presence: Presence::Up,
             takes_part: true,
             is_settled: true,
@@ -375,6 +377,9 @@ impl World {
             measure: Measure::Slots,
             weight: entry.slots,
             lightest: entry.slots.min(1),
+            bytes: entry.bytes,
+            room: entry.room,
+            failure: "".into(),
         };
         Own { id, is_voter: known.is_some_and(|known| known.is_voter()), report }
     }

@@ -123,6 +123,7 @@ impl Cluster {
         if to.identity.is_some() {
             extensions.push(Extension::Zone(self.myself().zone.clone()));
             extensions.extend(self.acceptor_state_for(to));
+            extensions.extend(self.absent_voters_for(to));
         }
         extensions
     }
@@ -252,6 +253,9 @@ impl Cluster {
         if kind == Heartbeat::Meet && self.known(header.sender).is_none() && header.sender != self.me {
             self.on_meet(link, header);
         }
+        if kind == Heartbeat::Ping {
+            self.note_greeting(link, header);
+        }
         if kind != Heartbeat::Pong {
             let from = self.known(header.sender);
             // To a primary, our answer is a sign that no other node has replaced it. So such news must come first.
@@ -271,6 +275,7 @@ impl Cluster {
             self.note_address(link, sender, header);
         }
         if kind == Heartbeat::Pong && self.node_of(link) == Some(sender) {
+            self.note_acquaintance(sender, header);
             self.note_backing(sender, entries);
             self.on_pong(sender);
             self.confirm(sender);
@@ -290,7 +295,7 @@ impl Cluster {
     }
 
     /// The address that the sender announces, or else the one that it connects from.
-    fn address_of(&self, link: LinkId, header: &Header) -> Option<Address> {
+    pub(crate) fn address_of(&self, link: LinkId, header: &Header) -> Option<Address> {
         let ip = header.ip.clone().or_else(|| self.inbound.get(&link).map(|inbound| inbound.from.clone()))?;
         let bus_port = if header.bus_port == 0 { header.port.wrapping_add(10000) } else { header.bus_port };
         Some(Address { ip: Some(ip), port: header.port, second_port: header.second_port, bus_port })
@@ -363,7 +368,7 @@ impl Cluster {
                 Extension::ClientPort(port) => client.port = *port,
                 Extension::ClientTlsPort(port) => client.tls_port = *port,
                 Extension::Forgotten { .. } | Extension::Unknown(..) => {}
-                Extension::Zone(_) | Extension::AcceptorState(_) => {}
+                Extension::Zone(_) | Extension::AcceptorState(_) | Extension::AbsentVoters(_) => {}
             }
         }
         let node = self.node_mut(sender);
@@ -541,6 +546,9 @@ impl Cluster {
             let Extension::Forgotten { node, seconds } = *extension else { continue };
             let is_needed = node == self.me || self.myself().primary() == Some(node) || node == sender;
             let Some(known) = self.known(node).filter(|_| !is_needed) else { continue };
+            if self.nodes[known].is_fine() && self.nodes[known].identity.is_some_and(|identity| identity.rejoins) {
+                continue; // The node has returned since the sender forgot it.
+            }
             self.banned.insert(known, self.now.mono + std::time::Duration::from_secs(seconds.min(3600)));
             self.announce(Event::Forgotten { node, by: sender });
             self.remove_node(known);

@@ -119,11 +119,14 @@ impl Cluster {
 
     /// Starts a handshake with a node of which only the address is known. Returns false if there is one already.
     pub(crate) fn greet(&mut self, address: Address, contact: Contact) -> bool {
-        let is_known = |node: &Node| {
+        let is_known = |node: &&Node| {
             node.is_in_handshake() && node.address.ip == address.ip && node.address.bus_port == address.bus_port
         };
-        if self.nodes.iter().any(is_known) {
-            return false;
+        match self.nodes.iter().find(is_known) {
+            // A probe may not accept the node that it finds.
+            Some(node) if node.is_probe() && contact != Contact::Seed => self.remove_node(node.id),
+            Some(_) => return false,
+            None => {}
         }
         let id = NodeId::random(&mut self.rng);
         let now = self.now.mono;
@@ -284,7 +287,9 @@ impl Cluster {
         }
         let limit = self.config.node_timeout.max(SHORTEST_HANDSHAKE);
         let now = self.now.mono;
-        let is_over = |node: &&Node| node.handshake_since.is_some_and(|since| now.since(since) > limit);
+        // The kernel repeats an unanswered attempt to connect at growing intervals, and a seed that starts must be found soon.
+        let limit_of = |node: &Node| if node.is_probe() && !node.is_linked() { SHORTEST_HANDSHAKE } else { limit };
+        let is_over = |node: &&Node| node.handshake_since.is_some_and(|since| now.since(since) > limit_of(node));
         let over: Vec<NodeId> = self.nodes.iter().filter(is_over).map(|node| node.id).collect();
         for id in over {
             // A seed may start later.

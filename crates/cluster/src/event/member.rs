@@ -9,6 +9,9 @@ pub enum MemberEvent {
     Belongs(ClusterId),
     Founded { cluster: ClusterId, shards: usize },
     HoldsKeys,
+    Waits(String),
+    Retired(NodeId),
+    WasForgotten { rejoins: bool },
     Seat { is_taken: bool },
     CountsOnlyPrimaries(NodeId),
     Refused { node: NodeId, place: String, why: Refusal },
@@ -31,6 +34,8 @@ impl MemberEvent {
     pub(super) fn level(&self) -> Level {
         match self {
             MemberEvent::Belongs(_) | MemberEvent::Founded { .. } | MemberEvent::Seat { .. } => Level::Notice,
+            MemberEvent::Retired(_) => Level::Notice,
+            MemberEvent::Waits(_) | MemberEvent::WasForgotten { .. } => Level::Warning,
             MemberEvent::HoldsKeys | MemberEvent::CountsOnlyPrimaries(_) | MemberEvent::Refused { .. } => {
                 Level::Warning
             }
@@ -49,6 +54,14 @@ impl std::fmt::Display for MemberEvent {
                 "This node holds keys, so it founds no cluster with the nodes in cluster-join. Delete the keys, or run \
                  quorate cluster create",
             ),
+            MemberEvent::Waits(why) => write!(f, "This node {why}"),
+            MemberEvent::Retired(node) => {
+                write!(f, "The cluster forgets node {node}, which is down and no longer needed")
+            }
+            MemberEvent::WasForgotten { rejoins: true } => {
+                f.write_str("The cluster has forgotten this node, which joins it again")
+            }
+            MemberEvent::WasForgotten { rejoins: false } => write!(f, "This node {}", crate::problems::NO_MEMBER),
             MemberEvent::Seat { is_taken: true } => f.write_str("This node votes from now on, also without slots"),
             MemberEvent::Seat { is_taken: false } => f.write_str("This node no longer votes without slots"),
             MemberEvent::CountsOnlyPrimaries(node) => write!(

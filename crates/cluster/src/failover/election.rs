@@ -135,7 +135,10 @@ impl Cluster {
     fn is_election_wanted(&self) -> bool {
         let Some(primary) = self.myself().primary().and_then(|primary| self.nodes.get(primary)) else { return false };
         let by_hand = self.may_start_by_hand();
-        let may = by_hand || (primary.is_failed() && !self.config.no_failover && self.are_our_data_fresh());
+        let may = by_hand
+            || (primary.is_failed()
+                && !self.config.no_failover
+                && (self.are_our_data_fresh() || self.has_best_copy_left(primary)));
         may && !primary.slots.is_empty()
     }
 
@@ -376,7 +379,9 @@ impl Cluster {
         }
         let primary = self.nodes[header.sender].primary().ok_or("it is a master")?;
         let node = self.nodes.get(primary).ok_or("I don't know its master")?;
-        if !node.is_failed() && !header.force_ack {
+        // In a cluster of one or two shards, no majority can do without the primary's own vote.
+        let has_failed = node.is_failed() || (primary == self.me && self.resigns());
+        if !has_failed && !header.force_ack {
             return Err("its master is up");
         }
         // So the replicas of this primary hear of the winner before another one asks.

@@ -154,6 +154,9 @@ impl Cluster {
 
     /// Another node knows that a majority agrees (FAIL).
     pub(crate) fn on_fail(&mut self, by: NodeId, id: NodeId) {
+        if by == id {
+            self.node_mut(id).resigned_at = Some(self.now.mono);
+        }
         let Some(node) = self.nodes.get(id).filter(|node| id != self.me && !node.is_failed()) else { return };
         let id = node.id;
         self.announce(Event::FailedSays { node: id, by });

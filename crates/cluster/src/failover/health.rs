@@ -6,9 +6,7 @@
 //! commands make progress again. DIFFERS: from Redis, whose bus stops together with its commands, so that other nodes notice after
 //! their own timeout.
 //!
-//! **The node restarted without its data**, and one of its replicas still has them. That replica should lead. This node accepts no
-//! writes until the replica leads or has had enough time. DIFFERS: from Redis, where such a primary goes on as if all its keys had
-//! been deleted.
+//! **The node restarted with less data than one of its replicas**; see `restart`.
 //!
 //! **The node was elected without all acknowledged writes** (`sync-replication`). The sync set has other voters than the
 //! cluster, so it may have gone on without this node on the other side of a partition. A member of it must take over.
@@ -36,21 +34,8 @@ pub(crate) struct HealthCheck {
     pub(crate) hangs: bool,
     /// Links with heartbeats that this node has not answered because it hangs.
     owing: BTreeSet<LinkId>,
-    /// Until when a replica may take over, because this node restarted without data.
-    yields_until: Option<Mono>,
+    /// When this node last reported that it lacks data.
     said: Option<Mono>,
-}
-
-impl HealthCheck {
-    /// `led`: this node was a primary with slots before it restarted.
-    pub(crate) fn starting(led: bool, until: Mono) -> HealthCheck {
-        HealthCheck { yields_until: led.then_some(until), ..HealthCheck::default() }
-    }
-
-    /// Whether the machine has to tick often.
-    pub(crate) fn is_troubled(&self) -> bool {
-        self.hangs || self.yields_until.is_some()
-    }
 }
 
 impl Cluster {
@@ -86,34 +71,16 @@ impl Cluster {
         self.answer(link, answer);
     }
 
-    /// Whether a replica should replace this node, which has no data.
-    pub(crate) fn yields(&self) -> bool {
-        let has_something = |node: &Node| !node.is_failed() && node.offset > 0;
-        self.health_check.yields_until.is_some()
-            && !self.status.has_data
-            && self.myself().leads_shard()
-            && self.replicas(self.me).any(has_something)
+    /// Whether this primary wants to be replaced, because a replica has data that it lacks.
+    pub(crate) fn resigns(&self) -> bool {
+        let has_successor = || self.replicas(self.me).any(|node| node.is_fine() && node.offset > 0);
+        (self.status.lacks_writes && self.myself().leads_shard() && has_successor()) || self.yields()
     }
 
     /// Runs at each tick.
     pub(crate) fn tend_health_check(&mut self) {
         let now = self.now.mono;
-        let is_due = self.health_check.said.is_none_or(|said| now.since(said) >= INSISTENCE);
-        let has_successor = || self.replicas(self.me).any(|node| node.is_fine() && node.offset > 0);
-        if is_due && self.status.lacks_writes && self.myself().leads_shard() && has_successor() {
-            self.health_check.said = Some(now);
-            self.broadcast(Body::Fail(self.me), |_| true);
-        }
-        let is_over = self.health_check.yields_until.is_some_and(|until| now >= until);
-        if is_over || self.status.has_data || !self.myself().is_primary() {
-            if is_over && self.yields() {
-                self.announce(Event::LeadsNothing);
-            }
-            self.health_check.yields_until = None;
-        } else if self.yields() && is_due {
-            if self.health_check.said.is_none() {
-                self.announce(Event::CameBackEmpty);
-            }
+        if self.health_check.said.is_none_or(|said| now.since(said) >= INSISTENCE) && self.resigns() {
             self.health_check.said = Some(now);
             self.broadcast(Body::Fail(self.me), |_| true);
         }

@@ -2,7 +2,7 @@
 //!
 //! A primary with slots always votes. Any other node votes while it holds a *vote*. It takes and leaves the vote itself,
 //! and shows it in the header of each packet. A vote lasts through failovers and restarts, so neither changes the
-//! majority. The others count the vote of a dead node until they forget the node.
+//! majority. The others count the vote of a dead node until they forget the node (`retirement`).
 //!
 //! - **Only the majority grows.** A node takes a vote only while it hears from a majority of the present voters. So
 //!   new nodes can't turn the smaller side of a partition into a second majority.
@@ -83,14 +83,16 @@ impl Cluster {
         if self.config.planted == Some(crate::config::Planted::TakesVoteInMinority) {
             return has_task;
         }
-        let answers =
-            |node: &&Node| node.id == self.me || (node.counts_all_voters.is_some() && node.is_fine() && !node.is_late);
+        let answers = |node: &&Node| {
+            node.id == self.me
+                || (node.counts_all_voters.is_some() && node.is_fine() && !node.is_late && node.knows_us != Some(false))
+        };
         let has_majority =
             || self.nodes.iter().filter(|node| node.is_voter()).filter(answers).count() >= self.majority();
         has_task && self.nodes.iter().all(is_known) && has_majority()
     }
 
-    fn set_vote(&mut self, has_vote: bool) {
+    pub(crate) fn set_vote(&mut self, has_vote: bool) {
         if self.myself().has_vote == has_vote {
             return;
         }

@@ -41,8 +41,18 @@ pub(crate) struct Membership {
     pub(crate) cluster: Option<ClusterId>,
     /// Since when this node could choose the ID.
     nameless_since: Option<Mono>,
-    /// Refused nodes, and when the log mentioned them for which reason.
-    refused: BTreeMap<NodeId, (Mono, Refusal)>,
+    pub(crate) refused: BTreeMap<NodeId, Refused>,
+}
+
+/// A node whose packets this one refuses.
+#[derive(Debug)]
+pub(crate) struct Refused {
+    pub(crate) why: Refusal,
+    pub(crate) place: String,
+    /// When its last packet came.
+    pub(crate) heard: Mono,
+    /// When the log mentioned it.
+    mentioned: Mono,
 }
 
 impl Membership {
@@ -57,7 +67,17 @@ impl Cluster {
         let leaves = self.leaves();
         #[cfg(test)]
         let leaves = leaves && self.config.planted != Some(crate::config::Planted::HidesDeparture);
-        Identity { cluster: self.membership.cluster, has_vote, is_witness, leaves, ..Identity::default() }
+        Identity {
+            cluster: self.membership.cluster,
+            has_vote,
+            is_witness,
+            leaves,
+            is_starting: self.restart.is_starting,
+            is_preparing: self.is_preparing(),
+            has_saved_keys: self.restart.has_saved_keys,
+            rejoins: self.rejoins(),
+            ..Identity::default()
+        }
     }
 
     /// The header of a packet for one node.
@@ -67,7 +87,7 @@ impl Cluster {
     }
 
     /// Whether the sender knows this node.
-    fn is_for_us(&self, identity: Identity) -> bool {
+    pub(crate) fn is_for_us(&self, identity: Identity) -> bool {
         identity.to == Some(self.me.start())
     }
 
@@ -146,20 +166,26 @@ impl Cluster {
     fn mention(&mut self, link: LinkId, node: NodeId, why: Refusal) {
         let now = self.now.mono;
         let refused = &mut self.membership.refused;
-        refused.retain(|_, (at, _)| now.since(*at) < REMINDER);
-        if refused.len() >= MENTIONED || refused.get(&node).is_some_and(|(_, known)| *known == why) {
+        refused.retain(|_, refused| now.since(refused.mentioned) < REMINDER);
+        if let Some(known) = refused.get_mut(&node).filter(|known| known.why == why) {
+            known.heard = now;
             return;
         }
-        refused.insert(node, (now, why));
+        if refused.len() >= MENTIONED {
+            return;
+        }
         let far_end = self.node_of(link).and_then(|node| self.nodes[node].address.ip.clone());
         let place = far_end.or_else(|| self.inbound.get(&link).map(|inbound| inbound.from.clone()));
         let place = place.as_deref().unwrap_or("an unknown address").to_owned();
+        self.membership.refused.insert(node, Refused { why, place: place.clone(), heard: now, mentioned: now });
         self.announce(Event::Member(MemberEvent::Refused { node, place, why }));
     }
 
     /// A known node has shown its identity in a heartbeat.
     pub(crate) fn note_identity(&mut self, sender: NodeId, header: &Header) {
         self.note_voter(sender, header);
+        self.note_saved_keys(sender, header);
+        self.membership.refused.remove(&sender);
         let node = self.node_mut(sender);
         node.identity = header.identity;
         let Some(identity) = header.identity else { return };

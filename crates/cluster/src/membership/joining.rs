@@ -5,6 +5,10 @@
 //! addresses find each other by their IDs. The first message to a seed is a PING: only after the answer has shown that
 //! no stranger uses the address, a MEET follows.
 //!
+//! **Seeds that have lost their folders** know no member, and would found a second cluster. So the members keep
+//! greeting their seeds, and a new node waits for such a greeting before it founds anything. It greets the member in
+//! turn. A member invites no node itself, because an operator may have removed that one.
+//!
 //! **Founding.** New nodes that know no cluster agree on a plan (`bootstrap`). For that they need a quorum:
 //!
 //! - more than half of the expected nodes. These are `cluster-shards` primaries with `cluster-replicas` replicas each,
@@ -24,14 +28,23 @@ use quorate_stdx::Mono;
 use crate::bus::packet::{Extension, Header, Heartbeat};
 use crate::cluster::Cluster;
 use crate::event::{Event, MemberEvent};
-use crate::interface::{Output, Seed};
+use crate::interface::{LinkId, Output, Seed};
 use crate::membership::bootstrap::{self, AcceptorState, MEMBERS_MAX, Plan};
 use crate::membership::placement;
 use crate::node::{Address, Contact, Node};
+use crate::nodes::Count;
+use crate::problems::MOST_NAMED;
 use crate::{ClusterId, Epoch, NodeId, Slots};
 
 /// Interval between two requests for the seeds' addresses.
 const SEARCH_PERIOD: Duration = Duration::from_millis(500);
+/// The same for a member that has a link to every node and to a node of each seed.
+const CALM_SEARCH_PERIOD: Duration = Duration::from_secs(10);
+/// A node proposes no cluster for this long after its start, or after a sign of a cluster that lives. That cluster's
+/// members greet it in this time.
+const GREETING_TIME: Duration = Duration::from_millis(1500);
+/// The log repeats at this interval that this node still has no cluster.
+const REMINDER: Duration = Duration::from_secs(60);
 /// How long a quorum waits for the rest of the expected nodes.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for a ballot. A random time of at most the same length comes on top, so that two proposers don't disturb each
@@ -49,6 +62,10 @@ pub(crate) struct Joining {
     asked_at: Option<Mono>,
     /// Since when there have been enough nodes for a cluster.
     enough_since: Option<Mono>,
+    /// This node proposes no cluster earlier.
+    listens_until: Mono,
+    /// When the log says next that this node has no cluster.
+    next_reminder: Mono,
     /// This node begins no ballot earlier.
     next_ballot: Mono,
     /// When this node learned that its plan has become a cluster.
@@ -66,8 +83,13 @@ pub(crate) struct Joining {
 }
 
 impl Joining {
-    pub(crate) fn of(acceptor_state: AcceptorState) -> Joining {
-        Joining { acceptor_state, ..Joining::default() }
+    pub(crate) fn of(acceptor_state: AcceptorState, now: Mono) -> Joining {
+        Joining {
+            acceptor_state,
+            listens_until: now + GREETING_TIME,
+            next_reminder: now + TIMEOUT,
+            ..Joining::default()
+        }
     }
 
     pub(crate) fn dismissed() -> Joining {
@@ -82,13 +104,18 @@ impl Cluster {
             return;
         }
         let now = self.now.mono;
-        let is_due = self.joining.asked_at.is_none_or(|at| now.since(at) >= SEARCH_PERIOD);
-        if is_due && self.is_lost() {
+        if self.is_search_due() {
             self.joining.asked_at = Some(now);
             self.push(Output::FindSeeds);
         }
         if self.may_found() {
             self.tend_bootstrap();
+            if now >= self.joining.next_reminder
+                && let Some(why) = self.founding_problem()
+            {
+                self.joining.next_reminder = now + REMINDER;
+                self.announce(Event::Member(MemberEvent::Waits(why)));
+            }
         } else if self.is_alone() {
             let since = *self.joining.holds_keys_since.get_or_insert(now);
             if now.since(since) >= TIMEOUT && !std::mem::replace(&mut self.joining.is_told, true) {
@@ -106,13 +133,73 @@ impl Cluster {
         self.membership.cluster.is_none() || self.nodes.iter().filter(is_in_reach).count() < self.majority()
     }
 
-    pub(crate) fn on_seeds(&mut self, seeds: Vec<Seed>) {
-        for seed in &seeds {
-            if self.node_at(&seed.address).is_none() {
-                self.greet(seed.address.clone(), Contact::Seed);
-            }
+    fn is_search_due(&self) -> bool {
+        let Some(since) = self.joining.asked_at.map(|at| self.now.mono.since(at)) else { return true };
+        #[cfg(test)]
+        if self.config.has(crate::config::Planted::IgnoresSeeds) && !self.is_lost() {
+            return false;
         }
+        let misses_some = || {
+            let words: BTreeSet<usize> = self.joining.seeds.iter().map(|seed| seed.word).collect();
+            self.nodes.count(Count::Unwell) > 1
+                || words.len() < self.config.seeds
+                || self.silent_seeds().next().is_some()
+        };
+        since >= CALM_SEARCH_PERIOD || (since >= SEARCH_PERIOD && (self.is_lost() || misses_some()))
+    }
+
+    /// The seeds' addresses at which this node has no link to a known node.
+    fn silent_seeds(&self) -> impl Iterator<Item = &Address> {
+        let answers = |id: NodeId| id == self.me || self.nodes[id].is_linked();
+        let addresses = self.joining.seeds.iter().map(|seed| &seed.address);
+        addresses.filter(move |address| !self.node_at(address).is_some_and(answers))
+    }
+
+    pub(crate) fn on_seeds(&mut self, seeds: Vec<Seed>) {
+        self.joining.found.retain(|(ip, port), _| {
+            seeds.iter().any(|seed| seed.address.ip.as_ref() == Some(ip) && seed.address.bus_port == *port)
+        });
         self.joining.seeds = seeds;
+        for address in self.silent_seeds().cloned().collect::<Vec<_>>() {
+            self.greet(address, Contact::Seed);
+        }
+    }
+
+    /// A PING has come. If a member of a cluster greets this new node as its seed, this node joins that cluster.
+    pub(crate) fn note_greeting(&mut self, link: LinkId, header: &Header) {
+        let Some(identity) = header.identity.filter(|identity| identity.cluster.is_some()) else { return };
+        if self.membership.cluster.is_some() || !self.may_found() {
+            return;
+        }
+        self.joining.listens_until = self.now.mono + GREETING_TIME;
+        // A PING for another node only shows that our address was once that node's.
+        if identity.to.is_none()
+            && let Some(address) = self.address_of(link, header)
+        {
+            self.greet(address, Contact::Seed);
+        }
+    }
+
+    /// Why this node has no cluster yet, as a sentence without its subject.
+    pub(crate) fn founding_problem(&self) -> Option<String> {
+        if !self.may_found() {
+            return None;
+        }
+        let (found, expected) = (self.acceptor_states().len(), self.expected());
+        let mut text = format!("has no cluster yet: {found} of {expected} expected nodes are there");
+        let silent: Vec<String> = self.silent_seeds().take(MOST_NAMED).map(Address::to_text).collect();
+        let words: BTreeSet<usize> = self.joining.seeds.iter().map(|seed| seed.word).collect();
+        if !silent.is_empty() {
+            text += &format!(
+                ". No node answers at {} of cluster-join. Start it, or compare cluster-secret",
+                silent.join(", ")
+            );
+        } else if words.len() < self.config.seeds {
+            text += ". A name in cluster-join has no address";
+        } else if found < expected {
+            text += ". Start more nodes, or lower cluster-shards or cluster-replicas";
+        }
+        Some(text)
     }
 
     /// The node at an address: the one that has answered there, otherwise the one that is expected there.
@@ -136,7 +223,8 @@ impl Cluster {
             self.joining.found.insert((ip, address.bus_port), header.sender);
         }
         // A linked node may have several addresses, and keeps the one that works.
-        header.sender != self.me && !self.nodes.get(header.sender).is_some_and(Node::is_linked)
+        let is_wanted = self.nodes.get(header.sender).map_or_else(|| self.is_lost(), |node| !node.is_linked());
+        header.sender != self.me && is_wanted
     }
 
     /// Whether the address in nodes.conf may be out of date. True once after each start.
@@ -212,6 +300,9 @@ impl Cluster {
         if (nodes.len() < self.expected() || lacks_replicas) && waits_for < TIMEOUT {
             return;
         }
+        if now < self.joining.listens_until {
+            return;
+        }
         let mut acceptor_state = self.joining.acceptor_state.clone();
         let has_changed = if now >= self.joining.next_ballot {
             self.postpone_ballot();
@@ -279,6 +370,7 @@ impl Cluster {
         for extension in extensions {
             match extension {
                 Extension::Zone(zone) => self.node_mut(sender).zone.clone_from(zone),
+                Extension::AbsentVoters(absent) => self.node_mut(sender).absent_voters = Some(absent.clone()),
                 Extension::AcceptorState(acceptor_state) => self.note_acceptor_state(sender, acceptor_state),
                 _ => {}
             }

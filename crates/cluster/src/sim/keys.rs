@@ -47,6 +47,7 @@ impl World {
         let now = self.now;
         let is_linked = self.sync(host);
         let followers = self.followers(host);
+        let has_saved_keys = self.saved_offsets.is_some() && !self.keys[host].is_empty();
         let process = self.process(host);
         let hangs_since = process.hangs_since;
         if process.following.is_none() && hangs_since.is_none() && process.machine.is_ok() && !process.is_paused {
@@ -63,6 +64,7 @@ impl World {
             has_data: process.has_data,
             rests_for: hangs_since.map_or(Duration::ZERO, |since| now.since(since)),
             has_history: is_linked,
+            has_saved_keys,
             syncs: process.syncs,
             followers,
             ..ReplicaStatus::default()
@@ -80,6 +82,9 @@ impl World {
             return false;
         }
         if sync != Sync::Stream(source) {
+            if self.is_refused(host, primary) {
+                return false;
+            }
             if self.histories[host] != self.histories[primary] && !self.has_received(host, source) {
                 return false;
             }
@@ -92,6 +97,15 @@ impl World {
         let process = self.process(host);
         (process.offset, process.has_data) = (offset, true);
         true
+    }
+
+    /// Whether a primary withholds its snapshot, or its replica refuses it because it is empty.
+    fn is_refused(&mut self, host: usize, primary: usize) -> bool {
+        let is_related = self.histories[host] == self.histories[primary];
+        let needs_snapshot = !is_related || self.process(host).offset > self.process(primary).offset;
+        let would_wipe = self.saved_offsets.is_some() && self.keys[primary].is_empty() && !self.keys[host].is_empty();
+        (needs_snapshot && !self.process(primary).machine.may_lead())
+            || (would_wipe && !is_related && !self.process(host).consents)
     }
 
     /// Whether the full sync has ended. Starts one if there is none.

@@ -416,7 +416,7 @@ impl Swarm {
         same && all_served && epochs.len() == leaders.len() && leaders.iter().all(lead)
     }
 
-    fn picture(&self) -> String {
+    pub(super) fn picture(&self) -> String {
         let mut picture = String::new();
         for host in 0..self.all() {
             let Some(machine) = self.world.machine(host) else {

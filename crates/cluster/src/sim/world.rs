@@ -167,6 +167,8 @@ pub(crate) struct Process {
     pub(super) following: Option<usize>,
     /// The ID of the node that must be there. Another one refuses this replica.
     pub(super) leader: Option<NodeId>,
+    /// The machine accepts the data of that node, however few they are.
+    pub(super) consents: bool,
     pub(super) offset: u64,
     pub(super) has_data: bool,
     pub(super) linked_at: Option<Mono>,
@@ -235,6 +237,8 @@ pub(crate) struct World {
     pub(super) sites: Sites,
     /// Hosts with the first release, which knows no ID of a cluster.
     pub(super) old: BTreeSet<usize>,
+    /// The offset of the data on each host's disk. `None` in simulations that don't tell old data from new ones.
+    pub(super) saved_offsets: Option<Vec<u64>>,
 }
 
 impl World {
@@ -270,6 +274,7 @@ impl World {
             ledger: Ledger::default(),
             sites: Sites::default(),
             old: BTreeSet::new(),
+            saved_offsets: None,
         }
     }
 
@@ -333,7 +338,8 @@ impl World {
                 let Some(process) = self.processes[host].as_ref() else { return };
                 if process.incarnation == incarnation {
                     self.replicate(host);
-                    if self.processes[host].is_some() {
+                    // A count of writes can't follow a failover.
+                    if self.processes[host].is_some() && self.saved_offsets.is_none() {
                         self.write(host);
                     }
                     self.hand(host, Input::Timeout);
@@ -394,7 +400,8 @@ impl World {
             links: BTreeMap::new(),
             following: None,
             leader: None,
-            offset: if keeps_data { 1 } else { 0 },
+            consents: false,
+            offset: if keeps_data { self.saved_offsets.as_ref().map_or(1, |offsets| offsets[host]) } else { 0 },
             has_data: keeps_data,
             linked_at: None,
             sync: Sync::None,
@@ -450,6 +457,9 @@ impl World {
 
     fn stop(&mut self, host: usize, closes: bool) {
         let Some(process) = self.processes[host].take() else { return };
+        if let Some(offsets) = &mut self.saved_offsets {
+            offsets[host] = process.offset;
+        }
         self.close_all(process.exports, Duration::from_millis(if closes { 1 } else { 2000 }));
         if !closes {
             self.dark.insert(host);
@@ -627,8 +637,9 @@ impl World {
                 }
             }
             Output::Send { link, packet } => self.send(host, link, packet),
-            Output::Follow { node, ip, .. } => {
-                self.process(host).leader = Some(node);
+            Output::Follow { node, ip, consents, .. } => {
+                let process = self.process(host);
+                (process.leader, process.consents) = (Some(node), consents);
                 self.replicate_from(host, Some(self.host_at(&ip)));
             }
             Output::FindSeeds => self.find_seeds(host),
@@ -650,7 +661,10 @@ impl World {
             Output::Publish(map) => self.process(host).map = Some(map),
             Output::AskReplicas => self.ask_replicas(host),
             Output::MeasureLoad(_) => {
-                let load = NodeLoad { is_empty: self.data[host].is_empty(), ..NodeLoad::default() };
+                let load = NodeLoad {
+                    is_empty: self.data[host].is_empty() && self.keys[host].is_empty(),
+                    ..NodeLoad::default()
+                };
                 self.hand(host, Input::Load(load));
             }
             Output::Answer { by: OrderId(1), answer } => self.process(host).answer = Some(answer),

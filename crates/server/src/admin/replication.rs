@@ -218,6 +218,10 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
         Peer::Unix(path) => path.clone(),
     };
     super::sync_set::admit(cx.server(), &introduction, &ip, needs_all(cx.server(), &asks))?;
+    if cx.server().node().is_some_and(|node| !node.look(|machine| machine.may_lead())) && needs_all(cx.server(), &asks)
+    {
+        return Err(CommandError::text("NOMASTERLINK This primary has restarted, and a replica may have more data"));
+    }
     let Ok(socket) = cx.session.socket.try_clone() else {
         return Err(CommandError::text("ERR no file descriptor is left for a replica, raise 'maxclients'"));
     };

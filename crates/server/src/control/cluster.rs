@@ -36,7 +36,8 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_cluster::packet::Published;
 use quorate_cluster::{
-    Answer, Cluster, Input, LinkId, NodesConf, Order, OrderId, Output, ReplicaStatus, SlotStates, Slots, TransferId,
+    Answer, Cluster, Input, LinkId, MemoryUse, NodesConf, Order, OrderId, Output, ReplicaStatus, SlotStates, Slots,
+    TransferId,
 };
 use quorate_keyspace::{Db, Slot, WriteFence};
 use quorate_replication as replication;
@@ -412,7 +413,13 @@ impl Inner {
         let followers = isolation::followers(server);
         let is_member = server.sync_set.as_ref().is_some_and(|set| set.is_member());
         let lacks_writes = server.commit_point.lacks_writes(server);
+        let config = server.config.load();
+        let has_saved_keys =
+            (config.append_only.enabled || !config.snapshots.save.is_empty()) && !server.space.is_empty();
         let status = ReplicaStatus {
+            is_loading: published.loading != Loading::No,
+            has_saved_keys,
+            memory: memory_use(server),
             is_member,
             lacks_writes,
             is_stuck: matches!(&published.role, Role::Replica(following) if following.is_stuck),
@@ -428,6 +435,14 @@ impl Inner {
         self.machine.handle(now, Input::Replication(status));
         self.sort();
     }
+}
+
+fn memory_use(server: &Server) -> MemoryUse {
+    let used = server.memory.used();
+    let grown = used.saturating_sub(server.memory_at_start.load(Ordering::Relaxed));
+    let backlog = server.replog.backlog().map_or(0, |held| held.end.0 - held.start.0);
+    let dataset = if server.space.is_empty() { 0 } else { grown.saturating_sub(backlog) };
+    MemoryUse { used, dataset, limit: server.published().memory.max }
 }
 
 /// Whether an output tells replication to follow or to lead.

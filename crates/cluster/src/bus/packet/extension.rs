@@ -8,6 +8,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use super::Malformed;
 use super::bytes::{Reader, Writer, until_zero};
 use crate::membership::bootstrap::AcceptorState;
+use crate::membership::retirement::AbsentVoters;
 use crate::{NodeId, ShardId, text};
 
 const HOSTNAME: u16 = 0;
@@ -22,6 +23,7 @@ const CLIENT_TLS_PORT: u16 = 7;
 /// Ours. They are far from the numbers of Redis and Valkey, which count up from 0.
 const ZONE: u16 = 0x5101;
 const ACCEPTOR_STATE: u16 = 0x5102;
+const ABSENT_VOTERS: u16 = 0x5103;
 
 /// Size of the length, the type and two unused bytes.
 const PREFIX: usize = 8;
@@ -56,6 +58,8 @@ pub enum Extension {
     Zone(String),
     /// The sender takes part in founding a cluster, or tells of the plan by which its cluster was founded.
     AcceptorState(AcceptorState),
+    /// The voters that the sender can't reach.
+    AbsentVoters(AbsentVoters),
     /// An extension that is ignored: its type, and its padded value.
     Unknown(u16, Vec<u8>),
 }
@@ -96,6 +100,7 @@ impl Extension {
             CLIENT_TLS_PORT => port().map(Extension::ClientTlsPort),
             ZONE => text::node_name(until_zero(value)?).map(|zone| Extension::Zone(zone.to_owned())),
             ACCEPTOR_STATE => AcceptorState::parse(until_zero(value)?).map(Extension::AcceptorState),
+            ABSENT_VOTERS => AbsentVoters::parse(until_zero(value)?).map(Extension::AbsentVoters),
             _ => None,
         }
     }
@@ -109,6 +114,7 @@ impl Extension {
             Extension::ClientPort(port) => (CLIENT_PORT, port.to_be_bytes().to_vec()),
             Extension::ClientTlsPort(port) => (CLIENT_TLS_PORT, port.to_be_bytes().to_vec()),
             Extension::Zone(zone) => (ZONE, terminated(zone)),
+            Extension::AbsentVoters(absent) => (ABSENT_VOTERS, terminated(&absent.to_word())),
             Extension::AcceptorState(acceptor_state) => (ACCEPTOR_STATE, terminated(&acceptor_state.to_word())),
             Extension::Forgotten { node, seconds } => {
                 (FORGOTTEN, [&node.digits()[..], &seconds.to_be_bytes()].concat())

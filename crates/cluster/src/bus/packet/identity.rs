@@ -20,6 +20,10 @@ const START: usize = 2216;
 const VOTE: u8 = 1;
 const WITNESS: u8 = 2;
 const LEAVES: u8 = 4;
+const STARTS: u8 = 8;
+const PREPARES: u8 = 16;
+const SAVED_KEYS: u8 = 32;
+const REJOINS: u8 = 64;
 const MAC: Range<usize> = START + 18..START + SIZE;
 
 /// The cluster of a packet's sender. Redis, Valkey and the first release of Quorate send none.
@@ -36,6 +40,14 @@ pub struct Identity {
     pub is_witness: bool,
     /// The sender has announced its departure (CLUSTER LEAVE).
     pub leaves: bool,
+    /// The sender has restarted, and has not heard from every primary with slots since.
+    pub is_starting: bool,
+    /// The sender loads its data, or is a primary that waits for the data of a replica.
+    pub is_preparing: bool,
+    /// The sender holds keys of its shard, and saves them to disk.
+    pub has_saved_keys: bool,
+    /// The cluster has forgotten the sender, which joins it again.
+    pub rejoins: bool,
     /// The result of the receiver's check. It is not a part of the packet.
     pub proof: Proof,
 }
@@ -59,16 +71,36 @@ impl Identity {
         }
         let number = |at: usize| u64::from_be_bytes(std::array::from_fn(|index| bytes[at + index]));
         let to = Some(number(10)).filter(|to| *to != 0);
-        let [has_vote, is_witness, leaves] = [VOTE, WITNESS, LEAVES].map(|flag| bytes[1] & flag != 0);
-        Ok(Some(Identity { cluster: ClusterId::of(number(2)), to, has_vote, is_witness, leaves, proof: Proof::None }))
+        let has = |flag: u8| bytes[1] & flag != 0;
+        Ok(Some(Identity {
+            cluster: ClusterId::of(number(2)),
+            to,
+            has_vote: has(VOTE),
+            is_witness: has(WITNESS),
+            leaves: has(LEAVES),
+            is_starting: has(STARTS),
+            is_preparing: has(PREPARES),
+            has_saved_keys: has(SAVED_KEYS),
+            rejoins: has(REJOINS),
+            proof: Proof::None,
+        }))
     }
 }
 
 pub(super) fn encode(identity: Option<Identity>, writer: &mut Writer<'_>) {
     let mut bytes = [0; SIZE];
-    if let Some(Identity { cluster, to, has_vote, is_witness, leaves, .. }) = identity {
+    if let Some(identity @ Identity { cluster, to, .. }) = identity {
+        let flags = [
+            (identity.has_vote, VOTE),
+            (identity.is_witness, WITNESS),
+            (identity.leaves, LEAVES),
+            (identity.is_starting, STARTS),
+            (identity.is_preparing, PREPARES),
+            (identity.has_saved_keys, SAVED_KEYS),
+            (identity.rejoins, REJOINS),
+        ];
         bytes[0] = VERSION;
-        bytes[1] = u8::from(has_vote) * VOTE + u8::from(is_witness) * WITNESS + u8::from(leaves) * LEAVES;
+        bytes[1] = flags.into_iter().map(|(is_set, flag)| u8::from(is_set) * flag).sum();
         bytes[2..10].copy_from_slice(&cluster.map_or(0, ClusterId::number).to_be_bytes());
         bytes[10..18].copy_from_slice(&to.unwrap_or(0).to_be_bytes());
     }

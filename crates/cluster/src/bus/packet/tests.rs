@@ -29,6 +29,10 @@ fn header() -> Header {
         force_ack: false,
         knows_extensions: true,
         identity: Some(Identity {
+            is_starting: true,
+            is_preparing: false,
+            has_saved_keys: true,
+            rejoins: true,
             cluster: ClusterId::of(0x0a0b),
             to: Some(0x0c0d),
             has_vote: true,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quorate_cluster::{Input, Measure, NodeLoad, SLOTS};
 use quorate_keyspace::{Db, Scope, Slot, SlotSet};
+use quorate_replication::RoleView;
 use quorate_stdx::{Mono, Rng};
 
 use crate::control::server::Server;
@@ -63,7 +64,12 @@ fn tell(server: &Server, load: NodeLoad) {
     let threads = server.serving().count().max(1) as i64;
     let strain = (micros / 10_000 / threads).min(100) as u8;
     let node = server.node().expect("only a node is asked for its load");
-    node.submit(server, Input::Load(NodeLoad { is_empty: server.space.is_empty(), strain, ..load }));
+    let (is_syncing, link_error) = match server.control.view(server).role {
+        RoleView::Replica(primary) => (primary.sync.is_some() && !primary.refused, primary.error),
+        RoleView::Primary => (false, None),
+    };
+    let is_empty = server.space.is_empty();
+    node.submit(server, Input::Load(NodeLoad { is_empty, strain, is_syncing, link_error, ..load }));
 }
 
 fn of_slots(server: &Server, loads: &SlotLoad, total: impl Fn(Load) -> u64) -> NodeLoad {

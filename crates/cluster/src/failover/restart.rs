@@ -1,0 +1,212 @@
+//! Decides which copy of a shard leads after its nodes have restarted, as after a power failure. Each may return early or late,
+//! with all its data, with an old snapshot or with nothing.
+//!
+//! **The primary compares first.** Until it knows that no replica has more, it accepts no writes and sends no snapshot. If one has
+//! more, the primary reports itself as failed (`health`), and votes for that replica.
+//!
+//! | the replica | a primary with data waits | an empty primary waits |
+//! | --- | --- | --- |
+//! | loads its data | until it has loaded them | until it has loaded them |
+//! | is absent, and saves keys to disk | for twice the election timeout | until it returns or is forgotten |
+//! | is absent otherwise | for 2 s | for 2 s |
+//! | has more | for twice the election timeout | the same; without a limit if the replica saves keys to disk |
+//!
+//! These times pass only while the primary reaches a majority, because no replica can be elected before.
+//!
+//! **A replica that has loaded its data from disk** doesn't know their age. It may have been down for a week, so it usually doesn't
+//! stand for election. It does if its primary has resigned with less data. It also does if the primary stays away, and most voters
+//! have restarted as well: then the cluster has not gone on without this replica.
+//!
+//! DIFFERS: from Redis, where the primary leads with whatever it has, and its replicas copy that. With `sync-replication`, the sync
+//! set judges the copies of nodes that have data.
+
+use std::time::Duration;
+
+use quorate_stdx::Mono;
+
+use crate::NodeId;
+use crate::bus::packet::Header;
+use crate::cluster::Cluster;
+use crate::event::Event;
+use crate::node::{Health, Node};
+use crate::state::WRITABLE_DELAY;
+
+/// A primary's report of its own failure counts for this long. The primary repeats it twice a second.
+const RESIGNATION: Duration = Duration::from_secs(2);
+
+/// A node says for this long after its last key that it saves keys. Each change makes its primary write nodes.conf.
+const KEYS_LINGER: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(crate) struct Restart {
+    /// This node has not heard from every primary with slots since its restart.
+    pub(crate) is_starting: bool,
+    /// This node announces that it saves keys of its shard to disk.
+    pub(crate) has_saved_keys: bool,
+    /// When that was last true.
+    saved_keys_at: Option<Mono>,
+    /// The end of the limited waits of a primary that compares itself with its replicas; `None` after the comparison.
+    compares_until: Option<Mono>,
+    /// The comparison has found a replica with more data.
+    has_yielded: bool,
+}
+
+/// The result of the comparison so far.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Standing {
+    Leads,
+    /// It is not known yet how much this node has. It may be the primary itself.
+    Awaits(NodeId),
+    /// This replica has more.
+    Yields(NodeId),
+}
+
+impl Restart {
+    /// Whether the machine may tick rarely.
+    pub(crate) fn is_calm(&self) -> bool {
+        self.compares_until.is_none()
+    }
+}
+
+impl Cluster {
+    /// This node has started with a nodes.conf.
+    pub(crate) fn note_restart(&mut self) {
+        self.restart.is_starting = true;
+        #[cfg(test)]
+        if self.config.has(crate::config::Planted::LeadsAfterRestart) {
+            return;
+        }
+        self.restart.compares_until = self.myself().leads_shard().then(|| self.new_deadline());
+    }
+
+    fn new_deadline(&self) -> Mono {
+        self.now.mono + self.config.election_timeout() * 2
+    }
+
+    pub(crate) fn note_saved_keys(&mut self, sender: NodeId, header: &Header) {
+        let has_saved_keys = header.identity.is_some_and(|identity| identity.has_saved_keys);
+        let has_changed =
+            std::mem::replace(&mut self.node_mut(sender).has_saved_keys, has_saved_keys) != has_saved_keys;
+        self.has_news |= has_changed && header.primary == Some(self.me);
+    }
+
+    // ---- the primary ------------------------------------------------------------------------------------
+
+    pub(crate) fn standing(&self) -> Standing {
+        let Some(until) = self.restart.compares_until.filter(|_| self.myself().leads_shard()) else {
+            return Standing::Leads;
+        };
+        if self.status.is_loading && self.replicas(self.me).next().is_some() {
+            return Standing::Awaits(self.me);
+        }
+        let (now, started, ours) = (self.now.mono, self.state.started, self.status.offset);
+        let is_empty = !self.status.has_data;
+        // Data without an offset were put here by an operator, or written by another server.
+        if !is_empty && (self.config.is_durable || ours == 0) {
+            return Standing::Leads;
+        }
+        let rivals = || self.replicas(self.me).filter(|node| is_empty || !node.told.any(crate::NodeFlags::NO_FAILOVER));
+        let is_last_copy = |node: &Node| is_empty && node.has_saved_keys;
+        let has_told = |node: &Node| node.is_heard() && node.is_fine() && !node.is_preparing();
+        let has_more = |node: &&Node| {
+            let is_ahead = node.offset > ours || (node.offset == 0 && is_last_copy(node));
+            has_told(node) && is_ahead && (now < until || is_last_copy(node))
+        };
+        let is_awaited = |node: &&Node| {
+            let had_failed = node.health == Health::Failed { since: started };
+            let may_return = is_last_copy(node) || (node.has_saved_keys && !had_failed && now < until);
+            let may_answer = node.is_fine() && (node.is_heard() || now.since(started) < WRITABLE_DELAY);
+            !has_told(node) && (may_return || may_answer)
+        };
+        let better = rivals().find(has_more).map(|node| Standing::Yields(node.id));
+        better.or_else(|| rivals().find(is_awaited).map(|node| Standing::Awaits(node.id))).unwrap_or(Standing::Leads)
+    }
+
+    /// Whether this node may accept writes and send snapshots. A primary that has restarted may not, while one of its replicas may
+    /// have more data.
+    pub fn may_lead(&self) -> bool {
+        self.standing() == Standing::Leads
+    }
+
+    /// Whether a replica should replace this node.
+    pub(crate) fn yields(&self) -> bool {
+        matches!(self.standing(), Standing::Yields(_))
+    }
+
+    pub(crate) fn is_preparing(&self) -> bool {
+        self.status.is_loading || matches!(self.standing(), Standing::Awaits(_))
+    }
+
+    /// Ends the comparison when this node serves data of its own. An empty one may yield as long as it stays empty.
+    pub(crate) fn end_comparison(&mut self) {
+        let Some(until) = self.restart.compares_until else { return };
+        let leads = self.myself().leads_shard();
+        let serves = self.state.is_ok && (self.status.has_data || self.now.mono >= until) && self.may_lead();
+        if serves || !leads {
+            self.restart.compares_until = None;
+            if self.restart.has_yielded && leads {
+                self.announce(Event::LeadsNothing);
+            }
+        }
+    }
+
+    /// Runs at each tick.
+    pub(crate) fn tend_restart(&mut self) {
+        self.tend_saved_keys();
+        let is_missing = |node: &Node| node.leads_shard() && node.id != self.me && !node.is_heard();
+        self.restart.is_starting = self.restart.is_starting && self.nodes.iter().any(is_missing);
+        if self.restart.compares_until.is_none() {
+            return;
+        }
+        let begins_to_yield = self.yields() && !std::mem::replace(&mut self.restart.has_yielded, true);
+        if begins_to_yield {
+            self.announce(if self.status.has_data { Event::CameBackBehind } else { Event::CameBackEmpty });
+        }
+        let loads = self.status.is_loading || self.replicas(self.me).any(|node| node.is_fine() && node.is_preparing());
+        if begins_to_yield || loads || !self.has_majority() {
+            self.restart.compares_until = Some(self.new_deadline());
+        }
+        self.end_comparison();
+    }
+
+    // ---- the replicas -----------------------------------------------------------------------------------
+
+    fn tend_saved_keys(&mut self) {
+        let now = self.now.mono;
+        if self.status.has_saved_keys {
+            self.restart.saved_keys_at = Some(now);
+        }
+        let had_keys = self.restart.saved_keys_at.is_some_and(|at| now.since(at) < KEYS_LINGER);
+        let has_saved_keys = had_keys && !self.has_foreign_data();
+        if std::mem::replace(&mut self.restart.has_saved_keys, has_saved_keys) != has_saved_keys
+            && let Some(primary) = self.myself().primary()
+        {
+            self.tell(|node| node.id == primary);
+        }
+    }
+
+    /// Whether this replica may replace its failed primary, although its data may be old.
+    pub(crate) fn has_best_copy_left(&self, primary: &Node) -> bool {
+        if !self.status.has_data || self.status.is_loading || self.has_foreign_data() {
+            return false;
+        }
+        let (now, uptime) = (self.now.mono, self.now.mono.since(self.state.started));
+        let has_less = !primary.is_preparing() && (primary.offset == 0 || primary.offset < self.status.offset);
+        let has_resigned = has_less && primary.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION);
+        let stays_away = !primary.is_heard() && !self.config.is_durable && uptime >= self.config.election_timeout() * 2;
+        let may_have_more = |rival: &Node| match rival.is_heard() {
+            true => rival.is_fine() && rival.is_preparing(),
+            false => rival.id != self.me && uptime < self.config.node_timeout,
+        };
+        (has_resigned || (stays_away && self.have_most_restarted())) && !self.replicas(primary.id).any(may_have_more)
+    }
+
+    /// Whether a majority of the voters has not seen the whole cluster since its own start.
+    fn have_most_restarted(&self) -> bool {
+        let is_starting = |node: &&Node| match node.id == self.me {
+            true => self.restart.is_starting,
+            false => node.is_fine() && node.identity.is_some_and(|identity| identity.is_starting),
+        };
+        self.nodes.iter().filter(|node| node.is_voter()).filter(is_starting).count() >= self.majority()
+    }
+}

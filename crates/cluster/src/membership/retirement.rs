@@ -1,0 +1,241 @@
+//! The cluster forgets nodes that are gone for good. Otherwise their votes would add up until the living nodes are no majority.
+//!
+//! It retires voters in any cluster, and other nodes with `cluster-balance yes`. A node that has slots is never retired. A mistake
+//! costs little, because a retired node that returns joins again (`rejoining`).
+//!
+//! | the dead node | is retired after |
+//! | --- | --- |
+//! | has announced its departure, or is replaced: another node has its address, or has joined since | 3 s |
+//! | is not replaced | 5 minutes |
+//! | belongs to a shard that lacks replicas | 1 hour |
+//!
+//! **Voters go one at a time**, as in Raft's change of single servers (D. Ongaro, 2014). Each voter lists the voters that it can't
+//! reach in its heartbeats, and those of them that are due. Only the first working voter retires one, and only if a majority has
+//! sent the same list as its own. So that majority has agreed to this step, and has taken the one before. At least three voters
+//! stay.
+//!
+//! **All nodes count the same voters.** Gossip doesn't name dead nodes, so a new node adopts those that a majority lists. A node
+//! that has missed a retirement drops a voter that the majority doesn't know.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_stdx::Mono;
+
+use crate::NodeId;
+use crate::bus::packet::{Extension, Heartbeat};
+use crate::cluster::Cluster;
+use crate::event::{Event, MemberEvent};
+use crate::node::{Address, Health, Node, Role};
+use crate::nodes::Count;
+
+/// A node that has only moved to another address is heard from there within this time.
+const REPLACED: Duration = Duration::from_secs(3);
+const UNNEEDED: Duration = Duration::from_secs(300);
+const MISSED: Duration = Duration::from_secs(3600);
+
+/// Gossip doesn't bring a retired node back for this long. By then, the other nodes have forgotten it, too.
+const BAN: Duration = Duration::from_secs(20);
+
+/// With fewer voters, the loss of one leaves no majority.
+const FEWEST_VOTERS: usize = 3;
+
+/// Most nodes in a list. The others follow when these are retired.
+const LONGEST_LIST: usize = 64;
+
+/// Shortest interval between two announcements of this node's list, for each known node.
+const PAUSE_A_NODE: Duration = Duration::from_millis(10);
+
+/// A voter's report of the voters without slots that it can't reach. The lists are in the order of the IDs.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct AbsentVoters {
+    pub(crate) absent: Vec<NodeId>,
+    /// Those of them that the sender would retire.
+    pub(crate) due: Vec<NodeId>,
+    /// Those in the receiver's list that the sender doesn't know.
+    pub(crate) unknown: Vec<NodeId>,
+}
+
+impl AbsentVoters {
+    /// `absent:due:unknown`
+    pub(crate) fn to_word(&self) -> String {
+        [&self.absent, &self.due, &self.unknown].map(|ids| NodeId::join(ids)).join(":")
+    }
+
+    pub(crate) fn parse(word: &[u8]) -> Option<AbsentVoters> {
+        let mut lists = word.split(|byte| *byte == b':').map(NodeId::parse_list);
+        let mut list = || lists.next()?.filter(|ids| ids.len() <= LONGEST_LIST && ids.is_sorted_by(|a, b| a < b));
+        Some(AbsentVoters { absent: list()?, due: list()?, unknown: list()? })
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Retirement {
+    /// This node's report as of the last tick.
+    report: AbsentVoters,
+    /// The number of voters at that time.
+    voters: usize,
+    /// The other nodes lack the latest report.
+    has_news: bool,
+    told_at: Mono,
+}
+
+impl Cluster {
+    /// This node's report in a heartbeat to `to`.
+    pub(crate) fn absent_voters_for(&self, to: &Node) -> Option<Extension> {
+        let theirs = to.absent_voters.iter().flat_map(|theirs| &theirs.absent);
+        let unknown = theirs.copied().filter(|id| !self.nodes.has(*id)).collect();
+        Some(Extension::AbsentVoters(AbsentVoters { unknown, ..self.retirement.report.clone() }))
+    }
+
+    /// Runs at each tick.
+    pub(crate) fn tend_retirement(&mut self) {
+        #[cfg(test)]
+        if self.config.has(crate::config::Planted::KeepsDeadVoters) {
+            return;
+        }
+        self.adopt_absent_voters();
+        if self.nodes.count(Count::Unwell) > 1 {
+            self.drop_retired_voters();
+            self.retire_others();
+        }
+        self.update_report();
+        if let Some(node) = self.voter_to_retire() {
+            self.retire(node);
+        }
+    }
+
+    fn retire(&mut self, node: NodeId) {
+        // This node can't forget its own primary.
+        if self.forget(node, BAN).is_ok() {
+            self.announce(Event::Member(MemberEvent::Retired(node)));
+        }
+    }
+
+    // ---- which nodes are due ----------------------------------------------------------------------------
+
+    fn is_due(&self, node: &Node) -> bool {
+        let is_foreign = node.counts_all_voters == Some(false);
+        if (node.is_fine() && node.address.ip.is_some()) || node.id == self.me || node.is_in_handshake() || is_foreign {
+            return false;
+        }
+        let is_its_leader = |other: &&Node| Some(other.id) == node.primary() || other.shard() == node.shard();
+        let leader = self.nodes.iter().filter(|other| other.leads_shard()).find(is_its_leader);
+        // The node may have the last copy of its shard.
+        if leader.is_some_and(|leader| !leader.is_fine() || leader.is_preparing()) {
+            return false;
+        }
+        let limit = match leader {
+            Some(leader) if self.lacks_replicas(leader.id, node.id) => MISSED,
+            _ if self.is_succeeded(node) => REPLACED,
+            _ => UNNEEDED,
+        };
+        node.slots.is_empty() && self.now.mono.since(node.heard) >= limit
+    }
+
+    /// Whether a primary has too few working replicas besides `absent`.
+    fn lacks_replicas(&self, primary: NodeId, absent: NodeId) -> bool {
+        let wanted = if self.config.seeds > 0 { self.config.replicas } else { 1 };
+        self.replicas(primary).filter(|node| node.id != absent && node.is_fine()).count() < wanted
+    }
+
+    /// Whether a node has left, or another one has come in its place. Silence alone could be a fault of this node's network.
+    fn is_succeeded(&self, node: &Node) -> bool {
+        let came_later = |other: &Node| other.is_fine() && other.is_heard() && other.joined > node.heard;
+        // Of a node that it has never heard, this one doesn't know whether a shard misses it.
+        let is_known = node.has_vote || node.shard.is_some();
+        let is_replaced = || node.is_failed() && (node.leaves() || self.nodes.iter().any(came_later));
+        is_known && (node.address.ip.is_none() || is_replaced())
+    }
+
+    /// Retires nodes without a vote. Each node does so by itself, because a coordinator that joined later doesn't know them.
+    fn retire_others(&mut self) {
+        if self.state.is_ok && self.is_balancing() {
+            let due = self.nodes.iter().filter(|node| !node.is_voter() && self.is_due(node));
+            due.map(|node| node.id).collect::<Vec<_>>().into_iter().for_each(|node| self.retire(node));
+        }
+    }
+
+    // ---- voters -----------------------------------------------------------------------------------------
+
+    /// The reports of the other voters that work and know this node.
+    fn reports(&self) -> impl Iterator<Item = &AbsentVoters> {
+        let counts = |node: &&Node| node.is_voter() && node.is_fine() && !node.is_late && node.knows_us != Some(false);
+        self.nodes.iter().filter(counts).filter_map(|node| node.absent_voters.as_ref())
+    }
+
+    /// How many of these reports have each node in a list.
+    fn tally(&self, list: fn(&AbsentVoters) -> &Vec<NodeId>) -> BTreeMap<NodeId, usize> {
+        let mut counts = BTreeMap::new();
+        self.reports().flat_map(list).for_each(|id| *counts.entry(*id).or_default() += 1);
+        counts
+    }
+
+    fn update_report(&mut self) {
+        let is_absent = |node: &&Node| node.has_vote && node.slots.is_empty() && !node.is_fine();
+        let absent = || self.nodes.iter().filter(is_absent).take(LONGEST_LIST);
+        let report = AbsentVoters {
+            absent: absent().map(|node| node.id).collect(),
+            due: absent().filter(|node| self.is_due(node)).map(|node| node.id).collect(),
+            unknown: Vec::new(),
+        };
+        let (now, voters, retirement) = (self.now.mono, self.voters(), &mut self.retirement);
+        retirement.has_news |=
+            report != retirement.report || (voters != retirement.voters && !report.absent.is_empty());
+        (retirement.report, retirement.voters) = (report, voters);
+        if retirement.has_news && now.since(retirement.told_at) >= PAUSE_A_NODE * self.nodes.len() as u32 {
+            (retirement.has_news, retirement.told_at) = (false, now);
+            for node in self.linked(|node| node.identity.is_some()) {
+                self.send_heartbeat(node, Heartbeat::Pong);
+            }
+        }
+    }
+
+    fn voter_to_retire(&self) -> Option<NodeId> {
+        let ours = &self.retirement.report;
+        if ours.due.is_empty() || self.voters() <= FEWEST_VOTERS {
+            return None;
+        }
+        let decides =
+            |node: &&Node| node.is_voter() && node.is_fine() && (node.id == self.me || node.absent_voters.is_some());
+        self.nodes.iter().find(decides).filter(|first| first.id == self.me)?;
+        let is_agreed = |id: &NodeId| {
+            let agrees = |theirs: &&AbsentVoters| theirs.absent == ours.absent && theirs.due.contains(id);
+            1 + self.reports().filter(agrees).count() >= self.majority()
+        };
+        ours.due.iter().copied().find(is_agreed)
+    }
+
+    /// Counts the absent voters that a majority lists, and that this node has never heard.
+    fn adopt_absent_voters(&mut self) {
+        let (now, needed) = (self.now.mono, self.majority());
+        for (id, count) in self.tally(|report| &report.absent) {
+            let is_new = self.nodes.get(id).is_none_or(|node| !node.has_vote && !node.is_heard());
+            if count < needed || !is_new || id == self.me || self.banned.contains_key(&id) {
+                continue;
+            }
+            if !self.nodes.has(id) {
+                let health = Health::Failed { since: now };
+                self.nodes.insert(Node { role: Role::Primary, health, ..Node::new(id, Address::default(), now) });
+            }
+            self.node_mut(id).has_vote = true;
+            self.state.is_stale = true;
+            self.note_moved();
+        }
+    }
+
+    /// Drops the absent voters that a majority of the others has retired while this node was away.
+    fn drop_retired_voters(&mut self) {
+        let mut unknown = self.tally(|report| &report.unknown);
+        let is_absent = |node: &Node| node.has_vote && node.slots.is_empty() && !node.is_fine();
+        unknown.retain(|id, _| self.nodes.get(*id).is_some_and(is_absent) && self.myself().primary() != Some(*id));
+        let others = self.voters() - unknown.len();
+        let retired: BTreeSet<NodeId> =
+            unknown.into_iter().filter(|(_, count)| count * 2 > others).map(|(id, _)| id).collect();
+        for node in retired {
+            self.announce(Event::Member(MemberEvent::Retired(node)));
+            self.remove_node(node);
+            self.state.is_stale = true;
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! What this node waits for or fails at, in words for operators. Each text is a sentence without its subject, which is this node.
+//! It names the reason and the remedy. INFO shows the texts, and `quorate status` collects them from all nodes.
+
+use crate::NodeId;
+use crate::cluster::Cluster;
+use crate::failover::restart::Standing;
+use crate::node::Node;
+
+/// Most nodes or addresses that one text names, and most texts of one kind.
+pub(crate) const MOST_NAMED: usize = 5;
+
+pub(crate) const NO_MEMBER: &str = "is no member of its cluster, which has forgotten it. Send it CLUSTER MEET with the address \
+                                    of each member to join again, or CLUSTER RESET to start anew";
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Problems {
+    /// Conditions that keep the cluster from its work.
+    pub problems: Vec<String>,
+    /// Conditions that an operator may have intended.
+    pub warnings: Vec<String>,
+}
+
+impl Cluster {
+    pub fn problems(&self) -> Problems {
+        let forgotten = self.rejoining.is_forgotten.then(|| match self.manages_itself() {
+            true => "was forgotten by its cluster, and is joining it again".to_owned(),
+            false => NO_MEMBER.to_owned(),
+        });
+        let problems = [self.founding_problem(), forgotten, self.restart_problem(), self.majority_problem()];
+        let mut found = Problems { problems: problems.into_iter().flatten().collect(), warnings: Vec::new() };
+        found.warnings.extend(self.idleness());
+        self.add_refusals(&mut found);
+        self.add_balance_problems(&mut found);
+        found
+    }
+
+    /// The address of a node, or else its ID.
+    pub(crate) fn name_of(&self, id: NodeId) -> String {
+        let known = self.nodes.get(id).filter(|node| node.address.ip.is_some());
+        known.map_or_else(|| id.to_string(), |node| node.address.to_text())
+    }
+
+    fn restart_problem(&self) -> Option<String> {
+        match self.standing() {
+            Standing::Leads => None,
+            Standing::Awaits(node) if node == self.me => None,
+            Standing::Awaits(node) => Some(format!(
+                "has restarted, and waits for its replica {}, which may have more data. Start that node. If it is lost for \
+                 good, run quorate cluster del-node with its ID {node}",
+                self.name_of(node)
+            )),
+            Standing::Yields(node) => Some(format!(
+                "has restarted with less data than its replica {}, which should take over. If it doesn't, send it CLUSTER \
+                 FAILOVER FORCE",
+                self.name_of(node)
+            )),
+        }
+    }
+
+    fn majority_problem(&self) -> Option<String> {
+        if self.has_majority() || self.count_estranged_voters() > 0 || self.voters() == 0 {
+            return None;
+        }
+        let absent: Vec<&Node> = self.nodes.iter().filter(|node| node.is_voter() && !node.is_fine()).collect();
+        let names: Vec<String> = absent.iter().take(MOST_NAMED).map(|node| self.name_of(node.id)).collect();
+        Some(format!(
+            "reaches only {} of {} voters, which is no majority. Start {}. If they are lost for good, run quorate cluster recover",
+            self.voters() - absent.len(),
+            self.voters(),
+            names.join(", ")
+        ))
+    }
+
+    fn idleness(&self) -> Option<String> {
+        let me = self.myself();
+        if !self.state.is_ok || !me.is_primary() || !me.slots.is_empty() || self.is_witness() || self.leaves() {
+            return None;
+        }
+        let remedy = match self.config.balance {
+            Some(_) => "quorate cluster balance shows the plan",
+            None => "Give it slots with quorate cluster rebalance, or a primary with CLUSTER REPLICATE",
+        };
+        Some(format!("is idle, with neither slots nor a primary. {remedy}"))
+    }
+
+    fn add_refusals(&self, found: &mut Problems) {
+        // A refused node tries again after its node timeout.
+        let window = self.config.election_timeout();
+        let recent = self.membership.refused.iter().filter(|(_, refused)| self.now.mono.since(refused.heard) <= window);
+        for (node, refused) in recent.take(MOST_NAMED) {
+            let list = if self.nodes.has(*node) { &mut found.problems } else { &mut found.warnings };
+            list.push(format!("refuses node {node} at {}: {}", refused.place, refused.why));
+        }
+    }
+}
