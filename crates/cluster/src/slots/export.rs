@@ -35,6 +35,8 @@ pub enum ExportNews {
     Copied,
     /// Number of bytes in the log that the target has not confirmed.
     Behind(u64),
+    /// Writes to a large value in this slot keep spoiling its copy, so they have to wait. `None` when that has ended.
+    Contended(Option<u16>),
     /// The target has confirmed everything that [`Output::Drain`] asked for, up to this offset in the log, in bytes.
     Drained(u64),
     /// The target knows of this epoch, so it can't claim slots with the smaller one that it was granted.
@@ -55,6 +57,8 @@ pub(crate) struct SlotExport {
     stage: Stage,
     /// Writes wait because the target is too far behind.
     is_throttled: bool,
+    /// A slot whose writes wait until a large value is copied.
+    contended: Option<u16>,
     behind: u64,
     created: UnixMs,
     updated: UnixMs,
@@ -89,6 +93,7 @@ impl SlotExport {
             slots,
             stage: Stage::Connecting,
             is_throttled: false,
+            contended: None,
             behind: 0,
             created: now,
             updated: now,
@@ -148,7 +153,8 @@ impl Cluster {
         let given = self.exports.values().filter(|export| export.holds()).map(|export| &export.slots);
         // Until the source knows the claim, a fault can give the slots back to its shard, without the writes since.
         let revocable = if self.config.is_durable { self.unconfirmed() } else { Slots::none() };
-        given.chain(self.claims_in_doubt()).fold(revocable, |held, slots| held.and(slots))
+        let contended: Slots = self.exports.values().filter_map(|export| export.contended).collect();
+        given.chain(self.claims_in_doubt()).fold(revocable.and(&contended), |held, slots| held.and(slots))
     }
 
     /// Whether a migration exports or imports the slot.
@@ -256,6 +262,10 @@ impl Cluster {
             (ExportNews::Behind(bytes), _) => {
                 export.behind = bytes;
                 self.judge_distance(id);
+            }
+            (ExportNews::Contended(slot), _) => {
+                export.contended = slot;
+                self.is_map_dirty = true;
             }
             // The target may confirm an earlier attempt only now. The log has grown since.
             (ExportNews::Drained(reached), Stage::Draining { upto, .. }) if reached >= upto => self.grant(id),

@@ -17,6 +17,9 @@
 //! A target of Valkey has a protocol of its own (`valkey`), with the same order of events.
 
 mod copy;
+mod libraries;
+mod list;
+mod stream;
 mod tail;
 mod valkey;
 
@@ -29,13 +32,13 @@ use crossbeam_channel::{Receiver, Sender, TryRecvError, unbounded};
 use quorate_cluster::{Epoch, ExportNews, Input, NodeId, Slots, TransferId, is_temporary_refusal};
 use quorate_formats::rdb::{Version, WriteOptions};
 use quorate_keyspace::{Db, Expiry, Member, Slot, SlotSet};
-use quorate_replog::Position;
-use quorate_resp::{Limits, Parsed, Reply, ReplyReader, RequestParser, encode_request};
+use quorate_resp::{Reply, ReplyReader, encode_request};
 use quorate_stdx::{Offset, Rng};
 use quorate_tls::Connection;
 
 use copy::{Pace, Partial};
-use tail::{Progress, Unmovable};
+use libraries::Libraries;
+use tail::{Progress, Tail, Unmovable};
 use valkey::Stage;
 
 use crate::control::server::Server;
@@ -51,8 +54,6 @@ const BITE_BYTES: usize = 64 << 10;
 const WINDOW: u64 = 1 << 20;
 /// Bytes after which the target is asked to confirm.
 const STRIDE: u64 = 64 << 10;
-/// Bytes of the log to read at a time.
-const STRETCH: usize = 256 << 10;
 /// How often to report progress to the machine.
 const NEWS: Duration = Duration::from_millis(10);
 /// How long to wait for the target when there is nothing to send.
@@ -64,8 +65,6 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to retry while the target still deletes keys of an earlier migration, or has yet to hear that the slots are
 /// ours.
 const TIDY_UP: Duration = Duration::from_secs(30);
-/// If a large value's copy is spoiled more often than this, writes have to wait for it.
-const MOST_SPOILED: u32 = 2;
 
 /// An order of the machine.
 enum Go {
@@ -330,7 +329,21 @@ fn refusal(error: &str) -> ExportNews {
     let mut words = error.split(' ');
     match (words.next(), words.next().and_then(|epoch| epoch.parse().ok())) {
         (Some("EPOCH"), Some(epoch)) => ExportNews::Outdated(Epoch(epoch)),
-        _ => ExportNews::Refused(format!("The target node refuses: {}", error.trim_start_matches("ERR "))),
+        _ => refused(error.trim_start_matches("ERR ")),
+    }
+}
+
+fn refused(error: &str) -> ExportNews {
+    ExportNews::Refused(format!("The target node refuses: {error}{}", remedy(error)))
+}
+
+/// A sentence to append to an error of the target; may be empty.
+fn remedy(error: &str) -> &'static str {
+    match error.split(' ').next() {
+        Some("NOAUTH" | "WRONGPASS") => " Set masterauth, and masteruser if needed, at every node",
+        Some("NOPERM") => ". Give the user in masteruser all rights",
+        Some("OOM") => " (raise its maxmemory, or add nodes)",
+        _ => "",
     }
 }
 
@@ -338,14 +351,15 @@ fn refusal(error: &str) -> ExportNews {
 
 struct Work<'a> {
     server: &'a Arc<Server>,
-    id: TransferId,
+    job: Job,
     member: Member,
     progress: Progress,
     pipe: Pipe,
-    position: Arc<Position>,
+    tail: Tail,
+    libraries: Libraries,
+    /// The slot that the machine was last told to hold.
+    contended: Option<Slot>,
     options: WriteOptions,
-    /// The incomplete request at the end of the last read from the log.
-    rest: Vec<u8>,
     payload: Vec<u8>,
     drain: Option<Offset>,
     said: Instant,
@@ -354,9 +368,12 @@ struct Work<'a> {
 }
 
 fn run(server: &Arc<Server>, job: Job, orders: &Receiver<Go>) -> Result<(), End> {
-    let broken =
-        |error: io::Error| End::Failed(ExportNews::Broken(format!("Can't connect to the target node: {error}")));
+    let broken = |error: io::Error| {
+        let why = format!("Can't connect to the target node: {error}{}", remedy(&error.to_string()));
+        End::Failed(ExportNews::Broken(why))
+    };
     let mut pipe = Pipe::open(server, &job).map_err(broken)?;
+    let libraries = Libraries::send(server, &mut pipe)?;
     establish(&mut pipe, &job, orders)?;
     tell(server, job.id, ExportNews::Accepted);
     let from = server.replog.end();
@@ -371,20 +388,21 @@ fn run(server: &Arc<Server>, job: Job, orders: &Receiver<Go>) -> Result<(), End>
     }
     let mut work = Work {
         server,
-        id: job.id,
         member: server.space.join(),
-        progress: Progress::new(job.slots),
+        progress: Progress::new(job.slots.clone()),
+        job,
         pipe,
-        position,
+        tail: Tail::new(position),
+        libraries,
+        contended: None,
         options,
-        rest: Vec::new(),
         payload: Vec::new(),
         drain: None,
         said: Instant::now(),
         copied: None,
     };
     let ended = work.run(orders);
-    server.replog.forget(&work.position);
+    server.replog.forget(&work.tail.position);
     match ended {
         Err(End::Failed(ExportNews::Broken(_))) if work.pipe.valkey == Some(Stage::Granted) => Err(End::Closed),
         ended => ended,
@@ -415,7 +433,7 @@ fn establish(pipe: &mut Pipe, job: &Job, orders: &Receiver<Go>) -> Result<(), En
                 }
             }
             Err(error) if error.kind() == ErrorKind::Other => {
-                return Err(End::Failed(ExportNews::Refused(format!("The target node refuses: {error}"))));
+                return Err(End::Failed(refused(&error.to_string())));
             }
             Err(error) => return Err(error.into()),
         }
@@ -435,6 +453,7 @@ impl Work<'_> {
             if self.server.stopping.load(std::sync::atomic::Ordering::Acquire) {
                 return Err(End::Unwanted);
             }
+            self.libraries.send_changes(self.server, &self.job)?;
             if self.pipe.is_full() {
                 self.mark_if_due();
                 self.pipe.flush()?;
@@ -449,7 +468,7 @@ impl Work<'_> {
 
     /// Takes one step: copies a batch, or forwards new parts of the log.
     fn advance(&mut self) -> Result<(), End> {
-        let before = (self.pipe.sent + self.pipe.out.len() as u64, self.position.get());
+        let before = (self.pipe.sent + self.pipe.out.len() as u64, self.tail.position.get());
         if self.progress.partial.is_some() || !self.progress.behind.is_empty() {
             self.copy_behind()?;
         } else if let Some((slot, cursor)) = self.progress.next() {
@@ -462,7 +481,7 @@ impl Work<'_> {
             self.pipe.flush()?;
         }
         // An empty slot is no reason to wait while other slots remain.
-        let is_idle = self.progress.is_complete() && before == (self.pipe.sent, self.position.get());
+        let is_idle = self.progress.is_complete() && before == (self.pipe.sent, self.tail.position.get());
         self.pipe.listen(if is_idle { IDLE } else { Duration::ZERO })
     }
 
@@ -473,7 +492,7 @@ impl Work<'_> {
         let pipe = &mut self.pipe;
         let marked = pipe.marks.back().map_or(pipe.confirmed, |(bytes, _)| *bytes);
         let unmarked = pipe.sent + pipe.out.len() as u64 - marked;
-        let here = self.position.get();
+        let here = self.tail.position.get();
         // Progress in the log without new requests for the target is confirmed only every `NEWS`, or at once during a
         // drain.
         let hurries = self.drain.is_some() || pipe.marked.elapsed() > NEWS;
@@ -485,7 +504,7 @@ impl Work<'_> {
 
     /// Sends the next request of Valkey's protocol, if one is due.
     fn say_if_due(&mut self, stage: Stage) {
-        let is_drained = self.drain.is_some_and(|upto| self.position.get() >= upto);
+        let is_drained = self.drain.is_some_and(|upto| self.tail.position.get() >= upto);
         if let Some((subcommand, next)) = stage.next(self.progress.is_complete(), is_drained) {
             self.pipe.say(subcommand);
             self.pipe.valkey = Some(next);
@@ -497,7 +516,7 @@ impl Work<'_> {
     fn report(&mut self) {
         // A Valkey node confirms no offset, but it is ready for each step in its turn.
         let (reached, may_follow, may_take) = match self.pipe.valkey {
-            Some(stage) => (self.position.get(), stage >= Stage::Following, stage >= Stage::Asked),
+            Some(stage) => (self.tail.position.get(), stage >= Stage::Following, stage >= Stage::Asked),
             // Without writes, the offset is reached from the start. The target's replicas must have the copy, too.
             None => (self.pipe.reached, true, self.copied.is_some_and(|copied| self.pipe.confirmed >= copied)),
         };
@@ -512,13 +531,13 @@ impl Work<'_> {
             self.drain = None;
             self.say(ExportNews::Drained(upto.0));
         }
+        let contended = self.progress.contended();
+        if std::mem::replace(&mut self.contended, contended) != contended {
+            self.say(ExportNews::Contended(contended.map(|slot| slot.index() as u16)));
+        }
         if self.said.elapsed() >= NEWS {
-            let behind = match self.progress.spoiled > MOST_SPOILED {
-                // Writes have to wait, or this value is never copied.
-                true => u64::MAX,
-                false => self.server.replog.end().0.saturating_sub(reached.0),
-            };
-            self.say(ExportNews::Behind(behind));
+            let backlog = self.progress.partial.as_ref().map_or(0, |partial| partial.backlog);
+            self.say(ExportNews::Behind(self.server.replog.end().0.saturating_sub(reached.0) + backlog));
         }
     }
 
@@ -529,7 +548,7 @@ impl Work<'_> {
 
     fn say(&mut self, news: ExportNews) {
         self.said = Instant::now();
-        tell(self.server, self.id, news);
+        tell(self.server, self.job.id, news);
     }
 
     fn grant(&mut self, epoch: Epoch) -> io::Result<()> {
@@ -539,7 +558,7 @@ impl Work<'_> {
             return self.pipe.flush();
         }
         let epoch = epoch.to_string();
-        let words: [&[u8]; 5] = [b"CLUSTER", b"SYNCSLOTS", b"TAKE", &self.id.digits(), epoch.as_bytes()];
+        let words: [&[u8]; 5] = [b"CLUSTER", b"SYNCSLOTS", b"TAKE", &self.job.id.digits(), epoch.as_bytes()];
         encode_request(&mut self.pipe.out, &words);
         self.pipe.flush()
     }
@@ -579,24 +598,26 @@ impl Work<'_> {
 
     /// Copies a key that is still to be copied (`behind`), or the next piece of a large one.
     fn copy_behind(&mut self) -> Result<(), End> {
-        let Some(mut partial) = self.progress.partial.take() else { return self.copy_one_behind() };
-        let mut bytes = Vec::new();
-        let (pace, end) = self.look(&partial.key.clone(), |entry, _, _| partial.step(entry, &mut bytes));
-        self.progress.partial = Some(partial);
-        self.follow_log(end)?;
-        if self.progress.partial.is_none() {
-            return Ok(()); // A request in the log has spoiled the copy.
-        }
+        let Some(key) = self.progress.partial.as_ref().map(|partial| partial.key.clone()) else {
+            return self.copy_one_behind();
+        };
+        // Where the next piece begins depends on all requests before it. Most of them are read before the slot is locked.
+        self.follow_log(self.server.replog.end())?;
+        let Work { server, member, tail, progress, pipe, .. } = self;
+        let scope = scope(server);
+        member.enter();
+        let view = member.view(SlotSet::of_keys(std::iter::once(&*key)), &scope);
+        let followed = tail.follow(&server.replog, server.replog.end(), progress, &mut pipe.out);
+        // A request in the log may have spoiled the copy.
+        let pace = progress.partial.as_mut().map(|partial| partial.step(view.peek_raw(Db(0), &key), &mut pipe.out));
+        drop(view);
+        member.leave();
         match pace {
-            Pace::More => self.pipe.out.extend_from_slice(&bytes),
-            Pace::Done => {
-                self.pipe.out.extend_from_slice(&bytes);
-                self.progress.partial = None;
-                self.progress.spoiled = 0;
-            }
-            Pace::Spoiled => self.progress.spoil(),
+            Some(Pace::Done) => progress.partial = None,
+            Some(Pace::Spoiled) => progress.spoil(),
+            Some(Pace::More) | None => {}
         }
-        Ok(())
+        Ok(followed?)
     }
 
     fn copy_one_behind(&mut self) -> Result<(), End> {
@@ -639,32 +660,7 @@ impl Work<'_> {
 
     /// Forwards the requests in the log that concern our slots, up to `end`.
     fn follow_log(&mut self, end: Offset) -> Result<(), End> {
-        let limits = Limits::authenticated(usize::MAX);
-        while self.position.get() < end {
-            let wanted = ((end.0 - self.position.get().0) as usize).min(STRETCH);
-            let stretch = self.server.replog.stretch(&self.position, wanted);
-            if stretch.is_empty() {
-                let why = "The replication log was discarded during the migration";
-                return Err(End::Failed(ExportNews::Broken(why.to_owned())));
-            }
-            let mut bytes = std::mem::take(&mut self.rest);
-            stretch.slices().for_each(|slice| bytes.extend_from_slice(slice));
-            self.position.set(self.position.get().advance(stretch.len()));
-            let mut at = 0;
-            let mut parser = RequestParser::default();
-            while let Parsed::Request(len) = parser.parse(&bytes[at..], &limits) {
-                let words: Vec<&[u8]> = parser.arguments(&bytes[at..]).collect();
-                if !words.is_empty() {
-                    self.progress.follow(&words, &bytes[at..at + len], &mut self.pipe.out)?;
-                }
-                drop(words);
-                at += len;
-                parser.clear();
-            }
-            bytes.drain(..at);
-            self.rest = bytes;
-        }
-        Ok(())
+        Ok(self.tail.follow(&self.server.replog, end, &mut self.progress, &mut self.pipe.out)?)
     }
 }
 

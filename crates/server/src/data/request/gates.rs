@@ -186,6 +186,10 @@ fn pass_in_cluster(
     }
 }
 
+fn is_nearly_full(data: &Data, published: &Published) -> bool {
+    published.memory.max > 0 && data.memory.used() > published.memory.max / 10 * 9
+}
+
 /// Checks for a node that sends us slots: the migration must still be under way.
 fn pass_import(
     data: &Data,
@@ -197,6 +201,9 @@ fn pass_import(
 ) -> Gate {
     match route::refuse_import(routing, session, command, asked.args) {
         Some(error) => Gate::Refused(error),
+        None if routing.spares_memory && command.spec.flags.has(Flags::DENYOOM) && is_nearly_full(data, published) => {
+            Gate::Refused(CommandError::text("OOM The node uses 90 % of its maxmemory, and takes no more slots"))
+        }
         None => pass_slowly(data, published, session, command, asked),
     }
 }

@@ -1,6 +1,7 @@
 //! Encodes keys for another node. A key becomes one RESTORE, or many small requests if its value is large. So clients
 //! that need its slot never wait long, on either node.
 
+use quorate_commands::Args;
 use quorate_formats::dump;
 use quorate_formats::rdb::WriteOptions;
 use quorate_keyspace::Record;
@@ -9,25 +10,49 @@ use quorate_stdx::UnixMs;
 use quorate_values::listpack::Item;
 use quorate_values::{StrRef, ValueRef};
 
+use super::list::ListCopy;
+use super::stream::StreamCopy;
+
 /// Collections with more elements are sent in pieces.
 const MOST_ELEMENTS: usize = 1024;
-/// Strings with more bytes are sent in pieces.
-const LONGEST_STRING: usize = 256 << 10;
-/// Approximate number of elements in a piece.
+/// Values with more bytes are sent in pieces. The smallest `proto-max-bulk-len` is 1 MiB.
+const LARGEST_WHOLE: usize = 256 << 10;
+/// Approximate number of words in a piece.
 const PIECE: usize = 256;
 /// Bytes of elements after which a piece ends.
-const PIECE_BYTES: usize = 64 << 10;
+pub(super) const PIECE_BYTES: usize = 64 << 10;
+
+/// Requests on single elements of the one value that they name, or on its expiry. Their effect does not depend on
+/// elements that they don't name. The target may have these elements already or get them later; in both cases it ends
+/// with our value.
+const ELEMENTWISE: &[&str] = &[
+    "hdel",
+    "hincrby",
+    "hincrbyfloat",
+    "hmset",
+    "hset",
+    "hsetnx",
+    "persist",
+    "pexpireat",
+    "sadd",
+    "setbit",
+    "setrange",
+    "srem",
+    "zadd",
+    "zincrby",
+    "zrem",
+    "zremrangebylex",
+    "zremrangebyscore",
+];
 
 /// Whether a value is sent in pieces. A Valkey node can't read our payloads of hashes with expiring fields.
 pub(super) fn is_in_pieces(value: ValueRef<'_>, to_valkey: bool) -> bool {
     match value {
         ValueRef::Hash(hash) if to_valkey && hash.expiring() > 0 => true,
-        ValueRef::Str(text) => text.text_len() > LONGEST_STRING,
-        ValueRef::List(_) | ValueRef::Set(_) | ValueRef::ZSet(_) | ValueRef::Hash(_) => {
-            value.elements() > MOST_ELEMENTS
-        }
-        // A stream is always sent whole.
-        _ => false,
+        ValueRef::Str(text) => text.text_len() > LARGEST_WHOLE,
+        // RESTORE keeps the idle times of consumers, so a stream goes whole as long as it can.
+        ValueRef::Stream(_) => value.heap_bytes() > LARGEST_WHOLE,
+        _ => value.elements() > MOST_ELEMENTS || value.heap_bytes() > LARGEST_WHOLE,
     }
 }
 
@@ -46,8 +71,34 @@ pub(super) fn whole(out: &mut Vec<u8>, entry: &Record, options: &WriteOptions, p
 pub(super) struct Partial {
     pub(super) key: Box<[u8]>,
     kind: &'static str,
-    /// Where the next piece begins: an index in a list, a byte in a string, otherwise a cursor of a scan.
-    at: u64,
+    cursor: Cursor,
+    /// Bytes that clients have added to the value and that no piece has made up for.
+    pub(super) backlog: u64,
+}
+
+/// Where the next piece begins.
+#[derive(Debug)]
+enum Cursor {
+    /// A byte in a string, otherwise the cursor of a scan.
+    At(u64),
+    List(ListCopy),
+    Stream(StreamCopy),
+}
+
+/// What the target gets for a request in the log.
+#[derive(Debug)]
+pub(super) enum Forward {
+    No,
+    Verbatim,
+    Instead(Vec<u8>),
+}
+
+impl Forward {
+    pub(super) fn request(words: &[&[u8]]) -> Forward {
+        let mut request = Vec::new();
+        encode_request(&mut request, words);
+        Forward::Instead(request)
+    }
 }
 
 /// The result of a step.
@@ -63,86 +114,101 @@ pub(super) enum Pace {
 
 impl Partial {
     pub(super) fn begin(entry: &Record) -> Partial {
-        Partial { key: entry.key().into(), kind: entry.value().type_name(), at: 0 }
-    }
-
-    /// Appends the next piece of the key's value. The expiry follows the last piece.
-    pub(super) fn step(&mut self, entry: Option<&Record>, out: &mut Vec<u8>) -> Pace {
-        let Some(entry) = entry else { return Pace::Spoiled };
-        let value = entry.value();
-        if value.type_name() != self.kind {
-            return Pace::Spoiled;
-        }
-        let next = match value {
-            ValueRef::Str(text) => self.piece_of_string(text, out),
-            ValueRef::List(list) => self.piece_of_list(list, out),
-            ValueRef::Set(set) => {
-                let mut words = Words::of(b"SADD", &self.key);
-                let next = set.scan(self.at, PIECE, |member| words.push(member));
-                words.encode(out);
-                next
-            }
-            ValueRef::Hash(hash) => {
-                let mut words = Words::of(b"HSET", &self.key);
-                let mut expiries: Vec<(Vec<u8>, UnixMs)> = Vec::new();
-                let next = hash.scan(self.at, PIECE, |field, value| {
-                    words.push(field);
-                    words.push(value);
-                    if hash.expiring() > 0 {
-                        let field = field.to_vec();
-                        expiries.extend(hash.expiry(&field).map(|at| (field, at)));
-                    }
-                });
-                words.encode(out);
-                for (field, at) in expiries {
-                    let at = at.0.to_string();
-                    let words: [&[u8]; 6] = [b"HPEXPIREAT", &self.key, at.as_bytes(), b"FIELDS", b"1", &field];
-                    encode_request(out, &words);
-                }
-                next
-            }
-            ValueRef::ZSet(zset) => {
-                let mut words = Words::of(b"ZADD", &self.key);
-                let next = zset.scan(self.at, PIECE, |member, score| {
-                    words.push(Item::Bytes(score.to_string().as_bytes()));
-                    words.push(member);
-                });
-                words.encode(out);
-                next
-            }
-            _ => return Pace::Spoiled,
+        let cursor = match entry.value() {
+            ValueRef::List(list) => Cursor::List(ListCopy::begin(list)),
+            ValueRef::Stream(_) => Cursor::Stream(StreamCopy::default()),
+            _ => Cursor::At(0),
         };
-        self.at = next;
-        if next != 0 {
-            return Pace::More;
-        }
-        expire(out, &self.key, entry.expiry());
-        Pace::Done
+        Partial { key: entry.key().into(), kind: entry.value().type_name(), cursor, backlog: 0 }
     }
 
-    fn piece_of_string(&self, text: StrRef<'_>, out: &mut Vec<u8>) -> u64 {
-        let text = text.to_cow();
-        let start = (self.at as usize).min(text.len());
-        let end = (start + PIECE_BYTES).min(text.len());
-        let words: [&[u8]; 3] = [b"APPEND", &self.key, &text[start..end]];
-        encode_request(out, &words);
-        if end == text.len() { 0 } else { end as u64 }
-    }
-
-    fn piece_of_list(&self, list: &quorate_values::List, out: &mut Vec<u8>) -> u64 {
-        let start = self.at as usize;
-        let mut words = Words::of(b"RPUSH", &self.key);
-        let mut count = 0;
-        for element in list.iter_from(start).take(PIECE) {
-            words.push(element);
-            count += 1;
-            if words.bytes > PIECE_BYTES {
-                break;
+    /// Appends the next piece of the key's value. The expiry follows the last piece. The log must be read up to now.
+    pub(super) fn step(&mut self, entry: Option<&Record>, out: &mut Vec<u8>) -> Pace {
+        let Some(entry) = entry.filter(|entry| entry.value().type_name() == self.kind) else { return Pace::Spoiled };
+        let start = out.len();
+        let pace = match (&mut self.cursor, entry.value()) {
+            (Cursor::List(copy), ValueRef::List(list)) => copy.step(&self.key, list, out),
+            (Cursor::Stream(copy), ValueRef::Stream(stream)) => copy.step(&self.key, stream, out),
+            (Cursor::At(at), value) => {
+                *at = match value {
+                    ValueRef::Str(text) => piece_of_string(&self.key, text, *at, out),
+                    _ => piece_of_scan(&self.key, value, *at, out),
+                };
+                if *at == 0 { Pace::Done } else { Pace::More }
             }
+            _ => Pace::Spoiled,
+        };
+        self.backlog = self.backlog.saturating_sub((out.len() - start) as u64);
+        if pace == Pace::Done {
+            expire(out, &self.key, entry.expiry());
         }
-        words.encode(out);
-        if start + count >= list.len() { 0 } else { (start + count) as u64 }
+        pace
     }
+
+    /// Follows a request on this key alone; `None` if it spoils the copy.
+    pub(super) fn follow(&mut self, name: &str, args: Args<'_>) -> Option<Forward> {
+        if matches!(name, "append" | "rpush" | "rpushx" | "xadd") {
+            self.backlog += args.from(2).iter().map(|word| word.len() as u64).sum::<u64>();
+        }
+        match &mut self.cursor {
+            _ if ELEMENTWISE.contains(&name) => Some(Forward::Verbatim),
+            Cursor::At(_) => (name == "append").then_some(Forward::No),
+            Cursor::List(copy) => copy.follow(name, args),
+            Cursor::Stream(copy) => copy.follow(name, args),
+        }
+    }
+
+    /// The copy of this key, if it is a list.
+    pub(super) fn list(&mut self, key: &[u8]) -> Option<&mut ListCopy> {
+        match &mut self.cursor {
+            Cursor::List(copy) if *self.key == *key => Some(copy),
+            _ => None,
+        }
+    }
+}
+
+fn piece_of_string(key: &[u8], text: StrRef<'_>, at: u64, out: &mut Vec<u8>) -> u64 {
+    let text = text.to_cow();
+    let start = (at as usize).min(text.len());
+    let end = (start + PIECE_BYTES).min(text.len());
+    encode_request(out, &[b"SETRANGE", key, start.to_string().as_bytes(), &text[start..end]]);
+    if end == text.len() { 0 } else { end as u64 }
+}
+
+/// Appends a piece of a set, a hash or a sorted set, and returns the next cursor. The scan takes one step at a time,
+/// because its elements may be large.
+fn piece_of_scan(key: &[u8], value: ValueRef<'_>, mut at: u64, out: &mut Vec<u8>) -> u64 {
+    let name: &[u8] = match value {
+        ValueRef::Set(_) => b"SADD",
+        ValueRef::Hash(_) => b"HSET",
+        _ => b"ZADD",
+    };
+    let mut words = Words::of(name, key, out);
+    let mut expiries: Vec<(Vec<u8>, UnixMs)> = Vec::new();
+    loop {
+        at = match value {
+            ValueRef::Set(set) => set.scan(at, 1, |member| words.push(&[member])),
+            ValueRef::Hash(hash) => hash.scan(at, 1, |field, value| {
+                words.push(&[field, value]);
+                if hash.expiring() > 0 {
+                    let field = field.to_vec();
+                    expiries.extend(hash.expiry(&field).map(|at| (field, at)));
+                }
+            }),
+            ValueRef::ZSet(zset) => {
+                zset.scan(at, 1, |member, score| words.push(&[Item::Bytes(score.to_string().as_bytes()), member]))
+            }
+            ValueRef::Str(_) | ValueRef::List(_) | ValueRef::Stream(_) => unreachable!("these have no scan"),
+        };
+        if at == 0 || words.is_enough() {
+            break;
+        }
+    }
+    words.end();
+    for (field, at) in expiries {
+        encode_request(out, &[b"HPEXPIREAT", key, at.0.to_string().as_bytes(), b"FIELDS", b"1", &field]);
+    }
+    at
 }
 
 fn expire(out: &mut Vec<u8>, key: &[u8], expiry: Option<UnixMs>) {
@@ -156,32 +222,48 @@ fn expire(out: &mut Vec<u8>, key: &[u8], expiry: Option<UnixMs>) {
     }
 }
 
-/// A request that is being built.
-struct Words {
-    head: [Vec<u8>; 2],
-    rest: Vec<Vec<u8>>,
-    bytes: usize,
+pub(super) fn text(item: Item<'_>) -> Vec<u8> {
+    let mut text = Vec::new();
+    item.write_to(&mut text);
+    text
 }
 
-impl Words {
-    fn of(name: &[u8], key: &[u8]) -> Words {
-        Words { head: [name.to_vec(), key.to_vec()], rest: Vec::new(), bytes: 0 }
+/// Requests that add elements to a value. Each has about the size of a piece, or one larger element.
+pub(super) struct Words<'o> {
+    /// The command and the key, and then the elements of the next request.
+    words: Vec<Vec<u8>>,
+    bytes: usize,
+    out: &'o mut Vec<u8>,
+    has_sent: bool,
+}
+
+impl<'o> Words<'o> {
+    pub(super) fn of(name: &[u8], key: &[u8], out: &'o mut Vec<u8>) -> Words<'o> {
+        Words { words: vec![name.to_vec(), key.to_vec()], bytes: 0, out, has_sent: false }
     }
 
-    fn push(&mut self, item: Item<'_>) {
-        let word = match item {
-            Item::Int(number) => itoa::Buffer::new().format(number).as_bytes().to_vec(),
-            Item::Bytes(bytes) => bytes.to_vec(),
-        };
-        self.bytes += word.len();
-        self.rest.push(word);
+    /// Adds the words of one element.
+    pub(super) fn push(&mut self, element: &[Item<'_>]) {
+        for word in element.iter().copied().map(text) {
+            self.bytes += word.len();
+            self.words.push(word);
+        }
+        if self.bytes > PIECE_BYTES || self.words.len() > PIECE {
+            self.end();
+        }
+    }
+
+    /// Whether the elements so far make a piece.
+    pub(super) fn is_enough(&self) -> bool {
+        self.has_sent
     }
 
     /// Appends the request, unless it has no elements.
-    fn encode(self, out: &mut Vec<u8>) {
-        if !self.rest.is_empty() {
-            let words: Vec<Vec<u8>> = self.head.into_iter().chain(self.rest).collect();
-            encode_request(out, &words);
+    pub(super) fn end(&mut self) {
+        if self.words.len() > 2 {
+            encode_request(self.out, &self.words);
+            self.words.truncate(2);
+            (self.bytes, self.has_sent) = (0, true);
         }
     }
 }

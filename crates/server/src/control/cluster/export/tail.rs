@@ -6,38 +6,77 @@
 //! their current values. So no old value has to be kept for the copy, and the target has everything that a forwarded
 //! request depends on.
 //!
-//! A large value is copied in pieces, each at its own point of the log. Between them, only requests on single elements
-//! are forwarded. The target may have these elements already or get them later; in both cases it ends with our value.
-//! Any other request spoils the copy, which starts again.
+//! A large value is copied in pieces, each at its own point of the log. Between them, `copy`, `list` and `stream` follow
+//! the usual requests on it. Any other request spoils the copy, which starts again. If that happens often, writes to
+//! its slot wait.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use quorate_cluster::Slots;
 use quorate_commands::Args;
 use quorate_keyspace::{Slot, place_in_walk};
 
-use super::copy::Partial;
+use quorate_replog::{Position, ReplicationLog};
+use quorate_resp::{Limits, Parsed, RequestParser};
+use quorate_stdx::Offset;
+use quorate_values::list::End;
+
+use super::copy::{Forward, Partial};
+use super::list;
 use crate::data::request::dispatch;
 
-/// Requests on single elements of the one collection that they name, or on its expiry. Their effect does not depend on
-/// elements that they don't name.
-const ELEMENTWISE: &[&str] = &[
-    "hdel",
-    "hincrby",
-    "hincrbyfloat",
-    "hmset",
-    "hset",
-    "hsetnx",
-    "persist",
-    "pexpireat",
-    "sadd",
-    "srem",
-    "zadd",
-    "zincrby",
-    "zrem",
-    "zremrangebylex",
-    "zremrangebyscore",
-];
+/// Bytes of the log to read at a time.
+const STRETCH: usize = 256 << 10;
+/// If copies in pieces are spoiled more often than this, writes have to wait for them.
+const MOST_SPOILED: u32 = 2;
+
+/// The export's reader of the log.
+pub(super) struct Tail {
+    pub(super) position: Arc<Position>,
+    /// The incomplete request at the end of the last read.
+    rest: Vec<u8>,
+}
+
+impl Tail {
+    pub(super) fn new(position: Arc<Position>) -> Tail {
+        Tail { position, rest: Vec::new() }
+    }
+
+    /// Reads the log up to `end`, and appends the requests that the target has to run.
+    pub(super) fn follow(
+        &mut self,
+        log: &ReplicationLog,
+        end: Offset,
+        progress: &mut Progress,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Unmovable> {
+        let limits = Limits::authenticated(usize::MAX);
+        while self.position.get() < end {
+            let wanted = ((end.0 - self.position.get().0) as usize).min(STRETCH);
+            let stretch = log.stretch(&self.position, wanted);
+            if stretch.is_empty() {
+                return Err(Unmovable("The replication log was discarded during the migration".to_owned()));
+            }
+            let bytes = &mut self.rest;
+            stretch.slices().for_each(|slice| bytes.extend_from_slice(slice));
+            self.position.set(self.position.get().advance(stretch.len()));
+            let mut at = 0;
+            let mut parser = RequestParser::default();
+            while let Parsed::Request(len) = parser.parse(&bytes[at..], &limits) {
+                let words: Vec<&[u8]> = parser.arguments(&bytes[at..]).collect();
+                if !words.is_empty() {
+                    progress.follow(&words, &bytes[at..at + len], out)?;
+                }
+                drop(words);
+                at += len;
+                parser.clear();
+            }
+            bytes.drain(..at);
+        }
+        Ok(())
+    }
+}
 
 /// Progress of the copy.
 pub(super) struct Progress {
@@ -50,8 +89,8 @@ pub(super) struct Progress {
     pub(super) behind: BTreeSet<Box<[u8]>>,
     /// The large value that is being copied in pieces.
     pub(super) partial: Option<Partial>,
-    /// How often a copy in pieces was spoiled since the last one that was completed.
-    pub(super) spoiled: u32,
+    /// How often a copy in pieces was spoiled since no key was last behind, and in which slot that happened last.
+    spoiled: Option<(u32, Slot)>,
     /// The requests to forward from a transaction that is not complete yet.
     group: Option<Vec<u8>>,
     grouped: usize,
@@ -69,7 +108,7 @@ impl Progress {
             cursor: 0,
             behind: BTreeSet::new(),
             partial: None,
-            spoiled: 0,
+            spoiled: None,
             group: None,
             grouped: 0,
         };
@@ -109,9 +148,15 @@ impl Progress {
     /// Discards a copy in pieces. The key will be copied again from the beginning.
     pub(super) fn spoil(&mut self) {
         if let Some(partial) = self.partial.take() {
+            self.spoiled = Some((self.spoiled.map_or(1, |(count, _)| count + 1), Slot::of(&partial.key)));
             self.behind.insert(partial.key);
-            self.spoiled += 1;
         }
+    }
+
+    /// The slot whose writes have to wait, or a value in it is never copied.
+    pub(super) fn contended(&mut self) -> Option<Slot> {
+        self.spoiled.take_if(|_| self.behind.is_empty() && self.partial.is_none());
+        self.spoiled.filter(|(count, _)| *count > MOST_SPOILED).map(|(_, slot)| slot)
     }
 
     /// Reads one request of the log, and appends it to `out` if the target has to run it.
@@ -124,17 +169,16 @@ impl Progress {
             "flushall" | "flushdb" | "swapdb" => {
                 return Err(Unmovable(format!("{} was run during the migration", command.spec.name.to_uppercase())));
             }
-            name => {
+            _ => {
                 let keys: Vec<&[u8]> = command.spec.keys_of(args).collect();
-                if self.passes(name, &keys) {
-                    match &mut self.group {
-                        Some(group) => {
-                            group.extend_from_slice(raw);
-                            self.grouped += 1;
-                        }
-                        None => out.extend_from_slice(raw),
-                    }
-                }
+                let forward = self.select(&command.full_name, args, &keys);
+                let request = match &forward {
+                    Forward::No => return Ok(()),
+                    Forward::Verbatim => raw,
+                    Forward::Instead(request) => request,
+                };
+                self.grouped += usize::from(self.group.is_some());
+                self.group.as_mut().unwrap_or(out).extend_from_slice(request);
             }
         }
         Ok(())
@@ -153,27 +197,42 @@ impl Progress {
         }
     }
 
-    /// Whether to forward a request. If it isn't forwarded, none of its keys in our slots is in step any more.
-    fn passes(&mut self, name: &str, keys: &[&[u8]]) -> bool {
-        let Some(first) = keys.first() else { return false };
-        let slot = Slot::of(first);
-        if !self.slots.has(slot.index() as u16) {
-            return false;
+    /// Decides what the target gets for a request. Keys in step whose change it doesn't get are behind afterwards.
+    fn select(&mut self, name: &str, args: Args<'_>, keys: &[&[u8]]) -> Forward {
+        let is_ours = |slot: &Slot| self.slots.has(slot.index() as u16);
+        let Some(slot) = keys.first().map(|key| Slot::of(key)).filter(is_ours) else { return Forward::No };
+        if let Some(forward) = list::moved_between(name, args).and_then(|ends| self.split_move(slot, args, ends)) {
+            return forward;
         }
-        if let Some(partial) = &self.partial
-            && keys.contains(&&*partial.key)
-        {
-            if keys.len() == 1 && ELEMENTWISE.contains(&name) {
-                return true;
+        if let Some(partial) = self.partial.as_mut().filter(|partial| keys.contains(&&*partial.key)) {
+            match if keys.len() == 1 { partial.follow(name, args) } else { None } {
+                Some(forward) => return forward,
+                None => self.spoil(),
             }
-            self.spoil();
         }
         let (in_step, behind): (Vec<&[u8]>, Vec<&[u8]>) = keys.iter().partition(|key| self.is_in_step(slot, key));
         if behind.is_empty() {
-            return true;
+            return Forward::Verbatim;
         }
         self.behind.extend(in_step.into_iter().map(Box::from));
-        false
+        Forward::No
+    }
+
+    /// Follows the move of an element between two lists of which one is not in step. The workers of a queue do that all
+    /// the time, so it must not cost a new copy of the queue. `None` if the general rules apply.
+    fn split_move(&mut self, slot: Slot, args: Args<'_>, (from, to): (End, End)) -> Option<Forward> {
+        let (source, destination) = (args.at(1), args.at(2));
+        let [has_source, has_destination] = [source, destination].map(|key| self.is_in_step(slot, key));
+        if let Some(copy) = self.partial.as_mut().and_then(|partial| partial.list(source)) {
+            self.behind.extend(has_destination.then(|| Box::from(destination)));
+            return Some(copy.pop(source, from, 1));
+        }
+        let pop = || if has_source { list::pop_request(source, from) } else { Forward::No };
+        match self.partial.as_mut().and_then(|partial| partial.list(destination)) {
+            Some(copy) if to == End::Back => Some(copy.push(to, 1, pop())),
+            Some(copy) => has_source.then(|| copy.push(to, 1, Forward::Verbatim)),
+            None => (has_source && !has_destination).then(pop),
+        }
     }
 }
 

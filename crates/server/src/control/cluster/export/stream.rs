@@ -1,0 +1,112 @@
+//! Copies a large stream while clients add, read and trim.
+//!
+//! The entries go first, in the order of their IDs. The target deletes none of them meanwhile. The last piece has the
+//! rest: groups, pending entries, deletions and counters. XCLAIM makes only existing entries pending, so an entry that
+//! is pending but deleted has a placeholder until then. The idle times of consumers begin again.
+
+use std::collections::BTreeSet;
+
+use quorate_commands::Args;
+use quorate_resp::encode_request;
+use quorate_values::listpack::Item;
+use quorate_values::stream::{Group, Stream, StreamId};
+
+use super::copy::{Forward, PIECE_BYTES, Pace, Words, text};
+
+#[derive(Debug, Default)]
+pub(super) struct StreamCopy {
+    /// The target has all entries before this one.
+    next: StreamId,
+    /// Entries at the target that we may not have.
+    deleted: Vec<StreamId>,
+}
+
+impl StreamCopy {
+    pub(super) fn step(&mut self, key: &[u8], stream: &Stream, out: &mut Vec<u8>) -> Pace {
+        let start = out.len();
+        for entry in stream.range(self.next, StreamId::MAX) {
+            if out.len() - start >= PIECE_BYTES {
+                return Pace::More;
+            }
+            self.add_placeholders(key, stream, entry.id.previous().unwrap_or_default(), out);
+            let head = [b"XADD".to_vec(), key.to_vec(), entry.id.text().to_vec()];
+            let fields = entry.fields().flat_map(|(field, value)| [text(field), text(value)]);
+            encode_request(out, &head.into_iter().chain(fields).collect::<Vec<_>>());
+            self.next = entry.id.next().unwrap_or(StreamId::MAX);
+        }
+        if self.next < StreamId::MAX {
+            self.add_placeholders(key, stream, StreamId::MAX, out);
+        }
+        if stream.is_empty() && stream.group_count() == 0 {
+            return Pace::Spoiled; // The target may lack the key, and the stream is small now.
+        }
+        self.finish(key, stream, out);
+        Pace::Done
+    }
+
+    /// Adds the pending entries from `next` up to `last`, which we have deleted.
+    fn add_placeholders(&mut self, key: &[u8], stream: &Stream, last: StreamId, out: &mut Vec<u8>) {
+        if last < self.next {
+            return;
+        }
+        let pending = stream.groups().flat_map(|(_, group)| group.pending_range(self.next, last));
+        for id in pending.map(|(id, _)| id).collect::<BTreeSet<_>>() {
+            encode_request(out, &[b"XADD", key, &id.text(), b"", b""]);
+            self.deleted.push(id);
+        }
+    }
+
+    fn finish(&self, key: &[u8], stream: &Stream, out: &mut Vec<u8>) {
+        for (name, group) in stream.groups() {
+            create_group(key, name, group, out);
+        }
+        let first = stream.range(StreamId::MIN, StreamId::MAX).next().map(|entry| entry.id);
+        match first {
+            Some(first) => encode_request(out, &[b"XTRIM", key, b"MINID", &first.text()]),
+            None => encode_request(out, &[b"XTRIM", key, b"MAXLEN", b"0"]),
+        }
+        let mut deletions = Words::of(b"XDEL", key, out);
+        for id in self.deleted.iter().filter(|id| first.is_some_and(|first| first < **id)) {
+            deletions.push(&[Item::Bytes(&id.text())]);
+        }
+        deletions.end();
+        let (last, added, deleted) =
+            (stream.last_id.text(), stream.entries_added().to_string(), stream.max_deleted_id().text());
+        encode_request(out, &[b"XSETID", key, &last, b"ENTRIESADDED", added.as_bytes(), b"MAXDELETEDID", &deleted]);
+        for (name, group) in stream.groups() {
+            let read = group.entries_read.map_or_else(|| "-1".to_owned(), |read| read.to_string());
+            encode_request(
+                out,
+                &[b"XGROUP", b"SETID", key, name, &group.last_id.text(), b"ENTRIESREAD", read.as_bytes()],
+            );
+        }
+    }
+
+    /// Follows a request on this stream alone; `None` if it spoils the copy.
+    pub(super) fn follow(&mut self, name: &str, args: Args<'_>) -> Option<Forward> {
+        match name {
+            "xdel" => {
+                let ids = args.from(2).iter().map(|id| StreamId::parse(id, 0)).collect::<Option<Vec<_>>>()?;
+                self.deleted.extend(ids.into_iter().filter(|id| *id < self.next));
+            }
+            "xadd" | "xtrim" | "xack" | "xclaim" | "xautoclaim" | "xreadgroup" => {}
+            _ if name.starts_with("xgroup|") => {}
+            _ => return None,
+        }
+        Some(Forward::No)
+    }
+}
+
+fn create_group(key: &[u8], name: &[u8], group: &Group, out: &mut Vec<u8>) {
+    encode_request(out, &[b"XGROUP", b"CREATE", key, name, b"0", b"MKSTREAM"]);
+    for consumer in group.consumers() {
+        encode_request(out, &[b"XGROUP", b"CREATECONSUMER", key, name, consumer.name()]);
+    }
+    for (id, pending) in group.pending_range(StreamId::MIN, StreamId::MAX) {
+        let (time, count) = (pending.delivered.to_string(), pending.deliveries.to_string());
+        let (consumer, id) = (group.consumer(pending.consumer).name(), id.text());
+        let claim: [&[u8]; 6] = [b"XCLAIM", key, name, consumer, b"0", &id];
+        let options: [&[u8]; 6] = [b"TIME", time.as_bytes(), b"RETRYCOUNT", count.as_bytes(), b"FORCE", b"JUSTID"];
+        encode_request(out, &[claim, options].concat());
+    }
+}
