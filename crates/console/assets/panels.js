@@ -5,10 +5,11 @@ import { by, bytes, clock, duration, h, number, percent, role, shorten, show, sp
 const SHOWN = 5;
 
 export function problems(state, all, toggle) {
-  const list = all ? state.problems : state.problems.slice(0, SHOWN);
+  const found = [...state.problems, ...(state.warnings ?? []).map((warning) => ({ ...warning, verdict: "warning" }))];
+  const list = all ? found : found.slice(0, SHOWN);
   const parent = by("problems");
-  parent.hidden = !state.problems.length;
-  const rest = state.problems.length - SHOWN;
+  parent.hidden = !found.length;
+  const rest = found.length - SHOWN;
   show(parent, [list, all, rest], list.map((problem) => h("div", { class: "problem" },
     h("span", { class: `tag ${problem.verdict}` }, problem.verdict),
     h("span", { class: "where" }, problem.node ?? "deployment"),

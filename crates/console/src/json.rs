@@ -1,14 +1,18 @@
 //! A topology as JSON, for `quorate status --json` and the page. Fields may be added, but never removed.
 
 use quorate_topology::{
-    Address, Cluster, Facts, Group, Health, HealthVerdict, Make, Node, Part, Role, State, Topology, Watched, Work,
+    Address, Cluster, Facts, Group, Health, HealthVerdict, Make, Node, Part, Problem, Role, State, Topology, Watched,
+    Work,
 };
 use serde_json::{Value, json};
 
 /// The whole topology with its health.
 pub(crate) fn topology(topology: &Topology, health: &Health) -> Value {
+    let warning =
+        |warning: &Problem| json!({ "node": warning.node.as_ref().map(Address::to_string), "text": warning.text });
     json!({
         "verdict": verdict(health.verdict),
+        "warnings": health.warnings.iter().map(warning).collect::<Vec<_>>(),
         "problems": health.problems.iter().map(|problem| json!({
             "verdict": verdict(problem.verdict),
             "node": problem.node.as_ref().map(Address::to_string),

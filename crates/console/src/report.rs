@@ -54,6 +54,12 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
             .collect();
         add(&mut text, "problems", &rows);
     }
+    if !health.warnings.is_empty() {
+        let row = |warning: &quorate_topology::Problem| {
+            vec![plain(&warning.node.as_ref().map(Address::to_string).unwrap_or_default()), plain(&warning.text)]
+        };
+        add(&mut text, "warnings", &health.warnings.iter().map(row).collect::<Vec<_>>());
+    }
     // Writing to a string can't fail.
     let _ = writeln!(text, "{}", conclusion(topology, health));
     text
@@ -64,6 +70,7 @@ pub(crate) fn conclusion(topology: &Topology, health: &Health) -> String {
     let (all, live) = (topology.nodes.len(), topology.live().count());
     let nodes = if all == live { format!("{all} nodes") } else { format!("{live} of {all} nodes answer") };
     match (health.verdict, health.problems.len()) {
+        (HealthVerdict::Healthy, _) if !health.warnings.is_empty() => format!("healthy: {nodes}, with warnings"),
         (HealthVerdict::Healthy, _) => format!("healthy: {nodes}, nothing is wrong"),
         (verdict, 1) => format!("{}: {nodes}, one problem", json::verdict(verdict)),
         (verdict, count) => format!("{}: {nodes}, {count} problems", json::verdict(verdict)),

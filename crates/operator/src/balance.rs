@@ -7,15 +7,17 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail};
 use quorate_client::Reply;
-use quorate_cluster::{ChangeKind, SavedNode};
+use quorate_cluster::{ChangeKind, NodeFlags, SavedNode};
 use serde::Serialize;
 
 use crate::Options;
 use crate::node::{Credentials, Node, address, text};
-use crate::terminal::ProgressBar;
 
 /// Delay between two questions whether a node may stop.
 const POLL: Duration = Duration::from_millis(200);
+
+/// Delay between two looks at the progress of a departure.
+const NEWS: Duration = Duration::from_secs(2);
 
 /// A kind of change, as on the command line.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -145,6 +147,30 @@ fn known(node: &mut Node) -> Result<Vec<SavedNode>> {
     Ok(lines.lines().filter_map(|line| SavedNode::parse_line(line.as_bytes()).ok()).collect())
 }
 
+/// The balance as the coordinator of `node` sees it, and the nodes that `node` knows.
+fn ask_coordinator(node: &mut Node, credentials: &Credentials) -> Result<(Balance, Vec<SavedNode>)> {
+    let (mut balance, known) = (Balance::ask(node)?, known(node)?);
+    let coordinator = known.iter().find(|other| other.id.to_string() == balance.coordinator);
+    if let Some((ip, port)) = coordinator.and_then(|other| Some((other.ip.as_deref()?, other.port)))
+        && balance.state == "coordinated"
+    {
+        let place = if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
+        balance = Balance::ask(&mut Node::connect(address(&place)?, credentials)?)?;
+    }
+    Ok((balance, known))
+}
+
+/// How far the departure of a node is, and what it waits for, in one line.
+fn progress(node: &mut Node, credentials: &Credentials) -> Result<String> {
+    let (balance, known) = ask_coordinator(node, credentials)?;
+    let slots = known.iter().find(|line| line.flags.any(NodeFlags::MYSELF)).map_or(0, |line| line.slots.len());
+    let text = Balance { plan: Vec::new(), ..balance }.describe(&known);
+    Ok(format!(
+        "{slots} slots left. {}",
+        text.lines().map(|line| line.trim_end_matches('.')).collect::<Vec<_>>().join(". ")
+    ))
+}
+
 /// Sets limits, and shows the balance as the coordinator sees it.
 ///
 /// # Errors
@@ -157,14 +183,7 @@ pub(crate) fn run(entry: SocketAddr, how: &LimitOptions, credentials: &Credentia
             false => _ = node.say(&request)?,
         }
     }
-    let (mut balance, known) = (Balance::ask(&mut node)?, known(&mut node)?);
-    let coordinator = known.iter().find(|other| other.id.to_string() == balance.coordinator);
-    if let Some((ip, port)) = coordinator.and_then(|other| Some((other.ip.as_deref()?, other.port)))
-        && balance.state == "coordinated"
-    {
-        let place = if ip.contains(':') { format!("[{ip}]:{port}") } else { format!("{ip}:{port}") };
-        balance = Balance::ask(&mut Node::connect(address(&place)?, credentials)?)?;
-    }
+    let (balance, known) = ask_coordinator(&mut node, credentials)?;
     match options.json {
         true => println!("{}", serde_json::to_string(&balance)?),
         false => println!("{}", balance.describe(&known)),
@@ -188,19 +207,27 @@ pub(crate) fn leave(entry: SocketAddr, how: &LeaveOptions, credentials: &Credent
         println!("[OK] {entry} stays.");
         return Ok(());
     }
-    let (begun, mut bar) = (Instant::now(), ProgressBar::waiting(format!("waiting until no node needs {entry}")));
+    let (begun, mut looked, mut said) = (Instant::now(), Instant::now(), String::new());
     while Balance::ask(&mut node)?.departure != "ready" {
-        if begun.elapsed() >= Duration::from_secs(how.timeout) {
+        let is_over = begun.elapsed() >= Duration::from_secs(how.timeout);
+        if is_over || looked.elapsed() >= NEWS {
+            looked = Instant::now();
+            // The coordinator may be changing. The node leaves all the same.
+            let news = progress(&mut node, credentials).unwrap_or_else(|error| format!("{error:#}"));
+            if news != said {
+                eprintln!("after {} s: {news}", begun.elapsed().as_secs());
+            }
+            said = news;
+        }
+        if is_over {
             bail!(
                 "{entry} is still needed after {} s; quorate cluster balance {entry} shows the reason, and the option \
                  --cancel keeps the node",
                 how.timeout
             );
         }
-        bar.at(0, "");
         sleep(POLL);
     }
-    drop(bar);
     println!("[OK] {entry} may stop. No other node needs it.");
     Ok(())
 }

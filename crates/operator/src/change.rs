@@ -264,6 +264,18 @@ fn introduce(new: &mut Member, to: &mut Member) -> Result<()> {
     Ok(())
 }
 
+/// Time for two nodes to meet. A refusal that a node reports before may be that of an earlier attempt.
+const HANDSHAKE: Duration = Duration::from_secs(3);
+
+/// Fails with the reason if a node refuses the packets of another one.
+fn fail_if_refused(member: &mut Member, other: &Member) -> Result<()> {
+    let start = format!("refuses node {}", other.id());
+    match member.node.problems()?.into_iter().find(|text| text.starts_with(&start)) {
+        Some(text) => bail!("{} {text}", member.address),
+        None => Ok(()),
+    }
+}
+
 /// `add-node`: connects a node to the cluster. A new primary gets its share of the slots if `rebalance` is set.
 ///
 /// # Errors
@@ -304,8 +316,13 @@ pub(crate) fn add(
         println!(">>> Send CLUSTER MEET to node {new} to make it join the cluster.");
         introduce(&mut joining, &mut cluster.members[0])?;
     }
+    let begun = Instant::now();
     await_that("the new node to join", || {
         cluster = ClusterView::read(entry, credentials)?;
+        if cluster.member(id).is_none() && begun.elapsed() > HANDSHAKE {
+            fail_if_refused(&mut cluster.members[0], &joining)?;
+            fail_if_refused(&mut joining, &cluster.members[0])?;
+        }
         // A node is not ready for a while after its start, and would refuse keys until then.
         let works = joining.node.say("CLUSTER INFO")?.contains("cluster_state:ok");
         let is_needed = cluster.members[0].node.say("CLUSTER INFO")?.contains("cluster_state:ok");
@@ -333,6 +350,9 @@ pub(crate) fn remove(
     options: &Options,
 ) -> Result<()> {
     let mut cluster = ClusterView::settled(entry, credentials)?;
+    if let Some(id) = cluster.named_unreachable(name).filter(|_| cluster.named(name).is_err()) {
+        return remove_dead(&mut cluster, id, options);
+    }
     let id = cluster.named(name)?;
     let member = cluster.member(id).context("it was just named")?;
     println!(">>> Removing node {id} from cluster {entry}");
@@ -365,6 +385,16 @@ pub(crate) fn remove(
         member.node.say("CLUSTER RESET SOFT")?;
     }
     Ok(())
+}
+
+/// `del-node` of a node that is lost for good.
+fn remove_dead(cluster: &mut ClusterView, id: NodeId, options: &Options) -> Result<()> {
+    cluster.ensure_down(id)?;
+    if cluster.lost().contains_key(&id) {
+        bail!("node {id} is down and still has slots; wait until a replica takes over, or run quorate cluster recover");
+    }
+    println!(">>> Removing node {id}, which is down");
+    forget(cluster, id, options)
 }
 
 /// `forget`: makes all other nodes forget this one.

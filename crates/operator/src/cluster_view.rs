@@ -88,7 +88,12 @@ impl Member {
         };
         let place = if ip.contains(':') { format!("[{ip}]:{}", line.port) } else { format!("{ip}:{}", line.port) };
         let reached = address(&place).and_then(|address| Member::connect(address, credentials));
-        reached.map(|(member, _)| member).map_err(|error| (line.id, place, format!("{error:#}")))
+        match reached {
+            // The ID of a node in handshake is made up.
+            Ok((member, _)) if member.id() == line.id || line.flags.any(NodeFlags::HANDSHAKE) => Ok(member),
+            Ok((member, _)) => Err((line.id, place, format!("node {} has its address now", member.id()))),
+            Err(error) => Err((line.id, place, format!("{error:#}"))),
+        }
     }
 }
 
@@ -178,6 +183,30 @@ impl ClusterView {
             [one] => Ok(one.id()),
             [] => bail!("no reachable node has the ID or address {name}; quorate cluster check lists them"),
             _ => bail!("several nodes match {name}; give more digits of the ID"),
+        }
+    }
+
+    /// Finds a node that we can't reach by the beginning of its name, or by its address.
+    pub(crate) fn named_unreachable(&self, name: &str) -> Option<NodeId> {
+        let by_address = address(name).ok().map(|address| address.to_string());
+        let is_it = |(id, place, _): &&(NodeId, String, String)| {
+            id.to_string().starts_with(name) || Some(place) == by_address.as_ref()
+        };
+        match self.unreachable.iter().filter(is_it).collect::<Vec<_>>()[..] {
+            [(id, ..)] => Some(*id),
+            _ => None,
+        }
+    }
+
+    /// Fails if a member still reaches a node that we don't.
+    pub(crate) fn ensure_down(&self, id: NodeId) -> Result<()> {
+        match self.members.iter().find(|member| member.known.contains(&id) && !member.suspected.contains(&id)) {
+            Some(member) => bail!(
+                "{} still reaches {id}, but this command doesn't; if that node has just failed, wait for \
+                 cluster-node-timeout",
+                member.address
+            ),
+            None => Ok(()),
         }
     }
 

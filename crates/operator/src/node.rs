@@ -120,7 +120,6 @@ impl Node {
         let keys = |line: &str| line.split_once(":keys=")?.1.split(',').next()?.parse::<u64>().ok();
         Ok(self.say("INFO keyspace")?.lines().filter_map(keys).sum())
     }
-
     /// The databases that have keys. A cluster node of Valkey 9 may have several.
     pub(crate) fn databases(&mut self) -> Result<Vec<u32>> {
         let number = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
@@ -157,6 +156,14 @@ impl Node {
             other => bail!("{} does not count the keys of slot {slot}: {}", self.address, text(&other)),
         };
         slots.iter().zip(replies).map(count).collect()
+    }
+
+    /// What a Quorate node says about its own problems in its cluster, in sentences without a subject.
+    pub(crate) fn problems(&mut self) -> Result<Vec<String>> {
+        let info = self.say("INFO cluster")?;
+        let is_text = |name: &str| name.starts_with("cluster_problem") || name.starts_with("cluster_warning");
+        let texts = info.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| is_text(name));
+        Ok(texts.map(|(_, text)| text.to_owned()).collect())
     }
 
     /// Sends several requests at once, and returns their replies in order.

@@ -1,7 +1,8 @@
 //! `recover`: replaces primaries that are gone for good. It works without the majority that an election needs.
 //!
 //! The best replica of each lost primary takes over. If there is none, the keys are lost, and other primaries get the
-//! empty slots.
+//! empty slots. Lost replicas and witnesses keep their votes, so the nodes forget all lost ones if the rest is no
+//! majority.
 
 use std::net::SocketAddr;
 
@@ -10,7 +11,7 @@ use quorate_cluster::{NodeId, Slots};
 use serde::Serialize;
 
 use crate::Options;
-use crate::change::{await_that, field, promote};
+use crate::change::{await_that, field, forget, promote};
 use crate::cluster_view::{ClusterView, Member};
 use crate::node::Credentials;
 use crate::repair::{self, Repair};
@@ -85,15 +86,15 @@ impl Inventory {
     }
 
     /// The inventory for people.
-    fn describe(&self) -> String {
+    fn describe(&self, is_ok: bool) -> String {
         let mut text = ">>> Nodes that answer\n".to_owned();
         for node in &self.nodes {
             text += &node.describe();
         }
-        text += if self.lost.is_empty() {
-            "[OK] All primaries with slots answer.\n"
-        } else {
-            ">>> Primaries that don't answer\n"
+        text += match (self.lost.is_empty(), is_ok) {
+            (true, true) => "[OK] All primaries with slots answer.\n",
+            (true, false) => "[ERR] All primaries with slots answer, but the cluster is down.\n",
+            (false, _) => ">>> Primaries that don't answer\n",
         };
         for primary in &self.lost {
             let LostPrimary { id, address, slots, ranges, replacement } = primary;
@@ -104,6 +105,34 @@ impl Inventory {
             };
         }
         text
+    }
+}
+
+/// The cluster as the remaining nodes report it in CLUSTER INFO.
+struct State {
+    is_ok: bool,
+    /// The greatest number of voters that a node counts; 0 with Redis and Valkey.
+    voters: usize,
+    /// Replicas or witnesses vote.
+    has_slotless_voters: bool,
+}
+
+impl State {
+    fn of(cluster: &mut ClusterView) -> Result<State> {
+        let mut state = State { is_ok: true, voters: 0, has_slotless_voters: false };
+        for member in &mut cluster.members {
+            let info = member.node.say("CLUSTER INFO")?;
+            let number = |name| field(&info, name).and_then(|value| value.parse().ok()).unwrap_or(0);
+            state.is_ok &= field(&info, "cluster_state") == Some("ok");
+            state.voters = state.voters.max(number("cluster_voters"));
+            state.has_slotless_voters |= number("cluster_voters") > number("cluster_size");
+        }
+        Ok(state)
+    }
+
+    /// Whether the remaining nodes can still elect replicas, even if each of the `unreachable` nodes has a vote.
+    fn has_majority(&self, inventory: &Inventory, unreachable: usize) -> bool {
+        if self.has_slotless_voters { unreachable * 2 < self.voters } else { inventory.has_majority() }
     }
 }
 
@@ -149,41 +178,55 @@ impl Survivor {
 /// A node still reaches a primary that we don't, a node refuses, or the cluster doesn't work in time.
 pub(crate) fn run(entry: SocketAddr, credentials: &Credentials, options: &Options) -> Result<()> {
     let mut cluster = ClusterView::read(entry, credentials)?;
-    for id in cluster.lost().keys() {
-        let reaches = |member: &&Member| member.known.contains(id) && !member.suspected.contains(id);
-        if let Some(member) = cluster.members.iter().find(reaches) {
-            bail!(
-                "{} still reaches {id}, but this command doesn't; if that node has just failed, wait for \
-                 cluster-node-timeout",
-                member.address
-            );
-        }
-    }
-    let inventory = Inventory::of(&mut cluster)?;
+    cluster.lost().keys().try_for_each(|id| cluster.ensure_down(*id))?;
+    let (inventory, state) = (Inventory::of(&mut cluster)?, State::of(&mut cluster)?);
+    let has_majority = state.has_majority(&inventory, cluster.unreachable.len());
+    // A takeover moves the vote of a primary to its replica, but no other vote. A primary may also wait for a lost replica.
+    let forgets = !state.is_ok && (inventory.lost.is_empty() || (state.has_slotless_voters && !has_majority));
+    let gone: Vec<NodeId> = cluster.unreachable.iter().filter(|_| forgets).map(|(id, ..)| *id).collect();
+    gone.iter().try_for_each(|id| cluster.ensure_down(*id))?;
     if options.json {
         println!("{}", serde_json::to_string(&inventory)?);
     } else {
-        print!("{}", inventory.describe());
+        print!("{}", inventory.describe(state.is_ok));
+        gone.iter().for_each(|id| println!("The cluster forgets {id}, which doesn't answer."));
     }
-    if inventory.lost.is_empty() || options.dry_run {
+    if (inventory.lost.is_empty() && state.is_ok) || options.dry_run {
         return Ok(());
     }
     println!("If you can start a lost primary again with its data, do that instead. Otherwise make sure that it has");
     println!("stopped: writes that it still accepts will be lost, and its data is replaced when it comes back.");
-    if !options.yes && !confirm("Replace the lost primaries?") {
+    if !options.yes
+        && !confirm(if gone.is_empty() { "Replace the lost primaries?" } else { "Go on without the lost nodes?" })
+    {
         bail!("not confirmed: nothing was changed");
     }
-    replace(&mut cluster, &inventory)?;
-    println!("[OK] The cluster works again. Remove nodes that won't come back with quorate cluster forget:");
+    replace(&mut cluster, &inventory, has_majority)?;
+    for id in &gone {
+        // A node can't forget its own primary, and may not have heard of the takeover yet.
+        await_that("all replicas to follow a primary that answers", || {
+            cluster.refresh()?;
+            Ok(cluster.replicas(*id).next().is_none())
+        })?;
+        forget(&mut cluster, *id, options)?;
+    }
+    await_work(&mut cluster)?;
+    cluster.unreachable.retain(|(id, ..)| !gone.contains(id));
+    match cluster.unreachable.is_empty() {
+        true => println!("[OK] The cluster works again."),
+        false => {
+            println!("[OK] The cluster works again. Remove nodes that won't come back with quorate cluster forget:")
+        }
+    }
     for (id, place, _) in &cluster.unreachable {
         println!("{id} {place}");
     }
     Ok(())
 }
 
-fn replace(cluster: &mut ClusterView, inventory: &Inventory) -> Result<()> {
+fn replace(cluster: &mut ClusterView, inventory: &Inventory, has_majority: bool) -> Result<()> {
     // With a majority, a vote prevents that two replicas take over at the same time.
-    let request = if inventory.has_majority() { "CLUSTER FAILOVER FORCE" } else { "CLUSTER FAILOVER TAKEOVER" };
+    let request = if has_majority { "CLUSTER FAILOVER FORCE" } else { "CLUSTER FAILOVER TAKEOVER" };
     for primary in &inventory.lost {
         let Some(replacement) = &primary.replacement else { continue };
         let id = NodeId::parse(replacement.as_bytes()).context("a node has an invalid ID")?;
@@ -200,13 +243,17 @@ fn replace(cluster: &mut ClusterView, inventory: &Inventory) -> Result<()> {
         println!(">>> {repair}");
         repair::perform(cluster, &repair)?;
     }
-    await_that("the cluster to work", || {
-        for member in &mut cluster.members {
-            if !member.node.say("CLUSTER INFO")?.contains("cluster_state:ok") {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+    Ok(())
+}
+
+/// Waits until all nodes serve clients. An error has the reasons that they give.
+fn await_work(cluster: &mut ClusterView) -> Result<()> {
+    await_that("the cluster to work", || Ok(State::of(cluster)?.is_ok)).map_err(|error| {
+        let of_member = |member: &mut Member| {
+            let address = member.address;
+            member.node.problems().unwrap_or_default().into_iter().map(move |text| format!("\n{address} {text}"))
+        };
+        anyhow::anyhow!("{error:#}{}", cluster.members.iter_mut().flat_map(of_member).collect::<String>())
     })
 }
 
@@ -265,7 +312,7 @@ mod tests {
             M: a 10.0.0.1:6379\n   slots:[0-2] (3 slots)\n   \
             127.0.0.1:6379 takes over. Writes that it has not received are lost.\n\
             M: b 10.0.0.1:6379\n   slots:[0-2] (3 slots)\n   No replica answers. All keys in these slots are lost.\n";
-        assert_eq!(inventory.describe(), expected);
+        assert_eq!(inventory.describe(false), expected);
         let expected = concat!(
             r#"{"nodes":[{"id":"r","address":"127.0.0.1:6379","primary":"a","slots":0,"keys":9,"age":12}],"#,
             r#""lost":[{"id":"a","address":"10.0.0.1:6379","slots":3,"ranges":"0-2","replacement":"r"},"#,

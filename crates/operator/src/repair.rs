@@ -89,8 +89,11 @@ pub(crate) fn adoptions(cluster: &mut ClusterView) -> Result<BTreeMap<NodeId, Sl
              cluster recover"
         );
     }
-    let mut sizes: BTreeMap<NodeId, usize> =
-        cluster.primaries().map(|member| (member.id(), member.reported.slots.len())).collect();
+    let mut sizes: BTreeMap<NodeId, usize> = cluster
+        .primaries()
+        .filter(|member| !member.is_witness)
+        .map(|member| (member.id(), member.reported.slots.len()))
+        .collect();
     let slots: Vec<u16> = uncovered.iter().collect();
     let mut holders: BTreeMap<u16, (i64, NodeId)> = BTreeMap::new();
     for id in sizes.keys().copied().collect::<Vec<_>>() {
@@ -101,9 +104,13 @@ pub(crate) fn adoptions(cluster: &mut ClusterView) -> Result<BTreeMap<NodeId, Sl
             }
         }
     }
+    // A node fills up its share before the next one begins, so that the slots stay in a few ranges.
+    let share = usize::from(quorate_cluster::SLOTS).div_ceil(sizes.len().max(1));
+    let mut filling: Option<NodeId> = None;
     for slot in uncovered.iter() {
-        let smallest = sizes.iter().min_by_key(|(_, size)| **size).map(|(id, _)| *id);
-        let Some(owner) = holders.get(&slot).map(|(_, id)| *id).or(smallest) else { continue };
+        let smallest = || sizes.iter().min_by_key(|(_, size)| **size).map(|(id, _)| *id);
+        filling = filling.filter(|id| sizes[id] < share).or_else(smallest);
+        let Some(owner) = holders.get(&slot).map(|(_, id)| *id).or(filling) else { continue };
         *sizes.entry(owner).or_default() += 1;
         adoptions.entry(owner).or_insert_with(Slots::none).insert(slot);
     }

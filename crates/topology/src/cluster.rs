@@ -1,5 +1,7 @@
 //! The view that a node has of its cluster: CLUSTER NODES and CLUSTER INFO.
 
+use std::collections::BTreeMap;
+
 use quorate_resp::Reply;
 
 use crate::address::Address;
@@ -8,6 +10,9 @@ use crate::pairs::text;
 
 /// The number of slots in a cluster.
 pub(crate) const SLOTS: u32 = 16384;
+
+/// The maximum number of texts of one kind that are read from a node.
+pub(crate) const MOST_TEXTS: usize = 32;
 
 /// A range of slots, including both ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -103,6 +108,10 @@ pub struct Cluster {
     pub is_witness: bool,
     /// None if the cluster doesn't balance itself.
     pub balance: Option<Balance>,
+    /// Conditions that the node reports, but that an operator may have intended.
+    pub warnings: Vec<String>,
+    /// What all nodes should have in common, by name: `functions`, `users` and some directives. Empty for other servers than Quorate.
+    pub common: BTreeMap<String, String>,
 }
 
 impl Cluster {
@@ -147,6 +156,18 @@ impl Cluster {
             }
         }
         cluster
+    }
+
+    /// Adds the fields of INFO about the cluster.
+    pub(crate) fn with_info(self, info: &Info) -> Cluster {
+        let warnings = info.numbered("cluster_warning").take(MOST_TEXTS).map(|(_, text)| text.to_owned()).collect();
+        let digests = [("functions", "cluster_functions_digest"), ("users", "cluster_users_digest")];
+        let digests = digests.into_iter().filter_map(|(name, field)| Some((name, info.get(field)?)));
+        let directives =
+            info.get("cluster_directives").unwrap_or_default().split(',').filter_map(|pair| pair.split_once('='));
+        let common =
+            digests.chain(directives).take(MOST_TEXTS).map(|(name, value)| (name.to_owned(), value.to_owned()));
+        Cluster { warnings, common: common.collect(), ..self }
     }
 
     /// The entry of the reporting node.

@@ -6,7 +6,7 @@ use quorate_resp::Reply;
 
 use crate::activity::{Totals, Work};
 use crate::address::Address;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, MOST_TEXTS};
 use crate::info::{Info, part};
 use crate::question::Question;
 use crate::refusal::Refusal;
@@ -55,7 +55,7 @@ pub enum Role {
         is_linked: bool,
         /// Whether a full sync is running.
         is_syncing: bool,
-        /// Seconds since the link broke.
+        /// Seconds since the link broke; 0 if it never was up.
         down_for: u64,
     },
     /// A Sentinel has no data, so it has no role in replication.
@@ -191,7 +191,7 @@ impl Facts {
             watched: if part == Part::Sentinel { watched(answers) } else { Vec::new() },
             cluster: (part == Part::ClusterNode).then(|| {
                 let get = |question| answers.get(&question).unwrap_or(&Reply::Null);
-                Cluster::read(get(Question::ClusterNodes), get(Question::ClusterInfo))
+                Cluster::read(get(Question::ClusterNodes), get(Question::ClusterInfo)).with_info(&info)
             }),
             role,
         })
@@ -380,6 +380,7 @@ fn complaints(info: &Info) -> Vec<String> {
         complaints.push("no replica has its acknowledged writes: it is alone in its sync set".to_owned());
     }
     complaints.extend(info.get("sync_repl_obstacle").map(str::to_owned));
+    complaints.extend(info.numbered("cluster_problem").take(MOST_TEXTS).map(|(_, text)| text.to_owned()));
     if let Some(error) = info.get("master_link_error") {
         complaints.push(format!("it can't follow its primary: {error}"));
     }

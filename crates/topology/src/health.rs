@@ -2,7 +2,7 @@
 //!
 //! It judges only what was observed. It can't know a Sentinel that no node reports, or the network between clients and servers.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::address::Address;
 use crate::cluster::{Cluster, SLOTS};
@@ -48,6 +48,8 @@ pub struct Health {
     pub verdict: HealthVerdict,
     /// All problems, the worst first.
     pub problems: Vec<Problem>,
+    /// Conditions that an operator may have intended. Their verdict is `Healthy`.
+    pub warnings: Vec<Problem>,
 }
 
 #[derive(Default)]
@@ -80,10 +82,11 @@ impl Topology {
             let text = if self.nodes.is_empty() { "there is no node to ask" } else { "no node answered" };
             found.add(HealthVerdict::Unreachable, None, text);
         }
-        let mut problems: Vec<Problem> = found.0.into_iter().collect();
+        let (warnings, mut problems): (Vec<Problem>, Vec<Problem>) =
+            found.0.into_iter().partition(|problem| problem.verdict == HealthVerdict::Healthy);
         problems.sort_by(|a, b| b.verdict.cmp(&a.verdict).then_with(|| a.cmp(b)));
         let verdict = problems.first().map_or(HealthVerdict::Healthy, |worst| worst.verdict);
-        Health { verdict, problems }
+        Health { verdict, problems, warnings }
     }
 
     fn judge_node(&self, node: &Node, found: &mut Findings) {
@@ -110,6 +113,7 @@ impl Topology {
         if let Role::Replica { of, is_linked: false, is_syncing, down_for } = &facts.role {
             let text = match is_syncing {
                 true => format!("copies the dataset of {of}"),
+                false if *down_for == 0 => format!("has no link to its primary {of}"),
                 false => format!("has had no link to its primary {of} for {down_for} s"),
             };
             found.add(HealthVerdict::Degraded, address, text);
@@ -253,6 +257,8 @@ impl Topology {
                 found.add(HealthVerdict::Degraded, primary, "no replica of it answers".to_owned());
             }
         }
+        judge_members(&views, found);
+        judge_differences(&views, found);
         if views.iter().all(|(_, view)| view.moving.is_empty()) {
             judge_owners(&views, found);
         }
@@ -281,14 +287,60 @@ fn judge_owners(views: &[(&Node, &Cluster)], found: &mut Findings) {
     }
 }
 
+/// Finds nodes that count themselves as members, although none of the nodes that they name knows them.
+fn judge_members(views: &[(&Node, &Cluster)], found: &mut Findings) {
+    let by_id: BTreeMap<&str, &Cluster> =
+        views.iter().filter_map(|(_, view)| Some((view.myself()?.id.as_str(), *view))).collect();
+    for (node, view) in views {
+        let Some(me) = view.myself() else { continue };
+        let others = view.members.iter().filter(|member| member.id != me.id);
+        let mut others = others.filter_map(|member| by_id.get(member.id.as_str())).peekable();
+        if others.peek().is_some() && others.all(|other| other.member(&me.id).is_none()) {
+            let text =
+                "is unknown to the other nodes of its cluster. Stop it, or send it CLUSTER RESET and add it again";
+            found.add(HealthVerdict::Degraded, Some(&node.address), text);
+        }
+    }
+}
+
+/// Finds nodes whose functions, users or important directives differ from those of most nodes.
+fn judge_differences(views: &[(&Node, &Cluster)], found: &mut Findings) {
+    let mut holders: BTreeMap<&str, BTreeMap<&str, Vec<&Address>>> = BTreeMap::new();
+    for (node, view) in views.iter().filter(|(_, view)| !view.is_witness) {
+        // Replicas get their functions from their primaries, and new primaries with their first slots.
+        let has_slots = view.myself().is_some_and(|me| !me.slots.is_empty());
+        for (name, value) in view.common.iter().filter(|(name, _)| has_slots || *name != "functions") {
+            holders.entry(name).or_default().entry(value).or_default().push(&node.address);
+        }
+    }
+    for (name, values) in holders {
+        let Some((usual, most)) = values.iter().max_by_key(|(_, nodes)| nodes.len()) else { continue };
+        let other = most[0];
+        for (value, nodes) in values.iter().filter(|(value, _)| value != &usual) {
+            let text = match name {
+                "functions" => format!("has other functions than {other}. Compare FUNCTION LIST WITHCODE"),
+                "users" => format!("has other users or rights than {other}. Compare ACL LIST"),
+                _ => format!("has {name} '{value}', but {other} has '{usual}'"),
+            };
+            nodes.iter().for_each(|node| found.add(HealthVerdict::Healthy, Some(node), text.as_str()));
+        }
+    }
+}
+
 /// Judges a cluster node's view of the cluster.
 fn judge_view(address: &Address, cluster: &Cluster, found: &mut Findings) {
     if !cluster.is_ok {
         found.add(HealthVerdict::Down, Some(address), "says that the cluster is down".to_owned());
     }
+    cluster.warnings.iter().for_each(|text| found.add(HealthVerdict::Healthy, Some(address), text.as_str()));
     for member in &cluster.members {
         let name = member.address.as_ref().map_or_else(|| member.id.clone(), Address::to_string);
-        if member.has("fail") {
+        if member.has("fail") && member.address.is_none() {
+            let text = format!(
+                "node {name} has failed, and has no address. If it is lost for good, run quorate cluster del-node"
+            );
+            found.add(HealthVerdict::Degraded, None, text);
+        } else if member.has("fail") {
             found.add(
                 HealthVerdict::Degraded,
                 member.address.as_ref(),

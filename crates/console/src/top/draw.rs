@@ -92,7 +92,7 @@ fn draw_head(frame: &mut Frame<'_>, area: Rect, scene: &Scene<'_>) {
     let said = conclusion(topology, &health);
     let said = said.split_once(": ").map_or(said.as_str(), |(_, said)| said).to_owned();
     let first = Line::from(vec![Span::styled(verdict, style), Span::raw("  "), Span::raw(said), Span::raw(figures)]);
-    let second = match health.problems.first() {
+    let second = match health.problems.first().or(health.warnings.first()) {
         None => Line::default(),
         Some(problem) => {
             let node = problem.node.as_ref().map(|node| format!("{node} ")).unwrap_or_default();

@@ -5,6 +5,7 @@
 
 mod balance;
 mod flush;
+pub(super) mod health;
 mod migrate;
 mod order;
 pub(crate) mod read;

@@ -168,6 +168,9 @@ pub(crate) fn cpu(lines: &mut Lines) {
 fn cluster(lines: &mut Lines, server: &Arc<Server>) {
     lines.section("Cluster");
     lines.flag("cluster_enabled", server.config.load().cluster.enabled);
+    if let Some(node) = server.node() {
+        super::cluster::health::add_fields(lines, server, node);
+    }
 }
 
 fn keyspace(lines: &mut Lines, server: &Arc<Server>) {

@@ -465,6 +465,16 @@ pub fn attach(server: &Arc<Server>) {
     });
 }
 
+/// A warning without its subject, if clients need a password but other nodes don't.
+pub fn open_bus(server: &Server) -> Option<&'static str> {
+    let config = server.config.load();
+    let checks_certificates = config.tls.cluster;
+    let is_open = config.cluster.secret.is_none() && !checks_certificates && server.published().needs_auth;
+    is_open.then_some(
+        "asks clients for a password, but lets any node join and read published messages. Set cluster-secret at all nodes",
+)
+}
+
 /// Opens nodes.conf and creates the node and its bus. Returns None if `cluster-enabled` is off.
 ///
 /// # Errors
@@ -477,6 +487,9 @@ pub fn open(server: &Arc<Server>, seed: u64) -> anyhow::Result<Option<bus::Bus>>
     if let Some(conf) = &conf {
         let me = conf.nodes.iter().find(|node| node.flags.any(quorate_cluster::NodeFlags::MYSELF));
         log::notice(&format!("Node configuration loaded, I'm {}", me.expect("a file without one is refused").id));
+    }
+    if let Some(warning) = open_bus(server) {
+        log::warning(&format!("WARNING: This node {warning}"));
     }
     let node = Node::new(server, saved, conf, seed);
     node.inner.lock().sort();

@@ -1,0 +1,55 @@
+//! The fields of INFO about a node's part in its cluster: its problems in words, and digests of what all nodes should
+//! have in common. They are not in CLUSTER INFO, because some clients allow no colon in a value there.
+
+use quorate_formats::Digest;
+
+use crate::admin::info::Lines;
+use crate::control::cluster::Node;
+use crate::control::server::Server;
+
+/// Directives that make a key behave differently, or a failover take another course, if the nodes disagree.
+const COMMON: [&str; 7] = [
+    "cluster-balance",
+    "cluster-node-timeout",
+    "cluster-require-full-coverage",
+    "maxmemory-policy",
+    "notify-keyspace-events",
+    "proto-max-bulk-len",
+    "sync-replication",
+];
+
+pub(crate) fn add_fields(lines: &mut Lines, server: &Server, node: &Node) {
+    let mut found = node.look(|machine| machine.problems());
+    found.warnings.extend(crate::control::cluster::open_bus(server).map(str::to_owned));
+    for (kind, texts) in [("problem", found.problems), ("warning", found.warnings)] {
+        for (number, text) in texts.iter().enumerate() {
+            // A text may quote another node. Some clients take a value with `=` for a list of pairs.
+            lines
+                .field(format_args!("cluster_{kind}{number}"), text.replace(|c: char| c.is_control() || c == '=', " "));
+        }
+    }
+    let libraries = server.libraries.library_set();
+    lines.field("cluster_functions_digest", digest(libraries.libraries().map(|library| &library.source)));
+    // Without the passwords: whoever may read INFO could test guesses against the digest.
+    let published = server.published();
+    let users = published.users.iter().flat_map(|user| {
+        let selectors = std::iter::once(user.root()).chain(user.other_selectors()).map(|selector| selector.rules());
+        [user.name().to_vec(), user.flags().concat().into_bytes()].into_iter().chain(selectors)
+    });
+    lines.field("cluster_users_digest", digest(users));
+    let config = server.config.load();
+    let pair = |name: &str| {
+        let value = quorate_config::get(&config, &[name.as_bytes()]).pop().map(|(_, value)| value).unwrap_or_default();
+        format!("{name}={}", String::from_utf8_lossy(&value))
+    };
+    lines.field("cluster_directives", COMMON.map(pair).join(","));
+}
+
+fn digest(parts: impl Iterator<Item = impl AsRef<[u8]>>) -> String {
+    let mut digest = Digest::new();
+    for part in parts {
+        digest.update(&(part.as_ref().len() as u64).to_be_bytes());
+        digest.update(part.as_ref());
+    }
+    format!("{:016x}", digest.value())
+}
