@@ -23,6 +23,7 @@ pub mod http;
 pub mod idle;
 pub mod jepsen;
 pub mod jobs;
+pub mod joined;
 pub mod local;
 pub mod peers;
 pub mod pods;

@@ -1,0 +1,186 @@
+//! A cluster that forms by itself (`cluster-join`), on hosts that keep their ports when they lose their folders.
+
+use std::collections::BTreeMap;
+use std::process::{Command, Output};
+
+use quorate_client::Reply;
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::binary::binary;
+use crate::cluster::{Router, call};
+use crate::deadline::{await_data, await_that};
+use crate::server::{Server, free_port};
+
+pub struct Joined {
+    /// The options of every node, without its ports.
+    options: String,
+    /// The ports of each host: for clients, and of the bus.
+    ports: BTreeMap<usize, (u16, u16)>,
+    pub running: BTreeMap<usize, Server>,
+    /// Hosts whose process is killed, with their folders.
+    stopped: BTreeMap<usize, Server>,
+}
+
+impl Joined {
+    /// Starts no node yet. `cluster-join` names the hosts below `seeds`.
+    pub fn new(seeds: usize, options: &str) -> Joined {
+        let ports: BTreeMap<usize, (u16, u16)> = (0..seeds).map(|host| (host, (free_port(), free_port()))).collect();
+        let join: Vec<String> = ports.values().map(|(port, bus)| format!("127.0.0.1:{port}@{bus}")).collect();
+        let options = format!(
+            "--cluster-enabled yes --network-threads 1 --cluster-node-timeout 3000 --repl-diskless-sync-delay 0 \
+             --cluster-join {} {options}",
+            join.join(" ")
+        );
+        Joined { options, ports, running: BTreeMap::new(), stopped: BTreeMap::new() }
+    }
+
+    /// Starts `count` nodes that are all seeds, and waits until all have their work.
+    ///
+    /// # Panics
+    /// If the cluster does not form.
+    pub fn form(count: usize, options: &str) -> Joined {
+        let mut cluster = Joined::new(count, options);
+        (0..count).for_each(|host| cluster.start(host));
+        cluster.await_whole();
+        cluster
+    }
+
+    /// Starts the node of a host, with its folder if it has one.
+    pub fn start(&mut self, host: usize) {
+        self.start_with(host, "");
+    }
+
+    /// Like [`Joined::start`], with more options.
+    pub fn start_with(&mut self, host: usize, more: &str) {
+        let (port, bus) = *self.ports.entry(host).or_insert_with(|| (free_port(), free_port()));
+        let options = format!("{} --cluster-port {bus} {more}", self.options);
+        let options: Vec<&str> = options.split_whitespace().collect();
+        let node = match self.stopped.remove(&host) {
+            Some(mut node) => {
+                node.move_to(port, &options);
+                node
+            }
+            None => Server::start_at(port, &options),
+        };
+        self.running.insert(host, node);
+    }
+
+    /// Kills the processes of these hosts. None of them notices the end of another one.
+    ///
+    /// # Panics
+    /// If one does not run.
+    pub fn kill(&mut self, hosts: &[usize]) {
+        for signal in [Signal::STOP, Signal::KILL] {
+            for host in hosts {
+                let pid = Pid::from_raw(self.running[host].pid().cast_signed()).expect("a child has an ID");
+                kill_process(pid, signal).expect("it is our child");
+            }
+        }
+        self.stopped.extend(hosts.iter().filter_map(|host| self.running.remove_entry(host)));
+    }
+
+    /// Deletes the folder of a host that is stopped.
+    pub fn lose_folder(&mut self, host: usize) {
+        self.stopped.remove(&host);
+    }
+
+    /// Gives a host that is stopped other ports.
+    pub fn lose_address(&mut self, host: usize) {
+        self.ports.remove(&host);
+    }
+
+    /// The folder of a host that is stopped.
+    pub fn folder(&self, host: usize) -> &std::path::Path {
+        self.stopped[&host].directory()
+    }
+
+    pub fn hosts(&self) -> Vec<usize> {
+        self.running.keys().copied().collect()
+    }
+
+    /// Sends the words of `line` to a node, and returns the reply as text.
+    pub fn ask(&self, host: usize, line: &str) -> String {
+        call(&mut self.running[&host].connect(), line)
+    }
+
+    /// A field of CLUSTER INFO or INFO replication; empty if there is none.
+    pub fn field(&self, host: usize, name: &str) -> String {
+        let text = self.ask(host, if name.starts_with("cluster_") { "CLUSTER INFO" } else { "INFO replication" });
+        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().to_owned()
+    }
+
+    pub fn has_slots(&self, host: usize) -> bool {
+        let nodes = self.ask(host, "CLUSTER NODES");
+        nodes.lines().any(|line| line.contains("myself") && line.split(' ').count() > 8)
+    }
+
+    /// The hosts of the primaries with slots, and all others.
+    pub fn roles(&self) -> (Vec<usize>, Vec<usize>) {
+        self.hosts().into_iter().partition(|host| self.has_slots(*host))
+    }
+
+    /// Whether every node serves clients, has slots or a copy, and knows exactly the running nodes.
+    pub fn is_whole(&self) -> bool {
+        self.hosts().into_iter().all(|host| {
+            let has_work = self.has_slots(host) || self.field(host, "master_link_status") == "up";
+            let knows_all = self.field(host, "cluster_known_nodes") == self.running.len().to_string();
+            let is_served = self.field(host, "cluster_slots_ok") == "16384";
+            has_work && knows_all && is_served && self.field(host, "cluster_state") == "ok"
+        })
+    }
+
+    /// # Panics
+    /// If the cluster is not whole within 60 s.
+    pub fn await_whole(&self) {
+        await_that("every node has its work, and knows exactly the running ones", || self.is_whole());
+    }
+
+    /// # Panics
+    /// If the nodes count other voters than the running nodes for 60 s.
+    pub fn await_all_voting(&self) {
+        let count = self.running.len().to_string();
+        await_that("all nodes vote", || {
+            self.hosts().into_iter().all(|host| self.field(host, "cluster_voters") == count)
+        });
+    }
+
+    fn router(&self) -> Router {
+        Router::new(self.running.values().next().expect("a node runs").address(), None)
+    }
+
+    /// Writes the keys with these numbers, and waits until all replicas have them.
+    ///
+    /// # Panics
+    /// If a write is refused, or a replica doesn't get it.
+    pub fn write(&self, numbers: std::ops::Range<usize>) {
+        let mut router = self.router();
+        for key in numbers.map(|number| format!("key:{number}")) {
+            assert_eq!(router.call(key.as_bytes(), &[b"SET", key.as_bytes(), b"v"]), Reply::Simple(b"OK".to_vec()));
+        }
+        for replica in self.roles().1 {
+            let is_its = |host: &usize| self.running[host].port().to_string() == self.field(replica, "master_port");
+            let Some(primary) = self.hosts().into_iter().find(is_its) else { continue };
+            let offset = |host: usize| self.field(host, "master_repl_offset").parse::<u64>().unwrap_or(0);
+            let written = offset(primary);
+            await_data("the replica has the keys", || offset(replica) >= written);
+        }
+    }
+
+    /// How many of the keys with these numbers exist.
+    pub fn count(&self, numbers: std::ops::Range<usize>) -> usize {
+        let mut router = self.router();
+        let exists = |key: &String| router.call(key.as_bytes(), &[b"EXISTS", key.as_bytes()]) == Reply::Int(1);
+        numbers.map(|number| format!("key:{number}")).filter(exists).count()
+    }
+
+    /// Runs a tool. `@` among the words stands for the address of `host`. Returns whether it succeeded, and all that it printed.
+    ///
+    /// # Panics
+    /// If the binary can't be started.
+    pub fn run(&self, host: usize, words: &str) -> (bool, String) {
+        let words = words.replace('@', &self.running[&host].address().to_string());
+        let Output { status, stdout, stderr } =
+            Command::new(binary()).args(words.split(' ')).output().expect("it starts");
+        (status.success(), String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())
+    }
+}

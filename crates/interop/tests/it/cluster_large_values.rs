@@ -1,0 +1,141 @@
+//! Tests that slots move as a whole with large values that clients keep changing, and with the functions that their keys need.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use quorate_client::{Client, Reply};
+use quorate_interop::cluster::{Router, slot};
+use quorate_interop::joined::Joined;
+use quorate_interop::{Server, await_that, is_measurement};
+use quorate_stdx::Rng;
+
+const TWO: &str = "--cluster-shards 2 --cluster-replicas 0 --proto-max-bulk-len 1mb";
+
+/// The hosts of the node that has the keys `{t}...`, and of the other one.
+fn source_and_target(cluster: &Joined) -> (usize, usize) {
+    if cluster.ask(0, "EXISTS {t}") == "0" { (0, 1) } else { (1, 0) }
+}
+
+/// Moves the slot of `{t}`, and returns the list of migrations after the end.
+fn migrate(cluster: &Joined, source: usize, target: usize) -> String {
+    let order =
+        format!("CLUSTER MIGRATESLOTS SLOTSRANGE {0} {0} NODE {1}", slot(b"t"), cluster.ask(target, "CLUSTER MYID"));
+    assert_eq!(cluster.ask(source, &order), "OK");
+    let ended = || cluster.running[&source].log().lines().find(|line| line.contains("has ended")).map(str::to_owned);
+    await_that("the migration ends", || ended().is_some());
+    ended().unwrap()
+}
+
+fn send_all(client: &mut Client, lines: impl Iterator<Item = String>) {
+    for lines in lines.collect::<Vec<_>>().chunks(500) {
+        lines.iter().for_each(|line| client.push(&line.split(' ').collect::<Vec<_>>()));
+        client.flush().unwrap();
+        lines.iter().for_each(|line| assert!(!matches!(client.receive().unwrap(), Reply::Error(_)), "{line:.80}"));
+    }
+}
+
+/// Moves the slot while a client sends drawn requests. A single server gets the same requests, and must give the same replies, also
+/// to `reads` in the end. Returns the longest wait for a reply.
+fn move_under_load(fill: &[String], draw: impl Fn(&mut Rng, u64) -> String + Sync, reads: &[&str]) -> Duration {
+    let (cluster, model) = (Joined::form(2, TWO), Server::start(&[]));
+    let ((source, target), mut model) = (source_and_target(&cluster), model.connect());
+    send_all(&mut cluster.running[&source].connect(), fill.iter().cloned());
+    send_all(&mut model, fill.iter().cloned());
+    let mut router = Router::new(cluster.running[&source].address(), None);
+    let mut compare = move |line: &str| {
+        let (words, begun) = (line.split(' ').map(str::as_bytes).collect::<Vec<_>>(), Instant::now());
+        let (reply, took) = (router.call(b"t", &words), begun.elapsed());
+        assert!(reply == model.call(&words).unwrap(), "another reply to {line}");
+        took
+    };
+    let has_ended = AtomicBool::new(false);
+    let longest = std::thread::scope(|scope| {
+        let load = scope.spawn(|| {
+            let mut rng = Rng::new(1);
+            let numbers = (1_000_000..3_000_000).take_while(|_| !has_ended.load(Ordering::Relaxed));
+            numbers.map(|number| compare(&draw(&mut rng, number))).max().unwrap_or_default()
+        });
+        let end = migrate(&cluster, source, target);
+        has_ended.store(true, Ordering::Relaxed);
+        assert!(end.contains("success"), "{end}");
+        load.join().unwrap()
+    });
+    reads.iter().for_each(|line| _ = compare(line));
+    let stats = cluster.ask(target, "INFO commandstats");
+    let calls = |name: &str| {
+        stats.split(&format!("cmdstat_{name}:calls=")).nth(1).and_then(|rest| rest.split(',').next()?.parse().ok())
+    };
+    assert!(calls("del").unwrap_or(0) <= 4, "copies have begun again: {stats}");
+    longest
+}
+
+#[test]
+fn a_large_queue_is_copied_once_while_clients_use_both_of_its_ends() {
+    let (count, text) = (if is_measurement() { 300_000 } else { 8000 }, "x".repeat(1000));
+    let fill: Vec<String> = (0..count).map(|number| format!("RPUSH {{t}}queue {number}{text}")).collect();
+    let draw = |rng: &mut Rng, number: u64| match rng.below(10) {
+        0..3 => format!("RPUSH {{t}}queue {number}"),
+        3 => format!("LPUSH {{t}}queue {number} more"),
+        4 => "LPOP {t}queue".to_owned(),
+        5 => "RPOP {t}queue 2".to_owned(),
+        6 => "LTRIM {t}queue 1 -2".to_owned(),
+        7 => format!("LSET {{t}}queue {} {number}", rng.below(2000) as i64 - 1000),
+        8 => "RPOPLPUSH {t}queue {t}working".to_owned(),
+        _ => "LPOP {t}working 2".to_owned(),
+    };
+    let longest = move_under_load(&fill, draw, &["LRANGE {t}queue 0 -1", "LRANGE {t}working 0 -1"]);
+    println!("the longest wait of a write: {longest:.1?}");
+    assert!(!is_measurement() || longest < Duration::from_millis(100));
+}
+
+#[test]
+fn values_above_the_limit_of_an_argument_move_while_clients_change_them() {
+    let text = "x".repeat(10_000);
+    let mut fill: Vec<String> = (1..=400).map(|number| format!("XADD {{t}}stream {number}-0 f {text}")).collect();
+    fill.extend((0..200).map(|number| format!("HSET {{t}}hash f{number} {text}")));
+    fill.extend((0..60).map(|_| format!("APPEND {{t}}text {text}")));
+    // Some entries are pending, although they are trimmed or deleted.
+    let groups = [
+        "XGROUP CREATE {t}stream g 0",
+        "XREADGROUP GROUP g one COUNT 50 STREAMS {t}stream >",
+        "XGROUP CREATECONSUMER {t}stream g idle",
+    ];
+    fill.extend(groups.into_iter().chain(["XTRIM {t}stream MINID 10", "XDEL {t}stream 20 300"]).map(str::to_owned));
+    let draw = |rng: &mut Rng, number: u64| match rng.below(8) {
+        0 | 1 => format!("XADD {{t}}stream {number}-0 f v"),
+        2 => "XREADGROUP GROUP g two COUNT 1 STREAMS {t}stream >".to_owned(),
+        3 => format!("XACK {{t}}stream g {}", 30 + rng.below(400)),
+        4 => format!("XDEL {{t}}stream {}", 2 * rng.below(100)),
+        5 => format!("HSET {{t}}hash f{} {number}", rng.below(20)),
+        6 => format!("SETRANGE {{t}}text {} {number}", rng.below(600_000)),
+        _ => "APPEND {t}text more".to_owned(),
+    };
+    let mut reads =
+        vec!["XRANGE {t}stream - +", "XPENDING {t}stream g", "XINFO GROUPS {t}stream", "GET {t}text", "HLEN {t}hash"];
+    reads.extend(["XREADGROUP GROUP g one STREAMS {t}stream 0", "HMGET {t}hash f0 f7 f19 f199"]);
+    move_under_load(&fill, draw, &reads);
+}
+
+#[test]
+fn functions_move_with_the_slots_and_replace_none_of_the_target() {
+    let cluster = Joined::form(2, TWO);
+    let (source, target) = source_and_target(&cluster);
+    for (host, name, result) in [(source, "a", 1), (source, "b", 2), (target, "b", 3)] {
+        let library = format!("#!lua name={name}\nredis.register_function('{name}', function() return {result} end)");
+        cluster.running[&host].connect().call(&["FUNCTION", "LOAD", &library]).unwrap();
+    }
+    migrate(&cluster, source, target);
+    assert_eq!(["a", "b"].map(|name| cluster.ask(target, &format!("FCALL {name} 1 {{t}}"))), ["1", "3"]);
+}
+
+#[test]
+fn a_node_that_takes_part_in_the_balance_evicts_no_keys_for_an_import() {
+    let cluster = Joined::form(2, &format!("{TWO} --cluster-balance yes --maxmemory-policy allkeys-lru"));
+    let (source, target) = source_and_target(&cluster);
+    let text = "x".repeat(10_000);
+    send_all(&mut cluster.running[&source].connect(), (0..4000).map(|number| format!("SET {{t}}{number} {text}")));
+    assert_eq!(cluster.ask(target, "CONFIG SET maxmemory 32mb"), "OK");
+    let end = migrate(&cluster, source, target);
+    assert!(end.contains("failed"), "{end}");
+    assert!(cluster.ask(target, "INFO stats").contains("evicted_keys:0\r"));
+}

@@ -1,0 +1,141 @@
+//! Tests the events in the life of a cluster that could lose its data or keep it down: power failures, replaced disks, lost
+//! majorities, and nodes that return after they were forgotten.
+
+use quorate_interop::joined::Joined;
+use quorate_interop::{await_data, await_that};
+
+const PAIR: &str = "--cluster-shards 1 --cluster-replicas 1";
+const THREE_VOTERS: &str = "--cluster-shards 1 --cluster-replicas 2 --cluster-vote always";
+
+/// The primary returns first, and is a majority by itself.
+#[test]
+fn an_empty_primary_waits_for_the_replica_that_has_its_keys() {
+    let mut cluster = Joined::form(2, &format!("{PAIR} --appendonly yes --appendfsync always"));
+    let (primary, replica) = (cluster.roles().0[0], cluster.roles().1[0]);
+    cluster.write(0..50);
+    let conf = cluster.running[&primary].directory().join("nodes.conf");
+    await_that("the primary knows of the copy", || std::fs::read_to_string(&conf).unwrap().contains("savers"));
+    cluster.kill(&[0, 1]);
+    std::fs::remove_dir_all(cluster.folder(primary).join("appendonlydir")).unwrap();
+    cluster.start(primary);
+    await_that("the primary has waited for 3 s", || {
+        assert!(cluster.ask(primary, "SET new 1").starts_with("CLUSTERDOWN"));
+        cluster
+            .ask(primary, "INFO server")
+            .lines()
+            .any(|line| line.strip_prefix("uptime_in_seconds:").is_some_and(|time| time.parse::<u32>().unwrap() > 3))
+    });
+    let (_, status) = cluster.run(primary, "status @");
+    assert!(status.contains("waits for its replica"), "{status}");
+    cluster.start(replica);
+    cluster.await_whole();
+    assert_eq!((cluster.roles().0, cluster.count(0..50)), (vec![replica], 50));
+}
+
+#[test]
+fn the_newest_snapshot_leads_after_a_power_failure() {
+    let mut cluster = Joined::form(3, THREE_VOTERS);
+    cluster.await_all_voting();
+    let best = cluster.roles().1[1];
+    cluster.write(0..50);
+    (0..3).for_each(|host| assert_eq!(cluster.ask(host, "SAVE"), "OK"));
+    cluster.write(50..60);
+    assert_eq!(cluster.ask(best, "SAVE"), "OK");
+    cluster.kill(&[0, 1, 2]);
+    // The best copy is there before the others can go on without it.
+    [best, (best + 1) % 3, (best + 2) % 3].into_iter().for_each(|host| cluster.start(host));
+    cluster.await_whole();
+    assert_eq!((cluster.roles().0, cluster.count(0..60)), (vec![best], 60));
+}
+
+#[test]
+fn a_replica_with_keys_follows_an_empty_primary_that_an_operator_names() {
+    let mut cluster = Joined::form(2, PAIR);
+    let replica = cluster.roles().1[0];
+    cluster.write(0..10);
+    cluster.start(2);
+    let order = format!("CLUSTER REPLICATE {}", cluster.ask(2, "CLUSTER MYID"));
+    await_that("the replica knows the new node", || cluster.ask(replica, &order) == "OK");
+    await_data("it has the new primary's data", || cluster.ask(replica, "DBSIZE") == "0");
+}
+
+#[test]
+fn the_votes_of_replaced_nodes_do_not_add_up() {
+    let mut cluster = Joined::form(3, THREE_VOTERS);
+    cluster.await_all_voting();
+    cluster.write(0..20);
+    let (primaries, replicas) = cluster.roles();
+    for (host, keeps_address) in [(replicas[0], false), (primaries[0], true)] {
+        cluster.kill(&[host]);
+        cluster.lose_folder(host);
+        if !keeps_address {
+            cluster.lose_address(host);
+        }
+        cluster.start(host);
+        await_that("the new node follows the primary", || {
+            let Some(primary) = cluster.roles().0.pop() else { return false };
+            cluster.ask(host, &format!("CLUSTER REPLICATE {}", cluster.ask(primary, "CLUSTER MYID"))) == "OK"
+        });
+        cluster.await_whole();
+        cluster.await_all_voting();
+    }
+    assert_eq!(cluster.count(0..20), 20);
+}
+
+#[test]
+fn recover_works_when_the_lost_majority_includes_replicas_and_they_join_again_later() {
+    let mut cluster = Joined::form(3, THREE_VOTERS);
+    cluster.await_all_voting();
+    cluster.write(0..20);
+    // First the primary is left alone, then a replica.
+    for is_primary in [true, false] {
+        let (primaries, replicas) = cluster.roles();
+        let left = if is_primary { primaries[0] } else { replicas[0] };
+        let lost: Vec<usize> = (0..3).filter(|host| *host != left).collect();
+        cluster.kill(&lost);
+        await_that("it misses both", || cluster.ask(left, "CLUSTER NODES").matches("fail").count() == 2);
+        let (is_ok, said) = cluster.run(left, "cluster recover @ --yes");
+        assert!(is_ok && cluster.is_whole() && cluster.run(left, "cluster check @").0, "{said}");
+        assert_eq!(cluster.count(0..20), 20);
+        if is_primary {
+            lost.into_iter().for_each(|host| cluster.start(host));
+            cluster.await_whole();
+            cluster.await_all_voting();
+        }
+    }
+}
+
+#[test]
+fn seeds_without_their_folders_join_the_cluster_that_lives() {
+    let mut cluster = Joined::form(2, PAIR);
+    cluster.write(0..20);
+    cluster.start(2);
+    let order = format!("CLUSTER REPLICATE {}", cluster.ask(cluster.roles().0[0], "CLUSTER MYID"));
+    await_that("the third node knows the primary", || cluster.ask(2, &order) == "OK");
+    cluster.await_whole();
+    assert!(cluster.run(0, &format!("cluster failover @ {}", cluster.ask(2, "CLUSTER MYID"))).0);
+    cluster.kill(&[0, 1]);
+    (0..2).for_each(|host| cluster.lose_folder(host));
+    (0..2).for_each(|host| cluster.start(host));
+    await_that("the seeds have a cluster", || (0..2).all(|host| cluster.field(host, "cluster_state") == "ok"));
+    assert_eq!(cluster.count(0..20), 20);
+}
+
+#[test]
+fn a_dead_node_can_be_deleted_and_joins_again_if_it_returns() {
+    let mut cluster = Joined::form(3, THREE_VOTERS);
+    cluster.await_all_voting();
+    let (primary, replica) = (cluster.roles().0[0], cluster.roles().1[0]);
+    let id = cluster.ask(replica, "CLUSTER MYID");
+    cluster.kill(&[replica]);
+    await_that("both miss it", || {
+        cluster.hosts().into_iter().all(|host| cluster.ask(host, "CLUSTER NODES").contains("fail"))
+    });
+    let (is_ok, said) = cluster.run(primary, &format!("cluster del-node @ {}", &id[..8]));
+    assert!(is_ok, "{said}");
+    cluster.await_all_voting();
+    cluster.start(replica);
+    cluster.await_whole();
+    cluster.await_all_voting();
+    assert_eq!(cluster.ask(replica, "CLUSTER MYID"), id);
+}

@@ -1,0 +1,71 @@
+//! Tests that a cluster which waits or fails names the node, the reason and the remedy.
+
+use quorate_client::Reply;
+use quorate_interop::await_that;
+use quorate_interop::joined::Joined;
+
+const ALONE: &str = "--cluster-shards 1 --cluster-replicas 0";
+
+#[track_caller]
+fn await_text(cluster: &Joined, host: usize, words: &str, text: &str) {
+    await_that(&format!("quorate {words} says: {text}"), || cluster.run(host, words).1.contains(text));
+}
+
+#[test]
+fn a_node_that_waits_for_others_names_them() {
+    let mut cluster = Joined::new(3, "");
+    cluster.start(0);
+    await_text(&cluster, 0, "status @", "1 of 6 expected nodes are there. No node answers at 127.0.0.1:");
+}
+
+#[test]
+fn a_wrong_secret_is_named_on_both_sides() {
+    let mut cluster = Joined::form(1, &format!("{ALONE} --cluster-secret one-long-secret-for-all"));
+    cluster.start_with(1, "--cluster-secret a-long-secret-with-a-typo");
+    await_text(&cluster, 0, "status @", "cluster-secret differs");
+    await_text(&cluster, 1, "status @", "compare cluster-secret");
+    let (is_ok, said) = cluster.run(0, &format!("cluster add-node {} @", cluster.running[&1].address()));
+    assert!(!is_ok && said.contains("cluster-secret differs"), "{said}");
+}
+
+#[test]
+fn status_warns_of_idle_nodes_and_of_differences_between_nodes() {
+    let mut cluster = Joined::form(2, "--cluster-shards 2 --cluster-replicas 0");
+    cluster.start_with(2, "--maxmemory-policy allkeys-lru");
+    assert_eq!(cluster.ask(1, "ACL SETUSER reports"), "OK");
+    let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+    assert_eq!(
+        cluster.running[&1].connect().call(&["FUNCTION", "LOAD", library]).unwrap(),
+        Reply::Bulk(b"lib".to_vec())
+    );
+    for text in ["is idle", "has other users", "has other functions", "has maxmemory-policy 'allkeys-lru'"] {
+        await_text(&cluster, 0, "status @", text);
+    }
+}
+
+#[test]
+fn a_password_without_a_secret_gets_a_warning() {
+    let cluster = Joined::form(1, ALONE);
+    let mut client = cluster.running[&0].connect();
+    let mut warns_after = |line: &str| {
+        assert_eq!(quorate_interop::cluster::call(&mut client, line), "OK");
+        quorate_interop::cluster::call(&mut client, "INFO cluster").contains("Set cluster-secret")
+    };
+    assert!(warns_after("CONFIG SET requirepass example"));
+    assert!(!warns_after("CONFIG SET cluster-secret one-long-secret-for-all"));
+}
+
+#[test]
+fn the_balance_tells_why_its_change_fails_and_why_a_node_cannot_leave() {
+    let mut cluster = Joined::form(1, &format!("{ALONE} --cluster-balance yes"));
+    cluster.start(1);
+    assert_eq!(cluster.ask(1, "ACL SETUSER default -cluster|syncslots"), "OK");
+    await_text(&cluster, 1, "cluster balance @", "has failed: The target node refuses: NOPERM");
+    await_text(&cluster, 1, "status @", "can't balance the cluster");
+    cluster.write(0..2000);
+    for line in ["CONFIG SET maxmemory 1", "ACL SETUSER default +@all"] {
+        assert_eq!(cluster.ask(1, line), "OK");
+    }
+    await_text(&cluster, 0, "cluster leave @ --timeout 1", "don't fit on the other primaries");
+    assert_eq!(cluster.count(0..2000), 2000);
+}
