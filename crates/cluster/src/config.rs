@@ -103,8 +103,6 @@ pub(crate) enum Planted {
     FoundsWithHalf,
     /// A replica begins to vote although it is cut off from the majority.
     TakesVoteInMinority,
-    /// A node announces its departure only to the coordinator.
-    HidesDeparture,
     /// A primary that has restarted leads with whatever it has.
     LeadsAfterRestart,
     /// A replica keeps the data of another shard rather than copy an empty primary.

@@ -348,15 +348,8 @@ mod tests {
     #[test]
     fn no_node_remembers_those_that_were_replaced() {
         for seed in quorate_stdx::seeds(50) {
-            super::balance::replace_all(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+            super::balance::replace_all(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         }
-    }
-
-    #[test]
-    fn a_departure_that_only_the_coordinator_knows_is_caught() {
-        let caught = (0..50).find_map(|seed| super::balance::replace_all(seed, Some(Planted::HidesDeparture)).err());
-        let violation = caught.expect("a node that has left stays in the cluster");
-        assert!(violation.contains("to forget the former nodes"), "it was caught as something else: {violation}");
     }
 
     /// Prints measurements of a large cluster, and draws them into the file SIM_SVG: `cargo xtask cluster large`.

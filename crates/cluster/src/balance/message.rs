@@ -395,7 +395,7 @@ mod tests {
     proptest! {
         #[test]
         fn no_bytes_make_it_panic(kind in 0u8..4, rest in prop::collection::vec(any::<u8>(), 0..600)) {
-            let mut data = [&MODULE[..], &[0, 0, 0, 0, kind], &rest].concat();
+            let data = [&MODULE[..], &[0, 0, 0, 0, kind], &rest].concat();
             let _ = Message::decode(&data);
         }
 

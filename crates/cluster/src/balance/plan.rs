@@ -495,8 +495,10 @@ impl<'s> Table<'s> {
 
     /// Why a shard that must end keeps its slots, if the reason is memory.
     pub(crate) fn lack_of_memory(&self) -> Option<String> {
-        let from =
-            self.dissolved().filter(|from| self.heirs(*from).next().is_some() && self.missing_room(*from) > 0)?;
+        let has_no_successor =
+            |lead: &usize| self.planned[*lead].leaves && self.wanted == 0 && self.replicas[*lead].attached == 0;
+        let mut ending = self.dissolved().into_iter().chain(self.shards().filter(has_no_successor));
+        let from = ending.find(|from| self.heirs(*from).next().is_some() && self.missing_room(*from) > 0)?;
         Some(format!(
             "the keys of {} don't fit on the other primaries, which lack {} MiB of memory. Raise maxmemory, delete keys or add nodes",
             self.planned[from].id,

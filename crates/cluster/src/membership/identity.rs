@@ -65,8 +65,6 @@ impl Cluster {
     pub(crate) fn identity(&self) -> Identity {
         let (has_vote, is_witness) = (self.myself().has_vote, self.is_witness());
         let leaves = self.leaves();
-        #[cfg(test)]
-        let leaves = leaves && self.config.planted != Some(crate::config::Planted::HidesDeparture);
         Identity {
             cluster: self.membership.cluster,
             has_vote,

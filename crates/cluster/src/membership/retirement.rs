@@ -114,7 +114,7 @@ impl Cluster {
 
     // ---- which nodes are due ----------------------------------------------------------------------------
 
-    fn is_due(&self, node: &Node) -> bool {
+    pub(crate) fn is_due(&self, node: &Node) -> bool {
         let is_foreign = node.counts_all_voters == Some(false);
         if (node.is_fine() && node.address.ip.is_some()) || node.id == self.me || node.is_in_handshake() || is_foreign {
             return false;
@@ -144,7 +144,10 @@ impl Cluster {
         let came_later = |other: &Node| other.is_fine() && other.is_heard() && other.joined > node.heard;
         // Of a node that it has never heard, this one doesn't know whether a shard misses it.
         let is_known = node.has_vote || node.shard.is_some();
-        let is_replaced = || node.is_failed() && (node.leaves() || self.nodes.iter().any(came_later));
+        // This node has joined too late to hear the other one, so it is the successor itself.
+        let came_too_late = !node.is_heard() && node.joined > Mono(0);
+        let is_replaced =
+            || came_too_late || (node.is_failed() && (node.leaves() || self.nodes.iter().any(came_later)));
         is_known && (node.address.ip.is_none() || is_replaced())
     }
 

@@ -7,15 +7,14 @@ use quorate_stdx::Rng;
 
 use super::swarm::Swarm;
 use super::world::World;
-use crate::config::Planted;
 use crate::{BalanceSettings, Cluster, Config, Order, Steering};
 
 /// The hosts of the new nodes.
 const NEW: [usize; 2] = [6, 7];
 
-fn three_pairs(seed: u64, settings: BalanceSettings, planted: Option<Planted>) -> Result<Swarm, String> {
+fn three_pairs(seed: u64, settings: BalanceSettings) -> Result<Swarm, String> {
     let mut rng = Rng::new(seed);
-    let config = Config { node_timeout: Duration::from_secs(1), balance: Some(settings), planted, ..Config::default() };
+    let config = Config { node_timeout: Duration::from_secs(1), balance: Some(settings), ..Config::default() };
     let world = World::new(8, config, rng.next_u64());
     let mut swarm =
         Swarm { length: Duration::ZERO, world, primaries: 3, replicas: 1, rng, has_faults: false, is_lopsided: false };
@@ -25,7 +24,7 @@ fn three_pairs(seed: u64, settings: BalanceSettings, planted: Option<Planted>) -
 
 /// Two nodes join and become the fourth pair. Then one of them leaves.
 pub(crate) fn grow_and_shrink(seed: u64) -> Result<(), String> {
-    let mut swarm = three_pairs(seed, BalanceSettings::default(), None)?;
+    let mut swarm = three_pairs(seed, BalanceSettings::default())?;
     let view = |swarm: &Swarm, host: usize| swarm.world.machine(host).expect("nothing crashes").balance_view(false);
     swarm.await_all("a coordinator", |swarm| view(swarm, 0).coordinator.is_some())?;
     NEW.into_iter().for_each(|host| swarm.world.join(host));
@@ -44,9 +43,9 @@ pub(crate) fn grow_and_shrink(seed: u64) -> Result<(), String> {
 }
 
 /// Each node leaves, and a new one takes its address, like pods without volumes in a rolling restart.
-pub(crate) fn replace_all(seed: u64, planted: Option<Planted>) -> Result<(), String> {
+pub(crate) fn replace_all(seed: u64) -> Result<(), String> {
     let settings = BalanceSettings { replicas: Some(1), ..BalanceSettings::default() };
-    let mut swarm = three_pairs(seed, settings, planted)?;
+    let mut swarm = three_pairs(seed, settings)?;
     let is =
         |swarm: &Swarm, host: usize, is_so: &dyn Fn(&Cluster) -> bool| swarm.world.machine(host).is_some_and(is_so);
     for host in 0..6 {

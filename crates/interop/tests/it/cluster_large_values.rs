@@ -125,6 +125,7 @@ fn functions_move_with_the_slots_and_replace_none_of_the_target() {
         cluster.running[&host].connect().call(&["FUNCTION", "LOAD", &library]).unwrap();
     }
     migrate(&cluster, source, target);
+    await_that("the target serves the slot", || cluster.ask(target, "EXISTS {t}") == "0");
     assert_eq!(["a", "b"].map(|name| cluster.ask(target, &format!("FCALL {name} 1 {{t}}"))), ["1", "3"]);
 }
 

@@ -62,10 +62,11 @@ fn the_balance_tells_why_its_change_fails_and_why_a_node_cannot_leave() {
     assert_eq!(cluster.ask(1, "ACL SETUSER default -cluster|syncslots"), "OK");
     await_text(&cluster, 1, "cluster balance @", "has failed: The target node refuses: NOPERM");
     await_text(&cluster, 1, "status @", "can't balance the cluster");
-    cluster.write(0..2000);
+    cluster.write(0..10);
+    assert_eq!(cluster.ask(0, "SETRANGE large 8000000 x"), "8000001");
     for line in ["CONFIG SET maxmemory 1", "ACL SETUSER default +@all"] {
         assert_eq!(cluster.ask(1, line), "OK");
     }
     await_text(&cluster, 0, "cluster leave @ --timeout 1", "don't fit on the other primaries");
-    assert_eq!(cluster.count(0..2000), 2000);
+    assert_eq!(cluster.count(0..10), 10);
 }

@@ -76,6 +76,7 @@ fn samples() -> Vec<Packet> {
         Extension::ClientTlsPort(7003),
         Extension::Zone("eu-1b".into()),
         Extension::AcceptorState(acceptor_state),
+        Extension::AbsentVoters(crate::AbsentVoters { absent: vec![id(7)], due: Vec::new(), unknown: vec![id(8)] }),
         Extension::Unknown(999, vec![1; 16]),
     ];
     let heartbeat = |kind| Body::Heartbeat { kind, entries: vec![entry(2), entry(3)], extensions: extensions.clone() };
@@ -128,7 +129,7 @@ fn each_field_has_its_place() {
     assert_eq!((bytes[80], bytes[2127]), (3, 128));
     assert_eq!(bytes[2128..2168], id(5).digits());
     assert_eq!(&bytes[2168..2177], b"10.0.0.1\0");
-    assert_eq!(bytes[2216..2234], [1, 5, 0, 0, 0, 0, 0, 0, 10, 11, 0, 0, 0, 0, 0, 0, 12, 13]);
+    assert_eq!(bytes[2216..2234], [1, 0b110_1101, 0, 0, 0, 0, 0, 0, 10, 11, 0, 0, 0, 0, 0, 0, 12, 13]);
     assert_eq!(bytes[2234..2246], [0; 12]);
     assert_eq!(bytes[2248..2250], 16379u16.to_be_bytes());
     assert_eq!(bytes[2250..2252], [0, 0x11]);

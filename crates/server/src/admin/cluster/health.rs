@@ -33,7 +33,9 @@ pub(crate) fn add_fields(lines: &mut Lines, server: &Server, node: &Node) {
     // Without the passwords: whoever may read INFO could test guesses against the digest.
     let published = server.published();
     let users = published.users.iter().flat_map(|user| {
-        let selectors = std::iter::once(user.root()).chain(user.other_selectors()).map(|selector| selector.rules());
+        let selectors = std::iter::once(user.root())
+            .chain(user.other_selectors())
+            .flat_map(|selector| [selector.command_rules(), selector.key_rules(), selector.channel_rules()]);
         [user.name().to_vec(), user.flags().concat().into_bytes()].into_iter().chain(selectors)
     });
     lines.field("cluster_users_digest", digest(users));

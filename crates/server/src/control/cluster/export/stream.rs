@@ -51,7 +51,7 @@ impl StreamCopy {
         }
         let pending = stream.groups().flat_map(|(_, group)| group.pending_range(self.next, last));
         for id in pending.map(|(id, _)| id).collect::<BTreeSet<_>>() {
-            encode_request(out, &[b"XADD", key, &id.text(), b"", b""]);
+            encode_request(out, &[b"XADD".as_slice(), key, &id.text(), b"", b""]);
             self.deleted.push(id);
         }
     }
@@ -62,8 +62,8 @@ impl StreamCopy {
         }
         let first = stream.range(StreamId::MIN, StreamId::MAX).next().map(|entry| entry.id);
         match first {
-            Some(first) => encode_request(out, &[b"XTRIM", key, b"MINID", &first.text()]),
-            None => encode_request(out, &[b"XTRIM", key, b"MAXLEN", b"0"]),
+            Some(first) => encode_request(out, &[b"XTRIM".as_slice(), key, b"MINID", &first.text()]),
+            None => encode_request(out, &[b"XTRIM".as_slice(), key, b"MAXLEN", b"0"]),
         }
         let mut deletions = Words::of(b"XDEL", key, out);
         for id in self.deleted.iter().filter(|id| first.is_some_and(|first| first < **id)) {
@@ -72,12 +72,15 @@ impl StreamCopy {
         deletions.end();
         let (last, added, deleted) =
             (stream.last_id.text(), stream.entries_added().to_string(), stream.max_deleted_id().text());
-        encode_request(out, &[b"XSETID", key, &last, b"ENTRIESADDED", added.as_bytes(), b"MAXDELETEDID", &deleted]);
+        encode_request(
+            out,
+            &[b"XSETID".as_slice(), key, &last, b"ENTRIESADDED", added.as_bytes(), b"MAXDELETEDID", &deleted],
+        );
         for (name, group) in stream.groups() {
             let read = group.entries_read.map_or_else(|| "-1".to_owned(), |read| read.to_string());
             encode_request(
                 out,
-                &[b"XGROUP", b"SETID", key, name, &group.last_id.text(), b"ENTRIESREAD", read.as_bytes()],
+                &[b"XGROUP".as_slice(), b"SETID", key, name, &group.last_id.text(), b"ENTRIESREAD", read.as_bytes()],
             );
         }
     }
@@ -98,9 +101,9 @@ impl StreamCopy {
 }
 
 fn create_group(key: &[u8], name: &[u8], group: &Group, out: &mut Vec<u8>) {
-    encode_request(out, &[b"XGROUP", b"CREATE", key, name, b"0", b"MKSTREAM"]);
+    encode_request(out, &[b"XGROUP".as_slice(), b"CREATE", key, name, b"0", b"MKSTREAM"]);
     for consumer in group.consumers() {
-        encode_request(out, &[b"XGROUP", b"CREATECONSUMER", key, name, consumer.name()]);
+        encode_request(out, &[b"XGROUP".as_slice(), b"CREATECONSUMER", key, name, consumer.name()]);
     }
     for (id, pending) in group.pending_range(StreamId::MIN, StreamId::MAX) {
         let (time, count) = (pending.delivered.to_string(), pending.deliveries.to_string());
