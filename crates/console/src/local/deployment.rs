@@ -88,13 +88,16 @@ impl Plan {
 pub struct Deployment {
     plan: Plan,
     pub(super) folder: Folder,
+    /// `cluster-secret` of all nodes.
+    secret: String,
 }
 
 impl Deployment {
     /// Creates the folder, and starts nothing yet.
     pub fn create(plan: Plan, path: &Path) -> Result<Deployment> {
         plan.require_free_ports()?;
-        Ok(Deployment { plan, folder: Folder::create(path)? })
+        let secret = format!("{:032x}", rand::random::<u128>());
+        Ok(Deployment { plan, folder: Folder::create(path)?, secret })
     }
 
     /// Starts all nodes, and joins them.
@@ -125,6 +128,8 @@ impl Deployment {
             Strategy::Cluster => {
                 lines += "cluster-enabled yes\ncluster-announce-ip 127.0.0.1\n";
                 lines.extend(silence.map(|ms| format!("cluster-node-timeout {ms}\n")));
+                // Another program may not know the directive.
+                lines.extend(self.plan.program.is_none().then(|| format!("cluster-secret {}\n", self.secret)));
             }
             Strategy::Replication | Strategy::Sentinel if index > 0 => {
                 lines += &format!("replicaof 127.0.0.1 {first}\n")
