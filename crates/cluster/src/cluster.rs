@@ -641,6 +641,7 @@ impl Cluster {
         self.note_syncs(status.syncs);
         self.note_rest(status.rests_for);
         self.note_followers();
+        self.note_own_keys();
         self.tend_manual();
     }
 }

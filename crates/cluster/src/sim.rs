@@ -300,20 +300,16 @@ mod tests {
     fn a_claim_with_an_old_epoch_is_caught() {
         is_caught(Planted::BelievesOldClaims, "older epoch");
     }
-
-    /// `SIM_YEAR=1` prints the trace of each seed.
     #[test]
     fn nothing_breaks_in_a_year_without_an_operator() {
-        // Each seed takes long.
-        let seeds = seeds();
-        let seeds = seeds.start..seeds.start + (seeds.end - seeds.start).div_ceil(100).max(4);
-        for (seed, outcome) in play(seeds, |seed| super::year::run(seed, None)) {
+        print_trace(|seed| super::year::run(seed, true, None).1);
+        for (seed, outcome) in play(quorate_stdx::seeds(4), |seed| super::year::run(seed, false, None).0) {
             outcome.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         }
     }
 
     fn is_caught_in_a_year(bug: Planted, text: &str) {
-        let caught = (0..40).find_map(|seed| super::year::run(seed, Some(bug)).err());
+        let caught = (0..40).find_map(|seed| super::year::run(seed, false, Some(bug)).0.err());
         let violation = caught.unwrap_or_else(|| panic!("{bug:?} was not caught"));
         assert!(violation.contains(text), "{bug:?} was caught as something else: {violation}");
     }

@@ -299,7 +299,8 @@ impl<'s> Table<'s> {
         let lead = self.lasting_shards().min_by_key(|lead| {
             let (leader, them) = (&self.planned[*lead], &self.replicas[*lead]);
             let separates = them.apart == 0 && entry.is_apart_from(leader);
-            (!separates, them.attached, leader.id)
+            // A replica that is away may not return.
+            (!separates, them.attached, them.copies, leader.id)
         })?;
         Some(Change::Follow { node: entry.id, of: self.planned[lead].id })
     }

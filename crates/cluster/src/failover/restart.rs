@@ -72,6 +72,8 @@ impl Cluster {
     /// This node has started with a nodes.conf.
     pub(crate) fn note_restart(&mut self) {
         self.restart.is_starting = true;
+        // Until the driver reports, this node doesn't know what it has.
+        self.status.is_loading = true;
         #[cfg(test)]
         if self.config.has(crate::config::Planted::LeadsAfterRestart) {
             return;
@@ -84,6 +86,9 @@ impl Cluster {
     }
 
     pub(crate) fn note_saved_keys(&mut self, sender: NodeId, header: &Header) {
+        if header.identity.is_some_and(|identity| identity.is_preparing) {
+            return; // The node doesn't know yet.
+        }
         let has_saved_keys = header.identity.is_some_and(|identity| identity.has_saved_keys);
         let has_changed =
             std::mem::replace(&mut self.node_mut(sender).has_saved_keys, has_saved_keys) != has_saved_keys;
@@ -152,7 +157,6 @@ impl Cluster {
 
     /// Runs at each tick.
     pub(crate) fn tend_restart(&mut self) {
-        self.tend_saved_keys();
         let is_missing = |node: &Node| node.leads_shard() && node.id != self.me && !node.is_heard();
         self.restart.is_starting = self.restart.is_starting && self.nodes.iter().any(is_missing);
         if self.restart.compares_until.is_none() {
@@ -171,7 +175,8 @@ impl Cluster {
 
     // ---- the replicas -----------------------------------------------------------------------------------
 
-    fn tend_saved_keys(&mut self) {
+    /// The driver has reported the state of the data.
+    pub(crate) fn note_own_keys(&mut self) {
         let now = self.now.mono;
         if self.status.has_saved_keys {
             self.restart.saved_keys_at = Some(now);

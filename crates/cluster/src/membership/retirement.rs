@@ -52,7 +52,7 @@ pub struct AbsentVoters {
     pub(crate) absent: Vec<NodeId>,
     /// Those of them that the sender would retire.
     pub(crate) due: Vec<NodeId>,
-    /// Those in the receiver's list that the sender doesn't know.
+    /// Those in the receiver's list that the sender doesn't know as voters.
     pub(crate) unknown: Vec<NodeId>,
 }
 
@@ -84,7 +84,7 @@ impl Cluster {
     /// This node's report in a heartbeat to `to`.
     pub(crate) fn absent_voters_for(&self, to: &Node) -> Option<Extension> {
         let theirs = to.absent_voters.iter().flat_map(|theirs| &theirs.absent);
-        let unknown = theirs.copied().filter(|id| !self.nodes.has(*id)).collect();
+        let unknown = theirs.copied().filter(|id| !self.nodes.get(*id).is_some_and(Node::is_voter)).collect();
         Some(Extension::AbsentVoters(AbsentVoters { unknown, ..self.retirement.report.clone() }))
     }
 
@@ -98,6 +98,7 @@ impl Cluster {
         if self.nodes.count(Count::Unwell) > 1 {
             self.drop_retired_voters();
             self.retire_others();
+            self.drop_hearsay();
         }
         self.update_report();
         if let Some(node) = self.voter_to_retire() {
@@ -156,6 +157,20 @@ impl Cluster {
         if self.state.is_ok && self.is_balancing() {
             let due = self.nodes.iter().filter(|node| !node.is_voter() && self.is_due(node));
             due.map(|node| node.id).collect::<Vec<_>>().into_iter().for_each(|node| self.retire(node));
+        }
+    }
+
+    /// Drops nodes that only gossip has named, and that never answered. A node that was away spreads those that are retired.
+    fn drop_hearsay(&mut self) {
+        let now = self.now.mono;
+        let is_hearsay = |node: &&Node| {
+            let is_silent =
+                !node.is_heard() && !node.is_fine() && node.joined > Mono(0) && now.since(node.joined) >= BAN;
+            is_silent && !node.is_voter() && !node.is_in_handshake() && self.myself().primary() != Some(node.id)
+        };
+        if self.state.is_ok && self.manages_itself() {
+            let nodes: Vec<NodeId> = self.nodes.iter().filter(is_hearsay).map(|node| node.id).collect();
+            nodes.into_iter().for_each(|node| self.remove_node(node));
         }
     }
 

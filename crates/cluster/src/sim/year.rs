@@ -54,7 +54,8 @@ impl World {
     }
 }
 
-pub(super) fn run(seed: u64, planted: Option<Planted>) -> Result<(), String> {
+/// Returns the outcome and the trace.
+pub(super) fn run(seed: u64, is_traced: bool, planted: Option<Planted>) -> (Result<(), String>, String) {
     let mut rng = Rng::new(seed);
     let config = Config {
         node_timeout: NODE_TIMEOUT,
@@ -67,13 +68,11 @@ pub(super) fn run(seed: u64, planted: Option<Planted>) -> Result<(), String> {
     };
     let mut world = World::new(HOSTS, config, rng.next_u64());
     world.saved_offsets = Some(vec![0; HOSTS]);
-    world.trace = std::env::var_os("SIM_YEAR").map(|_| String::new());
+    world.trace = is_traced.then(String::new);
     let swarm =
         Swarm { length: Duration::ZERO, world, primaries: 1, replicas: 1, rng, has_faults: true, is_lopsided: false };
     let mut year = Year { swarm, written: Vec::new(), older: 0 };
-    let outcome = year.play();
-    print!("{}", year.swarm.world.trace.unwrap_or_default());
-    outcome
+    (year.play(), year.swarm.world.trace.unwrap_or_default())
 }
 
 impl Year {
