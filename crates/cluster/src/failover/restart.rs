@@ -9,7 +9,8 @@
 //! | loads its data | until it has loaded them | until it has loaded them |
 //! | is absent, and saves keys to disk | for twice the election timeout | until it returns or is forgotten |
 //! | is absent otherwise | for 2 s | for 2 s |
-//! | has more | for twice the election timeout | the same; without a limit if the replica saves keys to disk |
+//! | has more, and saves keys to disk | until it leads | until it leads |
+//! | has more otherwise | for twice the election timeout | for twice the election timeout |
 //!
 //! These times pass only while the primary reaches a majority, because no replica can be elected before.
 //!
@@ -115,7 +116,7 @@ impl Cluster {
         let has_told = |node: &Node| node.is_heard() && node.is_fine() && !node.is_preparing();
         let has_more = |node: &&Node| {
             let is_ahead = node.offset > ours || (node.offset == 0 && is_last_copy(node));
-            has_told(node) && is_ahead && (now < until || is_last_copy(node))
+            has_told(node) && is_ahead && (now < until || node.has_saved_keys)
         };
         let is_awaited = |node: &&Node| {
             let had_failed = node.health == Health::Failed { since: started };
