@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use quorate_commands::Args;
 use quorate_resp::encode_request;
 use quorate_values::listpack::Item;
-use quorate_values::stream::{Group, Stream, StreamId};
+use quorate_values::stream::{Group, Owner, Stream, StreamId};
 
 use super::copy::{Forward, PIECE_BYTES, Pace, Words, text};
 
@@ -60,6 +60,7 @@ impl StreamCopy {
         for (name, group) in stream.groups() {
             create_group(key, name, group, out);
         }
+        record_producers(key, stream, out);
         let first = stream.range(StreamId::MIN, StreamId::MAX).next().map(|entry| entry.id);
         match first {
             Some(first) => encode_request(out, &[b"XTRIM".as_slice(), key, b"MINID", &first.text()]),
@@ -92,7 +93,7 @@ impl StreamCopy {
                 let ids = args.from(2).iter().map(|id| StreamId::parse(id, 0)).collect::<Option<Vec<_>>>()?;
                 self.deleted.extend(ids.into_iter().filter(|id| *id < self.next));
             }
-            "xadd" | "xtrim" | "xack" | "xclaim" | "xautoclaim" | "xreadgroup" => {}
+            "xadd" | "xtrim" | "xack" | "xclaim" | "xautoclaim" | "xreadgroup" | "xnack" | "xidmprecord" => {}
             _ if name.starts_with("xgroup|") => {}
             _ => return None,
         }
@@ -106,10 +107,32 @@ fn create_group(key: &[u8], name: &[u8], group: &Group, out: &mut Vec<u8>) {
         encode_request(out, &[b"XGROUP".as_slice(), b"CREATECONSUMER", key, name, consumer.name()]);
     }
     for (id, pending) in group.pending_range(StreamId::MIN, StreamId::MAX) {
+        let Owner::Consumer(consumer) = pending.owner else { continue };
         let (time, count) = (pending.delivered.to_string(), pending.deliveries.to_string());
-        let (consumer, id) = (group.consumer(pending.consumer).name(), id.text());
+        let (consumer, id) = (group.consumer(consumer).name(), id.text());
         let claim: [&[u8]; 6] = [b"XCLAIM", key, name, consumer, b"0", &id];
         let options: [&[u8]; 6] = [b"TIME", time.as_bytes(), b"RETRYCOUNT", count.as_bytes(), b"FORCE", b"JUSTID"];
         encode_request(out, &[claim, options].concat());
+    }
+    for (id, pending) in group.by_time().take(group.released_len()) {
+        let (id, count) = (id.text(), pending.deliveries.to_string());
+        let words: [&[u8]; 10] =
+            [b"XNACK", key, name, b"FAIL", b"IDS", b"1", &id, b"RETRYCOUNT", count.as_bytes(), b"FORCE"];
+        encode_request(out, &words);
+    }
+}
+
+/// XIDMPRECORD takes only the IDs of entries that exist.
+fn record_producers(key: &[u8], stream: &Stream, out: &mut Vec<u8>) {
+    let Some(producers) = stream.producers() else { return };
+    let [seconds, size] = [producers.window().seconds, producers.window().ids].map(|number| number.to_string());
+    let words: [&[u8]; 6] = [b"XCFGSET", key, b"IDMP-DURATION", seconds.as_bytes(), b"IDMP-MAXSIZE", size.as_bytes()];
+    encode_request(out, &words);
+    for (producer, ids) in producers.iter() {
+        for (id, entry) in ids.filter(|(_, entry)| stream.get(*entry).is_some()) {
+            let entry = entry.text();
+            let words: [&[u8]; 5] = [b"XIDMPRECORD", key, producer, id, &entry];
+            encode_request(out, &words);
+        }
     }
 }
