@@ -129,7 +129,7 @@ impl Cluster {
             now,
             me: me.id,
             membership: Membership::of(saved.cluster),
-            joining: Joining::of(saved.acceptor_state, now.mono),
+            joining: Joining::of(saved.acceptor_state.clone(), now.mono),
             rejoining: Rejoining::after_start(!is_new),
             retirement: Retirement::default(),
             restart: Restart::default(),
@@ -173,24 +173,27 @@ impl Cluster {
             published: None,
             out: VecDeque::new(),
         };
-        machine.adopt_saved_slots(&saved.nodes);
-        machine.nodes.change_all(|node| {
+        machine.resume(saved, is_new);
+        machine
+    }
+
+    /// Restores the part of nodes.conf that needs a machine, and derives the first outputs.
+    fn resume(&mut self, saved: NodesConf, is_new: bool) {
+        self.adopt_saved_slots(&saved.nodes);
+        self.nodes.change_all(|node| {
             (node.has_vote, node.has_saved_keys) = (saved.voters.contains(&node.id), saved.savers.contains(&node.id));
         });
         // Some may be slots of our own, which we may still lose to an earlier claim.
-        machine.dirty = saved.dirty;
-        if !is_new {
-            machine.note_restart();
+        self.dirty = saved.dirty;
+        self.adopt_saved_grants(saved.granted);
+        self.adopt_saved_claims(saved.claimed);
+        self.adopt_announcement();
+        self.reshard.wants_occupied = self.myself().is_primary();
+        match is_new {
+            true => self.announce(Event::NewIdentity(self.me)),
+            false => self.note_restart(),
         }
-        machine.adopt_saved_grants(saved.granted);
-        machine.adopt_saved_claims(saved.claimed);
-        machine.adopt_announcement();
-        machine.reshard.wants_occupied = machine.myself().is_primary();
-        if is_new {
-            machine.announce(Event::NewIdentity(machine.me));
-        }
-        machine.settle();
-        machine
+        self.settle();
     }
 
     /// Restores the owners of the slots. If two nodes claim a slot, the greater epoch wins.
