@@ -34,7 +34,7 @@ assert client.memory_stats()["keys.count"] == len(names) + 4
 assert client.command()["get"]["arity"] == 2
 client.config_set("slowlog-log-slower-than", 0)
 client.ping()
-assert client.slowlog_get(1)[0]["command"] == "PING"
+assert client.slowlog_get(1)[0]["command"] == b"PING"
 
 listener = client.pubsub()
 listener.subscribe("news")

@@ -83,11 +83,13 @@ struct Finder {
     /// The server that last answered for a slot.
     owners: HashMap<u16, SocketAddr>,
     clients: HashMap<SocketAddr, Client>,
+    /// Whether it repeats a request after its connection was closed.
+    reconnects: bool,
 }
 
 impl Finder {
     fn new(known: &[SocketAddr]) -> Finder {
-        Finder { known: known.to_vec(), owners: HashMap::new(), clients: HashMap::new() }
+        Finder { known: known.to_vec(), owners: HashMap::new(), clients: HashMap::new(), reconnects: false }
     }
 
     /// Sends the words of `line`. `key` may be any key of the same slot.
@@ -100,7 +102,13 @@ impl Finder {
             if asks {
                 client.call(&["ASKING"]).unwrap();
             }
-            let reply = client.call(&words).unwrap();
+            let reply = match client.call(&words) {
+                Err(_) if self.reconnects && Instant::now() < deadline => {
+                    self.clients.remove(&to);
+                    continue;
+                }
+                reply => reply.unwrap(),
+            };
             let Reply::Error(error) = &reply else {
                 if !asks {
                     self.owners.insert(slot, to);
@@ -286,13 +294,14 @@ impl Drop for EndOnDrop<'_> {
 
 /// Runs `work` while clients write. It gets a function that waits until they have written more. Returns the number of
 /// rounds of each writer.
-fn under_writes(known: &[SocketAddr], work: impl FnOnce(&dyn Fn())) -> Vec<u32> {
+fn under_writes(known: &[SocketAddr], switch: Switch, work: impl FnOnce(&dyn Fn())) -> Vec<u32> {
     let (stop, written) = (AtomicBool::new(false), AtomicU32::new(0));
     std::thread::scope(|scope| {
         let start = |writer| {
             let (stop, written) = (&stop, &written);
             scope.spawn(move || {
                 let (mut client, tags, mut round) = (Finder::new(known), tags_of(writer), 0);
+                client.reconnects = switch == Switch::Sentinel;
                 while !stop.load(Ordering::Relaxed) {
                     write(&mut client, &tags[(round % TAGS) as usize], round / TAGS);
                     round += 1;
@@ -317,8 +326,16 @@ fn is_linked(replica: &Server) -> bool {
     ask(replica, "INFO replication").contains("master_link_status:up")
 }
 
+/// Who exchanges the roles.
+#[derive(Clone, Copy, PartialEq)]
+enum Switch {
+    Servers,
+    /// It closes the connections of all clients, while both servers refuse writes.
+    Sentinel,
+}
+
 /// Lets the primary hand over to its replica.
-fn fail_over(_: Make, from: &Server, to: &Server) {
+fn fail_over(from: &Server, to: &Server) {
     let order = format!("FAILOVER TO 127.0.0.1 {}", to.port());
     // The order is refused until the replica is online.
     await_that("the failover begins", || ask(from, &order) == "OK");
@@ -339,13 +356,13 @@ fn ask_sentinel(make: Make, from: &Server, to: &Server) {
         matches!(sentinel.call(&["SENTINEL", "FAILOVER", NAME]), Some(Reply::Simple(_)))
     });
     await_that("the Sentinel names the replica", || sentinel.named_primary() == Some(to.port()));
+    drop(sentinel);
     // A Sentinel of Redis does this only after some seconds.
     ask(from, &format!("REPLICAOF 127.0.0.1 {}", to.port()));
     assert_eq!(ask(from, "CONFIG SET min-replicas-to-write 0"), "OK");
 }
 
-/// `switch` gets the make of the primary, the primary and its replica.
-fn migrate_server(make: Make, switch: fn(Make, &Server, &Server)) {
+fn migrate_server(make: Make, switch: Switch) {
     let Some(old) = make.start(&[]) else { return };
     let new = Quorate.start(&[]).unwrap();
     let known = [old.address(), new.address()];
@@ -356,10 +373,13 @@ fn migrate_server(make: Make, switch: fn(Make, &Server, &Server)) {
     let mut client = Finder::new(&known);
     let keys = fill(&mut client, make);
     let before = contents(&mut client, &keys);
-    let rounds = under_writes(&known, |await_writes| {
+    let rounds = under_writes(&known, switch, |await_writes| {
         assert_eq!(ask(&new, &format!("REPLICAOF 127.0.0.1 {}", old.port())), "OK");
         for (make, from, to) in [(make, &old, &new), (Quorate, &new, &old)] {
-            switch(make, from, to);
+            match switch {
+                Switch::Servers => fail_over(from, to),
+                Switch::Sentinel => ask_sentinel(make, from, to),
+            }
             await_that("the servers have exchanged their roles", || {
                 ask(to, "INFO replication").contains("role:master") && is_linked(from)
             });
@@ -405,7 +425,7 @@ fn migrate_cluster(make: Make) {
         cluster(&["failover", &first, &to.address().to_string()]);
         await_that("the old primary follows the new one", || is_linked(from));
     };
-    let rounds = under_writes(&known, |await_writes| {
+    let rounds = under_writes(&known, Switch::Servers, |await_writes| {
         for (old, new) in old.iter().zip(&new) {
             let (old_place, new_place) = (old.address().to_string(), new.address().to_string());
             cluster(&["add-node", &new_place, &first, "--replica-of", &old_place]);
@@ -433,7 +453,7 @@ fn migrate_slots(make: Make) {
     let mut client = Finder::new(&known);
     let keys = fill(&mut client, make);
     let before = contents(&mut client, &keys);
-    let rounds = under_writes(&known, |await_writes| {
+    let rounds = under_writes(&known, Switch::Servers, |await_writes| {
         // A weight of 1.2 moves 683 slots to our node, and equal weights move them back.
         let weight = format!("{ours}={}", 1.0 + 0.2 * f64::from(scale()));
         for more in [&["--weight", &weight][..], &[]] {
@@ -454,12 +474,12 @@ macro_rules! migrations {
 
             #[test]
             fn a_server_moves_here_and_back() {
-                migrate_server($make, fail_over);
+                migrate_server($make, Switch::Servers);
             }
 
             #[test]
             fn a_server_with_sentinels_moves_here_and_back() {
-                migrate_server($make, ask_sentinel);
+                migrate_server($make, Switch::Sentinel);
             }
 
             #[test]
