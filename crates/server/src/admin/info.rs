@@ -169,7 +169,7 @@ fn cluster(lines: &mut Lines, server: &Arc<Server>) {
     lines.section("Cluster");
     lines.flag("cluster_enabled", server.config.load().cluster.enabled);
     if let Some(node) = server.node() {
-        super::cluster::health::add_fields(lines, server, node);
+        super::cluster::health::fields(server, node, |name, value| lines.field(name, value));
     }
 }
 

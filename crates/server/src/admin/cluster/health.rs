@@ -1,11 +1,9 @@
 //! The fields of INFO about a node's part in its cluster: its problems in words, and digests of what all nodes should
 //! have in common. They are not in CLUSTER INFO, because some clients allow no colon in a value there.
 
-use quorate_formats::Digest;
-
-use crate::admin::info::Lines;
 use crate::control::cluster::Node;
 use crate::control::server::Server;
+use quorate_formats::Digest;
 
 /// Directives that make a key behave differently, or a failover take another course, if the nodes disagree.
 const COMMON: [&str; 7] = [
@@ -18,18 +16,18 @@ const COMMON: [&str; 7] = [
     "sync-replication",
 ];
 
-pub(crate) fn add_fields(lines: &mut Lines, server: &Server, node: &Node) {
+/// Calls `field` with the name and the value of each field.
+pub(crate) fn fields(server: &Server, node: &Node, mut field: impl FnMut(&str, String)) {
     let mut found = node.look(|machine| machine.problems());
     found.warnings.extend(crate::control::cluster::open_bus(server).map(str::to_owned));
     for (kind, texts) in [("problem", found.problems), ("warning", found.warnings)] {
         for (number, text) in texts.iter().enumerate() {
             // A text may quote another node. Some clients take a value with `=` for a list of pairs.
-            lines
-                .field(format_args!("cluster_{kind}{number}"), text.replace(|c: char| c.is_control() || c == '=', " "));
+            field(&format!("cluster_{kind}{number}"), text.replace(|c: char| c.is_control() || c == '=', " "));
         }
     }
     let libraries = server.libraries.library_set();
-    lines.field("cluster_functions_digest", digest(libraries.libraries().map(|library| &library.source)));
+    field("cluster_functions_digest", digest(libraries.libraries().map(|library| &library.source)));
     // Without the passwords: whoever may read INFO could test guesses against the digest.
     let published = server.published();
     let users = published.users.iter().flat_map(|user| {
@@ -38,13 +36,13 @@ pub(crate) fn add_fields(lines: &mut Lines, server: &Server, node: &Node) {
             .flat_map(|selector| [selector.command_rules(), selector.key_rules(), selector.channel_rules()]);
         [user.name().to_vec(), user.flags().concat().into_bytes()].into_iter().chain(selectors)
     });
-    lines.field("cluster_users_digest", digest(users));
+    field("cluster_users_digest", digest(users));
     let config = server.config.load();
     let pair = |name: &str| {
         let value = quorate_config::get(&config, &[name.as_bytes()]).pop().map(|(_, value)| value).unwrap_or_default();
         format!("{name}={}", String::from_utf8_lossy(&value))
     };
-    lines.field("cluster_directives", COMMON.map(pair).join(","));
+    field("cluster_directives", COMMON.map(pair).join(","));
 }
 
 fn digest(parts: impl Iterator<Item = impl AsRef<[u8]>>) -> String {
