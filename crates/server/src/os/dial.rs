@@ -75,3 +75,20 @@ fn outgoing(address: SocketAddr, source: Option<&Text>) -> io::Result<RawSocket>
     }
     Ok(socket)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_comes_from_the_address_that_it_is_told_to_come_from() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let from = |source: &str| {
+            let mut config = Config::default();
+            config.network.source_address = Some(source.into());
+            connect(&config, "127.0.0.1", listener.local_addr().unwrap().port(), Duration::from_secs(5))
+        };
+        assert_eq!(from("127.0.0.2").unwrap().local_addr().unwrap().ip().to_string(), "127.0.0.2");
+        assert!(from("192.0.2.1").is_err());
+    }
+}

@@ -278,7 +278,7 @@ struct Running {
 impl Running {
     fn new(file: &Path) -> Running {
         let server = server(file);
-        let thread = Some(saver::start(&server).unwrap());
+        let thread = Some(saver::start(&server.storage).unwrap());
         Running { member: server.space.join(), server, thread }
     }
 
@@ -327,7 +327,7 @@ fn a_background_save_becomes_the_file_and_is_loaded_again() {
     let second = self::server(&file);
     let source = boot::prepare(&second).unwrap().expect("there is a file");
     assert_ne!(second.published().loading, crate::data::published::Loading::No);
-    let loaded = boot::finish(&second, source).unwrap().loaded;
+    let loaded = boot::finish(&second.storage, source).unwrap().loaded;
     assert_eq!((loaded.keys, loaded.expired), (3_000, 0));
     boot::open_doors(&second);
     assert_eq!(second.published().loading, crate::data::published::Loading::No);
@@ -415,7 +415,7 @@ fn a_file_that_is_cut_off_anywhere_or_altered_stops_the_start_with_an_explanatio
         fs::write(&file, bytes).unwrap();
         let second = server(&file);
         let source = boot::prepare(&second).unwrap().expect("there is a file");
-        boot::finish(&second, source).unwrap_err()
+        boot::finish(&second.storage, source).unwrap_err()
     };
     for len in 0..bytes.len() {
         let text = explained(&bytes[..len]);

@@ -259,7 +259,8 @@ mod tests {
             Invocation::CheckRdb(path) | Invocation::CheckAof(_, path) | Invocation::Manual(path) => {
                 panic!("{}", path.display())
             }
-            Invocation::Demo(words) | Invocation::Migrate(words) => panic!("{words:?}"),
+            Invocation::Demo(words) => panic!("{words:?}"),
+            Invocation::Migrate(words) => panic!("{words:?}"),
             Invocation::Lock(words) | Invocation::Cluster(words) | Invocation::View(_, words) => panic!("{words:?}"),
             Invocation::Say(text) | Invocation::Refuse(text) => panic!("{text}"),
         }

@@ -406,15 +406,6 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_comes_from_the_address_that_it_is_told_to_come_from() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap();
-        let ours = connect(address, Some(&"127.0.0.2".into()), Duration::from_secs(5)).unwrap();
-        assert_eq!(ours.local_addr().unwrap().ip().to_string(), "127.0.0.2");
-        assert!(connect(address, Some(&"192.0.2.1".into()), Duration::from_secs(5)).is_err());
-    }
-
-    #[test]
     fn the_file_of_a_unix_socket_has_its_mode_and_goes_with_the_listener() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("s");

@@ -28,7 +28,7 @@ fn server(folder: &Path, change: impl FnOnce(&mut Config)) -> Arc<Server> {
 /// Starts as a server does: loads the files, and follows the log from there.
 fn start(server: &Arc<Server>) -> Result<(), String> {
     let standing = match start::find(server)? {
-        Some(files) => Some(files.load(server)?),
+        Some(files) => Some(files.load(&server.storage)?),
         None => None,
     };
     if let Some(standing) = &standing {
@@ -143,7 +143,7 @@ fn what_another_server_has_written_behind_the_log_is_loaded_and_is_not_of_the_hi
         assert!(server.aof.write(&server));
         let standing = start::find(&server).unwrap().unwrap();
         let again = self::server(copied.path(), |_| {});
-        let position = standing.load(&again).unwrap().position;
+        let position = standing.load(&again.storage).unwrap().position;
         assert_eq!(position.is_some(), continues);
         continues
     };
@@ -253,7 +253,7 @@ fn a_start_between_any_two_steps_of_a_rewrite_finds_the_dataset() {
     fs::write(at("temp-77.0.rdb"), b"REDIS0010").unwrap();
     finds("the base is half written");
     let complete = server(folder.path(), |config| config.append_only.snapshot_first = false);
-    let standing = start::find(&complete).unwrap().unwrap().load(&complete).unwrap();
+    let standing = start::find(&complete).unwrap().unwrap().load(&complete.storage).unwrap();
     assert!(standing.position.is_some());
     let mut base = Vec::new();
     let spelled = Some(crate::persist::save::Base::Requests);
