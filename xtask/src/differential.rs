@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::workspace;
+use crate::{interop, workspace};
 
 /// Send random requests to Quorate, Valkey and Redis, and show the differences between their replies
 #[derive(clap::Args)]
@@ -20,8 +20,7 @@ pub(crate) struct Options {
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let built = workspace::cargo().args(["build", "--quiet", "--package", "quorate"]).status();
     ensure!(built.context("can't build the server")?.success(), "the build of the server failed");
-    let mut compare = workspace::cargo();
-    compare.args(["run", "--quiet", "--package", "quorate-interop", "--bin", "differential", "--"]);
+    let mut compare = interop::tool("differential");
     compare.args(["--replies", &options.replies.to_string(), "--seed", &options.seed.to_string()]);
     if std::env::var_os("QUORATE_BINARY").is_none() {
         compare.env("QUORATE_BINARY", workspace::built(&workspace::metadata()?)?.join("debug/quorate"));

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::workspace;
+use crate::{interop, workspace};
 
 /// Test Sentinel or Cluster under real network faults (needs root)
 #[derive(clap::Args)]
@@ -31,9 +31,8 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     };
     let built = workspace::cargo().args(["build", "--quiet", "--package", "quorate"]).status();
     ensure!(built.context("can't build the server")?.success(), "the build of the server failed");
-    let mut play = workspace::cargo();
-    play.args(["run", "--quiet", "--package", "quorate-interop", "--bin", "faults", "--", strategy])
-        .args(&options.words);
+    let mut play = interop::tool("faults");
+    play.arg(strategy).args(&options.words);
     if std::env::var_os("QUORATE_BINARY").is_none() {
         play.env("QUORATE_BINARY", workspace::built(&workspace::metadata()?)?.join("debug/quorate"));
     }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::workspace;
+use crate::{interop, workspace};
 
 pub(crate) fn run(words: &[String]) -> Result<ExitCode> {
     run_program("jepsen", words, &[])
@@ -15,11 +15,9 @@ pub(crate) fn run(words: &[String]) -> Result<ExitCode> {
 /// Passes the options on to a program of `interop`, which explains them. The server is built first, unless an option
 /// in `without_server` is among them.
 pub(crate) fn run_program(program: &str, words: &[String], without_server: &[&str]) -> Result<ExitCode> {
-    let mut play = workspace::cargo();
+    let mut play = interop::tool(program);
     // Paths among the options are relative to the present directory.
-    play.current_dir(std::env::current_dir()?);
-    play.args(["run", "--quiet", "--manifest-path"]).arg(workspace::root().join("Cargo.toml"));
-    play.args(["--package", "quorate-interop", "--bin", program, "--"]).args(words);
+    play.current_dir(std::env::current_dir()?).args(words);
     let mut options = words.iter().filter_map(|word| word.split('=').next());
     let needs_server = !options.any(|option| ["--help", "-h"].contains(&option) || without_server.contains(&option));
     if needs_server && std::env::var_os("QUORATE_BINARY").is_none() {

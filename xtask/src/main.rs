@@ -14,6 +14,7 @@ mod faults;
 mod first_start;
 mod fuzz;
 mod git;
+mod interop;
 mod jepsen;
 mod long;
 mod markdown;

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 
-use crate::workspace;
+use crate::{interop, workspace};
 
 /// Put a server under mixed load, and check that its memory and latency stay flat
 #[derive(clap::Args)]
@@ -25,10 +25,8 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
         Some(path) => std::path::absolute(path).with_context(|| format!("can't find {}", path.display()))?,
         None => workspace::tuned_server()?,
     };
-    let mut play = workspace::cargo();
-    play.args(["run", "--quiet", "--package", "quorate-interop", "--bin", "soak", "--", "--minutes", &options.minutes])
-        .args(&options.words)
-        .env("QUORATE_BINARY", server);
+    let mut play = interop::tool("soak");
+    play.args(["--minutes", &options.minutes]).args(&options.words).env("QUORATE_BINARY", server);
     let ended = play.status().context("can't start the soak program")?;
     Ok(if ended.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
