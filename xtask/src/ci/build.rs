@@ -44,7 +44,7 @@ pub(crate) fn program(name: &str) -> Result<PathBuf> {
 
 /// Builds these targets of all packages. Cargo repeats the warnings of the parts that it has built before.
 pub(crate) fn build(targets: &[&str]) -> Result<Build> {
-    compile(&[&["build", "--workspace"], targets].concat())
+    compile(&[&["build", "--workspace", "--keep-going"], targets].concat())
 }
 
 /// Builds only the unit tests of one package.
