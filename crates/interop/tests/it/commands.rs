@@ -8,6 +8,7 @@ use quorate_interop::Server;
 use quorate_interop::peers::Newer;
 
 const ANSWERS: &str = "it answers while a snapshot is loaded";
+const OF_8_8: &str = "it has AGGREGATE COUNT of Redis 8.8";
 const RELEASED: &str = "programs and ACL rules may rely on the first release";
 
 /// Intended differences: command, field and reason. A `*` at the end stands for any text.
@@ -21,6 +22,10 @@ const KNOWN: &[(&str, &str, &str)] = &[
     ("cluster|count-failure-reports", "categories", RELEASED),
     ("cluster|syncslots", "flags", "only nodes send it, and never in a transaction or a script"),
     ("msetex", "keys", "its keys are found by a function, which COMMAND GETKEYS uses"),
+    ("zinter", "arguments", OF_8_8),
+    ("zinterstore", "arguments", OF_8_8),
+    ("zunion", "arguments", OF_8_8),
+    ("zunionstore", "arguments", OF_8_8),
     ("pubsub|help", "*", "it is about Pub/Sub"),
     ("wait", "categories", RELEASED),
     ("waitaof", "categories", RELEASED),

@@ -95,10 +95,10 @@ const VALUES: [&str; 13] =
     ["", "abc", "-1", "3000000000", "99999999999999999999", "1.5", "10%", "yes", "1KB", "0", "a b", "70000", "NO"];
 
 /// Directives that would need other certificates, addresses or limits of the system. `locale-collate` has no effect
-/// here, so every name is accepted. `disable-thp` can be set at runtime, as in our first release. The name of a node
-/// must stay one word in nodes.conf.
+/// here, so every name is accepted. `disable-thp` can be set at runtime, as in our first release. The name and the address
+/// of a node must each stay one word in nodes.conf.
 fn is_left_out(name: &str) -> bool {
-    name == "cluster-announce-human-nodename"
+    ["cluster-announce-human-nodename", "cluster-announce-ip"].contains(&name)
         || name.starts_with("tls-")
         || ["bind", "port", "dir", "maxclients", "locale-collate", "disable-thp"].contains(&name)
 }
