@@ -470,4 +470,22 @@ mod tests {
         let votes = |output: &Output| matches!(output, Output::Send { packet, .. } if packet.body == Body::AuthAck);
         assert!(outputs.iter().any(votes), "{outputs:?}");
     }
+
+    #[test]
+    fn a_stuck_replica_ranks_behind_a_rival_that_has_reported_less() {
+        let conf = format!(
+            "{OURS} 127.0.0.1:7000@17000 myself,slave {PRIMARY} 0 0 2 connected\n\
+             {PRIMARY} 127.0.0.1:7001@17001 master - 0 0 2 connected 0-16383\n\
+             {REPLICA} 127.0.0.1:7002@17002 slave {PRIMARY} 0 0 2 connected\n\
+             vars currentEpoch 2 lastVoteEpoch 0\n"
+        );
+        let saved = NodesConf::parse(conf.as_bytes()).expect("a file like ours");
+        let now = Now { mono: Mono(1_000_000), unix: UnixMs(1_700_000_000_000) };
+        let mut cluster = Cluster::new(Config::default(), saved, 1, now);
+        let primary = NodeId::parse(PRIMARY.as_bytes()).expect("an id");
+        cluster.status.offset = 100;
+        assert_eq!(cluster.rank(primary), 0);
+        cluster.status.is_stuck = true;
+        assert!(cluster.rank(primary) > 1);
+    }
 }

@@ -170,3 +170,20 @@ fn a_cluster_refuses_patterns_of_sort_that_may_lead_to_other_nodes() {
     }
     assert_eq!(call(&mut client, "SORT {a}list BY {a}*->field GET # GET {a}* STORE {a}sorted"), "4");
 }
+
+#[test]
+fn the_values_and_rules_of_redis_8_8_load_and_lrm_ignores_reads() {
+    let options = "--maxmemory-policy allkeys-lrm --repl-diskless-load flushdb --cluster-slot-stats-enabled cpu \
+                   --notify-keyspace-events KEhaSTIV --user app on nopass +@all -hotkeys -@array -json.set";
+    let server = Server::start(&options.split(' ').collect::<Vec<_>>());
+    let mut client = server.connect();
+    call(&mut client, "SET key 1");
+    let Reply::Bulk(payload) = client.call(&["DUMP", "key"]).unwrap() else { panic!("no payload") };
+    client.call(&[&b"RESTORE"[..], b"old", b"0", &payload, b"IDLETIME", b"5000"]).unwrap();
+    let mut idle_after = |line| {
+        call(&mut client, line);
+        call(&mut client, "OBJECT IDLETIME old").parse::<u64>().unwrap()
+    };
+    assert!(idle_after("GET old") > 4000);
+    assert!(idle_after("INCR old") < 1000);
+}
