@@ -390,9 +390,11 @@ fn migrate_server(make: Make, switch: Switch) {
     let mut last = old.connect();
     assert_eq!(call(&mut last, "SET last write"), "OK");
     assert_eq!(call(&mut last, "WAIT 1 30000"), "1", "the replica must have everything");
-    for server in [&old, &new] {
+    // Only a write shows the idempotent IDs of a stream, and a replica refuses it.
+    let readable = before.clone().into_iter().filter(|(key, _)| !key.ends_with("marked")).collect();
+    for (server, before) in [(&old, &before), (&new, &readable)] {
         let mut client = Finder::new(&[server.address()]);
-        assert_unchanged(&mut client, &before);
+        assert_unchanged(&mut client, before);
         assert_written(&mut client, &rounds);
         assert_eq!(ask(server, "FCALL_RO twice 0 21"), "42");
         assert_eq!(ask(server, "DBSIZE"), (keys.len() as u32 + WRITERS * TAGS * KINDS + 1).to_string());
