@@ -41,6 +41,12 @@ fn term(watch: &Watch, round_trip: Duration) -> Duration {
     (base + round_trip * 3).min(watch.down_after.max(base))
 }
 
+/// The time after a term in which the primary takes a closed link for the end of this Sentinel. Later, this Sentinel may
+/// have closed the link to a silent primary, and may replace that primary. A longer term must not delay this moment.
+fn timeout(watch: &Watch, term: Duration) -> Duration {
+    (base_term(watch) + watch.down_after / 2).saturating_sub(term)
+}
+
 /// Time between two questions whether a candidate's attempt has ended.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
@@ -99,7 +105,7 @@ impl Primary {
         if talk.confirmed.is_some_and(|at| !core.due(at + base_term(&self.watch) / 4, Timer::Lease)) {
             return;
         }
-        let (sentinels, timeout) = (self.voters(), self.watch.down_after / 2);
+        let (sentinels, timeout) = (self.voters(), timeout(&self.watch, term));
         let words = [
             "TENURE".to_owned(),
             "CONFIRM".to_owned(),
@@ -113,6 +119,26 @@ impl Primary {
         if self.server.node.send(core, Tag::Lease, words.to_vec(), &watch) {
             let talk = &mut self.server.node.link.lease;
             (talk.confirmed, talk.waits) = (Some(core.mono()), true);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::Periods;
+
+    #[test]
+    fn a_term_covers_two_round_trips_and_ends_before_a_failover_can_begin() {
+        let millis = Duration::from_millis;
+        for down_after in [1000, 3000, 30_000].map(millis) {
+            let watch = Watch { down_after, ..Watch::new(2, &Periods::default()) };
+            assert_eq!((term(&watch, Duration::ZERO), timeout(&watch, BASE_MAX)), (BASE_MAX, down_after / 2));
+            for round_trip in [30, 150, 300, 20_000].map(millis) {
+                let term = term(&watch, round_trip);
+                assert!(term >= (round_trip * 2 + BASE_MAX).min(down_after), "{term:?} for {round_trip:?}");
+                assert!(term + timeout(&watch, term) <= down_after, "{term:?} for {round_trip:?}");
+            }
         }
     }
 }

@@ -88,6 +88,8 @@ impl<'a> Handover<'a> {
                 return Ok(false);
             }
             self.wait_for("the hello of a Sentinel", LOOK).await;
+            // The whole deployment may be stopping.
+            self.look_for_replicas().await?;
         };
         self.ask_until_replaced(heard, run_id).await?;
         self.hold = Hold::Over;

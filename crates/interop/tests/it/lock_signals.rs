@@ -86,7 +86,8 @@ fn signals_reach_the_command_and_leave_it_the_lock() {
     let (mut holder, pid) = Holder::start(&server, "r --ttl 10m", script);
     holder.signal("TSTP");
     let wrapper = holder.wrapper.id().to_string();
-    await_that("both are stopped", || [&pid, &wrapper].iter().all(|pid| state(pid) == Some('T')));
+    // A shell stays in the state D if its child was stopped before the exec.
+    await_that("both are stopped", || state(&wrapper) == Some('T') && matches!(state(&pid), Some('T' | 'D')));
     holder.signal("CONT");
     for signal in ["USR1", "USR2", "ALRM"] {
         holder.signal(signal);

@@ -11,8 +11,8 @@ pub struct RelayState {
     pub handover: Mono,
     /// The new primary has not accepted the client, so this server answers it like any replica.
     pub is_refused: bool,
-    /// The new primary has done its part of the next request, and the rest runs here.
-    pub is_next_local: bool,
+    /// The number of a request (`Session::commands`) that runs here, because the new primary has done its part.
+    pub runs_here: Option<u64>,
     /// The batch that the new primary is running.
     pub under_way: Option<UnderWay>,
 }

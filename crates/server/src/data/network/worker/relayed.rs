@@ -42,32 +42,13 @@ impl Worker {
         let Some(client) = self.thread.client(id) else { return };
         let mut session = self.thread.presence.session(&client);
         dispatch::append_reply(&mut session, replies);
-        let mut is_next_local = false;
         if let Some(end) = end {
-            is_next_local = end_batch(&mut session, replies, end);
+            end_batch(&mut session, replies, end);
             session.blocked = None;
             self.thread.local.stats.gauges.blocked.add(-1);
         }
         self.weigh(&client);
-        if is_next_local {
-            self.run_next_here(&client);
-        }
         self.go_on(&client);
-    }
-
-    /// Runs the first request of a client's input on this server, and no further one.
-    fn run_next_here(&mut self, client: &std::sync::Arc<Client>) {
-        let set = |session: &mut Session, is_next_local| {
-            session.relay.iter_mut().for_each(|state| state.is_next_local = is_next_local);
-        };
-        let mut session = self.thread.presence.session(client);
-        let len = batch::first_len(&session.input);
-        let mut rest = session.input.split_off(len);
-        set(&mut session, true);
-        self.run_buffered(client);
-        let mut session = self.thread.presence.session(client);
-        set(&mut session, false);
-        session.input.append(&mut rest);
     }
 
     /// Runs the request of a blocked client again.
@@ -108,20 +89,23 @@ impl Worker {
     }
 }
 
-/// Applies the end of a batch to its session. Returns whether the batch's request has yet to run here.
-fn end_batch(session: &mut Session, last_replies: &[u8], end: BatchEnd) -> bool {
-    let Some(state) = &mut session.relay else { return false };
+/// Applies the end of a batch to its session.
+fn end_batch(session: &mut Session, last_replies: &[u8], end: BatchEnd) {
+    let Some(state) = &mut session.relay else { return };
     let done = state.under_way.take().unwrap_or_default();
     let phase = match end {
-        BatchEnd::Answered(_) if done.len == 0 => return true,
+        BatchEnd::Answered(_) if done.len == 0 => {
+            state.runs_here = Some(session.commands + 1);
+            return;
+        }
         BatchEnd::Answered(phase) => phase,
         BatchEnd::Refused => {
             state.is_refused = true;
-            return false;
+            return;
         }
         BatchEnd::Broken => {
             session.closing = Some(Closing::AfterReplies);
-            return false;
+            return;
         }
     };
     session.input.drain(..done.len);
@@ -139,5 +123,4 @@ fn end_batch(session: &mut Session, last_replies: &[u8], end: BatchEnd) -> bool 
         let _ = session.socket.set_corked(true);
         session.closing = Some(Closing::AfterReplies);
     }
-    false
 }

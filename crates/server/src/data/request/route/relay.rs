@@ -60,7 +60,7 @@ pub fn divert(
         // The new primary has not confirmed its role. Until then, this server's data are the latest.
         return (!following.serves_stale || !command.spec.flags.has(Flags::READONLY)).then_some(Gate::Wait);
     }
-    if state.is_some_and(|state| state.is_next_local) {
+    if state.is_some_and(|state| state.runs_here == Some(session.commands)) {
         return None;
     }
     if !is_relayed(data, session, *until) {

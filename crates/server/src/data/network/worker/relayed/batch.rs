@@ -19,7 +19,8 @@ use crate::data::request::route::relay::{self, Destination};
 use crate::data::request::table::Command;
 use crate::data::state::Data;
 
-/// No further request joins a batch of this size, in bytes.
+/// No further request joins a batch of this size, in bytes. It is an eighth of the input if that is more, because the rest
+/// of the input is moved after each batch.
 const BATCH_MAX: usize = 256 << 10;
 
 /// Makes a batch, and records it in the session. `None` if the first request is not for the new primary.
@@ -33,7 +34,7 @@ pub(super) fn collect(
     let mut batch = Batch::new(client, settings_of(data, session), is_watching(session));
     let (input, mut parser) = (std::mem::take(&mut session.input), RequestParser::default());
     let mut done = UnderWay::default();
-    while done.len < BATCH_MAX
+    while done.len < BATCH_MAX.max(input.len() / 8)
         && let Parsed::Request(len) =
             parser.parse(&input[done.len..], &Limits::authenticated(published.settings.max_string))
     {
@@ -74,17 +75,8 @@ pub(super) fn collect(
     if batch.replies.is_empty() {
         return None;
     }
-    session.relay =
-        Some(Box::new(RelayState { handover, is_refused: false, is_next_local: false, under_way: Some(done) }));
+    session.relay = Some(Box::new(RelayState { handover, is_refused: false, runs_here: None, under_way: Some(done) }));
     Some(batch)
-}
-
-/// The length of the complete request at the start of an input, in bytes.
-pub(super) fn first_len(input: &[u8]) -> usize {
-    match RequestParser::default().parse(input, &Limits::authenticated(input.len())) {
-        Parsed::Request(len) => len,
-        Parsed::Incomplete(_) | Parsed::Error(_) => 0,
-    }
 }
 
 /// The command of a request, if the gates would relay it.
