@@ -229,10 +229,21 @@ mod tests {
         };
         let role = Role::Replica(following);
         let history = ReplId::parse(ID.as_bytes());
-        assert_eq!(
-            parse(text),
-            Ok(Info { run_id: None, role, history, offset: 9, log_end: 12, settled: 0, has_lease: false })
-        );
+        let (has_lease, is_loading, is_failing_over) = (false, false, false);
+        let expected = Info {
+            run_id: None,
+            role,
+            history,
+            offset: 9,
+            log_end: 12,
+            settled: 0,
+            has_lease,
+            is_loading,
+            is_failing_over,
+        };
+        assert_eq!(parse(text), Ok(expected));
+        let busy = parse(b"loading:1\nrole:master\nmaster_failover_state:waiting-for-sync\n");
+        assert!(busy.is_ok_and(|info| info.is_loading && info.is_failing_over));
         assert!(parse(b"role:master\nsync_repl_committed_offset:7\n").is_ok_and(|info| info.settled == 7));
         assert!(parse(b"role:master\ntenure:unwatched\n").is_ok_and(|info| info.has_lease));
     }
