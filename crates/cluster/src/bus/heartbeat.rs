@@ -245,8 +245,10 @@ impl Cluster {
         entries: &[Gossip],
         extensions: &[Extension],
     ) {
-        if (kind == Heartbeat::Meet || self.myself().address.ip.is_none())
-            && let Some(local) = self.inbound.get(&link).map(|inbound| inbound.local.clone())
+        // After a restart, the first ping of a member shows at which address the cluster reaches this node.
+        let is_member = kind == Heartbeat::Ping && self.known(header.sender).is_some();
+        if let Some(local) = self.inbound.get(&link).map(|inbound| inbound.local.clone())
+            && (kind == Heartbeat::Meet || self.myself().address.ip.is_none() || (is_member && self.may_have_moved()))
         {
             self.set_own_address(local);
         }
@@ -657,6 +659,18 @@ mod tests {
             receive(&mut machine, of_replica, body.clone());
             assert_eq!(machine.nodes[id(2)].leads_shard(), is_late, "{body:?} in epoch {epoch}");
         }
+    }
+
+    #[test]
+    fn a_node_that_restarts_at_another_address_learns_it_from_the_first_ping() {
+        let flags = NodeFlags::MYSELF.and(NodeFlags::PRIMARY);
+        let me = SavedNode { flags, ip: Some("10.0.0.9".into()), ..SavedNode::new(id(1)) };
+        let conf = NodesConf { nodes: vec![me, SavedNode::new(id(2))], ..NodesConf::default() };
+        let mut machine = Cluster::new(Config::default(), Some(conf), 1, NOW);
+        machine.handle(NOW, Input::Accepted { link: LINK, from: "10.0.0.2".into(), local: "10.0.0.1".into() });
+        let ping = Body::Heartbeat { kind: Heartbeat::Ping, entries: Vec::new(), extensions: Vec::new() };
+        receive(&mut machine, header(NodeFlags::default()), ping);
+        assert_eq!(machine.myself().address.ip.as_deref(), Some("10.0.0.1"));
     }
 
     #[test]

@@ -56,7 +56,7 @@ impl Cluster {
 
     pub(crate) fn on_connected(&mut self, link: LinkId, local: String) {
         let Some(id) = self.node_of(link) else { return };
-        if self.myself().address.ip.is_none() || self.may_have_moved() {
+        if self.myself().address.ip.is_none() || (self.config.seeds > 0 && self.may_have_moved()) {
             self.set_own_address(local.into());
         }
         let now = self.now.mono;

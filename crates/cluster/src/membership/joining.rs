@@ -229,7 +229,7 @@ impl Cluster {
 
     /// Whether the address in nodes.conf may be out of date. True once after each start.
     pub(crate) fn may_have_moved(&mut self) -> bool {
-        self.config.seeds > 0 && !std::mem::replace(&mut self.joining.knows_address, true)
+        !std::mem::replace(&mut self.joining.knows_address, true)
     }
 
     // ---- founding ---------------------------------------------------------------------------------------
