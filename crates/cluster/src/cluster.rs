@@ -365,9 +365,7 @@ impl Cluster {
         self.assign_slots(&self.nodes[id].slots.clone(), None);
         self.drop_link(id);
         if self.nodes.remove(id).is_some_and(|node| node.is_probe()) {
-            // Nothing refers to a probe, but the indexes of the other nodes have changed.
-            self.is_map_dirty = true;
-            return;
+            return; // Neither nodes.conf nor clients know of a probe.
         }
         self.nodes.change_all(|other| {
             other.reports.remove(&id);

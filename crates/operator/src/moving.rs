@@ -4,6 +4,7 @@
 //! Quorate and Valkey 9 have the same command for atomic moves, but different protocols between the nodes. Some versions know only
 //! their own. Then the first attempt fails before anything has moved, and the slots move key by key.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -42,6 +43,7 @@ pub(crate) type OnProgress<'e> = &'e mut dyn FnMut(usize, &str);
 /// A node refuses, or is gone. Slots moved by then stay moved.
 pub(crate) fn run(cluster: &mut ClusterView, step: &Move, on_progress: OnProgress<'_>) -> Result<bool> {
     check_databases(cluster, &step.slots.iter().collect::<Vec<_>>(), step.from, step.to)?;
+    copy_libraries(cluster, step)?;
     let has_moved = is_atomic(cluster, step) && atomically(cluster, step, on_progress)?;
     if !has_moved {
         for (done, slot) in step.slots.iter().enumerate() {
@@ -51,6 +53,36 @@ pub(crate) fn run(cluster: &mut ClusterView, step: &Move, on_progress: OnProgres
     }
     on_progress(step.slots.len(), "");
     Ok(has_moved)
+}
+
+/// Gives the target the function libraries of the source that it lacks. Only a Quorate node does that itself, and only in an
+/// atomic move.
+fn copy_libraries(cluster: &mut ClusterView, step: &Move) -> Result<()> {
+    let ours = libraries(&mut cluster.node(step.from)?.node);
+    if ours.is_empty() {
+        return Ok(());
+    }
+    let target = &mut cluster.node(step.to)?.node;
+    let theirs = libraries(target);
+    for (name, code) in ours.iter().filter(|(name, _)| !theirs.contains_key(*name)) {
+        if let Err(error) = target.call(&["FUNCTION", "LOAD", code.as_str()]) {
+            eprintln!(
+                "[WARNING] The library {name} is not copied, so FCALL may fail for the keys that move: {error:#}"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// The code of a node's function libraries, by name. Empty if the node doesn't tell them.
+fn libraries(node: &mut Node) -> BTreeMap<String, String> {
+    let Ok(Reply::Array(libraries)) = node.call(&["FUNCTION", "LIST", "WITHCODE"]) else { return BTreeMap::new() };
+    let entry = |library: &Reply| {
+        let Reply::Array(fields) = library else { return None };
+        let field = |name: &str| fields.chunks_exact(2).find(|pair| text(&pair[0]) == name).map(|pair| text(&pair[1]));
+        field("library_name").zip(field("library_code"))
+    };
+    libraries.iter().filter_map(entry).collect()
 }
 
 /// Checks that the target has each database in which the source has keys of these slots.

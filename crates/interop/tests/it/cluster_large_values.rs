@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{Router, slot};
+use quorate_interop::deployment::Make;
 use quorate_interop::joined::Joined;
+use quorate_interop::shards::node;
 use quorate_interop::{Server, await_that, is_measurement};
 use quorate_stdx::Rng;
 
@@ -65,7 +67,8 @@ fn move_under_load(fill: &[String], draw: impl Fn(&mut Rng, u64) -> String + Syn
     let calls = |name: &str| {
         stats.split(&format!("cmdstat_{name}:calls=")).nth(1).and_then(|rest| rest.split(',').next()?.parse().ok())
     };
-    assert!(calls("del").unwrap_or(0) <= 4, "copies have begun again: {stats}");
+    // Each copy in pieces begins with a DEL.
+    assert!(calls("del").unwrap_or(0) <= 3, "copies have begun again: {stats}");
     longest
 }
 
@@ -127,6 +130,18 @@ fn functions_move_with_the_slots_and_replace_none_of_the_target() {
     migrate(&cluster, source, target);
     await_that("the target serves the slot", || cluster.ask(target, "EXISTS {t}") == "0");
     assert_eq!(["a", "b"].map(|name| cluster.ask(target, &format!("FCALL {name} 1 {{t}}"))), ["1", "3"]);
+}
+
+#[test]
+fn functions_also_reach_a_redis_node_that_gets_slots_key_by_key() {
+    let (Some(ours), Some(redis)) = (node(Make::Ours), node(Make::Redis)) else { return };
+    let nodes = quorate_interop::cluster::join(vec![ours, redis], &["0 8191", "8192 16383"]);
+    let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+    nodes[0].connect().call(&["FUNCTION", "LOAD", library]).unwrap();
+    let [from, to] = [0, 1].map(|index| nodes[index].address().to_string());
+    let words = ["cluster", "reshard", &from, "--to", &to, "--slots", "1", "--yes"];
+    assert!(std::process::Command::new(quorate_interop::binary()).args(words).output().unwrap().status.success());
+    assert_eq!(nodes[1].connect().call(&["FCALL", "one", "0"]).unwrap(), Reply::Int(1));
 }
 
 #[test]

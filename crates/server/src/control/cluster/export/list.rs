@@ -93,7 +93,7 @@ impl ListCopy {
         }
         let mut request = Vec::new();
         match left {
-            0 => encode_request(&mut request, &[b"DEL", key]),
+            0 => encode_request(&mut request, &[b"UNLINK", key]),
             _ => {
                 let [first, last] = [first, first + left - 1].map(|index| index.to_string());
                 encode_request(&mut request, &[b"LTRIM", key, first.as_bytes(), last.as_bytes()]);
