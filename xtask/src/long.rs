@@ -71,9 +71,9 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let commit = git(&["rev-parse", "--short", "HEAD"])?;
     let place = workspace::scratch(&format!("long/{}-{:08x}", commit.trim(), changes.finish() as u32))?;
     if options.list {
-        for Job { name, run } in &jobs {
+        for Job { name, .. } in &jobs {
             let state = ["passed", "failed"].into_iter().find(|state| place.join(format!("{name}.{state}")).exists());
-            println!("{:<7} {name}: {run}", state.unwrap_or("open"));
+            println!("{:<7} {name}", state.unwrap_or("open"));
         }
         return Ok(ExitCode::SUCCESS);
     }
@@ -89,7 +89,7 @@ fn resume(Job { name, run }: &Job, place: &Path, again: bool) -> Result<Tally> {
     }
     // They may not exist.
     let _ = (fs::remove_file(&passed), fs::remove_file(&failed));
-    println!("== {name}: {run}");
+    println!("== {name}: {}", run.trim());
     let (out, start) = (File::create(&log)?, Instant::now());
     let mut command = Command::new("sh");
     command.args(["-ec", run]).current_dir(workspace::root()).stdin(Stdio::null()).stdout(out.try_clone()?).stderr(out);

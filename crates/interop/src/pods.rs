@@ -17,8 +17,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::faults::Lan;
-use crate::http;
 use crate::server::{TIMEOUT, await_that, binary};
+use crate::{crash, http};
 
 /// Makes the file system of a container, which only this process sees, and runs the command there. Arguments: an empty folder, the
 /// user ID, pairs of a file or folder and its path in the container, `--`, and the command.
@@ -195,9 +195,7 @@ impl Pods {
         for pod in pods {
             self.hosts.remove(*pod);
             if let Some(mut process) = self.processes.remove(*pod) {
-                // The process may have ended already.
-                let _ = process.kill();
-                let _ = process.wait();
+                crash::stop(&mut process, pod, || fs::read_to_string(self.home(pod).join("log")).unwrap_or_default());
             }
         }
         self.publish();
@@ -419,15 +417,11 @@ impl Pods {
 
 impl Drop for Pods {
     fn drop(&mut self) {
+        // A crash ends the loop below, and no process may outlive the test.
+        self.processes.values_mut().for_each(|process| drop(process.kill()));
         for (pod, process) in &mut self.processes {
-            // The process may have ended already.
-            let _ = process.kill();
-            let _ = process.wait();
-            if std::thread::panicking() {
-                let log = fs::read_to_string(self.place.path().join(pod).join("log")).unwrap_or_default();
-                let lines: Vec<&str> = log.lines().collect();
-                println!("---- the end of the log of {pod}\n{}", lines[lines.len().saturating_sub(25)..].join("\n"));
-            }
+            let log = self.place.path().join(pod).join("log");
+            crash::stop(process, pod, || fs::read_to_string(log).unwrap_or_default());
         }
     }
 }

@@ -139,9 +139,10 @@ impl Hosts {
     pub(crate) fn kill(&mut self, host: usize) {
         if let Some(mut child) = self.processes[host].take() {
             self.lan.journal.note(format!("signal KILL {host}; ended {host}"));
-            // The process may have ended already. A stopped one can be killed too.
-            let _ = child.kill();
-            let _ = child.wait();
+            let log = self.file(host).with_extension("log");
+            crate::crash::stop(&mut child, &format!("host {host}"), || {
+                std::fs::read_to_string(log).unwrap_or_default()
+            });
         }
     }
 
@@ -213,6 +214,8 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
+        // A crash ends the loop below, and no process may outlive the test.
+        self.processes.iter_mut().flatten().for_each(|process| drop(process.kill()));
         for host in 0..self.processes.len() {
             self.kill(host);
         }
