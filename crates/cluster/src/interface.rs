@@ -132,7 +132,7 @@ pub struct ReplicaStatus {
     pub memory: MemoryUse,
     /// How long no network thread has made progress. An idle thread counts as progress.
     pub rests_for: Duration,
-    /// With `sync-replication`: this node has all acknowledged writes, as far as it knows.
+    /// With `sync-replication`: this node has all acknowledged writes, as far as it knows, or more of them than its primary.
     pub is_member: bool,
     /// With `sync-replication`: this primary refuses requests, because another node has acknowledged writes that it lacks.
     pub lacks_writes: bool,

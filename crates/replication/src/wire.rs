@@ -197,6 +197,10 @@ pub const KEEP_YOUR_DATA: &str = "NOMASTERLINK This server can't replace the dat
 pub const DUPLICATE_MEMBER: &str = "NOMASTERLINK Another server has the id of this replica, so its folder is a copy. Stop \
                                     it, and delete its sync-set.conf";
 
+/// The error of a leader for a PSYNC from another shard.
+pub const OTHER_SHARD: &str =
+    "NOMASTERLINK This replica has the data of another shard. Give them up with SYNCSET LEAVE";
+
 /// The meaning of a reply to PSYNC.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PsyncReply {

@@ -90,6 +90,10 @@ impl Follower {
         }
     }
 
+    pub(crate) fn has_more_than_primary(&self, core: &Core) -> bool {
+        self.survey.has_more_than_primary(core)
+    }
+
     /// Sentinels may promote a replica that lacks writes. That one returns to its leader, while they tell the leader to
     /// follow it. Then no server leads, and Redis' Sentinels find none that they would promote. The same happens if all
     /// servers restart with the roles that they had before a handover.
@@ -114,7 +118,7 @@ impl Follower {
         if is_empty && self.survey.is_abandoned(core) && !core.bugs.has(Planted::GuardsNothing) {
             return core.leave();
         }
-        self.survey.go_on(core, now, has_led(core) || is_empty || self.may_be_chained);
+        self.survey.go_on(core, now, has_led(core) || !core.report.is_linked || self.may_be_chained);
         if core.is_complete() {
             return;
         }

@@ -291,6 +291,8 @@ pub struct View {
     pub closed: Option<Closed>,
     /// Whether this server has everything that it acknowledged (rule 7).
     pub is_complete: bool,
+    /// This replica has no link, because its primary has lost data that it has. So it should take over (rule 9).
+    pub has_more_than_primary: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]

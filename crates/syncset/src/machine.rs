@@ -66,6 +66,7 @@ impl SyncSet {
             lease: leader.map(|leader| leader.lease_term()),
             closed: self.core.closed(),
             is_complete: self.core.is_complete(),
+            has_more_than_primary: matches!(&self.role, Role::Follower(follower) if follower.has_more_than_primary(&self.core)),
         }
     }
 

@@ -1,8 +1,8 @@
 //! The questions of a replica that may wait for its primary in vain.
 //!
-//! A replica learns who its primary is: that one may be another replica, or may follow it in turn. A replica without data learns
-//! whether any server of its shard still has some. If none has, and its primary is new to the shard, then an operator
-//! has restored a backup or has begun anew. The replica has nothing to protect, so it leaves the shard (rule 10).
+//! A replica learns who its primary is: that one may be another replica, may follow it in turn, or may have less data. A replica
+//! without data learns whether any server of its shard still has some. If none has, and its primary is new to the shard, then
+//! an operator has restored a backup or has begun anew. The replica has nothing to protect, so it leaves the shard (rule 10).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -62,6 +62,12 @@ impl Survey {
     /// The id of the server that we follow.
     pub(crate) fn primary(&self, core: &Core) -> Option<ReplId> {
         Some(self.answers.get(core.report.primary.as_ref()?)?.by)
+    }
+
+    /// Whether the server that we follow has lost data, and has less than we have.
+    pub(crate) fn has_more_than_primary(&self, core: &Core) -> bool {
+        let data = core.report.primary.as_ref().and_then(|addr| self.answers.get(addr)?.data);
+        data.is_some_and(|data| !data.is_complete && data.at.end < core.end())
     }
 
     /// Our own membership, and the newer ones in the answers.

@@ -127,23 +127,27 @@ fn tool(words: &[&str]) -> String {
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
-/// A cluster of two shards with this many replicas each. Its nodes are the two primaries, and then the replicas.
-fn cluster(replicas: [usize; 2], lines: &str) -> Vec<Process> {
-    let buses: Vec<u16> = (0..2 + replicas[0] + replicas[1]).map(|_| quorate_interop::free_port()).collect();
+/// A cluster with this many replicas in each shard. Its nodes are the primaries, and then the replicas. The key `b` belongs to the
+/// first shard, and `a` to the last.
+fn cluster<const N: usize>(replicas: [usize; N], lines: &str) -> Vec<Process> {
+    let buses: Vec<u16> = (0..N + replicas.iter().sum::<usize>()).map(|_| quorate_interop::free_port()).collect();
     let start = |bus| durable(&format!("cluster-enabled yes\ncluster-port {bus}\n{lines}"));
     let nodes: Vec<Process> = buses.iter().map(start).collect();
-    assert_eq!(ask(&nodes[0], "CLUSTER ADDSLOTSRANGE 0 8191"), "OK");
-    assert_eq!(ask(&nodes[1], "CLUSTER ADDSLOTSRANGE 8192 16383"), "OK");
+    for (index, primary) in nodes[..N].iter().enumerate() {
+        let (first, end) = (index * 16384 / N, (index + 1) * 16384 / N);
+        assert_eq!(ask(primary, &format!("CLUSTER ADDSLOTSRANGE {first} {}", end - 1)), "OK");
+    }
     for (index, node) in nodes.iter().enumerate() {
         for (other, bus) in nodes.iter().zip(&buses).take(index) {
             assert_eq!(ask(node, &format!("CLUSTER MEET 127.0.0.1 {} {bus}", other.port())), "OK");
         }
     }
-    for (index, node) in nodes[2..].iter().enumerate() {
-        let order = format!("CLUSTER REPLICATE {}", ask(&nodes[usize::from(index >= replicas[0])], "CLUSTER MYID"));
+    let primaries = nodes.iter().zip(replicas).flat_map(|(primary, count)| std::iter::repeat_n(primary, count));
+    for (node, primary) in nodes[N..].iter().zip(primaries) {
+        let order = format!("CLUSTER REPLICATE {}", ask(primary, "CLUSTER MYID"));
         await_that("the replica knows its primary", || ask(node, &order) == "OK");
     }
-    for (primary, replicas) in nodes.iter().zip(replicas) {
+    for (primary, replicas) in nodes.iter().zip(replicas).filter(|(_, replicas)| *replicas > 0) {
         await_members(primary, replicas + 1);
         await_that("the cluster is up", || ask(primary, "CLUSTER INFO").contains("cluster_state:ok"));
     }

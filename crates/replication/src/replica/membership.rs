@@ -7,7 +7,7 @@ use super::{PrimaryLink, REFUSED_RETRY, Replica, Turn};
 use crate::Config;
 use crate::event::LinkEvent;
 use crate::replication::Cx;
-use crate::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA, Origin, PsyncReply, Reply};
+use crate::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA, OTHER_SHARD, Origin, PsyncReply, Reply};
 
 const PLAIN_PRIMARY: &str = "the master runs without sync-replication, and may lack acknowledged writes that this replica \
                              has. Promote a member of the sync set, or give the writes up with SYNCSET LEAVE";
@@ -15,8 +15,8 @@ const PLAIN_PRIMARY: &str = "the master runs without sync-replication, and may l
 /// The reason why the answer to PSYNC ends this attempt, if only an operator can remove it.
 pub(super) fn obstacle(config: &Config, origin: Origin, reply: &Reply, answer: &PsyncReply) -> Option<&'static str> {
     let says = |text: &str| matches!(reply, Reply::Error(error) if error == text);
-    if says(DUPLICATE_MEMBER) {
-        return DUPLICATE_MEMBER.strip_prefix("NOMASTERLINK ");
+    if let Some(error) = [DUPLICATE_MEMBER, OTHER_SHARD].into_iter().find(|error| says(error)) {
+        return error.strip_prefix("NOMASTERLINK ");
     }
     let needs_all = matches!(answer, PsyncReply::FullResync { .. } | PsyncReply::Unsupported) || says(KEEP_YOUR_DATA);
     (needs_all && origin.is_plain && config.has_shard()).then_some(PLAIN_PRIMARY)

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
 use quorate_replication::Introduction;
-use quorate_replication::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA};
+use quorate_replication::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA, OTHER_SHARD};
 use quorate_resp::{Protocol, ReplyWriter};
-use quorate_syncset::{Addr, Request};
+use quorate_syncset::{Addr, Request, View};
 
 use crate::control::server::Server;
 use crate::control::sync_set::{SyncSetThread, UNKNOWN_HOST, reason};
@@ -60,6 +60,12 @@ pub(super) fn admit(server: &Server, replica: &Introduction, ip: &str, needs_all
         let lag = elsewhere.map(|peer| peer.lag).min();
         if id == set.member() || server.commit_point.applicants.is_duplicate(id, &addr, lag, server.mono()) {
             return Err(CommandError::text(DUPLICATE_MEMBER));
+        }
+        // A node of a cluster leaves its old shard by itself.
+        let is_foreign =
+            |view: Arc<View>| view.closed.is_none() && replica.shard.is_some() && replica.shard != view.shard;
+        if !server.is_clustered && set.view().is_some_and(is_foreign) {
+            return Err(CommandError::text(OTHER_SHARD));
         }
     }
     if !server.commit_point.admits(server, replica, &addr, needs_all) {

@@ -107,9 +107,10 @@ impl SyncSetThread {
         self.view.load_full()
     }
 
-    /// Whether this server has all acknowledged writes, as far as it knows.
+    /// Whether this server has all acknowledged writes, as far as it knows, or at least more of them than its primary.
     pub fn is_member(&self) -> bool {
-        self.view().is_some_and(|view| view.is_complete && view.sync.iter().any(|(id, _)| *id == self.member))
+        let is_listed = |view: &View| view.sync.iter().any(|(id, _)| *id == self.member);
+        self.view().is_some_and(|view| (view.is_complete && is_listed(&view)) || view.has_more_than_primary)
     }
 
     fn order(&self, input: Input) {

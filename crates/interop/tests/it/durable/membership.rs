@@ -32,6 +32,33 @@ fn replicas_change_shards_and_leave_the_cluster_while_their_primaries_go_on() {
 }
 
 #[test]
+fn a_cluster_elects_the_replica_that_has_more_data_after_a_crash_of_the_whole_shard() {
+    let mut nodes = cluster([1, 0, 0], "");
+    for (saver, value) in [(0, "old"), (3, "new")] {
+        set(&nodes[0], "b", value);
+        await_members(&nodes[0], 2);
+        assert_eq!(ask(&nodes[saver], "SAVE"), "OK");
+    }
+    freeze(&nodes[3]);
+    [0, 3].into_iter().for_each(|index| nodes[index].kill());
+    [0, 3].into_iter().for_each(|index| nodes[index].start());
+    await_members(&nodes[3], 2);
+    await_value(&nodes[3], "b", "new");
+}
+
+#[test]
+fn a_replica_follows_the_leader_of_another_shard_when_it_has_left_its_own() {
+    let [old, replica] = shard("");
+    let [new, _other] = shard("");
+    set(&old, "order", "paid");
+    assert_eq!(ask(&replica, &following(&new)), "OK");
+    await_that("it names the remedy", || info(&replica, "master_link_error").contains("SYNCSET LEAVE"));
+    assert_eq!((keys(&replica), ask(&replica, "SYNCSET LEAVE")), (1, "OK".to_owned()));
+    await_members(&new, 3);
+    await_members(&old, 1);
+}
+
+#[test]
 fn a_primary_that_has_all_data_after_its_restart_leads_again() {
     let [mut primary, _first, _second] = shard("appendonly yes");
     for (value, end) in [("clean", shut_down as fn(&mut Process)), ("killed", Process::kill)] {

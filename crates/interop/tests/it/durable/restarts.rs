@@ -9,6 +9,15 @@ use quorate_interop::{TIMEOUT, await_that, free_port};
 
 use super::*;
 
+/// Waits until a primary names this remedy. It must answer no read meanwhile.
+fn await_refusal(primary: &Process, remedy: &str) {
+    await_that(remedy, || {
+        let reply = ask(primary, "GET order");
+        assert!(reply.starts_with("NOREPLICAS"), "{reply}");
+        reply.ends_with(remedy)
+    });
+}
+
 #[test]
 fn the_first_handshake_of_a_member_names_its_shard() {
     let [_primary, mut replica] = shard("");
@@ -86,8 +95,7 @@ fn a_primary_that_starts_with_an_append_only_file_for_the_first_time_does_not_le
     shut_down(&mut primary);
     configure(&primary, ALWAYS);
     primary.start();
-    let refusal = ask(&primary, "GET order");
-    assert!(refusal.starts_with("NOREPLICAS") && refusal.contains("Promote that one"), "{refusal}");
+    await_refusal(&primary, "Promote that one");
     assert_eq!([keys(&first), keys(&second)], [1, 1]);
 }
 
@@ -125,10 +133,9 @@ fn a_primary_that_was_alone_and_returns_with_less_waits_for_the_replica_that_has
     set(&primary, "old", "2");
     primary.kill();
     primary.start();
-    await_that("the primary misses the replica", || !ask(&primary, "GET new").ends_with("FORCE"));
-    assert!(ask(&primary, "GET new").ends_with("Start that server"));
+    await_refusal(&primary, "Start that server");
     replica.signal("-CONT");
-    await_that("it names the replica", || ask(&primary, "GET new").ends_with("Promote that one"));
+    await_refusal(&primary, "Promote that one");
     assert_eq!(ask(&replica, "REPLICAOF NO ONE"), "OK");
     await_value(&replica, "new", "1");
     await_members(&replica, 2);
