@@ -79,8 +79,12 @@ fn only_a_record_of_the_last_process_shows_that_the_files_have_all_acknowledged_
         replica.kill();
         configure(&replica, &format!("{ALWAYS}\nno-appendfsync-on-rewrite no"));
         replica.start();
-        await_that("it has judged its files", || !answer_to_candidate(&replica).ends_with(" -"));
-        assert_eq!(is_complete(&replica), *is_intact, "ending {number}");
+        let mut answer = String::new();
+        await_that("it has judged its files", || {
+            answer = answer_to_candidate(&replica);
+            answer.contains(" complete ") || answer.contains(" lacking ")
+        });
+        assert_eq!(answer.contains(" complete "), *is_intact, "ending {number}: {answer}");
         assert!(!is_intact || keys(&replica) == 1, "ending {number}");
     };
     std::thread::scope(|scope| {
