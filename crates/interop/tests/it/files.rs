@@ -333,8 +333,9 @@ fn a_start_removes_what_is_left_of_text_files_and_of_the_append_only_file() {
     let port = free_port();
     let conf = place.join("conf");
     let text = format!(
-        "port {port}\nbind 127.0.0.1\ndir {}\nappendonly yes\ncluster-enabled yes\naclfile users\n",
-        place.display()
+        "port {port}\nbind 127.0.0.1\ndir {}\nappendonly yes\ncluster-enabled yes\ncluster-port {}\naclfile users\n",
+        place.display(),
+        free_port()
     );
     fs::write(&conf, text).unwrap();
     fs::write(place.join("users"), "").unwrap();
