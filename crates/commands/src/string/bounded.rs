@@ -128,7 +128,14 @@ impl<'a> Options<'a> {
             };
             at += match valued {
                 Some(value @ None) => {
-                    *value = Some(args.get(at + 1).ok_or(CommandError::Syntax)?);
+                    let text = args.get(at + 1).ok_or(CommandError::Syntax)?;
+                    // Redis reports an invalid increment before it reads the next option.
+                    if args.is(at, "BYINT") {
+                        number::<i64>(text, "Increment")?;
+                    } else if args.is(at, "BYFLOAT") {
+                        number::<LongDouble>(text, "Increment")?;
+                    }
+                    *value = Some(text);
                     2
                 }
                 None if args.is(at, "SATURATE") && !std::mem::replace(&mut options.saturates, true) => 1,

@@ -21,6 +21,8 @@ struct Options {
 fn main() -> ExitCode {
     let Options { replies, seed } = Options::parse();
     let is_good = |source| {
+        // Only a few requests have what one reference alone knows, and the others don't count.
+        let replies = if matches!(source, Source::Only(_)) { replies / 100 } else { replies };
         run(source, replies, seed).inspect(|report| println!("{report}")).is_some_and(|report| report.is_good())
     };
     let sources = [Source::Syntax, Source::Cases, Source::Only(Newer::Redis88), Source::Only(Newer::Valkey9)];

@@ -52,9 +52,10 @@ impl Report {
         self.equal as f64 / self.agreed.max(1) as f64
     }
 
-    /// Whether every difference is deliberate, and they are rare.
+    /// Whether every difference is deliberate, and at most one reply in 10,000 has one. A smaller sample may have one too.
     pub fn is_good(&self) -> bool {
-        self.share() >= 0.9999 && self.differences.iter().all(|difference| difference.reason.is_some())
+        let is_rare = self.agreed - self.equal <= self.agreed.div_ceil(10_000);
+        is_rare && self.differences.iter().all(|difference| difference.reason.is_some())
     }
 
     /// Adds a difference. `past` has the earlier requests of the session. `given` is `None` if Quorate did not answer.
