@@ -46,6 +46,8 @@ pub struct ServerState {
     pub replicas: Vec<Attached>,
     /// `replica-priority`.
     pub priority: u64,
+    /// The number of clients whose replies wait for replicas.
+    pub held_replies: u64,
     /// Whether a Sentinel has sent it a hello in the last seconds. Only Quorate tells this.
     pub has_heard_sentinel: bool,
 }
@@ -73,6 +75,7 @@ impl ServerState {
             offset: info.number("master_repl_offset"),
             replicas: info.numbered("slave").filter_map(|(_, value)| attached(value)).collect(),
             priority: info.get("slave_priority").map_or(DEFAULT_PRIORITY, |_| info.number("slave_priority")),
+            held_replies: info.number("sync_repl_waiting_clients"),
             has_heard_sentinel: info.flag("sentinel_heard"),
         })
     }

@@ -286,6 +286,8 @@ impl<'a> Handover<'a> {
             let lags = |wanted: &&Address| !places.find(wanted, &state.replicas).is_some_and(has_all);
             match favourites.iter().find(lags) {
                 Some(slow) => self.wait_for(format!("{slow} to receive all writes"), LOOK).await,
+                // A promotion would make the outcome of these requests unknown.
+                None if state.held_replies > 0 => self.wait_for("durable replies to be sent", LOOK).await,
                 None if state.replicas.iter().all(has_all) || Instant::now() >= until => return Ok(()),
                 None => sleep(LOOK).await,
             }
