@@ -214,8 +214,9 @@ fn a_subscriber_whose_messages_wait_keeps_its_output_limit() {
     subscriber.until(":1\r\n");
     let _writer = leave_unconfirmed(&primary, &member, "order");
     let _publishers = [(); 3].map(|()| Wire::saying(&primary, &format!("PUBLISH news {}", "x".repeat(30_000))));
-    assert_eq!(subscriber.rest(), "");
+    await_turns(&primary);
     assert_eq!(info(&primary, "client_output_buffer_limit_disconnections"), "1");
+    assert_eq!(subscriber.rest(), "");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Distance, busy machines and suspended machines.
 
+use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -59,17 +60,18 @@ fn the_lease_follows_the_round_trip_and_a_failure_is_still_handled() {
 #[test]
 fn servers_that_stand_still_in_turns_only_delay_replies() {
     let [primary, replica] = shard("");
-    let mut client = connect(&primary);
     let [first, second] = [&primary, &replica].map(|server| info(server, "process_id"));
-    let turns = "for _ in $(seq 10); do kill -STOP $0; kill -CONT $1; sleep 0.1; \
+    let turns = "for _ in $(seq 12); do echo; kill -STOP $0; kill -CONT $1; sleep 0.1; \
                  kill -STOP $1; kill -CONT $0; sleep 0.1; done; kill -CONT $1";
-    let mut limit = Command::new("sh").args(["-c", turns, &first, &second]).spawn().unwrap();
-    let mut replies = Vec::new();
-    while limit.try_wait().unwrap().is_none() {
-        replies.push(text(&client.call(&["SET", "order", "paid"]).unwrap()));
-    }
-    replies.retain(|reply| reply != "OK");
-    assert_eq!(replies, [""; 0]);
+    let mut limit = Command::new("sh").args(["-c", turns, &first, &second]).stdout(Stdio::piped()).spawn().unwrap();
+    let (rounds, primary) = (BufReader::new(limit.stdout.take().unwrap()).lines(), &primary);
+    // Each round has a new client, because one that waits is not refused any more.
+    let replies: Vec<String> = std::thread::scope(|scope| {
+        let writers: Vec<_> = rounds.map(|_| scope.spawn(move || ask(primary, "SET order paid"))).collect();
+        writers.into_iter().map(|writer| writer.join().unwrap()).collect()
+    });
+    limit.wait().unwrap();
+    assert_eq!(replies, ["OK"; 12]);
 }
 
 /// Lets the clock that counts suspensions jump by an hour once the file `SUSPENDED` exists.
