@@ -105,7 +105,14 @@ mod tests {
         let effect = Effect { change: Change::Joined { id: String::new() }, seen_by: vec![at.clone()] };
         let command = Command { at, words, unless: None };
         let step = PlanStep { text: String::new(), command, effect: Some(effect) };
-        Plan { title: String::new(), slot_moves: None, steps: vec![step], warnings: Vec::new(), newcomer: None }
+        Plan {
+            title: String::new(),
+            slot_moves: None,
+            steps: vec![step],
+            warnings: Vec::new(),
+            newcomer: None,
+            hands_over: None,
+        }
     }
 
     #[test]
