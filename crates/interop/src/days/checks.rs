@@ -20,15 +20,18 @@ use crate::router::{Router, texts};
 const CATCH_UP: Duration = Duration::from_secs(20);
 
 impl Site {
-    /// Checks that all servers answer, and that none of a cluster counts as failed.
+    /// Checks that all servers have loaded their data, and that none of a cluster counts as failed.
     pub(super) fn check_reachable(&self) -> Result<(), String> {
-        let request = if self.model.topology.is_cluster() { "CLUSTER NODES" } else { "ROLE" };
-        self.deployment.servers().into_iter().try_for_each(|host| match self.deployment.say(host, request)? {
-            nodes if nodes.contains("fail") || nodes.contains("disconnected") => {
-                Err(format!("host {host} misses a node"))
+        for host in self.deployment.servers() {
+            if self.deployment.info(host, "INFO persistence").number("loading") != Some(0) {
+                return Err(format!("host {host} does not answer, or loads its data"));
             }
-            _ => Ok(()),
-        })
+            let nodes = self.deployment.say(host, "CLUSTER NODES").unwrap_or_default();
+            if nodes.contains("fail") || nodes.contains("disconnected") {
+                return Err(format!("host {host} misses a node"));
+            }
+        }
+        Ok(())
     }
 
     /// Checks all that a deployment needs to survive the next step.
@@ -60,6 +63,7 @@ impl Site {
     pub(super) fn heal(&mut self) -> Done<Shards> {
         self.outlast_interruption()?;
         if self.has_accident && !self.model.has_our_failover() {
+            self.wait("the servers have loaded their data", Site::check_reachable)?;
             match self.wait_for(4 * TIMEOUT, "the deployment is whole", Site::check_whole) {
                 Err(violation) if violation.oracle == Oracle::Healing => self.replace_refused_primary()?,
                 done => return done,
@@ -211,8 +215,10 @@ impl Site {
         let (kept, missing): (Vec<Write>, Vec<Write>) =
             writes.into_iter().partition(|write| held.contains(&write.number));
         self.clients.record().writes.extend(kept);
-        let differing =
-            items.iter().zip(read.iter().zip(&self.expected)).filter(|(_, (read, expected))| read != expected);
+        let differing = items
+            .iter()
+            .zip(read.iter().zip(&self.expected))
+            .filter(|(_, (read, expected))| !oracles::is_same(read, expected));
         let changed: Vec<String> = differing.map(|(item, _)| item.read.join(" ")).collect();
         self.violations.extend(oracles::loss(promise, begun, &missing, &changed));
         self.violations.extend(oracles::disturbance(promise, &notices));

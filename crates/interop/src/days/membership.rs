@@ -54,12 +54,30 @@ impl Site {
             self.stop(&[host])?;
         } else {
             self.take_down(host)?;
+            self.retire(host)?;
         }
         self.deployment.nodes.remove(&host);
         if topology.is_cluster() {
             self.deployment.tell_clients(host);
         }
         self.reset_sentinels()
+    }
+
+    /// durable.md: takes the vote from a server that has stopped for good. The last release has no command for that.
+    fn retire(&mut self, host: usize) -> Done {
+        if !self.deployment.layout.is_durable {
+            return Ok(());
+        }
+        self.outlast_interruption()?;
+        let orders = [self.deployment.endpoint(host), self.deployment.address(host).to_string()]
+            .map(|name| format!("SYNCSET RETIRE {name}"));
+        self.wait("the primary retires the server", |site| {
+            let primary = *site.deployment.primaries().first().ok_or("no server leads")?;
+            match site.deployment.order(primary, &orders[0]).or_else(|_| site.deployment.order(primary, &orders[1])) {
+                Err(why) if why.to_lowercase().contains("unknown subcommand") => Ok(()),
+                done => done,
+            }
+        })
     }
 
     /// Lets each Sentinel in turn forget the replicas that are gone.
@@ -84,7 +102,7 @@ impl Site {
     }
 
     pub(super) fn add_node(&mut self, step: Step) -> Done {
-        let primary = self.target(Step { pick: step.pick & !3, ..step }, true)?;
+        let primary = self.primary(step)?;
         self.add_replica(primary)
     }
 

@@ -103,6 +103,10 @@ impl Model {
         self.topology.discovery() != Discovery::Configured && self.topology != Topology::RedisSentinel
     }
 
+    fn has_three_copies(&self) -> bool {
+        matches!(self.topology, Topology::Replication | Topology::Sentinel | Topology::RedisSentinel)
+    }
+
     /// Why the settings don't fit together; `None` if they do.
     pub(super) fn conflict(&self) -> Option<&'static str> {
         let is_twice = |group: &&[Setting]| group.iter().filter(|setting| self.has(**setting)).count() > 1;
@@ -194,10 +198,12 @@ impl Model {
         );
         // durable.md: a CPU limit is a short interruption, which only delays replies.
         let is_gentle = action == CpuLimit || !action.is_accident() && !matches!(action, RestartAll | Restore);
+        // durable.md: with only two servers, writes wait while one of them has the directive and the other does not.
+        let stops_writes = action == SwitchDurable && !self.has_three_copies();
         Promise {
             loss: self.loss(step).max(step.accident.map_or(Loss::Nothing, |_| self.loss_by_interruption(step))),
             is_durable: self.has(Durable) && action != SwitchDurable,
-            is_unnoticed: is_gentle && step.accident.is_none(),
+            is_unnoticed: is_gentle && !stops_writes && step.accident.is_none(),
             // maintenance.md: connections end with their server. Sentinels also close them when a role changes.
             may_close_connections: stops_a_server
                 || action == Handover
@@ -236,14 +242,12 @@ impl Model {
     }
 
     fn loss_by_interruption(&self, step: Step) -> Loss {
-        let has_three_copies =
-            matches!(self.topology, Topology::Replication | Topology::Sentinel | Topology::RedisSentinel);
         let keeps_all_copies = matches!(step.action, Handover | Rebalance | AddNode | AddShard);
         let is_unguarded = self.has_foreign_servers();
         match step.accident {
             Some(LoseData) if is_unguarded => Loss::Everything,
             Some(LoseData) => self.loss_of_all_memory(),
-            Some(Kill) if is_unguarded || !has_three_copies && !keeps_all_copies => self.loss_of_all_memory(),
+            Some(Kill) if is_unguarded || !self.has_three_copies() && !keeps_all_copies => self.loss_of_all_memory(),
             _ if self.has(Durable) => Loss::Nothing,
             _ => Loss::Recent,
         }
@@ -302,7 +306,7 @@ mod tests {
         let handover = promise("cluster - handover");
         assert!(handover.is_unnoticed && !handover.may_close_connections && !handover.may_refuse);
         assert!(promise("cluster - restart").may_close_connections && promise("replication users handover").may_refuse);
-        for day in ["cluster - kill", "cluster - restart-all", "cluster - handover+pause"] {
+        for day in ["cluster - kill", "cluster - restart-all", "cluster - handover+pause", "cluster - switch-durable"] {
             assert!(!promise(day).is_unnoticed, "{day}");
         }
     }

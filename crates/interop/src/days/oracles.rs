@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use quorate_client::Reply;
+
 use super::model::{Loss, Promise};
 
 /// Limits for one process, far above the needs of a day's data and clients.
@@ -81,6 +83,16 @@ pub(super) fn loss(promise: Promise, begun: Instant, missing: &[Write], changed:
             Oracle::Loss,
             format!("{all} acknowledged writes are lost, {earlier} of them from before the step"),
         ),
+    }
+}
+
+/// Whether a read of the dataset has its earlier reply. MIGRATE sends the time that a key has left, so the moment at which
+/// it expires may shift by the duration of a request.
+pub(super) fn is_same(read: &Reply, earlier: &Reply) -> bool {
+    const UNIX_MS_MIN: i64 = 1_000_000_000_000;
+    match (read, earlier) {
+        (Reply::Int(read), Reply::Int(earlier)) if *earlier >= UNIX_MS_MIN => read.abs_diff(*earlier) < 5000,
+        _ => read == earlier,
     }
 }
 
@@ -223,6 +235,13 @@ mod tests {
         let changed = ["GET k".to_owned()];
         assert_eq!(oracle(loss(Promise { loss: Loss::Recent, ..STRICT }, begun, &[], &changed)), Some(Oracle::Loss));
         assert_eq!(loss(Promise { loss: Loss::Everything, ..STRICT }, begun, &[], &changed), None);
+    }
+
+    #[test]
+    fn only_the_time_of_an_expiry_may_shift_and_only_a_little() {
+        let (same, time) = (|read, earlier| is_same(&Reply::Int(read), &Reply::Int(earlier)), 1_800_000_000_000);
+        assert!(same(time + 20, time) && same(300, 300));
+        assert!(!same(time + 60_000, time) && !same(-1, time) && !same(299, 300));
     }
 
     #[test]

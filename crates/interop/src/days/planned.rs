@@ -65,7 +65,7 @@ impl Site {
     }
 
     pub(super) fn handover(&mut self, step: Step) -> Done {
-        let host = self.target(Step { pick: step.pick & !3, ..step }, true)?;
+        let host = self.primary(step)?;
         self.hand_over(host)?;
         match self.heal()?.contains_key(&host) && !self.has_accident {
             true => Err(format!("host {host} leads again after its handover").into()),
@@ -217,12 +217,15 @@ impl Site {
             self.roll(vec![host], &edit)?;
         }
         self.deployment.layout.is_durable = is_on;
+        for host in self.deployment.servers().into_iter().filter(|_| !is_on) {
+            self.deployment.remove_files(host, |name| name == "sync-set.conf")?;
+        }
         Ok(())
     }
 
     /// Gives one primary a larger share of the slots, or all the same.
     pub(super) fn rebalance(&mut self, step: Step) -> Done {
-        let host = self.target(Step { pick: step.pick & !3, ..step }, true)?;
+        let host = self.primary(step)?;
         let weight = if step.target() == Target::Other { 1 } else { 2 };
         let (entry, id) = (self.entry(host), self.id(host)?);
         self.tool(&format!("cluster rebalance {entry} --weight {id}={weight}"))
@@ -230,6 +233,9 @@ impl Site {
 
     /// The node ID of a server in a cluster.
     pub(super) fn id(&mut self, host: usize) -> Done<String> {
-        self.wait("a node tells its ID", |site| site.deployment.say(host, "CLUSTER MYID"))
+        let id = self.wait("a node tells its ID", |site| site.deployment.say(host, "CLUSTER MYID"))?;
+        self.note(format!("ID{host}=$(cli {host} cluster myid)"));
+        self.deployment.hosts.lan.journal.abbreviate(&id, &format!("$ID{host}"));
+        Ok(id)
     }
 }

@@ -117,6 +117,10 @@ pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String
     if !findings.is_empty() {
         keep(&site, day, &script, folder).map_err(|error| format!("{}: {error}", folder.display()))?;
     }
+    // A failed day may have further crashes, at which the end of the hosts would panic.
+    for host in (0..site.deployment.client_host()).filter(|_| !findings.is_empty()) {
+        site.deployment.hosts.take_exit(host);
+    }
     let writes = site.clients.record().writes.iter().filter(|write| write.is_acknowledged).count();
     Ok(Outcome { findings, steps, writes, commands: script[set_up..].to_owned() })
 }
@@ -155,7 +159,7 @@ fn take(site: &mut Site, step: Step, day: &Day) -> Done {
     site.settle()?;
     site.await_clients()?;
     site.judge_step(promise, begun)?;
-    site.has_accident = false;
+    (site.has_accident, site.was_interrupted) = (false, false);
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 # Its only client is a slow writer, so a race may need `cargo xtask days --day` instead.
 
 HERE=$(cd "$(dirname "$0")" && pwd)
-D=$(mktemp -d)
+D=$(mktemp -d) || exit 1
 NET=qf$$-0
 cd "$D" || exit 1
 cp "$HERE"/*.crt "$HERE"/*.key . 2>/dev/null

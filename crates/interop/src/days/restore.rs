@@ -6,7 +6,7 @@ use std::path::Path;
 use super::day::Setting;
 use super::directives::ADMIN;
 use super::site::{Done, Site};
-use crate::faults::deployment::{Program, Role};
+use crate::faults::deployment::{Program, Role, SERVER_PORT};
 
 impl Site {
     pub(super) fn restore(&mut self) -> Done {
@@ -77,13 +77,21 @@ impl Site {
             let (folder, snapshot) = (backup.display(), self.deployment.data(host).join("dump.rdb"));
             self.note(format!("cp \"$(ls {folder}/*.rdb | sed -n {}p)\" {}", index + 1, snapshot.display()));
             fs::copy(file, snapshot).map_err(|error| error.to_string())?;
+            // The tool needs a plain port of the source. MIGRATE uses TLS only with `tls-cluster`.
+            let mut source = self.deployment.endpoint(host);
+            if self.model.has_tls() {
+                let plain = (SERVER_PORT + 1).to_string();
+                self.edit(host, "port", &plain)?;
+                self.edit(host, "tls-cluster", "yes")?;
+                source = format!("{}:{plain}", source.rsplit_once(':').unwrap_or_default().0);
+            }
             self.start(&[host])?;
             let login = match (self.model.has(Setting::Users), self.model.has(Setting::Password)) {
                 (true, _) => format!(" --from-user {ADMIN} --from-pass {}", self.password),
                 (_, true) => format!(" --from-pass {}", self.password),
                 _ => String::new(),
             };
-            self.tool(&format!("cluster import {entry} --from {} --copy{login}", self.deployment.endpoint(host)))?;
+            self.tool(&format!("cluster import {entry} --from {source} --copy{login}"))?;
             self.stop(&[host])?;
             self.deployment.nodes.remove(&host);
         }

@@ -60,8 +60,10 @@ pub(super) struct Site {
     pub(super) password: String,
     authority: Option<Authority>,
     pub(super) interruption: Option<Interruption>,
-    /// Whether the present step has had an accident. Then the operator may repeat a command, or promote a replica.
+    /// Whether the present step has had an accident. Then the operator may promote a replica.
     pub(super) has_accident: bool,
+    /// Whether that accident came in the middle of the step. Then the operator may repeat a command.
+    pub(super) was_interrupted: bool,
     /// Violations that let the day go on.
     pub(super) violations: Vec<Violation>,
     /// The replies to the reads of the dataset.
@@ -94,6 +96,7 @@ impl Site {
             password: "first-password".to_owned(),
             interruption: None,
             has_accident: false,
+            was_interrupted: false,
             violations: Vec::new(),
             expected: Vec::new(),
             known_halves: BTreeSet::new(),
@@ -259,7 +262,7 @@ impl Site {
         match &mut self.interruption {
             Some(accident) if accident.ends.is_none() && now >= accident.begins => {
                 accident.ends = Some(now + TIMEOUT * 3 / 2);
-                self.has_accident = true;
+                (self.has_accident, self.was_interrupted) = (true, true);
                 accident.fault.cause(&mut self.deployment)?;
             }
             Some(Interruption { ends: Some(ends), .. }) if now >= *ends => self.end_interruption()?,
@@ -317,7 +320,7 @@ impl Site {
     /// Does something. If an accident has made it fail, does it once more after the accident.
     fn repeat_after_accident(&mut self, work: impl Fn(&mut Site) -> Done) -> Done {
         match work(self) {
-            Err(_) if self.has_accident => {
+            Err(_) if self.was_interrupted => {
                 self.outlast_interruption()?;
                 self.wait("the servers answer again", Site::check_reachable)?;
                 work(self)
@@ -386,6 +389,11 @@ impl Site {
         let is_hit = |other: usize| self.interruption.as_ref().is_some_and(|accident| accident.host == other);
         let other = self.deployment.servers().into_iter().find(|other| *other != host && !is_hit(*other));
         self.deployment.endpoint(other.unwrap_or(host))
+    }
+
+    /// The primary that a step is about, whatever its target is.
+    pub(super) fn primary(&self, step: Step) -> Done<usize> {
+        Ok(step.choose(&self.deployment.primaries()).ok_or_else(|| "no server leads".to_owned())?)
     }
 
     /// The host that a step is about. Only a server if `needs_data`.

@@ -177,11 +177,16 @@ impl Hosts {
 
     pub(super) fn end_throttle(&mut self, host: usize) -> Result<(), String> {
         self.lan.journal.note("kill $throttle");
+        self.stop_throttle();
+        self.signal(host, Signal::CONT).map(drop)
+    }
+
+    fn stop_throttle(&mut self) {
         if let Some((sender, thread)) = self.throttle.take() {
             drop(sender);
-            thread.join().map_err(|_| "a thread panicked")?;
+            // If it has panicked, the panic was printed.
+            let _ = thread.join();
         }
-        self.signal(host, Signal::CONT).map(drop)
     }
 
     pub(crate) fn await_that(&self, what: &str, mut holds: impl FnMut() -> bool) -> Result<(), String> {
@@ -214,6 +219,8 @@ impl Hosts {
 
 impl Drop for Hosts {
     fn drop(&mut self) {
+        // The thread must not signal a process ID that is free again.
+        self.stop_throttle();
         // A crash ends the loop below, and no process may outlive the test.
         self.processes.iter_mut().flatten().for_each(|process| drop(process.kill()));
         for host in 0..self.processes.len() {
