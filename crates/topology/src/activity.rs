@@ -16,8 +16,8 @@ const BUCKETS: usize = 24;
 const PERIOD: Duration = Duration::from_secs(1);
 
 /// Commands that are no work for clients. Nodes and observers send them: to move slots, to replicate, and to watch each other.
-const OVERHEAD: &str = "asking auth client cluster command config hello info latency migrate ping psync pubsub readonly replconf \
-                        restore restore-asking role select slowlog sync";
+const OVERHEAD: &str = "asking auth client cluster command config function hello info latency migrate ping psync pubsub readonly \
+                        replconf restore restore-asking role select slowlog sync";
 
 /// Commands that a replica gets from its primary. They are work for clients of the primary.
 const REPLICATED: &str = "append bitfield bitop blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin copy decr decrby del \
