@@ -9,6 +9,12 @@ use rustix::process::{Pid, Signal, kill_process};
 fn signal(node: &Server, signal: Signal) {
     let pid = Pid::from_raw(node.pid().try_into().unwrap()).unwrap();
     kill_process(pid, signal).unwrap();
+    if signal == Signal::STOP {
+        // The kernel wakes one thread for the signal, and the others work until that one has run.
+        let threads = || std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap().flatten();
+        let stat = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+        await_that("the process has stopped", || threads().all(|thread| stat(thread).contains(") T ")));
+    }
 }
 
 fn info(node: &Server, field: &str) -> String {
