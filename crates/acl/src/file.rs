@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn all_that_is_wrong_is_told_at_once() {
         let catalog = catalog();
-        let file = b"#c\nuser a on\nuser a on\nuser q +foo\nuser \"z z\" on\nuser z (a\nuser \0 on";
+        let file = b"c\nuser a on\nuser a on\nuser q +foo\nuser \"z z\" on\nuser z (a\nuser \0 on\n# a comment";
         let error = parse(file, "f", terms(&catalog)).unwrap_err().to_string();
         assert_eq!(
             error,
