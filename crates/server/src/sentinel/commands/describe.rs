@@ -66,8 +66,8 @@ static SENTINEL: Spec = Spec {
 
 /// Commands and subcommands that COMMAND leaves out, as Redis' Sentinel does. QUIT and RESET belong to the connection.
 /// DEBUG is for our tests, and exists in no other Sentinel. CLIENT CAPA and NO-TOUCH are about keys. CLIENT
-/// MAINT_NOTIFICATIONS and SYNC-REPLICATION, SYNCSET FORCE and SYNCSET INFO are about a server.
-const UNLISTED: [&str; 9] = [
+/// MAINT_NOTIFICATIONS and SYNC-REPLICATION, and SYNCSET FORCE, INFO, LEAVE and RETIRE are about a server.
+const UNLISTED: [&str; 11] = [
     "quit",
     "reset",
     "debug",
@@ -77,6 +77,8 @@ const UNLISTED: [&str; 9] = [
     "client|sync-replication",
     "syncset|force",
     "syncset|info",
+    "syncset|leave",
+    "syncset|retire",
 ];
 
 /// A command with those of its subcommands that COMMAND lists.
