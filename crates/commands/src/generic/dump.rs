@@ -363,7 +363,7 @@ mod tests {
         let mut flipped = payload.clone();
         flipped[3] ^= 1;
         assert_eq!(restore(&mut bench, "a", "0", &flipped, &[]), WRONG);
-        assert_eq!(restore(&mut bench, "a", "0", &sealed(&payload[..payload.len() - 10], 200), &[]), WRONG);
+        assert_eq!(restore(&mut bench, "a", "0", &sealed(&payload[..payload.len() - 10], 1000), &[]), WRONG);
         let bad = "ERR Bad data format";
         assert_eq!(restore(&mut bench, "a", "0", &sealed(b"\x00\x7f\xffshort", 10), &[]), bad);
         assert_eq!(restore(&mut bench, "a", "0", &sealed(b"\x63text", 10), &[]), bad);

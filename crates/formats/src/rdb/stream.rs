@@ -391,9 +391,11 @@ pub(crate) mod fixtures {
             let numbers = if form == Form::One { &[9, 0][..] } else { &[9, 0, 4] };
             numbers.iter().for_each(|number| push_length(out, *number));
             push_length(out, self.pending.len() as u64);
+            let is_released = |ms: &&u64| !self.consumers.iter().any(|(_, pending)| pending.contains(ms));
             for ms in &self.pending {
+                let delivered: u64 = if form == Form::Five && is_released(&ms) { 0 } else { 1_700_000_000_000 };
                 out.extend_from_slice(&id(*ms));
-                out.extend_from_slice(&1_700_000_000_000u64.to_le_bytes());
+                out.extend_from_slice(&delivered.to_le_bytes());
                 push_length(out, 2);
             }
             push_length(out, self.consumers.len() as u64);
@@ -407,7 +409,6 @@ pub(crate) mod fixtures {
                 pending.iter().for_each(|ms| out.extend_from_slice(&id(*ms)));
             }
             if form == Form::Five {
-                let is_released = |ms: &&u64| !self.consumers.iter().any(|(_, pending)| pending.contains(ms));
                 push_length(out, self.pending.iter().filter(is_released).count() as u64);
                 self.pending.iter().filter(is_released).for_each(|ms| out.extend_from_slice(&id(*ms)));
             }

@@ -45,10 +45,10 @@ fn a_file_of_valkey_is_read_to_its_checksum() {
 
 #[test]
 fn versions_belong_to_the_server_that_the_magic_names() {
-    for magic in ["REDIS0001", "REDIS0012", "REDIS0013", "VALKEY080"] {
+    for magic in ["REDIS0001", "REDIS0012", "REDIS0014", "REDIS0015", "VALKEY080", "VALKEY081"] {
         assert_eq!(keys(&file(magic, &[KEY])).unwrap(), ["k"], "{magic}");
     }
-    for magic in ["REDIS0000", "REDIS0014", "REDIS0080", "VALKEY011", "VALKEY079", "VALKEY081"] {
+    for magic in ["REDIS0000", "REDIS0080", "VALKEY011", "VALKEY079"] {
         let error = keys(&file(magic, &[KEY])).unwrap_err();
         assert!(matches!(error, Error::Version { at: 9, .. }), "{magic}: {error}");
     }
