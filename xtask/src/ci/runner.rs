@@ -44,7 +44,9 @@ impl Suite {
 
     /// Lists the test programs among these targets.
     pub(crate) fn record(&self, targets: &[&str]) -> Result<()> {
-        let cargo = |words: &[&str]| output(build::cargo().current_dir(&self.root).args(words));
+        // A test under nextest inherits a profile that this workspace may not have.
+        let cargo =
+            |words: &[&str]| output(build::cargo().current_dir(&self.root).env_remove("NEXTEST_PROFILE").args(words));
         let list = ["nextest", "list", "--workspace", "--list-type", "binaries-only", "--message-format", "json"];
         fs::write(&self.programs, cargo(&[&list, targets].concat())?)?;
         Ok(fs::write(&self.packages, cargo(&["metadata", "--format-version", "1", "--no-deps"])?)?)
