@@ -431,8 +431,25 @@ pub(crate) fn failover(cluster: &mut ClusterView, id: NodeId, options: &Options)
     if options.dry_run {
         return Ok(());
     }
-    promote(&mut member.node, "CLUSTER FAILOVER")?;
+    if !member.is_primary() {
+        await_known_as_replica(cluster, id)?;
+    }
+    promote(&mut cluster.node(id)?.node, "CLUSTER FAILOVER")?;
     settle(cluster)
+}
+
+/// Waits until the primaries know that a node is a replica, for at most 20 s. Redis 7.0 announces a demotion only with its regular
+/// pings. Until then the others refuse their votes, and its next election begins a minute later.
+fn await_known_as_replica(cluster: &mut ClusterView, id: NodeId) -> Result<()> {
+    let (id, until) = (id.to_string(), Instant::now() + Duration::from_secs(20));
+    let is_outdated =
+        |line: &str| line.starts_with(&id) && line.split(' ').nth(2).is_some_and(|flags| flags.contains("master"));
+    await_that("the primaries to know the replica", || {
+        let mut primaries = cluster.members.iter_mut().filter(|member| member.is_primary());
+        let is_unknown =
+            primaries.any(|member| member.node.say("CLUSTER NODES").is_ok_and(|nodes| nodes.lines().any(is_outdated)));
+        Ok(!is_unknown || Instant::now() > until)
+    })
 }
 
 /// Sends a replica a form of CLUSTER FAILOVER until it is a primary.
