@@ -88,7 +88,7 @@ impl World {
     }
 }
 
-/// Whether a node does not belong to the cluster: it knows no node with slots.
+/// Whether a node does not belong to the cluster: it knows no node with slots, or reports that the others don't know it.
 fn is_astray(machine: &Cluster) -> bool {
-    machine.nodes.iter().all(|node| node.slots.is_empty())
+    machine.rejoining.is_forgotten || machine.nodes.iter().all(|node| node.slots.is_empty())
 }
