@@ -180,13 +180,20 @@ async fn divide(folder: &Folder) -> Result<Vec<(&str, Fault)>> {
     for process in folder.processes.iter().filter(|process| process.source.is_some()).filter(can_answer) {
         let peers = others(folder, process);
         let words: Vec<&str> = ["DEBUG", "DROP-FROM"].into_iter().chain(peers.iter().map(String::as_str)).collect();
-        let said = async {
+        let ask = async || {
             let mut connection =
                 NodeConnection::connect(&deployment::here(process.port), &deployment::connect_options()).await?;
             connection.ask(std::slice::from_ref(&words)).await
         };
         let name = process.name.as_str();
-        match said.await.map(|mut replies| replies.pop()) {
+        let mut said = ask().await;
+        // Each Sentinel that changes a server's role closes the connections of its clients.
+        for _ in 0..5 {
+            if matches!(said, Err(Fault::Closed)) {
+                said = ask().await;
+            }
+        }
+        match said.map(|mut replies| replies.pop()) {
             Ok(Some(Reply::Simple(_))) => {}
             // A node that can't drop packets drops none.
             Ok(Some(Reply::Error(_))) if peers.is_empty() => {}
