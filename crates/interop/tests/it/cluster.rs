@@ -248,6 +248,7 @@ fn redis_cli_moves_slots_between_our_node_and_a_real_one_both_ways() {
     assert!(keys.iter().all(|key| nodes.set(key, key)));
     let id = |index: usize| call(&mut nodes.node(index).connect(), "CLUSTER MYID");
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {
+        nodes.await_clean_check();
         let mut command = Command::new("redis-cli");
         command.args(["--cluster", "reshard"]).arg(nodes.node(0).address().to_string());
         command.args(["--cluster-from", &id(from), "--cluster-to", &id(to), "--cluster-slots", "300", "--cluster-yes"]);
