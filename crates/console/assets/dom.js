@@ -60,15 +60,20 @@ export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB", { hour12: 
 // A time that may be days ago.
 export const moment = (ms) => new Date(ms).toLocaleString("en-GB", { weekday: "short", hour: "2-digit", minute: "2-digit", hour12: false });
 
-// Shortens addresses: it drops the host if all nodes have the same one, and the middle of long addresses.
+// Shortens addresses. A node with a name gets that. Others lose their host if all have the same one, or the middle of a long address.
 export function shorter(nodes) {
+  const names = new Map(nodes.filter((node) => node.name).map((node) => [node.address, node.name]));
   const hosts = new Set(nodes.map((node) => node.address.slice(0, node.address.lastIndexOf(":"))));
   const cut = hosts.size === 1 ? [...hosts][0].length : 0;
   return (address) => {
+    if (names.has(address)) return names.get(address);
     if (cut && address.slice(0, cut) === [...hosts][0]) return address.slice(cut);
     return address.length > 24 ? `${address.slice(0, 10)}…${address.slice(-12)}` : address;
   };
 }
+
+// The address of a node, behind its name if it has one.
+export const label = (node) => (node.name ? `${node.name} ${node.address}` : node.address);
 
 // Shortens the addresses in a sentence.
 export const shorten = (text, short) => text.replace(/[\w.[\]:-]+:\d+/g, (address) => short(address));
@@ -77,7 +82,7 @@ export const shorten = (text, short) => text.replace(/[\w.[\]:-]+:\d+/g, (addres
 export function offer(select, nodes, all = null) {
   const addresses = nodes.map((node) => node.address);
   const chosen = select.value;
-  const options = [all === null ? null : h("option", { value: "" }, all), addresses.map((address) => h("option", { value: address }, address))];
+  const options = [all === null ? null : h("option", { value: "" }, all), nodes.map((node) => h("option", { value: node.address }, label(node)))];
   if (show(select, [addresses, all], options)) select.value = addresses.includes(chosen) ? chosen : all === null ? addresses[0] ?? "" : "";
 }
 

@@ -42,7 +42,7 @@ export function shape(state, room, chosen) {
 // On a phone, a long label has two lines: the beginning of the host, and the port.
 const folded = (short) => (address) => {
   const text = short(address);
-  if (text.length <= LONGEST) return [text];
+  if (text.length <= LONGEST || !text.includes(":")) return [text];
   const colon = text.lastIndexOf(":");
   const host = text.slice(0, colon);
   return [host.length > LONGEST ? `${host.slice(0, LONGEST - 1)}…` : host, text.slice(colon)];

@@ -1,6 +1,6 @@
 // The parts with text: problems, running actions, the table of nodes, the timeline, one node, and the steps of a failover.
 
-import { by, bytes, clock, duration, h, number, percent, role, shorten, show, span, tone } from "./dom.js";
+import { by, bytes, clock, duration, h, label, number, percent, role, shorten, show, span, tone } from "./dom.js";
 
 const SHOWN = 5;
 
@@ -75,7 +75,7 @@ const isData = (node) => node.load && node.role !== "sentinel";
 const STATES = { up: "up", down: "down", warning: "impaired", unknown: "unknown" };
 
 const COLUMNS = [
-  { name: "Node", of: (node) => node.address, cell: (node) => h("span", { class: "name", title: node.address }, node.address) },
+  { name: "Node", of: (node) => node.address, cell: (node) => h("span", { class: "name", title: node.address }, label(node)) },
   { name: "State", of: (node) => tone(node), cell: (node) => h("span", { class: "state" }, node.state === "down" ? `down since ${clock(node.since)}` : STATES[tone(node)]) },
   { name: "Role", of: (node) => role(node), cell: (node) => figure(node, role(node)) },
   { name: "Program", optional: true, of: (node) => `${node.make} ${node.version}`, cell: (node) => (node.make ? `${node.make} ${node.version}` : "–") },
@@ -94,7 +94,7 @@ export const order = { column: 0, down: false };
 
 export function sorted(state, filter) {
   const words = filter.toLowerCase().split(/\s+/).filter(Boolean);
-  const text = (node) => `${node.address} ${role(node)} ${tone(node)} ${node.make ?? ""} ${node.version ?? ""} ${node.of ?? ""}`.toLowerCase();
+  const text = (node) => `${label(node)} ${role(node)} ${tone(node)} ${node.make ?? ""} ${node.version ?? ""} ${node.of ?? ""}`.toLowerCase();
   const nodes = state.nodes.filter((node) => words.every((word) => text(node).includes(word)));
   const of = COLUMNS[order.column].of;
   const sign = order.down ? -1 : 1;
@@ -211,7 +211,7 @@ export function drawer(node, state, act, close) {
   const focused = places().indexOf(document.activeElement);
   const unfolded = [...parent.querySelectorAll("details")].map((part) => part.open);
   const isNew = show(parent, [node, state.actions],
-    h("header", {}, h("div", {}, h("h2", {}, node.address), h("p", { class: "what" }, node.role ? `${node.role}${node.part === "cluster node" ? " in a cluster" : ""}` : "unknown node"), state_),
+    h("header", {}, h("div", {}, h("h2", {}, label(node)), h("p", { class: "what" }, node.role ? `${node.role}${node.part === "cluster node" ? " in a cluster" : ""}` : "unknown node"), state_),
       h("button", { class: "button ghost", type: "button", "aria-label": "Close", onclick: close }, "✕")),
     node.complaints?.length ? h("p", { class: "bad" }, node.complaints.join("; ")) : null,
     isOld ? h("p", { class: "caution" }, `These are its last figures, from before ${clock(node.since)}.`) : null,

@@ -26,12 +26,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quorate_topology::{Address, Pace};
+use quorate_topology::Address;
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use self::board::Board;
 use self::jobs::Jobs;
+use crate::local::{Roster, RosterFolder};
 use crate::options::{Access, ConnectOptions, address};
 use crate::watch::Watch;
 
@@ -53,13 +54,15 @@ const TOKEN: &str = "QUORATE_DASHBOARD_TOKEN";
                   With --actions, the page asks for a token. Set it in QUORATE_DASHBOARD_TOKEN; otherwise the command creates one and \
                   prints it.\n\n\
                   Examples:\n  \
+                  quorate dashboard                                        the deployment that quorate up started in this folder\n  \
                   quorate dashboard --watch 127.0.0.1:6379                 then open http://127.0.0.1:7379\n  \
                   quorate dashboard --watch db1:26379,db2:26379 --actions  several addresses, in case some nodes are down\n  \
                   quorate dashboard --watch db1:7000 --listen 0.0.0.0:80 --name board.example"
 )]
 pub(crate) struct Options {
-    /// Addresses of any servers, Sentinels or cluster nodes, which lead to all others.
-    #[arg(long, required = true, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = address)]
+    /// Addresses of any servers, Sentinels or cluster nodes, which lead to all others. Without any, show the deployment that
+    /// quorate up started.
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = address)]
     watch: Vec<Address>,
     /// Address of the page.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7379")]
@@ -72,10 +75,13 @@ pub(crate) struct Options {
     #[arg(long)]
     actions: bool,
     #[command(flatten)]
+    folder: RosterFolder,
+    #[command(flatten)]
     access: Access,
 }
 
 pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
+    let (seeds, roster) = options.folder.locate(&options.watch)?;
     let listener = TcpListener::bind(options.listen).await.with_context(|| format!("can't bind {}", options.listen))?;
     let place = listener.local_addr().context("can't read the address of the listener")?;
     let token = options.actions.then(|| match std::env::var(TOKEN) {
@@ -88,7 +94,7 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
     });
     println!("The page is at http://{place}");
     let gate = gate::Gate::new(options.names, token);
-    serve(listener, &options.watch, options.access.connect_options()?, gate).await;
+    serve(listener, &seeds, roster, options.access.connect_options()?, gate).await;
     Ok(0)
 }
 
@@ -109,7 +115,7 @@ pub fn start(address: SocketAddr, node: SocketAddr, password: Option<String>) ->
         runtime.block_on(async {
             // The conversion can hardly fail, since the listener was valid a moment ago.
             if let Ok(listener) = TcpListener::from_std(listener) {
-                serve(listener, &[seed], connect_options, gate::Gate::new(Vec::new(), None)).await;
+                serve(listener, &[seed], None, connect_options, gate::Gate::new(Vec::new(), None)).await;
             }
         });
     })?;
@@ -117,8 +123,14 @@ pub fn start(address: SocketAddr, node: SocketAddr, password: Option<String>) ->
 }
 
 /// Serves the page forever.
-pub(crate) async fn serve(listener: TcpListener, seeds: &[Address], connect_options: ConnectOptions, gate: gate::Gate) {
-    let mut watch = Watch::new(seeds, connect_options.clone(), Pace::default());
+async fn serve(
+    listener: TcpListener,
+    seeds: &[Address],
+    roster: Option<Roster>,
+    connect_options: ConnectOptions,
+    gate: gate::Gate,
+) {
+    let mut watch = Watch::following(seeds, roster, connect_options.clone());
     let (board, mut requests) = Board::new();
     let may_act = gate.may_act();
     let inspector = inspector::Inspector::new(connect_options.clone());
@@ -147,7 +159,7 @@ pub(crate) async fn serve(listener: TcpListener, seeds: &[Address], connect_opti
             // A client that has started a job must find it in the next state.
             if age >= PUBLISH || has_news && (age >= CALM || was_asked) {
                 (published, last_event) = (Instant::now(), newest);
-                board.publish(watch.explorer(), watch.now().unix, &mut jobs, may_act, seeds, age >= PUBLISH);
+                board.publish(watch.explorer(), watch.now().unix, &mut jobs, may_act, watch.seeds(), age >= PUBLISH);
             }
         }
     };

@@ -47,6 +47,9 @@ fn node(topology: &Topology, node: &Node) -> Value {
         State::Down { fault, since } => ("down", Some(fault.to_string()), Some(since.0)),
     };
     let mut value = json!({ "address": node.address.to_string(), "state": state, "fault": fault, "since": since });
+    if let Some(name) = topology.names.get(&node.address) {
+        value["name"] = json!(name);
+    }
     if let (Some(facts), Value::Object(fields)) = (&node.facts, &mut value)
         && let Value::Object(more) = said(topology, node, facts)
     {

@@ -36,6 +36,18 @@ const USAGE: u8 = 64;
 /// The exit status after an error, except for `quorate status`, where 1 has another meaning.
 const FAILURE: u8 = 1;
 
+/// An error in the command line that only shows when the command runs. Its exit status is [`USAGE`].
+#[derive(Debug)]
+struct WrongArguments(String);
+
+impl std::fmt::Display for WrongArguments {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+impl std::error::Error for WrongArguments {}
+
 /// The subcommands of `quorate` that this crate implements.
 pub const COMMANDS: &[&str] = &["chaos", "dashboard", "down", "handover", "status", "top", "up"];
 
@@ -93,7 +105,7 @@ fn perform<T: Parser>(
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             eprintln!("{name}: {error:#}");
-            ExitCode::from(failure)
+            ExitCode::from(if error.is::<WrongArguments>() { USAGE } else { failure })
         }
     }
 }

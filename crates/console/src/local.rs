@@ -1,18 +1,23 @@
 //! `quorate up`, `down` and `chaos`: a deployment on this machine for experiments, which goes on after the command has ended.
 //!
-//! It is a folder with a list of processes (`folder.rs`), and with the configuration, data and log of each. There is no other
-//! record, so `down` and `chaos` work from any terminal. Before a process gets a signal, its start time is compared with the list,
+//! It is a folder with a list of processes (`folder.rs`), and with the configuration, data and log of each. There is no record
+//! elsewhere, so `down` and `chaos` work from any terminal. Before a process gets a signal, its start time is compared with the list,
 //! because another process may have got its PID since.
 
 mod chaos;
 mod deployment;
 mod folder;
+mod plan_file;
+mod readiness;
+mod resize;
+mod roster;
 mod up;
 
 use std::path::PathBuf;
 
 pub(crate) use chaos::{Chaos, down, play};
 pub use deployment::{Deployment, Plan, Strategy};
+pub(crate) use roster::{Roster, RosterFolder};
 pub(crate) use up::{Up, up};
 
 /// The default folder of a deployment.

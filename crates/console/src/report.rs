@@ -8,7 +8,7 @@ use quorate_topology::{
 };
 
 use crate::json;
-use crate::text::{bytes, plain, table, thousands};
+use crate::text::{bytes, counted, plain, table, thousands};
 
 /// The whole report, with the verdict at its end.
 pub(crate) fn report(topology: &Topology, health: &Health) -> String {
@@ -29,7 +29,7 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
             Group::Cluster { shards } => {
                 let rows = shards.iter().flat_map(|shard| shard_rows(topology, shard)).collect();
                 let count = shards.iter().filter(|shard| !shard.slots.is_empty()).count();
-                (format!("cluster of {count} shards{}", balance(topology, shards)), rows)
+                (format!("cluster of {}{}", counted(count as u64, "shard"), balance(topology, shards)), rows)
             }
         };
         add(&mut text, &title, &rows);
@@ -38,7 +38,7 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
         .nodes
         .values()
         .filter(|node| node.facts.is_none() && !placed.contains(&node.address))
-        .map(|node| vec![plain(&node.address.to_string()), state(node)])
+        .map(|node| vec![plain(&topology.label(&node.address)), state(node)])
         .collect();
     if !strangers.is_empty() {
         add(&mut text, "unknown", &strangers);
@@ -48,7 +48,7 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
             .problems
             .iter()
             .map(|problem| {
-                let node = problem.node.as_ref().map(Address::to_string).unwrap_or_default();
+                let node = problem.node.as_ref().map(|node| topology.label(node)).unwrap_or_default();
                 vec![json::verdict(problem.verdict).to_owned(), plain(&node), plain(&problem.text)]
             })
             .collect();
@@ -56,7 +56,10 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
     }
     if !health.warnings.is_empty() {
         let row = |warning: &quorate_topology::Problem| {
-            vec![plain(&warning.node.as_ref().map(Address::to_string).unwrap_or_default()), plain(&warning.text)]
+            vec![
+                plain(&warning.node.as_ref().map(|node| topology.label(node)).unwrap_or_default()),
+                plain(&warning.text),
+            ]
         };
         add(&mut text, "warnings", &health.warnings.iter().map(row).collect::<Vec<_>>());
     }
@@ -68,7 +71,7 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
 /// The verdict in one line.
 pub(crate) fn conclusion(topology: &Topology, health: &Health) -> String {
     let (all, live) = (topology.nodes.len(), topology.live().count());
-    let nodes = if all == live { format!("{all} nodes") } else { format!("{live} of {all} nodes answer") };
+    let nodes = if all == live { counted(all as u64, "node") } else { format!("{live} of {all} nodes answer") };
     match (health.verdict, health.problems.len()) {
         (HealthVerdict::Healthy, _) if !health.warnings.is_empty() => format!("healthy: {nodes}, with warnings"),
         (HealthVerdict::Healthy, _) => format!("healthy: {nodes}, nothing is wrong"),
@@ -96,7 +99,7 @@ fn make(facts: &Facts) -> String {
 }
 
 pub(crate) fn server_row(topology: &Topology, address: &Address, depth: usize) -> Vec<String> {
-    let place = format!("{}{}", "  ".repeat(depth), plain(&address.to_string()));
+    let place = format!("{}{}", "  ".repeat(depth), plain(&topology.label(address)));
     let Some(node) = topology.node(address) else { return vec![place, "not found".to_owned()] };
     let Some(facts) = &node.facts else { return vec![place, state(node)] };
     let role = match &facts.role {
@@ -123,15 +126,15 @@ pub(crate) fn server_row(topology: &Topology, address: &Address, depth: usize) -
         role.to_owned(),
         make(facts),
         link,
-        format!("{} keys", thousands(load.keys)),
+        counted(load.keys, "key"),
         bytes(load.memory),
         format!("{} ops/s", thousands(load.ops)),
-        format!("{} clients", thousands(load.clients)),
+        counted(load.clients, "client"),
     ]
 }
 
 fn sentinel_row(topology: &Topology, address: &Address, name: Option<&str>) -> Vec<String> {
-    let place = plain(&address.to_string());
+    let place = plain(&topology.label(address));
     let Some(node) = topology.node(address) else { return vec![place] };
     let Some(facts) = node.facts.as_ref().filter(|facts| facts.part == Part::Sentinel) else {
         return vec![place, "sentinel".to_owned(), String::new(), state(node)];

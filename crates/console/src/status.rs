@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_topology::{Address, Explorer, HealthVerdict, Pace};
+use quorate_topology::{Address, Explorer, HealthVerdict};
 
 use crate::connection::NodeConnection;
+use crate::local::RosterFolder;
 use crate::options::{Access, ConnectOptions, address};
 use crate::report;
 use crate::watch::Watch;
@@ -28,14 +29,16 @@ pub(crate) const UNKNOWN: u8 = 3;
                   Set the password in QUORATE_AUTH or REDISCLI_AUTH. If Sentinels have another password, set QUORATE_SENTINEL_AUTH \
                   too.\n\n\
                   Examples:\n  \
+                  quorate status                            the deployment that quorate up started in this folder\n  \
                   quorate status 127.0.0.1:6379             any server, Sentinel or cluster node will do\n  \
                   quorate status --json 127.0.0.1:26379     prints JSON for programs\n  \
                   quorate status --live 127.0.0.1:6379      asks only this process, for the health check of a container\n  \
                   quorate status --quiet db1:6379 || page   for probes: prints nothing, only sets the exit status"
 )]
 pub(crate) struct Options {
-    /// Addresses of any nodes of the deployment, which lead to all others; give several in case some are down.
-    #[arg(required = true, value_name = "HOST:PORT", value_parser = address)]
+    /// Addresses of any nodes of the deployment, which lead to all others; give several in case some are down. Without any, show the
+    /// deployment that quorate up started.
+    #[arg(value_name = "HOST:PORT", value_parser = address)]
     nodes: Vec<Address>,
     /// Print JSON.
     #[arg(long)]
@@ -47,16 +50,19 @@ pub(crate) struct Options {
     #[arg(long, conflicts_with = "json")]
     live: bool,
     #[command(flatten)]
+    folder: RosterFolder,
+    #[command(flatten)]
     access: Access,
 }
 
 pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
     let connect_options = options.access.connect_options()?;
+    let (seeds, roster) = options.folder.locate(&options.nodes)?;
     if options.live {
-        return Ok(probe(&options.nodes, connect_options, options.quiet).await);
+        return Ok(probe(&seeds, connect_options, options.quiet).await);
     }
     let timeout = connect_options.limit * ROUNDS + Duration::from_secs(5);
-    let mut watch = Watch::new(&options.nodes, connect_options, Pace::default());
+    let mut watch = Watch::following(&seeds, roster, connect_options);
     let explored = watch.until("exploring the deployment", Explorer::is_settled);
     let is_whole = tokio::time::timeout(timeout, explored).await.is_ok();
     let topology = watch.explorer().topology();

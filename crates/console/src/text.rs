@@ -20,6 +20,11 @@ pub(crate) fn thousands(number: u64) -> String {
     text
 }
 
+/// A number with its noun, which takes an s in the plural.
+pub(crate) fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", thousands(number), if number == 1 { "" } else { "s" })
+}
+
 /// A number of bytes in the largest fitting unit.
 pub(crate) fn bytes(bytes: u64) -> String {
     let units = [(1_u64 << 40, "TB"), (1 << 30, "GB"), (1 << 20, "MB"), (1 << 10, "KB")];

@@ -17,7 +17,7 @@ mod ui_state;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use quorate_topology::{Address, Pace};
+use quorate_topology::Address;
 use ratatui::crossterm::event::{self, Event};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -27,6 +27,7 @@ use self::draw::Scene;
 use self::terminal::FullScreen;
 use self::ui_state::{KeyAction, UiState};
 use crate::history::History;
+use crate::local::RosterFolder;
 use crate::options::{Access, address};
 use crate::watch::Watch;
 
@@ -54,24 +55,29 @@ const SIGNALLED: u8 = 128;
                   Set the password in QUORATE_AUTH or REDISCLI_AUTH. If Sentinels have another password, set QUORATE_SENTINEL_AUTH \
                   too.\n\n\
                   Examples:\n  \
+                  quorate top                           the deployment that quorate up started in this folder\n  \
                   quorate top 127.0.0.1:6379            any server, Sentinel or cluster node will do\n  \
                   quorate top db1:26379 db2:26379       several addresses, in case some nodes are down\n  \
                   quorate top --sort lag db1:6379       largest replication lag first"
 )]
 pub(crate) struct Options {
-    /// Addresses of any nodes of the deployment, which lead to all others; give several in case some are down.
-    #[arg(required = true, value_name = "HOST:PORT", value_parser = address)]
+    /// Addresses of any nodes of the deployment, which lead to all others; give several in case some are down. Without any, show the
+    /// deployment that quorate up started.
+    #[arg(value_name = "HOST:PORT", value_parser = address)]
     nodes: Vec<Address>,
     /// Order of the nodes.
     #[arg(long, value_enum, default_value_t = ui_state::Sort::Topology)]
     sort: ui_state::Sort,
     #[command(flatten)]
+    folder: RosterFolder,
+    #[command(flatten)]
     access: Access,
 }
 
 pub(crate) async fn show(options: Options) -> Result<u8> {
+    let (seeds, roster) = options.folder.locate(&options.nodes)?;
     ensure!(terminal::is_terminal(), "standard input and output must be a terminal; use quorate status instead");
-    let mut watch = Watch::new(&options.nodes, options.access.connect_options()?, Pace::default());
+    let mut watch = Watch::following(&seeds, roster, options.access.connect_options()?);
     let (mut history, mut ui) = (History::default(), UiState::new(options.sort));
     let mut ends = [SignalKind::terminate(), SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()]
         .map(|kind| Ok::<_, std::io::Error>((kind.as_raw_value(), signal(kind)?)))

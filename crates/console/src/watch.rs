@@ -11,6 +11,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver, UnboundedSender};
 use tokio::task::JoinHandle;
 
 use crate::connection::NodeConnection;
+use crate::local::Roster;
 use crate::options::ConnectOptions;
 
 /// The delay before a task listens to a node again.
@@ -18,6 +19,9 @@ const AGAIN: Duration = Duration::from_millis(500);
 
 /// The time between two updates of the progress line.
 const DRAW: Duration = Duration::from_millis(200);
+
+/// The time between two looks at the list of a local deployment.
+const REREAD: Duration = Duration::from_millis(250);
 
 /// The tasks of one node. They are aborted when this value is dropped.
 #[derive(Default)]
@@ -41,6 +45,9 @@ pub(crate) struct Watch {
     nodes: BTreeMap<Address, Tasks>,
     sender: UnboundedSender<Input>,
     inputs: UnboundedReceiver<Input>,
+    seeds: Vec<Address>,
+    /// The list of a local deployment, and when it was read.
+    roster: Option<(Roster, Instant)>,
 }
 
 impl Watch {
@@ -48,7 +55,47 @@ impl Watch {
         let start = Instant::now();
         let (sender, inputs) = mpsc::unbounded_channel();
         let explorer = Explorer::new(seeds, pace, now(start));
-        Watch { explorer, connect_options, start, nodes: BTreeMap::new(), sender, inputs }
+        Watch {
+            explorer,
+            connect_options,
+            start,
+            nodes: BTreeMap::new(),
+            sender,
+            inputs,
+            seeds: seeds.to_vec(),
+            roster: None,
+        }
+    }
+
+    /// Like [`Watch::new`], and takes the names of the nodes from the list of a local deployment, which may change.
+    pub(crate) fn following(seeds: &[Address], roster: Option<Roster>, connect_options: ConnectOptions) -> Watch {
+        let mut watch = Watch::new(seeds, connect_options, Pace::default());
+        watch.roster = roster.map(|roster| (roster, Instant::now()));
+        watch.read_roster();
+        watch
+    }
+
+    pub(crate) fn name(&mut self, names: BTreeMap<Address, String>) {
+        self.explorer.handle(self.now(), Input::Names(names));
+    }
+
+    /// The addresses from which the deployment is explored.
+    pub(crate) fn seeds(&self) -> &[Address] {
+        &self.seeds
+    }
+
+    fn read_roster(&mut self) {
+        let Some((roster, read_at)) = &mut self.roster else { return };
+        *read_at = Instant::now();
+        let Some(names) = roster.read() else { return };
+        if roster.has_seeds {
+            let before = std::mem::replace(&mut self.seeds, names.keys().cloned().collect());
+            let removed = before.into_iter().filter(|address| !names.contains_key(address)).map(Input::Removed);
+            for input in removed.chain(names.keys().cloned().map(Input::Look)) {
+                self.explorer.handle(now(self.start), input);
+            }
+        }
+        self.name(names);
     }
 
     pub(crate) fn explorer(&self) -> &Explorer {
@@ -61,6 +108,9 @@ impl Watch {
 
     /// Waits for the next input, and passes it to the explorer with all others that have arrived. Cancel-safe while it waits.
     pub(crate) async fn step(&mut self) {
+        if self.roster.as_ref().is_some_and(|(_, read_at)| read_at.elapsed() >= REREAD) {
+            self.read_roster();
+        }
         self.perform();
         let wake = self.explorer.poll_timeout().map(|(at, _)| at.since(self.now().mono));
         let input = match wake {

@@ -29,7 +29,16 @@ pub(crate) fn plan(strategy: Strategy, nodes: u16, binary: Option<&Path>, dashbo
         [path.display().to_string()].into_iter().chain(word).collect()
     };
     let directives = ["--save", "", "--repl-diskless-sync-delay", "0"].map(str::to_owned).to_vec();
-    Plan { strategy, nodes, port: 0, dashboard, program: binary.map(words), directives, silence: None }
+    Plan {
+        strategy,
+        nodes,
+        port: 0,
+        dashboard,
+        program: binary.map(words),
+        directives,
+        silence: None,
+        is_self_forming: false,
+    }
 }
 
 /// Whether the program is Redis or Valkey, which don't know our directives.

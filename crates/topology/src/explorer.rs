@@ -63,6 +63,10 @@ pub enum Input {
     Deaf(Address),
     /// Explore this address, too.
     Look(Address),
+    /// The user has removed this node from the deployment.
+    Removed(Address),
+    /// All names of nodes.
+    Names(BTreeMap<Address, String>),
 }
 
 /// An instruction for the driver.
@@ -412,13 +416,18 @@ impl Explorer {
             return;
         }
         for address in gone {
-            self.tracks.remove(&address);
-            self.topology.nodes.remove(&address);
-            self.outputs.push_back(Output::Leave(address.clone()));
-            let text = "was forgotten, because no node reports it any more".to_owned();
-            let kind = EventKind::Forgotten;
-            self.record(now, Draft { kind, tone: Tone::Plain, node: Some(address), others: Vec::new(), text });
+            self.drop_node(now, address, "was forgotten, because no node reports it any more");
         }
+    }
+
+    fn drop_node(&mut self, now: Now, address: Address, text: &str) {
+        if self.tracks.remove(&address).is_none() {
+            return;
+        }
+        self.topology.nodes.remove(&address);
+        self.outputs.push_back(Output::Leave(address.clone()));
+        let (kind, text) = (EventKind::Forgotten, text.to_owned());
+        self.record(now, Draft { kind, tone: Tone::Plain, node: Some(address), others: Vec::new(), text });
     }
 }
 
@@ -439,6 +448,8 @@ impl Machine for Explorer {
                 }
             }
             Input::Look(address) => self.meet(now, &address, true),
+            Input::Removed(address) => self.drop_node(now, address, "was removed"),
+            Input::Names(names) => self.topology.names = names,
         }
         if matches!(self.hello, Hello::Until(until) if until <= now.mono) {
             self.hello = Hello::Over;

@@ -110,6 +110,8 @@ pub struct Topology {
     pub nodes: BTreeMap<Address, Node>,
     /// Additional addresses of nodes, each with the address under which the node is in `nodes`.
     pub aliases: BTreeMap<Address, Address>,
+    /// The names that the user knows nodes by. Only the nodes of `quorate up` have one.
+    pub names: BTreeMap<Address, String>,
 }
 
 impl Topology {
@@ -121,6 +123,11 @@ impl Topology {
     /// The main address of a node.
     pub fn known_as<'a>(&'a self, address: &'a Address) -> &'a Address {
         self.aliases.get(address).unwrap_or(address)
+    }
+
+    /// The address of a node, behind its name if it has one.
+    pub fn label(&self, address: &Address) -> String {
+        self.names.get(address).map_or_else(|| address.to_string(), |name| format!("{name} {address}"))
     }
 
     /// The replication lag of a replica, as its primary reports it: bytes of the replication stream, and seconds since the last

@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use quorate_resp::Reply;
-use quorate_topology::{Address, Explorer, Facts, NO_REPLICA, Pace};
+use quorate_topology::{Address, Explorer, Pace, Topology};
 use rustix::process::Signal;
 
 use super::folder::Folder;
+use super::{plan_file, readiness, roster};
 use crate::connection::NodeConnection;
 use crate::options::ConnectOptions;
 use crate::report;
@@ -49,6 +50,8 @@ pub struct Plan {
     pub directives: Vec<String>,
     /// Milliseconds of silence after which a node counts as failed; `None` for the servers' default.
     pub silence: Option<u32>,
+    /// Whether the nodes of a cluster form it and balance it by themselves.
+    pub is_self_forming: bool,
 }
 
 impl Plan {
@@ -75,6 +78,15 @@ impl Plan {
         Ok(())
     }
 
+    /// Checks that the ports of one more server are free.
+    pub(super) fn require_free_server(&self, port: u16) -> Result<()> {
+        for port in [port].into_iter().chain((self.strategy == Strategy::Cluster).then_some(port + BUS)) {
+            TcpListener::bind(("127.0.0.1", port))
+                .with_context(|| format!("can't listen at port {port}, which the new server needs"))?;
+        }
+        Ok(())
+    }
+
     /// The words that start a server, or with `word` = "sentinel" a Sentinel, with the configuration `file`.
     fn command(&self, word: &str, file: String) -> Result<Vec<String>> {
         let Some(program) = &self.program else { return Ok(vec![own_program()?, word.to_owned(), file]) };
@@ -86,7 +98,7 @@ impl Plan {
 /// Processes on this machine, which outlive this value. `quorate down` stops them.
 #[derive(Debug)]
 pub struct Deployment {
-    plan: Plan,
+    pub(super) plan: Plan,
     pub(super) folder: Folder,
     /// `cluster-secret` of all nodes.
     secret: String,
@@ -97,7 +109,16 @@ impl Deployment {
     pub fn create(plan: Plan, path: &Path) -> Result<Deployment> {
         plan.require_free_ports()?;
         let secret = format!("{:032x}", rand::random::<u128>());
-        Ok(Deployment { plan, folder: Folder::create(path)?, secret })
+        let folder = Folder::create(path)?;
+        plan_file::write(&folder.path, &plan, &secret)?;
+        Ok(Deployment { plan, folder, secret })
+    }
+
+    /// Opens a deployment that was started earlier.
+    pub(super) fn open(path: &Path) -> Result<Deployment> {
+        let folder = Folder::open(path)?;
+        let (plan, secret) = plan_file::read(&folder.path)?;
+        Ok(Deployment { plan, folder, secret })
     }
 
     /// Starts all nodes, and joins them.
@@ -114,7 +135,7 @@ impl Deployment {
             lines.extend(self.plan.silence.map(|ms| format!("sentinel down-after-milliseconds mymaster {ms}\n")));
             self.start("sentinel", index, port, &lines)?;
         }
-        if self.plan.strategy == Strategy::Cluster {
+        if self.plan.strategy == Strategy::Cluster && !self.plan.is_self_forming {
             form(&servers).await?;
         }
         Ok(())
@@ -122,6 +143,11 @@ impl Deployment {
 
     /// Starts the server with this index, and returns its port. A further node of a cluster knows no other yet.
     pub fn start_server(&mut self, index: u16) -> Result<u16> {
+        self.start_beside(index, self.plan.port)
+    }
+
+    /// Like [`Deployment::start_server`], for a deployment in which the server at the port `primary` leads.
+    pub(super) fn start_beside(&mut self, index: u16, primary: u16) -> Result<u16> {
         let Plan { strategy, port: first, silence, .. } = self.plan;
         let mut lines = "replica-announce-ip 127.0.0.1\n".to_owned();
         match strategy {
@@ -130,9 +156,10 @@ impl Deployment {
                 lines.extend(silence.map(|ms| format!("cluster-node-timeout {ms}\n")));
                 // Another program may not know the directive.
                 lines.extend(self.plan.program.is_none().then(|| format!("cluster-secret {}\n", self.secret)));
+                lines.extend(self.plan.is_self_forming.then(|| self.joining()));
             }
-            Strategy::Replication | Strategy::Sentinel if index > 0 => {
-                lines += &format!("replicaof 127.0.0.1 {first}\n")
+            Strategy::Replication | Strategy::Sentinel if first + index != primary => {
+                lines += &format!("replicaof 127.0.0.1 {primary}\n")
             }
             _ => {}
         }
@@ -140,9 +167,24 @@ impl Deployment {
         Ok(first + index)
     }
 
+    /// The lines with which a node finds the others, and lets the cluster give it its work.
+    fn joining(&self) -> String {
+        let nodes = usize::from(self.plan.nodes);
+        let has_begun = self.folder.nodes().count() >= nodes;
+        let listed = self.folder.nodes().map(|node| node.port).collect();
+        let seeds: Vec<u16> = if has_begun { listed } else { self.plan.servers() };
+        let seeds: Vec<String> = seeds.into_iter().map(|port| here(port).to_string()).collect();
+        let shards = primaries(nodes);
+        let replicas = nodes / shards - 1;
+        format!(
+            "cluster-join {}\ncluster-shards {shards}\ncluster-replicas {replicas}\ncluster-balance yes\n",
+            seeds.join(" ")
+        )
+    }
+
     fn start(&mut self, word: &str, index: usize, port: u16, lines: &str) -> Result<()> {
         let name = format!("{word}-{}", index + 1);
-        let (home, source) = (self.folder.home(&name)?, source(self.folder.processes.len()));
+        let (home, source) = (self.folder.home(&name)?, free_source(&self.folder)?);
         let file = home.join("conf");
         let text = format!(
             "port {port}\nbind 127.0.0.1\nprotected-mode no\nbind-source-addr {source}\nenable-debug-command local\ndir \"{}\"\n{lines}",
@@ -154,38 +196,36 @@ impl Deployment {
         self.folder.start(&name, port, argv, Some(source))
     }
 
-    fn seeds(&self) -> Vec<Address> {
-        self.plan.servers().into_iter().chain(self.plan.sentinels()).map(here).collect()
+    /// Explores the deployment until `holds` is true, for at most the time `within`. Returns whether it is, and the last state.
+    pub(super) async fn explore(&self, within: Duration, holds: impl Fn(&Explorer) -> bool) -> (bool, Topology) {
+        let names = roster::names(&self.folder);
+        let seeds: Vec<Address> = names.keys().cloned().collect();
+        let mut watch = Watch::new(&seeds, connect_options(), Pace::default());
+        watch.name(names);
+        // After the time limit, the state is returned as it is.
+        let _ = tokio::time::timeout(within, watch.until("waiting for the deployment", &holds)).await;
+        (holds(watch.explorer()), watch.explorer().topology().clone())
     }
 
     /// Waits until the deployment is healthy, for at most the time `within`. Returns whether it is, and its state as
     /// `quorate status` prints it.
     pub async fn await_health(&self, within: Duration) -> (bool, String) {
-        let (seeds, nodes) = (self.seeds(), usize::from(self.plan.nodes));
+        let (nodes, all) = (usize::from(self.plan.nodes), self.folder.nodes().count());
         // The user may have asked for too few nodes to give each primary a replica.
         let has_replicas = self.plan.strategy != Strategy::Cluster || nodes >= 2 * primaries(nodes);
-        let mut watch = Watch::new(&seeds, connect_options(), Pace::default());
         let is_well = |explorer: &Explorer| {
             let topology = explorer.topology();
-            let is_well = topology.health().problems.iter().all(|problem| !has_replicas && problem.text == NO_REPLICA);
-            // A replica joins the sync set a moment after it has its link.
-            let has_all =
-                |facts: &Facts| facts.sync_members.is_none_or(|members| members > facts.replicas.len() as u64);
-            let is_well = is_well && topology.live().all(|(_, facts)| has_all(facts));
-            explorer.is_settled() && topology.live().count() >= seeds.len() && is_well
+            explorer.is_settled() && topology.live().count() >= all && readiness::is_ready(topology, has_replicas)
         };
-        // After the time limit, the state is shown as it is.
-        let _ = tokio::time::timeout(within, watch.until("starting the deployment", is_well)).await;
-        let topology = watch.explorer().topology();
-        (is_well(watch.explorer()), report::report(topology, &topology.health()))
+        let (is_well, topology) = self.explore(within, is_well).await;
+        (is_well, report::report(&topology, &topology.health()))
     }
 
     /// Starts the dashboard, if the plan has one. Returns a line that says where it is.
     pub async fn serve_dashboard(&mut self) -> Result<Option<String>> {
         let Some(port) = self.plan.dashboard else { return Ok(None) };
-        let watch = self.seeds().iter().map(Address::to_string).collect::<Vec<_>>().join(",");
-        let (watch, listen) = (format!("--watch={watch}"), format!("--listen=127.0.0.1:{port}"));
-        let argv = [&own_program()?, "dashboard", "--actions", &watch, &listen].map(str::to_owned);
+        let (folder, listen) = (format!("--dir={}", self.folder.path.display()), format!("--listen=127.0.0.1:{port}"));
+        let argv = [&own_program()?, "dashboard", "--actions", &folder, &listen].map(str::to_owned);
         self.folder.start("dashboard", port, argv.to_vec(), None)?;
         let deadline = tokio::time::Instant::now() + TIMEOUT;
         while tokio::net::TcpStream::connect(("127.0.0.1", port)).await.is_err() {
@@ -221,7 +261,7 @@ impl Deployment {
     }
 }
 
-fn own_program() -> Result<String> {
+pub(super) fn own_program() -> Result<String> {
     Ok(std::env::current_exe().context("can't find the path of this program")?.display().to_string())
 }
 
@@ -231,8 +271,9 @@ pub(super) fn here(port: u16) -> Address {
 
 /// The source address of a node's connections to others. Each node has its own on the loopback interface, so that it can be cut off
 /// from the other nodes alone.
-fn source(index: usize) -> String {
-    format!("127.0.1.{}", index + 1)
+fn free_source(folder: &Folder) -> Result<String> {
+    let is_free = |source: &String| folder.nodes().all(|node| node.source.as_ref() != Some(source));
+    (1..255).map(|host| format!("127.0.1.{host}")).find(is_free).context("the deployment has too many nodes")
 }
 
 pub(super) fn connect_options() -> ConnectOptions {
@@ -251,7 +292,7 @@ pub(super) async fn ask(port: u16, words: &[&str]) -> Result<Reply> {
             Ok(Some(Reply::Error(error))) if !error.starts_with(b"LOADING") => {
                 bail!("the node at port {port} refused {}: {}", words.join(" "), String::from_utf8_lossy(&error))
             }
-            Ok(Some(reply @ (Reply::Simple(_) | Reply::Bulk(_) | Reply::Verbatim(..)))) => return Ok(reply),
+            Ok(Some(reply)) if !matches!(reply, Reply::Error(_)) => return Ok(reply),
             said if tokio::time::Instant::now() > deadline => bail!("port {port} is not ready: {said:?}; see its log"),
             _ => tokio::time::sleep(Duration::from_millis(50)).await,
         }

@@ -31,6 +31,10 @@ pub(super) struct Process {
 }
 
 impl Process {
+    pub(super) fn is_server(&self) -> bool {
+        self.name.starts_with("server-")
+    }
+
     /// Waits until a killed process is gone and has released its ports. Its main thread may be dead while other threads still hold
     /// them.
     pub(super) fn await_end(&self) -> Result<()> {
@@ -141,6 +145,19 @@ impl Folder {
         self.save()
     }
 
+    /// The servers and Sentinels.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &Process> {
+        self.processes.iter().filter(|process| process.source.is_some())
+    }
+
+    /// Takes a process that has ended off the list, and deletes its files.
+    pub(super) fn forget(&mut self, name: &str) -> Result<()> {
+        let home = self.home(name)?;
+        self.processes.retain(|process| process.name != name);
+        self.save()?;
+        fs::remove_dir_all(&home).with_context(|| format!("can't delete {}", home.display()))
+    }
+
     pub(super) fn find(&self, name: &str) -> Result<&Process> {
         let is_it = |process: &&Process| process.name == name || process.port.to_string() == name;
         let names: Vec<&str> = self.processes.iter().map(|process| process.name.as_str()).collect();
@@ -171,7 +188,16 @@ impl Folder {
 
     /// Ends all processes, the last of the list first, and returns their number.
     pub(super) fn end_all(&self) -> Result<usize> {
-        let running: Vec<&Process> = self.processes.iter().rev().filter(|process| self.runs(process)).collect();
+        self.end_each(self.processes.iter().rev())
+    }
+
+    /// Ends one process, unless it has ended already.
+    pub(super) fn stop(&self, process: &Process) -> Result<()> {
+        self.end_each([process].into_iter()).map(drop)
+    }
+
+    fn end_each<'a>(&self, processes: impl Iterator<Item = &'a Process>) -> Result<usize> {
+        let running: Vec<&Process> = processes.filter(|process| self.runs(process)).collect();
         let mut refusal = None;
         for process in &running {
             // If one can't be stopped, the others still have to be.

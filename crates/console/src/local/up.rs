@@ -4,10 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::deployment::{Deployment, Plan, Strategy};
+use super::resize::{MOST_SERVERS, Resize, resize};
 use super::{DeploymentFolder, FOLDER};
 
 /// Milliseconds of silence after which a node counts as failed.
@@ -16,22 +17,30 @@ const SILENCE: u32 = 5000;
 #[derive(clap::Parser)]
 #[command(
     name = "quorate up",
-    override_usage = "quorate up [OPTIONS] <STRATEGY> [-- DIRECTIVES...]",
+    override_usage = "quorate up [OPTIONS] <STRATEGY> [-- DIRECTIVES...]\n       quorate up <COMMAND>",
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
+    disable_help_subcommand = true,
     about = "Start a deployment on this machine and leave it running",
     after_help = "Examples:\n  quorate up cluster --dashboard       then open http://127.0.0.1:7379\n  \
+                  quorate up cluster --self-forming    the nodes form the cluster, and balance it\n  \
                   quorate up sentinel --nodes 5        a primary, four replicas and three Sentinels\n  \
                   quorate up sentinel --durable        no acknowledged write is lost\n  \
                   quorate up cluster -- --hz 50        with a directive for each server\n  \
                   quorate up redlock --foreground      until Ctrl+C\n  \
+                  quorate up add --nodes 2             adds servers to the deployment that runs\n  \
+                  quorate up remove server-4           takes one out\n  \
                   quorate chaos kill server-1          kills a node\n  \
                   quorate down --delete                stops all nodes and deletes their data"
 )]
 pub(crate) struct Up {
     /// Kind of deployment to start.
-    #[arg(value_enum)]
-    strategy: Strategy,
+    #[arg(value_enum, required = true)]
+    strategy: Option<Strategy>,
+    #[command(subcommand)]
+    resize: Option<Resize>,
     /// Number of servers (default: 3 for replication and sentinel, 6 for cluster, 5 for redlock).
-    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=100))]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(MOST_SERVERS)))]
     nodes: Option<u16>,
     /// Port of the first server; the others follow, and Sentinels begin 1000 ports higher.
     #[arg(long, default_value_t = 7000, value_parser = clap::value_parser!(u16).range(1..=50_000))]
@@ -42,6 +51,9 @@ pub(crate) struct Up {
     /// Acknowledge a write only when it is on disk and on all replicas; with redlock, when it is on disk.
     #[arg(long, conflicts_with = "binary")]
     durable: bool,
+    /// Let the nodes of a cluster form it and balance it by themselves, with cluster-join and cluster-balance.
+    #[arg(long, conflicts_with = "binary")]
+    self_forming: bool,
     /// Server program to start instead of this one: redis-server or valkey-server.
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
@@ -58,8 +70,15 @@ pub(crate) struct Up {
     directives: Vec<String>,
 }
 
-pub(crate) async fn up(options: Up) -> Result<u8> {
-    let strategy = options.strategy;
+pub(crate) async fn up(mut options: Up) -> Result<u8> {
+    if let Some(order) = options.resize.take() {
+        return resize(order).await;
+    }
+    let strategy = options.strategy.context("name the kind of deployment, such as cluster")?;
+    ensure!(
+        strategy == Strategy::Cluster || !options.self_forming,
+        "only a cluster forms by itself; omit --self-forming"
+    );
     let count = options.nodes.unwrap_or(match strategy {
         Strategy::Replication | Strategy::Sentinel => 3,
         Strategy::Cluster => 6,
@@ -75,6 +94,7 @@ pub(crate) async fn up(options: Up) -> Result<u8> {
         program: options.binary.as_ref().map(|other| vec![other.display().to_string()]),
         directives: durable.into_iter().map(str::to_owned).chain(options.directives.clone()).collect(),
         silence: Some(SILENCE),
+        is_self_forming: options.self_forming,
     };
     let mut signals = [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?];
     let mut deployment = Deployment::create(plan, &options.folder.dir)?;
@@ -88,7 +108,7 @@ pub(crate) async fn up(options: Up) -> Result<u8> {
             Ok(_) => "All nodes were stopped".to_owned(),
             Err(why) => format!("Some nodes may still run ({why:#})"),
         };
-        let [.., down] = commands(&options.folder.dir, options.port);
+        let [.., (down, _)] = commands(&options.folder.dir);
         bail!("{error:#}. {outcome}; their logs are in {}. Before you try again: {down}", folder.path.display())
     }
     if options.foreground {
@@ -114,7 +134,7 @@ fn durable_directives(strategy: Strategy, nodes: u16) -> Result<Vec<&'static str
 
 /// Starts all processes, and waits until the deployment is healthy.
 async fn launch(options: &Up, count: u16, deployment: &mut Deployment) -> Result<()> {
-    if options.strategy == Strategy::Cluster {
+    if deployment.plan.strategy == Strategy::Cluster {
         println!("Forming a cluster of {count} nodes");
     }
     deployment.launch().await?;
@@ -124,11 +144,25 @@ async fn launch(options: &Up, count: u16, deployment: &mut Deployment) -> Result
     if let Some(line) = deployment.serve_dashboard().await? {
         println!("\n{line}");
     }
-    let effects = ["shows this report again", "kills a node", "stops all nodes and deletes their data"];
-    let rows = commands(&options.folder.dir, options.port).into_iter().zip(effects);
-    let rows: Vec<Vec<String>> = rows.map(|(command, effect)| vec![command, format!("# {effect}")]).collect();
+    println!("\n{}", how_to_connect(&deployment.plan));
+    let rows = commands(&options.folder.dir).map(|(command, effect)| vec![command, format!("# {effect}")]);
     println!("\n{}", crate::text::table(&rows).join("\n"));
     Ok(())
+}
+
+/// The command line for redis-cli, and the settings for a client library.
+fn how_to_connect(plan: &Plan) -> String {
+    let list = |ports: Vec<u16>| ports.iter().map(|port| format!("127.0.0.1:{port}")).collect::<Vec<_>>().join(",");
+    let port = plan.port;
+    let (mode, library) = match plan.strategy {
+        Strategy::Replication => ("", format!("redis://127.0.0.1:{port}")),
+        Strategy::Sentinel => ("", format!("a Sentinel client for the name mymaster at {}", list(plan.sentinels()))),
+        Strategy::Cluster => {
+            (" -c", format!("a cluster client at {}", list(plan.servers().into_iter().take(3).collect())))
+        }
+        Strategy::Redlock => ("", format!("a RedLock client at {}", list(plan.servers()))),
+    };
+    format!("Connect with: redis-cli{mode} -p {port}\nIn a program: {library}")
 }
 
 /// Waits for Ctrl+C or SIGTERM.
@@ -139,17 +173,18 @@ async fn interrupted([interrupt, terminate]: &mut [Signal; 2]) {
     }
 }
 
-/// The commands to continue with. They work as they are, also if this program is not on the PATH.
-fn commands(folder: &Path, port: u16) -> [String; 3] {
+/// The commands to continue with, and their effects. They work as they are, also if this program is not on the PATH.
+fn commands(folder: &Path) -> [(String, &'static str); 4] {
     let name = match std::env::current_exe().and_then(|own| own.canonicalize()) {
         Ok(own) if !is_on_path(&own) => quoted(&own),
         _ => "quorate".to_owned(),
     };
     let more = if folder == Path::new(FOLDER) { String::new() } else { format!(" --dir {}", quoted(folder)) };
     [
-        format!("{name} status 127.0.0.1:{port}"),
-        format!("{name} chaos kill server-1{more}"),
-        format!("{name} down --delete{more}"),
+        (format!("{name} status{more}"), "shows this report again"),
+        (format!("{name} up add{more}"), "adds a server"),
+        (format!("{name} chaos kill server-1{more}"), "kills a node"),
+        (format!("{name} down --delete{more}"), "stops all nodes and deletes their data"),
     ]
 }
 

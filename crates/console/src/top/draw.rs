@@ -16,7 +16,7 @@ use super::ui_state::{Page, Sort, UiState};
 use crate::history::History;
 use crate::json;
 use crate::report::{conclusion, ranges, sync_set};
-use crate::text::{bytes, clock, plain, span, thousands};
+use crate::text::{bytes, clock, counted, plain, span, thousands};
 
 /// The data to show.
 pub(super) struct Scene<'a> {
@@ -43,7 +43,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, ui: &mut UiState, scene: &Scene<'_>) {
         Page::Nodes => draw_nodes(frame, body, ui, scene, &events),
         Page::Node(address) => {
             let lines = node_lines(scene, &address, &events);
-            draw_text(frame, body, ui, &plain(&address.to_string()), lines);
+            draw_text(frame, body, ui, &plain(&scene.explorer.topology().label(&address)), lines);
         }
         Page::Events => draw_events(frame, body, ui, &events),
         Page::Failover(number) => {
@@ -82,10 +82,10 @@ fn draw_head(frame: &mut Frame<'_>, area: Rect, scene: &Scene<'_>) {
     let sum = |of: fn(&Facts) -> u64| servers().map(of).sum::<u64>();
     let keys: u64 = servers().filter(|facts| facts.is_primary()).map(|facts| facts.load.keys).sum();
     let figures = format!(
-        "  {} commands/s  {}  {} keys",
+        "  {} commands/s  {}  {}",
         thousands(sum(|facts| facts.load.ops)),
         bytes(sum(|facts| facts.load.memory)),
-        thousands(keys)
+        counted(keys, "key")
     );
     let verdict = if scene.explorer.is_settled() { json::verdict(health.verdict) } else { "exploring" };
     let style = Style::new().fg(colour(health.verdict)).add_modifier(Modifier::BOLD);
@@ -95,7 +95,7 @@ fn draw_head(frame: &mut Frame<'_>, area: Rect, scene: &Scene<'_>) {
     let second = match health.problems.first().or(health.warnings.first()) {
         None => Line::default(),
         Some(problem) => {
-            let node = problem.node.as_ref().map(|node| format!("{node} ")).unwrap_or_default();
+            let node = problem.node.as_ref().map(|node| format!("{} ", topology.label(node))).unwrap_or_default();
             Line::from(plain(&format!("{node}{}", problem.text))).fg(colour(problem.verdict))
         }
     };
@@ -245,7 +245,7 @@ fn draw_table(frame: &mut Frame<'_>, area: Rect, ui: &UiState, topology: &Topolo
 }
 
 fn node_row<'a>(topology: &Topology, address: &Address, depth: usize, columns: &[&Column]) -> TableRow<'a> {
-    let place = format!(" {}{}", "  ".repeat(depth), plain(&address.to_string()));
+    let place = format!(" {}{}", "  ".repeat(depth), plain(&topology.label(address)));
     let Some(node) = topology.node(address) else {
         return TableRow::new([Cell::from(place), Cell::from("not found")]).style(Style::new().red());
     };

@@ -56,7 +56,7 @@ pub(super) fn rows(topology: &Topology, sort: Sort, is_reversed: bool, filter: &
 fn text(topology: &Topology, address: &Address) -> String {
     let role = topology.node(address).map_or("", role);
     let state = if topology.node(address).is_some_and(|node| node.live().is_some()) { "up" } else { "down" };
-    format!("{address} {role} {state}").to_lowercase()
+    format!("{} {role} {state}", topology.label(address)).to_lowercase()
 }
 
 pub(super) fn role(node: &Node) -> &'static str {

@@ -287,7 +287,7 @@ fn the_commands_that_it_prints_work_as_they_are() {
     let run = |line: &str| Command::new("sh").args(["-c", line]).current_dir(local.place()).output().unwrap();
     let outputs: Vec<(&str, Output)> =
         said.lines().filter(|line| line.contains("  # ")).map(|line| (line, run(line))).collect();
-    assert_eq!(outputs.len(), 3, "{said}");
+    assert_eq!(outputs.len(), 4, "{said}");
     for (line, output) in outputs {
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     }

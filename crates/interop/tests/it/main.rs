@@ -49,6 +49,7 @@ mod kubernetes;
 mod libraries;
 mod linearizability;
 mod local;
+mod local_resize;
 mod lock_command;
 mod lock_node;
 mod lock_signals;

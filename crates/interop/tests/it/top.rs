@@ -28,7 +28,7 @@ fn a_deployment_is_shown_as_it_changes() {
     terminal.await_text("2 nodes, nothing is wrong");
     terminal.await_text(&format!("   127.0.0.1:{}", replica.port()));
     assert!(matches!(primary.call(&["SET", "a", "1"]), Some(Reply::Simple(_))));
-    terminal.await_text(" 1 keys");
+    terminal.await_text(" 1 key ");
     terminal.press("j\r");
     terminal.await_text(&format!("replica of 127.0.0.1:{}", primary.port()));
     terminal.press("\x1b");

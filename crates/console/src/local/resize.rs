@@ -1,0 +1,239 @@
+//! `quorate up add` and `quorate up remove`: change the number of servers in a local deployment that runs.
+//!
+//! Both take the steps that the manual gives an operator, and print each `quorate` command that they run.
+
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use quorate_resp::Reply;
+use quorate_topology::{Address, Explorer, Facts, Topology};
+
+use super::DeploymentFolder;
+use super::deployment::{Deployment, Strategy, ask, here, own_program};
+use super::folder::Process;
+
+/// The most servers of a deployment. Its Sentinels begin 1000 ports higher, and each node takes an address in 127.0.1.0/24.
+pub(super) const MOST_SERVERS: u16 = 100;
+
+#[derive(clap::Subcommand)]
+pub(super) enum Resize {
+    /// Start more servers, and join them to the deployment that runs.
+    #[command(
+        after_help = "A new server gets the directives of the others. It becomes a replica, in a cluster of the primary with the \
+            fewest. A self-forming cluster decides by itself: one new node becomes a replica, and two become a new shard. With \
+            redlock, the server is independent.\n\n\
+            Examples:\n  \
+            quorate up add              one more server\n  \
+            quorate up add --nodes 2    a self-forming cluster moves slots to them"
+    )]
+    Add {
+        /// Number of new servers.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(MOST_SERVERS)))]
+        nodes: u16,
+        #[command(flatten)]
+        common: Common,
+    },
+    /// Give the work of a server to the others, stop it, and delete its files.
+    #[command(after_help = "A primary hands its role or its slots over first, so no write is lost.\n\n\
+            Examples:\n  \
+            quorate up remove server-1    by its name\n  \
+            quorate up remove 7003        by its port")]
+    Remove {
+        /// Name or port of the server.
+        node: String,
+        #[command(flatten)]
+        common: Common,
+    },
+}
+
+#[derive(clap::Args)]
+pub(super) struct Common {
+    /// Maximum time for each step, in seconds.
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600))]
+    within: u64,
+    #[command(flatten)]
+    folder: DeploymentFolder,
+}
+
+pub(super) async fn resize(order: Resize) -> Result<u8> {
+    let (Resize::Add { common, .. } | Resize::Remove { common, .. }) = &order;
+    let within = Duration::from_secs(common.within);
+    let mut deployment = Deployment::open(&common.folder.dir)?;
+    let before = deployment.explore(within, Explorer::is_settled).await.1;
+    match &order {
+        Resize::Add { nodes, .. } => add(&mut deployment, *nodes, &before, within).await?,
+        Resize::Remove { node, .. } => remove(&mut deployment, node, &before, within).await?,
+    }
+    Ok(0)
+}
+
+async fn add(deployment: &mut Deployment, count: u16, before: &Topology, within: Duration) -> Result<()> {
+    let strategy = deployment.plan.strategy;
+    let primary = primary_port(before).context("no primary answers; start one with quorate chaos heal")?;
+    let first = deployment.plan.port;
+    let indexes = (0..MOST_SERVERS).filter(|index| deployment.folder.find(&(first + index).to_string()).is_err());
+    let indexes: Vec<u16> = indexes.take(usize::from(count)).collect();
+    ensure!(indexes.len() == usize::from(count), "a local deployment has at most {MOST_SERVERS} servers");
+    indexes.iter().try_for_each(|index| deployment.plan.require_free_server(first + index))?;
+    let mut added = Vec::new();
+    for index in indexes {
+        let port = deployment.start_beside(index, primary)?;
+        let (name, address) = (deployment.folder.find(&port.to_string())?.name.clone(), here(port));
+        let mut joined = ask(port, &["PING"]).await.map(drop);
+        if joined.is_ok() && strategy == Strategy::Cluster && !deployment.plan.is_self_forming {
+            joined = run(&["cluster", "add-node", &address.to_string(), &here(primary).to_string(), "--replica-of"]);
+        }
+        joined.with_context(|| format!("{name} has not joined; quorate up remove {name} deletes it"))?;
+        println!("{name} runs at {address}");
+        added.push(address);
+    }
+    let has_work = |facts: &Facts| match facts.cluster.as_ref().and_then(|view| view.myself()) {
+        Some(own) => own.slot_count() > 0 || own.primary.is_some(),
+        None => true,
+    };
+    let all_work =
+        |now: &Topology| added.iter().all(|new| now.node(new).and_then(|node| node.live()).is_some_and(has_work));
+    conclude(deployment, before, within, all_work).await
+}
+
+async fn remove(deployment: &mut Deployment, name: &str, before: &Topology, within: Duration) -> Result<()> {
+    let process = deployment.folder.find(name)?.clone();
+    let (name, address) = (&process.name, here(process.port));
+    ensure!(process.is_server(), "{name} is no server; quorate chaos kill {name} stops it");
+    ensure!(!deployment.folder.is_paused(&process), "{name} is paused; run quorate chaos heal {name} first");
+    let others = before.live().filter(|(node, facts)| facts.holds_data() && node.address != address);
+    let others: Vec<&Address> = others.map(|(node, _)| &node.address).collect();
+    ensure!(!others.is_empty(), "no other server answers; quorate down --delete ends the whole deployment");
+    match deployment.plan.strategy {
+        Strategy::Cluster => leave_cluster(deployment, &process, before, within),
+        Strategy::Replication | Strategy::Sentinel => leave_shard(deployment, &process, before, within).await,
+        Strategy::Redlock => deployment.folder.stop(&process),
+    }
+    .with_context(|| format!("can't remove {name}"))?;
+    let is_unknown = |now: &Topology| now.live().all(|(_, facts)| !facts.named().contains(&&address));
+    // The folder of a node that others still know is needed to start it again.
+    deployment.explore(within, |now| now.is_settled() && is_unknown(now.topology())).await;
+    deployment.folder.forget(name)?;
+    println!("{name} was removed");
+    conclude(deployment, before, within, is_unknown).await
+}
+
+fn leave_cluster(deployment: &Deployment, process: &Process, before: &Topology, within: Duration) -> Result<()> {
+    let address = here(process.port);
+    let knows_it = |facts: &Facts| facts.named().contains(&&address);
+    let Some((member, _)) = before.live().find(|(node, facts)| node.address != address && knows_it(facts)) else {
+        // The node has never joined, or the cluster has retired it.
+        return deployment.folder.stop(process);
+    };
+    let (leaving, seconds) = (address.to_string(), within.as_secs().to_string());
+    if deployment.plan.is_self_forming && deployment.folder.runs(process) {
+        if let Err(error) = run(&["cluster", "leave", &leaving, "--timeout", &seconds]) {
+            run(&["cluster", "leave", &leaving, "--cancel"])?;
+            return Err(error);
+        }
+    } else {
+        let facts = before.node(&address).and_then(|node| node.live());
+        if facts.is_some_and(|facts| facts.is_primary() && !facts.replicas.is_empty()) {
+            run(&["handover", "--within", &seconds, &leaving])?;
+        }
+        run(&["cluster", "del-node", "--yes", &member.address.to_string(), &leaving])?;
+    }
+    deployment.folder.stop(process)
+}
+
+/// Takes a server away from its primary, its replicas and its Sentinels.
+async fn leave_shard(deployment: &Deployment, process: &Process, before: &Topology, within: Duration) -> Result<()> {
+    let address = here(process.port);
+    ensure!(primary_port(before).is_some(), "no primary answers; start it with quorate chaos heal");
+    if before.node(&address).and_then(|node| node.live()).is_some_and(Facts::is_primary) {
+        run(&["handover", "--within", &within.as_secs().to_string(), &address.to_string()])?;
+    }
+    let leader = |now: &Topology| primary_port(now).filter(|port| *port != process.port);
+    let has_moved = |now: &Topology| {
+        let Some(primary) = leader(now).map(here) else { return false };
+        let mut watched = now.live().flat_map(|(_, facts)| &facts.watched);
+        watched.all(|watched| watched.primary == primary && watched.flags == ["master"])
+    };
+    let (has_moved, now) = deployment.explore(within, |now| now.is_settled() && has_moved(now.topology())).await;
+    let primary = leader(&now).filter(|_| has_moved).context("the nodes don't agree on a primary")?;
+    deployment.folder.stop(process)?;
+    if now.node(&here(primary)).and_then(|node| node.live()).is_some_and(|facts| facts.is_durable) {
+        retire(primary, &address, within).await?;
+    }
+    // After a restart, a server must not follow the address of the removed one.
+    for (node, _) in now.live().filter(|(node, facts)| facts.holds_data() && node.address != address) {
+        ask(node.address.port, &["CONFIG", "REWRITE"]).await?;
+    }
+    let has_let_go = |now: &Explorer| {
+        let facts = now.topology().node(&here(primary)).and_then(|node| node.live());
+        facts.is_some_and(|facts| facts.replicas.iter().all(|replica| replica.address != address))
+    };
+    deployment.explore(within, has_let_go).await;
+    // Sentinels remember a replica for ever. After a reset, they learn the others from the primary again.
+    for (node, _) in now.live().filter(|(_, facts)| !facts.holds_data()) {
+        ask(node.address.port, &["SENTINEL", "RESET", "*"]).await?;
+    }
+    Ok(())
+}
+
+/// Takes a stopped server out of the voters of the sync set. The primary refuses while an earlier change is under way.
+async fn retire(primary: u16, voter: &Address, within: Duration) -> Result<()> {
+    let (voter, deadline) = (voter.to_string(), tokio::time::Instant::now() + within);
+    loop {
+        let refusal = ask(primary, &["SYNCSET", "RETIRE", &voter]).await.err();
+        if !mentions(&ask(primary, &["SYNCSET", "INFO"]).await?, &voter) {
+            return Ok(());
+        }
+        if tokio::time::Instant::now() > deadline {
+            return Err(refusal.unwrap_or_else(|| anyhow::anyhow!("{voter} is still a voter; see SYNCSET INFO")));
+        }
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+fn mentions(reply: &Reply, word: &str) -> bool {
+    match reply {
+        Reply::Array(items) => items.iter().any(|item| mentions(item, word)),
+        Reply::Bulk(text) => text == word.as_bytes(),
+        _ => false,
+    }
+}
+
+/// The port of a primary that answers; in a cluster, of one with slots.
+fn primary_port(topology: &Topology) -> Option<u16> {
+    let has_slots =
+        |facts: &Facts| facts.cluster.as_ref().is_none_or(|view| view.myself().is_some_and(|own| own.slot_count() > 0));
+    topology.live().find(|(_, facts)| facts.is_primary() && has_slots(facts)).map(|(node, _)| node.address.port)
+}
+
+/// Waits until the change is complete, and prints the state. Nodes that were down before may keep the deployment degraded.
+async fn conclude(
+    deployment: &Deployment,
+    before: &Topology,
+    within: Duration,
+    is_done: impl Fn(&Topology) -> bool,
+) -> Result<()> {
+    let was_well = super::readiness::is_ready(before, false);
+    let holds = |now: &Explorer| {
+        let topology = now.topology();
+        now.is_settled() && is_done(topology) && (!was_well || super::readiness::is_ready(topology, false))
+    };
+    let (is_complete, topology) = deployment.explore(within, holds).await;
+    print!("\n{}", crate::report::report(&topology, &topology.health()));
+    ensure!(is_complete, "the change goes on after {} s; quorate status shows its progress", within.as_secs());
+    Ok(())
+}
+
+/// Runs a command of this program, as an operator would.
+fn run(words: &[&str]) -> Result<()> {
+    let line = format!("quorate {}", words.join(" "));
+    println!("$ {line}");
+    let mut command = Command::new(own_program()?);
+    // The nodes of a local deployment have no password.
+    command.args(words).stdin(Stdio::null()).env_remove("QUORATE_AUTH").env_remove("REDISCLI_AUTH");
+    match command.status().with_context(|| format!("can't run {line}"))? {
+        status if status.success() => Ok(()),
+        _ => bail!("{line} has failed"),
+    }
+}

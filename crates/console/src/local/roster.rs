@@ -1,0 +1,60 @@
+//! The addresses and names of the nodes of a local deployment, for `quorate status`, `top` and `dashboard`.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use quorate_topology::Address;
+
+use super::FOLDER;
+use super::deployment::here;
+use super::folder::Folder;
+use crate::WrongArguments;
+
+#[derive(Debug, Clone, clap::Args)]
+pub(crate) struct RosterFolder {
+    /// Folder of the deployment that quorate up started, which gives its nodes their names (default: quorate-local).
+    #[arg(long, value_name = "FOLDER")]
+    dir: Option<PathBuf>,
+}
+
+/// The list of nodes in a folder of `quorate up`. Nodes may be added and removed while it is in use.
+#[derive(Debug)]
+pub(crate) struct Roster {
+    path: PathBuf,
+    /// Whether the user gave no address, so that the list also says which nodes to ask.
+    pub(crate) has_seeds: bool,
+}
+
+impl RosterFolder {
+    /// The nodes to ask first, and the local deployment if there is one. `given` has the addresses on the command line.
+    pub(crate) fn locate(&self, given: &[Address]) -> Result<(Vec<Address>, Option<Roster>)> {
+        let path = self.dir.as_deref().unwrap_or(Path::new(FOLDER));
+        let folder = match Folder::open(path) {
+            Ok(folder) => folder,
+            Err(_) if self.dir.is_none() && !given.is_empty() => return Ok((given.to_vec(), None)),
+            Err(error) => {
+                let remedy = "give the address of any node as HOST:PORT, or the folder with --dir";
+                return Err(WrongArguments(format!("{error}; {remedy}")).into());
+            }
+        };
+        let roster = Roster { path: folder.path.clone(), has_seeds: given.is_empty() };
+        if roster.has_seeds {
+            return Ok((names(&folder).into_keys().collect(), Some(roster)));
+        }
+        // Other servers may have taken the ports of a deployment that was stopped.
+        let runs = folder.nodes().any(|node| folder.runs(node));
+        Ok((given.to_vec(), runs.then_some(roster)))
+    }
+}
+
+impl Roster {
+    /// The present nodes. None if the folder is gone.
+    pub(crate) fn read(&self) -> Option<BTreeMap<Address, String>> {
+        Folder::open(&self.path).ok().as_ref().map(names)
+    }
+}
+
+pub(super) fn names(folder: &Folder) -> BTreeMap<Address, String> {
+    folder.nodes().map(|node| (here(node.port), node.name.clone())).collect()
+}

@@ -1,0 +1,130 @@
+//! Tests `quorate up add` and `remove`, the self-forming cluster of `quorate up`, and the views without an address.
+
+use quorate_interop::local::Local;
+use quorate_interop::{await_data, await_that, free_port, http};
+use serde_json::Value;
+
+/// The names of all nodes that `quorate status` finds without an address.
+fn names(state: &Value) -> Vec<&str> {
+    state["nodes"].as_array().into_iter().flatten().map(|node| node["name"].as_str().unwrap_or("?")).collect()
+}
+
+fn status(local: &Local) -> Value {
+    serde_json::from_slice(&local.run(&["status", "--json"]).stdout).unwrap()
+}
+
+/// Sends a request to a server, and follows a redirection.
+fn call(mut port: u16, line: &str) -> String {
+    let mut reply = String::new();
+    for _ in 0..3 {
+        let client = quorate_client::Client::connect(([127, 0, 0, 1], port).into(), quorate_interop::TIMEOUT);
+        let Ok(mut client) = client else { break };
+        reply = quorate_interop::cluster::call(&mut client, line);
+        let Some((_, next)) = reply.rsplit_once(':').filter(|_| reply.contains("MOVED")) else { break };
+        port = next.parse().unwrap();
+    }
+    reply
+}
+
+fn fill(port: u16) {
+    (0..20).for_each(|key| await_that("the key is written", || call(port, &format!("SET key{key} {key}")) == "OK"));
+}
+
+fn require_keys(port: u16) {
+    for key in 0..20 {
+        await_data("the key is kept", || call(port, &format!("GET key{key}")) == key.to_string());
+    }
+}
+
+fn refusal(local: &Local, words: &[&str]) -> (Option<i32>, String) {
+    let output = local.run(words);
+    (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+}
+
+#[test]
+fn a_self_forming_cluster_grows_by_a_shard_and_lets_a_primary_go() {
+    let local = Local::up(&["cluster", "--self-forming", "--nodes", "3"]);
+    let base = local.ports.base;
+    fill(base);
+    let said = local.must(&["up", "add"]);
+    assert!(
+        said.contains("cluster of 4 shards") && said.contains(&format!("server-4 127.0.0.1:{}", base + 3)),
+        "{said}"
+    );
+    let said = local.must(&["up", "remove", "server-1"]);
+    assert!(said.contains("cluster of 3 shards"), "{said}");
+    assert_eq!(names(&status(&local)), ["server-2", "server-3", "server-4"]);
+    require_keys(base + 3);
+}
+
+#[test]
+fn a_primary_of_a_cluster_is_replaced_by_the_replica_that_was_added() {
+    let local = Local::up(&["cluster", "--nodes", "3"]);
+    let base = local.ports.base;
+    fill(base);
+    local.must(&["up", "add"]);
+    let primary = status(&local)["nodes"][3]["of"].as_str().unwrap().rsplit_once(':').unwrap().1.to_owned();
+    let said = local.must(&["up", "remove", &primary]);
+    assert!(said.contains("cluster of 3 shards") && !names(&status(&local)).contains(&"?"), "{said}");
+    require_keys(base + 3);
+}
+
+#[test]
+fn the_primary_of_durable_writes_is_removed_and_the_dashboard_follows() {
+    let port = free_port();
+    let local = Local::up(&["sentinel", "--nodes", "2", "--durable", "--dashboard", &port.to_string()]);
+    let base = local.ports.base;
+    fill(base);
+    local.must(&["up", "add"]);
+    let said = local.must(&["up", "remove", "server-1"]);
+    assert!(said.contains("healthy: 5 nodes") && !local.place().join("quorate-local/server-1").exists(), "{said}");
+    require_keys(base + 2);
+    await_that("the page shows the present nodes by name", || {
+        let state: Value =
+            http::get(port, "/api/state").and_then(|(_, text)| serde_json::from_str(&text).ok()).unwrap_or_default();
+        names(&state) == ["server-2", "server-3", "sentinel-1", "sentinel-2", "sentinel-3"]
+    });
+    assert!(refusal(&local, &["up", "remove", "sentinel-1"]).1.contains("sentinel-1 is no server"));
+}
+
+#[test]
+fn a_replica_that_restarts_follows_the_primary_that_has_replaced_the_removed_one() {
+    let local = Local::empty();
+    let base = local.ports.base;
+    let said = local.must(&["up", "replication", "--port", &base.to_string(), "--", "--maxmemory", "64mb"]);
+    assert!(said.contains(&format!("Connect with: redis-cli -p {base}\n")), "{said}");
+    local.must(&["up", "remove", "server-1"]);
+    let state = status(&local);
+    let replica = state["nodes"].as_array().unwrap().iter().find(|node| node["role"] == "replica").unwrap();
+    let replica = replica["name"].as_str().unwrap();
+    local.must(&["chaos", "kill", replica]);
+    local.must(&["chaos", "heal", replica]);
+    await_that("both servers are healthy", || local.run(&["status", "--quiet"]).status.success());
+    // The new server takes the free name, with the directives of the others.
+    assert!(local.must(&["up", "add"]).contains("healthy: 3 nodes"));
+    assert!(call(base, "INFO memory").contains("maxmemory:67108864") && call(base, "INFO").contains("role:slave"));
+}
+
+#[test]
+fn a_dead_server_is_removed_and_the_last_one_stays() {
+    let local = Local::up(&["redlock", "--nodes", "2"]);
+    local.must(&["chaos", "kill", "server-2"]);
+    local.must(&["up", "remove", "server-2"]);
+    assert!(refusal(&local, &["up", "remove", "server-1"]).1.contains("no other server answers"));
+    assert_eq!(names(&status(&local)), ["server-1"]);
+    let by_address = local.must(&["status", &format!("127.0.0.1:{}", local.ports.base)]);
+    assert!(by_address.contains("server-1 127.0.0.1:") && by_address.contains("healthy: 1 node,"), "{by_address}");
+}
+
+#[test]
+fn without_an_address_and_a_deployment_the_views_say_what_to_give() {
+    let local = Local::empty();
+    for view in ["status", "top", "dashboard"] {
+        let (code, said) = refusal(&local, &[view]);
+        assert!(
+            code == Some(64) && said.contains("no deployment in quorate-local") && said.contains("HOST:PORT"),
+            "{said}"
+        );
+    }
+    assert!(refusal(&local, &["up", "sentinel", "--self-forming"]).1.contains("only a cluster"));
+}
