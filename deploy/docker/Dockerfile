@@ -3,6 +3,8 @@
 # docker buildx build --platform linux/amd64,linux/arm64 -f deploy/docker/Dockerfile -t REGISTRY/quorate --push .
 FROM --platform=$BUILDPLATFORM docker.io/library/rust:1.95-bookworm AS build
 ARG TARGETARCH
+# The build context lacks the history: --build-arg QUORATE_COMMIT=$(git rev-parse --short=10 HEAD) names the commit for --version.
+ARG QUORATE_COMMIT
 WORKDIR /src
 COPY . .
 # The build runs on this machine's processor, also for another one: emulation would take hours. On arm64, kernels use pages of 4 to

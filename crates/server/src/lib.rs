@@ -16,3 +16,6 @@ pub const REDIS_VERSION: &str = "7.2.4";
 
 /// The version of Quorate.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// The commit from which this program was compiled, with `-modified` if the sources differed from it, or `unknown`. See `build.rs`.
+pub const COMMIT: &str = env!("QUORATE_COMMIT");

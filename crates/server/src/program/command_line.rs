@@ -12,7 +12,7 @@ use quorate_config::Source;
 
 use crate::persist::aof;
 use crate::program::manual;
-use crate::{REDIS_VERSION, VERSION};
+use crate::{COMMIT, REDIS_VERSION, VERSION};
 
 /// The task of this process.
 pub enum Invocation {
@@ -208,15 +208,15 @@ fn server(arguments: &[Vec<u8>]) -> Invocation {
 
 /// The text of `--version`. Scripts read `v=`.
 fn version() -> String {
-    format!("Quorate server v={REDIS_VERSION} quorate={VERSION} malloc=jemalloc bits={}", usize::BITS)
+    format!("Quorate server v={REDIS_VERSION} quorate={VERSION} malloc=jemalloc bits={} commit={COMMIT}", usize::BITS)
 }
 
 /// The text of `--version` under the name of another server. Programs read the fields of the original by their order,
-/// so ours comes last.
+/// so ours come last.
 fn version_as(name: &str) -> String {
     format!(
         "{name} server v={REDIS_VERSION} sha=00000000:0 malloc=jemalloc-5.3.1 bits={} build=0000000000000000 \
-         quorate={VERSION}",
+         quorate={VERSION} commit={COMMIT}",
         usize::BITS
     )
 }
@@ -310,7 +310,9 @@ mod tests {
             };
             assert_eq!((own, version), (name, REDIS_VERSION));
         }
-        assert!(said("quorate").starts_with("Quorate server v="));
+        let released = format!("Quorate server v={REDIS_VERSION} quorate={VERSION} malloc=jemalloc bits=64");
+        assert_eq!(said("quorate"), format!("{released} commit={COMMIT}"));
+        assert!(!COMMIT.is_empty() && !COMMIT.contains(char::is_whitespace), "{COMMIT:?}");
     }
 
     #[test]

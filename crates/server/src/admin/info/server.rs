@@ -33,6 +33,7 @@ pub(crate) fn identity(lines: &mut Lines, config: &Config, process: &Identity<'_
     lines.field("redis_build_id", "0000000000000000");
     lines.field("server_name", "quorate");
     lines.field("quorate_version", crate::VERSION);
+    lines.field("quorate_commit", crate::COMMIT);
     lines.field("redis_mode", process.mode);
     let words = [system.sysname(), system.release(), system.machine()];
     lines.field("os", words.map(|word| word.to_string_lossy().into_owned()).join(" "));
