@@ -25,7 +25,7 @@ pub(crate) trait Choice: Copy + PartialEq + 'static {
 }
 
 #[derive(Debug)]
-pub(crate) struct Words(Vec<&'static str>);
+pub(crate) struct Words(pub(crate) Vec<&'static str>);
 
 impl Words {
     /// Finds the word that equals `argument`, ignoring case.

@@ -54,5 +54,6 @@ pub use text::{Secret, Text};
 
 /// The names of all directives, without those that exist only for tests.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    directives::all().filter(|spec| !spec.is_hidden()).map(|spec| spec.name)
+    let is_for_tests = |spec: &Spec| directives::testing::TABLE.iter().any(|own| own.name == spec.name);
+    directives::all().filter(move |spec| !is_for_tests(spec)).map(|spec| spec.name)
 }

@@ -4,7 +4,8 @@ use std::fmt::Write as _;
 
 use crate::config::Config;
 use crate::directives::{self, OTHER_DEFAULTS};
-use crate::spec::{Meaning, Origin, Spec};
+use crate::quantity::{Bounds, INT, LONG, Notation};
+use crate::spec::{Flags, Form, Kind, Meaning, Origin, Spec};
 
 pub fn page() -> String {
     let mut page = String::from(
@@ -46,41 +47,112 @@ pub fn page() -> String {
         let here = String::from_utf8_lossy(&spec.get(&defaults)).into_owned();
         let _ = writeln!(page, "| `{}` | `{}` | `{here}` | {} |", other.name, other.redis, other.why);
     }
-    page.push_str("\n## Only in Quorate\n\n| directive | default |\n| --- | --- |\n");
+    page.push_str("\n## Only in Quorate\n\n| directive | default | meaning |\n| --- | --- | --- |\n");
     for spec in directives::all().filter(|spec| spec.origin == Origin::Quorate) {
-        let _ = writeln!(page, "| `{}` | `{}` |", spec.name, String::from_utf8_lossy(&spec.get(&defaults)));
+        let _ = writeln!(page, "| `{}` | {} | {} |", spec.name, default(spec, &defaults), spec.summary);
     }
     page
 }
 
-/// Every directive with its default: one table for each area.
+const INTRODUCTION: &str = "# Every directive
+
+Write a directive into the configuration file, or on the command line after two dashes: `--port 6380`. CONFIG SET changes it while the
+server runs, unless it *needs a restart*. Sentinels have [further directives](sentinel-directives.md).
+
+- A size in bytes may have a unit: `k`, `m` and `g` are powers of 1000, and `kb`, `mb` and `gb` are powers of 1024.
+- A range includes both ends. Further names of a directive stand below its first one.
+- [Directives that differ from Redis](directives.md) lists other defaults, and all directives without an effect.
+
+This page is generated from the tables in `crates/config/src/directives/`.
+";
+
+/// The lines that `parse.rs` reads itself, because they are no values: CONFIG GET doesn't know them.
+const STATEMENTS: &str = "
+## Only in files and on the command line
+
+| line | meaning |
+| --- | --- |
+| `include PATTERN` | Read the files that match, at this place. |
+| `user NAME RULE ...` | Define [a user](users.md). |
+| `rename-command OLD NEW` | Give a command another name. With `\"\"`, clients can't call it. |
+| `loadmodule PATH` | Stops the server at its start, because modules can't be loaded. |
+";
+
+/// Every directive with its values, its default and its meaning: one table for each area.
 pub fn reference() -> String {
-    let mut page = String::from(
-        "# Every directive\n\n\
-         Write a directive into the configuration file, or on the command line after two dashes: `--port 6380`.\n\
-         CONFIG SET changes the directives marked *at once* while the server runs. The others need a restart.\n\
-         [Directives that differ from Redis](directives.md) has the reasons why some directives have no effect.\n\n\
-         This page is generated from the tables in `crates/config/src/directives/`.\n",
-    );
+    let mut page = String::from(INTRODUCTION);
     let defaults = Config::default();
     for (title, table) in directives::AREAS {
-        let _ = write!(page, "\n## {title}\n\n| directive | default | applies | note |\n| --- | --- | --- | --- |\n");
-        for spec in table.iter().filter(|spec| !spec.is_hidden()) {
+        let _ = write!(page, "\n## {title}\n\n| directive | values | default | meaning |\n| --- | --- | --- | --- |\n");
+        let (live, others): (Vec<&Spec>, Vec<&Spec>) = table.iter().partition(|spec| spec.meaning == Meaning::Live);
+        for spec in live.into_iter().chain(others) {
             let names: Vec<String> = spec.names().map(|name| format!("`{name}`")).collect();
-            let default = String::from_utf8_lossy(&spec.get(&defaults)).replace('|', "\\|");
-            let default = if default.is_empty() { String::new() } else { format!("`{default}`") };
-            let changes = if spec.is_immutable() { "after a restart" } else { "at once" };
-            let effect = match (spec.meaning, spec.origin) {
-                (Meaning::Accepted(_), _) => "no effect",
-                (Meaning::ToCome(_), _) => "not yet in effect",
-                (_, Origin::Quorate) => "only in Quorate",
-                (_, Origin::Later) => "not in Redis 7.2",
-                (_, Origin::Redis) => "",
-            };
-            let _ = writeln!(page, "| {} | {default} | {changes} | {effect} |", names.join(" "));
+            let (values, default) = (values(spec), default(spec, &defaults));
+            let _ = writeln!(page, "| {} | {values} | {default} | {} |", names.join("<br>"), meaning(spec));
         }
     }
-    page
+    page + STATEMENTS
+}
+
+/// The values that the parser accepts, with their unit.
+fn values(spec: &Spec) -> String {
+    let listed = |words: &[&str]| words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(", ");
+    match &spec.kind {
+        Kind::Switch { .. } | Kind::Kept { form: Form::Switch, .. } => listed(&["yes", "no"]),
+        Kind::Number { bounds, .. } | Kind::Kept { form: Form::Number(bounds), .. } => {
+            range(*bounds, spec.takes.unwrap_or_default())
+        }
+        Kind::Choice { words, .. } => listed(&words().0),
+        Kind::Kept { form: Form::Choice(words), .. } => listed(words),
+        Kind::Text { .. } | Kind::Special { .. } | Kind::Kept { .. } => spec.takes.unwrap_or("text").to_owned(),
+    }
+}
+
+fn range(bounds: Bounds, unit: &str) -> String {
+    let number = |value: i128| match value {
+        _ if value == i128::from(i64::MIN) => "-2⁶³".to_owned(),
+        _ if value == i128::from(i32::MIN) => "-2³¹".to_owned(),
+        INT => "2³¹-1".to_owned(),
+        _ if value == i128::from(u32::MAX) => "2³²-1".to_owned(),
+        LONG => "2⁶³-1".to_owned(),
+        _ if value == i128::from(u64::MAX) => "2⁶⁴-1".to_owned(),
+        _ => bounds.show(value),
+    };
+    let (low, high) = (number(bounds.low), number(bounds.high));
+    match bounds.notation {
+        Notation::Decimal => format!("{low} to {high} {unit}").trim_end().to_owned(),
+        Notation::Octal => format!("{low} to {high}, in octal"),
+        Notation::Memory => format!("{low} to {high} bytes"),
+        Notation::MemoryOrPercent => format!("0 to {high} bytes, or `1%` to `{low}` of `maxmemory`"),
+    }
+}
+
+fn default(spec: &Spec, defaults: &Config) -> String {
+    let default = match &spec.kind {
+        Kind::Number { bounds, get, .. } => bounds.write(get(defaults)),
+        _ => String::from_utf8_lossy(&spec.get(defaults)).into_owned(),
+    };
+    if default.is_empty() { "none".to_owned() } else { format!("`{default}`") }
+}
+
+fn meaning(spec: &Spec) -> String {
+    match spec.meaning {
+        Meaning::Accepted(why) => format!("*No effect:* {why}."),
+        Meaning::ToCome(why) => format!("*No effect yet:* {why}."),
+        Meaning::Live => {
+            let restart = if spec.is_immutable() { " *Needs a restart.*" } else { "" };
+            let protected = match spec.flags.has(Flags::PROTECTED) {
+                true => " *CONFIG SET needs `enable-protected-configs`.*",
+                false => "",
+            };
+            let origin = match spec.origin {
+                Origin::Quorate => " *Only in Quorate.*",
+                Origin::Later => " *Not in Redis 7.2.*",
+                Origin::Redis => "",
+            };
+            [spec.summary, restart, protected, origin].concat()
+        }
+    }
 }
 
 fn section(page: &mut String, title: &str, text: &str, why: impl Fn(&Spec) -> Option<&'static str>) {
@@ -96,16 +168,44 @@ fn section(page: &mut String, title: &str, text: &str, why: impl Fn(&Spec) -> Op
 mod tests {
     use super::*;
 
-    /// After a change of the tables, regenerate the pages with `UPDATE_DOCS=1 cargo test -p quorate-config page`.
+    const UPDATE: &str = "UPDATE_DOCS=1 cargo test --workspace --lib generated_pages";
+
     #[test]
-    fn the_documentation_says_what_the_tables_say() {
+    fn the_generated_pages_say_what_the_tables_say() {
         for (name, page) in [("directives.md", page()), ("configuration.md", reference())] {
             let path = format!("{}/../../docs/{name}", env!("CARGO_MANIFEST_DIR"));
             if std::env::var_os("UPDATE_DOCS").is_some() {
                 std::fs::write(&path, &page).unwrap();
             }
             let written = std::fs::read_to_string(&path).unwrap();
-            assert!(written == page, "docs/{name} is out of date: run UPDATE_DOCS=1 cargo test -p quorate-config page");
+            assert!(written == page, "docs/{name} is out of date: run {UPDATE}");
+        }
+    }
+
+    #[test]
+    fn each_directive_with_an_effect_has_a_meaning_and_a_unit_or_form() {
+        for spec in directives::all().filter(|spec| spec.meaning == Meaning::Live) {
+            let name = spec.name;
+            assert!(spec.summary.ends_with('.'), "{name} needs .means() with a sentence");
+            let needs_more = match &spec.kind {
+                Kind::Number { bounds, .. } => bounds.notation == Notation::Decimal,
+                kind => matches!(kind, Kind::Text { .. } | Kind::Special { .. }),
+            };
+            assert_eq!(spec.takes.is_some(), needs_more, "{name}: only decimal numbers and texts have .takes()");
+        }
+    }
+
+    #[test]
+    fn a_range_has_its_ends_and_its_unit() {
+        for (name, expected) in [
+            ("timeout", "0 to 2³¹-1 seconds"),
+            ("port", "0 to 65535"),
+            ("unixsocketperm", "0 to 777, in octal"),
+            ("proto-max-bulk-len", "1048576 to 2⁶³-1 bytes"),
+            ("maxmemory-clients", "0 to 2⁶³-1 bytes, or `1%` to `100%` of `maxmemory`"),
+            ("ttl-clock", "`wall`, `steady`"),
+        ] {
+            assert_eq!(values(directives::find(name.as_bytes()).unwrap()), expected);
         }
     }
 

@@ -31,7 +31,14 @@ pub struct Spec {
     pub origin: Origin,
     pub(crate) flags: Flags,
     pub(crate) kind: Kind,
+    /// The effect, in sentences for the reference. A directive without an effect has its reason in `meaning` instead.
+    pub(crate) summary: &'static str,
+    /// The part of the value's description that `kind` lacks: the unit of a decimal number, or the form of a text.
+    pub(crate) takes: Option<&'static str>,
 }
+
+/// The unit of a number that counts nothing, such as a port or a rank.
+pub(crate) const NO_UNIT: &str = "";
 
 /// Whether a directive has an effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -207,7 +214,7 @@ impl Spec {
         [self.name].into_iter().chain(self.aliases.iter().copied())
     }
 
-    /// Whether the directive exists only for tests.
+    /// Whether patterns of CONFIG GET skip the directive.
     pub fn is_hidden(&self) -> bool {
         self.flags.has(Flags::HIDDEN)
     }
@@ -356,6 +363,8 @@ const fn spec(name: &'static str, kind: Kind) -> Spec {
         origin: Origin::Redis,
         flags: Flags::NONE,
         kind,
+        summary: "",
+        takes: None,
     }
 }
 
@@ -408,6 +417,16 @@ pub(crate) const fn kept(name: &'static str, form: Form, default: &'static str, 
 impl Spec {
     pub(crate) const fn also(mut self, aliases: &'static [&'static str]) -> Spec {
         self.aliases = aliases;
+        self
+    }
+
+    pub(crate) const fn means(mut self, summary: &'static str) -> Spec {
+        self.summary = summary;
+        self
+    }
+
+    pub(crate) const fn takes(mut self, unit_or_form: &'static str) -> Spec {
+        self.takes = Some(unit_or_form);
         self
     }
 

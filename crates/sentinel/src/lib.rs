@@ -26,6 +26,7 @@ mod address;
 mod choice;
 mod core;
 mod correct;
+pub mod directives;
 mod down;
 mod event;
 mod failover;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use quorate_stdx::ReplId;
 
 use crate::address::{Addr, is_host};
+use crate::directives;
 use crate::event::Level;
 use crate::hello::{parse_epoch, parse_name};
 use crate::settings::{Globals, Periods, Secret, Watch};
@@ -82,6 +83,8 @@ fn read_line(saved: &mut Saved, line: &[Vec<u8>], periods: &Periods) -> Result<(
         return Err("Unrecognized sentinel configuration statement.");
     };
     let directive = directive.to_ascii_lowercase();
+    // The table is the reference's source, so no directive works without its text.
+    directives::find(&directive).ok_or("Unrecognized sentinel configuration statement.")?;
     match (directive.as_str(), rest) {
         ("monitor", [name, host, port, quorum]) => return monitor(saved, name, [host, port, quorum], periods),
         ("monitor", _) => return Err("Unrecognized sentinel configuration statement."),
@@ -433,7 +436,8 @@ mod tests {
             ("myid abc", "Malformed"),
             ("current-epoch 18446744073709551615", "epoch"),
             ("current-epoch", "Unrecognized"),
-            ("what is this", "No such master"),
+            ("auth-pass m secret", "No such master"),
+            ("what is this", "Unrecognized"),
         ];
         for (line, why) in bad {
             let (index, text) = read(&format!("announce-port 5\n{line}")).unwrap_err();

@@ -5,4 +5,6 @@ pub mod dashboard;
 pub mod manual;
 pub mod metrics;
 pub mod migration;
+#[cfg(test)]
+mod reference;
 pub mod start;

@@ -19,4 +19,6 @@ mod users;
 mod votes;
 mod webhook;
 
+#[cfg(test)]
+pub(crate) use commands::{HELP, commands, subcommands};
 pub use start::run;

@@ -95,9 +95,12 @@ const MEGABYTE: i128 = 1 << 20;
 
 pub(super) static TABLE: &[Spec] = &[
     number("maxclients", decimal(1, u32::MAX as i128), |c| c.clients.max.into(), |c, n| c.clients.max = n as u32)
-        .applies(Apply::MaxClients),
+        .applies(Apply::MaxClients)
+        .takes("connections")
+        .means("Refuse further clients. The server lowers the value if it can't open enough files."),
     number("maxmemory-clients", memory_or_percent(LONG), get_client_memory, set_client_memory)
-        .applies(Apply::ClientMemory),
+        .applies(Apply::ClientMemory)
+        .means("Close the largest client while the buffers of all clients need more. 0 is no limit."),
     number(
         "client-query-buffer-limit",
         memory(MEGABYTE, LONG),
@@ -106,16 +109,23 @@ pub(super) static TABLE: &[Spec] = &[
             c.clients.query_buffer_max = n as u64;
         },
     )
-    .is(Flags::DEBUG),
+    .is(Flags::DEBUG)
+    .means("Close a client whose unprocessed requests need more."),
     number(
         "proto-max-bulk-len",
         memory(MEGABYTE, LONG),
         |c| c.clients.bulk_len_max.into(),
         |c, n| c.clients.bulk_len_max = n as u64,
     )
-    .is(Flags::DEBUG),
+    .is(Flags::DEBUG)
+    .means("The largest argument of a request, and the longest string value."),
     special("client-output-buffer-limit", get_output_buffer, set_output_buffer, Lines::As(output_buffer_lines))
-        .is(Flags::MANY),
+        .is(Flags::MANY)
+        .takes("`CLASS HARD SOFT SECONDS` ...")
+        .means(
+            "Close a client whose unread replies exceed HARD bytes, or SOFT bytes for SECONDS. The classes are \
+         `normal`, `replica` and `pubsub`. 0 is no limit.",
+        ),
     number(
         "tracking-table-max-keys",
         decimal(0, LONG),
@@ -123,7 +133,9 @@ pub(super) static TABLE: &[Spec] = &[
         |c, n| {
             c.clients.tracked_keys_max = n as u64;
         },
-    ),
+    )
+    .takes("keys")
+    .means("The most keys that CLIENT TRACKING remembers. Beyond that, it invalidates some. 0 is no limit."),
 ];
 
 fn get_client_memory(config: &Config) -> i128 {

@@ -8,7 +8,7 @@ use crate::choice::Choice;
 use crate::config::{Config, from_millis, millis};
 use crate::quantity::{INT, LONG, decimal, memory};
 use crate::spec::{
-    Apply, Flags, Form, How, Lines, Refusal, Spec, checked_text, choice, kept, number, special, switch, text,
+    Apply, Flags, Form, How, Lines, NO_UNIT, Refusal, Spec, checked_text, choice, kept, number, special, switch, text,
 };
 use crate::text::{Secret, Text, shown};
 
@@ -246,16 +246,25 @@ fn set_slot_stats(config: &mut Config, arguments: &[&[u8]], _: How) -> Result<()
 }
 
 pub(super) static TABLE: &[Spec] = &[
-    switch("cluster-enabled", |c| c.cluster.enabled, |c, on| c.cluster.enabled = on).is(Flags::IMMUTABLE),
+    switch("cluster-enabled", |c| c.cluster.enabled, |c, on| c.cluster.enabled = on)
+        .is(Flags::IMMUTABLE)
+        .means("Run as a node of a cluster."),
     text("cluster-config-file", |c| c.cluster.file.as_bytes(), |c, text| c.cluster.file = text.into())
-        .is(Flags::IMMUTABLE),
-    number("cluster-port", PORT, |c| c.cluster.port.into(), |c, n| c.cluster.port = n as u16).is(Flags::IMMUTABLE),
+        .is(Flags::IMMUTABLE)
+        .takes("path")
+        .means("The file in which the node stores its ID and its view of the cluster. Each node needs its own."),
+    number("cluster-port", PORT, |c| c.cluster.port.into(), |c, n| c.cluster.port = n as u16)
+        .is(Flags::IMMUTABLE)
+        .takes(NO_UNIT)
+        .means("The port of the cluster bus. 0 is the clients' port plus 10000."),
     number(
         "cluster-node-timeout",
         decimal(0, LONG),
         |c| millis(c.cluster.node_timeout),
         |c, n| c.cluster.node_timeout = from_millis(n),
-    ),
+    )
+    .takes("milliseconds")
+    .means("Suspect a node that is silent for this time. A node whose process has died is suspected at once."),
     number(
         "cluster-replica-validity-factor",
         decimal(0, INT),
@@ -264,7 +273,9 @@ pub(super) static TABLE: &[Spec] = &[
             c.cluster.replica_validity_factor = n as u32;
         },
     )
-    .also(&["cluster-slave-validity-factor"]),
+    .also(&["cluster-slave-validity-factor"])
+    .takes("node timeouts")
+    .means("A replica does not stand for election if its link has been down for longer than this. 0 is no limit."),
     number(
         "cluster-migration-barrier",
         decimal(0, INT),
@@ -272,22 +283,29 @@ pub(super) static TABLE: &[Spec] = &[
         |c, n| {
             c.cluster.migration_barrier = n as u32;
         },
-    ),
+    )
+    .takes("replicas")
+    .means("A replica moves to a primary without replicas only if its own primary keeps this many."),
     switch(
         "cluster-allow-replica-migration",
         |c| c.cluster.replica_migration,
         |c, on| c.cluster.replica_migration = on,
-    ),
-    switch("cluster-require-full-coverage", |c| c.cluster.full_coverage, |c, on| c.cluster.full_coverage = on),
+    )
+    .means("Let this node move by itself: to a primary without replicas, or to the primary that took its last slot."),
+    switch("cluster-require-full-coverage", |c| c.cluster.full_coverage, |c, on| c.cluster.full_coverage = on)
+        .means("Serve no slot while any slot has no working primary."),
     switch("cluster-replica-no-failover", |c| c.cluster.no_failover, |c, on| c.cluster.no_failover = on)
         .also(&["cluster-slave-no-failover"])
-        .applies(Apply::ClusterFailover),
-    switch("cluster-allow-reads-when-down", |c| c.cluster.reads_when_down, |c, on| c.cluster.reads_when_down = on),
+        .applies(Apply::ClusterFailover)
+        .means("Never take over from the primary, except after CLUSTER FAILOVER."),
+    switch("cluster-allow-reads-when-down", |c| c.cluster.reads_when_down, |c, on| c.cluster.reads_when_down = on)
+        .means("Answer reads of this node's slots while the cluster is down."),
     switch(
         "cluster-allow-pubsubshard-when-down",
         |c| c.cluster.pubsub_when_down,
         |c, on| c.cluster.pubsub_when_down = on,
-    ),
+    )
+    .means("Serve sharded Pub/Sub of this node's slots while the cluster is down."),
     number(
         "cluster-link-sendbuf-limit",
         memory(0, LONG),
@@ -295,7 +313,8 @@ pub(super) static TABLE: &[Spec] = &[
         |c, n| {
             c.cluster.link_limit = n as u64;
         },
-    ),
+    )
+    .means("Close a link of the bus whose unsent packets need more. 0 is no limit."),
     special(
         "cluster-join",
         |c| c.cluster.join.iter().map(|address| address.text.as_bytes()).collect::<Vec<_>>().join(&b' '),
@@ -303,17 +322,29 @@ pub(super) static TABLE: &[Spec] = &[
         Lines::Words,
     )
     .is(Flags::MANY)
-    .ours(),
-    number("cluster-shards", decimal(1, 16384), |c| c.cluster.shards.into(), |c, n| c.cluster.shards = n as u16).ours(),
+    .ours()
+    .takes("`HOST[:PORT[@BUSPORT]]` ...")
+    .means("Form a cluster with the nodes at these addresses, or join theirs. A name may have several addresses."),
+    number("cluster-shards", decimal(1, 16384), |c| c.cluster.shards.into(), |c, n| c.cluster.shards = n as u16)
+        .ours()
+        .takes("primaries")
+        .means("The number of shards of a cluster that `cluster-join` forms."),
     number("cluster-replicas", decimal(0, 100), |c| c.cluster.replicas.into(), |c, n| c.cluster.replicas = n as u16)
-        .ours(),
+        .ours()
+        .takes("replicas")
+        .means("The replicas of each shard of a cluster that `cluster-join` forms."),
     text(
         "cluster-secret",
         |c| Secret::shown(&c.cluster.secret),
         |c, text| c.cluster.secret = Secret::unless_empty(text.trim_ascii()),
     )
     .is(Flags::SENSITIVE)
-    .ours(),
+    .ours()
+    .takes("words")
+    .means(
+        "Refuse nodes that don't know this secret. Of several words, the first one proves this node, and each is \
+         accepted.",
+    ),
     kept(
         "cluster-bus-port-protected-mode",
         Form::Switch,
@@ -327,7 +358,9 @@ pub(super) static TABLE: &[Spec] = &[
         |c| shown(&c.cluster.announce_ip),
         |c, text| c.cluster.announce_ip = Text::unless_empty(text),
     )
-    .applies(Apply::ClusterAnnounce),
+    .applies(Apply::ClusterAnnounce)
+    .takes("IP address")
+    .means("The address at which clients and nodes reach this node, for example behind NAT."),
     number(
         "cluster-announce-port",
         PORT,
@@ -336,7 +369,9 @@ pub(super) static TABLE: &[Spec] = &[
             c.cluster.announce_port = n as u16;
         },
     )
-    .applies(Apply::ClusterAnnounce),
+    .applies(Apply::ClusterAnnounce)
+    .takes(NO_UNIT)
+    .means("The port at which others reach `port`. 0 is `port` itself."),
     number(
         "cluster-announce-tls-port",
         PORT,
@@ -345,7 +380,9 @@ pub(super) static TABLE: &[Spec] = &[
             c.cluster.announce_tls_port = n as u16;
         },
     )
-    .applies(Apply::ClusterAnnounce),
+    .applies(Apply::ClusterAnnounce)
+    .takes(NO_UNIT)
+    .means("The port at which others reach `tls-port`. 0 is `tls-port` itself."),
     number(
         "cluster-announce-bus-port",
         PORT,
@@ -354,7 +391,9 @@ pub(super) static TABLE: &[Spec] = &[
             c.cluster.announce_bus_port = n as u16;
         },
     )
-    .applies(Apply::ClusterAnnounce),
+    .applies(Apply::ClusterAnnounce)
+    .takes(NO_UNIT)
+    .means("The port at which other nodes reach the bus. 0 is the port of the bus itself."),
     special(
         "cluster-announce-client-ipv4",
         |c| shown_address(c.cluster.client_ipv4),
@@ -362,7 +401,9 @@ pub(super) static TABLE: &[Spec] = &[
         Lines::Words,
     )
     .applies(Apply::ClusterAnnounce)
-    .later(),
+    .later()
+    .takes("IPv4 address")
+    .means("The address for clients that use IPv4, if it differs from that for nodes."),
     special(
         "cluster-announce-client-ipv6",
         |c| shown_address(c.cluster.client_ipv6),
@@ -370,7 +411,9 @@ pub(super) static TABLE: &[Spec] = &[
         Lines::Words,
     )
     .applies(Apply::ClusterAnnounce)
-    .later(),
+    .later()
+    .takes("IPv6 address")
+    .means("The address for clients that use IPv6, if it differs from that for nodes."),
     number(
         "cluster-announce-client-port",
         PORT,
@@ -380,7 +423,9 @@ pub(super) static TABLE: &[Spec] = &[
         },
     )
     .applies(Apply::ClusterAnnounce)
-    .later(),
+    .later()
+    .takes(NO_UNIT)
+    .means("The port for clients without TLS. 0 is the one that nodes use."),
     number(
         "cluster-announce-client-tls-port",
         PORT,
@@ -390,27 +435,34 @@ pub(super) static TABLE: &[Spec] = &[
         },
     )
     .applies(Apply::ClusterAnnounce)
-    .later(),
+    .later()
+    .takes(NO_UNIT)
+    .means("The port for clients with TLS. 0 is the one that nodes use."),
     checked_text(
         "cluster-announce-hostname",
         check_host_name,
         |c| shown(&c.cluster.announce_hostname),
         |c, text| c.cluster.announce_hostname = Text::unless_empty(text),
     )
-    .applies(Apply::ClusterAnnounce),
+    .applies(Apply::ClusterAnnounce)
+    .takes("host name")
+    .means("The name of this node's host in CLUSTER SLOTS, SHARDS and NODES."),
     checked_text(
         "cluster-announce-human-nodename",
         |name| check_name(name, "", "Announced human node name contained invalid character"),
         |c| shown(&c.cluster.announce_name),
         |c, text| c.cluster.announce_name = Text::unless_empty(text),
     )
-    .applies(Apply::ClusterAnnounce),
+    .applies(Apply::ClusterAnnounce)
+    .takes("name")
+    .means("A name by which people recognize this node."),
     choice(
         "cluster-preferred-endpoint-type",
         EndpointKind::words,
         |c| c.cluster.endpoint.as_word(),
         |c, word| c.cluster.endpoint = Choice::named(word),
-    ),
+    )
+    .means("The kind of address in redirections and CLUSTER SLOTS. With `unknown-endpoint`, clients keep their host."),
     kept("cluster-databases", Form::Number(decimal(1, INT)), "1", ONE_DATABASE).is(Flags::IMMUTABLE).later(),
     kept("cluster-ping-interval", Form::Number(decimal(0, LONG)), "1000", EACH_SECOND).is(Flags::HIDDEN).later(),
     kept(
@@ -472,17 +524,25 @@ pub(super) static TABLE: &[Spec] = &[
         .later(),
     special("cluster-slot-stats-enabled", |c| c.cluster.slot_stats.text(), set_slot_stats, Lines::Words)
         .is(Flags::MANY)
-        .later(),
+        .later()
+        .takes("`yes`, `no`, or some of `cpu` `net` `mem`")
+        .means("Count the CPU time and the traffic of each slot, for CLUSTER SLOT-STATS and for a balance by load."),
     choice("cluster-vote", Vote::words, |c| c.cluster.vote.as_word(), |c, word| c.cluster.vote = Choice::named(word))
-        .ours(),
-    switch("cluster-balance", |c| c.cluster.balance, |c, on| c.cluster.balance = on).ours(),
+        .ours()
+        .means(
+            "When this node votes in failovers: while it has slots, also as a replica, or as a witness without data.",
+        ),
+    switch("cluster-balance", |c| c.cluster.balance, |c, on| c.cluster.balance = on)
+        .ours()
+        .means("Let the cluster give this node its role and its slots."),
     choice(
         "cluster-balance-by",
         BalanceBy::words,
         |c| c.cluster.balance_by.as_word(),
         |c, word| c.cluster.balance_by = Choice::named(word),
     )
-    .ours(),
+    .ours()
+    .means("The measure by which `cluster-balance` shares out the slots. `load` is CPU time."),
 ];
 
 fn set_join(config: &mut Config, arguments: &[&[u8]], _: How) -> Result<(), Refusal> {

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use crate::config::Config;
 use crate::directives::metrics::check;
 use crate::quantity::decimal;
-use crate::spec::{Flags, Spec, checked_text, number};
+use crate::spec::{Flags, NO_UNIT, Spec, checked_text, number};
 use crate::text::Text;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -33,8 +33,12 @@ pub(super) static TABLE: &[Spec] = &[
     number("dashboard", decimal(0, 65535), |c: &Config| c.dashboard.port.into(), |c, n| c.dashboard.port = n as u16)
         .is(Flags::IMMUTABLE)
         .also(&["dashboard-port"])
-        .ours(),
+        .ours()
+        .takes(NO_UNIT)
+        .means("Serve the dashboard of this process' deployment, without actions and without a password. 0 is off."),
     checked_text("dashboard-bind", check, |c| c.dashboard.bind.as_bytes(), |c, text| c.dashboard.bind = text.into())
         .is(Flags::IMMUTABLE)
-        .ours(),
+        .ours()
+        .takes("IP address")
+        .means("The address on which the dashboard listens. 0.0.0.0 is all."),
 ];

@@ -25,31 +25,40 @@ impl Default for Defrag {
 }
 
 pub(super) static TABLE: &[Spec] = &[
-    switch("activedefrag", |c| c.defrag.active, |c, on| c.defrag.active = on),
+    switch("activedefrag", |c| c.defrag.active, |c, on| c.defrag.active = on)
+        .means("Move values in the background, so that the allocator can return memory."),
     number(
         "active-defrag-cycle-min",
         decimal(1, 99),
         |c| c.defrag.cycle_min.into(),
         |c, n| c.defrag.cycle_min = n as u32,
-    ),
+    )
+    .takes("percent")
+    .means("The share of one core for defragmentation at the lower threshold."),
     number(
         "active-defrag-cycle-max",
         decimal(1, 99),
         |c| c.defrag.cycle_max.into(),
         |c, n| c.defrag.cycle_max = n as u32,
-    ),
+    )
+    .takes("percent")
+    .means("The share of one core for defragmentation at the upper threshold."),
     number(
         "active-defrag-threshold-lower",
         decimal(0, 1000),
         |c| c.defrag.lower.into(),
         |c, n| c.defrag.lower = n as u32,
-    ),
+    )
+    .takes("percent")
+    .means("Start to defragment when this share of the memory in use is wasted."),
     number(
         "active-defrag-threshold-upper",
         decimal(0, 1000),
         |c| c.defrag.upper.into(),
         |c, n| c.defrag.upper = n as u32,
-    ),
+    )
+    .takes("percent")
+    .means("Defragment with the most effort when this share of the memory in use is wasted."),
     kept(
         "active-defrag-max-scan-fields",
         Form::Number(decimal(1, LONG)),
@@ -68,5 +77,6 @@ pub(super) static TABLE: &[Spec] = &[
         memory(1, LONG),
         |c| c.defrag.ignore_bytes.into(),
         |c, n| c.defrag.ignore_bytes = n as u64,
-    ),
+    )
+    .means("Don't defragment while less memory is wasted."),
 ];

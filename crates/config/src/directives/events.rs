@@ -63,7 +63,13 @@ fn bit(letter: u8) -> Option<u32> {
 }
 
 pub(super) static TABLE: &[Spec] =
-    &[special("notify-keyspace-events", |c| c.events.show(), set_events, Lines::As(event_lines))];
+    &[special("notify-keyspace-events", |c| c.events.show(), set_events, Lines::As(event_lines))
+        .takes("letters of `KEg$lshzxetmdnA`")
+        .means(
+            "Publish changes of keys. `K` and `E` choose the channels, by key and by event. The others choose events: \
+         `g` generic, `$` strings, `l` lists, `s` sets, `h` hashes, `z` sorted sets, `t` streams, `x` expiry, `e` \
+         eviction, `A` all these, `m` misses, `n` new keys.",
+        )];
 
 /// As CONFIG GET shows the value, but with the letters that CONFIG GET leaves out next to `A`.
 fn event_lines(config: &Config) -> Vec<Vec<Vec<u8>>> {

@@ -210,24 +210,33 @@ const NO_TITLE: &str = "process lists show the original command line";
 const PLACED: &str = "the kernel distributes the threads; `taskset` or a cpuset can restrict the process";
 
 pub(super) static TABLE: &[Spec] = &[
-    switch("daemonize", |c| c.general.daemonize, |c, on| c.general.daemonize = on).is(Flags::IMMUTABLE),
+    switch("daemonize", |c| c.general.daemonize, |c, on| c.general.daemonize = on)
+        .is(Flags::IMMUTABLE)
+        .means("Run in the background."),
     choice(
         "supervised",
         Supervised::words,
         |c| c.general.supervised.as_word(),
         |c, word| c.general.supervised = Choice::named(word),
     )
-    .is(Flags::IMMUTABLE),
+    .is(Flags::IMMUTABLE)
+    .means("Tell this service manager when the server is ready. `auto` finds it in the environment."),
     text("pidfile", |c| shown(&c.general.pid_file), |c, text| c.general.pid_file = Text::unless_empty(text))
-        .is(Flags::IMMUTABLE),
+        .is(Flags::IMMUTABLE)
+        .takes("path")
+        .means("Write the process ID into this file. A daemon without one writes `/var/run/redis.pid`."),
     choice(
         "loglevel",
         LogLevel::words,
         |c| c.general.log_level.as_word(),
         |c, word| c.general.log_level = Choice::named(word),
     )
-    .applies(Apply::Log),
-    text("logfile", |c| c.general.log_file.as_bytes(), |c, text| c.general.log_file = text.into()).is(Flags::IMMUTABLE),
+    .applies(Apply::Log)
+    .means("The least important messages that are logged."),
+    text("logfile", |c| c.general.log_file.as_bytes(), |c, text| c.general.log_file = text.into())
+        .is(Flags::IMMUTABLE)
+        .takes("path")
+        .means("The file of the log. Without one, the log goes to standard output."),
     choice(
         "log-format",
         LogFormat::words,
@@ -235,7 +244,8 @@ pub(super) static TABLE: &[Spec] = &[
         |c, word| c.general.log_format = Choice::named(word),
     )
     .applies(Apply::Log)
-    .later(),
+    .later()
+    .means("The format of log lines. `legacy` is that of Redis."),
     choice(
         "log-timestamp-format",
         LogTime::words,
@@ -243,17 +253,23 @@ pub(super) static TABLE: &[Spec] = &[
         |c, word| c.general.log_time = Choice::named(word),
     )
     .applies(Apply::Log)
-    .later(),
-    switch("syslog-enabled", |c| c.general.syslog, |c, on| c.general.syslog = on).is(Flags::IMMUTABLE),
+    .later()
+    .means("The format of times in the log."),
+    switch("syslog-enabled", |c| c.general.syslog, |c, on| c.general.syslog = on)
+        .is(Flags::IMMUTABLE)
+        .means("Write the log to syslog, too."),
     text("syslog-ident", |c| c.general.syslog_ident.as_bytes(), |c, text| c.general.syslog_ident = text.into())
-        .is(Flags::IMMUTABLE),
+        .is(Flags::IMMUTABLE)
+        .takes("name")
+        .means("The name of this server in syslog."),
     choice(
         "syslog-facility",
         SyslogFacility::words,
         |c| c.general.syslog_facility.as_word(),
         |c, word| c.general.syslog_facility = Choice::named(word),
     )
-    .is(Flags::IMMUTABLE),
+    .is(Flags::IMMUTABLE)
+    .means("The facility in syslog."),
     kept("hide-user-data-from-log", Form::Switch, "no", "log lines never contain keys or values").later(),
     switch("crash-log-enabled", |c| c.general.crash_log, |c, on| c.general.crash_log = on)
         .applies(Apply::CrashLog)
@@ -261,9 +277,12 @@ pub(super) static TABLE: &[Spec] = &[
     kept("crash-memcheck-enabled", Form::Switch, "yes", "the server does not test the memory after a crash"),
     kept("debug-context", Form::Text, "", "reports of a crash do not contain it").is(Flags::HIDDEN).later(),
     number("databases", decimal(1, INT), |c| c.general.databases.into(), |c, n| c.general.databases = n as u32)
-        .is(Flags::IMMUTABLE),
+        .is(Flags::IMMUTABLE)
+        .takes("databases")
+        .means("The number of databases for SELECT. A cluster node has one."),
     switch("always-show-logo", |c| c.general.always_show_logo, |c, on| c.general.always_show_logo = on)
-        .is(Flags::IMMUTABLE),
+        .is(Flags::IMMUTABLE)
+        .means("Begin the log with the banner, even if the output is no terminal."),
     switch("set-proc-title", |c| c.general.set_process_title, |c, on| c.general.set_process_title = on)
         .is(Flags::IMMUTABLE)
         .not_yet(NO_TITLE),
@@ -278,7 +297,9 @@ pub(super) static TABLE: &[Spec] = &[
     kept("locale-collate", Form::Text, "", "SORT ALPHA and Lua compare bytes, whatever the locale"),
     special("dir", |c| shown(&c.general.directory).to_vec(), set_directory, Lines::As(directory_lines))
         .is(Flags::PROTECTED.and(Flags::NOT_WHILE_LOADING))
-        .applies(Apply::Directory),
+        .applies(Apply::Directory)
+        .takes("path")
+        .means("The working directory, which has the snapshot, the append-only files and all other state."),
     number(
         "hz",
         decimal(0, INT),
@@ -287,7 +308,9 @@ pub(super) static TABLE: &[Spec] = &[
             c.general.timer_frequency = n.clamp(1, 500) as u32;
         },
     )
-    .applies(Apply::Timers),
+    .applies(Apply::Timers)
+    .takes("runs per second")
+    .means("The frequency of periodic work, such as expiry. Values outside of 1 to 500 count as the nearest one."),
     kept("dynamic-hz", Form::Switch, "yes", "the number of clients does not change the timers"),
     choice(
         "enable-protected-configs",
@@ -295,27 +318,32 @@ pub(super) static TABLE: &[Spec] = &[
         |c| c.general.protected_configs.as_word(),
         |c, word| c.general.protected_configs = Choice::named(word),
     )
-    .is(Flags::IMMUTABLE),
+    .is(Flags::IMMUTABLE)
+    .means("The clients that may change `dir` and `dbfilename`. `local` are those on this host."),
     choice(
         "enable-debug-command",
         Permission::words,
         |c| c.general.debug_command.as_word(),
         |c, word| c.general.debug_command = Choice::named(word),
     )
-    .is(Flags::IMMUTABLE),
+    .is(Flags::IMMUTABLE)
+    .means("The clients that may call DEBUG. `local` are those on this host."),
     choice(
         "enable-module-command",
         Permission::words,
         |c| c.general.module_command.as_word(),
         |c, word| c.general.module_command = Choice::named(word),
     )
-    .is(Flags::IMMUTABLE),
+    .is(Flags::IMMUTABLE)
+    .means("The clients that may call MODULE. `local` are those on this host. No module can be loaded."),
     text(
         "availability-zone",
         |c| c.general.availability_zone.as_bytes(),
         |c, text| c.general.availability_zone = text.into(),
     )
-    .later(),
+    .later()
+    .takes("name")
+    .means("The zone of this server. INFO and HELLO show it, and a cluster places replicas in other zones."),
     kept("ignore-warnings", Form::Text, "", "warnings at the start are logged, and never stop the server"),
     kept("disable-thp", Form::Switch, "yes", "the server never forks with data, so huge pages cost nothing"),
     kept("server_cpulist", Form::Text, "", PLACED).is(Flags::IMMUTABLE).also(&["server-cpulist"]),

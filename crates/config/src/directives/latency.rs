@@ -30,9 +30,15 @@ pub(super) static TABLE: &[Spec] = &[
         decimal(0, LONG),
         |c| c.latency.monitor_threshold.map_or(0, millis),
         |c, n| c.latency.monitor_threshold = unless_zero(from_millis(n)),
-    ),
-    switch("latency-tracking", |c| c.latency.tracking, |c, on| c.latency.tracking = on),
-    special("latency-tracking-info-percentiles", get_percentiles, set_percentiles, Lines::Words).is(Flags::MANY),
+    )
+    .takes("milliseconds")
+    .means("Record events that take this long, for LATENCY. 0 is off."),
+    switch("latency-tracking", |c| c.latency.tracking, |c, on| c.latency.tracking = on)
+        .means("Keep a histogram of each command's latency."),
+    special("latency-tracking-info-percentiles", get_percentiles, set_percentiles, Lines::Words)
+        .is(Flags::MANY)
+        .takes("numbers from 0 to 100")
+        .means("The percentiles in INFO latencystats."),
 ];
 
 fn get_percentiles(config: &Config) -> Vec<u8> {

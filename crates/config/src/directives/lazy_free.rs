@@ -19,11 +19,17 @@ pub struct LazyFree {
 }
 
 pub(super) static TABLE: &[Spec] = &[
-    switch("lazyfree-lazy-eviction", |c| c.lazy_free.eviction, |c, on| c.lazy_free.eviction = on),
-    switch("lazyfree-lazy-expire", |c| c.lazy_free.expire, |c, on| c.lazy_free.expire = on),
-    switch("lazyfree-lazy-server-del", |c| c.lazy_free.server_del, |c, on| c.lazy_free.server_del = on),
-    switch("lazyfree-lazy-user-del", |c| c.lazy_free.user_del, |c, on| c.lazy_free.user_del = on),
-    switch("lazyfree-lazy-user-flush", |c| c.lazy_free.user_flush, |c, on| c.lazy_free.user_flush = on),
+    switch("lazyfree-lazy-eviction", |c| c.lazy_free.eviction, |c, on| c.lazy_free.eviction = on)
+        .means("Free large evicted values in the background."),
+    switch("lazyfree-lazy-expire", |c| c.lazy_free.expire, |c, on| c.lazy_free.expire = on)
+        .means("Free large expired values in the background."),
+    switch("lazyfree-lazy-server-del", |c| c.lazy_free.server_del, |c, on| c.lazy_free.server_del = on)
+        .means("Free large values in the background when a command such as RENAME overwrites them."),
+    switch("lazyfree-lazy-user-del", |c| c.lazy_free.user_del, |c, on| c.lazy_free.user_del = on)
+        .means("Let DEL work like UNLINK."),
+    switch("lazyfree-lazy-user-flush", |c| c.lazy_free.user_flush, |c, on| c.lazy_free.user_flush = on)
+        .means("Let FLUSHALL and FLUSHDB without an option work like ASYNC."),
     switch("replica-lazy-flush", |c| c.lazy_free.replica_flush, |c, on| c.lazy_free.replica_flush = on)
-        .also(&["slave-lazy-flush"]),
+        .also(&["slave-lazy-flush"])
+        .means("Free the old dataset in the background when a full sync replaces it."),
 ];

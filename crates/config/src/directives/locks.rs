@@ -37,7 +37,16 @@ pub(super) static TABLE: &[Spec] = &[
         |c| c.locks.quarantine.as_millis() as i128,
         |c, n| c.locks.quarantine = Duration::from_millis(n as u64),
     )
-    .ours(),
+    .ours()
+    .takes("milliseconds")
+    .means(
+        "Grant no locks for this time after a start that may have lost some. Choose the longest TTL of a lock. 0 \
+         is off.",
+    ),
     choice("ttl-clock", TtlClock::words, |c| c.locks.clock.as_word(), |c, word| c.locks.clock = Choice::named(word))
-        .ours(),
+        .ours()
+        .means(
+            "The clock by which keys expire. `steady` follows a jump of the wall clock slowly, so that no lock ends \
+         early.",
+        ),
 ];

@@ -3,7 +3,7 @@
 use crate::choice::Choice;
 use crate::config::Config;
 use crate::quantity::{INT, decimal, memory};
-use crate::spec::{Apply, Flags, Form, Spec, choice, kept, number, switch};
+use crate::spec::{Apply, Flags, Form, NO_UNIT, Spec, choice, kept, number, switch};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Memory {
@@ -101,14 +101,21 @@ impl Memory {
 
 pub(super) static TABLE: &[Spec] = &[
     number("maxmemory", memory(0, u64::MAX as i128), |c| c.memory.max.into(), |c, n| c.memory.max = n as u64)
-        .applies(Apply::MaxMemory),
+        .applies(Apply::MaxMemory)
+        .means("Evict keys or refuse writes when the server uses more memory. 0 is no limit."),
     choice(
         "maxmemory-policy",
         Policy::words,
         |c| c.memory.policy.as_word(),
         |c, word| c.memory.policy = Choice::named(word),
+    )
+    .means(
+        "The keys to evict. `volatile` considers only keys that expire. `lru` is least recently used, `lfu` least \
+         frequently used, `lrm` least recently modified, and `ttl` next to expire.",
     ),
-    number("maxmemory-samples", decimal(1, 64), |c| c.memory.samples.into(), |c, n| c.memory.samples = n as u32),
+    number("maxmemory-samples", decimal(1, 64), |c| c.memory.samples.into(), |c, n| c.memory.samples = n as u32)
+        .takes("keys")
+        .means("The candidates that are compared for each eviction. More are more exact, and slower."),
     number(
         "maxmemory-eviction-tenacity",
         decimal(0, 100),
@@ -116,13 +123,16 @@ pub(super) static TABLE: &[Spec] = &[
         |c, n| {
             c.memory.eviction_tenacity = n as u32;
         },
-    ),
+    )
+    .takes(NO_UNIT)
+    .means("How long eviction may delay a command: 0 is hardly at all, 10 about 0.5 ms, and 100 without a limit."),
     switch(
         "replica-ignore-maxmemory",
         |c| c.memory.replica_ignores_max,
         |c: &mut Config, on| c.memory.replica_ignores_max = on,
     )
-    .also(&["slave-ignore-maxmemory"]),
+    .also(&["slave-ignore-maxmemory"])
+    .means("A replica evicts no keys itself, but follows the evictions of its primary."),
     number(
         "active-expire-effort",
         decimal(1, 10),
@@ -130,7 +140,9 @@ pub(super) static TABLE: &[Spec] = &[
         |c, n| {
             c.memory.expire_effort = n as u32;
         },
-    ),
+    )
+    .takes(NO_UNIT)
+    .means("The CPU time for the search for expired keys: from at most 25 % of a core to at most 43 %."),
     kept(
         "lazyexpire-nested-arbitrary-keys",
         Form::Switch,
@@ -146,7 +158,9 @@ pub(super) static TABLE: &[Spec] = &[
         |c, n| {
             c.memory.lfu_log_factor = n as u32;
         },
-    ),
+    )
+    .takes(NO_UNIT)
+    .means("The higher it is, the more accesses a key needs to raise its LFU counter."),
     number(
         "lfu-decay-time",
         decimal(0, INT),
@@ -154,5 +168,7 @@ pub(super) static TABLE: &[Spec] = &[
         |c, n| {
             c.memory.lfu_decay_minutes = n as u32;
         },
-    ),
+    )
+    .takes("minutes")
+    .means("The idle time after which a key's LFU counter falls by one. 0 is never."),
 ];

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use crate::config::Config;
 use crate::quantity::decimal;
-use crate::spec::{Flags, Spec, checked_text, number};
+use crate::spec::{Flags, NO_UNIT, Spec, checked_text, number};
 use crate::text::Text;
 
 #[derive(Debug, Clone, PartialEq)]
@@ -36,8 +36,12 @@ pub(super) fn check(text: &[u8]) -> Result<(), crate::spec::Refusal> {
 pub(super) static TABLE: &[Spec] = &[
     number("metrics-port", decimal(0, 65535), |c: &Config| c.metrics.port.into(), |c, n| c.metrics.port = n as u16)
         .is(Flags::IMMUTABLE)
-        .ours(),
+        .ours()
+        .takes(NO_UNIT)
+        .means("Serve `/metrics` and the probes over HTTP, without a password. 0 is off."),
     checked_text("metrics-bind", check, |c| c.metrics.bind.as_bytes(), |c, text| c.metrics.bind = text.into())
         .is(Flags::IMMUTABLE)
-        .ours(),
+        .ours()
+        .takes("IP address")
+        .means("The address on which the metrics are served. 0.0.0.0 is all."),
 ];

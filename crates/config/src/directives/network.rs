@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::config::{Config, from_seconds, seconds, unless_zero};
 use crate::quantity::{INT, decimal, octal};
-use crate::spec::{Apply, Flags, Form, Lines, Refusal, Spec, kept, number, special, switch, text};
+use crate::spec::{Apply, Flags, Form, Lines, NO_UNIT, Refusal, Spec, kept, number, special, switch, text};
 use crate::text::{Text, shown};
 
 #[derive(Debug, Clone, PartialEq)]
@@ -65,53 +65,81 @@ const NO_RDMA: &str = "RDMA is not supported; clients connect over TCP or a Unix
 const ACCEPTS_ALL: &str = "one thread accepts all waiting connections at once";
 
 pub(super) static TABLE: &[Spec] = &[
-    special("bind", get_bind, set_bind, Lines::Words).is(Flags::MANY).applies(Apply::Listen),
+    special("bind", get_bind, set_bind, Lines::Words)
+        .is(Flags::MANY)
+        .applies(Apply::Listen)
+        .takes("up to 16 addresses")
+        .means(
+            "The addresses to listen on. `*` is all of IPv4, and `::*` all of IPv6. With `-` in front, an address may \
+         be missing.",
+        ),
     text(
         "bind-source-addr",
         |c| shown(&c.network.source_address),
         |c, text| c.network.source_address = Text::unless_empty(text),
-    ),
-    switch("protected-mode", |c| c.network.protected_mode, |c, on| c.network.protected_mode = on),
+    )
+    .takes("IP address")
+    .means("The source address of outgoing connections."),
+    switch("protected-mode", |c| c.network.protected_mode, |c, on| c.network.protected_mode = on)
+        .means("Refuse clients from other hosts while the user `default` needs no password."),
     number("port", decimal(0, 65535), |c| c.network.port.into(), |c, n| c.network.port = n as u16)
-        .applies(Apply::Listen),
+        .applies(Apply::Listen)
+        .takes(NO_UNIT)
+        .means("The TCP port for clients without TLS. 0 is off."),
     number("tcp-backlog", decimal(0, INT), |c| c.network.tcp_backlog.into(), |c, n| c.network.tcp_backlog = n as u32)
-        .is(Flags::IMMUTABLE),
+        .is(Flags::IMMUTABLE)
+        .takes("connections")
+        .means("The connections that the kernel queues until the server accepts them. `net.core.somaxconn` limits it."),
     text("unixsocket", |c| shown(&c.network.unix_socket), |c, text| c.network.unix_socket = Text::unless_empty(text))
-        .is(Flags::IMMUTABLE),
+        .is(Flags::IMMUTABLE)
+        .takes("path")
+        .means("Listen on this Unix socket, too."),
     number(
         "unixsocketperm",
         octal(0, 0o777),
         |c| c.network.unix_socket_mode.into(),
         |c, n| c.network.unix_socket_mode = n as u32,
     )
-    .is(Flags::IMMUTABLE),
+    .is(Flags::IMMUTABLE)
+    .means("The permissions of the Unix socket. 0 leaves them to the umask."),
     text(
         "unixsocketgroup",
         |c| shown(&c.network.unix_socket_group),
         |c, text| c.network.unix_socket_group = Text::unless_empty(text),
     )
     .is(Flags::IMMUTABLE)
-    .later(),
+    .later()
+    .takes("group name")
+    .means("The group of the Unix socket."),
     number(
         "timeout",
         decimal(0, INT),
         |c| c.network.timeout.map_or(0, seconds),
         |c, n| c.network.timeout = unless_zero(from_seconds(n)),
-    ),
+    )
+    .takes("seconds")
+    .means("Close a client that is idle for this time. 0 is never."),
     number(
         "tcp-keepalive",
         decimal(0, INT),
         |c| c.network.keepalive.map_or(0, seconds),
         |c, n| c.network.keepalive = unless_zero(from_seconds(n)),
-    ),
+    )
+    .takes("seconds")
+    .means("Probe a connection that is silent for this time, to notice a dead peer. 0 is off."),
     number("socket-mark-id", decimal(0, u32::MAX as i128), |c| c.network.mark.into(), |c, n| c.network.mark = n as u32)
-        .is(Flags::IMMUTABLE),
+        .is(Flags::IMMUTABLE)
+        .takes(NO_UNIT)
+        .means("Mark the packets of the listening sockets (`SO_MARK`), for routing and filters. 0 is no mark."),
     number("network-threads", decimal(0, 1024), |c| c.network.threads as i128, |c, n| c.network.threads = n as usize)
         .is(Flags::IMMUTABLE.and(Flags::HIDDEN))
-        .ours(),
+        .ours()
+        .takes("threads")
+        .means("The threads that serve clients and run commands. 0 is one for each CPU that the process may use."),
     switch("io-uring", |c| c.network.io_uring, |c, on| c.network.io_uring = on)
         .is(Flags::IMMUTABLE.and(Flags::HIDDEN))
-        .ours(),
+        .ours()
+        .means("Serve several sockets with one system call, if the kernel allows io_uring."),
     kept("io-threads", Form::Number(decimal(1, 256)), "1", "`network-threads` sets the number of threads for clients")
         .is(Flags::DEBUG),
     kept("io-threads-do-reads", Form::Switch, "no", "each network thread reads, runs commands and replies")

@@ -47,8 +47,16 @@ pub(super) static TABLE: &[Spec] = &[
         |c| c.process.oom_score.as_word(),
         |c, word| c.process.oom_score = Choice::named(word),
     )
-    .applies(Apply::OomScore),
-    special("oom-score-adj-values", get_scores, set_scores, Lines::Words).is(Flags::MANY).applies(Apply::OomScore),
+    .applies(Apply::OomScore)
+    .means(
+        "Set the process' score for the kernel's OOM killer: relative to its score at the start (`yes`), or \
+         absolute.",
+    ),
+    special("oom-score-adj-values", get_scores, set_scores, Lines::Words)
+        .is(Flags::MANY)
+        .applies(Apply::OomScore)
+        .takes("3 numbers from -2000 to 2000")
+        .means("The scores of a primary, of a replica, and of a child process. The server has no child with data."),
     kept("jemalloc-bg-thread", Form::Switch, "yes", "a background thread always returns unused memory"),
     kept("watchdog-period", Form::Number(crate::quantity::decimal(0, crate::quantity::INT)), "0", NO_WATCHDOG)
         .is(Flags::HIDDEN),

@@ -7,7 +7,9 @@ use super::cluster::JoinAddress;
 use crate::choice::Choice;
 use crate::config::{Config, from_millis, from_seconds, millis, seconds, unless_zero};
 use crate::quantity::{INT, LONG, decimal, memory};
-use crate::spec::{Apply, Flags, Form, How, Lines, Refusal, Spec, choice, kept, number, special, switch, text};
+use crate::spec::{
+    Apply, Flags, Form, How, Lines, NO_UNIT, Refusal, Spec, choice, kept, number, special, switch, text,
+};
 use crate::text::{Secret, Text, shown};
 
 #[derive(Debug, Clone, PartialEq)]
@@ -173,34 +175,52 @@ const BACKLOG_MIN: u64 = 16 << 10;
 pub(super) static TABLE: &[Spec] = &[
     special("replicaof", get_replicaof, set_replicaof, Lines::As(replicaof_lines))
         .also(&["slaveof"])
-        .is(Flags::IMMUTABLE.and(Flags::MANY)),
+        .is(Flags::IMMUTABLE.and(Flags::MANY))
+        .takes("`HOST PORT`")
+        .means("Start as a replica of this server. The command REPLICAOF changes it at run time."),
     text("masteruser", |c| shown(&c.replication.user), |c, text| c.replication.user = Text::unless_empty(text))
         .also(&["primaryuser"])
-        .is(Flags::SENSITIVE),
+        .is(Flags::SENSITIVE)
+        .takes("user name")
+        .means("The user as which this server logs in to its primary and to other servers."),
     text(
         "masterauth",
         |c| Secret::shown(&c.replication.password),
         |c, text| c.replication.password = Secret::unless_empty(text),
     )
     .also(&["primaryauth"])
-    .is(Flags::SENSITIVE),
+    .is(Flags::SENSITIVE)
+    .takes("password")
+    .means("The password for that login. Set it on a primary too, which may become a replica."),
     switch(
         "replica-refuse-empty-primary",
         |c| c.replication.refuse_empty_primary,
         |c, on| c.replication.refuse_empty_primary = on,
     )
-    .ours(),
-    switch("primary-lease", |c| c.replication.lease, |c, on| c.replication.lease = on).also(&["primary-tenure"]).ours(),
+    .ours()
+    .means("Keep the data if the primary has restarted without any."),
+    switch("primary-lease", |c| c.replication.lease, |c, on| c.replication.lease = on)
+        .also(&["primary-tenure"])
+        .ours()
+        .means(
+            "Hold writes back while so many of Quorate's Sentinels are silent that they could elect another primary.",
+        ),
     number(
         "max-unreplicated-age",
         decimal(0, LONG),
         |c| millis(c.replication.unreplicated_max),
         |c, n| c.replication.unreplicated_max = from_millis(n),
     )
-    .ours(),
+    .ours()
+    .takes("milliseconds")
+    .means(
+        "A cluster's primary that may be cut off holds writes back when a replica lacks one of this age. 0 never \
+         does.",
+    ),
     switch("sync-replication", |c| c.replication.sync, |c, on| c.replication.sync = on)
         .is(Flags::IMMUTABLE.and(Flags::HIDDEN))
-        .ours(),
+        .ours()
+        .means("Reply only when the replicas have the write, so that a failover loses no acknowledged write."),
     number(
         "min-sync-replicas",
         decimal(0, INT),
@@ -208,42 +228,66 @@ pub(super) static TABLE: &[Spec] = &[
         |c, n| c.replication.min_sync_replicas = n as u32,
     )
     .is(Flags::IMMUTABLE.and(Flags::HIDDEN))
-    .ours(),
-    special("sync-witnesses", get_witnesses, set_witnesses, Lines::Words).is(Flags::MANY).ours(),
+    .ours()
+    .takes("replicas")
+    .means(
+        "With `sync-replication`, wait for this many replicas even if they have failed, and don't go on without \
+         them.",
+    ),
+    special("sync-witnesses", get_witnesses, set_witnesses, Lines::Words)
+        .is(Flags::MANY)
+        .ours()
+        .takes("`HOST:PORT` ...")
+        .means("With `sync-replication`, further servers or Sentinels of Quorate that vote without having the data."),
     number(
         "failover-relay-time",
         decimal(0, INT),
         |c| seconds(c.replication.relay_time),
         |c, n| c.replication.relay_time = from_seconds(n),
     )
-    .ours(),
-    switch("failover-send-moving", |c| c.replication.sends_moving, |c, on| c.replication.sends_moving = on).ours(),
+    .ours()
+    .takes("seconds")
+    .means("After FAILOVER, pass the requests of clients on to the new primary for this time. 0 answers READONLY."),
+    switch("failover-send-moving", |c| c.replication.sends_moving, |c, on| c.replication.sends_moving = on)
+        .ours()
+        .means("After FAILOVER, send `MOVING` to clients that listen to maintenance notifications."),
     switch("replica-serve-stale-data", |c| c.replication.serve_stale_data, |c, on| c.replication.serve_stale_data = on)
-        .also(&["slave-serve-stale-data"]),
+        .also(&["slave-serve-stale-data"])
+        .means("A replica answers reads while it has no link to its primary. Otherwise it answers MASTERDOWN."),
     switch("replica-read-only", |c| c.replication.read_only, |c, on| c.replication.read_only = on)
         .also(&["slave-read-only"])
-        .is(Flags::DEBUG),
+        .is(Flags::DEBUG)
+        .means("A replica refuses writes of its own clients."),
     switch("repl-diskless-sync", |c| c.replication.diskless_sync, |c, on| c.replication.diskless_sync = on)
-        .is(Flags::DEBUG),
+        .is(Flags::DEBUG)
+        .means("Send the snapshot of a full sync while it is taken, and not from a file."),
     number(
         "repl-diskless-sync-delay",
         decimal(0, INT),
         |c| seconds(c.replication.diskless_sync_delay),
         |c, n| c.replication.diskless_sync_delay = from_seconds(n),
-    ),
+    )
+    .takes("seconds")
+    .means("Wait for further replicas before such a snapshot starts."),
     number(
         "repl-diskless-sync-max-replicas",
         decimal(0, INT),
         |c| c.replication.diskless_sync_max_replicas.into(),
         |c, n| c.replication.diskless_sync_max_replicas = n as u32,
-    ),
+    )
+    .takes("replicas")
+    .means("End that wait when this many replicas wait. 0 never ends it early."),
     choice(
         "repl-diskless-load",
         DisklessLoad::words,
         |c| c.replication.diskless_load.as_word(),
         |c, word| c.replication.diskless_load = Choice::named(word),
     )
-    .is(Flags::DEBUG.and(Flags::NOT_WHILE_LOADING)),
+    .is(Flags::DEBUG.and(Flags::NOT_WHILE_LOADING))
+    .means(
+        "When a replica loads a snapshot while it arrives: never, if it has no data, beside its old data \
+         (`swapdb`), or after it has dropped them.",
+    ),
     kept("dual-channel-replication-enabled", Form::Switch, "no", LOG_KEEPS_ALL).later(),
     kept("repl-rdb-channel", Form::Switch, "yes", LOG_KEEPS_ALL).is(Flags::HIDDEN).later(),
     kept("replica-full-sync-buffer-limit", Form::Number(memory(0, LONG)), "0", LOG_KEEPS_ALL).later(),
@@ -254,31 +298,42 @@ pub(super) static TABLE: &[Spec] = &[
         |c| seconds(c.replication.ping_period),
         |c, n| c.replication.ping_period = from_seconds(n),
     )
-    .also(&["repl-ping-slave-period"]),
+    .also(&["repl-ping-slave-period"])
+    .takes("seconds")
+    .means("The time between a primary's pings to its replicas."),
     number(
         "repl-timeout",
         decimal(1, INT),
         |c| seconds(c.replication.timeout),
         |c, n| c.replication.timeout = from_seconds(n),
-    ),
+    )
+    .takes("seconds")
+    .means("Close a replication link that is silent for this time. It must exceed `repl-ping-replica-period`."),
     switch(
         "repl-disable-tcp-nodelay",
         |c| c.replication.disable_tcp_nodelay,
         |c, on| c.replication.disable_tcp_nodelay = on,
-    ),
+    )
+    .means("Send fewer and larger packets to replicas, which delays them."),
     number(
         "repl-backlog-size",
         memory(1, LONG),
         |c| c.replication.backlog_size.into(),
         |c, n| c.replication.backlog_size = (n as u64).max(BACKLOG_MIN),
     )
-    .applies(Apply::Backlog),
+    .applies(Apply::Backlog)
+    .means(
+        "The part of the stream that is kept, so that a replica can reconnect without a full sync. At least 16 \
+         KiB are kept.",
+    ),
     number(
         "repl-backlog-ttl",
         decimal(0, LONG),
         |c| c.replication.backlog_ttl.map_or(0, seconds),
         |c, n| c.replication.backlog_ttl = unless_zero(from_seconds(n)),
-    ),
+    )
+    .takes("seconds")
+    .means("Free the backlog when no replica has been connected for this time. 0 is never."),
     number(
         "replica-priority",
         decimal(0, INT),
@@ -287,7 +342,9 @@ pub(super) static TABLE: &[Spec] = &[
             c.replication.priority = n as u32;
         },
     )
-    .also(&["slave-priority"]),
+    .also(&["slave-priority"])
+    .takes(NO_UNIT)
+    .means("Sentinels and handovers prefer the replica with the lowest value. They never promote one with 0."),
     kept(
         "propagation-error-behavior",
         Form::Choice(&["ignore", "panic", "panic-on-replicas"]),
@@ -300,13 +357,16 @@ pub(super) static TABLE: &[Spec] = &[
         "no",
         "a replica with a failing disk always continues to replicate, and reports the error",
     ),
-    switch("replica-announced", |c| c.replication.announced, |c, on| c.replication.announced = on),
+    switch("replica-announced", |c| c.replication.announced, |c, on| c.replication.announced = on)
+        .means("Let Sentinels name this replica to clients."),
     text(
         "replica-announce-ip",
         |c| shown(&c.replication.announce_ip),
         |c, text| c.replication.announce_ip = Text::unless_empty(text),
     )
-    .also(&["slave-announce-ip"]),
+    .also(&["slave-announce-ip"])
+    .takes("address or name")
+    .means("The address at which others reach this server, for example behind NAT."),
     number(
         "replica-announce-port",
         decimal(0, 65535),
@@ -315,7 +375,9 @@ pub(super) static TABLE: &[Spec] = &[
             c.replication.announce_port = n as u16;
         },
     )
-    .also(&["slave-announce-port"]),
+    .also(&["slave-announce-port"])
+    .takes(NO_UNIT)
+    .means("The port at which others reach this server. 0 is the one that it listens on."),
     number(
         "min-replicas-to-write",
         decimal(0, INT),
@@ -325,7 +387,9 @@ pub(super) static TABLE: &[Spec] = &[
         },
     )
     .also(&["min-slaves-to-write"])
-    .applies(Apply::GoodReplicas),
+    .applies(Apply::GoodReplicas)
+    .takes("replicas")
+    .means("Refuse writes with NOREPLICAS while fewer replicas are within `min-replicas-max-lag`. 0 is off."),
     number(
         "min-replicas-max-lag",
         decimal(0, INT),
@@ -333,8 +397,15 @@ pub(super) static TABLE: &[Spec] = &[
         |c, n| c.replication.max_lag = unless_zero(from_seconds(n)),
     )
     .also(&["min-slaves-max-lag"])
-    .applies(Apply::GoodReplicas),
-    switch("import-mode", |c| c.replication.import_mode, |c, on| c.replication.import_mode = on).later(),
+    .applies(Apply::GoodReplicas)
+    .takes("seconds")
+    .means(
+        "A replica that is silent for longer does not count for `min-replicas-to-write`. 0 switches the check \
+         off.",
+    ),
+    switch("import-mode", |c| c.replication.import_mode, |c, on| c.replication.import_mode = on)
+        .later()
+        .means("Neither expire nor evict keys, because a tool copies another server's writes to this primary."),
 ];
 
 fn get_replicaof(config: &Config) -> Vec<u8> {

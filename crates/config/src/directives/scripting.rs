@@ -11,8 +11,11 @@ pub(super) static TABLE: &[Spec] = &[
         |c| millis(c.busy_reply_threshold.0),
         |c, n| c.busy_reply_threshold = BusyReplyThreshold(from_millis(n)),
     )
-    .also(&["lua-time-limit"]),
+    .also(&["lua-time-limit"])
+    .takes("milliseconds")
+    .means("When a script has run for this time, other clients get BUSY, and SCRIPT KILL can end it."),
     switch("lua-enable-deprecated-api", |c| c.deprecated_script_api, |c, on| c.deprecated_script_api = on)
         .also(&["lua-enable-insecure-api"])
-        .is(Flags::IMMUTABLE.and(Flags::HIDDEN)),
+        .is(Flags::IMMUTABLE.and(Flags::HIDDEN))
+        .means("Give scripts the Lua functions `getfenv`, `setfenv` and `newproxy`, which weaken their sandbox."),
 ];

@@ -44,15 +44,20 @@ pub(super) static TABLE: &[Spec] = &[
         |c, text| c.security.password = Secret::unless_empty(text),
     )
     .is(Flags::SENSITIVE)
-    .applies(Apply::DefaultUser),
+    .applies(Apply::DefaultUser)
+    .takes("password")
+    .means("The password of the user `default`."),
     text("aclfile", |c| c.security.acl_file.as_bytes(), |c, text| c.security.acl_file = text.into())
-        .is(Flags::IMMUTABLE),
+        .is(Flags::IMMUTABLE)
+        .takes("path")
+        .means("The file with the users, for ACL LOAD and ACL SAVE. It excludes `user` lines."),
     choice(
         "acl-pubsub-default",
         DefaultChannels::words,
         |c| c.security.channels.as_word(),
         |c, word| c.security.channels = Choice::named(word),
-    ),
+    )
+    .means("The channels that a new user may use: all or none."),
     number(
         "acllog-max-len",
         decimal(0, LONG),
@@ -60,5 +65,7 @@ pub(super) static TABLE: &[Spec] = &[
         |c, n| {
             c.security.acl_log_len_max = n as u64;
         },
-    ),
+    )
+    .takes("entries")
+    .means("The length of ACL LOG."),
 ];

@@ -67,42 +67,57 @@ pub(super) static TABLE: &[Spec] = &[
         decimal(0, INT),
         |c| seconds(c.shutdown.timeout),
         |c, n| c.shutdown.timeout = from_seconds(n),
-    ),
+    )
+    .takes("seconds")
+    .means("At a shutdown, wait this long for replicas that lack writes. 0 does not wait."),
     number(
         "shutdown-handover-timeout",
         decimal(0, INT),
         |c| seconds(c.shutdown.handover_timeout),
         |c, n| c.shutdown.handover_timeout = from_seconds(n),
     )
-    .ours(),
+    .ours()
+    .takes("seconds")
+    .means("At a shutdown, a replica has this time to take over. 0 stops a primary without a handover."),
     text(
         "shutdown-handover-sentinel-user",
         |c| shown(&c.shutdown.sentinel_user),
         |c, text| c.shutdown.sentinel_user = Text::unless_empty(text),
     )
     .is(Flags::SENSITIVE)
-    .ours(),
+    .ours()
+    .takes("user name")
+    .means("The user as which a primary that stops asks Sentinels of Redis or Valkey for a failover."),
     text(
         "shutdown-handover-sentinel-pass",
         |c| Secret::shown(&c.shutdown.sentinel_password),
         |c, text| c.shutdown.sentinel_password = Secret::unless_empty(text),
     )
     .is(Flags::SENSITIVE)
-    .ours(),
+    .ours()
+    .takes("password")
+    .means("The password of that user."),
     special(
         "shutdown-on-sigint",
         |c| show(c.shutdown.on_sigint),
         |c, arguments, _| parse(arguments).map(|options| c.shutdown.on_sigint = options),
         Lines::Words,
     )
-    .is(Flags::MANY),
+    .is(Flags::MANY)
+    .takes("`default`, or some of `save` `nosave` `now` `force` `safe` `failover`")
+    .means("The options of SHUTDOWN with which SIGINT stops the server."),
     special(
         "shutdown-on-sigterm",
         |c| show(c.shutdown.on_sigterm),
         |c: &mut Config, arguments, _: How| parse(arguments).map(|options| c.shutdown.on_sigterm = options),
         Lines::Words,
     )
-    .is(Flags::MANY),
+    .is(Flags::MANY)
+    .takes("`default`, or some of `save` `nosave` `now` `force` `safe` `failover`")
+    .means(
+        "The options of SHUTDOWN with which SIGTERM stops the server. `failover` hands over even without \
+         Sentinels or a cluster.",
+    ),
 ];
 
 const WORDS: &[&str] = &["default", "save", "nosave", "now", "force", "safe", "failover"];

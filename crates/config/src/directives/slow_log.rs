@@ -43,9 +43,13 @@ pub(super) static TABLE: &[Spec] = &[
         |c| c.slow_log.slower_than.map_or(-1, |limit| limit.as_micros() as i128),
         |c, n| c.slow_log.slower_than = u64::try_from(n).ok().map(Duration::from_micros),
     )
-    .also(&["commandlog-execution-slower-than"]),
+    .also(&["commandlog-execution-slower-than"])
+    .takes("microseconds")
+    .means("Record commands that take this long in SLOWLOG. 0 records all, and -1 none."),
     number("slowlog-max-len", decimal(0, LONG), |c| c.slow_log.len_max.into(), |c, n| c.slow_log.len_max = n as u64)
-        .also(&["commandlog-slow-execution-max-len"]),
+        .also(&["commandlog-slow-execution-max-len"])
+        .takes("entries")
+        .means("The length of SLOWLOG."),
     kept("slowlog-entry-max-argc", Form::Number(decimal(2, INT)), "32", CUT).later(),
     kept("slowlog-entry-max-string-len", Form::Number(decimal(1, LONG)), "128", CUT).later(),
     number(

@@ -48,14 +48,21 @@ pub struct SaveRule {
 }
 
 pub(super) static TABLE: &[Spec] = &[
-    special("save", get_save, set_save, Lines::As(save_lines)).is(Flags::MANY),
+    special("save", get_save, set_save, Lines::As(save_lines))
+        .is(Flags::MANY)
+        .takes("`SECONDS CHANGES` ...")
+        .means("Take a snapshot when the last one is SECONDS old and there are CHANGES since. `\"\"` takes none."),
     switch(
         "stop-writes-on-bgsave-error",
         |c| c.snapshots.stop_writes_on_error,
         |c, on| c.snapshots.stop_writes_on_error = on,
-    ),
-    switch("rdbcompression", |c| c.snapshots.compression, |c, on| c.snapshots.compression = on),
-    switch("rdbchecksum", |c| c.snapshots.checksum, |c, on| c.snapshots.checksum = on).is(Flags::IMMUTABLE),
+    )
+    .means("Refuse writes after a failed snapshot, until one succeeds."),
+    switch("rdbcompression", |c| c.snapshots.compression, |c, on| c.snapshots.compression = on)
+        .means("Compress strings in snapshots with LZF."),
+    switch("rdbchecksum", |c| c.snapshots.checksum, |c, on| c.snapshots.checksum = on)
+        .is(Flags::IMMUTABLE)
+        .means("Write a checksum into snapshots, and check it when one is loaded."),
     kept(
         "sanitize-dump-payload",
         Form::Choice(&["no", "yes", "clients"]),
@@ -69,9 +76,12 @@ pub(super) static TABLE: &[Spec] = &[
         |c| c.snapshots.file_name.as_bytes(),
         |c, text| c.snapshots.file_name = text.into(),
     )
-    .is(Flags::PROTECTED),
+    .is(Flags::PROTECTED)
+    .takes("file name")
+    .means("The name of the snapshot, inside of `dir`."),
     kept("rdb-del-sync-files", Form::Switch, "no", "a full sync leaves no RDB file behind"),
-    switch("rdb-save-incremental-fsync", |c| c.snapshots.incremental_fsync, |c, on| c.snapshots.incremental_fsync = on),
+    switch("rdb-save-incremental-fsync", |c| c.snapshots.incremental_fsync, |c, on| c.snapshots.incremental_fsync = on)
+        .means("Sync a snapshot every few megabytes, and not all at its end."),
     kept(
         "rdb-version-check",
         Form::Choice(&["strict", "relaxed"]),

@@ -21,7 +21,7 @@ pub struct Testing {
 const NO_ASSERTS: &str = "a failed assertion always ends the process";
 const INT_RANGE: crate::quantity::Bounds = decimal(i32::MIN as i128, INT);
 
-pub(super) static TABLE: &[Spec] = &[
+pub(crate) static TABLE: &[Spec] = &[
     number(
         "rdb-key-save-delay",
         INT_RANGE,
@@ -31,7 +31,9 @@ pub(super) static TABLE: &[Spec] = &[
             c.testing.key_save_delay = micros(n);
         },
     )
-    .is(Flags::HIDDEN),
+    .is(Flags::HIDDEN)
+    .takes("microseconds")
+    .means("Pause after each key of a snapshot."),
     number(
         "key-load-delay",
         INT_RANGE,
@@ -41,10 +43,14 @@ pub(super) static TABLE: &[Spec] = &[
             c.testing.key_load_delay = micros(n);
         },
     )
-    .is(Flags::HIDDEN),
+    .is(Flags::HIDDEN)
+    .takes("microseconds")
+    .means("Pause after each loaded key."),
     number("wall-clock-offset", INT_RANGE, |c| c.testing.wall_offset.into(), |c, n| c.testing.wall_offset = n as i64)
         .is(Flags::HIDDEN)
-        .ours(),
+        .ours()
+        .takes("milliseconds")
+        .means("Add this to the wall clock, so that it seems to jump."),
     kept(
         "loading-process-events-interval-bytes",
         Form::Number(decimal(1024, INT)),

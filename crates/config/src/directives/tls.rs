@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::choice::Choice;
 use crate::config::{from_seconds, seconds};
 use crate::quantity::{INT, decimal};
-use crate::spec::{Apply, Flags, Form, Spec, choice, kept, number, switch, text};
+use crate::spec::{Apply, Flags, Form, NO_UNIT, Spec, choice, kept, number, switch, text};
 use crate::text::{Secret, Text, shown};
 
 /// Each path names a PEM file.
@@ -113,90 +113,128 @@ const A_FILE: Flags = Flags::ALWAYS_APPLIED;
 
 pub(super) static TABLE: &[Spec] = &[
     number("tls-port", decimal(0, 65535), |c| c.tls.port.into(), |c, n| c.tls.port = n as u16)
-        .applies(Apply::ListenTls),
+        .applies(Apply::ListenTls)
+        .takes(NO_UNIT)
+        .means("The TCP port for clients with TLS. 0 is off."),
     text("tls-cert-file", |c| shown(&c.tls.certificate), |c, text| c.tls.certificate = Text::unless_empty(text))
         .is(A_FILE)
-        .applies(Apply::Tls),
+        .applies(Apply::Tls)
+        .takes("path")
+        .means("The certificate of this server, in PEM. CONFIG SET reads the files again, even with the same name."),
     text("tls-key-file", |c| shown(&c.tls.key), |c, text| c.tls.key = Text::unless_empty(text))
         .is(A_FILE)
-        .applies(Apply::Tls),
+        .applies(Apply::Tls)
+        .takes("path")
+        .means("The private key of that certificate, in PEM."),
     text(
         "tls-key-file-pass",
         |c| Secret::shown(&c.tls.key_password),
         |c, text| c.tls.key_password = Secret::unless_empty(text),
     )
     .is(Flags::SENSITIVE)
-    .applies(Apply::Tls),
+    .applies(Apply::Tls)
+    .takes("password")
+    .means("The password of that key, if it is encrypted."),
     text(
         "tls-client-cert-file",
         |c| shown(&c.tls.client_certificate),
         |c, text| c.tls.client_certificate = Text::unless_empty(text),
     )
     .is(A_FILE)
-    .applies(Apply::Tls),
+    .applies(Apply::Tls)
+    .takes("path")
+    .means("The certificate for outgoing connections. Without one, they use `tls-cert-file`."),
     text("tls-client-key-file", |c| shown(&c.tls.client_key), |c, text| c.tls.client_key = Text::unless_empty(text))
         .is(A_FILE)
-        .applies(Apply::Tls),
+        .applies(Apply::Tls)
+        .takes("path")
+        .means("The private key of `tls-client-cert-file`."),
     text(
         "tls-client-key-file-pass",
         |c| Secret::shown(&c.tls.client_key_password),
         |c, text| c.tls.client_key_password = Secret::unless_empty(text),
     )
     .is(Flags::SENSITIVE)
-    .applies(Apply::Tls),
+    .applies(Apply::Tls)
+    .takes("password")
+    .means("The password of that key, if it is encrypted."),
     kept("tls-dh-params-file", Form::Text, "", "the key exchange uses elliptic curves, which need no parameters")
         .is(A_FILE),
     text("tls-ca-cert-file", |c| shown(&c.tls.authorities), |c, text| c.tls.authorities = Text::unless_empty(text))
         .is(A_FILE)
-        .applies(Apply::Tls),
+        .applies(Apply::Tls)
+        .takes("path")
+        .means("The certificates of the trusted authorities, in PEM."),
     text(
         "tls-ca-cert-dir",
         |c| shown(&c.tls.authorities_directory),
         |c, text| c.tls.authorities_directory = Text::unless_empty(text),
     )
     .is(A_FILE)
-    .applies(Apply::Tls),
+    .applies(Apply::Tls)
+    .takes("path")
+    .means("A folder with certificates of trusted authorities."),
     choice(
         "tls-auth-clients",
         ClientAuthentication::words,
         |c| c.tls.client_authentication.as_word(),
         |c, word| c.tls.client_authentication = Choice::named(word),
     )
-    .applies(Apply::Tls),
+    .applies(Apply::Tls)
+    .means("Whether clients need a certificate. With `optional`, one that they present must be valid."),
     kept("tls-auth-clients-user", Form::Choice(&["CN", "URI", "off"]), "off", "certificates don't log clients in")
         .later(),
-    switch("tls-replication", |c| c.tls.replication, |c, on| c.tls.replication = on).applies(Apply::Tls),
-    switch("tls-cluster", |c| c.tls.cluster, |c, on| c.tls.cluster = on).applies(Apply::Tls),
+    switch("tls-replication", |c| c.tls.replication, |c, on| c.tls.replication = on)
+        .applies(Apply::Tls)
+        .means("Connect to the primary with TLS. A Sentinel uses TLS for all its links."),
+    switch("tls-cluster", |c| c.tls.cluster, |c, on| c.tls.cluster = on)
+        .applies(Apply::Tls)
+        .means("Use TLS on the cluster bus."),
     text("tls-protocols", |c| shown(&c.tls.protocols), |c, text| c.tls.protocols = Text::unless_empty(text))
-        .applies(Apply::Tls),
+        .applies(Apply::Tls)
+        .takes("`TLSv1.2`, `TLSv1.3`, or both in quotes")
+        .means("The allowed versions. Without a value, both are allowed."),
     text("tls-ciphers", |c| shown(&c.tls.ciphers), |c, text| c.tls.ciphers = Text::unless_empty(text))
-        .applies(Apply::Tls),
+        .applies(Apply::Tls)
+        .takes("cipher list of OpenSSL")
+        .means("The allowed cipher suites of TLS 1.2."),
     text("tls-ciphersuites", |c| shown(&c.tls.cipher_suites), |c, text| c.tls.cipher_suites = Text::unless_empty(text))
-        .applies(Apply::Tls),
+        .applies(Apply::Tls)
+        .takes("names with `:` between them")
+        .means("The allowed cipher suites of TLS 1.3."),
     switch("tls-prefer-server-ciphers", |c| c.tls.prefer_server_ciphers, |c, on| c.tls.prefer_server_ciphers = on)
-        .applies(Apply::Tls),
-    switch("tls-session-caching", |c| c.tls.session_caching, |c, on| c.tls.session_caching = on).applies(Apply::Tls),
+        .applies(Apply::Tls)
+        .means("Choose the cipher suite by the server's order, and not by the client's."),
+    switch("tls-session-caching", |c| c.tls.session_caching, |c, on| c.tls.session_caching = on)
+        .applies(Apply::Tls)
+        .means("Let clients resume sessions, which saves most of a handshake."),
     number(
         "tls-session-cache-size",
         decimal(0, INT),
         |c| c.tls.session_cache_size as i128,
         |c, n| c.tls.session_cache_size = n as usize,
     )
-    .applies(Apply::Tls),
+    .applies(Apply::Tls)
+    .takes("sessions")
+    .means("The most sessions that can be resumed. 0 is no limit."),
     number(
         "tls-session-cache-timeout",
         decimal(0, INT),
         |c| seconds(c.tls.session_cache_timeout),
         |c, n| c.tls.session_cache_timeout = from_seconds(n),
     )
-    .applies(Apply::Tls),
+    .applies(Apply::Tls)
+    .takes("seconds")
+    .means("The time for which a session can be resumed."),
     number(
         "tls-handshake-timeout",
         decimal(1, INT),
         |c| seconds(c.tls.handshake_timeout),
         |c, n| c.tls.handshake_timeout = from_seconds(n),
     )
-    .ours(),
+    .ours()
+    .takes("seconds")
+    .means("Close a connection that has not completed its handshake in this time."),
     kept("tls-auto-reload-interval", Form::Number(decimal(0, INT)), "0", "CONFIG SET tls-cert-file reloads the files")
         .later(),
 ];

@@ -1,6 +1,6 @@
 //! COMMAND: describes commands, their arguments and their keys, all from the specifications. And MODULE.
 
-mod arguments;
+pub(crate) mod arguments;
 pub(crate) mod describe;
 mod modules;
 

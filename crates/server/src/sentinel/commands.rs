@@ -157,6 +157,15 @@ fn answer(cx: &mut Cx<'_>) -> Outcome {
     outcome
 }
 
+#[cfg(test)]
+pub(crate) use {sentinel::all_subcommands as subcommands, sentinel_show::HELP};
+
+/// The names of all commands.
+#[cfg(test)]
+pub(crate) fn commands() -> impl Iterator<Item = &'static str> {
+    COMMANDS.iter().map(|command| command.name)
+}
+
 /// Finds a command by its name, ignoring case.
 fn find(name: &[u8]) -> Option<&'static Command> {
     COMMANDS.iter().find(|command| command.name.as_bytes().eq_ignore_ascii_case(name))

@@ -115,7 +115,35 @@ pub(super) fn write(reply: &mut ReplyWriter<'_>, name: &str) {
     arguments.iter().for_each(|argument| argument.write(reply));
 }
 
+/// The arguments of this command in the usual notation, such as `key [NX | XX]`.
+#[cfg(test)]
+pub(crate) fn syntax(name: &str) -> String {
+    let arguments = all().get(name).map_or(&[][..], Vec::as_slice);
+    arguments.iter().map(Argument::syntax).collect::<Vec<_>>().join(" ")
+}
+
 impl Argument {
+    #[cfg(test)]
+    fn syntax(&self) -> String {
+        let parts: Vec<String> = self.parts.iter().map(Argument::syntax).collect();
+        let has = |flag| self.flags.contains(&flag);
+        let value = match self.kind {
+            "pure-token" => None,
+            "oneof" if has("optional") && self.token.is_none() => Some(parts.join(" | ")),
+            "oneof" => Some(format!("<{}>", parts.join(" | "))),
+            "block" => Some(parts.join(" ")),
+            _ => Some(self.shown.unwrap_or(self.name).to_owned()),
+        };
+        let token = self.token.map(|token| if token.is_empty() { "\"\"" } else { token });
+        let mut text = token.into_iter().chain(value.as_deref()).collect::<Vec<_>>().join(" ");
+        if has("multiple") {
+            let repeated = value.filter(|_| !has("multiple_token")).unwrap_or_else(|| text.clone());
+            // A long group is easier to read once.
+            text = if repeated.len() > 100 { format!("{text} ...") } else { format!("{text} [{repeated} ...]") };
+        }
+        if has("optional") { format!("[{text}]") } else { text }
+    }
+
     fn write(&self, reply: &mut ReplyWriter<'_>) {
         let words = [("token", self.token), ("since", self.since), ("deprecated_since", self.deprecated)];
         let known = || words.iter().filter_map(|(name, word)| Some((name, (*word)?)));

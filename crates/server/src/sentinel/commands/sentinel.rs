@@ -42,7 +42,7 @@ static SUBCOMMANDS: [Subcommand; 28] = [
 ];
 
 /// The names of all subcommands.
-pub(super) fn all_subcommands() -> impl Iterator<Item = &'static str> {
+pub(crate) fn all_subcommands() -> impl Iterator<Item = &'static str> {
     SUBCOMMANDS.iter().map(|(name, ..)| *name)
 }
 
