@@ -4,6 +4,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
 
 mod acl;
+mod applications;
 mod cluster;
 mod cluster_balance;
 mod cluster_bus;

@@ -1,0 +1,296 @@
+//! Runs all code of docs/applications.md while the primary is killed. All libraries share one deployment for each strategy.
+//!
+//! Each client counts with the page's script, and fails if a write is lost or done twice. With locks, it fails if two clients work
+//! at once. `applications.py` and `applications.js` run the page's code. They get a file that tells them to end, the ports, and:
+//!
+//! | variable | content |
+//! | --- | --- |
+//! | `CODE`, `ONCE` | the library's code, and the script |
+//! | `STRATEGY` | the end of the name of the function that connects |
+//! | `COUNTER` | the key |
+//! | `INSIDE` | a folder that exists while a client holds the lock |
+//! | `LOG` | a file for a line `done` after each step, each error that the code has met, and `FATAL` if it gives up |
+
+mod locks;
+mod redis_rs;
+
+use std::io::Write as _;
+use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use quorate_interop::await_that;
+use quorate_interop::local::Local;
+use quorate_interop::peers::{BackgroundWriter, node, python};
+use redis::{ConnectionLike, RedisResult};
+
+const PAGE: &str = include_str!("../../../../docs/applications.md");
+/// All counters have this hash tag, so one primary has them.
+const TAG: &str = "{orders}";
+const BETWEEN_STEPS: Duration = Duration::from_millis(20);
+
+/// The first block of code after a heading.
+fn code(heading: &str) -> &'static str {
+    let (_, section) = PAGE.split_once(&format!("# {heading}\n")).unwrap_or_else(|| panic!("no heading {heading}"));
+    section.split("```").nth(1).unwrap().split_once('\n').unwrap().1
+}
+
+fn once() -> &'static str {
+    code("Writes that may be repeated")
+}
+
+/// The clients in other languages: the module of each, and the headings of its code.
+fn scripts(strategy: &str) -> [(&'static str, &'static [&'static str]); 3] {
+    match strategy {
+        "locks" => [
+            ("redis", &["Locks with redis-py"]),
+            ("redlock", &["Locks with ioredis"]),
+            ("@redis/client", &["Locks with node-redis"]),
+        ],
+        _ => [
+            ("redis", &["redis-py"]),
+            ("ioredis", &["Node.js", "ioredis"]),
+            ("@redis/client", &["Node.js", "node-redis"]),
+        ],
+    }
+}
+
+fn note(log: &Path, line: &str) {
+    let mut file = std::fs::OpenOptions::new().create(true).append(true).open(log).unwrap();
+    file.write_all(format!("{line}\n").as_bytes()).unwrap();
+}
+
+/// The clients of all libraries, at work.
+struct Clients {
+    scripts: Vec<BackgroundWriter>,
+    rust: Option<JoinHandle<()>>,
+    stop: Arc<AtomicBool>,
+    logs: Vec<PathBuf>,
+}
+
+impl Clients {
+    /// Returns when each client has done some steps.
+    fn start(local: &Local, strategy: &'static str, ports: &[u16]) -> Clients {
+        let (inside, log) = (local.place().join("inside"), local.place().join("rust.log"));
+        let mut clients = Clients { scripts: Vec::new(), rust: None, stop: Arc::default(), logs: vec![log.clone()] };
+        for (index, (module, headings)) in scripts(strategy).into_iter().enumerate() {
+            let program =
+                if module == "redis" { python(module, "applications.py") } else { node(module, "applications.js") };
+            let Some(mut program) = program else { continue };
+            let log = local.place().join(format!("{}.log", module.replace('/', "-")));
+            program.env("CODE", headings.iter().map(|heading| code(heading)).collect::<String>()).env("ONCE", once());
+            program
+                .env("STRATEGY", strategy)
+                .env("COUNTER", format!("{TAG}:{index}"))
+                .env("INSIDE", &inside)
+                .env("LOG", &log);
+            let script = BackgroundWriter::start(program, ports.iter().copied());
+            assert!(script.writes(), "{module}: {:?}", script.outcome());
+            clients.scripts.push(script);
+            clients.logs.push(log);
+        }
+        let client = RustClient { log, inside, stop: Arc::clone(&clients.stop) };
+        let ports = ports.to_vec();
+        clients.rust = Some(std::thread::spawn(move || client.run(strategy, &ports)));
+        clients.await_progress();
+        clients
+    }
+
+    /// For each client, the number of lines of its log with this word. Fails at once if a client has given up.
+    fn count(&self, word: &str) -> Vec<usize> {
+        assert!(!self.rust.as_ref().is_some_and(JoinHandle::is_finished), "the client in Rust has given up");
+        let count = |path: &PathBuf| {
+            let log = std::fs::read_to_string(path).unwrap_or_default();
+            assert!(!log.contains("FATAL"), "{}:\n{}", path.display(), log.replace("done\n", ""));
+            log.lines().filter(|line| line.contains(word)).count()
+        };
+        self.logs.iter().map(count).collect()
+    }
+
+    fn await_progress(&self) {
+        let before = self.count("done");
+        let have_gone_on = || self.count("done").iter().zip(&before).all(|(now, before)| *now >= before + 3);
+        await_that("each client has done three more steps", have_gone_on);
+    }
+
+    fn end(mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        self.rust.take().unwrap().join().unwrap();
+        std::mem::take(&mut self.scripts).into_iter().for_each(BackgroundWriter::end);
+    }
+}
+
+impl Drop for Clients {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        for path in self.logs.iter().filter(|_| std::thread::panicking()) {
+            let log = std::fs::read_to_string(path).unwrap_or_default();
+            eprintln!("{} ends with {:#?}", path.display(), log.lines().rev().take(5).collect::<Vec<_>>());
+        }
+    }
+}
+
+struct RustClient {
+    log: PathBuf,
+    inside: PathBuf,
+    stop: Arc<AtomicBool>,
+}
+
+impl RustClient {
+    fn run(&self, strategy: &str, ports: &[u16]) {
+        let urls: Vec<String> = ports.iter().map(|port| format!("redis://127.0.0.1:{port}")).collect();
+        let urls: Vec<&str> = urls.iter().map(String::as_str).collect();
+        match strategy {
+            "primary" => self.count(|| redis_rs::connect_primary(urls[0])),
+            "sentinels" => self.count(|| redis_rs::connect_sentinels(&urls)),
+            "cluster" => self.count(|| redis_rs::connect_cluster(&urls)),
+            _ => self.lock(&urls),
+        }
+    }
+
+    fn repeat(&self, mut step: impl FnMut(u64)) {
+        for number in (1..20_000).take_while(|_| !self.stop.load(Ordering::Relaxed)) {
+            step(number);
+            note(&self.log, "done");
+            std::thread::park_timeout(BETWEEN_STEPS);
+        }
+    }
+
+    fn count<C: ConnectionLike>(&self, connect: impl Fn() -> RedisResult<C>) {
+        let mut kept = None;
+        self.repeat(|number| {
+            let request = |connection: &mut C| {
+                let count = redis_rs::count(connection, once(), &format!("{TAG}:rust"), &number.to_string());
+                count.inspect_err(|error| note(&self.log, error.code().unwrap_or(error.category())))
+            };
+            assert_eq!(redis_rs::retry(&mut kept, &connect, request).unwrap(), number);
+        });
+    }
+
+    fn lock(&self, urls: &[&str]) {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        let redlock = runtime.block_on(locks::connect_locks(urls)).unwrap();
+        let mut last = None;
+        self.repeat(|_| {
+            let work = async |token| {
+                std::fs::create_dir(&self.inside).expect("another client holds the lock");
+                assert!(std::mem::replace(&mut last, token) < token, "the fencing token has not grown");
+                std::fs::remove_dir(&self.inside).unwrap();
+            };
+            runtime.block_on(locks::locked(&redlock, "shared", work)).unwrap();
+        });
+    }
+}
+
+/// Starts a proxy that leads each new connection to the port in `target`. Returns its own port.
+fn proxy(target: Arc<AtomicU16>) -> u16 {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    let port = listener.local_addr().unwrap().port();
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let Ok(server) = TcpStream::connect((Ipv4Addr::LOCALHOST, target.load(Ordering::Relaxed))) else {
+                continue;
+            };
+            for (mut from, mut to) in [(client.try_clone().unwrap(), server.try_clone().unwrap()), (server, client)] {
+                std::thread::spawn(move || {
+                    // Either side may end at any time.
+                    let _ = std::io::copy(&mut from, &mut to);
+                    let _ = to.shutdown(Shutdown::Both);
+                });
+            }
+        }
+    });
+    port
+}
+
+fn ask<T: redis::FromRedisValue>(port: u16, request: &str) -> RedisResult<T> {
+    let mut connection = redis::Client::open(("127.0.0.1", port))?.get_connection()?;
+    redis::Cmd::new().arg(request.split(' ').collect::<Vec<_>>()).query(&mut connection)
+}
+
+fn replication_field(port: u16, name: &str) -> Option<u64> {
+    ask::<redis::InfoDict>(port, "INFO replication").ok()?.get(name)
+}
+
+fn chaos(local: &Local, fault: &str, port: u16) {
+    local.must(&["chaos", fault, &port.to_string()]);
+}
+
+#[test]
+fn behind_one_address_the_code_outlasts_refusals_and_a_promotion() {
+    let local = Local::up(&["replication", "--durable"]);
+    let (primary, replicas) = (local.ports.base, [local.ports.base + 1, local.ports.base + 2]);
+    let target = Arc::new(AtomicU16::new(primary));
+    let clients = Clients::start(&local, "primary", &[proxy(Arc::clone(&target))]);
+
+    // Writes that are under way end with UNCOMMITTED, and later ones with NOREPLICAS.
+    replicas.iter().for_each(|port| chaos(&local, "pause", *port));
+    await_that("each client is refused", || !clients.count("NOREPLICAS").contains(&0));
+    replicas.iter().for_each(|port| chaos(&local, "heal", *port));
+    clients.await_progress();
+    await_that("both replicas are members", || replication_field(primary, "sync_repl_members") == Some(3));
+
+    chaos(&local, "kill", primary);
+    let best = replicas.into_iter().max_by_key(|port| replication_field(*port, "slave_repl_offset")).unwrap();
+    ask::<()>(best, "REPLICAOF NO ONE").unwrap();
+    target.store(best, Ordering::Relaxed);
+    clients.await_progress();
+    clients.end();
+}
+
+#[test]
+fn under_sentinels_the_code_outlasts_a_failover() {
+    let local = Local::up(&["sentinel", "--durable"]);
+    let clients = Clients::start(&local, "sentinels", &[1000, 1001, 1002].map(|offset| local.ports.base + offset));
+    let (_, primary): (String, u16) =
+        ask(local.ports.base + 1000, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster").unwrap();
+    chaos(&local, "kill", primary);
+    clients.await_progress();
+    clients.end();
+}
+
+#[test]
+fn in_a_cluster_the_code_outlasts_a_failover() {
+    let local = Local::up(&["cluster", "--durable"]);
+    let ports: Vec<u16> = (local.ports.base..).take(6).collect();
+    let clients = Clients::start(&local, "cluster", &ports);
+    let mut owner = None;
+    await_that("a node serves the counters", || {
+        owner = ports.iter().copied().find(|port| ask::<u64>(*port, &format!("GET {TAG}:rust")).is_ok());
+        owner.is_some()
+    });
+    chaos(&local, "kill", owner.unwrap());
+    clients.await_progress();
+    clients.end();
+}
+
+#[test]
+fn the_locks_of_all_libraries_exclude_each_other_and_outlast_a_server() {
+    let local = Local::up(&["redlock"]);
+    let ports: Vec<u16> = (local.ports.base..).take(5).collect();
+    let clients = Clients::start(&local, "locks", &ports);
+    chaos(&local, "kill", ports[0]);
+    clients.await_progress();
+    clients.end();
+}
+
+#[test]
+fn the_page_has_no_code_but_that_which_runs_here() {
+    let in_rust = [
+        ("redis-rs", include_str!("applications/redis_rs.rs")),
+        ("Locks in Rust", include_str!("applications/locks.rs")),
+    ];
+    for (heading, file) in in_rust {
+        let (_, compiled) = file.split_once("\n\n").unwrap();
+        assert_eq!(code(heading), compiled, "the page's code under {heading} differs from the compiled one");
+    }
+    let headings = ["primary", "locks"].into_iter().flat_map(scripts).flat_map(|(_, headings)| headings);
+    let run: Vec<&str> = headings.chain(&in_rust.map(|(heading, _)| heading)).map(|heading| code(heading)).collect();
+    for block in PAGE.split("```").skip(1).step_by(2) {
+        let (_, block) = block.split_once('\n').unwrap();
+        assert!(block == once() || run.contains(&block), "no test runs this code:\n{block}");
+    }
+}
