@@ -2,10 +2,13 @@
 //!
 //! | way | steps |
 //! | --- | --- |
-//! | README | runs the commands of README's first screen in a clean clone, word for word, and looks at the dashboard |
-//! | git | runs `cargo install` with the URL of this repository, and starts a cluster with the installed program |
+//! | `readme` | runs the commands of README's first screen in a clean clone, word for word |
+//! | `git` | runs the manual's `cargo install` with the URL of this repository |
+//! | `debian` | builds the Debian package, and unpacks it. A test of `cargo xtask ci` covers `dpkg --install` |
 //!
-//! Both ways download and compile everything. They see only commits. The ports of `quorate up` must be free.
+//! The last two then run the first screen with the installed program, in an empty folder. Each way checks what the dashboard
+//! shows, and that the key survives the kill. The first two download and compile everything, and see only commits. The ports of
+//! `quorate up` must be free.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -17,16 +20,36 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::workspace::root;
+use crate::git::git;
+use crate::workspace::{self, output, root};
 
-/// Install and start Quorate as a new user does: from a clean clone with an empty home folder
+/// Install and start Quorate as a new user does, with an empty home folder
 #[derive(clap::Args)]
 pub(crate) struct Options {
-    /// Also run the checks that README names (half an hour more)
+    /// Source of the program
+    way: Way,
+    /// With readme: also run the checks that README names (20 minutes more)
     #[arg(long)]
     ci: bool,
+    /// With debian: binary to package (default: a new build with the profile release)
+    #[arg(long, value_name = "FILE")]
+    binary: Option<PathBuf>,
 }
 
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Way {
+    /// A clean clone, with README's commands
+    Readme,
+    /// cargo install, with the URL of this repository
+    Git,
+    /// The Debian package
+    Debian,
+}
+
+/// README's command for the checks.
+const CHECKS: &str = "cargo xtask ci";
+/// The ways in which README calls the program of a clone.
+const IN_A_CLONE: [&str; 2] = ["cargo run --release -- ", "target/release/quorate "];
 /// The variables that a new user has, too. Everything else, such as cargo's own settings, is left out.
 const KEPT: &[&str] =
     &["PATH", "LANG", "TERM", "RUSTUP_TOOLCHAIN", "http_proxy", "https_proxy", "no_proxy", "SSL_CERT_FILE"];
@@ -38,12 +61,31 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     let place = tempfile::tempdir().context("can't create a temporary folder")?;
-    let user = NewUser { home: place.path().join("home") };
-    fs::create_dir(&user.home).context("can't create a home folder")?;
+    let home = place.path().join("home");
+    fs::create_dir(&home).context("can't create a home folder")?;
+    let user = NewUser { home };
     let source = format!("file://{}", root().display());
-    user.follow_readme(&source, options.ci)?;
-    user.install_from_git(&source)?;
+    match options.way {
+        Way::Readme => user.follow_readme(&source, options.ci)?,
+        Way::Git => user.try_installed(&user.install_from_git(&source)?)?,
+        Way::Debian => user.try_installed(&user.unpack_package(options.binary.as_deref())?)?,
+    }
     Ok(ExitCode::SUCCESS)
+}
+
+fn read(path: &Path) -> Result<String> {
+    fs::read_to_string(path).with_context(|| format!("can't read {}", path.display()))
+}
+
+/// The manual's command that installs Quorate without a clone. It has the word `URL` in the place of the repository.
+fn install_command(manual: &str) -> Option<&str> {
+    manual.split('`').find(|code| code.contains("cargo install") && code.contains(" --git URL "))
+}
+
+/// A line of README, with `program` in the place of the clone's own.
+fn with_program(line: &str, program: &Path) -> String {
+    let arguments = IN_A_CLONE.iter().find_map(|call| line.strip_prefix(call));
+    arguments.map_or_else(|| line.to_owned(), |arguments| format!("'{}' {arguments}", program.display()))
 }
 
 /// The commands of README's first screen, in order.
@@ -60,12 +102,13 @@ struct NewUser {
 struct Nodes<'a> {
     user: &'a NewUser,
     folder: &'a Path,
+    program: &'a Path,
 }
 
 impl Drop for Nodes<'_> {
     fn drop(&mut self) {
         if self.folder.join("quorate-local").exists() {
-            let _ = self.user.shell("quorate down --delete", self.folder).status();
+            let _ = self.user.shell(&format!("'{}' down --delete", self.program.display()), self.folder).status();
         }
     }
 }
@@ -98,47 +141,90 @@ impl NewUser {
     fn follow_readme(&self, source: &str, runs_checks: bool) -> Result<()> {
         self.run(&format!("git clone --quiet '{source}' quorate"), &self.home)?;
         let clone = self.home.join("quorate");
-        let readme = fs::read_to_string(clone.join("README.md")).context("can't read README.md")?;
-        let _nodes = Nodes { user: self, folder: &clone };
-        let lines = first_screen(&readme);
-        ensure!(lines.iter().any(|line| line.contains("--dashboard")), "README.md shows no command for the dashboard");
+        let readme = read(&clone.join("README.md"))?;
+        let lines = first_screen(&readme).into_iter().filter(|line| runs_checks || *line != CHECKS);
+        self.play(&lines.map(str::to_owned).collect::<Vec<_>>(), &clone, &clone.join("target/release/quorate"))
+    }
+
+    /// Returns the path of the program.
+    fn install_from_git(&self, source: &str) -> Result<PathBuf> {
+        let manual = read(&root().join("docs/install.md"))?;
+        let command = install_command(&manual).context("docs/install.md has no cargo install with --git URL")?;
+        self.run(&command.replace(" URL ", &format!(" '{source}' ")), &self.home)?;
+        let cargo = self.home.join(".cargo");
+        let programs = fs::read_dir(cargo.join("bin")).context("nothing was installed")?;
+        let programs = programs.map(|entry| Ok(entry?.file_name())).collect::<Result<Vec<_>>>()?;
+        ensure!(programs == ["quorate"], "cargo install has installed {programs:?}, not only quorate");
+        // The program must need none of its sources.
+        fs::remove_dir_all(cargo.join("git")).context("can't delete cargo's checkout")?;
+        let version = output(&mut self.shell("quorate --version", &self.home))?;
+        let commit = git(&["rev-parse", "HEAD"])?;
+        let named = version.trim().split_once(" commit=").map(|(_, named)| named);
+        ensure!(named.is_some_and(|named| commit.starts_with(named)), "'{version}' does not name the commit {commit}");
+        Ok(cargo.join("bin/quorate"))
+    }
+
+    /// Returns the path of the program.
+    fn unpack_package(&self, binary: Option<&Path>) -> Result<PathBuf> {
+        let binary = match binary {
+            Some(binary) => binary.to_owned(),
+            None => {
+                let built = workspace::cargo().args(["build", "--release", "--locked"]).status();
+                ensure!(built.context("can't start cargo")?.success(), "the build of the server failed");
+                workspace::built(&workspace::metadata()?)?.join("release/quorate")
+            }
+        };
+        let mut package = Command::new(std::env::current_exe()?);
+        let packaged = package.args(["package", "--binary"]).arg(binary).arg("--out").arg(&self.home).status();
+        ensure!(packaged.context("can't start xtask")?.success(), "cargo xtask package failed");
+        self.run("dpkg-deb --extract quorate_*.deb package", &self.home)?;
+        Ok(self.home.join("package/usr/bin/quorate"))
+    }
+
+    /// Runs the first screen with an installed program, far from any checkout.
+    fn try_installed(&self, program: &Path) -> Result<()> {
+        let folder = self.home.join("empty");
+        fs::create_dir(&folder).context("can't create a folder")?;
+        let readme = read(&root().join("README.md"))?;
+        let lines = first_screen(&readme).into_iter().filter(|line| *line != CHECKS);
+        self.play(&lines.map(|line| with_program(line, program)).collect::<Vec<_>>(), &folder, program)
+    }
+
+    /// Runs the lines of the first screen, and checks what a reader would see after each one.
+    fn play(&self, lines: &[String], folder: &Path, program: &Path) -> Result<()> {
+        let _nodes = Nodes { user: self, folder, program };
         for line in lines {
-            if line == "cargo xtask ci" && !runs_checks {
-                println!("$ {line}\n== left out; --ci runs it");
+            // redis-cli succeeds even if the reply is an error.
+            if line.starts_with("redis-cli") {
+                let reply = output(&mut self.shell(line, folder))?;
+                println!("$ {line}\n{}", reply.trim());
+                let expected = if line.contains(" set ") { "OK" } else { "world" };
+                ensure!(reply.trim() == expected, "'{line}' did not print {expected}");
                 continue;
             }
-            self.run(line, &clone)?;
+            self.run(line, folder)?;
             if line.contains("--dashboard") {
-                await_healthy_page()?;
+                await_page("healthy", NODES, false)?;
+            } else if line.contains("chaos kill") {
+                await_page("degraded", NODES - 1, true)?;
             }
         }
         Ok(())
     }
-
-    fn install_from_git(&self, source: &str) -> Result<()> {
-        let place = self.home.join("installed");
-        self.run(&format!("cargo install --locked --git '{source}' quorate --root installed"), &self.home)?;
-        let programs = fs::read_dir(place.join("bin")).context("nothing was installed")?;
-        let programs = programs.map(|entry| Ok(entry?.file_name())).collect::<Result<Vec<_>>>()?;
-        ensure!(programs == ["quorate"], "cargo install has installed {programs:?}, not only quorate");
-        let _nodes = Nodes { user: self, folder: &self.home };
-        // This command fails unless the cluster becomes healthy.
-        self.run("installed/bin/quorate up cluster", &self.home)?;
-        self.run("installed/bin/quorate down --delete", &self.home)
-    }
 }
 
-fn await_healthy_page() -> Result<()> {
+/// Waits until the dashboard shows this verdict and this number of nodes that are up, and explains a failover if there was one.
+fn await_page(verdict: &str, nodes: usize, has_failed_over: bool) -> Result<()> {
     ensure!(fetch("/")?.contains("<title>Quorate</title>"), "port {DASHBOARD} does not serve the dashboard");
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let state: Value = serde_json::from_str(&fetch("/api/state")?).unwrap_or_default();
         let up = state["nodes"].as_array().into_iter().flatten().filter(|node| node["state"] == "up").count();
-        if state["verdict"] == "healthy" && up == NODES {
-            println!("== the page shows a healthy cluster of {up} nodes");
+        if state["verdict"] == verdict && up == nodes && (!has_failed_over || state["stories"][0].is_object()) {
+            println!("== the page shows a {verdict} cluster with {up} nodes");
             return Ok(());
         }
-        ensure!(Instant::now() < deadline, "the page shows no healthy cluster of {NODES} nodes: {state}");
+        ensure!(Instant::now() < deadline, "the page shows no {verdict} cluster with {nodes} nodes: {state}");
         std::thread::sleep(Duration::from_millis(100));
     }
 }
@@ -159,14 +245,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_screen_installs_runs_and_tests() {
+    fn the_first_screen_runs_tests_and_fails_over() {
         let readme = fs::read_to_string(root().join("README.md")).unwrap();
         let expected = [
-            "cargo install --locked --path crates/server",
-            "quorate up cluster --dashboard",
-            "quorate chaos kill server-1",
-            "quorate down --delete",
-            "cargo xtask ci",
+            "cargo run --release -- up cluster --dashboard",
+            CHECKS,
+            "redis-cli -c -p 7000 set hello world",
+            "target/release/quorate chaos kill server-1",
+            "redis-cli -c -p 7001 get hello",
+            "target/release/quorate down --delete",
         ];
         assert_eq!(first_screen(&readme), expected);
         assert!(readme.contains(&format!("http://127.0.0.1:{DASHBOARD}")) && readme.contains("\n!["), "{readme}");
@@ -176,6 +263,7 @@ mod tests {
     fn the_first_build_compiles_no_debug_information_of_c_code_and_no_unused_allocator() {
         let config: toml::Table = fs::read_to_string(root().join(".cargo/config.toml")).unwrap().parse().unwrap();
         let manual = fs::read_to_string(root().join("docs/install.md")).unwrap();
+        let manual = install_command(&manual).unwrap();
         for (name, value) in [("CFLAGS", "-g0"), ("CXXFLAGS", "-g0"), ("MAKEFLAGS", "C_OBJS= CPP_OBJS=")] {
             assert_eq!(config["env"][name].as_str(), Some(value), "{name}");
             let is_told =
@@ -203,15 +291,20 @@ mod tests {
     }
 
     #[test]
-    fn the_figures_of_the_first_screen_are_measured_ones() {
+    fn each_figure_of_the_first_screen_is_in_the_section_that_it_links_to() {
         let readme = fs::read_to_string(root().join("README.md")).unwrap();
-        let measured = fs::read_to_string(root().join("docs/performance.md")).unwrap().replace("**", "");
-        let (_, figures) = readme.split_once("\n## Figures").unwrap();
-        let rows: Vec<&str> = figures.lines().filter(|line| line.starts_with("| ")).skip(2).take(3).collect();
-        assert_eq!(rows.len(), 3, "{figures}");
-        for cell in rows.iter().flat_map(|row| row.split('|').skip(2).take(2)) {
-            let figure = cell.rsplit(": ").next().unwrap().trim().trim_end_matches(" bytes");
-            assert!(measured.contains(&format!(" {figure}")), "docs/performance.md has no figure {figure}");
+        let measured = fs::read_to_string(root().join("docs/performance.md")).unwrap();
+        let figures = readme.split("\n## ").find(|section| section.starts_with("Figures")).unwrap();
+        let rows: Vec<&str> = figures.lines().filter(|line| line.starts_with("| ")).skip(2).collect();
+        assert!(!rows.is_empty(), "{figures}");
+        for row in rows {
+            let anchor = row.split_once("docs/performance.md#").unwrap().1.split(')').next().unwrap();
+            let is_linked = |section: &&str| section.to_lowercase().replace(' ', "-").starts_with(anchor);
+            let section = measured.split("\n## ").find(is_linked).unwrap();
+            let figure = row.split('|').nth(2).unwrap().trim();
+            let number = figure.split(' ').next().unwrap();
+            let places = section.split('|').filter(|cell| [figure, number].contains(&cell.trim())).count();
+            assert_eq!(places, 1, "the section {anchor} of docs/performance.md must give {figure} once");
         }
     }
 }

@@ -1,12 +1,10 @@
 //! Tests the views of the dashboard besides the overview: metrics, slow log, clients, locks, keys and the command line.
 //!
-//! The screenshots are saved in `target/dashboard`. `UPDATE_DOCS=1` also writes the picture of the README, see
-//! [`the_readme_shows_a_cluster_at_work`].
+//! The screenshots are saved in `target/dashboard`.
 
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::ops::RangeInclusive;
-use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -283,7 +281,7 @@ fn work(mut client: Client, slots: &RangeInclusive<u16>, is_over: &AtomicBool) {
     let is_ours = |key: &String| slots.contains(&slot(key.as_bytes()));
     let keys: Vec<String> = (0..3000).map(|number| format!("user:{number}")).filter(is_ours).collect();
     let mut rng = Rng::new(u64::from(*slots.start()));
-    let think = Duration::from_micros(if std::env::var_os("UPDATE_DOCS").is_some() { 200 } else { 5000 });
+    let think = Duration::from_millis(5);
     while !is_over.load(Ordering::Relaxed) {
         let key = &keys[rng.below(keys.len() as u64) as usize];
         match rng.below(10) {
@@ -304,13 +302,11 @@ const READABLE: &str = "
     return boxes.length > 0 && labels.every((text) => size(text) >= 10)
         && boxes.every((a, index) => boxes.slice(index + 1).every((b) => apart(a, b)))";
 
-/// Writes `docs/dashboard.png` if `UPDATE_DOCS` is set. It then takes four minutes, so that the charts are full.
 #[test]
-fn the_readme_shows_a_cluster_at_work() {
+fn a_cluster_at_work_is_readable_on_a_desktop_and_a_phone() {
     let Some(browser) = Browser::start(1440, 1000) else { return };
     let Some(nodes) = shards::form(Make::Ours, EVEN) else { return };
     let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
-    let updates = std::env::var_os("UPDATE_DOCS").is_some();
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _end = End(&is_over);
@@ -319,7 +315,7 @@ fn the_readme_shows_a_cluster_at_work() {
             scope.spawn(move || work(client, &slots, is_over));
         }
         browser.open(&dashboard.url());
-        let (samples, deadline) = (if updates { 240 } else { 5 }, Instant::now() + Duration::from_secs(400));
+        let (samples, deadline) = (5, Instant::now() + Duration::from_secs(400));
         let known = || {
             let figures = dashboard.json("/api/figures?range=5m").unwrap();
             figures["p99"].as_array().unwrap().iter().filter(|latency| latency.is_number()).count()
@@ -336,9 +332,6 @@ fn the_readme_shows_a_cluster_at_work() {
             theme(name);
             browser.save_screenshot(&picture(&format!("desktop-{name}.png")));
             expect_no_barriers(&browser);
-        }
-        if updates {
-            browser.save_screenshot(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/dashboard.png"));
         }
         browser.emulate_phone();
         browser.await_that("return document.documentElement.scrollWidth <= innerWidth");

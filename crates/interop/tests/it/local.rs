@@ -29,7 +29,7 @@ fn count(state: &Value) -> usize {
 fn the_readme_s_one_command_leads_to_a_cluster_and_its_dashboard() {
     let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../README.md");
     let readme = std::fs::read_to_string(readme).unwrap();
-    assert!(readme.contains("\n    quorate up cluster --dashboard\n"), "README.md must show this command");
+    assert!(readme.contains(" -- up cluster --dashboard\n"), "README.md must show this command");
     let port = free_port();
     let local = Local::up(&["cluster", "--dashboard", &port.to_string()]);
     await_that("the page shows six healthy nodes", || {

@@ -68,6 +68,7 @@ mod newer_losses;
 mod newer_migration;
 mod newer_server;
 mod packaging;
+mod readme_picture;
 mod redlock;
 mod refusals;
 mod released;

@@ -1,0 +1,61 @@
+//! Shows the README's failover in a browser. With `UPDATE_DOCS=1`, it writes the README's picture, after two minutes of load that
+//! fill the charts.
+
+use std::path::Path;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
+
+use quorate_interop::browser::Browser;
+use quorate_interop::local::Local;
+use quorate_interop::{assert_in_time, free_port, http};
+use quorate_stdx::Rng;
+use redis::cluster::ClusterClient;
+use serde_json::Value;
+
+/// Reads and writes keys until the sender of `end` is dropped.
+fn work(ports: [u16; 3], end: &Receiver<()>) {
+    let client = ClusterClient::new(ports.map(|port| ("127.0.0.1", port))).unwrap();
+    let (mut connection, mut rng) = (client.get_connection().unwrap(), Rng::new(1));
+    while end.recv_timeout(Duration::from_micros(500)) == Err(RecvTimeoutError::Timeout) {
+        let key = format!("user:{}", rng.below(3000));
+        let request = if rng.below(10) == 0 { redis::Cmd::set(key, "a value") } else { redis::Cmd::get(key) };
+        // Requests may fail during the failover.
+        let _ = request.exec(&mut connection);
+    }
+}
+
+/// Waits until the dashboard has this number of points in its chart of the latency.
+fn await_points(port: u16, wanted: usize) {
+    let points = || {
+        let figures: Value = serde_json::from_str(&http::get(port, "/api/figures?range=5m")?.1).ok()?;
+        Some(figures["p99"].as_array()?.iter().filter(|latency| latency.is_number()).count())
+    };
+    let deadline = Instant::now() + Duration::from_secs(400);
+    while points() < Some(wanted) {
+        assert_in_time!(Instant::now() < deadline, "the figures have no latency");
+        std::thread::park_timeout(Duration::from_millis(100));
+    }
+}
+
+#[test]
+fn the_dashboard_shows_the_failover_after_the_readme_s_kill() {
+    let Some(browser) = Browser::start(1440, 1000) else { return };
+    let (port, updates) = (free_port(), std::env::var_os("UPDATE_DOCS").is_some());
+    let local = Local::up(&["cluster", "--dashboard", &port.to_string()]);
+    browser.open(&format!("http://127.0.0.1:{port}/"));
+    browser.await_that("return document.querySelector('#verdict').textContent === 'healthy'");
+    let (_working, end) = channel();
+    if updates {
+        let ports = [0, 1, 2].map(|offset| local.ports.base + offset);
+        std::thread::spawn(move || work(ports, &end));
+        await_points(port, 100);
+    }
+    local.must(&["chaos", "kill", "server-1"]);
+    browser.await_that("return document.querySelector('#timeline .explain')");
+    browser.await_that("return document.querySelector('#verdict').textContent === 'degraded'");
+    if updates {
+        await_points(port, 120);
+        browser.run("document.documentElement.dataset.theme = 'light'");
+        browser.save_screenshot(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/dashboard.png"));
+    }
+}
