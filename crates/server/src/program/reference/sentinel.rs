@@ -15,7 +15,11 @@ This page is generated from `crates/sentinel/src/directives.rs`.
 ";
 
 const SECTIONS: [(Scope, &str, &str); 3] = [
-    (Scope::Primary, "For each primary", "`sentinel DIRECTIVE NAME VALUE`. SENTINEL SET changes these at run time."),
+    (
+        Scope::Primary,
+        "For each primary",
+        "`sentinel DIRECTIVE NAME VALUE`. SENTINEL MONITOR and SET do the same at run time.",
+    ),
     (
         Scope::Global,
         "For the whole Sentinel",
