@@ -39,7 +39,7 @@ fn await_points(port: u16, wanted: usize) {
 
 #[test]
 fn the_dashboard_shows_the_failover_after_the_readme_s_kill() {
-    let Some(browser) = Browser::start(1440, 1000) else { return };
+    let Some(browser) = Browser::start(1440, 1180) else { return };
     let (port, updates) = (free_port(), std::env::var_os("UPDATE_DOCS").is_some());
     let local = Local::up(&["cluster", "--dashboard", &port.to_string()]);
     browser.open(&format!("http://127.0.0.1:{port}/"));
