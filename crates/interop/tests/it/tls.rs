@@ -75,6 +75,7 @@ fn info(server: &Server, section: &str, field: &str) -> String {
     found.unwrap_or_else(|| panic!("INFO {section} has no {field}:\n{info}"))
 }
 
+/// Includes the connection that asks.
 fn connected_clients(server: &Server) -> usize {
     info(server, "clients", "connected_clients").parse().unwrap()
 }
@@ -202,7 +203,6 @@ fn certificates_are_exchanged_while_the_server_runs_and_bad_ones_are_refused() {
 fn what_is_not_tls_is_turned_away_and_holds_nothing() {
     let authority = authority();
     let ours = Encrypted::start(&authority, &[]);
-    let before = connected_clients(&ours.server);
     let mut rng = Rng::new(7);
     for round in 0..200_u64 {
         let mut socket = TcpStream::connect(ours.address()).unwrap();
@@ -221,7 +221,7 @@ fn what_is_not_tls_is_turned_away_and_holds_nothing() {
         let _ = socket.read_to_end(&mut answer);
         assert!(answer.len() < 100, "{round}: {answer:?}");
     }
-    await_that("the server has closed all of them", || connected_clients(&ours.server) == before);
+    await_that("the server has closed all of them", || connected_clients(&ours.server) == 1);
     assert!(ours.serves(&authority.client(Some("client"))));
 }
 
@@ -229,7 +229,6 @@ fn what_is_not_tls_is_turned_away_and_holds_nothing() {
 fn who_does_not_get_through_the_handshake_is_let_go_and_keeps_nobody_waiting() {
     let authority = authority();
     let ours = Encrypted::start(&authority, &["--tls-handshake-timeout", "1", "--network-threads", "1"]);
-    let before = connected_clients(&ours.server);
     let known = authority.client(Some("client"));
     let mut idle = ours.connect(&known).unwrap();
     assert_eq!(text(idle.call(&["PING"]).unwrap()), "PONG");
@@ -246,7 +245,7 @@ fn who_does_not_get_through_the_handshake_is_let_go_and_keeps_nobody_waiting() {
         // The server may send an alert first.
         socket.read_to_end(&mut end).unwrap();
     }
-    await_that("the server has closed all of them", || connected_clients(&ours.server) == before + 1);
+    await_that("the server has closed all of them", || connected_clients(&ours.server) == 2);
     assert_eq!(text(idle.call(&["PING"]).unwrap()), "PONG", "an idle client must stay connected after its handshake");
 }
 

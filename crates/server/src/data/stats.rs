@@ -320,7 +320,10 @@ mod tests {
     fn a_reset_starts_the_turns_and_the_cpu_time_again() {
         let stats = Statistics::default();
         stats.turns.add(3);
-        stats.note_cpu_time();
+        // The time before the reset must be far longer than the few steps after it.
+        while stats.cpu_nanos.get() < 50_000_000 {
+            stats.note_cpu_time();
+        }
         let before = stats.cpu_nanos.get();
         stats.reset();
         assert_eq!((stats.turns.get(), stats.cpu_nanos.get()), (0, 0));
