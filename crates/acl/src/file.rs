@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use thiserror::Error;
 
-use crate::rule::merge;
+use crate::rule::{merge, shown};
 use crate::{Terms, User, Users, is_valid_name};
 
 /// The errors in an ACL file, line after line.
@@ -54,10 +54,11 @@ pub fn text(users: &Users) -> Vec<u8> {
 
 /// The error in a line.
 enum Fault<'l> {
-    NoUser,
+    /// With the first word of the line.
+    NoUser(&'l [u8]),
     BadName(&'l [u8]),
     Twice(&'l [u8]),
-    Unclosed,
+    Unclosed(&'l [u8]),
     /// The invalid rules, each with its error.
     Rules(Vec<(Vec<u8>, crate::RuleError)>),
 }
@@ -67,30 +68,32 @@ impl Fault<'_> {
         let show = String::from_utf8_lossy;
         // Writing to a string can't fail.
         let _ = match self {
-            Fault::NoUser => {
-                write!(errors, "{file}:{line} should start with user keyword followed by the username. ")
+            Fault::NoUser(word) => {
+                write!(
+                    errors,
+                    "{file}:{line} should start with user keyword followed by the username, but starts with '{}'. ",
+                    shown(word)
+                )
             }
             Fault::BadName(name) => {
                 write!(errors, "'{file}:{line}: username '{}' contains invalid characters. ", show(name))
             }
             Fault::Twice(name) => write!(errors, "WARNING: Duplicate user '{}' found on line {line}. ", show(name)),
-            Fault::Unclosed => write!(errors, "{file}:{line}: Unmatched parenthesis in selector definition."),
-            Fault::Rules(rules) => rules.iter().try_for_each(|(rule, error)| match error {
-                // The rule is shown only if its command or category is unknown. Other rules may contain a password.
-                crate::RuleError::Unknown => {
-                    write!(errors, "{file}:{line}: Error in applying operation '{}': {error}. ", show(rule))
-                }
-                _ => write!(errors, "{file}:{line}: {error}. "),
+            Fault::Unclosed(word) => {
+                write!(errors, "{file}:{line}: Unmatched parenthesis in selector definition, at '{}'. ", shown(word))
+            }
+            Fault::Rules(rules) => rules.iter().try_for_each(|(rule, error)| {
+                write!(errors, "{file}:{line}: Error in applying operation '{}': {error}. ", shown(rule))
             }),
         };
     }
 }
 
 fn parse_line<'l>(line: &'l [u8], seen: &mut HashSet<&'l [u8]>, terms: Terms<'_>) -> Result<User, Fault<'l>> {
-    let words: Vec<&[u8]> = line.split(|&byte| byte == b' ').collect();
-    let [b"user", name, words @ ..] = words.as_slice() else { return Err(Fault::NoUser) };
-    if name.is_empty() {
-        return Err(Fault::NoUser);
+    let words: Vec<&[u8]> = line.split(|byte| matches!(byte, b' ' | b'\t')).filter(|word| !word.is_empty()).collect();
+    let [keyword, name, words @ ..] = words.as_slice() else { return Err(Fault::NoUser(line)) };
+    if !keyword.eq_ignore_ascii_case(b"user") {
+        return Err(Fault::NoUser(keyword));
     }
     if !is_valid_name(name) {
         return Err(Fault::BadName(name));
@@ -98,7 +101,7 @@ fn parse_line<'l>(line: &'l [u8], seen: &mut HashSet<&'l [u8]>, terms: Terms<'_>
     if !seen.insert(name) {
         return Err(Fault::Twice(name));
     }
-    let rules = merge(words).map_err(|_| Fault::Unclosed)?;
+    let rules = merge(words).map_err(|begun| Fault::Unclosed(words[begun]))?;
     let mut user = User::new(name, terms);
     let wrong: Vec<_> = rules
         .into_iter()
@@ -129,14 +132,17 @@ mod tests {
     #[test]
     fn all_that_is_wrong_is_told_at_once() {
         let catalog = catalog();
-        let file = b"c\nuser a on\nuser a on\nuser q +foo\nuser \"z z\" on\nuser z (a\nuser \0 on\n# a comment";
+        let file = b"c\nuser a on\nuser a on\nuser q +foo\nuser \"z z\" on\nuser z (a\nuser \0 on\n\
+                     USER\tt  on\t<secret (~a >secret)\n# a comment";
         let error = parse(file, "f", terms(&catalog)).unwrap_err().to_string();
         assert_eq!(
             error,
-            "f:1 should start with user keyword followed by the username. WARNING: Duplicate user 'a' found on line 3. f:4: \
-             Error in applying operation '+foo': Unknown command or category name in ACL. f:5: Syntax error. f:6: Unmatched \
-             parenthesis in selector definition.'f:7: username '\0' contains invalid characters. WARNING: ACL errors \
-             detected, no change to the previously active ACL rules was performed"
+            "f:1 should start with user keyword followed by the username, but starts with 'c'. WARNING: Duplicate user 'a' \
+             found on line 3. f:4: Error in applying operation '+foo': Unknown command or category name in ACL. f:5: Error \
+             in applying operation 'z\"': Syntax error. f:6: Unmatched parenthesis in selector definition, at '(a'. 'f:7: \
+             username '\0' contains invalid characters. f:8: Error in applying operation '<...': The password you are \
+             trying to remove from the user does not exist. f:8: Error in applying operation '(~a >...': Syntax error. \
+             WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
         );
     }
 }

@@ -27,7 +27,7 @@ pub use file::{FileError, parse as parse_file, text as file_text};
 pub use log::{Context, Entry, Log, Reason};
 pub use password::Digest;
 pub use request::{Channel, Denied, Key, Need, Request};
-pub use rule::{RuleError, merge};
+pub use rule::{RuleError, merge, shown};
 pub use selector::Selector;
 pub use user::User;
 pub use users::{DEFAULT, Users, is_valid_name};

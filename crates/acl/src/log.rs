@@ -7,6 +7,9 @@ const LONGEST: usize = 1024;
 /// Maximum time between equal denials that share an entry, in milliseconds.
 const SAME_WITHIN: u64 = 60_000;
 
+/// The number of latest entries among which an equal denial is searched.
+const SEARCHED: usize = 128;
+
 /// The reason for a denial.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names say it")]
@@ -99,7 +102,7 @@ impl Log {
                 && entry.user == user
                 && now.saturating_sub(entry.updated) <= SAME_WITHIN
         };
-        let same = self.entries.iter().position(is_same).and_then(|place| self.entries.remove(place));
+        let same = self.entries.iter().take(SEARCHED).position(is_same).and_then(|place| self.entries.remove(place));
         let entry = match same {
             Some(entry) => Entry { count: entry.count + 1, client, updated: now, ..entry },
             None => {

@@ -63,6 +63,18 @@ pub fn merge<W: AsRef<[u8]>>(words: &[W]) -> Result<Vec<Vec<u8>>, usize> {
     }
 }
 
+/// A rule as an error names it. Of a password or its digest, only the sign is shown.
+pub fn shown(rule: &[u8]) -> String {
+    const LONGEST: usize = 200;
+    let end = rule.iter().enumerate().position(|(at, byte)| {
+        at == LONGEST || matches!(byte, b'>' | b'<' | b'#' | b'!') && (at == 0 || matches!(rule[at - 1], b' ' | b'('))
+    });
+    match end {
+        Some(end) => format!("{}...", String::from_utf8_lossy(&rule[..=end])),
+        None => String::from_utf8_lossy(rule).into_owned(),
+    }
+}
+
 /// Whether a pattern has white space or a NUL, so that it could be read as two patterns.
 pub(crate) fn is_torn(pattern: &[u8]) -> bool {
     pattern.iter().any(|byte| matches!(byte, b' ' | b'\t' | b'\n' | 0x0b | 0x0c | b'\r' | 0))

@@ -1,6 +1,6 @@
 //! A selector: commands, keys and channels that are allowed together.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_values::{Case, glob_matches};
 
@@ -14,15 +14,21 @@ pub struct Selector {
     /// One bit for each command of the catalog.
     allowed: Box<[u64]>,
     /// Commands that are allowed only with one of these first arguments, which are in lower case.
-    first_arguments: BTreeMap<CommandId, Vec<Box<[u8]>>>,
+    first_arguments: BTreeMap<CommandId, BTreeSet<Box<[u8]>>>,
     /// Whether the rules about commands begin with `+@all`, and not with `-@all`.
     from_all: bool,
     /// The other rules about commands, in order.
     said: Vec<Said>,
+    /// The subjects of `said`.
+    subjects: BTreeSet<Box<[u8]>>,
     all_keys: bool,
     keys: Vec<KeyPattern>,
+    /// The index of each pattern in `keys`.
+    key_places: BTreeMap<Box<[u8]>, usize>,
     all_channels: bool,
     channels: Vec<Box<[u8]>>,
+    /// The same patterns, to find a repeated one.
+    channel_set: BTreeSet<Box<[u8]>>,
 }
 
 /// A rule about commands.
@@ -54,10 +60,13 @@ impl Selector {
             first_arguments: BTreeMap::new(),
             from_all: false,
             said: Vec::new(),
+            subjects: BTreeSet::new(),
             all_keys: false,
             keys: Vec::new(),
+            key_places: BTreeMap::new(),
             all_channels: terms.all_channels,
             channels: Vec::new(),
+            channel_set: BTreeSet::new(),
         }
     }
 
@@ -94,18 +103,22 @@ impl Selector {
             b"allkeys" | b"~*" => {
                 self.all_keys = true;
                 self.keys.clear();
+                self.key_places.clear();
             }
             b"resetkeys" => {
                 self.all_keys = false;
                 self.keys.clear();
+                self.key_places.clear();
             }
             b"allchannels" | b"&*" => {
                 self.all_channels = true;
                 self.channels.clear();
+                self.channel_set.clear();
             }
             b"resetchannels" => {
                 self.all_channels = false;
                 self.channels.clear();
+                self.channel_set.clear();
             }
             b"allcommands" | b"+@all" => self.set_all_commands(true),
             b"nocommands" | b"-@all" => self.set_all_commands(false),
@@ -127,6 +140,7 @@ impl Selector {
     fn set_all_commands(&mut self, allowed: bool) {
         self.from_all = allowed;
         self.said.clear();
+        self.subjects.clear();
         self.first_arguments.clear();
         self.allowed.fill(if allowed { u64::MAX } else { 0 });
     }
@@ -138,7 +152,8 @@ impl Selector {
         if is_torn(pattern) {
             return Err(RuleError::Syntax);
         }
-        match self.keys.iter_mut().find(|key| *key.pattern == *pattern) {
+        let place = *self.key_places.entry(pattern.into()).or_insert(self.keys.len());
+        match self.keys.get_mut(place) {
             Some(known) => {
                 known.allows.read |= allows.read;
                 known.allows.write |= allows.write;
@@ -155,7 +170,7 @@ impl Selector {
         if is_torn(pattern) {
             return Err(RuleError::Syntax);
         }
-        if !self.channels.iter().any(|known| **known == *pattern) {
+        if self.channel_set.insert(pattern.into()) {
             self.channels.push(pattern.into());
         }
         Ok(())
@@ -183,9 +198,7 @@ impl Selector {
             About::FirstArgument(id, word) => {
                 self.note(true, [terms.catalog.name(id).as_bytes(), b"|", &word].concat().into());
                 if !self.has_bit(id) {
-                    let words = self.first_arguments.entry(id).or_default();
-                    words.retain(|known| *known != word);
-                    words.push(word);
+                    self.first_arguments.entry(id).or_default().insert(word);
                 }
             }
         }
@@ -199,7 +212,14 @@ impl Selector {
             let rest = said.about.strip_prefix(&*about);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(b"|"))
         };
-        self.said.retain(|said| !is_replaced(said));
+        let below: Box<[u8]> = [&*about, b"|"].concat().into();
+        let has_rules_below = self.subjects.range(below.clone()..).next().is_some_and(|next| next.starts_with(&below));
+        if has_rules_below || self.subjects.contains(&about) {
+            for replaced in self.said.extract_if(.., |said| is_replaced(said)) {
+                self.subjects.remove(&replaced.about);
+            }
+        }
+        self.subjects.insert(about.clone());
         self.said.push(Said { allows, about });
     }
 

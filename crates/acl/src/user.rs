@@ -1,5 +1,7 @@
 //! A user: its passwords, its permissions, and whether it may log in.
 
+use std::collections::HashSet;
+
 use crate::rule::RuleError;
 use crate::selector::Selector;
 use crate::{Channel, CommandId, Denied, Digest, Request, Terms};
@@ -13,6 +15,8 @@ pub struct User {
     /// `skip-sanitize-payload`. Payloads of RESTORE are always validated here, so the flag is only kept and shown.
     skips_validation: bool,
     passwords: Vec<Digest>,
+    /// The same passwords, to find a repeated one.
+    password_set: HashSet<Digest>,
     root: Selector,
     others: Vec<Selector>,
 }
@@ -26,6 +30,7 @@ impl User {
             no_password: false,
             skips_validation: false,
             passwords: Vec::new(),
+            password_set: HashSet::new(),
             root: Selector::new(terms),
             others: Vec::new(),
         }
@@ -79,8 +84,10 @@ impl User {
 
     /// Replaces all passwords by this one. `None` accepts any password (`requirepass`).
     pub fn set_password(&mut self, password: Option<&[u8]>) {
-        self.passwords = password.map(Digest::of).into_iter().collect();
-        self.no_password = password.is_none();
+        self.clear_passwords(true);
+        if let Some(password) = password {
+            self.add_password(Digest::of(password));
+        }
     }
 
     /// Applies one rule. After an error, the user is unchanged.
@@ -91,14 +98,8 @@ impl User {
         match rule.to_ascii_lowercase().as_slice() {
             b"on" => self.is_on = true,
             b"off" => self.is_on = false,
-            b"nopass" => {
-                self.no_password = true;
-                self.passwords.clear();
-            }
-            b"resetpass" => {
-                self.no_password = false;
-                self.passwords.clear();
-            }
+            b"nopass" => self.clear_passwords(true),
+            b"resetpass" => self.clear_passwords(false),
             b"sanitize-payload" => self.skips_validation = false,
             b"skip-sanitize-payload" => self.skips_validation = true,
             b"clearselectors" => self.others.clear(),
@@ -127,9 +128,15 @@ impl User {
         Ok(user)
     }
 
+    fn clear_passwords(&mut self, accepts_any: bool) {
+        self.no_password = accepts_any;
+        self.passwords.clear();
+        self.password_set.clear();
+    }
+
     fn add_password(&mut self, digest: Digest) {
         self.no_password = false;
-        if !self.passwords.contains(&digest) {
+        if self.password_set.insert(digest) {
             self.passwords.push(digest);
         }
     }
@@ -137,6 +144,7 @@ impl User {
     fn remove_password(&mut self, digest: Digest) -> Result<(), RuleError> {
         let place = self.passwords.iter().position(|known| known.matches(&digest)).ok_or(RuleError::NoSuchPassword)?;
         self.passwords.remove(place);
+        self.password_set.remove(&digest);
         Ok(())
     }
 

@@ -1,7 +1,8 @@
 //! All users of a server.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use quorate_stdx::PersistentMap;
 
 use crate::rule::is_torn;
 use crate::{Terms, User};
@@ -9,9 +10,9 @@ use crate::{Terms, User};
 /// The user of connections without authentication.
 pub const DEFAULT: &[u8] = b"default";
 
-/// All users by name. [`DEFAULT`] always exists.
+/// All users by name. [`DEFAULT`] always exists. A clone takes constant time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Users(BTreeMap<Box<[u8]>, Arc<User>>);
+pub struct Users(PersistentMap<Arc<[u8]>, Arc<User>>);
 
 /// Whether a user may have this name. White space is not allowed, because it separates the words of a user's line.
 pub fn is_valid_name(name: &[u8]) -> bool {
@@ -21,7 +22,9 @@ pub fn is_valid_name(name: &[u8]) -> bool {
 impl Users {
     /// Only the default user, with all permissions.
     pub fn new(terms: Terms<'_>) -> Users {
-        Users(BTreeMap::from([(DEFAULT.into(), Arc::new(User::new_default(terms)))]))
+        let mut users = Users(PersistentMap::default());
+        users.insert(User::new_default(terms));
+        users
     }
 
     pub fn get(&self, name: &[u8]) -> Option<&Arc<User>> {

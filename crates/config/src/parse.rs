@@ -22,6 +22,11 @@ use crate::spec::{Flags, How, Refusal};
 /// The deepest level of nested includes. It also stops a file that includes itself.
 const DEPTH_MAX: usize = 16;
 
+/// The most files that one configuration may include. Files that include the next one twice would otherwise multiply.
+const INCLUDED_MAX: usize = 10_000;
+/// The longest part of a line that an error shows, in bytes.
+const SHOWN_MAX: usize = 1000;
+
 /// The kind of server that the configuration is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
@@ -109,7 +114,7 @@ impl fmt::Display for ParseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(place) = &self.place {
             writeln!(f, "Reading the configuration file, at line {}", place.line)?;
-            writeln!(f, ">>> '{}'", String::from_utf8_lossy(&place.text))?;
+            writeln!(f, ">>> '{}'", String::from_utf8_lossy(&place.text[..place.text.len().min(SHOWN_MAX)]))?;
         }
         f.write_str(&self.reason)?;
         if let Some(file) = self.place.as_ref().and_then(|place| place.file.as_ref()) {
@@ -146,7 +151,7 @@ pub(crate) fn load_each(mode: Mode, sources: &[Source]) -> Result<Loaded, ParseE
     include::remember_folder();
     let (renames, users, modules, sentinel) = (vec![], vec![], vec![], vec![]);
     let loaded = Loaded { config, renames, users, modules, sentinel, seen: HashSet::new() };
-    let mut reader = Reader { mode, loaded, source: 0, users: HashMap::new() };
+    let mut reader = Reader { mode, loaded, source: 0, included: 0, users: HashMap::new() };
     let mut lines_before = 0;
     for (number, source) in sources.iter().enumerate() {
         reader.source = number;
@@ -180,6 +185,8 @@ struct Reader {
     loaded: Loaded,
     /// The index of the source that is being read.
     source: usize,
+    /// The number of files that were included so far.
+    included: usize,
     /// The index of the source that defined each user.
     users: HashMap<Vec<u8>, usize>,
 }
@@ -268,6 +275,10 @@ impl Reader {
             return Err(ParseError::at(place(), "include directives are nested too deeply"));
         }
         for path in include::files(pattern) {
+            self.included += 1;
+            if self.included > INCLUDED_MAX {
+                return Err(ParseError::at(place(), format!("more than {INCLUDED_MAX} files are included")));
+            }
             let text = read(&path).map_err(|error| ParseError { place: Some(place()), ..error })?;
             self.text(Some(&path), &text, 0, depth + 1)?;
         }
@@ -283,6 +294,9 @@ impl Refusal {
 
 /// The directive with the most similar name; `None` if no name is similar enough.
 fn nearest(written: &[u8]) -> Option<String> {
+    if written.len() > SHOWN_MAX {
+        return None;
+    }
     let near_enough = (written.len() / 4).clamp(1, 3);
     let own = ["include", "rename-command", "user", "loadmodule"];
     let names = directives::all().flat_map(|spec| spec.names()).chain(own);

@@ -18,6 +18,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _, Per
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use quorate_stdx::file::{self as text_file, LONGEST_TEXT};
 use rustix::fs::{FallocateFlags, fallocate};
 
 /// Length of a journal line in bytes, with its newline.
@@ -26,17 +27,26 @@ const LINE: usize = 64;
 const MARK: &[u8] = b"#journal ";
 /// Payload of a journal line in bytes. Each byte is written as two hexadecimal digits.
 const CARRIED: usize = (LINE - MARK.len() - 1) / 2;
+/// The longest file in bytes: the longest text with the journal of another.
+const LONGEST_FILE: u64 = 4 * LONGEST_TEXT as u64;
 /// Permissions of a new file.
 const MODE: u32 = 0o644;
 
-/// Reads a file that [`write`] replaces. If a crash has interrupted a write in place, this call completes or undoes the
-/// write.
+/// Reads a file that [`write`] replaces, in any form in which an editor may have saved it. If a crash has interrupted a
+/// write in place, this call completes or undoes the write.
 ///
 /// # Errors
 /// The file can't be read.
 pub fn read(path: &Path) -> io::Result<Vec<u8>> {
-    let raw = fs::read(path)?;
-    let Some(text) = recovered(&raw) else { return Ok(raw) };
+    let file = File::open(path)?;
+    let length = file.metadata()?.len();
+    if length > LONGEST_FILE {
+        return Err(text_file::too_long());
+    }
+    // A pipe or a device has no length.
+    let raw = text_file::read_bytes(&file, LONGEST_TEXT.max(length as usize))?;
+    let Some(text) = recovered(&raw) else { return text_file::text(&raw) };
+    let text = text_file::text(&text)?;
     // A file that can't be written keeps its journal, and the next reader recovers the same text.
     let _ = OpenOptions::new().read(true).write(true).open(path).and_then(|file| {
         file.try_lock()?;
@@ -51,7 +61,8 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
 /// The file can't be read.
 pub fn read_locked(file: &File) -> io::Result<Vec<u8>> {
     let raw = content(file)?;
-    let Some(text) = recovered(&raw) else { return Ok(raw) };
+    let Some(text) = recovered(&raw) else { return text_file::text(&raw) };
+    let text = text_file::text(&text)?;
     let _ = settle(file);
     Ok(text)
 }
@@ -79,6 +90,9 @@ pub fn write_locked(path: &Path, text: &[u8], locked: &mut File) -> io::Result<(
 fn replace(path: &Path, text: &[u8], locked: Option<&File>) -> io::Result<Option<File>> {
     /// Keeps two threads from using the same temporary file.
     static WRITING: Mutex<()> = Mutex::new(());
+    if text.len() > LONGEST_TEXT {
+        return Err(text_file::too_long());
+    }
     let _writing = WRITING.lock().unwrap_or_else(PoisonError::into_inner);
     // Follow a symbolic link, so that its target is replaced and not the link.
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
@@ -134,11 +148,10 @@ fn beside(path: &Path, temporary: &Path, text: &[u8], locks: bool) -> io::Result
 /// Syncs the folder, so that the rename is durable.
 fn sync_name(path: &Path, file: &File) -> io::Result<()> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    match File::open(folder) {
-        Ok(folder) => folder.sync_all(),
+    match text_file::sync_folder(folder) {
         // The folder may be writable but not readable.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(rustix::fs::syncfs(file)?),
-        Err(error) => Err(error),
+        synced => synced,
     }
 }
 
@@ -172,7 +185,11 @@ impl Medium for File {
 }
 
 fn content(file: &File) -> io::Result<Vec<u8>> {
-    let mut raw = vec![0; usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?];
+    let length = file.metadata()?.len();
+    if length > LONGEST_FILE {
+        return Err(text_file::too_long());
+    }
+    let mut raw = vec![0; length as usize];
     file.read_exact_at(&mut raw, 0)?;
     Ok(raw)
 }

@@ -6,6 +6,7 @@
 
 mod access;
 mod bitmap;
+mod by_key;
 mod counters;
 mod entry;
 mod exclusive;

@@ -316,8 +316,8 @@ impl SlotData {
 
     /// Marks `key` as changed for the clients that watch it.
     #[inline]
-    pub(crate) fn touch(&self, db: Db, key: &[u8]) {
-        if let Some(extras) = &self.extras {
+    pub(crate) fn touch(&mut self, db: Db, key: &[u8]) {
+        if let Some(extras) = &mut self.extras {
             extras.touch(db, key);
         }
     }
@@ -636,7 +636,7 @@ impl<'a> Exclusive<'a> {
             // SAFETY: this thread has exclusive access.
             let data = unsafe { self.space.data(slot) };
             let Some(extras) = &data.extras else { continue };
-            found.extend(extras.awaited().cloned());
+            found.extend(extras.awaited().map(|(db, key)| (db, key.into())));
         }
         found
     }

@@ -4,6 +4,10 @@
 //! It wraps `quorate-redlock` and knows nothing of our server. The command runs only while the lock is valid, and is ended when the
 //! lock is lost. The command finds the fencing token in its environment.
 
+// Replaces `println!` and its relatives by macros that escape control characters.
+#[macro_use]
+extern crate quorate_stdx;
+
 mod command;
 mod signals;
 mod span;
@@ -36,7 +40,7 @@ const SHARD: &str = "QUORATE_LOCK_SHARD";
 struct Pem(Vec<u8>);
 
 fn pem(path: &str) -> std::io::Result<Pem> {
-    std::fs::read(path).map(Pem)
+    quorate_stdx::file::read_text(path.as_ref()).map(Pem)
 }
 
 #[derive(clap::Args)]

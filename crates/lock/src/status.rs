@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use quorate_redlock::{NodeView, quorum};
+use quorate_stdx::printable::line;
 
 use crate::{NOT_ACQUIRED, Status, UNUSABLE, complain};
 
@@ -16,7 +17,7 @@ pub(crate) async fn show(status: &Status) -> ExitCode {
     print!("{}", table(&views));
     match holder(&views) {
         Some(token) => {
-            println!("{} is held by {token}", status.resource);
+            println!("{} is held by {}", status.resource, line(&token));
             ExitCode::SUCCESS
         }
         None => {
@@ -38,19 +39,19 @@ fn table(views: &[NodeView]) -> String {
                 };
                 let or_nothing = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
                 let fence = or_nothing(view.fence.map(|fence| fence.to_string()));
-                [address.clone(), or_nothing(view.token.clone()), ttl, fence]
+                [address.clone(), or_nothing(view.token.as_deref().map(|token| line(token).into_owned())), ttl, fence]
             }
-            Err(fault) => [address.clone(), fault.to_string(), String::new(), String::new()],
+            Err(fault) => [address.clone(), line(&fault.to_string()).into_owned(), String::new(), String::new()],
         });
     }
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or_default();
     let widths = [0, 1, 2].map(width);
-    let line = |row: &[String; 4]| {
+    let aligned = |row: &[String; 4]| {
         let [a, b, c, d] = row;
         let [x, y, z] = widths;
         format!("{a:x$}  {b:y$}  {c:z$}  {d}").trim_end().to_owned() + "\n"
     };
-    rows.iter().map(line).collect()
+    rows.iter().map(aligned).collect()
 }
 
 /// The token that a majority of the servers reports.

@@ -48,7 +48,7 @@ pub(crate) fn run(cluster: &ClusterView, place: &Path, options: &Options) -> Res
     let text = serde_json::to_string_pretty(&nodes)? + "\n";
     write_file(&place.join("nodes.json"), |out| Ok(out.write_all(text.as_bytes())?))?;
     // This makes the new names durable.
-    File::open(place)?.sync_all()?;
+    quorate_stdx::file::sync_folder(place)?;
     println!("[OK] Backup created into: {}", place.display());
     Ok(())
 }

@@ -51,7 +51,7 @@ impl ProgressBar {
             None => waiting(&self.what, spent, note),
         };
         // Progress is only for display, so a failed write doesn't matter.
-        let _ = write!(std::io::stderr(), "\r{line}\x1b[K");
+        let _ = write!(std::io::stderr(), "\r{}\x1b[K", quorate_stdx::printable::line(&line));
     }
 }
 

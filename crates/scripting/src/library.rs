@@ -7,7 +7,7 @@
 //! **Theory.** Each [`Functions`] has one Lua state, in which each library has run once. The local variables of a
 //! library live as long as this state. So a host with several states has several copies of them.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 
@@ -41,9 +41,16 @@ pub struct Function {
 }
 
 /// A function that a library registers while it is loading.
-pub(crate) struct Registered {
+struct Registered {
     function: Function,
     callback: Kept,
+}
+
+/// The functions that a library has registered so far.
+#[derive(Default)]
+pub(crate) struct Registry {
+    in_order: Vec<Registered>,
+    names: HashSet<Vec<u8>>,
 }
 
 /// The reason why a library can't be loaded. [`fmt::Display`] gives the text for the client, without the code ERR.
@@ -99,7 +106,7 @@ impl Functions {
             return Err(LibraryError::Compile(b"the library is too large".to_vec()));
         }
         let mut refused = None;
-        self.vm.session().registering = Some(Vec::new());
+        self.vm.session().registering = Some(Registry::default());
         let run = self.vm.serve(host, &mut |frame| {
             if lua::load(frame, c"@user_function", body, Lines::Kept) {
                 frame.call(0, 0);
@@ -111,7 +118,7 @@ impl Functions {
                 None => Ok(()),
             }
         });
-        let registered = self.vm.session().registering.take().unwrap_or_default();
+        let registered = self.vm.session().registering.take().unwrap_or_default().in_order;
         if let Some(complaint) = refused {
             return Err(LibraryError::Compile(complaint));
         }
@@ -235,10 +242,10 @@ pub(crate) fn register_function(frame: &mut Frame<'_>) -> Results {
     });
     let outcome = registered.and_then(|registered| {
         let all = frame.session().registering.get_or_insert_default();
-        if all.iter().any(|other| other.function.name == registered.function.name) {
+        if !all.names.insert(registered.function.name.clone()) {
             return Err("ERR Function already exists in the library");
         }
-        all.push(registered);
+        all.in_order.push(registered);
         Ok(())
     });
     outcome.map(|()| 0).map_err(|complaint| refuse(frame, complaint))

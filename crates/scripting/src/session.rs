@@ -6,7 +6,7 @@ use std::ptr::NonNull;
 use quorate_resp::Protocol;
 
 use crate::host::{Host, Stop};
-use crate::library::Registered;
+use crate::library::Registry;
 use crate::lua::Failure;
 use crate::random::Rand48;
 
@@ -33,7 +33,7 @@ pub(crate) struct Session {
     /// Maximum size of a source in bytes.
     pub(crate) source_limit: usize,
     /// The functions that the library has registered so far; `None` if no library is loading.
-    pub(crate) registering: Option<Vec<Registered>>,
+    pub(crate) registering: Option<Registry>,
 }
 
 impl Session {

@@ -3,6 +3,10 @@
 //! `data/` processes requests: read `data/network/worker.rs`, `data/request/dispatch.rs` and `data/request/call.rs` in this order. They
 //! append to the replication log, which is the crate `quorate-replog`. `admin/` contains the commands that need the server.
 
+// Replaces `println!` and its relatives by macros that escape control characters.
+#[macro_use]
+extern crate quorate_stdx;
+
 pub mod admin;
 pub mod control;
 pub mod data;

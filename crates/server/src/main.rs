@@ -1,5 +1,9 @@
 //! The program `quorate`: `quorate server` and all other subcommands.
 
+// Replaces `println!` and its relatives by macros that escape control characters.
+#[macro_use]
+extern crate quorate_stdx;
+
 use std::any::Any;
 use std::process::ExitCode;
 
@@ -10,6 +14,7 @@ use quorate_server::persist;
 use quorate_server::program::command_line::{self, Invocation};
 use quorate_server::program::migration::ThisServer;
 use quorate_server::program::start;
+use quorate_stdx::printable;
 
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
@@ -52,11 +57,11 @@ fn run(invocation: Invocation) -> ExitCode {
         Invocation::Server(options) => start::run(&options),
         Invocation::Sentinel(options) => quorate_server::sentinel::run(&options),
         Invocation::CheckRdb(path) => {
-            let checked = persist::check::check(&path, unix_now(), &mut std::io::stdout().lock());
+            let checked = persist::check::check(&path, unix_now(), &mut printable::Writer(std::io::stdout().lock()));
             if matches!(checked, Ok(true)) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }
         Invocation::CheckAof(task, path) => {
-            let (answers, out) = (&mut std::io::stdin().lock(), &mut std::io::stdout().lock());
+            let (answers, out) = (&mut std::io::stdin().lock(), &mut printable::Writer(std::io::stdout().lock()));
             let checked = persist::aof::check::Check { task, now: unix_now(), answers, out }.run(&path);
             if matches!(checked, Ok(true)) { ExitCode::SUCCESS } else { ExitCode::FAILURE }
         }

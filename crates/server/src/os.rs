@@ -2,6 +2,7 @@
 
 pub mod allocator;
 pub mod clock;
+pub mod descriptors;
 pub mod dial;
 pub mod link;
 pub mod log;

@@ -1,11 +1,15 @@
 //! Basic types that std lacks and all crates of Quorate share: instants that are passed in, a seeded generator,
-//! replication ids, and the trait of a state machine.
+//! replication ids, the trait of a state machine, and a persistent map. Also the one way in which text files are read, and in which
+//! foreign text is printed.
 //!
 //! This crate imports no other crate of Quorate. It reads no clock and no source of randomness: time and seeds are
 //! arguments. So everything that is built on it can be replayed.
 
+pub mod file;
 mod id;
 mod machine;
+mod persistent_map;
+pub mod printable;
 mod rng;
 mod seeds;
 mod skip;
@@ -13,6 +17,7 @@ mod time;
 
 pub use id::ReplId;
 pub use machine::Machine;
+pub use persistent_map::PersistentMap;
 pub use rng::Rng;
 pub use seeds::{print_trace, seeds};
 pub use skip::skip_without;

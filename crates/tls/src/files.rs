@@ -115,5 +115,5 @@ fn files_of(directory: &Path) -> Result<Vec<PathBuf>, Error> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    std::fs::read(path).map_err(|error| Error::Unreadable(path.to_owned(), error))
+    quorate_stdx::file::read_text(path).map_err(|error| Error::Unreadable(path.to_owned(), error))
 }

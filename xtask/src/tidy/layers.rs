@@ -57,15 +57,15 @@ pub(super) const LAYERS: &[Layer] = &[
     // Scripts call requests and return replies.
     layer("quorate-scripting", Only(&["quorate-resp", "quorate-stdx"])),
     // Patterns of keys and channels are the same globs as in KEYS.
-    layer("quorate-acl", Only(&["quorate-values"])),
+    layer("quorate-acl", Only(&["quorate-values", "quorate-stdx"])),
     layer("quorate-config", Only(&["quorate-values", "quorate-stdx"])),
     // It creates connections from directives.
-    layer("quorate-tls", Only(&["quorate-config"])),
+    layer("quorate-tls", Only(&["quorate-config", "quorate-stdx"])),
     layer("quorate-client", Only(&["quorate-resp", "quorate-tls"])),
     layer("quorate-demo", Only(&["quorate-client", "quorate-console", "quorate-redlock"])),
-    layer("quorate-lock", Only(&["quorate-redlock"])),
+    layer("quorate-lock", Only(&["quorate-redlock", "quorate-stdx"])),
     // It parses CLUSTER NODES in the same way as a node parses its own file.
-    layer("quorate-operator", Only(&["quorate-client", "quorate-cluster", "quorate-tls"])),
+    layer("quorate-operator", Only(&["quorate-client", "quorate-cluster", "quorate-stdx", "quorate-tls"])),
     // It parses replies, too.
     machine("quorate-topology", Only(&["quorate-resp", "quorate-stdx"])),
     // Its page lets the operator crate plan the moves of slots.

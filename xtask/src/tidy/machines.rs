@@ -8,6 +8,7 @@ use super::source::{Named, Sources};
 /// Modules of the standard library, as adjacent segments of a path.
 const MODULES: &[&[&str]] = &[
     &["std", "fs"],
+    &["quorate_stdx", "file"],
     &["std", "thread"],
     &["std", "process"],
     &["std", "env"],

@@ -202,7 +202,7 @@ fn the_check_lists_what_blocks_a_migration_and_changes_nothing() {
         || ask(&server, "INFO persistence").lines().find(|line| line.starts_with("rdb_changes")).map(str::to_owned);
     let (before, output) = (changes(), check());
     assert_eq!((output.status.code(), changes()), (Some(1), before));
-    for part in ["type array, which 1 keys of database 3", "'slots'", "lacks ARSET", "'notify-keyspace-events'"] {
+    for part in ["type array, which 1 key of database 3", "'slots'", "lacks ARSET", "'notify-keyspace-events'"] {
         assert!(told(&output).contains(part), "{part}: {}", told(&output));
     }
 }

@@ -6,6 +6,9 @@ use super::KeyView;
 use crate::extras::{Ticket, WatchFlag};
 use crate::space::Db;
 
+/// The number of latest keys among which a ready key is searched. A key that is noted twice only costs a second look.
+const RECENT: usize = 8;
+
 impl KeyView<'_> {
     /// Marks `key` as changed, without changing it, for clients that watch it or hold a copy.
     pub fn touch(&mut self, db: Db, key: &[u8]) {
@@ -23,12 +26,18 @@ impl KeyView<'_> {
         self.counters.watched.add(i64::from(is_first));
     }
 
-    /// Removes the watches of `flag` in the slot of `key`.
-    pub fn unwatch(&mut self, key: &[u8], flag: &WatchFlag) {
+    pub fn is_watched_by(&self, db: Db, key: &[u8], flag: &WatchFlag) -> bool {
+        // SAFETY: `slot_of` has checked that the slot is held. No mutable reference into it is alive.
+        let data = unsafe { self.space.data(self.slot_of(key)) };
+        data.extras.as_ref().is_some_and(|extras| extras.is_watched_by(db, key, flag))
+    }
+
+    /// Ends the watch of `key` with `flag`.
+    pub fn unwatch(&mut self, db: Db, key: &[u8], flag: &WatchFlag) {
         // SAFETY: as above.
         let data = unsafe { self.space.data_mut(self.slot_of(key)) };
         if let Some(extras) = &mut data.extras {
-            self.counters.watched.add(-(extras.unwatch(flag) as i64));
+            self.counters.watched.add(-i64::from(extras.unwatch(db, key, flag)));
             data.trim_extras();
         }
     }
@@ -40,28 +49,28 @@ impl KeyView<'_> {
         self.counters.awaited.add(i64::from(is_first));
     }
 
-    /// Removes `ticket` from the queues in the slot of `key`.
-    pub fn forget(&mut self, key: &[u8], ticket: Ticket) {
+    /// Removes `ticket` from the queue of `key`.
+    pub fn forget(&mut self, db: Db, key: &[u8], ticket: Ticket) {
         // SAFETY: as above.
         let data = unsafe { self.space.data_mut(self.slot_of(key)) };
         if let Some(extras) = &mut data.extras {
-            self.counters.awaited.add(-(extras.forget(ticket) as i64));
+            self.counters.awaited.add(-i64::from(extras.forget(db, key, ticket)));
             data.trim_extras();
         }
     }
 
-    /// The requests that wait for `key`, in order of arrival.
-    pub fn waiters(&self, db: Db, key: &[u8]) -> Vec<Ticket> {
+    /// The first request in the queue of `key`, or the first one behind `after`.
+    pub fn next_waiter(&self, db: Db, key: &[u8], after: Option<Ticket>) -> Option<Ticket> {
         // SAFETY: `slot_of` has checked that the slot is held. No mutable reference into it is alive.
         let data = unsafe { self.space.data(self.slot_of(key)) };
-        data.extras.as_ref().map(|extras| extras.waiters(db, key)).unwrap_or_default()
+        data.extras.as_ref()?.next_waiter(db, key, after)
     }
 
     /// Notes that `key` may now serve the clients that wait for it.
     #[cold]
     pub(super) fn note_ready(&mut self, db: Db, key: &[u8]) {
         let ready = &mut self.rare().ready;
-        if !ready.iter().any(|(at, name)| *at == db && **name == *key) {
+        if !ready.iter().rev().take(RECENT).any(|(at, name)| *at == db && **name == *key) {
             ready.push((db, key.into()));
         }
     }

@@ -168,7 +168,9 @@ fn types(node: &mut Node, db: u32, max_keys: u64) -> Found {
     }
     for (kind, (count, key)) in lacking {
         let key = key[..key.len().min(SHOWN)].escape_ascii();
-        let text = format!("Quorate lacks the type {kind}, which {count} keys of database {db} have, such as '{key}'");
+        let (keys, have) = if count == 1 { ("key", "has") } else { ("keys", "have") };
+        let text =
+            format!("Quorate lacks the type {kind}, which {count} {keys} of database {db} {have}, such as '{key}'");
         found.push((Severity::Blocker, text));
     }
     Ok(found)

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec};
 use quorate_keyspace::Db;
+use quorate_stdx::printable;
 
 pub use replication::replication;
 pub(crate) use server::{Identity, identity, listeners};
@@ -75,11 +76,16 @@ impl Lines {
         self.text.push_str("\r\n");
     }
 
-    /// Adds a field.
+    /// Adds a field. Control characters are escaped, because names and values may come from clients.
     pub fn field(&mut self, name: impl Display, value: impl Display) {
         use std::fmt::Write as _;
+        let start = self.text.len();
         // Writing to a string can't fail.
-        let _ = write!(self.text, "{name}:{value}\r\n");
+        let _ = write!(self.text, "{name}:{value}");
+        if let std::borrow::Cow::Owned(escaped) = printable::line(&self.text[start..]) {
+            self.text.replace_range(start.., &escaped);
+        }
+        self.text.push_str("\r\n");
     }
 
     /// Adds a field with the value 1 or 0.

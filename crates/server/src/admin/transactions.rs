@@ -122,7 +122,7 @@ fn watch(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(cx.data.scripts.busy_error());
     };
     for key in args.from(1) {
-        if watch.keys.iter().any(|(at, name, _)| *at == db && **name == **key) {
+        if view.is_watched_by(db, key, &watch.flag) {
             continue;
         }
         // An expired key is removed now, if this server may do that. Its removal must not count as a later change.
@@ -217,8 +217,8 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
     };
     if let Some(watch) = &watch {
         let changed = has_changed(watch, &view);
-        for (_, key, _) in &watch.keys {
-            view.unwatch(key, &watch.flag);
+        for (db, key, _) in &watch.keys {
+            view.unwatch(*db, key, &watch.flag);
         }
         if changed {
             drop(view);
@@ -294,8 +294,8 @@ fn exec_exclusively(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
     if let Some(watch) = cx.session.watch.take() {
         let mut view = cx.access.view(SlotSet::None, cx.scope);
         let changed = has_changed(&watch, &view);
-        for (_, key, _) in &watch.keys {
-            view.unwatch(key, &watch.flag);
+        for (db, key, _) in &watch.keys {
+            view.unwatch(*db, key, &watch.flag);
         }
         drop(view);
         if changed {

@@ -56,7 +56,7 @@ fn apply_one(server: &Server, old: &Config, new: &Config, apply: Apply, directiv
             Ok(())
         }
         Apply::MaxClients => {
-            let fitting = process::make_room_for_clients(new.clients.max);
+            let fitting = crate::os::descriptors::make_room_for_clients(new);
             if fitting >= new.clients.max {
                 return Ok(());
             }

@@ -1,5 +1,5 @@
 //! The server's log file. Its lines have Redis' format: `pid:role dd Mon yyyy hh:mm:ss.mmm level message`. `log-format`
-//! can select Valkey's `logfmt` or one JSON object per line instead. There, no message can end the line or the object.
+//! can select Valkey's `logfmt` or one JSON object per line instead. In each format, no message can end its line or control a terminal.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use jiff::ZonedDateTime;
 use parking_lot::RwLock;
 use quorate_config::{LogFormat, LogTime};
+use quorate_stdx::printable;
 
 /// The importance of a line. Lines below `loglevel` are not written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,7 +147,7 @@ pub fn write(level: Level, message: &str) {
         return;
     }
     if let Some(syslog) = SYSLOG.get() {
-        syslog.send(level, message);
+        syslog.send(level, &printable::line(message));
     }
     let role = ROLE.load(Ordering::Relaxed);
     raw(&line(FORM.load(Ordering::Relaxed), &ZonedDateTime::now(), role, level, message));
@@ -176,17 +177,18 @@ fn line(form: u8, now: &ZonedDateTime, role: u8, level: Level, message: &str) ->
     };
     if form & JSON != 0 {
         let time = if form & MILLISECONDS != 0 { time } else { format!("\"{time}\"") };
-        let message = serde_json::Value::from(message);
+        let message = serde_json::Value::from(message).to_string();
+        let message = printable::line(&message);
         return format!(
             "{{\"time\":{time},\"level\":\"{word}\",\"pid\":{pid},\"role\":\"{part}\",\"message\":{message}}}\n"
         );
     }
     if form & LOGFMT != 0 {
-        let message: String = message.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
+        let message: String = message.chars().map(|c| if printable::is_control(c) { ' ' } else { c }).collect();
         let message = message.replace('"', "'");
         return format!("pid={pid} role={part} timestamp=\"{time}\" level={word} message=\"{message}\"\n");
     }
-    format!("{pid}:{} {time} {sign} {message}\n", char::from(role))
+    format!("{pid}:{} {time} {sign} {}\n", char::from(role), printable::line(message))
 }
 
 /// Writes text without a format.
@@ -210,6 +212,11 @@ pub fn verbose(message: &str) {
 
 pub fn notice(message: &str) {
     write(Level::Notice, message);
+}
+
+/// Writes the error that ends the process. In the format for people, each of its lines becomes a line of the log.
+pub fn fatal(error: &str) {
+    if is_for_programs() { warning(error) } else { error.lines().for_each(warning) }
 }
 
 /// Writes a line that needs an operator's attention.

@@ -1,4 +1,4 @@
-//! The process and the operating system: background mode, pid file, open files, scheduling, the out-of-memory score and
+//! The process and the operating system: background mode, pid file, scheduling, the out-of-memory score and
 //! the supervisor.
 
 use std::fs;
@@ -14,12 +14,9 @@ use mio::net::UnixStream;
 use mio::{Interest, Registry, Token};
 use parking_lot::Mutex;
 use quorate_config::{Config, OomScore, Supervised};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::os::log;
 
-/// File descriptors that are reserved for files, listeners and the like, in addition to those for clients.
-const RESERVED_FILES: u64 = 32;
 /// Added to the nice value of threads for whose work no client waits.
 const MODESTY: i32 = 5;
 /// The shortest time slice that Linux lets a thread request.
@@ -191,45 +188,6 @@ fn take_pid_file() -> bool {
 
 fn pid_line() -> String {
     format!("{}\n", std::process::id())
-}
-
-/// Raises the limit on open files for this number of clients. Returns the number of clients that fit.
-pub fn make_room_for_clients(clients: u32) -> u32 {
-    let needed = u64::from(clients) + RESERVED_FILES;
-    let limit = getrlimit(Resource::Nofile);
-    let current = limit.current.unwrap_or(u64::MAX);
-    if current >= needed {
-        return clients;
-    }
-    let maximum = limit.maximum.map(|maximum| maximum.max(needed));
-    if setrlimit(Resource::Nofile, Rlimit { current: Some(needed), maximum }).is_ok() {
-        log::notice(&format!(
-            "Increased maximum number of open files to {needed} (it was originally set to {current})."
-        ));
-        return clients;
-    }
-    let hard = limit.maximum.unwrap_or(u64::MAX).min(needed);
-    let reached = match setrlimit(Resource::Nofile, Rlimit { current: Some(hard), maximum: limit.maximum }) {
-        Ok(()) => hard,
-        Err(_) => current,
-    };
-    u32::try_from(reached.saturating_sub(RESERVED_FILES)).unwrap_or(clients).min(clients)
-}
-
-/// Like [`make_room_for_clients`], but for the start: if not all clients fit, it logs this and reduces `maxclients`.
-pub fn fit_clients(config: &mut Config) {
-    let wanted = config.clients.max;
-    let fitting = make_room_for_clients(wanted).max(1);
-    if fitting < wanted {
-        let needed = u64::from(wanted) + RESERVED_FILES;
-        log::warning(&format!(
-            "You requested maxclients of {wanted} requiring at least {needed} max file descriptors. Current maximum open \
-             files is {}. maxclients has been reduced to {fitting} to compensate for low ulimit. If you need higher \
-             maxclients increase 'ulimit -n'.",
-            u64::from(fitting) + RESERVED_FILES
-        ));
-        config.clients.max = fitting;
-    }
 }
 
 /// Sets the out-of-memory score of the process, as `oom-score-adj` says.

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use quorate_formats::rdb::{self, ChecksumResult, Error, Item, ReadOptions, Reader};
 use quorate_stdx::UnixMs;
+use quorate_stdx::printable::line;
 
 #[derive(Default)]
 struct Counts {
@@ -85,7 +86,7 @@ fn read<R: io::BufRead>(
             Item::EmptyKey { .. } => counts.keys += 1,
             Item::Aux { key, value } => {
                 let (key, value) = (String::from_utf8_lossy(&key), String::from_utf8_lossy(&value));
-                writeln!(out, "[offset {}] AUX FIELD {key} = '{value}'", reader.position())?;
+                writeln!(out, "[offset {}] AUX FIELD {} = '{}'", reader.position(), line(&key), line(&value))?;
             }
             Item::SelectDb(number) => writeln!(out, "[offset {}] Selecting DB ID {number}", reader.position())?,
             Item::Function(_) => writeln!(out, "[offset {}] Function library", reader.position())?,

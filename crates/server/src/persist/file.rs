@@ -8,6 +8,8 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use quorate_stdx::file::sync_folder;
+
 /// Bytes after which an incremental save syncs.
 const SYNC_EVERY: usize = 4 << 20;
 
@@ -44,7 +46,7 @@ impl Pending {
         self.sync()?;
         fs::rename(&self.temporary, &self.target)?;
         // The name is durable only after its directory is synced.
-        File::open(folder(&self.target))?.sync_all()
+        sync_folder(folder(&self.target))
     }
 }
 

@@ -9,6 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use quorate_config::Source;
+use quorate_stdx::file;
 
 use crate::persist::aof;
 use crate::program::manual;
@@ -61,9 +62,8 @@ impl Options {
     pub fn sources(&self) -> std::io::Result<Vec<Source>> {
         let mut sources: Vec<Source> = self.file.iter().cloned().map(Source::File).collect();
         if self.from_stdin {
-            let mut text = Vec::new();
-            std::io::Read::read_to_end(&mut std::io::stdin().lock(), &mut text)?;
-            sources.push(Source::Text(text));
+            let bytes = file::read_bytes(std::io::stdin().lock(), file::LONGEST_TEXT)?;
+            sources.push(Source::Text(file::text(&bytes)?));
         }
         if !self.lines.is_empty() {
             sources.push(Source::Text(self.lines.clone()));

@@ -21,6 +21,7 @@ use crate::data::request::table;
 use crate::data::state::{Data, WorkerHandle};
 use crate::data::stats::Statistics;
 use crate::os::clock::set_wall_offset;
+use crate::os::descriptors::{self, Process};
 use crate::os::log;
 use crate::os::process::{self, Supervisor, plain};
 use crate::persist;
@@ -38,7 +39,7 @@ pub fn run(options: &Options) -> ExitCode {
     match serve(options, config, &user_lines) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            log::warning(&format!("{error:#}"));
+            log::fatal(&format!("{error:#}"));
             ExitCode::FAILURE
         }
     }
@@ -130,7 +131,8 @@ fn serve(options: &Options, mut config: Config, user_lines: &[Kept]) -> anyhow::
     if config.general.daemonize && supervisor == Supervisor::None {
         process::daemonize().context("can't daemonize the process")?;
     }
-    process::fit_clients(&mut config);
+    let network_threads = network_threads(&config);
+    descriptors::fit_clients(&mut config, Process::Server { network_threads });
     log::set_role(b'M');
     if let Err(error) = process::set_oom_score(&config, config.replication.primary.is_some()) {
         log::warning(&format!("Unable to write oom_score_adj: {}", plain(&error)));
@@ -143,19 +145,26 @@ fn serve(options: &Options, mut config: Config, user_lines: &[Kept]) -> anyhow::
     ended
 }
 
-fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> anyhow::Result<()> {
-    let seed = rand::random();
-    let is_witness = config.cluster.enabled && config.cluster.vote == quorate_config::Vote::Witness;
-    if is_witness {
-        // Huge pages would be most of its memory. A kernel without them refuses.
-        let _ = rustix::thread::disable_transparent_huge_pages(true);
-    }
-    let threads = match config.network.threads {
-        0 if is_witness => 1,
+fn is_witness(config: &Config) -> bool {
+    config.cluster.enabled && config.cluster.vote == quorate_config::Vote::Witness
+}
+
+fn network_threads(config: &Config) -> usize {
+    match config.network.threads {
+        0 if is_witness(config) => 1,
         // The number of CPUs that the process may use. The kernel is asked for it.
         0 => std::thread::available_parallelism().map_or(1, |count| count.get()),
         threads => threads,
-    };
+    }
+}
+
+fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> anyhow::Result<()> {
+    let seed = rand::random();
+    if is_witness(&config) {
+        // Huge pages would be most of its memory. A kernel without them refuses.
+        let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
+    let threads = network_threads(&config);
     let contexts = contexts(&config)?;
     let users = users_of(&config, user_lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
     let server = Server::open(config, options.file.clone(), seed).map_err(anyhow::Error::msg)?;

@@ -25,6 +25,7 @@ use super::votes::Votes;
 use super::webhook::Webhooks;
 use crate::control::sync_set::witness::Answer;
 use crate::os::clock::{Uptime, unix_now};
+use crate::os::descriptors;
 use crate::os::dial;
 use crate::os::log;
 use crate::os::process::plain;
@@ -226,7 +227,9 @@ impl Shell {
                 Ok((stream, remote)) => {
                     let (tls, is_encrypted) = (self.context.tls.as_ref(), self.listeners[index].is_encrypted);
                     let Ok(stream) = socket::incoming(tls, stream, is_encrypted) else { continue };
-                    if self.clients.len() >= self.context.config.clients.max as usize {
+                    if self.clients.len() >= self.context.config.clients.max as usize
+                        || !descriptors::is_for_clients(&stream)
+                    {
                         // The connection is closed even if the client doesn't get the text.
                         let _ = io::Write::write(&mut &stream, b"-ERR max number of clients reached\r\n");
                         self.clients.counts.refused += 1;

@@ -15,6 +15,7 @@ use super::shell::{Context, Listener, Shell, now};
 use super::users::{self, Doors};
 use crate::data::network::listen::bind_name;
 use crate::os::clock::Uptime;
+use crate::os::descriptors::{self, Process};
 use crate::os::log;
 use crate::os::process::{self, Supervisor, plain};
 use crate::program::command_line::Options;
@@ -32,7 +33,7 @@ pub fn run(options: &Options) -> ExitCode {
     match serve(options, loaded, saved) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            log::warning(&format!("{error:#}"));
+            log::fatal(&format!("{error:#}"));
             ExitCode::FAILURE
         }
     }
@@ -93,7 +94,7 @@ fn serve(options: &Options, loaded: Loaded, saved: Saved) -> anyhow::Result<()> 
     if config.general.daemonize && supervisor == Supervisor::None {
         process::daemonize().context("can't daemonize the process")?;
     }
-    process::fit_clients(&mut config);
+    descriptors::fit_clients(&mut config, Process::Sentinel);
     let ended = serve_in_place(options, config, &loaded.users, saved);
     process::notify("STOPPING=1");
     process::remove_pid_file();

@@ -3,6 +3,7 @@
 use quorate_commands::{Args, CommandError, Outcome};
 
 use crate::data::clients::client::ClientId;
+use crate::data::push::prefixes::Prefixes;
 use crate::data::push::tracking::{Mode, Tracking, redirect};
 use crate::data::request::call::{Access, After, Cx};
 
@@ -86,9 +87,8 @@ impl Options {
     }
 }
 
-/// The error if a new prefix overlaps with another one of the same client. Each change would then be reported twice.
-fn collision(known: &[Box<[u8]>], new: &[Box<[u8]>]) -> Option<CommandError> {
-    let overlap = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
+/// The prefixes to add. Fails if one overlaps with another of the same client, because each change would be reported twice.
+fn additions(known: Option<&Prefixes>, new: &[Box<[u8]>]) -> Result<Prefixes, CommandError> {
     let text = |new: &[u8], other: &[u8], whose: &str| {
         let (new, other) = (new.escape_ascii(), other.escape_ascii());
         CommandError::Bytes(
@@ -98,15 +98,20 @@ fn collision(known: &[Box<[u8]>], new: &[Box<[u8]>]) -> Option<CommandError> {
             .into_bytes(),
         )
     };
-    for (index, prefix) in new.iter().enumerate() {
-        if let Some(other) = known.iter().find(|other| overlap(other, prefix)) {
-            return Some(text(prefix, other, "an existing"));
+    let mut added = Prefixes::default();
+    for prefix in new {
+        if let Some(other) = known.and_then(|known| known.overlap(prefix)) {
+            return Err(text(prefix, other, "an existing"));
         }
-        if let Some(other) = new[index + 1..].iter().find(|other| overlap(other, prefix)) {
-            return Some(text(prefix, other, "another provided"));
+        if let Some(earlier) = added.overlap(prefix) {
+            return Err(text(earlier, prefix, "another provided"));
         }
+        added.insert(prefix);
     }
-    None
+    if added.is_empty() && known.is_none_or(Prefixes::is_empty) {
+        added.insert(b"");
+    }
+    Ok(added)
 }
 
 pub(super) fn tracking(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -118,11 +123,9 @@ pub(super) fn tracking(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     }
     let before = cx.session.tracking.as_deref();
     let mode = options.mode(before)?;
-    let mut prefixes = before.map_or_else(Vec::new, |tracking| tracking.prefixes.clone());
+    let mut added = Prefixes::default();
     if mode == Mode::Broadcast {
-        if let Some(error) = collision(&prefixes, &options.prefixes) {
-            return Err(error);
-        }
+        added = additions(before.map(|tracking| &tracking.prefixes), &options.prefixes)?;
         if !cx.local.published.broadcasts {
             // Every thread must report its changes before this client gets its reply.
             let Access::Exclusive(_) = cx.access else {
@@ -131,17 +134,13 @@ pub(super) fn tracking(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
             };
             cx.data.publish(|published| published.broadcasts = true);
         }
-        prefixes.extend(options.prefixes);
-        if prefixes.is_empty() {
-            prefixes.push(Box::default());
-        }
-        prefixes.sort();
-        prefixes.dedup();
     }
     let caching = before.is_some_and(|tracking| tracking.caching);
+    let mut prefixes = cx.session.tracking.take().map(|tracking| tracking.prefixes).unwrap_or_default();
+    added.iter().for_each(|prefix| prefixes.insert(prefix));
     let (redirect, noloop) = (options.redirect, options.noloop);
     let tracking = Box::new(Tracking { mode, redirect, broken: false, noloop, caching, prefixes });
-    cx.data.trackers.begin(cx.client, &tracking);
+    cx.data.trackers.begin(cx.client, &added);
     cx.session.tracking = Some(tracking);
     cx.reply().ok();
     Ok(())
@@ -199,7 +198,7 @@ pub(super) fn trackinginfo(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         flags.extend(tracking.caching.then_some(caching));
         flags.extend(tracking.noloop.then_some("noloop"));
         flags.extend(tracking.broken.then_some("broken_redirect"));
-        prefixes.clone_from(&tracking.prefixes);
+        prefixes.extend(tracking.prefixes.iter().map(<[u8]>::to_vec));
     }
     let id = redirect(tracking);
     let mut reply = cx.reply();
@@ -223,7 +222,11 @@ mod tests {
     fn no_prefix_of_a_client_begins_with_another() {
         let boxed = |names: &[&str]| names.iter().map(|name| name.as_bytes().into()).collect::<Vec<Box<[u8]>>>();
         let text = |known: &[&str], new: &[&str]| {
-            collision(&boxed(known), &boxed(new)).map(|error| String::from_utf8(error.wire().into_owned()).unwrap())
+            let mut prefixes = Prefixes::default();
+            known.iter().for_each(|prefix| prefixes.insert(prefix.as_bytes()));
+            additions(Some(&prefixes), &boxed(new))
+                .err()
+                .map(|error| String::from_utf8(error.wire().into_owned()).unwrap())
         };
         assert_eq!(text(&["a", "b"], &["c", "d"]), None);
         let same = "Prefixes for a single client must not overlap.";

@@ -115,7 +115,7 @@ pub(crate) fn info_of(node: &Node) -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: &dyn std::fmt::Display| {
         // Writing to a string can't fail.
-        let _ = write!(text, "{name}:{value}\r\n");
+        let _ = write!(text, "{name}:{}\r\n", quorate_stdx::printable::line(&value.to_string()));
     };
     line("cluster_state", &if info.is_ok { "ok" } else { "fail" });
     line("cluster_slots_assigned", &info.assigned);

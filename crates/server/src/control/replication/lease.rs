@@ -85,7 +85,7 @@ impl LeaseDriver {
 /// Makes the file survive a power loss. The disk may take seconds, so another thread does it: this one may be answering
 /// Sentinels.
 fn sync_later() -> std::io::Result<()> {
-    let sync = || note(std::fs::File::open(".").and_then(|folder| folder.sync_all()));
+    let sync = || note(quorate_stdx::file::sync_folder(".".as_ref()));
     std::thread::Builder::new().name("lease-file".to_owned()).spawn(sync).map(drop)
 }
 

@@ -14,7 +14,7 @@
 //! The first release wrote no records. So the first start after it still infers `synced` from its settings, if there is an
 //! append-only file.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -22,6 +22,7 @@ use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
 use quorate_config::{Config, Fsync, replace};
+use quorate_stdx::file::sync_folder;
 use quorate_stdx::{Offset, ReplId};
 
 use crate::os::log;
@@ -74,7 +75,7 @@ fn remove(path: &Path) -> Result<(), String> {
         return Ok(());
     }
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    match fs::remove_file(path).and_then(|()| File::open(folder)?.sync_all()) {
+    match fs::remove_file(path).and_then(|()| sync_folder(folder)) {
         Err(error) if error.kind() != ErrorKind::NotFound => {
             Err(format!("Can't remove {}: {}. Make the folder writable", path.display(), plain(&error)))
         }

@@ -61,7 +61,7 @@ pub fn describe(client: &Client, session: &Session, now: Now, under_way: usize) 
         u8::from(listed > 0),
         listed,
         session.heap_bytes(),
-        String::from_utf8_lossy(session.user_name()),
+        quorate_stdx::printable::line(&String::from_utf8_lossy(session.user_name())),
         tracking::redirect(session.tracking.as_deref()),
         match session.protocol {
             quorate_resp::Protocol::Resp2 => 2,

@@ -56,7 +56,10 @@ pub fn read_lines(users: &mut Users, lines: &[Kept], terms: Terms<'_>) -> Result
         let rules =
             quorate_acl::merge(words).map_err(|_| at("Unmatched parenthesis in selector definition.".to_owned()))?;
         let user = User::new(name, terms);
-        users.insert(user.with(&rules, terms).map_err(|(_, error)| at(error.to_string()))?);
+        users.insert(
+            user.with(&rules, terms)
+                .map_err(|(rule, error)| at(format!("{error}, at '{}'", quorate_acl::shown(rule))))?,
+        );
     }
     Ok(())
 }
@@ -144,9 +147,15 @@ pub fn bring_up_to_date(data: &Data, everyone: &mut Everyone<'_, '_>, own: Clien
         session.user.as_deref().is_some_and(&ended) && name != quorate_acl::DEFAULT || listens_to_more(session, user)
     };
     let update = |client: &Client, session: &mut Session| {
-        let Some(name) = session.user.as_ref().map(|user| user.name().to_vec()) else { return false };
-        let user = published.users.get(&name);
-        if is_over(session, &name, user) {
+        let Some(before) = session.user.clone() else { return false };
+        let user = published.users.get(before.name());
+        if user.is_some_and(|user| Arc::ptr_eq(user, &before)) && !ended(&before) {
+            // Another user has changed. That may still decide whether clients must log in.
+            session.judge(published.needs_auth);
+            *client.limits.lock() = guard::limits_of(session);
+            return false;
+        }
+        if is_over(session, before.name(), user) {
             return true;
         }
         session.user = user.cloned();

@@ -22,6 +22,7 @@ use crate::data::clients::client::{Peer, Socket};
 use crate::data::clients::mail::Mail;
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::state::Data;
+use crate::os::descriptors;
 use crate::os::log;
 use crate::os::process::plain;
 
@@ -194,7 +195,8 @@ impl Listeners {
     fn admit(&mut self, data: &Data, socket: Socket, peer: Peer) {
         let config = data.config.load();
         data.connections.fetch_add(1, Ordering::Relaxed);
-        let Some(permit) = ConnectionPermit::take(&self.taken, config.clients.max as usize) else {
+        let permit = ConnectionPermit::take(&self.taken, config.clients.max as usize);
+        let Some(permit) = permit.filter(|_| descriptors::is_for_clients(&socket)) else {
             data.rejected_connections.fetch_add(1, Ordering::Relaxed);
             refuse(&socket, "-ERR max number of clients reached\r\n");
             return;

@@ -394,8 +394,8 @@ impl Worker {
             self.deadlines.remove(&(at, client.id));
         }
         let mut view = self.thread.presence.locker().view(slots, &self.thread.scope);
-        for (_, key) in keys {
-            view.forget(key, ticket);
+        for (db, key) in keys {
+            view.forget(*db, key, ticket);
         }
         drop(view);
         self.thread.data.waiters.remove(ticket);

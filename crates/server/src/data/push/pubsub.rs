@@ -20,7 +20,7 @@ use crate::data::state::Data;
 
 type Name = Box<[u8]>;
 
-/// All subscriptions: the subscribers of each channel and pattern.
+/// All subscriptions: the subscribers of each channel and pattern, sorted by their IDs.
 #[derive(Default)]
 pub struct PubSub {
     channels: RwLock<HashMap<Name, Vec<Listener>>>,
@@ -101,7 +101,10 @@ impl PubSub {
 
     /// Adds a subscription, which the client must not have yet.
     pub fn subscribe(&self, kind: Kind, name: &[u8], listener: Listener) {
-        self.table(kind).write().entry(name.into()).or_default().push(listener);
+        let mut table = self.table(kind).write();
+        let listeners = table.entry(name.into()).or_default();
+        let (Ok(place) | Err(place)) = place_of(listeners, listener.client);
+        listeners.insert(place, listener);
     }
 
     /// Sends the messages for this client to another thread from now on.
@@ -114,16 +117,21 @@ impl PubSub {
         for (kind, names) in names {
             let mut table = self.table(kind).write();
             for name in names {
-                let listeners = table.get_mut(name).into_iter().flatten();
-                listeners.filter(|known| known.client == listener.client).for_each(|known| *known = listener);
+                if let Some(listeners) = table.get_mut(name)
+                    && let Ok(place) = place_of(listeners, listener.client)
+                {
+                    listeners[place] = listener;
+                }
             }
         }
     }
 
     pub fn unsubscribe(&self, kind: Kind, name: &[u8], client: ClientId) {
         let mut table = self.table(kind).write();
-        if let Some(listeners) = table.get_mut(name) {
-            listeners.retain(|listener| listener.client != client);
+        if let Some(listeners) = table.get_mut(name)
+            && let Ok(place) = place_of(listeners, client)
+        {
+            listeners.remove(place);
             if listeners.is_empty() {
                 table.remove(name);
             }
@@ -177,6 +185,10 @@ impl PubSub {
     pub fn len(&self, kind: Kind) -> usize {
         self.table(kind).read().len()
     }
+}
+
+fn place_of(listeners: &[Listener], client: ClientId) -> Result<usize, usize> {
+    listeners.binary_search_by_key(&client, |listener| listener.client)
 }
 
 fn send(

@@ -27,6 +27,7 @@ use quorate_resp::{Protocol, ReplyWriter};
 
 use crate::data::clients::client::{Client, ClientId, Session};
 use crate::data::clients::mail::Mail;
+use crate::data::push::prefixes::{self, Prefixes};
 use crate::data::request::table::Command;
 use crate::data::state::Data;
 
@@ -60,8 +61,8 @@ pub struct Tracking {
     pub noloop: bool,
     /// It has sent CLIENT CACHING, which applies to the next command.
     pub caching: bool,
-    /// The prefixes of broadcast mode, sorted.
-    pub prefixes: Vec<Box<[u8]>>,
+    /// The prefixes of broadcast mode.
+    pub prefixes: Prefixes,
 }
 
 impl Tracking {
@@ -76,7 +77,7 @@ impl Tracking {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        size_of::<Tracking>() + self.prefixes.iter().map(|prefix| size_of_val(prefix) + prefix.len()).sum::<usize>()
+        size_of::<Tracking>() + self.prefixes.heap_bytes()
     }
 }
 
@@ -128,12 +129,12 @@ impl Trackers {
         self.prefixes.read().len()
     }
 
-    /// Registers a client that tracks keys from now on.
-    pub fn begin(&self, client: &Client, tracking: &Tracking) {
+    /// Registers a client that tracks keys from now on, with the prefixes that it did not have before.
+    pub fn begin(&self, client: &Client, added: &Prefixes) {
         self.clients.lock().insert(client.id, client.worker);
         let mut known = self.prefixes.write();
-        for prefix in &tracking.prefixes {
-            known.entry(prefix.clone()).or_default().insert(client.id, client.worker);
+        for prefix in added.iter() {
+            known.entry(prefix.into()).or_default().insert(client.id, client.worker);
         }
     }
 
@@ -141,7 +142,7 @@ impl Trackers {
     pub fn end(&self, client: ClientId, tracking: &Tracking) {
         self.clients.lock().remove(&client);
         let mut known = self.prefixes.write();
-        for prefix in &tracking.prefixes {
+        for prefix in tracking.prefixes.iter() {
             if let Some(threads) = known.get_mut(prefix) {
                 threads.remove(&client);
                 if threads.is_empty() {
@@ -330,12 +331,14 @@ fn broadcast(data: &Data, changed: BTreeMap<Box<[u8]>, u64>) {
     if changed.is_empty() {
         return;
     }
-    for (prefix, threads) in &*data.trackers.prefixes.read() {
-        let matching = changed.iter().filter(|(key, _)| key.starts_with(prefix));
-        let keys: Vec<_> = matching.map(|(key, by)| (key.clone(), *by)).collect();
-        if keys.is_empty() {
-            continue;
+    let known = data.trackers.prefixes.read();
+    let mut by_prefix = BTreeMap::new();
+    for (key, by) in &changed {
+        for (prefix, threads) in prefixes::matching(&known, key) {
+            by_prefix.entry(prefix).or_insert_with(|| (threads, Vec::new())).1.push((key.clone(), *by));
         }
+    }
+    for (threads, keys) in by_prefix.into_values() {
         let note = Arc::new(Note::Changed(keys));
         for (&client, &thread) in threads {
             mail(data, thread, client, Arc::clone(&note));
@@ -402,7 +405,7 @@ mod tests {
     use super::*;
 
     fn tracking(mode: Mode, noloop: bool) -> Tracking {
-        Tracking { mode, redirect: None, broken: false, noloop, caching: false, prefixes: Vec::new() }
+        Tracking { mode, redirect: None, broken: false, noloop, caching: false, prefixes: Prefixes::default() }
     }
 
     #[test]

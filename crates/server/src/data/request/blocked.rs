@@ -2,9 +2,9 @@
 //! thread that makes a key ready.
 //!
 //! That thread runs the blocked request again for its client, under the locks of its own command. The request may need
-//! other slots too. Then it runs right afterwards under its own locks. Another client may have been faster by then, and
-//! the request waits on. A key that is gone or has the wrong type serves only requests that must report this
-//! (`wakes_on_loss`).
+//! other slots too. Then it runs right afterwards under its own locks, and so do the requests behind it. Another client
+//! may have been faster by then, and the request waits on. A key that is gone or has the wrong type serves only requests
+//! that must report this (`wakes_on_loss`).
 //!
 //! `Waiter::claim` decides once whether a request is served, times out or is unblocked.
 
@@ -103,13 +103,41 @@ impl Waiter {
 /// A request that needs more slots than were locked, and the key that may serve it.
 pub struct Late {
     ticket: Ticket,
-    key: Box<[u8]>,
+    /// `None` for a request with `polls`.
+    key: Option<(Db, Box<[u8]>)>,
+}
+
+/// The blocked requests.
+#[derive(Default)]
+struct Table {
+    by_ticket: HashMap<Ticket, Arc<Waiter>>,
+    /// The latest request of each client. Its earlier ones have been answered.
+    latest: HashMap<ClientId, Ticket>,
+}
+
+impl Table {
+    fn insert(&mut self, waiter: Arc<Waiter>) {
+        self.latest.insert(waiter.client, waiter.ticket);
+        self.by_ticket.insert(waiter.ticket, waiter);
+    }
+
+    fn remove(&mut self, ticket: Ticket) -> Option<Arc<Waiter>> {
+        let removed = self.by_ticket.remove(&ticket)?;
+        if self.latest.get(&removed.client) == Some(&ticket) {
+            self.latest.remove(&removed.client);
+        }
+        Some(removed)
+    }
+
+    fn of_client(&self, client: ClientId) -> Option<&Arc<Waiter>> {
+        self.by_ticket.get(self.latest.get(&client)?)
+    }
 }
 
 #[derive(Default)]
 pub struct Waiters {
     next: AtomicU64,
-    all: Mutex<HashMap<Ticket, Arc<Waiter>>>,
+    all: Mutex<Table>,
     /// Number of requests with `wakes_on_loss`.
     minding_loss: AtomicUsize,
     /// Number of requests with `polls`.
@@ -118,17 +146,17 @@ pub struct Waiters {
 
 impl Waiters {
     pub fn get(&self, ticket: Ticket) -> Option<Arc<Waiter>> {
-        self.all.lock().get(&ticket).cloned()
+        self.all.lock().by_ticket.get(&ticket).cloned()
     }
 
     /// Whether the request is being run again or has been answered. Its client's own thread may still take it for a
     /// waiting one.
     pub fn is_being_served(&self, ticket: Ticket) -> bool {
-        self.all.lock().get(&ticket).is_none_or(|waiter| waiter.over.load(Ordering::Acquire))
+        self.all.lock().by_ticket.get(&ticket).is_none_or(|waiter| waiter.over.load(Ordering::Acquire))
     }
 
     pub fn remove(&self, ticket: Ticket) {
-        let Some(removed) = self.all.lock().remove(&ticket) else { return };
+        let Some(removed) = self.all.lock().remove(ticket) else { return };
         if removed.wakes_on_loss {
             self.minding_loss.fetch_sub(1, Ordering::Relaxed);
         }
@@ -144,9 +172,8 @@ impl Waiters {
 
     /// The requests with `polls` in order of arrival, for [`serve_later`].
     pub fn polling(&self) -> Vec<Late> {
-        // Such a request has `wakes_on_loss`, so any key serves it.
-        let late = |waiter: &Arc<Waiter>| waiter.polls.then(|| Late { ticket: waiter.ticket, key: Box::default() });
-        let mut polling: Vec<Late> = self.all.lock().values().filter_map(late).collect();
+        let late = |waiter: &Arc<Waiter>| waiter.polls.then_some(Late { ticket: waiter.ticket, key: None });
+        let mut polling: Vec<Late> = self.all.lock().by_ticket.values().filter_map(late).collect();
         polling.sort_unstable_by_key(|late| late.ticket.0);
         polling
     }
@@ -162,7 +189,7 @@ impl Waiters {
             return 0;
         }
         let mut keys = BTreeSet::new();
-        for waiter in self.all.lock().values().filter(|waiter| waiter.wakes_on_loss) {
+        for waiter in self.all.lock().by_ticket.values().filter(|waiter| waiter.wakes_on_loss) {
             let words: Vec<&[u8]> = waiter.words.iter().map(Vec::as_slice).collect();
             keys.extend(waiter.command.spec.keys_of(Args::new(&words)).map(|key| (waiter.db, key.to_vec())));
         }
@@ -171,13 +198,13 @@ impl Waiters {
 
     /// Changes the user whose rules apply when the requests of `client` run again.
     pub fn set_user(&self, client: ClientId, user: Option<&Arc<User>>) {
-        for waiter in self.all.lock().values().filter(|waiter| waiter.client == client) {
+        if let Some(waiter) = self.all.lock().of_client(client) {
             *waiter.user.lock() = user.cloned();
         }
     }
 
     pub fn len(&self) -> usize {
-        self.all.lock().len()
+        self.all.lock().by_ticket.len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -188,7 +215,7 @@ impl Waiters {
     /// passed. Returns whether it was blocked on keys.
     pub fn unblock(&self, data: &Data, client: ClientId, error: Option<&[u8]>) -> bool {
         loop {
-            let waiter = self.all.lock().values().find(|waiter| waiter.client == client).map(Arc::clone);
+            let waiter = self.all.lock().of_client(client).cloned();
             let Some(waiter) = waiter else { return false };
             if waiter.claim() {
                 self.remove(waiter.ticket);
@@ -238,7 +265,7 @@ pub fn begin(
             .map(|_| Holder { client: client.id.0, thread: client.worker }),
         user: Mutex::new(session.user.clone()),
     });
-    data.waiters.all.lock().insert(ticket, waiter);
+    data.waiters.all.lock().insert(waiter);
     if block.wakes_on_loss {
         data.waiters.minding_loss.fetch_add(1, Ordering::Relaxed);
     }
@@ -283,25 +310,36 @@ fn serve_ready(
             if view.has_notices() {
                 log_notices(data, view, local);
             }
-            for ticket in view.waiters(db, &key) {
-                // The key is gone, so that the clients behind get nothing. But some may have to report the loss.
-                if view.peek(db, &key).is_none() && !data.waiters.anybody_minds_loss() {
-                    break;
-                }
-                let Some(waiter) = data.waiters.get(ticket) else {
-                    view.forget(&key, ticket);
-                    continue;
-                };
-                if view.covers(&waiter.slots) {
-                    try_serve(data, local, view, &waiter, &key);
-                } else {
-                    later.push(Late { ticket, key: key.clone() });
-                }
-            }
+            later.extend(serve_queue(data, local, view, (db, key), None));
         }
         ready = view.take_ready();
     }
     later
+}
+
+/// Serves the requests in the queue of a key, from the one behind `after` on. Stops at the first one that needs other slots
+/// too, and returns it.
+fn serve_queue(
+    data: &Arc<Data>,
+    local: &mut Local,
+    view: &mut KeyView<'_>,
+    (db, key): (Db, Box<[u8]>),
+    mut after: Option<Ticket>,
+) -> Option<Late> {
+    loop {
+        let ticket = view.next_waiter(db, &key, after)?;
+        after = Some(ticket);
+        // The key is gone, so that the clients behind get nothing. But some may have to report the loss.
+        if view.peek(db, &key).is_none() && !data.waiters.anybody_minds_loss() {
+            return None;
+        }
+        match data.waiters.get(ticket) {
+            None => view.forget(db, &key, ticket),
+            Some(waiter) if !waiter.is_served_by(view, &key) => {}
+            Some(waiter) if view.covers(&waiter.slots) => try_serve(data, local, view, &waiter, &key),
+            Some(_) => return Some(Late { ticket, key: Some((db, key)) }),
+        }
+    }
 }
 
 /// Serves the clients that wait for keys which a transaction, a script or SWAPDB has made ready. Its effects must be in
@@ -325,9 +363,15 @@ pub fn serve_noted(data: &Arc<Data>, local: &mut Local, exclusive: &mut Exclusiv
 pub fn serve_later(data: &Arc<Data>, local: &mut Local, mut access: Access<'_, '_>, scope: &Scope, later: Vec<Late>) {
     let mut queue: std::collections::VecDeque<Late> = later.into();
     while let Some(Late { ticket, key }) = queue.pop_front() {
-        let Some(waiter) = data.waiters.get(ticket) else { continue };
-        let mut view = access.view(waiter.slots.clone(), scope);
-        try_serve(data, local, &mut view, &waiter, &key);
+        let (waiter, name) = (data.waiters.get(ticket), key.as_ref().map(|(_, name)| &**name));
+        // The request may have ended meanwhile, but those behind it still wait for the key.
+        let slots = waiter.as_ref().map_or_else(|| SlotSet::of_keys(name.into_iter()), |waiter| waiter.slots.clone());
+        let mut view = access.view(slots, scope);
+        if let Some(waiter) = waiter {
+            // A request with `polls` has `wakes_on_loss`, so any key serves it.
+            try_serve(data, local, &mut view, &waiter, name.unwrap_or_default());
+        }
+        queue.extend(key.and_then(|key| serve_queue(data, local, &mut view, key, Some(ticket))));
         queue.extend(serve(data, local, &mut view));
     }
 }
@@ -339,7 +383,7 @@ pub const UNBLOCKED: &[u8] =
 /// Unblocks all clients, because the role has changed. After a handover, their requests go on at the new primary.
 pub fn release_all(data: &Data) {
     let relays = matches!(&data.published().role, Role::Replica(replica) if replica.relays_until.is_some());
-    let waiters: Vec<_> = data.waiters.all.lock().values().cloned().collect();
+    let waiters: Vec<_> = data.waiters.all.lock().by_ticket.values().cloned().collect();
     for waiter in waiters {
         if waiter.claim() {
             let (client, ticket, worker) = (waiter.client, waiter.ticket, waiter.worker);
@@ -355,7 +399,7 @@ pub fn release_all(data: &Data) {
 /// Unblocks the clients that wait for keys which another node serves now. `elsewhere` makes the error for a set of
 /// slots; its second argument is true for clients that use TLS.
 pub fn redirect(data: &Data, elsewhere: impl Fn(&SlotSet, bool) -> Option<CommandError>) {
-    let waiters: Vec<_> = data.waiters.all.lock().values().cloned().collect();
+    let waiters: Vec<_> = data.waiters.all.lock().by_ticket.values().cloned().collect();
     for waiter in waiters {
         let Some(error) = elsewhere(&waiter.slots, waiter.is_encrypted) else { continue };
         if waiter.claim() {

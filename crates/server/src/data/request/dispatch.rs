@@ -490,7 +490,7 @@ pub(crate) fn needs_exclusive(session: &Session, command: &Command, args: Args<'
 pub fn unwatch(watch: &Watch, access: &mut Access<'_, '_>, scope: &Scope) {
     let slots = SlotSet::of_keys(watch.keys.iter().map(|(_, key, _)| &**key));
     let mut view = access.view(slots, scope);
-    for (_, key, _) in &watch.keys {
-        view.unwatch(key, &watch.flag);
+    for (db, key, _) in &watch.keys {
+        view.unwatch(*db, key, &watch.flag);
     }
 }

@@ -4,7 +4,6 @@
 //! keeps the set that it saw last. When the epoch has changed, it takes the new set and makes a new interpreter. Only a
 //! thread that has exclusive access or loads a snapshot changes the libraries.
 
-use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -15,6 +14,7 @@ use quorate_resp::Protocol;
 use quorate_scripting::{
     Function, Functions, Host, Library, LibraryError, LogLevel, Options, Replicate, ScriptId, Stop,
 };
+use quorate_stdx::PersistentMap;
 use smallvec::SmallVec;
 
 use crate::os::log;
@@ -22,12 +22,12 @@ use crate::os::log;
 /// How long a library's code may run while it is loaded.
 const LOADING_TIME: Duration = Duration::from_millis(500);
 
-/// A set of libraries, with an index of their functions.
+/// A set of libraries, with an index of their functions. A clone takes constant time.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct LibrarySet {
-    libraries: BTreeMap<Vec<u8>, Arc<Library>>,
+    libraries: PersistentMap<Arc<[u8]>, Arc<Library>>,
     /// Keyed by name in lower case, because FCALL ignores case.
-    functions: HashMap<SmallVec<[u8; 32]>, Found>,
+    functions: PersistentMap<SmallVec<[u8; 32]>, Found>,
 }
 
 /// The key of a function in `LibrarySet::functions`.
@@ -66,7 +66,7 @@ impl LibrarySet {
     /// Adds a library. If `replaces`, it may take the place of one with the same name. An error changes nothing.
     pub fn add(&mut self, library: Library, replaces: bool) -> Result<(), Taken> {
         let shown = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
-        if !replaces && self.libraries.contains_key(&library.name) {
+        if !replaces && self.libraries.get(library.name.as_slice()).is_some() {
             return Err(Taken::Library(shown(&library.name)));
         }
         for function in &library.functions {
@@ -80,7 +80,7 @@ impl LibrarySet {
             let found = Found { library: Arc::clone(&library), index, id: ScriptId::of(&function.name) };
             self.functions.insert(lower(&function.name), found);
         }
-        self.libraries.insert(library.name.clone(), library);
+        self.libraries.insert(library.name.as_slice().into(), library);
         Ok(())
     }
 
@@ -96,6 +96,11 @@ impl LibrarySet {
     /// Finds a function by name, ignoring case.
     pub fn find(&self, function: &[u8]) -> Option<&Found> {
         self.functions.get(&lower(function))
+    }
+
+    /// Whether the set has this library, with the same source.
+    pub fn has(&self, library: &Arc<Library>) -> bool {
+        self.libraries.get(library.name.as_slice()) == Some(library)
     }
 
     /// All libraries, sorted by name.
@@ -242,5 +247,18 @@ mod tests {
         assert_eq!(library_set.add(library("c", &["H"]), false), Err(Taken::Function("H".to_owned())));
         assert!(library_set.remove(b"a") && !library_set.remove(b"a"));
         assert_eq!((library_set.libraries().len(), library_set.functions()), (1, 1));
+    }
+
+    #[test]
+    fn a_change_copies_few_entries_of_a_large_set() {
+        let (mut before, model) = (LibrarySet::default(), library("a", &["f"]));
+        for name in (0..3000).map(|number| number.to_string().into_bytes()) {
+            let functions = vec![Function { name: name.clone(), ..model.functions[0].clone() }];
+            before.add(Library { name, functions, ..model.clone() }, false).unwrap();
+        }
+        let references = || before.libraries().map(Arc::strong_count).sum::<usize>();
+        let (alone, mut after) = (references(), before.clone());
+        assert!(after.remove(b"17") && after.add(model, false).is_ok());
+        assert!(references() - alone < 100, "{} entries were copied", references() - alone);
     }
 }

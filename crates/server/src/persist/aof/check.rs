@@ -69,7 +69,7 @@ impl Check<'_> {
     /// Checks all files that a manifest names.
     fn all(&mut self, path: &Path) -> io::Result<bool> {
         writeln!(self.out, "Start checking Multi Part AOF")?;
-        let manifest = match fs::read(path).map(|bytes| Manifest::parse(&bytes)) {
+        let manifest = match quorate_stdx::file::read_text(path).map(|bytes| Manifest::parse(&bytes)) {
             Ok(Ok(manifest)) => manifest,
             Ok(Err(error)) => {
                 writeln!(self.out, "\n*** FATAL AOF MANIFEST FILE ERROR ***")?;

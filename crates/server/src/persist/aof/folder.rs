@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_config::{Config, replace};
 use quorate_formats::aof::{Manifest, ManifestError, Part};
+use quorate_stdx::file::sync_folder;
 
 use crate::os::log;
 
@@ -138,8 +139,4 @@ impl Folder {
         manifest.history = left;
         self.store(manifest)
     }
-}
-
-fn sync_folder(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }

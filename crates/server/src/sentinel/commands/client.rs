@@ -96,7 +96,7 @@ pub(super) fn line(client: &Client) -> String {
         client.patterns.len(),
         client.out.len(),
         client.command,
-        text(client.user.name()),
+        quorate_stdx::printable::line(&text(client.user.name())),
         if client.protocol == quorate_resp::Protocol::Resp3 { 3 } else { 2 },
         text(&client.library[0]),
         text(&client.library[1]),

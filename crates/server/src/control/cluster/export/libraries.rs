@@ -39,7 +39,7 @@ impl Libraries {
         }
         let before = std::mem::replace(self, Libraries::of(server)).sent;
         let mut pipe = Pipe::open(server, job)?;
-        for library in self.sent.libraries().filter(|library| !before.libraries().any(|old| old == *library)) {
+        for library in self.sent.libraries().filter(|library| !before.has(library)) {
             judge(&pipe.ask(&[b"FUNCTION".as_slice(), b"LOAD", b"REPLACE", &library.source])?)?;
         }
         Ok(())

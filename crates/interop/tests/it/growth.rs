@@ -1,0 +1,203 @@
+//! Tests that requests cost about the same when a list that clients can grow has ten times its size.
+//!
+//! The server runs under callgrind, which counts the instructions of its network thread. So the load of the machine has no
+//! influence. Each LOLWUT makes callgrind write the count since the last one into a file.
+
+use std::ffi::OsString;
+use std::ops::Range;
+
+use quorate_client::{Client, Reply};
+use quorate_interop::peers::has_program;
+use quorate_interop::{Server, await_that, binary};
+
+/// The most that ten times the size may multiply the cost of a request by. A tree grows by a few levels.
+const GROWTH_MAX: f64 = 1.7;
+/// Repetitions of the counted requests.
+const ROUNDS: usize = 8;
+
+struct Meter {
+    server: Server,
+    client: Client,
+    /// The number of counts that callgrind has written.
+    counts: usize,
+    /// The lists whose cost grows too fast.
+    findings: Vec<String>,
+    folder: tempfile::TempDir,
+}
+
+/// Sends requests in one pipeline. `;` separates them.
+fn send(client: &mut Client, requests: &str) -> usize {
+    let words = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+    let requests: Vec<Vec<String>> = requests.split(';').map(words).filter(|words| !words.is_empty()).collect();
+    requests.iter().for_each(|words| client.push(words));
+    client.flush().unwrap();
+    requests.len()
+}
+
+fn run(client: &mut Client, requests: &str) {
+    for _ in 0..send(client, requests) {
+        if let Reply::Error(error) = client.receive().unwrap() {
+            panic!("{}", String::from_utf8_lossy(&error));
+        }
+    }
+}
+
+/// The text once for each number, which replaces `%`.
+fn each(numbers: Range<usize>, text: &str) -> String {
+    numbers.map(|number| text.replace('%', &format!("{number:05}")) + " ").collect()
+}
+
+impl Meter {
+    fn start() -> Option<Meter> {
+        if !has_program("valgrind") {
+            return None;
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let file = format!("--callgrind-out-file={}/count", folder.path().display());
+        let words = [
+            "valgrind",
+            "--quiet",
+            "--tool=callgrind",
+            "--separate-threads=yes",
+            "--dump-before=*lolwut::lolwut*",
+            &file,
+        ];
+        let program: Vec<OsString> = words.iter().map(OsString::from).chain([binary(), "server".into()]).collect();
+        let mut server = Server::start(&[]);
+        server.kill_and_start(&program, &["--network-threads", "1", "--io-uring", "no", "--hz", "1"]);
+        Some(Meter { client: server.connect(), server, counts: 0, findings: Vec::new(), folder })
+    }
+
+    /// The instructions that the requests take. All come in one pipeline, so the thread doesn't idle between them.
+    fn count(&mut self, requests: &str) -> f64 {
+        run(&mut self.client, &format!("LOLWUT; {requests}; LOLWUT"));
+        self.counts += 2;
+        let start = format!("count.{}-", self.counts);
+        let files = std::fs::read_dir(self.folder.path()).unwrap().map(|file| file.unwrap());
+        let texts = files.filter(|file| file.file_name().to_string_lossy().starts_with(&start));
+        let total =
+            |text: &str| text.lines().find_map(|line| line.strip_prefix("totals: ")?.trim().parse::<f64>().ok());
+        texts
+            .filter_map(|file| total(&std::fs::read_to_string(file.path()).unwrap()))
+            .reduce(f64::max)
+            .expect("callgrind has counted")
+    }
+
+    /// The lowest of three counts. One may include the growth of a table, or the periodic work of the thread.
+    fn least(&mut self, requests: impl Fn(usize) -> String) -> f64 {
+        (0..3).map(|attempt| self.count(&requests(attempt))).fold(f64::MAX, f64::min)
+    }
+
+    fn judge(&mut self, list: &str, [small, large]: [f64; 2]) {
+        println!("{list}: {small:.0} and {large:.0} instructions");
+        if large > small * GROWTH_MAX {
+            self.findings.push(format!("{list}: {small:.0} instructions, and {large:.0} at ten times the size"));
+        }
+    }
+
+    /// Lets `grow` add entries up to `size` and up to ten times as many. Counts `probe`, which must keep the size, at both.
+    fn compare(&mut self, list: &str, size: usize, mut grow: impl FnMut(&mut Meter, Range<usize>), probe: &str) {
+        let costs = [0..size, size..10 * size].map(|numbers| {
+            grow(self, numbers);
+            self.least(|_| each(0..ROUNDS, probe))
+        });
+        self.judge(list, costs);
+    }
+
+    /// Compares the cost for each entry of requests with 100 and with 1000 entries. `request` has them in place of `…`.
+    fn compare_arguments(&mut self, list: &str, request: &str, entry: &str) {
+        let costs = [100, 1000].map(|size| self.count(&request.replace('…', &each(0..size, entry))) / size as f64);
+        self.judge(list, costs);
+    }
+
+    /// Like [`Meter::compare`], for a list with an entry for each of many clients, which send `entry`.
+    fn compare_clients(&mut self, list: &str, entry: &str, probe: &str) {
+        let mut others = Vec::new();
+        let grow = |meter: &mut Meter, numbers: Range<usize>| {
+            for number in numbers {
+                let mut other = meter.server.connect();
+                send(&mut other, &each(number..number + 1, entry));
+                others.push(other);
+            }
+            await_blocked(&mut meter.client, others.len());
+        };
+        self.compare(list, 30, grow, probe);
+        drop(others);
+        await_blocked(&mut self.client, 0);
+    }
+}
+
+fn await_blocked(client: &mut Client, count: usize) {
+    let line = format!("\nblocked_clients:{count}\r");
+    await_that(&line, || quorate_interop::cluster::call(client, "INFO clients").contains(&line));
+}
+
+fn users(meter: &mut Meter) {
+    let probe = "ACL SETUSER new on nopass; ACL DELUSER new;";
+    meter.compare("users", 50, |meter, numbers| run(&mut meter.client, &each(numbers, "ACL SETUSER u% on;")), probe);
+    for (list, rule) in [("key patterns", "~k%"), ("channel patterns", "&c%"), ("first arguments", "+select|%")] {
+        meter.compare_arguments(list, "ACL SETUSER many …; ACL DELUSER many", rule);
+    }
+}
+
+fn keys(meter: &mut Meter) {
+    let mut other = meter.server.connect();
+    meter.compare(
+        "watched keys of a slot",
+        100,
+        |_, numbers| run(&mut other, &format!("WATCH {}", each(numbers, "{w}%"))),
+        "SET {w}% 1;",
+    );
+    meter.compare_arguments("keys of a WATCH", "WATCH …; UNWATCH", "{v}%");
+    let add =
+        |_: &mut Meter, numbers| run(&mut other, &format!("CLIENT TRACKING ON BCAST {}", each(numbers, "PREFIX p%")));
+    // The messages are made at the end of a turn, or when a client that tracks keys has changed its own copy.
+    run(&mut meter.client, "CLIENT TRACKING ON");
+    meter.compare("prefixes of another client", 100, add, "GET q%; SET q% 1;");
+    run(&mut other, "RESET");
+    run(&mut meter.client, "CLIENT TRACKING OFF");
+    let prefix = "CLIENT TRACKING ON BCAST PREFIX p%;";
+    let costs = [0..100, 100..1000].map(|numbers| {
+        run(&mut meter.client, &format!("CLIENT TRACKING ON BCAST {}", each(numbers.clone(), "PREFIX o%")));
+        let first = |attempt| numbers.end + attempt * ROUNDS;
+        meter.least(|attempt| each(first(attempt)..first(attempt + 1), prefix))
+    });
+    meter.judge("prefixes of a client", costs);
+    run(&mut meter.client, "CLIENT TRACKING OFF");
+    meter.compare_arguments("prefixes of a request", "CLIENT TRACKING ON BCAST …; CLIENT TRACKING OFF", "PREFIX p%");
+}
+
+fn clients(meter: &mut Meter) {
+    // A client that is served waits again, because its requests are in a pipeline.
+    let again = |request: &str| format!("{request};").repeat(2 * ROUNDS);
+    meter.compare_clients("clients that wait for two queues", &again("BLPOP one other 0"), "LPUSH one job;");
+    meter.compare_clients("clients that CLIENT UNBLOCK searches", "BLPOP {b}% 0", "CLIENT UNBLOCK 99999;");
+}
+
+#[test]
+fn requests_cost_about_the_same_when_a_list_has_ten_times_its_size() {
+    let Some(mut meter) = Meter::start() else { return };
+    for lists in [keys, users, clients] {
+        lists(&mut meter);
+    }
+    assert!(meter.findings.is_empty(), "{:#?}", meter.findings);
+}
+
+#[test]
+fn a_queue_is_served_in_order_also_if_some_clients_wait_in_several_slots() {
+    let server = Server::start(&[]);
+    let mut pusher = server.connect();
+    let mut waiting = Vec::new();
+    for keys in ["jobs other", "jobs", "third jobs", "jobs", "jobs other"] {
+        let mut client = server.connect();
+        send(&mut client, &format!("BLPOP {keys} 0"));
+        waiting.push(client);
+        await_blocked(&mut pusher, waiting.len());
+    }
+    run(&mut pusher, "RPUSH jobs 0 1 2 3; RPUSH jobs 4 5");
+    for (number, client) in waiting.iter_mut().enumerate() {
+        let expected = ["jobs".to_owned(), number.to_string()].map(|word| Reply::Bulk(word.into()));
+        assert_eq!(client.receive().unwrap(), Reply::Array(expected.to_vec()));
+    }
+    assert_eq!(pusher.call(&["LLEN", "jobs"]).unwrap(), Reply::Int(1));
+}

@@ -1,0 +1,61 @@
+//! Tests that a text which a client or a file has stored can neither control a terminal nor add a line.
+
+use std::process::{Command, Stdio};
+
+use quorate_interop::cluster::call;
+use quorate_interop::{Server, binary, free_port};
+
+/// Clears the screen in two ways, and begins a line.
+const HOSTILE: &str = "a\u{1b}[2J\u{9b}2J\r\nforged:1";
+
+fn require_harmless(what: &str, text: &str) {
+    let is_forged = text.lines().any(|line| line.starts_with("forged"));
+    assert!(text.contains("[2J") && !text.contains(['\u{1b}', '\u{9b}']) && !is_forged, "{what}: {text:?}");
+}
+
+fn output_of(words: &[&str]) -> String {
+    let output = Command::new(binary()).args(words).env_remove("REDISCLI_AUTH").stdin(Stdio::null()).output().unwrap();
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+#[test]
+fn info_the_list_of_clients_and_the_log_escape_it() {
+    let server = Server::start(&[]);
+    let mut client = server.connect();
+    client.call(&["CONFIG", "SET", "availability-zone", HOSTILE]).unwrap();
+    require_harmless("INFO server", &call(&mut client, "INFO server"));
+    client.call(&["EVAL", "return redis.error_reply(ARGV[1])", "0", "E\u{1b}[2J x"]).unwrap();
+    require_harmless("INFO errorstats", &call(&mut client, "INFO errorstats"));
+    for format in ["legacy", "json", "logfmt"] {
+        client.call(&["CONFIG", "SET", "log-format", format]).unwrap();
+        let before = server.log().len();
+        client.call(&["EVAL", "redis.log(redis.LOG_WARNING, ARGV[1])", "0", HOSTILE]).unwrap();
+        require_harmless(format, &server.log()[before..]);
+    }
+    call(&mut client, "ACL SETUSER \u{1b}[2J on nopass +@all");
+    call(&mut client, "AUTH \u{1b}[2J any");
+    require_harmless("CLIENT LIST", &call(&mut client, "CLIENT LIST"));
+}
+
+#[test]
+fn the_tools_escape_it() {
+    let node = Server::start(&["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()]);
+    let address = node.address().to_string();
+    require_harmless("cluster call", &output_of(&["cluster", "call", &address, "ECHO", "\u{1b}[2J"]));
+    let server = Server::start(&[]);
+    server.connect().call(&["SET", "resource", HOSTILE]).unwrap();
+    require_harmless(
+        "lock status",
+        &output_of(&["lock", "status", "--nodes", &server.address().to_string(), "resource"]),
+    );
+    let file = |name: &str, bytes: &[u8]| {
+        let path = server.directory().join(name);
+        std::fs::write(&path, bytes).unwrap();
+        path.display().to_string()
+    };
+    let snapshot =
+        [b"REDIS0009\xfa\x01k", &[HOSTILE.len() as u8][..], HOSTILE.as_bytes(), b"\xff\0\0\0\0\0\0\0\0"].concat();
+    require_harmless("check-rdb", &output_of(&["check-rdb", &file("odd.rdb", &snapshot)]));
+    require_harmless("check-aof", &output_of(&["check-aof", &file("odd.manifest", b"file \x1b[2J seq 1 type i\n")]));
+    require_harmless("a configuration", &output_of(&["server", &file("odd.conf", b"unknown \x1b[2J\n")]));
+}

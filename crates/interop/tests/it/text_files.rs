@@ -1,0 +1,87 @@
+//! Tests that the server reads each of its text files as editors and other systems save it, and that it refuses endless ones.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use quorate_interop::cluster::call;
+use quorate_interop::{Server, binary, free_port};
+
+type Form = fn(&str) -> Vec<u8>;
+
+const FORMS: [(&str, Form); 4] = [
+    ("CRLF", |text| text.replace('\n', "\r\n").into_bytes()),
+    ("CR", |text| text.replace('\n', "\r").into_bytes()),
+    ("a byte-order mark", |text| format!("\u{feff}{text}").into_bytes()),
+    ("UTF-16", |text| {
+        format!("\u{feff}{}", text.replace('\n', "\r\n")).encode_utf16().flat_map(u16::to_le_bytes).collect()
+    }),
+];
+
+#[test]
+fn the_configuration_the_users_the_nodes_and_the_manifest_are_read_in_every_form() {
+    for (name, form) in FORMS {
+        let bus = free_port().to_string();
+        let options =
+            ["--cluster-enabled", "yes", "--cluster-port", &bus, "--appendonly", "yes", "--appendfsync", "always"];
+        let mut server = Server::start(&options);
+        let folder = server.directory().to_owned();
+        let id = call(&mut server.connect(), "CLUSTER MYID");
+        let library = "#!lua name=kept\nredis.register_function('f', function() return 1 end)";
+        server.connect().call(&["FUNCTION", "LOAD", library]).unwrap();
+        let save = |file: &str, text: &str| fs::write(folder.join(file), form(text)).unwrap();
+        for file in ["nodes.conf", "appendonlydir/appendonly.aof.manifest"] {
+            save(&format!("{file}.edited"), &fs::read_to_string(folder.join(file)).unwrap());
+        }
+        save("main.conf", &format!("# don't edit\ninclude {0}/part.conf\naclfile {0}/users.acl\n", folder.display()));
+        save("part.conf", "# the limit\nmaxmemory 64mb\n");
+        save("users.acl", "# ours\nuser alice on >secret ~* +@all\nUSER\tbob  on nopass\n");
+        // The files are put in place when the old process has ended.
+        let script = "cd \"$1\"; shift; for f in *.edited */*.edited; do mv $f ${f%.edited}; done; exec \"$0\" server main.conf \"$@\"";
+        server.kill_and_start(&["sh".into(), "-c".into(), script.into(), binary(), folder.clone().into()], &options);
+        let mut client = server.connect();
+        assert_eq!(call(&mut client, "CLUSTER MYID"), id, "{name}");
+        let memory = call(&mut client, "INFO memory");
+        assert!(memory.contains("maxmemory:67108864") && memory.contains("number_of_libraries:1"), "{name}: {memory}");
+        assert_eq!(
+            ["AUTH alice secret", "CONFIG REWRITE", "AUTH bob any"].map(|line| call(&mut client, line)),
+            ["OK"; 3],
+            "{name}"
+        );
+        assert!(fs::read_to_string(folder.join("main.conf")).unwrap().starts_with("# don't edit\ninclude "), "{name}");
+    }
+}
+
+/// Starts a server that must fail, and returns its output. Its address space is limited, in case it reads without an end.
+fn refusal(folder: &Path, options: &str) -> String {
+    let script = format!(
+        "ulimit -v 4000000; exec timeout 60 \"$0\" server {options} --port {} --bind 127.0.0.1 2>&1",
+        free_port()
+    );
+    let mut command = Command::new("sh");
+    let output = command.arg("-c").arg(script).arg(binary()).current_dir(folder).stdin(Stdio::null()).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert_eq!(output.status.code(), Some(1), "{options}: {said}");
+    said
+}
+
+#[test]
+fn endless_and_huge_files_are_refused_with_the_limit() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::File::create(folder.path().join("huge")).unwrap().set_len(1 << 36).unwrap();
+    let tls =
+        format!("--tls-port {} --tls-auth-clients no --tls-cert-file /dev/zero --tls-key-file /dev/zero", free_port());
+    for options in ["--include /dev/zero", "- </dev/zero", "--aclfile /dev/zero", "huge", &tls] {
+        let said = refusal(folder.path(), options);
+        assert!(said.contains("a text file may have at most 64 MiB"), "{options}: {said}");
+    }
+}
+
+#[test]
+fn an_error_in_a_user_names_the_wrong_word_but_no_password() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("users.acl"), "user a on\nuser b on >secret allkyes <secret2\n").unwrap();
+    let said = refusal(folder.path(), "--aclfile users.acl");
+    assert!(said.contains("users.acl:2: Error in applying operation 'allkyes'") && !said.contains("secret"), "{said}");
+    assert!(refusal(folder.path(), "--user b on allkyes +get").contains("Syntax error, at 'allkyes'"));
+}
