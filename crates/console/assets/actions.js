@@ -35,10 +35,12 @@ export async function request(body) {
 }
 
 // The actions for one node.
-export function of(node) {
+export function of(node, state) {
   const button = (name, body) => h("button", { class: "button", type: "button", onclick: () => request(body) }, name);
   const buttons = [];
   for (const watched of node.watched ?? []) buttons.push(button(`Fail ${watched.name} over…`, { action: "failover", name: watched.name }));
+  const hasReplica = state.nodes.some((other) => other.state === "up" && other.of === node.address);
+  if (node.role === "primary" && hasReplica) buttons.push(button("Fail over…", { action: "failover", node: node.address }));
   if (node.part === "cluster node") {
     if (node.role === "replica" && node.state === "up") buttons.push(button("Promote…", { action: "promote", node: node.address }));
     buttons.push(button("Remove…", { action: "remove", node: node.address }));

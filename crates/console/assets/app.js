@@ -1,6 +1,6 @@
 // The page: follows the state that the dashboard streams, and draws what has changed in the open view.
 
-import { by, bytes, h, isServer, number, show, shorter } from "./dom.js";
+import { by, bytes, h, isServer, number, plural, show, shorter } from "./dom.js";
 import { dialog, end, title } from "./dialog.js";
 import { graphs, shape } from "./graph.js";
 import * as actions from "./actions.js";
@@ -77,8 +77,10 @@ function totals() {
   const servers = live.filter(isServer);
   const sum = (of) => servers.reduce((total, node) => total + of(node), 0);
   const nodes = live.length === state.nodes.length ? number(live.length) : `${number(live.length)} of ${number(state.nodes.length)}`;
-  const list = [[nodes, state.nodes.length === 1 ? "node" : "nodes"], [number(sum((node) => node.load.ops)), "commands/s"], [bytes(sum((node) => node.load.memory)), "memory"],
-    [number(servers.filter((node) => node.role === "primary").reduce((total, node) => total + node.load.keys, 0)), "keys"]];
+  const ops = sum((node) => node.load.ops);
+  const keys = sum((node) => (node.role === "primary" ? node.load.keys : 0));
+  const list = [[nodes, plural(state.nodes.length, "node")], [number(ops), `${plural(ops, "command")}/s`], [bytes(sum((node) => node.load.memory)), "memory"],
+    [number(keys), plural(keys, "key")]];
   show(by("figures"), list, list.map(([value, name]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
 }
 

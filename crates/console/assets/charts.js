@@ -34,9 +34,9 @@ function pieces(values, x, y) {
 const line = (piece) => `M${piece.join("L")}h0`;
 
 // Draws the figures that `lines` names. `most` is the end of the scale; without it, the scale fits the values, but ends at `least` or later.
-export function chart(parent, figures, { name, lines, format, scale = 1, least = 10, most = null, isBytes = false, marks = [], begin }) {
+export function chart(parent, figures, { name, lines, format, scale = 1, least = 10, most = null, isBytes = false, marks = [] }) {
   if (!parent.firstChild) build(parent, name, lines.length);
-  const { area, strokes, grid, cursor, markers, top, start, here, svg } = parent.parts;
+  const { area, strokes, grid, cursor, markers, top, start, middle, end, here, svg } = parent.parts;
   const series = lines.map((line) => figures[line].slice(-figures.samples).map((value) => (value === null ? null : value * scale)));
   const highest = Math.max(0, ...series.flat());
   const limit = most ?? nice(Math.max(highest * 1.05, least), isBytes);
@@ -50,7 +50,9 @@ export function chart(parent, figures, { name, lines, format, scale = 1, least =
   const place = (at) => WIDTH - ((figures.end - at) / figures.period) * step;
   markers.setAttribute("d", marks.map(place).filter((at) => at >= 0 && at <= WIDTH).map((at) => `M${at.toFixed(1)},6V${HEIGHT - EDGE}`).join(""));
   top.textContent = format(limit);
-  start.textContent = begin;
+  const length = (figures.samples - 1) * figures.period;
+  const time = (at) => (length > DAY / 2 ? moment(at) : clock(at).slice(0, figures.period < 60e3 ? 8 : 5));
+  [start, middle, end].forEach((label, index) => (label.textContent = time(figures.end - length * (1 - index / 2))));
   parent.describe = (share) => {
     const index = Math.round(count - 1 - (1 - share) * (figures.samples - 1));
     const values = series.map((values) => values[index]);
@@ -76,10 +78,9 @@ function build(parent, name, lines) {
   parts.svg = s("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img", "aria-label": name },
     parts.grid, parts.area, parts.strokes.toReversed(), parts.markers, parts.cursor);
   const label = (place) => h("span", { class: `label ${place}`, "aria-hidden": "true" });
-  Object.assign(parts, { top: label("top"), start: label("start"), end: label("end"), here: label("here") });
-  parts.end.textContent = "now";
+  Object.assign(parts, { top: label("top"), start: label("start"), middle: label("middle"), end: label("end"), here: label("here") });
   parent.parts = parts;
-  parent.append(parts.svg, parts.top, parts.start, parts.end, parts.here);
+  parent.append(parts.svg, parts.top, parts.start, parts.middle, parts.end, parts.here);
   parent.addEventListener("pointermove", (event) => {
     const box = parent.getBoundingClientRect();
     parent.share = Math.min(1, Math.max(0, (event.clientX - box.left) / box.width));

@@ -30,6 +30,10 @@ export function show(parent, key, ...children) {
 
 export const number = (value) => (value ?? 0).toLocaleString("en-US").replaceAll(",", "\u2009");
 
+// A number with its noun, which takes an s in the plural.
+export const plural = (count, noun) => (count === 1 ? noun : `${noun}s`);
+export const counted = (count, noun) => `${number(count)} ${plural(count, noun)}`;
+
 export function bytes(value) {
   if (value === null || value === undefined) return "–";
   const units = ["B", "KB", "MB", "GB", "TB"];

@@ -1,7 +1,7 @@
 // Pictures of the topology: a tree for each primary, with the Sentinels above it, a ring of slots for a cluster, and a row of servers
 // that grant locks together. Each is drawn for the width that it gets, so that its labels stay readable on a phone.
 
-import { bytes, number, role, s, shorter, tone, h } from "./dom.js";
+import { bytes, counted, number, role, s, shorter, tone, h } from "./dom.js";
 
 // The colours of shards are in the style sheet, .c0 to .c11.
 const COLOURS = 12;
@@ -57,7 +57,7 @@ function describe(address, node) {
   if (node.make) parts.push(`${node.make} ${node.version}`);
   if (node.state === "down") parts.push(node.fault);
   else if (node.lag_bytes !== null && node.lag_bytes !== undefined) parts.push(`${bytes(node.lag_bytes)} behind`);
-  else if (node.load && node.role === "primary") parts.push(`${number(node.load.ops)} commands per second`);
+  else if (node.load && node.role === "primary") parts.push(`${counted(node.load.ops, "command")} per second`);
   return parts.join(", ");
 }
 
@@ -117,8 +117,6 @@ function frame(label, [width, height, left, top], context, labelled, children) {
 function title(strong, rest) {
   return h("p", { class: "graph-title" }, h("b", {}, strong), rest ? `  ${rest}` : "");
 }
-
-const counted = (count, noun) => `${count} ${count === 1 ? noun : `${noun}s`}`;
 
 // Independent servers. A lock needs a majority of them.
 function independent(group, context) {
@@ -284,7 +282,7 @@ function ring(group, context) {
   const xs = [outer], ys = [-outer, outer];
   for (const { shard, index, angle } of spread(shards, many ? 0.2 : 0.5)) {
     const owned = shard.slots.reduce((sum, range) => sum + range[1] - range[0] + 1, 0);
-    const words = `${context.short(shard.primary ?? shard.id)}: ${number(owned)} slots`;
+    const words = `${context.short(shard.primary ?? shard.id)}: ${counted(owned, "slot")}`;
     const colour = context.colours?.[shard.primary] ?? index % COLOURS;
     for (const [first, last] of shard.slots) {
       arcs.push(s("path", { class: `arc ${shard.failed ? "failed" : `c${colour}`}`, d: arc(first, last + 1) }, s("title", {}, `${words} (${first}–${last})`)));

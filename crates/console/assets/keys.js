@@ -1,6 +1,6 @@
 // The key browser: keys in small pages, and values in pieces.
 
-import { by, bytes, h, isServer, number, offer, show, span } from "./dom.js";
+import { by, bytes, counted, h, isServer, offer, show, span } from "./dom.js";
 import { post } from "./api.js";
 
 const TYPES = ["string", "list", "set", "zset", "hash", "stream"];
@@ -68,14 +68,14 @@ async function load(isNew) {
   fresh.forEach((one) => seen.add(one.key));
   by("key-list").append(...fresh.map(entry));
   by("keys-more").hidden = cursor === "0";
-  by("keys-note").textContent = `${number(seen.size)} ${seen.size === 1 ? "key" : "keys"}${cursor === "0" ? "" : " so far"}`;
+  by("keys-note").textContent = `${counted(seen.size, "key")}${cursor === "0" ? "" : " so far"}`;
 }
 
 function databases(found) {
   const select = by("keys-db");
   const chosen = select.value || "0";
   const all = found.some((one) => String(one.db) === chosen) ? found : [{ db: Number(chosen), keys: 0 }, ...found];
-  if (show(select, all, all.map((one) => h("option", { value: one.db }, `${one.db} (${number(one.keys)} keys)`)))) select.value = chosen;
+  if (show(select, all, all.map((one) => h("option", { value: one.db }, `${one.db} (${counted(one.keys, "key")})`)))) select.value = chosen;
 }
 
 const entry = (one) => h("li", {}, h("button", { type: "button", class: "key-button", onclick: (event) => choose(event.currentTarget, one.key) },
@@ -93,7 +93,7 @@ async function choose(button, key) {
     parent.replaceChildren(h("p", { class: "bad", role: "alert" }, answer.error));
     return;
   }
-  const unit = answer.type === "string" ? bytes(answer.length) : `${number(answer.length)} elements`;
+  const unit = answer.type === "string" ? bytes(answer.length) : counted(answer.length, "element");
   const pieces = answer.type === "string" ? h("pre", { tabindex: "0" }) : rows(answer.type);
   const more = h("button", { class: "button", type: "button" }, "More");
   const add = (piece) => {

@@ -35,8 +35,7 @@ export class Figures {
   // Draws a chart, and returns its last values as text.
   draw(parent, id, stories) {
     const options = CHARTS[id];
-    const range = RANGES.find(([name]) => this.key.startsWith(`${name} `));
-    chart(parent, this.data, { ...options, marks: stories.map((story) => story.at), begin: `${range[1]} ago` });
+    chart(parent, this.data, { ...options, marks: stories.map((story) => story.at) });
     return options.lines.map((line) => {
       const value = this.data[line].at(-1) ?? null;
       return value === null ? "–" : options.format(value * (options.scale ?? 1));
@@ -50,15 +49,16 @@ export function legend(id, values) {
   return values.map((value, index) => h("span", { class: `key ${index ? "second" : ""}` }, `${CHARTS[id].lines[index]} ${value}`));
 }
 
-let range = "1h";
+// The range that the user has chosen.
+let chosen = null;
 let figures = null;
 
 // Fills the view, once.
 export function prepare(redraw) {
   figures = new Figures(redraw);
   by("ranges").append(...RANGES.map(([name, words]) => h("label", {},
-    h("input", { type: "radio", name: "range", value: name, checked: name === range, onchange: () => {
-      range = name;
+    h("input", { type: "radio", name: "range", value: name, onclick: () => {
+      chosen = name;
       redraw();
     } }), h("span", {}, words))));
   by("metrics-node").addEventListener("change", redraw);
@@ -69,6 +69,9 @@ export function prepare(redraw) {
 export function draw(state) {
   offer(by("metrics-node"), state.nodes.filter(isServer), "All servers");
   const node = by("metrics-node").value || null;
+  // The dashboard takes a sample each second. Before it has half an hour of them, the chart of an hour would be mostly empty.
+  const range = chosen ?? (state.samples < 1800 ? "5m" : "1h");
+  by("ranges").querySelector(`[value="${range}"]`).checked = true;
   figures.want(range, node);
   if (!figures.data) return;
   const short = shorter(state.nodes);

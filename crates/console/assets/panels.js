@@ -1,6 +1,6 @@
 // The parts with text: problems, running actions, the table of nodes, the timeline, one node, and the steps of a failover.
 
-import { by, bytes, clock, duration, h, label, number, percent, role, shorten, show, span, tone } from "./dom.js";
+import { by, bytes, clock, counted, duration, h, label, number, percent, role, shorten, show, span, tone } from "./dom.js";
 
 const SHOWN = 5;
 
@@ -194,7 +194,7 @@ export function drawer(node, state, act, close) {
     fact("Offset", number(node.offset));
   }
   fact("Clients", node.load && `${number(node.load.clients)}${node.load.blocked ? `, ${number(node.load.blocked)} blocked` : ""}`);
-  fact("Sync set", node.sync_members && `${node.sync_members} servers${node.sync_lagging ? `, ${node.sync_lagging} lagging` : ""}`);
+  fact("Sync set", node.sync_members && `${counted(node.sync_members, "server")}${node.sync_lagging ? `, ${node.sync_lagging} lagging` : ""}`);
   fact("Replies wait", node.recent?.reply_delay ? `${duration(node.recent.reply_delay)} on average` : null);
   fact("Follows", node.of);
   fact("Lag", node.lag_bytes !== null && node.lag_bytes !== undefined ? `${bytes(node.lag_bytes)}, acknowledged ${node.lag_seconds} s ago` : null);
@@ -222,7 +222,7 @@ export function drawer(node, state, act, close) {
         h("dt", {}, "Quorum"), h("dd", {}, watched.quorum), h("dt", {}, "Configuration epoch"), h("dd", {}, watched.epoch)),
       watched.refusal ? h("p", { class: "bad" }, watched.refusal) : null,
       watched.explanation.length ? h("details", {}, h("summary", {}, "Explanation of the last failover"), h("pre", { tabindex: "0" }, watched.explanation.join("\n"))) : null)),
-    state.actions ? h("div", { class: "row" }, act(node)) : null);
+    state.actions ? h("div", { class: "row" }, act(node, state)) : null);
   if (!isNew) return;
   parent.querySelectorAll("details").forEach((part, index) => (part.open = Boolean(unfolded[index])));
   places()[focused]?.focus();

@@ -15,10 +15,15 @@ use crate::options::ConnectOptions;
 /// The maximum length of a reply, in bytes; the connection fails if a server sends more.
 const LONGEST: usize = 16 << 20;
 
+/// The name of connections that only observe. A Quorate server keeps their questions out of its slow log.
+pub const OBSERVER: &str = "quorate-observer";
+
 pub(crate) struct NodeConnection {
     stream: MaybeTlsStream,
     input: ReplyReader,
     limit: Duration,
+    /// Whether the next request must be preceded by the name [`OBSERVER`].
+    owes_name: bool,
 }
 
 impl NodeConnection {
@@ -31,7 +36,8 @@ impl NodeConnection {
         let _ = stream.set_nodelay(true);
         let handshake = MaybeTlsStream::over(stream, options.tls.as_ref());
         let stream = timeout(options.limit, handshake).await.map_err(|_| Fault::Silent)?.map_err(|e| fault(&e))?;
-        let mut connection = NodeConnection { stream, input: ReplyReader::default(), limit: options.limit };
+        let mut connection =
+            NodeConnection { stream, input: ReplyReader::default(), limit: options.limit, owes_name: false };
         let mut refusal = None;
         for password in &options.passwords {
             let words = [Some("AUTH"), options.user.as_deref(), Some(password)];
@@ -52,18 +58,32 @@ impl NodeConnection {
     pub(crate) fn within_process(socket: UnixStream, limit: Duration) -> std::io::Result<NodeConnection> {
         socket.set_nonblocking(true)?;
         let stream = MaybeTlsStream::Local(tokio::net::UnixStream::from_std(socket)?);
-        Ok(NodeConnection { stream, input: ReplyReader::default(), limit })
+        Ok(NodeConnection { stream, input: ReplyReader::default(), limit, owes_name: false })
+    }
+
+    /// Gives the connection the name [`OBSERVER`] with its next request.
+    pub(crate) fn name_as_observer(&mut self) {
+        self.owes_name = true;
     }
 
     /// Sends the requests, and waits for all replies.
     pub(crate) async fn ask(&mut self, requests: &[Vec<impl AsRef<[u8]>>]) -> Result<Vec<Reply>, Fault> {
         let mut output = Vec::new();
+        let sends_name = std::mem::take(&mut self.owes_name);
+        if sends_name {
+            // Unlike CLIENT SETNAME, this needs no permission.
+            encode_request(&mut output, &["HELLO", "2", "SETNAME", OBSERVER]);
+        }
         for words in requests {
             encode_request(&mut output, words);
         }
         let limit = self.limit;
         let exchange = async {
             self.stream.write_all(&output).await.map_err(|error| fault(&error))?;
+            if sends_name {
+                // A server before Redis 6 refuses, and the connection has no name.
+                self.receive().await?;
+            }
             let mut replies = Vec::with_capacity(requests.len());
             for _ in requests {
                 replies.push(self.receive().await?);

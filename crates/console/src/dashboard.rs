@@ -130,7 +130,8 @@ async fn serve(
     connect_options: ConnectOptions,
     gate: gate::Gate,
 ) {
-    let mut watch = Watch::following(seeds, roster, connect_options.clone());
+    let mut watch = Watch::following(seeds, roster, connect_options);
+    let connect_options = watch.connect_options().clone();
     let (board, mut requests) = Board::new();
     let may_act = gate.may_act();
     let inspector = inspector::Inspector::new(connect_options.clone());

@@ -6,6 +6,10 @@
 //!
 //! Every text from a server passes through `plain` before it reaches a terminal. In the page it is data, never markup.
 
+// Replaces `println!` and its relatives by macros that escape control characters.
+#[macro_use]
+extern crate quorate_stdx;
+
 mod connection;
 mod dashboard;
 mod handover;
@@ -21,6 +25,7 @@ mod text;
 mod top;
 mod watch;
 
+pub use connection::OBSERVER;
 pub use dashboard::start as serve_dashboard;
 pub use handover::{Login, StepDown, step_down};
 pub use local::{Deployment, Plan, Strategy};

@@ -6,6 +6,7 @@
 
 mod chaos;
 mod deployment;
+mod directives;
 mod folder;
 mod plan_file;
 mod readiness;

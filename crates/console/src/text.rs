@@ -4,7 +4,7 @@ use quorate_stdx::UnixMs;
 
 /// Replaces control characters in a text from a server, so that it can't move the cursor, change colours or ring the bell.
 pub(crate) fn plain(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { '\u{fffd}' } else { c }).collect()
+    text.chars().map(|c| if quorate_stdx::printable::is_control(c) { '\u{fffd}' } else { c }).collect()
 }
 
 /// A number with spaces between groups of three digits.

@@ -69,7 +69,7 @@ impl Watch {
 
     /// Like [`Watch::new`], and takes the names of the nodes from the list of a local deployment, which may change.
     pub(crate) fn following(seeds: &[Address], roster: Option<Roster>, connect_options: ConnectOptions) -> Watch {
-        let mut watch = Watch::new(seeds, connect_options, Pace::default());
+        let mut watch = Watch::new(seeds, Roster::log_in(roster.as_ref(), connect_options), Pace::default());
         watch.roster = roster.map(|roster| (roster, Instant::now()));
         watch.read_roster();
         watch
@@ -77,6 +77,10 @@ impl Watch {
 
     pub(crate) fn name(&mut self, names: BTreeMap<Address, String>) {
         self.explorer.handle(self.now(), Input::Names(names));
+    }
+
+    pub(crate) fn connect_options(&self) -> &ConnectOptions {
+        &self.connect_options
     }
 
     /// The addresses from which the deployment is explored.
@@ -191,11 +195,16 @@ async fn answer(
         let Some(questions) = questions else { return };
         let words: Vec<Vec<&str>> = questions.iter().map(Question::words).collect();
         let exchange = async {
+            let is_new = connection.is_none();
             let mut open = match connection.take() {
                 Some(open) => open,
                 None => NodeConnection::connect(&address, &connect_options).await?,
             };
             let replies = open.ask(&words).await?;
+            // The first reply must belong to a question, because it may be the reason for which the server refuses the connection.
+            if is_new && !matches!(replies.first(), Some(Reply::Error(_))) {
+                open.name_as_observer();
+            }
             Ok((open, replies))
         };
         let input = match exchange.await {

@@ -192,10 +192,11 @@ fn of_planned(node: &Node, before: &Facts, facts: &Facts, events: &mut Vec<Draft
         return;
     }
     let since = |count: fn(&Planned) -> u64| count(new).saturating_sub(count(old));
+    let counted = |count: u64, noun: &str| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let text = format!(
-        "performs a planned operation: {} requests waited, {} clients moved, {} were relayed, {} could not be relayed",
-        since(|planned| planned.waited),
-        since(|planned| planned.moved),
+        "performs a planned operation: {} waited, {} moved, {} were relayed, {} could not be relayed",
+        counted(since(|planned| planned.waited), "request"),
+        counted(since(|planned| planned.moved), "client"),
         since(|planned| planned.relayed),
         since(|planned| planned.refused)
     );

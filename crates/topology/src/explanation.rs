@@ -1,7 +1,7 @@
 //! Explains a failover in at most eight plain sentences.
 //!
 //! Sentinels announce every step, and cluster nodes change their views one by one. So a failover has dozens of events. Each function
-//! here draws one conclusion from them, or none if no event supports it. All times count from the failure.
+//! here draws one conclusion from them, or none if no event supports it. All times count from the first event.
 
 use std::collections::BTreeSet;
 
@@ -14,20 +14,23 @@ use crate::failover::Failover;
 use crate::node::{Fault, Node, Topology};
 use crate::sentinel::Watched;
 
+/// The time at which a stage was noticed, and its words.
+type Stage = (UnixMs, String);
+
 impl Failover {
     /// The course of the failover, one sentence for each stage.
     pub fn sentences(&self, topology: &Topology) -> Vec<String> {
-        let stages: [Option<String>; 8] = [
-            Some(self.cause()),
-            self.agreement_of_sentinels(topology),
-            self.agreement_of_cluster(topology),
-            self.leader(),
-            Some(self.promotion()),
-            self.clients(topology),
-            self.replicas(),
-            self.return_of_old(),
-        ];
-        stages.into_iter().flatten().collect()
+        let mut sentences = vec![self.cause()];
+        // Nodes are asked in turn, so a stage may be noticed on the wrong side of the promotion. Then it gets no time.
+        let agreements = [self.agreement_of_sentinels(topology), self.agreement_of_cluster(topology)];
+        sentences.extend(agreements.into_iter().flatten().map(|(at, text)| self.sentence(at, at <= self.at, &text)));
+        sentences.extend(self.leader());
+        sentences.push(self.sentence(self.at, true, &self.promotion()));
+        let mut effects: Vec<Stage> =
+            [self.clients(topology), self.replicas(), self.return_of_old()].into_iter().flatten().collect();
+        effects.sort();
+        sentences.extend(effects.into_iter().map(|(at, text)| self.sentence(at, at >= self.at, &text)));
+        sentences
     }
 
     fn cause(&self) -> String {
@@ -41,13 +44,11 @@ impl Failover {
         }
     }
 
-    /// A time, as the beginning of a sentence.
-    fn after(&self, at: UnixMs) -> String {
-        let first = self.events.first().map_or(self.at, |event| event.at);
-        let tenths = (at - self.lost().map_or(first, |(at, _)| at)).max(0) / 100;
-        match tenths {
-            0 => "At once,".to_owned(),
-            _ => format!("After {}.{} s,", tenths / 10, tenths % 10),
+    fn sentence(&self, at: UnixMs, has_time: bool, text: &str) -> String {
+        match self.elapsed(at) {
+            Some(elapsed) if has_time => format!("After {elapsed}, {text}."),
+            None if has_time => format!("At once, {text}."),
+            _ => format!("Meanwhile, {text}."),
         }
     }
 
@@ -66,13 +67,13 @@ impl Failover {
         last.map(|at| (nodes.len(), at))
     }
 
-    fn agreement_of_sentinels(&self, topology: &Topology) -> Option<String> {
+    fn agreement_of_sentinels(&self, topology: &Topology) -> Option<Stage> {
         let first = self.announced("+odown").next()?;
         // The text ends with the number of Sentinels that agree, and the quorum: `#quorum 2/2`.
         let agreeing = |event: &Event| event.text.rsplit_once("#quorum ")?.1.split('/').next()?.parse::<usize>().ok();
         let agreeing = self.announced("+odown").filter_map(agreeing).max()?;
         let sentinels = some_of(agreeing, self.sentinels(topology), "Sentinel");
-        Some(format!("{} {sentinels} agreed that it was down.", self.after(first.at)))
+        Some((first.at, format!("{sentinels} agreed that it was down")))
     }
 
     /// The number of Sentinels that watch either primary.
@@ -82,13 +83,13 @@ impl Failover {
         topology.nodes.values().filter(watches).count()
     }
 
-    fn agreement_of_cluster(&self, topology: &Topology) -> Option<String> {
+    fn agreement_of_cluster(&self, topology: &Topology) -> Option<Stage> {
         let is_it = |event: &Event| event.kind == EventKind::Failed && event.others.contains(&self.from);
         let (count, at) = self.nodes(is_it)?;
         let is_other =
             |(address, node): &(&Address, &Node)| **address != self.from && node.part() == Some(Part::ClusterNode);
         let all = topology.nodes.iter().filter(is_other).count();
-        Some(format!("{} {} saw it as failed.", self.after(at), some_of(count, all, "other node")))
+        Some((at, format!("{} saw it as failed", some_of(count, all, "other node"))))
     }
 
     fn leader(&self) -> Option<String> {
@@ -100,25 +101,25 @@ impl Failover {
         let has_slots =
             self.events.iter().any(|event| event.kind == EventKind::Slots && event.node.as_ref() == Some(&self.to));
         let slots = if has_slots { ", and took over the slots" } else { "" };
-        format!("{} {} became the primary{slots}.", self.after(self.at), self.to)
+        format!("{} became the primary{slots}", self.to)
     }
 
-    fn clients(&self, topology: &Topology) -> Option<String> {
+    fn clients(&self, topology: &Topology) -> Option<Stage> {
         let (count, at) = self.nodes(|event| event.kind == EventKind::Switched)?;
         let sentinels = some_of(count, self.sentinels(topology), "Sentinel");
-        Some(format!("{} {sentinels} sent clients to the new primary.", self.after(at)))
+        Some((at, format!("{sentinels} sent clients to the new primary")))
     }
 
-    fn replicas(&self) -> Option<String> {
+    fn replicas(&self) -> Option<Stage> {
         let is_it = |event: &Event| event.kind == EventKind::Follows && event.others.contains(&self.to);
         let (count, at) = self.nodes(is_it)?;
-        Some(format!("{} {} followed the new primary.", self.after(at), counted(count, "other replica")))
+        Some((at, format!("{} followed the new primary", counted(count, "other replica"))))
     }
 
-    fn return_of_old(&self) -> Option<String> {
+    fn return_of_old(&self) -> Option<Stage> {
         let is_it = |event: &&Event| event.kind == EventKind::Demoted && event.node.as_ref() == Some(&self.from);
         let back = self.events.iter().find(is_it)?;
-        Some(format!("{} {} was a replica of the new primary.", self.after(back.at), self.from))
+        Some((back.at, format!("{} was a replica of the new primary", self.from)))
     }
 }
 

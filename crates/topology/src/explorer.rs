@@ -750,7 +750,7 @@ mod tests {
         world.round(&mut explorer);
         let last = explorer.events().back().unwrap();
         assert_eq!(last.kind, EventKind::Planned);
-        assert!(last.text.contains("4 requests waited, 1 clients moved, 0 were relayed"), "{}", last.text);
+        assert!(last.text.contains("4 requests waited, 1 client moved, 0 were relayed"), "{}", last.text);
     }
 
     #[test]

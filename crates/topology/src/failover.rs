@@ -59,9 +59,14 @@ impl Failovers {
                 summary: String::new(),
                 events: Vec::new(),
             };
-            let led: Vec<&Event> = past.iter().filter(|past| failover.led_to(past)).collect();
-            // If there are too many, keep the latest.
-            failover.events.extend(led[led.len().saturating_sub(EVENTS / 2)..].iter().copied().cloned());
+            let mut led: Vec<&Event> = past.iter().filter(|past| failover.led_to(past)).collect();
+            led.drain(..led.iter().rposition(|past| failover.ends_earlier_trouble(past)).map_or(0, |last| last + 1));
+            led.drain(..led.iter().position(|past| failover.may_begin_with(past)).unwrap_or(led.len()));
+            // If there are too many, keep the first and the latest.
+            if led.len() > EVENTS / 2 {
+                led.drain(1..=led.len() - EVENTS / 2);
+            }
+            failover.events.extend(led.into_iter().cloned());
             failover.events.push(event.clone());
             failover.summarize();
             if self.0.len() == FAILOVERS {
@@ -85,30 +90,61 @@ impl Failover {
         self.at - event.at <= BEFORE && event.kind != EventKind::Found && self.concerns(event)
     }
 
+    /// Whether the old primary was at work after this event, so that everything before belongs to another failure.
+    fn ends_earlier_trouble(&self, event: &Event) -> bool {
+        matches!(event.kind, EventKind::Back | EventKind::Promoted) && event.node.as_ref() == Some(&self.from)
+    }
+
+    /// Whether the event is a sign that the old primary has failed, or that it is being replaced.
+    fn may_begin_with(&self, event: &Event) -> bool {
+        match &event.kind {
+            EventKind::Lost(_) | EventKind::Planned | EventKind::Demoted => event.node.as_ref() == Some(&self.from),
+            EventKind::Suspected | EventKind::Failed => event.others.contains(&self.from),
+            EventKind::Switched => event.others.first() == Some(&self.from),
+            // A message about a replica names its primary in the second place.
+            EventKind::Announced(channel) => {
+                ["+sdown", "+odown", "+try-failover"].contains(&channel.as_str())
+                    && event.others.first() == Some(&self.from)
+            }
+            _ => false,
+        }
+    }
+
+    /// The time of the first event. All times of the summary, of the sentences and of the steps count from it.
+    pub fn began(&self) -> UnixMs {
+        self.events.first().map_or(self.at, |event| event.at)
+    }
+
+    /// The time since the beginning in tenths of a second, such as `0.4 s`. None if it is shorter than one.
+    pub(crate) fn elapsed(&self, at: UnixMs) -> Option<String> {
+        let tenths = (at - self.began()) / 100;
+        (tenths > 0).then(|| format!("{}.{} s", tenths / 10, tenths % 10))
+    }
+
     fn concerns(&self, event: &Event) -> bool {
         let is_ours = |address: &Address| *address == self.from || *address == self.to;
         event.node.as_ref().is_some_and(is_ours) || event.others.iter().any(is_ours)
     }
 
-    /// The time at which the old primary stopped answering, and the reason. None if it still answered.
+    /// The time at which the old primary stopped answering, and the reason. None if it still answered as a replica.
     pub(crate) fn lost(&self) -> Option<(UnixMs, &Fault)> {
-        self.events.iter().find_map(|event| match &event.kind {
+        let still_leads = |event: &&Event| event.kind != EventKind::Demoted || event.node.as_ref() != Some(&self.from);
+        self.events.iter().take_while(still_leads).find_map(|event| match &event.kind {
             EventKind::Lost(fault) if event.node.as_ref() == Some(&self.from) => Some((event.at, fault)),
             _ => None,
         })
     }
 
     fn summarize(&mut self) {
-        let after = |start: UnixMs, at: UnixMs| format!("{:.1} s", (at - start) as f64 / 1000.0);
-        let first = self.events.first().map_or(self.at, |event| event.at);
+        let (from, to) = (&self.from, &self.to);
+        let took = self.elapsed(self.at).unwrap_or_else(|| "less than 0.1 s".to_owned());
         self.summary = match self.lost() {
-            Some((at, fault)) => {
-                let took = after(at, self.at);
-                format!("{} took over {took} after {} stopped answering ({fault})", self.to, self.from)
+            // The failure was noticed only after the promotion, so its time is unknown.
+            Some((at, fault)) if at > self.at => {
+                format!("{to} took over from {from}, which stopped answering ({fault})")
             }
-            None => {
-                format!("{} took over from {}, which still answered, in {}", self.to, self.from, after(first, self.at))
-            }
+            Some((_, fault)) => format!("{to} took over {took} after {from} stopped answering ({fault})"),
+            None => format!("{to} took over from {from}, which still answered, in {took}"),
         };
     }
 }
@@ -146,5 +182,40 @@ mod tests {
         assert_eq!(failover.summary, "b:1 took over 0.5 s after a:1 stopped answering (connection refused)");
         let events: Vec<_> = failover.events.iter().map(|event| (event.at.0, event.is_milestone())).collect();
         assert_eq!(events, [(100_000, true), (100_100, true), (100_500, true), (101_000, false)]);
+    }
+
+    fn told(events: &[Event]) -> Failover {
+        let (mut failovers, mut past) = (Failovers::default(), VecDeque::new());
+        for event in events {
+            failovers.take(event, &past);
+            past.push_back(event.clone());
+        }
+        failovers.iter().last().unwrap().clone()
+    }
+
+    #[test]
+    fn the_summary_and_the_sentences_agree_on_their_times_in_any_order_of_notice() {
+        let lost = |at| event(0, at, EventKind::Lost(Fault::Refused), "a:1", None);
+        let promoted = |at| event(0, at, EventKind::Promoted, "b:1", Some("a:1"));
+        let failed = |at| event(0, at, EventKind::Failed, "c:1", Some("a:1"));
+        let follows = |at| event(0, at, EventKind::Follows, "d:1", Some("b:1"));
+        let demoted = |at| event(0, at, EventKind::Demoted, "a:1", Some("b:1"));
+        let text = |events: &[Event]| {
+            let failover = told(events);
+            format!("{}. {}", failover.summary, failover.sentences(&crate::Topology::default()).join(" "))
+        };
+        // The old primary had an earlier outage, and the others are asked only after the promotion.
+        let back = event(0, 1000, EventKind::Back, "a:1", None);
+        assert_eq!(
+            text(&[lost(0), back, lost(9000), promoted(9270), failed(9500), demoted(9700), follows(9900)]),
+            "b:1 took over 0.2 s after a:1 stopped answering (connection refused). a:1 refused connections. Meanwhile, one \
+             other node saw it as failed. After 0.2 s, b:1 became the primary. After 0.7 s, a:1 was a replica of the new \
+             primary. After 0.9 s, one other replica followed the new primary."
+        );
+        assert!(text(&[lost(0), promoted(70)]).starts_with("b:1 took over less than 0.1 s after a:1"));
+        assert!(text(&[promoted(0), lost(1500)]).starts_with("b:1 took over from a:1, which stopped answering"));
+        assert!(
+            text(&[promoted(0), demoted(10), lost(5000)]).starts_with("b:1 took over from a:1, which still answered")
+        );
     }
 }

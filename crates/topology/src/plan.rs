@@ -16,6 +16,8 @@ use crate::node::{Node, Topology};
 pub enum Action {
     /// Let Sentinels fail over the primary with this name.
     FailOver(String),
+    /// Let a replica take the place of this primary, in any kind of deployment.
+    Replace(Address),
     /// Promote this replica in a cluster.
     Promote(Address),
     /// Add a node to the cluster.
@@ -101,6 +103,7 @@ impl Topology {
     pub fn plan(&self, action: &Action) -> Result<Plan, String> {
         match action {
             Action::FailOver(name) => self.plan_failover(name),
+            Action::Replace(primary) => self.plan_replacement(primary),
             Action::Promote(replica) => self.plan_promotion(replica),
             Action::Add(node) => self.plan_addition(node),
             Action::Remove(node) => self.plan_removal(node),
@@ -142,6 +145,35 @@ impl Topology {
                 .push(format!("{} does not answer as a primary: writes that only it has are lost", watched.primary));
         }
         Ok(Plan { hands_over, ..Plan::of(format!("Fail {name} over"), vec![step], warnings) })
+    }
+
+    fn plan_replacement(&self, primary: &Address) -> Result<Plan, String> {
+        let node = self.node(primary).ok_or("this node is unknown")?;
+        let is_it = |address: &Address| *self.known_as(address) == node.address;
+        let mut watched = self.live().flat_map(|(_, facts)| &facts.watched);
+        if let Some(watched) = watched.find(|watched| is_it(&watched.primary)) {
+            return self.plan_failover(&watched.name);
+        }
+        let replicas = self.live().filter(|(_, facts)| facts.primary().is_some_and(is_it));
+        let (best, _) = replicas.max_by_key(|(_, facts)| facts.offset).ok_or("no replica of this node answers")?;
+        match node.live() {
+            None if best.part() == Some(Part::ClusterNode) => self.plan_promotion(&best.address),
+            None => {
+                Err("it does not answer, and no Sentinel watches it; send REPLICAOF NO ONE to a replica".to_owned())
+            }
+            Some(facts) if !facts.is_primary() => Err("this node is no primary".to_owned()),
+            Some(_) => {
+                let text =
+                    format!("{primary} holds writes back until a replica has all of them, and that one takes over");
+                let command = Command { at: node.address.clone(), words: vec!["FAILOVER".to_owned()], unless: None };
+                let plan = Plan::of(
+                    format!("Fail {primary} over"),
+                    vec![PlanStep { text, command, effect: None }],
+                    Vec::new(),
+                );
+                Ok(Plan { hands_over: Some(node.address.clone()), ..plan })
+            }
+        }
     }
 
     fn plan_promotion(&self, replica: &Address) -> Result<Plan, String> {

@@ -174,6 +174,7 @@ fn action(body: &Value) -> Option<Action> {
     let node = || body["node"].as_str().and_then(Address::parse);
     let word = body["action"].as_str().or_else(|| body["wish"].as_str());
     match word? {
+        "failover" if body["name"].is_null() => node().map(Action::Replace),
         "failover" => Some(Action::FailOver(body["name"].as_str()?.to_owned())),
         "promote" => node().map(Action::Promote),
         "add" => node().map(Action::Add),

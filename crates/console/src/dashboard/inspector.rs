@@ -87,6 +87,13 @@ impl Inspector {
         NodeConnection::connect(address, &self.connect_options).await.map_err(at(address))
     }
 
+    /// Connects for questions of the dashboard itself, which the view of the slow log leaves out.
+    async fn observe(&self, address: &Address) -> Result<NodeConnection, String> {
+        let mut connection = self.connect(address).await?;
+        connection.name_as_observer();
+        Ok(connection)
+    }
+
     /// Connects to the node that the request names, and selects the database that it names.
     async fn open(&self, inquiry: Inquiry<'_>) -> Result<(Address, NodeConnection), String> {
         let (address, known) = inquiry.node()?;

@@ -143,7 +143,7 @@ async fn heal(node: &Node) -> Result<()> {
         folder.start(name, process.port, process.argv.clone(), process.source.clone())?;
         println!("{name} was restarted");
         if process.source.is_some() {
-            deployment::ask(process.port, &["PING"]).await?;
+            deployment::ask(&folder, process.port, &["PING"]).await?;
         }
     }
     let was_cut_off = process.side != 0;
@@ -182,7 +182,7 @@ async fn divide(folder: &Folder) -> Result<Vec<(&str, Fault)>> {
         let words: Vec<&str> = ["DEBUG", "DROP-FROM"].into_iter().chain(peers.iter().map(String::as_str)).collect();
         let ask = async || {
             let mut connection =
-                NodeConnection::connect(&deployment::here(process.port), &deployment::connect_options()).await?;
+                NodeConnection::connect(&deployment::here(process.port), &deployment::connect_options(folder)).await?;
             connection.ask(std::slice::from_ref(&words)).await
         };
         let name = process.name.as_str();

@@ -11,7 +11,7 @@ use quorate_topology::{Address, Explorer, Pace, Topology};
 use rustix::process::Signal;
 
 use super::folder::Folder;
-use super::{plan_file, readiness, roster};
+use super::{directives, plan_file, readiness, roster};
 use crate::connection::NodeConnection;
 use crate::options::ConnectOptions;
 use crate::report;
@@ -61,6 +61,11 @@ impl Plan {
 
     pub fn sentinels(&self) -> Vec<u16> {
         (self.port + 1000..).take(if self.strategy == Strategy::Sentinel { 3 } else { 0 }).collect()
+    }
+
+    /// The servers' password, as a word of a configuration file.
+    fn password(&self) -> Option<String> {
+        directives::password(&self.directives).map(directives::quoted)
     }
 
     /// Checks that every port is free that the deployment needs.
@@ -133,10 +138,11 @@ impl Deployment {
                 servers[0]
             );
             lines.extend(self.plan.silence.map(|ms| format!("sentinel down-after-milliseconds mymaster {ms}\n")));
+            lines.extend(self.plan.password().map(|password| format!("sentinel auth-pass mymaster {password}\n")));
             self.start("sentinel", index, port, &lines)?;
         }
         if self.plan.strategy == Strategy::Cluster && !self.plan.is_self_forming {
-            form(&servers).await?;
+            form(&self.folder, &servers).await?;
         }
         Ok(())
     }
@@ -150,6 +156,7 @@ impl Deployment {
     pub(super) fn start_beside(&mut self, index: u16, primary: u16) -> Result<u16> {
         let Plan { strategy, port: first, silence, .. } = self.plan;
         let mut lines = "replica-announce-ip 127.0.0.1\n".to_owned();
+        lines.extend(self.plan.password().map(|password| format!("masterauth {password}\n")));
         match strategy {
             Strategy::Cluster => {
                 lines += "cluster-enabled yes\ncluster-announce-ip 127.0.0.1\n";
@@ -200,7 +207,7 @@ impl Deployment {
     pub(super) async fn explore(&self, within: Duration, holds: impl Fn(&Explorer) -> bool) -> (bool, Topology) {
         let names = roster::names(&self.folder);
         let seeds: Vec<Address> = names.keys().cloned().collect();
-        let mut watch = Watch::new(&seeds, connect_options(), Pace::default());
+        let mut watch = Watch::new(&seeds, connect_options(&self.folder), Pace::default());
         watch.name(names);
         // After the time limit, the state is returned as it is.
         let _ = tokio::time::timeout(within, watch.until("waiting for the deployment", &holds)).await;
@@ -276,15 +283,16 @@ fn free_source(folder: &Folder) -> Result<String> {
     (1..255).map(|host| format!("127.0.1.{host}")).find(is_free).context("the deployment has too many nodes")
 }
 
-pub(super) fn connect_options() -> ConnectOptions {
-    ConnectOptions { user: None, passwords: Vec::new(), limit: Duration::from_secs(10), tls: None }
+pub(super) fn connect_options(folder: &Folder) -> ConnectOptions {
+    let passwords = folder.password().map(str::to_owned).into_iter().collect();
+    ConnectOptions { user: None, passwords, limit: Duration::from_secs(10), tls: None }
 }
 
 /// Sends a command to a node that has just started, and repeats it until the node is ready.
-pub(super) async fn ask(port: u16, words: &[&str]) -> Result<Reply> {
+pub(super) async fn ask(folder: &Folder, port: u16, words: &[&str]) -> Result<Reply> {
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
-        let said = match NodeConnection::connect(&here(port), &connect_options()).await {
+        let said = match NodeConnection::connect(&here(port), &connect_options(folder)).await {
             Ok(mut connection) => connection.ask(&[words.to_vec()]).await,
             Err(fault) => Err(fault),
         };
@@ -299,8 +307,8 @@ pub(super) async fn ask(port: u16, words: &[&str]) -> Result<Reply> {
     }
 }
 
-async fn text(port: u16, words: &[&str]) -> Result<String> {
-    match ask(port, words).await? {
+async fn text(folder: &Folder, port: u16, words: &[&str]) -> Result<String> {
+    match ask(folder, port, words).await? {
         Reply::Simple(text) | Reply::Bulk(text) | Reply::Verbatim(_, text) => {
             Ok(String::from_utf8_lossy(&text).into_owned())
         }
@@ -314,22 +322,26 @@ fn primaries(nodes: usize) -> usize {
 }
 
 /// Forms a cluster from new nodes. The nodes that are no primaries become their replicas in turn.
-async fn form(ports: &[u16]) -> Result<()> {
+async fn form(folder: &Folder, ports: &[u16]) -> Result<()> {
     let primaries = primaries(ports.len());
     for (index, port) in ports.iter().enumerate() {
-        ask(*port, &["CLUSTER", "SET-CONFIG-EPOCH", &(index + 1).to_string()]).await?;
+        ask(folder, *port, &["CLUSTER", "SET-CONFIG-EPOCH", &(index + 1).to_string()]).await?;
         if index < primaries {
             let (first, last) = (index * SLOTS / primaries, (index + 1) * SLOTS / primaries - 1);
-            ask(*port, &["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()]).await?;
+            ask(folder, *port, &["CLUSTER", "ADDSLOTSRANGE", &first.to_string(), &last.to_string()]).await?;
         }
         if index > 0 {
             let (first, bus) = (ports[0].to_string(), (ports[0] + BUS).to_string());
-            ask(*port, &["CLUSTER", "MEET", "127.0.0.1", &first, &bus]).await?;
+            ask(folder, *port, &["CLUSTER", "MEET", "127.0.0.1", &first, &bus]).await?;
         }
     }
     let deadline = tokio::time::Instant::now() + TIMEOUT;
     for port in ports {
-        while text(*port, &["CLUSTER", "NODES"]).await?.lines().filter(|line| !line.contains("handshake")).count()
+        while text(folder, *port, &["CLUSTER", "NODES"])
+            .await?
+            .lines()
+            .filter(|line| !line.contains("handshake"))
+            .count()
             < ports.len()
         {
             ensure!(tokio::time::Instant::now() < deadline, "port {port} has not found all other nodes; see its log");
@@ -337,8 +349,8 @@ async fn form(ports: &[u16]) -> Result<()> {
         }
     }
     for (index, port) in ports.iter().enumerate().skip(primaries) {
-        let id = text(ports[index % primaries], &["CLUSTER", "MYID"]).await?;
-        ask(*port, &["CLUSTER", "REPLICATE", &id]).await?;
+        let id = text(folder, ports[index % primaries], &["CLUSTER", "MYID"]).await?;
+        ask(folder, *port, &["CLUSTER", "REPLICATE", &id]).await?;
     }
     Ok(())
 }

@@ -70,7 +70,7 @@ impl Folder {
     /// Opens the folder of an existing deployment.
     pub(super) fn open(path: &Path) -> Result<Folder> {
         let list = path.join(LIST);
-        let text = fs::read(&list)
+        let text = quorate_stdx::file::read_text(&list)
             .with_context(|| format!("there is no deployment in {} (quorate up starts one)", path.display()))?;
         let list: Value = serde_json::from_slice(&text).with_context(|| format!("can't parse {}", list.display()))?;
         let process = |value: &Value| {
@@ -143,6 +143,11 @@ impl Folder {
         self.processes.push(Process { name: name.to_owned(), port, pid, started, argv, source, side: 0 });
         self.processes.sort_by_key(|process| process.port);
         self.save()
+    }
+
+    /// The password that the servers were started with.
+    pub(super) fn password(&self) -> Option<&str> {
+        self.processes.iter().find_map(|process| super::directives::password(&process.argv))
     }
 
     /// The servers and Sentinels.

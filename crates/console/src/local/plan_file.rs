@@ -31,7 +31,8 @@ pub(super) fn write(folder: &Path, plan: &Plan, secret: &str) -> Result<()> {
 pub(super) fn read(folder: &Path) -> Result<(Plan, String)> {
     let path = folder.join(FILE);
     let remedy = "only a deployment that this release has started can add and remove servers";
-    let text = fs::read(&path).with_context(|| format!("can't read {}; {remedy}", path.display()))?;
+    let text =
+        quorate_stdx::file::read_text(&path).with_context(|| format!("can't read {}; {remedy}", path.display()))?;
     let stored = serde_json::from_slice(&text).ok();
     stored.as_ref().and_then(parse).with_context(|| format!("can't parse {}", path.display()))
 }

@@ -11,7 +11,7 @@ use quorate_topology::{Address, Explorer, Facts, Topology};
 
 use super::DeploymentFolder;
 use super::deployment::{Deployment, Strategy, ask, here, own_program};
-use super::folder::Process;
+use super::folder::{Folder, Process};
 
 /// The most servers of a deployment. Its Sentinels begin 1000 ports higher, and each node takes an address in 127.0.1.0/24.
 pub(super) const MOST_SERVERS: u16 = 100;
@@ -80,9 +80,12 @@ async fn add(deployment: &mut Deployment, count: u16, before: &Topology, within:
     for index in indexes {
         let port = deployment.start_beside(index, primary)?;
         let (name, address) = (deployment.folder.find(&port.to_string())?.name.clone(), here(port));
-        let mut joined = ask(port, &["PING"]).await.map(drop);
+        let mut joined = ask(&deployment.folder, port, &["PING"]).await.map(drop);
         if joined.is_ok() && strategy == Strategy::Cluster && !deployment.plan.is_self_forming {
-            joined = run(&["cluster", "add-node", &address.to_string(), &here(primary).to_string(), "--replica-of"]);
+            joined = run(
+                &deployment.folder,
+                &["cluster", "add-node", &address.to_string(), &here(primary).to_string(), "--replica-of"],
+            );
         }
         joined.with_context(|| format!("{name} has not joined; quorate up remove {name} deletes it"))?;
         println!("{name} runs at {address}");
@@ -128,16 +131,16 @@ fn leave_cluster(deployment: &Deployment, process: &Process, before: &Topology, 
     };
     let (leaving, seconds) = (address.to_string(), within.as_secs().to_string());
     if deployment.plan.is_self_forming && deployment.folder.runs(process) {
-        if let Err(error) = run(&["cluster", "leave", &leaving, "--timeout", &seconds]) {
-            run(&["cluster", "leave", &leaving, "--cancel"])?;
+        if let Err(error) = run(&deployment.folder, &["cluster", "leave", &leaving, "--timeout", &seconds]) {
+            run(&deployment.folder, &["cluster", "leave", &leaving, "--cancel"])?;
             return Err(error);
         }
     } else {
         let facts = before.node(&address).and_then(|node| node.live());
         if facts.is_some_and(|facts| facts.is_primary() && !facts.replicas.is_empty()) {
-            run(&["handover", "--within", &seconds, &leaving])?;
+            run(&deployment.folder, &["handover", "--within", &seconds, &leaving])?;
         }
-        run(&["cluster", "del-node", "--yes", &member.address.to_string(), &leaving])?;
+        run(&deployment.folder, &["cluster", "del-node", "--yes", &member.address.to_string(), &leaving])?;
     }
     deployment.folder.stop(process)
 }
@@ -147,7 +150,7 @@ async fn leave_shard(deployment: &Deployment, process: &Process, before: &Topolo
     let address = here(process.port);
     ensure!(primary_port(before).is_some(), "no primary answers; start it with quorate chaos heal");
     if before.node(&address).and_then(|node| node.live()).is_some_and(Facts::is_primary) {
-        run(&["handover", "--within", &within.as_secs().to_string(), &address.to_string()])?;
+        run(&deployment.folder, &["handover", "--within", &within.as_secs().to_string(), &address.to_string()])?;
     }
     let leader = |now: &Topology| primary_port(now).filter(|port| *port != process.port);
     let has_moved = |now: &Topology| {
@@ -159,11 +162,11 @@ async fn leave_shard(deployment: &Deployment, process: &Process, before: &Topolo
     let primary = leader(&now).filter(|_| has_moved).context("the nodes don't agree on a primary")?;
     deployment.folder.stop(process)?;
     if now.node(&here(primary)).and_then(|node| node.live()).is_some_and(|facts| facts.is_durable) {
-        retire(primary, &address, within).await?;
+        retire(&deployment.folder, primary, &address, within).await?;
     }
     // After a restart, a server must not follow the address of the removed one.
     for (node, _) in now.live().filter(|(node, facts)| facts.holds_data() && node.address != address) {
-        ask(node.address.port, &["CONFIG", "REWRITE"]).await?;
+        ask(&deployment.folder, node.address.port, &["CONFIG", "REWRITE"]).await?;
     }
     let has_let_go = |now: &Explorer| {
         let facts = now.topology().node(&here(primary)).and_then(|node| node.live());
@@ -172,17 +175,17 @@ async fn leave_shard(deployment: &Deployment, process: &Process, before: &Topolo
     deployment.explore(within, has_let_go).await;
     // Sentinels remember a replica for ever. After a reset, they learn the others from the primary again.
     for (node, _) in now.live().filter(|(_, facts)| !facts.holds_data()) {
-        ask(node.address.port, &["SENTINEL", "RESET", "*"]).await?;
+        ask(&deployment.folder, node.address.port, &["SENTINEL", "RESET", "*"]).await?;
     }
     Ok(())
 }
 
 /// Takes a stopped server out of the voters of the sync set. The primary refuses while an earlier change is under way.
-async fn retire(primary: u16, voter: &Address, within: Duration) -> Result<()> {
+async fn retire(folder: &Folder, primary: u16, voter: &Address, within: Duration) -> Result<()> {
     let (voter, deadline) = (voter.to_string(), tokio::time::Instant::now() + within);
     loop {
-        let refusal = ask(primary, &["SYNCSET", "RETIRE", &voter]).await.err();
-        if !mentions(&ask(primary, &["SYNCSET", "INFO"]).await?, &voter) {
+        let refusal = ask(folder, primary, &["SYNCSET", "RETIRE", &voter]).await.err();
+        if !mentions(&ask(folder, primary, &["SYNCSET", "INFO"]).await?, &voter) {
             return Ok(());
         }
         if tokio::time::Instant::now() > deadline {
@@ -226,12 +229,12 @@ async fn conclude(
 }
 
 /// Runs a command of this program, as an operator would.
-fn run(words: &[&str]) -> Result<()> {
+fn run(folder: &Folder, words: &[&str]) -> Result<()> {
     let line = format!("quorate {}", words.join(" "));
     println!("$ {line}");
     let mut command = Command::new(own_program()?);
-    // The nodes of a local deployment have no password.
     command.args(words).stdin(Stdio::null()).env_remove("QUORATE_AUTH").env_remove("REDISCLI_AUTH");
+    command.envs(folder.password().map(|password| ("REDISCLI_AUTH", password)));
     match command.status().with_context(|| format!("can't run {line}"))? {
         status if status.success() => Ok(()),
         _ => bail!("{line} has failed"),

@@ -79,6 +79,7 @@ pub(crate) async fn up(mut options: Up) -> Result<u8> {
         strategy == Strategy::Cluster || !options.self_forming,
         "only a cluster forms by itself; omit --self-forming"
     );
+    super::directives::check(&options.directives)?;
     let count = options.nodes.unwrap_or(match strategy {
         Strategy::Replication | Strategy::Sentinel => 3,
         Strategy::Cluster => 6,
@@ -162,7 +163,8 @@ fn how_to_connect(plan: &Plan) -> String {
         }
         Strategy::Redlock => ("", format!("a RedLock client at {}", list(plan.servers()))),
     };
-    format!("Connect with: redis-cli{mode} -p {port}\nIn a program: {library}")
+    let login = if super::directives::password(&plan.directives).is_some() { " --askpass" } else { "" };
+    format!("Connect with: redis-cli{mode}{login} -p {port}\nIn a program: {library}")
 }
 
 /// Waits for Ctrl+C or SIGTERM.

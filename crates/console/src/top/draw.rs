@@ -395,7 +395,7 @@ fn failover_lines(scene: &Scene<'_>, failover: &Failover) -> Vec<Line<'static>> 
     let sentences = failover.sentences(scene.explorer.topology());
     lines.extend(sentences.iter().map(|sentence| Line::from(plain(sentence))).chain([Line::default()]));
     for event in &failover.events {
-        let after = (event.at - failover.at) as f64 / 1000.0;
+        let after = (event.at - failover.began()) as f64 / 1000.0;
         let node = event.node.as_ref().map(|node| format!("{node} ")).unwrap_or_default();
         lines.push(Line::from(vec![
             Span::raw(format!("{after:+9.3} s  ")).dim(),

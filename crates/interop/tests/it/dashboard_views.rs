@@ -256,10 +256,13 @@ fn an_hour_of_latency_is_drawn() {
     let Some(browser) = Browser::start(1440, 900) else { return };
     open_view(&browser, &dashboard, "metrics");
     browser.await_that("return document.querySelector('#note-latency').textContent.includes('p99')");
+    // A dashboard that has just begun opens its shortest range.
+    assert_eq!(browser.run("return document.querySelector('#ranges :checked').value"), "5m");
     browser.run(BUSY_HOUR);
-    browser.await_that("return document.querySelector('#draw-latency .start').textContent === '6 h ago'");
+    browser.await_that("return /^\\d\\d:\\d\\d$/.test(document.querySelector('#draw-latency .start').textContent)");
     browser.run("document.querySelector('#ranges [value=\"1h\"]').click()");
-    browser.await_that("return document.querySelector('#draw-latency .start').textContent === '1 h ago'");
+    browser
+        .await_that("return /^\\d\\d:\\d\\d:\\d\\d$/.test(document.querySelector('#draw-latency .start').textContent)");
     browser
         .await_that("return document.querySelector('#draw-latency .line').getAttribute('d').split('L').length === 360");
     browser.save_screenshot(&picture("hour-of-latency.png"));

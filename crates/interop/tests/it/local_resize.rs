@@ -128,3 +128,18 @@ fn without_an_address_and_a_deployment_the_views_say_what_to_give() {
     }
     assert!(refusal(&local, &["up", "sentinel", "--self-forming"]).1.contains("only a cluster"));
 }
+
+#[test]
+fn a_password_among_the_directives_works_with_replicas_sentinels_and_all_tools() {
+    for (strategy, nodes) in [("sentinel", "2"), ("cluster", "3")] {
+        let local = Local::empty();
+        let port = local.ports.base.to_string();
+        local.must(&["up", strategy, "--nodes", nodes, "--port", &port, "--", "--requirepass", "p \"w\u{fc}"]);
+        assert!(call(local.ports.base, "DBSIZE").starts_with("NOAUTH"));
+        local.must(&["up", "add"]);
+        local.must(&["chaos", "heal", "server-2"]);
+        let state = status(&local);
+        assert!(state["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "up"), "{state}");
+    }
+    assert!(refusal(&Local::empty(), &["up", "cluster", "--", "--dir", "data"]).1.contains("can't share --dir"));
+}

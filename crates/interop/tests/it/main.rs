@@ -30,6 +30,7 @@ mod commands;
 mod connections;
 mod containers;
 mod dashboard;
+mod dashboard_node;
 mod dashboard_status;
 mod dashboard_views;
 mod days;

@@ -31,7 +31,7 @@ pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Resul
             known.clients
         ));
     }
-    let mut connection = inspector.connect(&address).await?;
+    let mut connection = inspector.observe(&address).await?;
     let list = ask(&address, &mut connection, words([b"CLIENT", b"LIST"])).await?;
     let text = String::from_utf8_lossy(bytes(&list));
     let mut clients: Vec<(u64, Value)> = text.lines().map(client).collect();

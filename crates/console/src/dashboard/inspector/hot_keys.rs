@@ -33,7 +33,7 @@ pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Resul
 
 /// Runs a session and returns its report. The server refuses this while another session runs.
 async fn measure(inspector: &Inspector, address: &Address) -> Result<Reply, String> {
-    let mut connection = inspector.connect(address).await?;
+    let mut connection = inspector.observe(address).await?;
     // With DURATION, the session ends even if the dashboard does first.
     let start = format!("HOTKEYS START METRICS 2 CPU NET COUNT {KEYS} DURATION {}", SESSION.as_secs());
     ask(address, &mut connection, start.split(' ').map(Vec::from).collect()).await?;

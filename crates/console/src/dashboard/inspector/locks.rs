@@ -63,7 +63,7 @@ async fn search(
     servers: usize,
     mut cursor: String,
 ) -> Result<Found, String> {
-    let mut connection = inspector.connect(address).await?;
+    let mut connection = inspector.observe(address).await?;
     // Otherwise the search would make old keys look recently used. Servers before Redis 7.2 don't know this command.
     connection.ask(&[words([b"CLIENT", b"NO-TOUCH", b"ON"])]).await.map_err(at(address))?;
     let mut found = Found::default();

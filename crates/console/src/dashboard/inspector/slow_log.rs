@@ -32,16 +32,20 @@ pub(super) async fn answer(inspector: &Inspector, inquiry: Inquiry<'_>) -> Resul
 }
 
 async fn read(inspector: &Inspector, address: &Address) -> Result<Reply, String> {
-    let mut connection = inspector.connect(address).await?;
+    let mut connection = inspector.observe(address).await?;
     let count = COMMANDS.to_string();
     ask(address, &mut connection, words([b"SLOWLOG", b"GET", count.as_bytes()])).await
 }
 
 /// Reads an entry: number, Unix time in seconds, duration in µs, words, and since Redis 4 the address and the name of the client.
+/// None for a request of an observer, such as this dashboard.
 fn entry(address: &Address, entry: &Reply, is_trusted: bool) -> Option<(i64, Value)> {
     let [number, at, duration, command, client @ ..] = items(entry) else { return None };
     let (number, at) = (integer(number)?, integer(at)?);
     let text = |index: usize| client.get(index).map(|reply| escape(bytes(reply))).unwrap_or_default();
+    if text(1) == crate::OBSERVER {
+        return None;
+    }
     let command = json!({
         "node": address.to_string(),
         "number": number,

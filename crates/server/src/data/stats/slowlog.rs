@@ -19,6 +19,20 @@ const MOST_ARGUMENTS: usize = 32;
 /// Most bytes to keep of an argument.
 const LONGEST_ARGUMENT: usize = 128;
 
+/// The questions that the dashboard and `quorate top` repeat. From their connections, they would displace all other entries.
+/// None of them touches data, so no client can hide its work behind that name.
+const QUESTIONS: [&str; 9] = [
+    "client|list",
+    "cluster|info",
+    "cluster|nodes",
+    "hello",
+    "info",
+    "latency|histogram",
+    "ping",
+    "pubsub|numsub",
+    "slowlog|get",
+];
+
 /// The log of slow commands, latest first. Only slow commands and SLOWLOG take its lock.
 #[derive(Default)]
 pub struct SlowLog(Mutex<List>);
@@ -140,7 +154,8 @@ fn slow(
     data.latency.note(&data.config.load(), event, elapsed);
     let config = data.config.load();
     let is_slow = config.slow_log.slower_than.is_some_and(|limit| elapsed >= limit);
-    let is_kept = is_slow && !command.spec.flags.has(Flags::SKIP_SLOWLOG) && config.slow_log.len_max > 0;
+    let is_routine = name == quorate_console::OBSERVER.as_bytes() && QUESTIONS.contains(&command.full_name.as_str());
+    let is_kept = is_slow && !is_routine && !command.spec.flags.has(Flags::SKIP_SLOWLOG) && config.slow_log.len_max > 0;
     is_kept.then(|| Entry { id: 0, at: unix_now(), elapsed, words: cut(command, args), address, name })
 }
 
