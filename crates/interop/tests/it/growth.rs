@@ -106,7 +106,7 @@ impl Meter {
 
     /// Compares the cost for each entry of requests with 100 and with 1000 entries. `request` has them in place of `…`.
     fn compare_arguments(&mut self, list: &str, request: &str, entry: &str) {
-        let costs = [100, 1000].map(|size| self.count(&request.replace('…', &each(0..size, entry))) / size as f64);
+        let costs = [100, 1000].map(|size| self.least(|_| request.replace('…', &each(0..size, entry))) / size as f64);
         self.judge(list, costs);
     }
 
@@ -154,7 +154,8 @@ fn keys(meter: &mut Meter) {
     // The messages are made at the end of a turn, or when a client that tracks keys has changed its own copy.
     run(&mut meter.client, "CLIENT TRACKING ON");
     meter.compare("prefixes of another client", 100, add, "GET q%; SET q% 1;");
-    run(&mut other, "RESET");
+    // The first client in broadcast mode needs exclusive access, and its request runs twice. So the other one stays.
+    run(&mut other, "RESET; CLIENT TRACKING ON BCAST PREFIX never");
     run(&mut meter.client, "CLIENT TRACKING OFF");
     let prefix = "CLIENT TRACKING ON BCAST PREFIX p%;";
     let costs = [0..100, 100..1000].map(|numbers| {
