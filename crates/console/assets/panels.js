@@ -10,9 +10,10 @@ export function problems(state, all, toggle) {
   const parent = by("problems");
   parent.hidden = !found.length;
   const rest = found.length - SHOWN;
+  const where = (address) => label(state.nodes.find((node) => node.address === address) ?? { address: address ?? "deployment" });
   show(parent, [list, all, rest], list.map((problem) => h("div", { class: "problem" },
     h("span", { class: `tag ${problem.verdict}` }, problem.verdict),
-    h("span", { class: "where" }, problem.node ?? "deployment"),
+    h("span", { class: "where" }, where(problem.node)),
     h("span", { class: "what" }, problem.text))),
     rest > 0 && h("div", { class: "problem more" }, h("button", { class: "link-button", type: "button", onclick: toggle }, all ? "Show fewer" : `Show ${rest} more`)));
 }

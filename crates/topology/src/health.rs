@@ -41,6 +41,14 @@ pub struct Problem {
     pub text: String,
 }
 
+impl Problem {
+    /// Whether a primary merely has no replica. A deployment with too few nodes for replicas always has such problems.
+    pub fn lacks_only_a_replica(&self) -> bool {
+        let beginnings = [NO_REPLICA, "knows no replica of ", "no replica has its acknowledged writes"];
+        beginnings.iter().any(|beginning| self.text.starts_with(beginning))
+    }
+}
+
 /// The result of a health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Health {

@@ -1,10 +1,10 @@
 //! Decides when a local deployment is ready for an experiment.
 
-use quorate_topology::{Facts, NO_REPLICA, Topology};
+use quorate_topology::{Facts, Topology};
 
-/// Whether the deployment has no problem, and no change is under way. Without `needs_replicas`, a cluster's primary may lack one.
+/// Whether the deployment has no problem, and no change is under way. Without `needs_replicas`, a primary may lack one.
 pub(super) fn is_ready(topology: &Topology, needs_replicas: bool) -> bool {
-    let is_well = topology.health().problems.iter().all(|problem| !needs_replicas && problem.text == NO_REPLICA);
+    let is_well = topology.health().problems.iter().all(|problem| !needs_replicas && problem.lacks_only_a_replica());
     is_well
         && topology
             .live()

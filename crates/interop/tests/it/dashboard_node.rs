@@ -21,6 +21,9 @@ fn a_primary_is_failed_over_from_its_panel_and_a_dead_node_fits_on_a_phone() {
         browser.emulate_phone();
         browser.open(&dashboard.url());
         browser.await_that("return document.querySelector('#figures').textContent.endsWith('key1')");
+        browser.await_that(
+            "return /^\\d\\d:\\d\\d:\\d\\d$/.test(document.querySelector('#throughput .end')?.textContent)",
+        );
         browser.run(&format!("document.querySelector('tr[data-address=\"{address}\"]').click()"));
         browser.await_that("return document.querySelector('#drawer .row')?.textContent === 'Fail over…'");
         browser.run("document.querySelector('#drawer header button').click()");

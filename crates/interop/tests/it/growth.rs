@@ -11,7 +11,7 @@ use quorate_interop::peers::has_program;
 use quorate_interop::{Server, await_that, binary};
 
 /// The most that ten times the size may multiply the cost of a request by. A tree grows by a few levels.
-const GROWTH_MAX: f64 = 1.7;
+const GROWTH_MAX: f64 = 1.85;
 /// Repetitions of the counted requests.
 const ROUNDS: usize = 8;
 

@@ -143,3 +143,10 @@ fn a_password_among_the_directives_works_with_replicas_sentinels_and_all_tools()
     }
     assert!(refusal(&Local::empty(), &["up", "cluster", "--", "--dir", "data"]).1.contains("can't share --dir"));
 }
+
+#[test]
+fn a_durable_shard_shrinks_to_one_server_that_takes_writes() {
+    let local = Local::up(&["replication", "--nodes", "2", "--durable"]);
+    assert!(local.must(&["up", "remove", "server-2"]).contains("degraded: 1 node"));
+    fill(local.ports.base);
+}
