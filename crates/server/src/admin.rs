@@ -9,6 +9,7 @@ pub mod connection;
 pub mod debug;
 pub mod flush;
 pub mod function;
+mod help;
 pub mod hot_keys;
 pub mod info;
 pub mod latency;
@@ -27,8 +28,7 @@ pub mod slowlog;
 pub mod sync_set;
 pub mod transactions;
 
-use crate::data::request::call::Cx;
-pub use crate::data::request::table::Entry;
+use crate::data::request::table::Entry;
 
 /// All commands that need the server.
 pub fn table() -> Vec<Entry> {
@@ -59,17 +59,4 @@ pub fn table() -> Vec<Entry> {
     table.extend(lease::RUNS);
     table.extend(sync_set::RUNS);
     table
-}
-
-/// Answers a HELP subcommand in Redis' form: lines, with a heading and HELP itself added.
-pub fn help(cx: &mut Cx<'_, '_>, command: &str, lines: &[&str]) {
-    let heading = format!("{command} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
-    let mut reply = cx.reply();
-    reply.array(lines.len() + 3);
-    reply.simple(&heading);
-    for line in lines {
-        reply.simple(line);
-    }
-    reply.simple("HELP");
-    reply.simple("    Print this help.");
 }

@@ -7,8 +7,11 @@ use super::imports::Imports;
 /// The layers from the top, each with its folders.
 const LAYERS: &[&[&str]] = &[&["program", "sentinel"], &["admin"], &["control"], &["persist"], &["data"], &["os"]];
 
-/// Most files in one import cycle. Only the request path in `data/` comes near this.
-const CYCLE_MAX: usize = 45;
+/// Most files in one import cycle of `data/`, where the request path is.
+const DATA_CYCLE_MAX: usize = 45;
+
+/// Most files in an import cycle of another layer.
+const CYCLE_MAX: usize = 30;
 
 pub(super) fn check(imports: &Imports<'_>, found: &mut Findings) {
     for file in imports.files() {
@@ -26,12 +29,15 @@ pub(super) fn check(imports: &Imports<'_>, found: &mut Findings) {
             }
         }
     }
-    let cycle = imports.largest_cycle();
-    if cycle.len() > CYCLE_MAX {
+    for cycle in imports.cycles() {
         let modules: Vec<&str> = cycle.iter().map(|file| file.module).collect();
-        let what =
-            format!("is in an import cycle of {} files, at most {CYCLE_MAX}: {}", cycle.len(), modules.join(" "));
-        found.push(cycle[0].path, 0, what);
+        let is_data = modules.iter().all(|module| layer(module) == layer("data"));
+        let limit = if is_data { DATA_CYCLE_MAX } else { CYCLE_MAX };
+        if cycle.len() > limit {
+            let what =
+                format!("is in an import cycle of {} files, at most {limit}: {}", cycle.len(), modules.join(" "));
+            found.push(cycle[0].path, 0, what);
+        }
     }
 }
 
@@ -83,10 +89,12 @@ mod tests {
 
     #[test]
     fn a_cycle_above_the_limit_is_found() {
-        let ring = |size: usize| -> Vec<(String, String)> {
-            (0..size).map(|at| (format!("data/f{at}"), format!("use super::f{}::Thing;", (at + 1) % size))).collect()
-        };
-        assert!(places(&ring(CYCLE_MAX)).is_empty());
-        assert_eq!(places(&ring(CYCLE_MAX + 1)).len(), 1);
+        for (folder, limit) in [("data", DATA_CYCLE_MAX), ("admin", CYCLE_MAX)] {
+            let file =
+                |at: usize, size: usize| (format!("{folder}/f{at}"), format!("use super::f{}::A;", (at + 1) % size));
+            let ring = |size: usize| Vec::from_iter((0..size).map(|at| file(at, size)));
+            assert!(places(&ring(limit)).is_empty());
+            assert_eq!(places(&ring(limit + 1)).len(), 1);
+        }
     }
 }

@@ -44,13 +44,14 @@ impl<'a> Imports<'a> {
         self.0.values()
     }
 
-    /// The largest set of files in which each reaches every other through imports.
-    pub(super) fn largest_cycle(&self) -> Vec<&File<'a>> {
+    /// The sets of files in which each reaches every other through imports.
+    pub(super) fn cycles(&self) -> Vec<Vec<&File<'a>>> {
         let reached: BTreeMap<&str, BTreeSet<&str>> = self.0.keys().map(|&from| (from, self.reached(from))).collect();
-        let cycles = reached.iter().map(|(from, others)| {
-            others.iter().filter(|other| reached[*other].contains(from)).map(|other| &self.0[other]).collect()
-        });
-        cycles.max_by_key(Vec::len).unwrap_or_default()
+        let cycles: BTreeSet<Vec<&str>> = (reached.iter())
+            .map(|(from, others)| others.iter().copied().filter(|other| reached[other].contains(from)).collect())
+            .collect();
+        let files = |cycle: Vec<&str>| cycle.into_iter().map(|module| &self.0[module]).collect();
+        cycles.into_iter().filter(|cycle| !cycle.is_empty()).map(files).collect()
     }
 
     fn reached(&self, from: &'a str) -> BTreeSet<&'a str> {

@@ -6,8 +6,10 @@ pub(crate) mod show;
 use quorate_acl::Catalog;
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
+use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
+use crate::data::request::table::Entry;
 use crate::data::request::table::{ServerRun, table};
 
 const TELLS: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE);
@@ -57,7 +59,7 @@ pub static ACL: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 1] = [(&ACL, &SUBCOMMANDS)];
+pub(super) static RUNS: [Entry; 1] = [(&ACL, &SUBCOMMANDS)];
 
 static SUBCOMMANDS: [(&str, ServerRun); 13] = [
     ("cat", cat),
@@ -128,7 +130,7 @@ pub(crate) fn password(args: Args<'_>) -> Result<String, CommandError> {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(cx, "ACL", &HELP_LINES);
+    reply_help(cx, "ACL", &HELP_LINES);
     Ok(())
 }
 

@@ -8,10 +8,12 @@ pub mod tracking;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
+use crate::admin::help::reply_help;
 use crate::control::observers;
 use crate::data::clients::client::{ReplyMode, Session};
 use crate::data::clients::client_list::{describe, is_printable};
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 use crate::data::request::table::ServerRun;
 
 const OWN: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE);
@@ -72,7 +74,7 @@ pub static CLIENT: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 1] = [(&CLIENT, &SUBCOMMANDS)];
+pub(super) static RUNS: [Entry; 1] = [(&CLIENT, &SUBCOMMANDS)];
 
 static SUBCOMMANDS: [(&str, ServerRun); 22] = [
     ("caching", tracking::caching),
@@ -228,7 +230,7 @@ fn capa(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(
+    reply_help(
         cx,
         "CLIENT",
         &[

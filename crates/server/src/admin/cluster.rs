@@ -14,9 +14,11 @@ mod stats;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
+use crate::admin::help::reply_help;
 use crate::control::cluster::Node;
 use crate::control::server::Server;
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 
 const LOOK: Flags = Flags::LOADING.and(Flags::STALE);
 const ORDER: Flags = Flags::ADMIN.and(Flags::STALE).and(Flags::NO_ASYNC_LOADING).and(Flags::EXCLUSIVE);
@@ -109,7 +111,7 @@ static ASKING: Spec = talk("asking", Flags::FAST, "Allows the next request after
 static READONLY: Spec = talk("readonly", CLIENTS, "Lets this connection read from a replica.");
 static READWRITE: Spec = talk("readwrite", CLIENTS, "Ends READONLY for this connection.");
 
-pub(super) static RUNS: [super::Entry; 6] = [
+pub(super) static RUNS: [Entry; 6] = [
     (
         &CLUSTER,
         &[
@@ -225,6 +227,6 @@ fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         lines.push(format!("    {}", spec.summary));
     }
     let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
-    super::help(cx, "CLUSTER", &lines);
+    reply_help(cx, "CLUSTER", &lines);
     Ok(())
 }

@@ -7,7 +7,9 @@ mod modules;
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Indices, Keys, Outcome, Run, Spec, categories};
 use quorate_values::{Case, glob_matches};
 
+use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 use crate::data::request::table::{Command, ServerRun, table};
 
 const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE).and(Flags::SENTINEL);
@@ -64,7 +66,7 @@ pub static COMMAND: Spec = Spec {
     ..sub("command", Arity::AtLeast(1), "2.8.13", "Describes all commands.")
 };
 
-pub(super) static RUNS: [super::Entry; 2] = [(&COMMAND, &FUNCTIONS), (&modules::MODULE, &modules::FUNCTIONS)];
+pub(super) static RUNS: [Entry; 2] = [(&COMMAND, &FUNCTIONS), (&modules::MODULE, &modules::FUNCTIONS)];
 
 static FUNCTIONS: [(&str, ServerRun); 8] = [
     ("", all),
@@ -219,7 +221,7 @@ fn getkeysandflags(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(
+    reply_help(
         cx,
         "COMMAND",
         &[

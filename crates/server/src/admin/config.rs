@@ -3,6 +3,7 @@
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 use quorate_config::{Change, Conditions, Mode, Scope, Source};
 
+use crate::admin::help::reply_help;
 use crate::control::apply;
 use crate::control::server::Server;
 use crate::data::clients::client_memory;
@@ -10,6 +11,7 @@ use crate::data::clients::users;
 use crate::data::published::Loading;
 use crate::data::push::tracking;
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 use crate::data::request::table::ServerRun;
 use crate::os::log;
 use crate::os::process::plain;
@@ -59,7 +61,7 @@ pub static CONFIG: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 1] = [(&CONFIG, &SUBCOMMANDS)];
+pub(super) static RUNS: [Entry; 1] = [(&CONFIG, &SUBCOMMANDS)];
 
 static SUBCOMMANDS: [(&str, ServerRun); 5] =
     [("get", get), ("set", set), ("rewrite", rewrite), ("resetstat", resetstat), ("help", help)];
@@ -143,7 +145,7 @@ fn resetstat(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(
+    reply_help(
         cx,
         "CONFIG",
         &[

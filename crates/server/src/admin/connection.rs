@@ -11,6 +11,8 @@ use crate::data::clients::client_list::is_printable;
 use crate::data::push::pubsub;
 use crate::data::request::call::Cx;
 use crate::data::request::guard;
+use crate::data::request::route;
+use crate::data::request::table::Entry;
 
 const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE).and(Flags::FAST);
 const FIRST: Flags = ANYTIME.and(Flags::NO_SCRIPT).and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY);
@@ -31,7 +33,7 @@ pub static AUTH: Spec = of("auth", Arity::AtLeast(2), FIRST, "1.0.0", "Authentic
 pub static QUIT: Spec = of("quit", Arity::AtLeast(1), FIRST, "1.0.0", "Closes the connection.");
 pub static RESET: Spec = of("reset", Arity::Exactly(1), FIRST, "6.2.0", "Resets the connection to its initial state.");
 
-pub(super) static RUNS: [super::Entry; 7] = [
+pub(super) static RUNS: [Entry; 7] = [
     (&PING, &[("", ping)]),
     (&ECHO, &[("", echo)]),
     (&SELECT, &[("", select)]),

@@ -15,10 +15,12 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 use quorate_replication::Order;
 use quorate_values::{Case, glob_matches, parse_double, parse_i64};
 
+use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
 use crate::data::request::gates;
 pub use crate::data::request::gates::DEBUG_NOT_ALLOWED as NOT_ALLOWED;
+use crate::data::request::table::Entry;
 use crate::os::allocator;
 use crate::os::log;
 use crate::os::partition::{self, Peer};
@@ -36,7 +38,7 @@ pub static DEBUG: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 1] = [(&DEBUG, &[("", debug)])];
+pub(super) static RUNS: [Entry; 1] = [(&DEBUG, &[("", debug)])];
 
 type Sub = (&'static str, Arity, fn(&mut Cx<'_, '_>, Args<'_>) -> Outcome);
 
@@ -226,7 +228,7 @@ pub(crate) fn subcommands() -> impl Iterator<Item = &'static str> {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(cx, "DEBUG", HELP);
+    reply_help(cx, "DEBUG", HELP);
     Ok(())
 }
 

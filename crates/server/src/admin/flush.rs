@@ -7,6 +7,7 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome,
 use quorate_keyspace::{Db, Flushed, SlotSet};
 
 use crate::data::request::call::{Cx, log_notices};
+use crate::data::request::table::Entry;
 
 const FLUSHING: Spec = Spec {
     group: Group::Server,
@@ -39,7 +40,7 @@ pub static SWAPDB: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 3] =
+pub(super) static RUNS: [Entry; 3] =
     [(&FLUSHALL, &[("", flushall)]), (&FLUSHDB, &[("", flushdb)]), (&SWAPDB, &[("", swapdb)])];
 
 /// Whether the freeing thread frees the removed data.

@@ -9,9 +9,11 @@ use quorate_resp::ReplyWriter;
 use quorate_scripting::Library;
 use quorate_values::{Case, glob_matches};
 
+use crate::admin::help::reply_help;
 use crate::admin::script::{self, Program};
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
+use crate::data::request::table::Entry;
 use crate::data::request::table::ServerRun;
 use crate::data::scripts::Kind;
 use crate::data::scripts::functions::{LibrarySet, Reader, Taken, options};
@@ -66,8 +68,7 @@ pub static FUNCTION: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 3] =
-    [(&FCALL, &[("", fcall)]), (&FCALL_RO, &[("", fcall)]), (&FUNCTION, &SUBCOMMANDS)];
+pub(super) static RUNS: [Entry; 3] = [(&FCALL, &[("", fcall)]), (&FCALL_RO, &[("", fcall)]), (&FUNCTION, &SUBCOMMANDS)];
 
 static SUBCOMMANDS: [(&str, ServerRun); 9] = [
     ("delete", delete),
@@ -280,7 +281,7 @@ fn kill(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(
+    reply_help(
         cx,
         "FUNCTION",
         &[

@@ -9,7 +9,9 @@ use std::time::Duration;
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 use quorate_resp::ReplyWriter;
 
+use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 use crate::data::stats::hot_keys::{HotKeys, Plan, Ranking, Total};
 
 const READING: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT);
@@ -32,7 +34,7 @@ static HOTKEYS: Spec = Spec {
     ..sub("hotkeys", Arity::AtLeast(2), Flags::NONE, "A container for commands that find the keys with the most load.")
 };
 
-pub(super) static RUNS: [super::Entry; 1] =
+pub(super) static RUNS: [Entry; 1] =
     [(&HOTKEYS, &[("get", get), ("help", help), ("reset", reset), ("start", start), ("stop", stop)])];
 
 fn error(text: impl std::fmt::Display) -> CommandError {
@@ -206,7 +208,7 @@ fn ranking(reply: &mut ReplyWriter<'_>, name: &str, ranking: &Ranking, count: us
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(
+    reply_help(
         cx,
         "HOTKEYS",
         &[

@@ -23,6 +23,7 @@ pub(crate) use stats::{denials, kilobytes};
 
 use crate::control::server::Server;
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 use crate::os::process;
 
 /// INFO [section ...]
@@ -38,7 +39,7 @@ pub static INFO: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 1] = [(&INFO, &[("", info)])];
+pub(super) static RUNS: [Entry; 1] = [(&INFO, &[("", info)])];
 
 /// A section: its name in lower case, whether it is shown by default, and the function that writes it.
 type Section = (&'static str, bool, fn(&mut Lines, &Arc<Server>));

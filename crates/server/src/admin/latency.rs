@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
+use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 use crate::data::request::table::{Command, table};
 use crate::data::state::Data;
 use crate::data::stats::histogram::Sum;
@@ -56,7 +58,7 @@ pub static LATENCY: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 1] = [(
+pub(super) static RUNS: [Entry; 1] = [(
     &LATENCY,
     &[
         ("doctor", doctor),
@@ -245,7 +247,7 @@ pub fn sum_of(data: &Data, command: &Command) -> Sum {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(
+    reply_help(
         cx,
         "LATENCY",
         &[

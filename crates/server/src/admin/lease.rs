@@ -9,8 +9,10 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Sp
 use quorate_replication::lease::{Confirmation, Input};
 use quorate_stdx::{Mono, ReplId};
 
+use crate::admin::help::reply_help;
 use crate::control::server::Server;
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 use crate::data::request::table::ServerRun;
 
 const ANYTIME: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST);
@@ -37,7 +39,7 @@ const fn container(name: &'static str) -> Spec {
 pub static LEASE: Spec = Spec { subcommands: &[&CONFIRM, &HELP], ..container("lease") };
 pub static TENURE: Spec = Spec { subcommands: &[&CONFIRM, &HELP], ..container("tenure") };
 
-pub(super) static RUNS: [super::Entry; 2] = [(&LEASE, &FUNCTIONS), (&TENURE, &FUNCTIONS)];
+pub(super) static RUNS: [Entry; 2] = [(&LEASE, &FUNCTIONS), (&TENURE, &FUNCTIONS)];
 
 static FUNCTIONS: [(&str, ServerRun); 2] = [("confirm", confirm), ("help", help)];
 
@@ -75,7 +77,7 @@ fn confirm(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let name = if cx.command.full_name.starts_with("tenure") { "TENURE" } else { "LEASE" };
-    super::help(
+    reply_help(
         cx,
         name,
         &[

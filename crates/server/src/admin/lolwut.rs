@@ -3,6 +3,7 @@
 use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec};
 
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 
 /// LOLWUT [VERSION version] [voters]
 pub static LOLWUT: Spec = Spec {
@@ -16,7 +17,7 @@ pub static LOLWUT: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 1] = [(&LOLWUT, &[("", lolwut)])];
+pub(super) static RUNS: [Entry; 1] = [(&LOLWUT, &[("", lolwut)])];
 
 /// Most voters that fit into a line.
 const MOST_VOTERS: i64 = 31;

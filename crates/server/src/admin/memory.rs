@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering;
 use quorate_commands::{Access, Args, Arity, CommandError, Flags, Group, Keys, Outcome, Run, Spec};
 use quorate_keyspace::Db;
 
+use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 use crate::os::allocator::{self, Allocator};
 
 const fn sub(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
@@ -43,7 +45,7 @@ pub static MEMORY: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 1] = [(
+pub(super) static RUNS: [Entry; 1] = [(
     &MEMORY,
     &[
         ("doctor", doctor),
@@ -224,7 +226,7 @@ fn doctor(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(
+    reply_help(
         cx,
         "MEMORY",
         &[

@@ -24,6 +24,7 @@ use quorate_stdx::{Mono, UnixMs};
 use crate::data::clients::client::{Blocked, Session};
 use crate::data::memory::own_expiries;
 use crate::data::request::call::{self, After, Cx, Local};
+use crate::data::request::table::Entry;
 use crate::data::state::Data;
 use crate::data::stats::secrets::{FIRST_MIGRATE_OPTION, credentials_len};
 use link::{Broken, Link};
@@ -47,7 +48,7 @@ static MIGRATE: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 1] = [(&MIGRATE, &[("", migrate)])];
+pub(super) static RUNS: [Entry; 1] = [(&MIGRATE, &[("", migrate)])];
 
 /// Finds the keys: after KEYS, or at their usual index.
 fn find_keys(args: Args<'_>, indices: &mut Indices) {

@@ -5,6 +5,7 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome,
 use crate::data::clients::client::Kind;
 use crate::data::push::pubsub::Listener;
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 
 pub static MONITOR: Spec = Spec {
     name: "monitor",
@@ -17,7 +18,7 @@ pub static MONITOR: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 1] = [(&MONITOR, &[("", monitor)])];
+pub(super) static RUNS: [Entry; 1] = [(&MONITOR, &[("", monitor)])];
 
 fn monitor(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     if cx.origin != Origin::Client {

@@ -3,6 +3,7 @@
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
 
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 use crate::persist::aof::rewriter::Asked;
 
 const SAVING: Spec = Spec {
@@ -51,7 +52,7 @@ pub static BGREWRITEAOF: Spec = Spec {
     ..SAVING
 };
 
-pub(super) static RUNS: [super::Entry; 4] = [
+pub(super) static RUNS: [Entry; 4] = [
     (&SAVE, &[("", save)]),
     (&BGSAVE, &[("", bgsave)]),
     (&LASTSAVE, &[("", last_save)]),

@@ -8,6 +8,7 @@ use quorate_config::{Saving, ShutdownOptions};
 use crate::control::shutdown;
 use crate::data::clients::client::Blocked;
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 use crate::os::log;
 
 /// SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [SAFE] [FAILOVER] [ABORT]
@@ -42,7 +43,7 @@ pub static TIME: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 2] = [(&SHUTDOWN, &[("", shutdown)]), (&TIME, &[("", time)])];
+pub(super) static RUNS: [Entry; 2] = [(&SHUTDOWN, &[("", shutdown)]), (&TIME, &[("", time)])];
 
 fn shutdown(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut options = ShutdownOptions::default();

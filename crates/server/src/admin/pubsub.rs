@@ -4,11 +4,13 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome,
 use quorate_sentinel::hello::CHANNEL;
 use quorate_values::{Case, glob_matches};
 
+use crate::admin::help::reply_help;
 use crate::admin::observed;
 use crate::data::clients::client::Session;
 use crate::data::push::pubsub::{Kind, Listener, names};
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
+use crate::data::request::table::Entry;
 
 const SUBSCRIBING: Flags = Flags::PUBSUB.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE);
 const PUBLISHING: Flags =
@@ -95,7 +97,7 @@ pub static PUBSUB: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 9] = [
+pub(super) static RUNS: [Entry; 9] = [
     (&SUBSCRIBE, &[("", |cx, args| subscribe(cx, args, Kind::Channel))]),
     (&PSUBSCRIBE, &[("", |cx, args| subscribe(cx, args, Kind::Pattern))]),
     (&SSUBSCRIBE, &[("", |cx, args| subscribe(cx, args, Kind::Shard))]),
@@ -242,7 +244,7 @@ fn numpat(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(
+    reply_help(
         cx,
         "PUBSUB",
         &[

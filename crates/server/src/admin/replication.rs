@@ -20,6 +20,7 @@ use crate::data::clients::client::{Blocked, Kind, Peer};
 use crate::data::published::Role;
 use crate::data::replication::replicas::Link;
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 use crate::persist::aof::Phase;
 
 const ORDER: Flags =
@@ -65,7 +66,7 @@ pub static WAITAOF: Spec = Spec {
         .with_tips(&["request_policy:all_shards", "response_policy:agg_min"])
 };
 
-pub(super) static RUNS: [super::Entry; 9] = [
+pub(super) static RUNS: [Entry; 9] = [
     (&REPLICAOF, &[("", replicaof)]),
     (&SLAVEOF, &[("", replicaof)]),
     (&FAILOVER, &[("", failover)]),

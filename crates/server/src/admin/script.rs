@@ -8,9 +8,11 @@ use quorate_commands::{
 use quorate_keyspace::SlotSet;
 use quorate_scripting::{Call, Flags as Declared, Outcome as End, ScriptId};
 
+use crate::admin::help::reply_help;
 use crate::data::published::Role;
 use crate::data::request::blocked;
 use crate::data::request::call::{Access, After, Cx, log_total};
+use crate::data::request::table::Entry;
 use crate::data::request::table::ServerRun;
 pub(super) use crate::data::scripts::Program;
 use crate::data::scripts::cache::Retention;
@@ -85,7 +87,7 @@ pub static SCRIPT: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 5] = [
+pub(super) static RUNS: [Entry; 5] = [
     (&EVAL, &[("", eval)]),
     (&EVAL_RO, &[("", eval)]),
     (&EVALSHA, &[("", evalsha)]),
@@ -359,7 +361,7 @@ fn debug(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(
+    reply_help(
         cx,
         "SCRIPT",
         &[

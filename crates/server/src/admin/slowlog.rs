@@ -2,8 +2,10 @@
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
+use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
+use crate::data::request::table;
 use crate::data::stats::slowlog::Entry;
 
 const ASKING: Flags = Flags::ADMIN.and(Flags::LOADING).and(Flags::STALE);
@@ -64,7 +66,7 @@ pub static COMMANDLOG: Spec = Spec {
     ..CONTAINER
 };
 
-pub(super) static RUNS: [super::Entry; 2] = [
+pub(super) static RUNS: [table::Entry; 2] = [
     (&SLOWLOG, &[("get", get), ("len", len), ("reset", reset), ("help", help)]),
     (&COMMANDLOG, &[("get", get_of_kind), ("len", len_of_kind), ("reset", reset_of_kind), ("help", help_of_kinds)]),
 ];
@@ -164,7 +166,7 @@ fn reset_of_kind(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(
+    reply_help(
         cx,
         "SLOWLOG",
         &[
@@ -181,7 +183,7 @@ fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn help_of_kinds(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(
+    reply_help(
         cx,
         "COMMANDLOG",
         &[

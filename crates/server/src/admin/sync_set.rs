@@ -9,12 +9,14 @@ use quorate_replication::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA, OTHER_SHARD};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_syncset::{Addr, Request, View};
 
+use crate::admin::help::reply_help;
 use crate::control::server::Server;
 use crate::control::sync_set::{SyncSetThread, UNKNOWN_HOST, reason};
 use crate::data::clients::client::Blocked;
 use crate::data::clients::mail::Mail;
 use crate::data::published::Role;
 use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
 use crate::data::request::table::ServerRun;
 
 const ANYTIME: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE).and(Flags::NO_MULTI);
@@ -41,7 +43,7 @@ pub static SYNCSET: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 1] = [(&SYNCSET, &FUNCTIONS)];
+pub(super) static RUNS: [Entry; 1] = [(&SYNCSET, &FUNCTIONS)];
 
 static FUNCTIONS: [(&str, ServerRun); 6] =
     [("force", force), ("help", help), ("info", info), ("leave", leave), ("retire", retire), ("vote", vote)];
@@ -186,7 +188,7 @@ fn info(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::help(
+    reply_help(
         cx,
         "SYNCSET",
         &[

@@ -16,6 +16,7 @@ use crate::data::request::blocked;
 use crate::data::request::call::{After, Cx, End, Job, gather_effects, log_notices, log_total, run_data, write_error};
 use crate::data::request::guard;
 use crate::data::request::nested::run_nested;
+use crate::data::request::table::Entry;
 use crate::data::request::table::{Command, Runner};
 use crate::data::state::Data;
 use crate::data::stats::Verdict;
@@ -84,7 +85,7 @@ pub static UNWATCH: Spec = Spec {
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [super::Entry; 5] = [
+pub(super) static RUNS: [Entry; 5] = [
     (&MULTI, &[("", multi)]),
     (&EXEC, &[("", exec)]),
     (&DISCARD, &[("", discard)]),

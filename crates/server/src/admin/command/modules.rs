@@ -2,6 +2,7 @@
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
+use crate::admin::help::reply_help;
 use crate::data::request::call::Cx;
 use crate::data::request::table::ServerRun;
 
@@ -50,7 +51,7 @@ fn unload(_: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    crate::admin::help(
+    reply_help(
         cx,
         "MODULE",
         &[
