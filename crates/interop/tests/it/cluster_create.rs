@@ -1,11 +1,12 @@
-//! Tests `quorate cluster create` with nodes that are not new.
+//! Tests the start of a cluster, and `quorate cluster create` with nodes that are not new.
 
 use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
+use quorate_client::Reply;
 use quorate_interop::deployment::Make;
 use quorate_interop::shards::{ask, node};
-use quorate_interop::{Server, await_that, binary};
+use quorate_interop::{Server, await_that, binary, free_port};
 
 fn create(nodes: &[Server]) -> Output {
     let addresses = nodes.iter().map(|node| node.address().to_string());
@@ -47,4 +48,21 @@ fn a_node_with_slots_is_refused_before_any_node_is_changed() {
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && errors.contains("is not empty"), "{errors}");
     assert!(ask(&nodes[0], "CLUSTER INFO").contains("cluster_slots_assigned:0\r"));
+}
+
+#[test]
+fn a_node_accepts_writes_as_soon_as_it_reports_a_working_cluster() {
+    let bus = free_port().to_string();
+    let node = Server::start(&["--cluster-enabled", "yes", "--cluster-port", &bus, "--enable-debug-command", "yes"]);
+    assert_eq!(ask(&node, "CLUSTER ADDSLOTSRANGE 0 16383"), "OK");
+    // A new node waits for 2 s. No new map can be published during the transaction in which that time ends.
+    let mut client = node.connect();
+    for line in ["MULTI", "DEBUG SLEEP 2.5", "CLUSTER INFO", "EXEC", "SET key value"] {
+        client.push(&Vec::from_iter(line.split(' ')));
+    }
+    client.flush().unwrap();
+    let [.., exec, set] = [(); 5].map(|()| client.receive().unwrap());
+    let Reply::Array(replies) = exec else { panic!("{exec:?}") };
+    let Reply::Bulk(info) = &replies[1] else { panic!("{replies:?}") };
+    assert!(info.starts_with(b"cluster_state:fail") || set == Reply::Simple(b"OK".to_vec()), "{set:?}");
 }

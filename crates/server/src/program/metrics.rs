@@ -32,7 +32,7 @@ pub fn of_server(server: &Arc<Server>) -> anyhow::Result<()> {
     let told = Arc::clone(server);
     let told = move || {
         let info = Info::of(&admin::info::everything(&told));
-        let cluster = told.node().map(|node| Info::of(&admin::cluster::read::info_of(node)));
+        let cluster = told.node().map(|node| Info::of(&admin::cluster::read::info_of(&told, node)));
         Some(Said { info, cluster, watched: Vec::new() })
     };
     start(&server.config.load(), Arc::new(told))

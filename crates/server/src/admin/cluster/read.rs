@@ -104,20 +104,22 @@ pub(super) fn replicas(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 pub(super) fn info(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let text = info_of(node(cx.server())?);
+    let text = info_of(cx.server(), node(cx.server())?);
     cx.reply().verbatim(b"txt", text.as_bytes());
     Ok(())
 }
 
 /// The text of CLUSTER INFO.
-pub(crate) fn info_of(node: &Node) -> String {
+pub(crate) fn info_of(server: &Server, node: &Node) -> String {
     let info = node.look(|machine| machine.info());
+    // Requests follow the published map, which lags behind the machine until nodes.conf is on disk.
+    let is_ok = info.is_ok && server.published().cluster.as_ref().is_some_and(|routing| routing.map.is_ok);
     let mut text = String::new();
     let mut line = |name: &str, value: &dyn std::fmt::Display| {
         // Writing to a string can't fail.
         let _ = write!(text, "{name}:{}\r\n", quorate_stdx::printable::line(&value.to_string()));
     };
-    line("cluster_state", &if info.is_ok { "ok" } else { "fail" });
+    line("cluster_state", &if is_ok { "ok" } else { "fail" });
     line("cluster_slots_assigned", &info.assigned);
     line("cluster_slots_ok", &info.ok);
     line("cluster_slots_pfail", &info.suspected);
