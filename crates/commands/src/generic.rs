@@ -1,5 +1,6 @@
 //! Commands on keys of any type.
 
+pub(crate) mod cursor;
 pub(crate) mod dump;
 pub(crate) mod expire;
 pub(crate) mod object;

@@ -1,7 +1,5 @@
 //! SCAN, KEYS, RANDOMKEY and DBSIZE, and the options that SCAN, HSCAN, SSCAN and ZSCAN share.
 
-use quorate_resp::ReplyWriter;
-use quorate_values::dict::{position_of_cursor, short_cursor};
 use quorate_values::{Case, glob_is_literal, glob_matches, parse_u64_leniently};
 
 use crate::{Args, Arity, CommandError, Exec, Flags, Group, Outcome, Run, Spec};
@@ -128,18 +126,7 @@ fn type_name(name: &[u8]) -> Result<&'static str, CommandError> {
     named.ok_or_else(|| CommandError::Bytes([b"ERR unknown type name '", name, b"'"].concat()))
 }
 
-/// Parses the cursor of HSCAN, SSCAN or ZSCAN, and returns the position that it stands for.
-pub(crate) fn parse_position(text: &[u8]) -> Result<u64, CommandError> {
-    parse_cursor(text).map(position_of_cursor)
-}
-
-/// Begins the reply of HSCAN, SSCAN or ZSCAN with the cursor for `position`. The array of elements must follow.
-pub(crate) fn begin_page(reply: &mut ReplyWriter<'_>, position: u64) {
-    reply.array(2);
-    reply.bulk(itoa::Buffer::new().format(short_cursor(position)).as_bytes());
-}
-
-fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
+pub(super) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
     parse_u64_leniently(text).ok_or(CommandError::text("ERR invalid cursor"))
 }
 

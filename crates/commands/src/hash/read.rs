@@ -5,7 +5,8 @@ use quorate_values::Hash;
 use quorate_values::listpack::Item;
 
 use crate::exec::as_hash;
-use crate::generic::scan::{Options, Scanned, begin_page, parse_position};
+use crate::generic::cursor::Cursor;
+use crate::generic::scan::{Options, Scanned};
 use crate::{Access, Args, Arity, Exec, Flags, Group, Keys, Outcome, Run, Spec};
 
 const FAST: Spec = Spec {
@@ -174,7 +175,7 @@ fn hgetall(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn hscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let cursor = parse_position(args.at(2))?;
+    let cursor = Cursor::parse(args.at(2))?;
     let Some(hash) = as_hash(cx.keys.read(cx.db, args.at(1)))? else {
         cx.reply.array(2);
         cx.reply.bulk(b"0");
@@ -183,7 +184,7 @@ fn hscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     };
     let options = Options::parse(args, 3, Scanned::Hash)?;
     let mut found = Vec::new();
-    let next = hash.scan(cursor, options.count, |field, value| {
+    let next = hash.scan(cursor.position, options.count, |field, value| {
         if options.accepts(field.text(&mut itoa::Buffer::new())) {
             found.push(field.to_vec());
             if !options.names_only {
@@ -191,7 +192,7 @@ fn hscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
             }
         }
     });
-    begin_page(&mut cx.reply, next);
+    cursor.begin_page(&mut cx.reply, next);
     cx.reply.array(found.len());
     found.iter().for_each(|text| cx.reply.bulk(text));
     Ok(())

@@ -3,7 +3,8 @@
 use quorate_values::Set;
 
 use crate::exec::as_set;
-use crate::generic::scan::{Options, Scanned, begin_page, parse_position};
+use crate::generic::cursor::Cursor;
+use crate::generic::scan::{Options, Scanned};
 use crate::{Access, Args, Arity, Exec, Flags, Group, Keys, Outcome, Run, Spec};
 
 const FAST: Spec = Spec {
@@ -101,7 +102,7 @@ fn smembers(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn sscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let cursor = parse_position(args.at(2))?;
+    let cursor = Cursor::parse(args.at(2))?;
     let Some(set) = as_set(cx.keys.read(cx.db, args.at(1)))? else {
         cx.reply.array(2);
         cx.reply.bulk(b"0");
@@ -110,12 +111,12 @@ fn sscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     };
     let options = Options::parse(args, 3, Scanned::Set)?;
     let mut found = Vec::new();
-    let next = set.scan(cursor, options.count, |member| {
+    let next = set.scan(cursor.position, options.count, |member| {
         if options.accepts(member.text(&mut itoa::Buffer::new())) {
             found.push(member.to_vec());
         }
     });
-    begin_page(&mut cx.reply, next);
+    cursor.begin_page(&mut cx.reply, next);
     cx.reply.array(found.len());
     found.iter().for_each(|member| cx.reply.bulk(member));
     Ok(())

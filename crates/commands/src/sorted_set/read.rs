@@ -5,7 +5,8 @@ use quorate_values::{ZSet, write_double};
 use super::bounds::{lex_range, score_range};
 use super::reply::push_score;
 use crate::exec::as_zset;
-use crate::generic::scan::{Options, Scanned, begin_page, parse_position};
+use crate::generic::cursor::Cursor;
+use crate::generic::scan::{Options, Scanned};
 use crate::{Access, Args, Arity, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
 
 const FAST: Spec = Spec {
@@ -165,7 +166,7 @@ fn zlexcount(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn zscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let cursor = parse_position(args.at(2))?;
+    let cursor = Cursor::parse(args.at(2))?;
     let Some(zset) = as_zset(cx.keys.read(cx.db, args.at(1)))? else {
         cx.reply.array(2);
         cx.reply.bulk(b"0");
@@ -174,7 +175,7 @@ fn zscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     };
     let options = Options::parse(args, 3, Scanned::SortedSet)?;
     let (mut found, mut count) = (Vec::new(), 0);
-    let next = zset.scan(cursor, options.count, |member, score| {
+    let next = zset.scan(cursor.position, options.count, |member, score| {
         let mut buffer = itoa::Buffer::new();
         let member = member.text(&mut buffer);
         if options.accepts(member) {
@@ -188,7 +189,7 @@ fn zscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
             }
         }
     });
-    begin_page(&mut cx.reply, next);
+    cursor.begin_page(&mut cx.reply, next);
     cx.reply.array(count);
     cx.reply.raw(&found);
     Ok(())
