@@ -194,6 +194,11 @@ impl Keyspace {
         self.occupied[db.index()].next(from)
     }
 
+    /// The same for all databases.
+    pub fn next_occupied_in_any(&self, from: usize) -> Option<Slot> {
+        self.occupied.iter().filter_map(|slots| slots.next(from)).min_by_key(|slot| slot.index())
+    }
+
     /// The first slot from `from` on in which a key may have expired at `now`; a hint.
     pub fn next_due(&self, from: usize, now: UnixMs) -> Option<Slot> {
         let rest = self.soonest.get(from..)?;
@@ -283,6 +288,11 @@ impl Keyspace {
 }
 
 impl SlotData {
+    /// All tables, by ascending database.
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (Db, &Table)> {
+        std::iter::once((Db(0), &self.first)).chain(self.others.iter().map(|(db, table)| (*db, table)))
+    }
+
     /// The table of `db`, for reading; `None` if the slot has none.
     #[inline]
     pub(crate) fn table(&self, db: Db) -> Option<&Table> {
@@ -715,7 +725,7 @@ impl Held {
         }
     }
 
-    /// Runs `work` with one more slot locked. Locks nothing if the view holds all slots.
+    /// Runs `work` with one more slot locked. Locks nothing if the view holds all slots, or just this one.
     pub(crate) fn visit<R>(&self, space: &Keyspace, slot: Slot, work: impl FnOnce() -> R) -> R {
         self.visit_unless(space, slot, || false, work).expect("the wait has no time limit")
     }
@@ -730,6 +740,7 @@ impl Held {
     ) -> Option<R> {
         match self {
             Held::All => Some(work()),
+            Held::Slots(SlotSet::One(held)) if *held == slot => Some(work()),
             Held::Slots(slots) => {
                 // A thread that holds one slot and waits for another out of order may deadlock.
                 assert!(*slots == SlotSet::None, "a view that holds slots can't visit others");

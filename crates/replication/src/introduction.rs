@@ -197,6 +197,11 @@ impl Introduction {
         Wanted { filter: self.filter, format: self.format() }
     }
 
+    /// Whether a cluster node of its kind can have several databases. Any other one ignores SELECT, and mixes them up.
+    pub fn knows_cluster_databases(&self) -> bool {
+        self.format() == Format::Valkey90
+    }
+
     fn format(&self) -> Format {
         match self.version.as_deref().and_then(release) {
             Some((9.., _)) => Format::Valkey90,

@@ -20,6 +20,8 @@ pub struct Cluster {
     pub file: Text,
     /// `cluster-port`: the port of the cluster bus; 0 for the data port plus 10000.
     pub port: u16,
+    /// `cluster-databases`: the number of databases that SELECT accepts in a cluster.
+    pub databases: u32,
     /// `cluster-node-timeout`: time after which a silent node may be down.
     pub node_timeout: Duration,
     /// `cluster-replica-validity-factor`: limits how stale the data of a candidate in an election may be; 0 is no
@@ -86,6 +88,7 @@ impl Default for Cluster {
             enabled: false,
             file: "nodes.conf".into(),
             port: 0,
+            databases: 1,
             node_timeout: Duration::from_secs(15),
             replica_validity_factor: 10,
             migration_barrier: 1,
@@ -204,7 +207,6 @@ impl Choice for EndpointKind {
         &[("ip", EndpointKind::Ip), ("hostname", EndpointKind::Hostname), ("unknown-endpoint", EndpointKind::Unknown)];
 }
 
-const ONE_DATABASE: &str = "a cluster node has one database";
 const EACH_SECOND: &str = "a node pings one node per second, and others depending on `cluster-node-timeout`";
 const HOLDS: &str = "a migration holds writes back for at most 2 s at a time";
 const NEAR: &str = "a migration holds writes back when the target is at most 256 KiB behind";
@@ -463,7 +465,10 @@ pub(super) static TABLE: &[Spec] = &[
         |c, word| c.cluster.endpoint = Choice::named(word),
     )
     .means("The kind of address in redirections and CLUSTER SLOTS. With `unknown-endpoint`, clients keep their host."),
-    kept("cluster-databases", Form::Number(decimal(1, INT)), "1", ONE_DATABASE).is(Flags::IMMUTABLE).later(),
+    number("cluster-databases", decimal(1, INT), |c| c.cluster.databases.into(), |c, n| c.cluster.databases = n as u32)
+        .is(Flags::IMMUTABLE)
+        .later()
+        .means("The number of databases that SELECT accepts in a cluster. Give all nodes the same number."),
     kept("cluster-ping-interval", Form::Number(decimal(0, LONG)), "1000", EACH_SECOND).is(Flags::HIDDEN).later(),
     kept(
         "cluster-message-gossip-perc",

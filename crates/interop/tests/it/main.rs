@@ -10,6 +10,7 @@ mod cluster_balance;
 mod cluster_bus;
 mod cluster_clients;
 mod cluster_create;
+mod cluster_databases;
 mod cluster_faults;
 mod cluster_flush;
 mod cluster_isolation;

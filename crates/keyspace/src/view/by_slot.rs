@@ -26,6 +26,23 @@ impl KeyView<'_> {
         })
     }
 
+    /// Number of keys in a slot in all databases, including expired ones.
+    pub fn count_in_all(&mut self, slot: Slot) -> usize {
+        let space = self.space;
+        // SAFETY: the slot is held for the time of the visit.
+        self.held.visit(space, slot, || unsafe { space.data(slot) }.tables().map(|(_, table)| table.len()).sum())
+    }
+
+    /// The first database from `from` on in which a slot has keys.
+    pub fn next_database(&mut self, slot: Slot, from: usize) -> Option<Db> {
+        let space = self.space;
+        self.held.visit(space, slot, || {
+            // SAFETY: the slot is held for the time of the visit.
+            let mut tables = unsafe { space.data(slot) }.tables();
+            tables.find(|(db, table)| db.index() >= from && table.len() > 0).map(|(db, _)| db)
+        })
+    }
+
     /// Scans about `budget` entries of a slot from `cursor` on, including expired ones. Returns the next cursor; 0 at
     /// the end. An entry is visited before a cursor if and only if [`place_in_walk`] of its key is less. This also
     /// holds for keys that are created or removed between two calls.

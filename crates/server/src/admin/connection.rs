@@ -79,8 +79,13 @@ fn echo(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn select(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let number = args.int32(1)?;
-    if number != 0 && cx.data.is_clustered {
+    if number != 0 && cx.data.is_clustered && cx.data.space.databases() == 1 {
         return Err(CommandError::text("ERR SELECT is not allowed in cluster mode"));
+    }
+    // Only the keys of the script's first database are known to be here.
+    let has_moving = cx.local.published.cluster.as_ref().is_some_and(|routing| routing.map.has_moving());
+    if cx.origin == Origin::Script && has_moving && usize::try_from(number) != Ok(cx.session.db.index()) {
+        return Err(route::ONE_DATABASE);
     }
     match usize::try_from(number) {
         Ok(index) if index < cx.data.space.databases() => cx.session.db = Db(index as u16),

@@ -218,6 +218,10 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
         Peer::Inet { remote, .. } => remote.ip().to_string(),
         Peer::Unix(path) => path.clone(),
     };
+    let is_replica = introduction.port != 0 && !introduction.rdb_only;
+    if is_replica && cx.data.is_clustered && cx.data.space.databases() > 1 && !introduction.knows_cluster_databases() {
+        return Err(CommandError::text("ERR With cluster-databases, replicas must run Quorate or Valkey 9"));
+    }
     super::sync_set::admit(cx.server(), &introduction, &ip, needs_all(cx.server(), &asks))?;
     if cx.server().node().is_some_and(|node| !node.look(|machine| machine.may_lead())) && needs_all(cx.server(), &asks)
     {

@@ -278,7 +278,7 @@ impl Node {
         if server.published().loading != Loading::No || !self.wants_occupied.swap(false, Ordering::AcqRel) {
             return false;
         }
-        let next = |from: usize| server.space.next_occupied(Db(0), from).map(Slot::index);
+        let next = |from: usize| server.space.next_occupied_in_any(from).map(Slot::index);
         let occupied: Slots = std::iter::successors(next(0), |slot| next(slot + 1)).map(|slot| slot as u16).collect();
         self.submit(server, Input::Occupied(occupied));
         true

@@ -149,9 +149,9 @@ impl Data {
     /// Creates the state of a server without threads. `history` is the one with which its replication machine starts.
     pub fn new(config: Config, commit_point: CommitPoint, history: History, seed: u64) -> Data {
         let published = published_at_start(&config);
+        let databases = if config.cluster.enabled { config.cluster.databases } else { config.general.databases };
         Data {
-            // In a cluster, a slot belongs to one node as a whole. So each key name can exist in only one database.
-            space: Arc::new(Keyspace::new(if config.cluster.enabled { 1 } else { config.general.databases as usize })),
+            space: Arc::new(Keyspace::new(databases as usize)),
             is_clustered: config.cluster.enabled,
             replog: ReplicationLog::default(),
             pubsub: PubSub::default(),

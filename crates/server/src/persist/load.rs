@@ -61,7 +61,9 @@ pub enum LoadError {
     #[error(transparent)]
     Rdb(#[from] rdb::Error),
     /// It uses a database that does not exist; see `databases`.
-    #[error("byte {at}: database {number} does not exist, because 'databases' is {databases}")]
+    #[error(
+        "byte {at}: database {number} does not exist, because 'databases' (in a cluster, 'cluster-databases') is {databases}"
+    )]
     Database {
         /// Offset where this was found.
         at: u64,

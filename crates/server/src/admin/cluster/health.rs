@@ -6,9 +6,10 @@ use crate::control::server::Server;
 use quorate_formats::Digest;
 
 /// Directives that make a key behave differently, or a failover take another course, if the nodes disagree.
-const COMMON: [&str; 7] = [
+const COMMON: [&str; 8] = [
     "cluster-balance",
     "cluster-node-timeout",
+    "cluster-databases",
     "cluster-require-full-coverage",
     "maxmemory-policy",
     "notify-keyspace-events",

@@ -3,7 +3,7 @@
 
 use quorate_cluster::{Answer, Epoch, NodeId, Order, Slots, TransferId};
 use quorate_commands::{Args, CommandError, Outcome};
-use quorate_keyspace::{Db, Slot};
+use quorate_keyspace::Slot;
 
 use super::{error, node, order::give, slot};
 use crate::control::cluster::import;
@@ -156,7 +156,7 @@ fn establish(cx: &mut Cx<'_, '_>, id: TransferId, from: NodeId, slots: Slots) ->
     }
     let mut view = cx.view(std::iter::empty());
     let numbers = slots.iter().filter_map(|slot| Slot::new(usize::from(slot)));
-    let is_empty = numbers.into_iter().all(|slot| view.count_in(Db(0), slot) == 0);
+    let is_empty = numbers.into_iter().all(|slot| view.count_in_all(slot) == 0);
     drop(view);
     give(cx, Order::ImportSlots { id, from, slots, is_empty })?;
     cx.session.kind = Kind::Importer;

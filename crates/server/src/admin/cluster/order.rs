@@ -2,7 +2,7 @@
 
 use quorate_cluster::{Address, Answer, NodeId, Order, SlotOrder, Slots};
 use quorate_commands::{Args, CommandError, Outcome};
-use quorate_keyspace::{Db, Slot};
+use quorate_keyspace::Slot;
 
 use super::{error, node, slot};
 use crate::data::request::call::Cx;
@@ -153,6 +153,6 @@ pub(super) fn set_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(error("Invalid CLUSTER SETSLOT action or number of arguments. Try CLUSTER HELP"));
     };
     let of = Slot::new(usize::from(number)).expect("it was checked");
-    let is_empty = cx.view(std::iter::empty()).count_in(Db(0), of) == 0;
+    let is_empty = cx.view(std::iter::empty()).count_in_all(of) == 0;
     give(cx, Order::SetSlot { slot: number, order, is_empty })
 }

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use quorate_cluster::{Health, LinkId, NodeId, Reach, ShardView, View};
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_config::EndpointKind;
-use quorate_keyspace::{Db, Slot};
+use quorate_keyspace::Slot;
 use quorate_resp::ReplyWriter;
 
 use super::{error, node};
@@ -45,7 +45,8 @@ pub(super) fn count_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let number = args.int(2)?;
     let slot = usize::try_from(number).ok().and_then(Slot::new).ok_or_else(|| error("Invalid slot"))?;
     note_keys_shown(cx);
-    let count = cx.view(std::iter::empty()).count_in(Db(0), slot);
+    let db = cx.session.db;
+    let count = cx.view(std::iter::empty()).count_in(db, slot);
     cx.reply().count(count);
     Ok(())
 }
@@ -58,7 +59,8 @@ pub(super) fn get_keys(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(error("Invalid slot or number of keys"));
     };
     note_keys_shown(cx);
-    let keys = cx.view(std::iter::empty()).keys_in(Db(0), slot, most);
+    let db = cx.session.db;
+    let keys = cx.view(std::iter::empty()).keys_in(db, slot, most);
     let mut reply = cx.reply();
     reply.array(keys.len());
     for key in keys {

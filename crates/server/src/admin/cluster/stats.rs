@@ -2,7 +2,7 @@
 //! load.
 
 use quorate_commands::{Args, CommandError, Outcome};
-use quorate_keyspace::{Db, Slot};
+use quorate_keyspace::Slot;
 
 use super::{error, node, slot};
 use crate::data::request::call::Cx;
@@ -50,7 +50,7 @@ fn rows(cx: &mut Cx<'_, '_>, first: u16, last: u16) -> Result<Vec<Row>, CommandE
     let served = (first..=last).filter(|slot| routing.map.is_held_here(*slot));
     let row = |number: u16| {
         let slot = Slot::new(usize::from(number))?;
-        let keys = view.count_in(Db(0), slot) as u64;
+        let keys = view.count_in_all(slot) as u64;
         let load = load.as_ref().map(|load| load.of(slot)).unwrap_or_default();
         Some((number, [keys, load.nanos / 1000, load.bytes_in, load.bytes_out]))
     };

@@ -78,7 +78,7 @@ fn run(server: &Arc<Server>) {
 fn drop_some(server: &Arc<Server>, member: &mut Member, slot: Slot) -> bool {
     let published = server.published();
     let scope: Scope = published.scope(unix_now(), Rng::new(0));
-    if member.space().next_occupied(Db(0), slot.index()) != Some(slot) {
+    if member.space().next_occupied_in_any(slot.index()) != Some(slot) {
         return false;
     }
     member.enter();
@@ -94,23 +94,24 @@ fn drop_some(server: &Arc<Server>, member: &mut Member, slot: Slot) -> bool {
         std::thread::park_timeout(HELD);
         return true;
     }
-    let mut dropped = 0;
+    let mut has_dropped = false;
     if is_elsewhere && published.role == Role::Primary {
-        let keys = member.view(SlotSet::None, &scope).keys_in(Db(0), slot, BITE);
+        let db = member.view(SlotSet::None, &scope).next_database(slot, 0).unwrap_or(Db(0));
+        let keys = member.view(SlotSet::None, &scope).keys_in(db, slot, BITE);
         let mut view = member.view(SlotSet::One(slot), &scope);
         for key in keys {
-            if let Some(entry) = view.remove_raw(Db(0), &key) {
+            if let Some(entry) = view.remove_raw(db, &key) {
                 view.discard(entry, true);
             }
             if server.replog.is_on() {
                 let mut request = Vec::new();
                 quorate_resp::encode_request(&mut request, &[b"DEL", &*key]);
-                server.replog.append(Db(0), &request);
+                server.replog.append(db, &request);
             }
-            dropped += 1;
+            has_dropped = true;
         }
     }
     member.leave();
     server.replicas.flush(&server.replog);
-    dropped == BITE
+    has_dropped
 }

@@ -17,6 +17,7 @@
 //! A target of Valkey has a protocol of its own (`valkey`), with the same order of events.
 
 mod copy;
+mod database;
 mod libraries;
 mod list;
 mod stream;
@@ -37,6 +38,7 @@ use quorate_stdx::{Offset, Rng};
 use quorate_tls::Connection;
 
 use copy::{Pace, Partial};
+use database::Selection;
 use libraries::Libraries;
 use tail::{Progress, Tail, Unmovable};
 use valkey::Stage;
@@ -374,6 +376,7 @@ fn run(server: &Arc<Server>, job: Job, orders: &Receiver<Go>) -> Result<(), End>
     };
     let mut pipe = Pipe::open(server, &job).map_err(broken)?;
     let libraries = Libraries::send(server, &mut pipe)?;
+    let selection = Selection::of(&mut pipe, server.space.databases())?;
     establish(&mut pipe, &job, orders)?;
     tell(server, job.id, ExportNews::Accepted);
     let from = server.replog.end();
@@ -381,6 +384,10 @@ fn run(server: &Arc<Server>, job: Job, orders: &Receiver<Go>) -> Result<(), End>
         let why = "The replication log was discarded before the migration could read it";
         return Err(End::Failed(ExportNews::Broken(why.to_owned())));
     };
+    if server.space.databases() > 1 {
+        // Requests before the next SELECT don't matter, because no key is copied yet.
+        server.replog.force_select();
+    }
     pipe.reached = from;
     let mut options = WriteOptions { compress: false, ..server.persistence.write_options(server) };
     if pipe.valkey.is_some() {
@@ -389,7 +396,7 @@ fn run(server: &Arc<Server>, job: Job, orders: &Receiver<Go>) -> Result<(), End>
     let mut work = Work {
         server,
         member: server.space.join(),
-        progress: Progress::new(job.slots.clone()),
+        progress: Progress::new(job.slots.clone(), selection),
         job,
         pipe,
         tail: Tail::new(position),
@@ -471,8 +478,8 @@ impl Work<'_> {
         let before = (self.pipe.sent + self.pipe.out.len() as u64, self.tail.position.get());
         if self.progress.partial.is_some() || !self.progress.behind.is_empty() {
             self.copy_behind()?;
-        } else if let Some((slot, cursor)) = self.progress.next() {
-            self.copy_bite(slot, cursor)?;
+        } else if let Some((slot, db, cursor)) = self.progress.next() {
+            self.copy_bite(slot, db, cursor)?;
         } else {
             self.follow_log(self.server.replog.end())?;
         }
@@ -506,6 +513,8 @@ impl Work<'_> {
     fn say_if_due(&mut self, stage: Stage) {
         let is_drained = self.drain.is_some_and(|upto| self.tail.position.get() >= upto);
         if let Some((subcommand, next)) = stage.next(self.progress.is_complete(), is_drained) {
+            // Valkey's own writes begin in database 0 after the copy, so a target may expect that.
+            self.progress.selection.reset(&mut self.pipe.out);
             self.pipe.say(subcommand);
             self.pipe.valkey = Some(next);
         } else if self.pipe.marked.elapsed() > HEARTBEAT {
@@ -564,18 +573,18 @@ impl Work<'_> {
     }
 
     /// Copies a batch of a slot's keys, after forwarding the log up to that moment.
-    fn copy_bite(&mut self, slot: Slot, cursor: u64) -> Result<(), End> {
+    fn copy_bite(&mut self, slot: Slot, db: Db, cursor: u64) -> Result<(), End> {
         let to_valkey = self.pipe.valkey.is_some();
         let Work { server, member, options, payload, .. } = self;
         let mut bytes = Vec::new();
         let mut large: Vec<Box<[u8]>> = Vec::new();
         let scope = scope(server);
         member.enter();
-        let view = member.view(SlotSet::One(slot), &scope);
+        let mut view = member.view(SlotSet::One(slot), &scope);
         let mut next = cursor;
         // The scan takes one step at a time, because a step can't end early when the batch has enough bytes.
         for _ in 0..BITE {
-            next = view.scan_slot(Db(0), slot, next, 1, |entry| {
+            next = view.scan_slot(db, slot, next, 1, |entry| {
                 if copy::is_in_pieces(entry.value(), to_valkey) {
                     large.push(entry.key().into());
                 } else {
@@ -586,19 +595,19 @@ impl Work<'_> {
                 break;
             }
         }
-        let end = server.replog.end();
+        let (end, next_db) = (server.replog.end(), view.next_database(slot, db.index() + 1));
         drop(view);
         member.leave();
         self.follow_log(end)?;
-        self.pipe.out.extend_from_slice(&bytes);
-        self.progress.advance(next);
-        self.progress.behind.extend(large);
+        self.progress.selection.write(db, &bytes, &mut self.pipe.out)?;
+        self.progress.advance(next, next_db);
+        self.progress.behind.extend(large.into_iter().map(|key| (db, key)));
         Ok(())
     }
 
     /// Copies a key that is still to be copied (`behind`), or the next piece of a large one.
     fn copy_behind(&mut self) -> Result<(), End> {
-        let Some(key) = self.progress.partial.as_ref().map(|partial| partial.key.clone()) else {
+        let Some((db, key)) = self.progress.partial.as_ref().map(|partial| (partial.db, partial.key.clone())) else {
             return self.copy_one_behind();
         };
         // Where the next piece begins depends on all requests before it. Most of them are read before the slot is locked.
@@ -608,8 +617,9 @@ impl Work<'_> {
         member.enter();
         let view = member.view(SlotSet::of_keys(std::iter::once(&*key)), &scope);
         let followed = tail.follow(&server.replog, server.replog.end(), progress, &mut pipe.out);
+        let followed = followed.and_then(|()| progress.selection.select(db, &mut pipe.out));
         // A request in the log may have spoiled the copy.
-        let pace = progress.partial.as_mut().map(|partial| partial.step(view.peek_raw(Db(0), &key), &mut pipe.out));
+        let pace = progress.partial.as_mut().map(|partial| partial.step(view.peek_raw(db, &key), &mut pipe.out));
         drop(view);
         member.leave();
         match pace {
@@ -621,10 +631,10 @@ impl Work<'_> {
     }
 
     fn copy_one_behind(&mut self) -> Result<(), End> {
-        let key = self.progress.behind.first().expect("the caller has looked").clone();
+        let (db, key) = self.progress.behind.first().expect("the caller has looked").clone();
         let to_valkey = self.pipe.valkey.is_some();
         let mut bytes = Vec::new();
-        let (partial, end) = self.look(&key, |entry, options, payload| {
+        let (partial, end) = self.look(db, &key, |entry, options, payload| {
             match entry {
                 Some(entry) if !copy::is_in_pieces(entry.value(), to_valkey) => {
                     copy::whole(&mut bytes, entry, options, payload)
@@ -633,11 +643,11 @@ impl Work<'_> {
                 // value.
                 _ => encode_request(&mut bytes, &[b"DEL".as_slice(), &key]),
             }
-            entry.filter(|entry| copy::is_in_pieces(entry.value(), to_valkey)).map(Partial::begin)
+            entry.filter(|entry| copy::is_in_pieces(entry.value(), to_valkey)).map(|entry| Partial::begin(db, entry))
         });
         self.follow_log(end)?;
-        self.pipe.out.extend_from_slice(&bytes);
-        self.progress.behind.remove(&key);
+        self.progress.selection.write(db, &bytes, &mut self.pipe.out)?;
+        self.progress.behind.remove(&(db, key));
         self.progress.partial = partial;
         Ok(())
     }
@@ -645,13 +655,14 @@ impl Work<'_> {
     /// Calls `look` with a key under its slot's lock. Also returns the log's end at that moment.
     fn look<R>(
         &mut self,
+        db: Db,
         key: &[u8],
         look: impl FnOnce(Option<&quorate_keyspace::Record>, &WriteOptions, &mut Vec<u8>) -> R,
     ) -> (R, Offset) {
         let scope = scope(self.server);
         self.member.enter();
         let view = self.member.view(SlotSet::of_keys(std::iter::once(key)), &scope);
-        let result = look(view.peek_raw(Db(0), key), &self.options, &mut self.payload);
+        let result = look(view.peek_raw(db, key), &self.options, &mut self.payload);
         let end = self.server.replog.end();
         drop(view);
         self.member.leave();

@@ -43,6 +43,10 @@ pub fn sync(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Option<Outcome> {
     }
     let Some(id) = cx.session.import else { return Some(Err(error("There is no such migration"))) };
     let Some(answer) = answer else { return Some(take(cx, id)) };
+    if is("snapshot-eof") {
+        // The writes that follow the copy begin in database 0, without a SELECT.
+        cx.session.db = Db(0);
+    }
     if let Some(node) = cx.server().node() {
         let source = Source { client: cx.client.id, worker: cx.client.worker, told: cx.now.mono };
         node.sources.lock().insert(id, source);
@@ -106,7 +110,7 @@ fn establish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let Some(node) = cx.server().node() else { return Err(error("This instance has cluster support disabled")) };
     let mut view = cx.view(std::iter::empty());
     let numbers = slots.iter().filter_map(|slot| Slot::new(usize::from(slot)));
-    let is_empty = numbers.into_iter().all(|slot| view.count_in(Db(0), slot) == 0);
+    let is_empty = numbers.into_iter().all(|slot| view.count_in_all(slot) == 0);
     drop(view);
     let order = Order::ImportSlots { id, from, slots, is_empty };
     let answer = node.order(cx.server(), &mut cx.everyone(), order);

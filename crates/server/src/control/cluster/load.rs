@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use quorate_cluster::{Input, Measure, NodeLoad, SLOTS};
-use quorate_keyspace::{Db, Scope, Slot, SlotSet};
+use quorate_keyspace::{Scope, Slot, SlotSet};
 use quorate_replication::RoleView;
 use quorate_stdx::{Mono, Rng};
 
@@ -91,7 +91,7 @@ fn report_keys(server: &Arc<Server>) {
             member.enter();
             let mut view = member.view(SlotSet::None, &scope);
             let slots = (weights.len()..usize::from(SLOTS)).filter_map(Slot::new).take(BITE);
-            weights.extend(slots.map(|slot| view.count_in(Db(0), slot) as u64));
+            weights.extend(slots.map(|slot| view.count_in_all(slot) as u64));
             drop(view);
             member.leave();
         }

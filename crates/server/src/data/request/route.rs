@@ -118,6 +118,9 @@ pub enum Verdict {
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 const TRY_AGAIN: &str = "TRYAGAIN Multiple keys request during rehashing of slot";
+/// While a slot moves key by key, the keys of one name may be at two nodes.
+pub const ONE_DATABASE: CommandError =
+    CommandError::text("TRYAGAIN A request can use only one database during rehashing of slot");
 
 /// Routes a client's request by the slot map. Clears the client's ASKING flag.
 pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Command, args: Args<'_>) -> Verdict {
@@ -134,15 +137,18 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
         moves_keys: spec.name == "migrate",
     };
     let mut slot = None;
-    let mut is_split = false;
+    let (mut is_split, mut changes_database) = (false, false);
     let mut note = |key: &[u8]| {
         let of = Slot::of(key);
         is_split |= *slot.get_or_insert(of) != of;
     };
     if spec.name == "exec" {
-        for queued in session.transaction.iter().flat_map(|transaction| &transaction.queue) {
+        let queue = || session.transaction.iter().flat_map(|transaction| &transaction.queue);
+        asked.readonly |= queue().all(|queued| queued.command.spec.flags.has(Flags::PUBSUB));
+        for queued in queue() {
             let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
             asked.writes |= writes(data, queued.command, Args::new(&words));
+            changes_database |= uses_other_database(queued.command, Args::new(&words));
             routed_keys(queued.command, Args::new(&words)).into_iter().for_each(|index| note(words[index]));
         }
     } else {
@@ -157,7 +163,26 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
     let may_wait = may_write || data.commit_point.is_on();
     match decide(routing, command, slot, asked, routing.speaks_otherwise(session)) {
         Verdict::Here if may_wait && routing.map.is_held(slot.index() as u16) => Verdict::Held,
+        Verdict::IfPresent
+            if data.space.databases() > 1 && (changes_database || uses_other_database(command, args)) =>
+        {
+            Verdict::Refused(ONE_DATABASE)
+        }
         verdict => verdict,
+    }
+}
+
+/// Whether a request names a database.
+fn uses_other_database(command: &Command, args: Args<'_>) -> bool {
+    command.spec.name == "select" || named_destination(command.spec, args).is_some()
+}
+
+/// The database to which MOVE or COPY writes, as the request names it, and the key there.
+pub fn named_destination<'a>(spec: &Spec, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
+    match spec.name {
+        "move" => args.get(2).zip(args.get(1)),
+        "copy" => args.get((3..args.len()).rfind(|at| args.is(*at, "DB"))? + 1).zip(args.get(2)),
+        _ => None,
     }
 }
 
@@ -395,6 +420,7 @@ pub fn elsewhere_for_script(
         }
     }
     match routing.map.route(slot.index() as u16, asked) {
+        Route::HereIfPresent if uses_other_database(command, args) => return Some(ONE_DATABASE),
         Route::Here | Route::HereIfPresent => {}
         _ => return Some(NOT_LOCAL),
     }

@@ -4,7 +4,7 @@
 use quorate_commands::Args;
 use quorate_formats::dump;
 use quorate_formats::rdb::WriteOptions;
-use quorate_keyspace::Record;
+use quorate_keyspace::{Db, Record};
 use quorate_resp::encode_request;
 use quorate_stdx::UnixMs;
 use quorate_values::listpack::Item;
@@ -69,6 +69,7 @@ pub(super) fn whole(out: &mut Vec<u8>, entry: &Record, options: &WriteOptions, p
 /// A value that is being sent in pieces.
 #[derive(Debug)]
 pub(super) struct Partial {
+    pub(super) db: Db,
     pub(super) key: Box<[u8]>,
     kind: &'static str,
     cursor: Cursor,
@@ -113,13 +114,13 @@ pub(super) enum Pace {
 }
 
 impl Partial {
-    pub(super) fn begin(entry: &Record) -> Partial {
+    pub(super) fn begin(db: Db, entry: &Record) -> Partial {
         let cursor = match entry.value() {
             ValueRef::List(list) => Cursor::List(ListCopy::begin(list)),
             ValueRef::Stream(_) => Cursor::Stream(StreamCopy::default()),
             _ => Cursor::At(0),
         };
-        Partial { key: entry.key().into(), kind: entry.value().type_name(), cursor, backlog: 0 }
+        Partial { db, key: entry.key().into(), kind: entry.value().type_name(), cursor, backlog: 0 }
     }
 
     /// Appends the next piece of the key's value. The expiry follows the last piece. The log must be read up to now.

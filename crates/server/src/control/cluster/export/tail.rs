@@ -14,17 +14,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_cluster::Slots;
-use quorate_commands::Args;
-use quorate_keyspace::{Slot, place_in_walk};
-
+use quorate_commands::{Args, Spec};
+use quorate_keyspace::{Db, Slot, place_in_walk};
 use quorate_replog::{Position, ReplicationLog};
 use quorate_resp::{Limits, Parsed, RequestParser};
 use quorate_stdx::Offset;
 use quorate_values::list::End;
 
 use super::copy::{Forward, Partial};
+use super::database::Selection;
 use super::list;
-use crate::data::request::dispatch;
+use crate::data::request::{dispatch, route};
 
 /// Bytes of the log to read at a time.
 const STRETCH: usize = 256 << 10;
@@ -83,10 +83,15 @@ pub(super) struct Progress {
     slots: Slots,
     /// The slot that is being copied. All lower slots are copied; beyond the last slot, all are.
     slot: u32,
-    /// Position in that slot: keys with a lower place in the walk are copied.
+    /// The database that is being copied in that slot. All lower ones are copied.
+    db: Db,
+    /// Position in that database: keys with a lower place in the walk are copied.
     cursor: u64,
+    /// The database of the log's next request.
+    log_db: Db,
+    pub(super) selection: Selection,
     /// Keys to copy although the walk has passed them.
-    pub(super) behind: BTreeSet<Box<[u8]>>,
+    pub(super) behind: BTreeSet<(Db, Box<[u8]>)>,
     /// The large value that is being copied in pieces.
     pub(super) partial: Option<Partial>,
     /// How often a copy in pieces was spoiled since no key was last behind, and in which slot that happened last.
@@ -101,11 +106,14 @@ pub(super) struct Progress {
 pub(super) struct Unmovable(pub(super) String);
 
 impl Progress {
-    pub(super) fn new(slots: Slots) -> Progress {
+    pub(super) fn new(slots: Slots, selection: Selection) -> Progress {
         let mut progress = Progress {
             slots,
             slot: 0,
+            db: Db(0),
             cursor: 0,
+            log_db: Db(0),
+            selection,
             behind: BTreeSet::new(),
             partial: None,
             spoiled: None,
@@ -116,16 +124,18 @@ impl Progress {
         progress
     }
 
-    /// The next slot to copy and the cursor in it; None if all slots are copied.
-    pub(super) fn next(&self) -> Option<(Slot, u64)> {
-        Slot::new(self.slot as usize).map(|slot| (slot, self.cursor))
+    /// The next slot and database to copy, and the cursor there; None if all slots are copied.
+    pub(super) fn next(&self) -> Option<(Slot, Db, u64)> {
+        Slot::new(self.slot as usize).map(|slot| (slot, self.db, self.cursor))
     }
 
-    /// Records that the slot is copied up to `cursor`, or completely if that is 0.
-    pub(super) fn advance(&mut self, cursor: u64) {
+    /// Records that the database is copied up to `cursor`, or completely if that is 0. `next_db` is the next one in which
+    /// the slot has keys at this point of the log.
+    pub(super) fn advance(&mut self, cursor: u64, next_db: Option<Db>) {
         self.cursor = cursor;
         if cursor == 0 {
-            self.seek(self.slot + 1);
+            self.db = next_db.unwrap_or(Db(0));
+            self.seek(self.slot + u32::from(next_db.is_none()));
         }
     }
 
@@ -139,17 +149,16 @@ impl Progress {
         self.next().is_none() && self.behind.is_empty() && self.partial.is_none()
     }
 
-    fn is_in_step(&self, slot: Slot, key: &[u8]) -> bool {
-        let slot_number = slot.index() as u32;
-        let is_passed = slot_number < self.slot || (slot_number == self.slot && place_in_walk(key) < self.cursor);
-        is_passed && !self.behind.contains(key)
+    fn is_in_step(&self, slot: Slot, db: Db, key: &[u8]) -> bool {
+        let is_passed = (slot.index() as u32, db, place_in_walk(key)) < (self.slot, self.db, self.cursor);
+        is_passed && (self.behind.is_empty() || !self.behind.contains(&(db, key.into())))
     }
 
     /// Discards a copy in pieces. The key will be copied again from the beginning.
     pub(super) fn spoil(&mut self) {
         if let Some(partial) = self.partial.take() {
             self.spoiled = Some((self.spoiled.map_or(1, |(count, _)| count + 1), Slot::of(&partial.key)));
-            self.behind.insert(partial.key);
+            self.behind.insert((partial.db, partial.key));
         }
     }
 
@@ -166,22 +175,31 @@ impl Progress {
         match command.spec.name {
             "multi" => self.group = Some(Vec::new()),
             "exec" => self.end_group(out),
+            "select" => self.log_db = args.get(1).and_then(database).unwrap_or(self.log_db),
             "flushall" | "flushdb" | "swapdb" => {
                 return Err(Unmovable(format!("{} was run during the migration", command.spec.name.to_uppercase())));
             }
             _ => {
-                let keys: Vec<&[u8]> = command.spec.keys_of(args).collect();
-                let forward = self.select(&command.full_name, args, &keys);
+                let keys = self.keys_of(command.spec, args);
+                let forward = self.choose(&command.full_name, args, &keys);
                 let request = match &forward {
                     Forward::No => return Ok(()),
                     Forward::Verbatim => raw,
                     Forward::Instead(request) => request,
                 };
                 self.grouped += usize::from(self.group.is_some());
-                self.group.as_mut().unwrap_or(out).extend_from_slice(request);
+                self.selection.write(self.log_db, request, self.group.as_mut().unwrap_or(out))?;
             }
         }
         Ok(())
+    }
+
+    /// The keys of a request, each with its database.
+    fn keys_of<'a>(&self, spec: &Spec, args: Args<'a>) -> Vec<(Db, &'a [u8])> {
+        match route::named_destination(spec, args).and_then(|(db, key)| Some((database(db)?, key))) {
+            Some(destination) => vec![(self.log_db, args.at(1)), destination],
+            None => spec.keys_of(args).map(|key| (self.log_db, key)).collect(),
+        }
     }
 
     /// Forwards the selected requests of a transaction, in a MULTI of their own if there are several.
@@ -198,42 +216,48 @@ impl Progress {
     }
 
     /// Decides what the target gets for a request. Keys in step whose change it doesn't get are behind afterwards.
-    fn select(&mut self, name: &str, args: Args<'_>, keys: &[&[u8]]) -> Forward {
+    fn choose(&mut self, name: &str, args: Args<'_>, keys: &[(Db, &[u8])]) -> Forward {
         let is_ours = |slot: &Slot| self.slots.has(slot.index() as u16);
-        let Some(slot) = keys.first().map(|key| Slot::of(key)).filter(is_ours) else { return Forward::No };
+        let Some(slot) = keys.first().map(|(_, key)| Slot::of(key)).filter(is_ours) else { return Forward::No };
         if let Some(forward) = list::moved_between(name, args).and_then(|ends| self.split_move(slot, args, ends)) {
             return forward;
         }
-        if let Some(partial) = self.partial.as_mut().filter(|partial| keys.contains(&&*partial.key)) {
+        if let Some(partial) = self.partial.as_mut().filter(|partial| keys.contains(&(partial.db, &*partial.key))) {
             match if keys.len() == 1 { partial.follow(name, args) } else { None } {
                 Some(forward) => return forward,
                 None => self.spoil(),
             }
         }
-        let (in_step, behind): (Vec<&[u8]>, Vec<&[u8]>) = keys.iter().partition(|key| self.is_in_step(slot, key));
-        if behind.is_empty() {
+        let in_step = Vec::from_iter(keys.iter().filter(|(db, key)| self.is_in_step(slot, *db, key)));
+        // The target may lack the second database of a request, and only a SELECT is checked for that.
+        if in_step.len() == keys.len() && keys.iter().all(|(db, _)| *db == self.log_db) {
             return Forward::Verbatim;
         }
-        self.behind.extend(in_step.into_iter().map(Box::from));
+        self.behind.extend(in_step.into_iter().map(|(db, key)| (*db, Box::from(*key))));
         Forward::No
     }
 
     /// Follows the move of an element between two lists of which one is not in step. The workers of a queue do that all
     /// the time, so it must not cost a new copy of the queue. `None` if the general rules apply.
     fn split_move(&mut self, slot: Slot, args: Args<'_>, (from, to): (End, End)) -> Option<Forward> {
-        let (source, destination) = (args.at(1), args.at(2));
-        let [has_source, has_destination] = [source, destination].map(|key| self.is_in_step(slot, key));
-        if let Some(copy) = self.partial.as_mut().and_then(|partial| partial.list(source)) {
-            self.behind.extend(has_destination.then(|| Box::from(destination)));
+        let (db, source, destination) = (self.log_db, args.at(1), args.at(2));
+        let [has_source, has_destination] = [source, destination].map(|key| self.is_in_step(slot, db, key));
+        let mut partial = self.partial.as_mut().filter(|partial| partial.db == db);
+        if let Some(copy) = partial.as_mut().and_then(|partial| partial.list(source)) {
+            self.behind.extend(has_destination.then(|| (db, Box::from(destination))));
             return Some(copy.pop(source, from, 1));
         }
         let pop = || if has_source { list::pop_request(source, from) } else { Forward::No };
-        match self.partial.as_mut().and_then(|partial| partial.list(destination)) {
+        match partial.and_then(|partial| partial.list(destination)) {
             Some(copy) if to == End::Back => Some(copy.push(to, 1, pop())),
             Some(copy) => has_source.then(|| copy.push(to, 1, Forward::Verbatim)),
             None => (has_source && !has_destination).then(pop),
         }
     }
+}
+
+fn database(text: &[u8]) -> Option<Db> {
+    std::str::from_utf8(text).ok()?.parse().ok().map(Db)
 }
 
 #[cfg(test)]
@@ -251,10 +275,10 @@ mod tests {
     /// the slot.
     fn halfway() -> (Progress, String, String) {
         let slot = Slot::of(b"{t}");
-        let mut progress = Progress::new(std::iter::once(slot.index() as u16).collect());
+        let mut progress = Progress::new(std::iter::once(slot.index() as u16).collect(), Selection::new(true));
         let mut keys: Vec<String> = (0..10).map(|number| format!("{{t}}{number}")).collect();
         keys.sort_by_key(|key| place_in_walk(key.as_bytes()));
-        progress.advance(place_in_walk(keys[5].as_bytes()));
+        progress.advance(place_in_walk(keys[5].as_bytes()), None);
         (progress, keys.swap_remove(0), keys.swap_remove(8))
     }
 
@@ -265,7 +289,7 @@ mod tests {
         assert_eq!(follow(&mut progress, &request), request);
         assert_eq!(follow(&mut progress, &format!("INCR {later}")), "");
         assert_eq!(follow(&mut progress, "SET elsewhere 1"), "");
-        progress.advance(0);
+        progress.advance(0, None);
         let request = format!("INCR {later}");
         assert_eq!(follow(&mut progress, &request), request);
         assert!(progress.is_complete());
@@ -275,7 +299,7 @@ mod tests {
     fn a_request_on_keys_of_both_kinds_leaves_all_of_them_to_be_copied() {
         let (mut progress, copied, later) = halfway();
         assert_eq!(follow(&mut progress, &format!("RENAME {later} {copied}")), "");
-        assert!(progress.behind.contains(copied.as_bytes()));
+        assert!(progress.behind.contains(&(Db(0), copied.as_bytes().into())));
         assert_eq!(
             follow(&mut progress, &format!("SET {copied} 1")),
             "",
@@ -298,6 +322,18 @@ mod tests {
         follow(&mut progress, &format!("DECR {copied}"));
         let whole = follow(&mut progress, "EXEC");
         assert!(whole.starts_with("*1\r\n$5\r\nMULTI") && whole.ends_with("EXEC\r\n"), "{whole}");
+    }
+
+    #[test]
+    fn a_key_of_the_same_name_in_a_later_database_is_not_copied_yet() {
+        let (mut progress, copied, _) = halfway();
+        let request = format!("INCR {copied}");
+        follow(&mut progress, "SELECT 2");
+        assert_eq!(follow(&mut progress, &request), "");
+        progress.advance(0, Some(Db(3)));
+        assert_eq!(follow(&mut progress, &request), format!("*2\r\n$6\r\nSELECT\r\n$1\r\n2\r\n{request}"));
+        assert_eq!(follow(&mut progress, &format!("MOVE {copied} 3")), "");
+        assert_eq!(Vec::from_iter(&progress.behind), [&(Db(2), copied.as_bytes().into())]);
     }
 
     #[test]

@@ -30,7 +30,7 @@ impl Failure {
     /// The failure of a `command` that was answered with `error`, or that can't run because of it.
     pub fn new(command: &str, error: &[u8]) -> Failure {
         let error = String::from_utf8_lossy(error.strip_prefix(b"-").unwrap_or(error));
-        let remedy = if command == "select" { " (see 'databases')" } else { "" };
+        let remedy = if command == "select" { " (see 'databases' or 'cluster-databases')" } else { "" };
         let line = format!("'{command}' fails with '{}'{remedy}", error.trim_end());
         let why = line.chars().take(TOLD).map(|c| if c.is_control() { ' ' } else { c }).collect();
         Failure { why, partly: false }
@@ -167,6 +167,9 @@ mod tests {
     #[test]
     fn a_database_that_is_not_there_has_its_remedy() {
         let failure = of_reply(command(&[b"select", b"20"]), b"-ERR DB index is out of range\r\n", b"").unwrap();
-        assert_eq!(failure.why, "'select' fails with 'ERR DB index is out of range' (see 'databases')");
+        assert_eq!(
+            failure.why,
+            "'select' fails with 'ERR DB index is out of range' (see 'databases' or 'cluster-databases')"
+        );
     }
 }

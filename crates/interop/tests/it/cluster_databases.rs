@@ -1,0 +1,181 @@
+//! Tests `cluster-databases`: slots move with the keys of all databases, also to and from Valkey.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use quorate_client::{Client, Reply};
+use quorate_interop::cluster::{call, join, shares};
+use quorate_interop::peers::Newer;
+use quorate_interop::shards::ask;
+use quorate_interop::{Server, await_data, await_that, free_port};
+use quorate_stdx::Rng;
+
+/// The slot of the tag `{b}`, which the first node owns.
+const SLOT: u16 = 3300;
+const DATABASES: u64 = 4;
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Ours,
+    Valkey,
+    Redis,
+}
+
+fn start(kind: Kind, databases: &str) -> Option<(Server, u16)> {
+    let bus = free_port();
+    let port = bus.to_string();
+    let common = ["--cluster-enabled", "yes", "--cluster-port", &port, "--repl-diskless-sync-delay", "0"];
+    let options = [&common[..], &["--cluster-databases", databases]].concat();
+    let server = match kind {
+        Kind::Ours => Server::start(&options),
+        Kind::Valkey => Server::start_newer(Newer::Valkey9, &options, None)?,
+        Kind::Redis => Server::start_redis(&common, None)?,
+    };
+    Some((server, bus))
+}
+
+fn connect(node: &Server, db: u64) -> Client {
+    let mut client = node.connect();
+    assert_eq!(call(&mut client, &format!("SELECT {db}")), "OK");
+    client
+}
+
+fn begin_migration(from: &Server, to: &Server) {
+    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {}", ask(to, "CLUSTER MYID"));
+    assert_eq!(ask(from, &order), "OK");
+}
+
+/// Counters by database and key.
+type Counters = BTreeMap<(u64, String), i64>;
+
+/// Changes counters in all databases, and moves and copies them between these, until `stop`. Follows the slot to the second node.
+fn work(nodes: &[Server], counters: &mut Counters, done: &AtomicUsize, stop: &AtomicBool) {
+    let mut clients = [0, 1].map(|node| Vec::from_iter((0..DATABASES).map(|db| connect(&nodes[node], db))));
+    let (mut rng, mut owner) = (Rng::new(1), 0);
+    while !stop.load(Ordering::Relaxed) {
+        let (db, key) = (rng.below(DATABASES), format!("{{b}}{}", rng.below(1000)));
+        let other = (db + 1 + rng.below(DATABASES - 1)) % DATABASES;
+        let kinds =
+            [format!("INCR {key}"), format!("MOVE {key} {other}"), format!("COPY {key} {key} DB {other} REPLACE")];
+        let kind = rng.below(3) as usize;
+        let reply = call(&mut clients[owner][db as usize], &kinds[kind]);
+        if reply.starts_with("MOVED") {
+            owner = 1 - owner;
+            continue;
+        }
+        let number: i64 = reply.parse().unwrap_or_else(|_| panic!("{}: {reply}", kinds[kind]));
+        let (here, there) = ((db, key.clone()), (other, key));
+        let (changed, value) = match (kind, number) {
+            (0, _) => (here.clone(), counters.get(&here).map_or(1, |value| value + 1)),
+            (_, 0) => continue,
+            (1, _) => (there, counters.remove(&here).unwrap()),
+            _ => (there, counters[&here]),
+        };
+        counters.insert(changed, value);
+        done.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Ends the writer, also after a panic.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Moves a slot under writes, from a node of the first kind to one of the second. Each has a replica of the other kind.
+fn migrate(kinds: [Kind; 2]) {
+    let Some(started) = [0, 1, 1, 0].map(|at| start(kinds[at], "4")).into_iter().collect() else { return };
+    let nodes = join(started, &shares(2));
+    let mut counters = Counters::new();
+    // Database 2 gets its first key during the migration.
+    for db in [0, 1, 3] {
+        let mut client = connect(&nodes[0], db);
+        let fill = "for i = 0, 599 do redis.call('SET', '{b}' .. i, i) end \
+                    for i = 1, 3000 do redis.call('RPUSH', KEYS[1], ARGV[1]) end return 0";
+        assert_eq!(client.call(&["EVAL", fill, "1", "{b}list", &db.to_string()]).unwrap(), Reply::Int(0));
+        counters.extend((0..600).map(|number| ((db, format!("{{b}}{number}")), number)));
+    }
+    let (done, stop) = (AtomicUsize::new(0), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        let _stop = Stop(&stop);
+        let writer = scope.spawn(|| work(&nodes, &mut counters, &done, &stop));
+        begin_migration(&nodes[0], &nodes[1]);
+        await_that("the slot has moved", || ask(&nodes[1], "EXISTS {b}list") == "1");
+        let goal = done.load(Ordering::Relaxed) + 20;
+        await_that("the client goes on", || writer.is_finished() || done.load(Ordering::Relaxed) >= goal);
+    });
+    for db in 0..DATABASES {
+        let mut client = connect(&nodes[1], db);
+        let expected = Vec::from_iter(counters.iter().filter(|((of, _), _)| *of == db));
+        for ((_, key), value) in &expected {
+            assert_eq!(call(&mut client, &format!("GET {key}")), value.to_string(), "{key} in database {db}");
+        }
+        if db != 2 {
+            assert_eq!(
+                ["LLEN {b}list", "LINDEX {b}list -1"].map(|line| call(&mut client, line)),
+                ["3000", &db.to_string()]
+            );
+        }
+        let keys = (expected.len() + usize::from(db != 2)).to_string();
+        assert_eq!(call(&mut client, &format!("CLUSTER COUNTKEYSINSLOT {SLOT}")), keys);
+        for (node, wanted) in [(0, "0"), (2, "0"), (3, &keys)] {
+            await_data("each node has its keys", || call(&mut connect(&nodes[node], db), "DBSIZE") == wanted);
+        }
+    }
+}
+
+#[test]
+fn a_slot_moves_with_all_databases() {
+    migrate([Kind::Ours; 2]);
+}
+
+#[test]
+fn a_slot_moves_to_valkey_with_all_databases() {
+    migrate([Kind::Ours, Kind::Valkey]);
+}
+
+#[test]
+fn a_slot_moves_from_valkey_with_all_databases() {
+    migrate([Kind::Valkey, Kind::Ours]);
+}
+
+#[test]
+fn a_slot_stays_if_the_target_lacks_its_databases() {
+    let nodes = join(["4", "1"].map(|databases| start(Kind::Ours, databases).unwrap()).into(), &shares(2));
+    assert_eq!(call(&mut connect(&nodes[0], 1), "SET {b}key one"), "OK");
+    begin_migration(&nodes[0], &nodes[1]);
+    await_that("the source names the directive", || nodes[0].log().contains("same cluster-databases"));
+    assert_eq!(call(&mut connect(&nodes[0], 1), "GET {b}key"), "one");
+}
+
+#[test]
+fn no_request_uses_two_databases_while_its_slot_moves_key_by_key() {
+    let nodes = join([(); 2].map(|()| start(Kind::Ours, "2").unwrap()).into(), &shares(2));
+    let mut client = nodes[0].connect();
+    let open = format!("CLUSTER SETSLOT {SLOT} MIGRATING {}", ask(&nodes[1], "CLUSTER MYID"));
+    for line in ["SET {b}key zero", &open, "MULTI"] {
+        assert_eq!(call(&mut client, line), "OK");
+    }
+    assert_eq!(["SELECT 1", "INCR {b}key"].map(|line| call(&mut client, line)), ["QUEUED"; 2]);
+    let scripts =
+        ["redis.call('SELECT',1)", "redis.call('MOVE',KEYS[1],1)"].map(|code| format!("EVAL {code} 1 {{b}}key"));
+    for line in ["EXEC", "MOVE {b}key 1", "COPY {b}key {b}key DB 1", &scripts[0], &scripts[1]] {
+        let reply = call(&mut client, line);
+        assert!(reply.starts_with("TRYAGAIN"), "{line}: {reply}");
+    }
+    assert_eq!(call(&mut connect(&nodes[0], 1), "DBSIZE"), "0");
+}
+
+#[test]
+fn a_replica_of_redis_is_refused_because_it_would_mix_the_databases() {
+    let (Some((ours, bus)), Some((redis, _))) = (start(Kind::Ours, "2"), start(Kind::Redis, "1")) else { return };
+    assert_eq!(ask(&ours, "CLUSTER ADDSLOTSRANGE 0 16383"), "OK");
+    assert_eq!(ask(&redis, &format!("CLUSTER MEET 127.0.0.1 {} {bus}", ours.port())), "OK");
+    let follow = format!("CLUSTER REPLICATE {}", ask(&ours, "CLUSTER MYID"));
+    await_that("the replica knows its primary", || ask(&redis, &follow) == "OK");
+    await_that("its log has the reason", || redis.log().contains("With cluster-databases"));
+    assert!(ask(&ours, "INFO replication").contains("connected_slaves:0"));
+}
