@@ -319,6 +319,10 @@ impl Candidate {
             self.rest(now, TIMEOUT);
             return None;
         }
+        // A slow successor would lose the next election, and follow this server again.
+        if !self.takes_over && core.report.hands_over {
+            return None;
+        }
         let base = self.answers.standing(|base| fitness::is_complete_member(core, base));
         let base = base.or_else(|| self.answers.standing(|base| self.wins_comparison(core, now, base, 0)));
         let base = base.map(|base| self.answers.located(base));

@@ -132,6 +132,8 @@ pub struct Report {
     pub primary: Option<Addr>,
     /// We receive its stream.
     pub is_linked: bool,
+    /// This primary holds writes, because a replica is about to take over.
+    pub hands_over: bool,
 }
 
 /// A replica that is connected to us.

@@ -461,9 +461,11 @@ impl Leader {
             let is_away = self.is_overdue(id, now).unwrap_or(replica.is_none());
             let limit = self.by_round_trip(id, if is_away { RoundTrip::absence } else { RoundTrip::silence });
             let progress = self.members.entry(id).or_insert(Progress { since: now, ..Progress::default() });
-            if let Some(replica) = replica.filter(|replica| replica.is_online) {
-                progress.acked = replica.acked;
-            }
+            progress.acked = match replica.filter(|replica| replica.is_online) {
+                Some(replica) => replica.acked,
+                // Acknowledgements count only as long as their link lasts.
+                None => progress.acked.min(core.report.committed),
+            };
             progress.limit = limit;
             if progress.acked >= progress.goal {
                 (progress.goal, progress.silent) = (core.end(), Duration::ZERO);

@@ -207,6 +207,22 @@ mod tests {
     }
 
     #[test]
+    fn a_member_that_ends_with_all_writes_does_not_keep_them_from_being_committed() {
+        let mut world = World::new(Rng::new(7), Net::new(200, 200, 0), None);
+        "abc".chars().for_each(|name| world.add(name, 0, (name != 'a').then_some(0), true));
+        "ef".chars().for_each(|name| world.add(name, 0, None, false));
+        (0..5).for_each(|host| world.restart(host));
+        world.run(1000 * MS);
+        world.freeze(1, 10_000 * MS);
+        let is_committed = |world: &World| world.hosts[0].server().committed == world.hosts[0].server().list.len();
+        assert!(world.watch(50 * MS, |world| !is_committed(world)));
+        world.are_clients_quiet = true;
+        world.run(25 * MS);
+        world.crash(2, Loss::Nothing);
+        assert!(world.watch(1000 * MS, is_committed), "the writes wait until another one comes");
+    }
+
+    #[test]
     fn a_server_that_was_promoted_in_vain_follows_the_leader_again() {
         let mut world = World::new(Rng::new(7), Net::new(200, 200, 0), None);
         world.is_directed = false;
@@ -220,6 +236,27 @@ mod tests {
         world.net.heal();
         assert!(world.watch(12_000 * MS, |world| world.lists(0, 1)), "it stays a primary that refuses everything");
         assert_eq!(world.violation, None);
+    }
+
+    /// Whether a replica leads after its promotion, if it stands still at this moment of its election.
+    fn does_a_slow_replica_take_over(moment: u64, hands_over: bool) -> bool {
+        let mut world = small_world("f");
+        (world.is_directed, world.are_clients_quiet) = (false, true);
+        world.hosts[0].server_mut().hands_over = hands_over;
+        world.run(100 * MS);
+        world.promote(1);
+        world.run(moment);
+        world.freeze(1, 600 * MS);
+        world.run(3000 * MS);
+        assert_eq!(world.violation, None);
+        world.leader() == Some(1)
+    }
+
+    #[test]
+    fn a_leader_that_hands_over_does_not_stand_against_its_successor() {
+        let moments = || (0..40).map(|step| step * MS / 10);
+        assert!(moments().any(|moment| !does_a_slow_replica_take_over(moment, false)), "no moment is critical");
+        assert!(moments().all(|moment| does_a_slow_replica_take_over(moment, true)));
     }
 
     #[test]

@@ -83,6 +83,10 @@ impl Handover<'_> {
                 self.hold = Hold::Over;
                 return Ok(());
             }
+            if members.iter().all(|member| member.has("fail")) && self.does_any_answer(&members, &state).await {
+                self.wait_for("the cluster to notice that a replica is back", AGAIN).await;
+                continue;
+            }
             let judged = join_all(members.iter().map(|member| self.judge_member(member, &state))).await;
             if let Some(target) = self.choose(judged)? {
                 let words = ["CLUSTER", "FAILOVER"];
@@ -129,6 +133,12 @@ impl Handover<'_> {
             }
         }
         Ok((members, slots))
+    }
+
+    async fn does_any_answer(&self, members: &[Member], primary: &ServerState) -> bool {
+        let addresses = members.iter().filter_map(|member| member.address.as_ref());
+        let judged = join_all(addresses.map(|address| self.judge(address, primary))).await;
+        judged.iter().any(|fitness| *fitness != Fitness::Unreachable)
     }
 
     async fn judge_member(&self, member: &Member, primary: &ServerState) -> (Fitness, Option<Address>) {

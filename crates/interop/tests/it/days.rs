@@ -44,6 +44,12 @@ fn a_cluster_gets_a_replica_and_loses_a_primary() {
     ends_well("cluster rdb,types,blocking-pops,subscribers add-node:0,kill:8");
 }
 
+/// Each new primary still holds replies that it has relayed as a replica.
+#[test]
+fn clients_notice_no_durable_handovers_back_and_forth() {
+    ends_well(&format!("witness durable,always,readers {}", ["handover:0"; 8].join(",")));
+}
+
 #[test]
 fn a_server_that_forgets_its_data_is_caught_and_leaves_a_script() {
     if !are_possible() {

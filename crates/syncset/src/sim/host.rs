@@ -69,6 +69,8 @@ pub(crate) struct Server {
     pub(crate) list: Vec<u32>,
     /// It runs without `sync-replication`: it has no machine, and sends its data to any replica.
     pub(crate) is_plain: bool,
+    /// It expects that a replica takes over.
+    pub(crate) hands_over: bool,
     /// It has not connected to a primary since its start.
     pub(crate) is_fresh: bool,
     /// The hosts of its shard that have asked to follow it, with the time.
@@ -179,6 +181,7 @@ impl Server {
             committed: Offset(self.committed as u64),
             replicas: self.replicas.values().map(replica).collect(),
             previous: self.previous,
+            hands_over: self.hands_over,
             ..Report::default()
         }
     }

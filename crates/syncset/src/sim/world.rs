@@ -198,6 +198,7 @@ impl World {
                 applicants: BTreeMap::new(),
                 is_loading: false,
                 has_lost: false,
+                hands_over: false,
                 is_sure: true,
                 rule: Rule::Closed(crate::Closed::Follows),
                 lease: Mono::default(),

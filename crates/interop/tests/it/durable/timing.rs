@@ -33,18 +33,21 @@ fn check_distance(round_trip: Duration) {
         assert_eq!(text(&client.call(&["INCR", "counter"]).unwrap()), number.to_string());
         began.elapsed()
     };
-    let fastest = (1..=5).map(write).min().unwrap();
+    let count = if quorate_interop::is_measurement() { 41 } else { 5 };
+    let mut times = Vec::from_iter((1..=count).map(write));
+    times.sort_unstable();
+    let median = times[times.len() / 2];
     let lease: u64 = info(&primary, "sync_repl_lease_ms").parse().unwrap();
-    println!("round trip {round_trip:?}: fastest write {fastest:?}, lease {lease} ms");
+    println!("round trip {round_trip:?}: median write {median:?}, lease {lease} ms");
     assert!(Duration::from_millis(lease) > 2 * round_trip, "{lease} ms");
     // A busy machine adds to each write, and may cost a member.
     if quorate_interop::is_measurement() {
-        assert!(fastest < round_trip + Duration::from_millis(10) && !primary.log().contains("was silent"));
+        assert!(median < round_trip + Duration::from_millis(10) && !primary.log().contains("was silent"));
     }
     await_members(&primary, 3);
     primary.kill();
     assert_eq!(ask(&first, "REPLICAOF NO ONE"), "OK");
-    await_value(&first, "counter", "5");
+    await_value(&first, "counter", &count.to_string());
 }
 
 #[test]

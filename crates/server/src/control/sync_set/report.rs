@@ -83,6 +83,7 @@ impl Reporter {
             applicants,
             primary: self.primary.clone(),
             is_linked: matches!(published.role, Role::Replica(Following { link_up: true, .. })),
+            hands_over: published.handover,
         }
     }
 

@@ -34,6 +34,8 @@ pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
 /// Requests wait for this time while no write can be accepted. Later ones are refused. Pauses of the process don't count, up to
 /// [`UNKNOWN_AFTER`].
 const REFUSED_AFTER: Duration = Duration::from_secs(1);
+/// The time in which Redis' Sentinels notice a promotion, and send the other replicas to the new primary.
+const REDIRECTION: Duration = Duration::from_secs(15);
 /// A refused replica asks again within this time.
 const ASKS_AGAIN: Duration = Duration::from_secs(5);
 /// The value of `committed` while no replica is needed.
@@ -203,7 +205,9 @@ impl CommitPoint {
     /// Decides about replies that were held back.
     pub fn judge(&self, data: &Data, held: Held) -> Fate {
         if let Some(end) = held.committed {
-            if held.roles != self.roles.load(Ordering::Acquire) {
+            // A promoted replica keeps its log, so its replies can wait until it has committed that.
+            let changes = self.roles() - held.roles;
+            if changes > u64::from(self.leads.load(Ordering::Acquire)) {
                 return Fate::Unknown;
             }
             if !self.lets(data, end) {
@@ -392,7 +396,8 @@ impl CommitPoint {
     #[cold]
     pub fn refusal(&self, data: &Data) -> Option<CommandError> {
         let Closure { why, since, waited } = (*self.closed.lock())?;
-        let is_passing = waited < REFUSED_AFTER && data.mono().since(since) < UNKNOWN_AFTER;
+        let expects_replicas = why == Closed::NeedsReplica && self.roles() > 0 && waited < REDIRECTION;
+        let is_passing = expects_replicas || (waited < REFUSED_AFTER && data.mono().since(since) < UNKNOWN_AFTER);
         let obstacle = self.obstacle();
         let text = match why {
             Closed::Follows => return None,

@@ -69,7 +69,8 @@ pub fn divert(
             data.commit_point.is_on() && session.waits != Some(false) && session.roles != data.commit_point.roles();
         let error =
             CommandError::text("READONLY This server has handed over, and may have old data. Connect to the primary.");
-        return (is_misled && command.spec.flags.has(Flags::READONLY)).then_some(Gate::Refused(error));
+        let shows_data = command.spec.flags.any(Flags::READONLY.and(Flags::MAY_REPLICATE)) && !session.observes;
+        return (is_misled && shows_data).then_some(Gate::Refused(error));
     }
     let Some(transaction) = &session.transaction else { return Some(Gate::Relay) };
     let has_watched_here = session.watch.as_ref().filter(|watch| !watch.keys.is_empty());
