@@ -14,9 +14,9 @@ pub struct Shutdown {
     pub timeout: Duration,
     /// `shutdown-handover-timeout`: maximum time for a replica to take over before a primary stops; zero for none.
     pub handover_timeout: Duration,
-    /// `shutdown-handover-sentinel-user`: the user as which a primary that stops asks Sentinels for a failover.
+    /// `sentinel-login-user`: the user as which this server asks Sentinels for a failover or a vote.
     pub sentinel_user: Option<Text>,
-    /// `shutdown-handover-sentinel-pass`: the password of that user. Only Redis' and Valkey's Sentinels need a login.
+    /// `sentinel-login-pass`: the password of that user.
     pub sentinel_password: Option<Secret>,
     /// `shutdown-on-sigint`.
     pub on_sigint: ShutdownOptions,
@@ -80,16 +80,18 @@ pub(super) static TABLE: &[Spec] = &[
     .takes("seconds")
     .means("At a shutdown, a replica has this time to take over. 0 stops a primary without a handover."),
     text(
-        "shutdown-handover-sentinel-user",
+        "sentinel-login-user",
         |c| shown(&c.shutdown.sentinel_user),
         |c, text| c.shutdown.sentinel_user = Text::unless_empty(text),
     )
     .is(Flags::SENSITIVE)
     .ours()
     .takes("user name")
-    .means("The user as which a primary that stops asks Sentinels of Redis or Valkey for a failover."),
+    .means(
+        "The user as which this server asks Sentinels for a failover or a vote, if its own logins don't work there.",
+    ),
     text(
-        "shutdown-handover-sentinel-pass",
+        "sentinel-login-pass",
         |c| Secret::shown(&c.shutdown.sentinel_password),
         |c, text| c.shutdown.sentinel_password = Secret::unless_empty(text),
     )

@@ -57,6 +57,10 @@ impl Process<'_> {
             Some(match setting {
                 Password => format!("requirepass {password}\nmasterauth {password}"),
                 Users => self.users(is_clustered),
+                // durable.md: servers without a password need that of the Sentinels for their votes.
+                SentinelPassword if model.has_only_this_build() && !model.has(Password) && !model.has(Users) => {
+                    format!("sentinel-login-pass {SENTINEL_PASSWORD}")
+                }
                 Names if is_clustered => {
                     format!("cluster-announce-hostname {name}\ncluster-preferred-endpoint-type hostname")
                 }

@@ -94,6 +94,10 @@ impl Model {
         self.has(SomeRedis) || self.has(SomeValkey)
     }
 
+    pub(super) fn has_only_this_build(&self) -> bool {
+        !BUILDS.iter().any(|setting| self.has(*setting))
+    }
+
     pub(super) fn persistence(&self) -> Option<Setting> {
         PERSISTENCE.iter().copied().find(|setting| self.has(*setting))
     }
@@ -149,7 +153,7 @@ impl Model {
             SwitchDurable => self.after(action).conflict().is_none(),
             // The new cluster gets the shape of the first.
             Restore => !topology.is_cluster() || self.extra_servers == 0 && !self.has_extra_shard,
-            Upgrade => BUILDS.iter().any(|setting| self.has(*setting)),
+            Upgrade => !self.has_only_this_build(),
             // durable.md: a server with an empty folder must start as a replica. That is `LoseFolder`.
             LoseData => topology.is_cluster() || !self.has(Durable),
             // protocols/cluster.md: only nodes with `cluster-join` find each other again.

@@ -187,6 +187,34 @@ fn servers_log_in_to_a_sentinel_with_the_password_that_it_has_for_them() {
     assert!(text(client.call(&["SENTINEL", "MYID"]).ok()).starts_with("NOPERM"));
 }
 
+#[test]
+fn a_sentinel_with_the_only_password_is_named_until_the_servers_have_it() {
+    let primary = Process::server(Ours, SYNC);
+    let replica = Process::server(Ours, &format!("{SYNC}\nreplicaof 127.0.0.1 {}", primary.port()));
+    await_that("the shard is founded", || count(&primary, "sync-set") == 2);
+    let users = "user default on nopass -@all +ping\nuser voter on >secret +syncset|vote";
+    let lines = format!("{users}\nsentinel monitor mymaster 127.0.0.1 {} 1", primary.port());
+    let _sentinel = Process::sentinel(Ours, &lines);
+    let obstacle = || primary.info("replication", "sync_repl_obstacle");
+    await_that("the primary names the refusal", || obstacle().is_some_and(|text| text.contains("NOPERM")));
+    let login = ["CONFIG", "SET", "sentinel-login-user", "voter", "sentinel-login-pass", "secret"];
+    assert_eq!(primary.call(&login), Some(ok()));
+    await_witness(&primary, &replica);
+    assert_eq!(obstacle(), None);
+}
+
+#[test]
+fn a_dead_witness_is_reported_until_it_returns() {
+    let mut witness = Process::server(Ours, "");
+    let [primary, replica] = pair(witness.port());
+    await_witness(&primary, &replica);
+    let (obstacle, name) = (|| primary.info("replication", "sync_repl_obstacle"), witness.address().to_string());
+    witness.kill();
+    await_that("the primary names it", || obstacle().is_some_and(|text| text.contains(&name)));
+    witness.start();
+    await_that("all is well", || obstacle().is_none());
+}
+
 /// Answers every request as Redis' Sentinel answers SYNCSET. Returns its port and the number of its connections.
 fn unaware() -> (u16, Arc<AtomicUsize>) {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();

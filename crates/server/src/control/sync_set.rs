@@ -22,13 +22,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 use quorate_config::Config;
 use quorate_stdx::{Mono, Offset, ReplId};
-use quorate_syncset::{Addr, Input, Request, RequestId, Saved, View};
+use quorate_syncset::{Addr, Input, Request, RequestId, Saved, View, VoterView};
 
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
@@ -43,6 +44,8 @@ pub const FILE: &str = "sync-set.conf";
 const QUEUE_MAX: usize = 1024;
 /// Maximum number of witnesses to remember, and to ask. Each has a connection of its own while a voter is missing.
 const WITNESSES_MAX: usize = 32;
+/// A voter that has been silent for this time is reported.
+const MISSED_AFTER: Duration = Duration::from_secs(2);
 /// A Sentinel lets a server in under this name, with a password by which the Sentinel itself logs in to servers.
 pub const SERVER_USER: &[u8] = b"quorate-server";
 /// Our host while no `replica-announce-ip` is set. Each request names the address from which it is sent instead.
@@ -66,6 +69,8 @@ pub struct SyncSetThread {
     view: ArcSwapOption<View>,
     /// Sentinels, which can vote without having data, and when each was last heard.
     witnesses: Mutex<BTreeMap<Addr, Mono>>,
+    /// The last refusal of our login by a possible voter, with the remedy, and the time until which it is news.
+    refusal: Mutex<Option<(String, Mono)>>,
 }
 
 impl SyncSetThread {
@@ -90,6 +95,7 @@ impl SyncSetThread {
             orders: Mutex::default(),
             view: ArcSwapOption::empty(),
             witnesses: Mutex::default(),
+            refusal: Mutex::default(),
         }))
     }
 
@@ -105,6 +111,19 @@ impl SyncSetThread {
 
     pub fn view(&self) -> Option<Arc<View>> {
         self.view.load_full()
+    }
+
+    /// Why the next failure of a voter would stop this shard, if a silent voter or a refused login is the reason.
+    pub fn missing_vote(&self, now: Mono) -> Option<String> {
+        let view = self.view()?;
+        let is_silent = |voter: &&VoterView| voter.silent_for.is_some_and(|time| time >= MISSED_AFTER);
+        let answering = view.voters.len() - view.voters.iter().filter(is_silent).count();
+        let silent = view.voters.iter().find(is_silent).filter(|_| answering <= view.voters.len() / 2 + 1);
+        let remedy = "Start it, or remove it with SYNCSET RETIRE";
+        let silent =
+            silent.map(|VoterView { addr, .. }| format!("its voter {}:{} is silent. {remedy}", addr.host, addr.port));
+        let refusal = self.refusal.lock().clone().filter(|(_, until)| now < *until && answering < 3);
+        refusal.map(|(text, _)| text).or(silent)
     }
 
     /// Whether this server has all acknowledged writes, as far as it knows, or at least more of them than its primary.

@@ -123,7 +123,7 @@ fn start_server(cell: Cell, authority: &Authority, primary: Option<&Node>) -> No
     add(cell.has(DURABLE), "sync-replication yes".into());
     let user = if is_cluster { "node" } else { "replica" };
     add(cell.has(RIGHTS), format!("{USERS}masteruser {user}\nmasterauth {user}"));
-    let login = "shutdown-handover-sentinel-user peer\nshutdown-handover-sentinel-pass peer";
+    let login = "sentinel-login-user peer\nsentinel-login-pass peer";
     add(cell.has(RIGHTS) && cell.coordinator == Coordinator::Redis, login.into());
     lines.extend(primary.filter(|_| !is_cluster).map(|primary| format!("replicaof {} {}", cell.host(), primary.port)));
     let process = Process::server(Make::Ours, &lines.join("\n"));

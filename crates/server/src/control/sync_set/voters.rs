@@ -5,7 +5,8 @@
 //!
 //! **The login.** A voter is a server or a Sentinel, and `masterauth` is the password for both. A Sentinel may have a
 //! password of its own. But it knows that of its servers (`sentinel auth-pass`), and lets us in with it as
-//! [`SERVER_USER`]. If every login fails, the voter may still need none.
+//! [`SERVER_USER`]. Servers without a password use their own login at Sentinels. If every login fails, the voter may still
+//! need none.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 use quorate_client::Client;
+use quorate_config::{Config, Text};
 use quorate_resp::Reply as Answer;
 use quorate_stdx::Mono;
 use quorate_syncset::{Addr, BEAT, Input, Membership, Reply, Request, Verdict};
@@ -147,6 +149,9 @@ fn on_refused(server: &Server, to: &Addr, error: String, told: &mut String) -> D
     let is_about_login = NO_LOGIN.iter().any(|start| error.starts_with(start));
     let is_lasting = is_about_login || LASTING.iter().any(|start| error.starts_with(start));
     let remedy = match is_about_login {
+        true if is_sentinel(server, to) => {
+            "Set masterauth or sentinel-login-pass on this server, for a user that may run SYNCSET VOTE there"
+        }
         true => "Set masterauth on this server, for a user that may run SYNCSET VOTE there",
         false => "Voters are servers and Sentinels of Quorate that let this server run SYNCSET VOTE",
     };
@@ -156,7 +161,9 @@ fn on_refused(server: &Server, to: &Addr, error: String, told: &mut String) -> D
         log::notice(&text);
         *told = error;
     }
-    if is_about_login {
+    if let Some(set) = server.sync_set.as_ref().filter(|_| is_about_login) {
+        // The text quotes another server, and becomes one line of INFO.
+        *set.refusal.lock() = Some((text.replace(char::is_control, " "), server.mono() + 2 * REFUSED_PAUSE));
         server.commit_point.explain(text);
     }
     if is_lasting { REFUSED_PAUSE } else { PAUSE }
@@ -167,26 +174,29 @@ fn connect(server: &Server, to: &Addr) -> Result<Link, Failure> {
     let config = server.config.load();
     let contexts = server.tls.load();
     let tls = contexts.as_ref().filter(|_| config.tls.replication).map(|contexts| contexts.outgoing());
-    let is_sentinel = server.sync_set.as_ref().is_some_and(|set| set.is_sentinel(to));
     let stream = dial::connect(&config, &to.host, to.port, TIMEOUT)?;
     let peer = stream.peer_addr()?;
     let mut client = Client::over(stream, tls, TIMEOUT)?;
-    let refusal = log_in(&mut client, &config, is_sentinel)?;
+    let refusal = log_in(&mut client, &config, is_sentinel(server, to))?;
     let own = own_address(peer)?;
     Ok(Link { client, own, peer: peer.ip(), refusal, unanswered: VecDeque::new(), is_basic: false })
 }
 
-/// Logs in with `masterauth`. Returns the last error if no login works.
-fn log_in(client: &mut Client, config: &quorate_config::Config, is_sentinel: bool) -> io::Result<Option<String>> {
-    let Some(password) = &config.replication.password else { return Ok(None) };
-    let own = config.replication.user.as_ref().map(quorate_config::Text::as_bytes);
-    let mut users = [own, Some(SERVER_USER)];
-    // The right user comes first, because the voter logs each failure.
-    if is_sentinel {
-        users.reverse();
-    }
+fn is_sentinel(server: &Server, addr: &Addr) -> bool {
+    server.sync_set.as_ref().is_some_and(|set| set.is_sentinel(addr))
+}
+
+/// Tries each login that may fit. Returns the last error if none works.
+fn log_in(client: &mut Client, config: &Config, is_sentinel: bool) -> io::Result<Option<String>> {
+    let (replication, shutdown) = (&config.replication, &config.shutdown);
+    let own = (replication.user.as_ref().map(Text::as_bytes), replication.password.as_ref());
+    let as_server = (Some(SERVER_USER), replication.password.as_ref());
+    let at_sentinels = (shutdown.sentinel_user.as_ref().map(Text::as_bytes), shutdown.sentinel_password.as_ref());
+    // The likely user comes first, because the voter logs each failure.
+    let logins = if is_sentinel { vec![as_server, own, at_sentinels] } else { vec![own, as_server] };
     let mut refusal = None;
-    for user in users {
+    for (user, password) in logins {
+        let Some(password) = password else { continue };
         let mut words: Vec<&[u8]> = vec![b"AUTH"];
         words.extend(user);
         words.push(password.reveal());
