@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use crossbeam_channel::{Sender, bounded};
 use parking_lot::Mutex;
 use quorate_stdx::Mono;
-use quorate_syncset::{Request, Voter};
+use quorate_syncset::{Request, Saved, Voter};
 
 use super::QUEUE_MAX;
 use super::file::VotesFile;
@@ -73,6 +73,8 @@ struct Ballot {
     is_unsaved: bool,
     /// The last attempt to write the file has failed.
     has_failed: bool,
+    /// The file was deleted, so only the votes are written again.
+    has_left: bool,
 }
 
 impl Ballot {
@@ -81,7 +83,7 @@ impl Ballot {
         // If this server had data of a shard, it doesn't note any more what happens to them.
         saved.is_complete = false;
         let voter = Voter::new(file.member(), saved, Mono(0));
-        Ok(Ballot { file, voter, started: Uptime::start(), is_unsaved: false, has_failed: false })
+        Ok(Ballot { file, voter, started: Uptime::start(), is_unsaved: false, has_failed: false, has_left: false })
     }
 
     fn answer(&mut self, request: &Request) -> Answer {
@@ -94,7 +96,13 @@ impl Ballot {
     }
 
     fn save(&mut self) -> Result<(), String> {
-        let written = self.file.write(self.voter.saved());
+        // An operator who switches durable writes off deletes the file. It must not come back with the old shard.
+        self.has_left |= !self.file.path().exists();
+        let saved = self.voter.saved();
+        let written = match self.has_left {
+            true => self.file.write(&Saved { votes: saved.votes.clone(), ..Saved::default() }),
+            false => self.file.write(saved),
+        };
         let had_failed = std::mem::replace(&mut self.has_failed, written.is_err());
         let Err(error) = written else {
             self.is_unsaved = false;
@@ -178,5 +186,20 @@ mod tests {
         std::fs::write(&file, &text[..text.len() - 5]).unwrap();
         let later = ask(&Witness::new(file), elect(1, 2)).unwrap();
         assert!(is_granted(&later) && later.by != first.by, "{later:?}");
+    }
+
+    #[test]
+    fn a_deleted_file_comes_back_without_the_shard_of_its_server() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("votes");
+        let (mut file, _) = VotesFile::open(&path, 1).unwrap();
+        file.write(&Saved { shard: Some(id(9)), ..Saved::default() }).unwrap();
+        drop(file);
+        let mut ballot = Ballot::open(&path).unwrap();
+        std::fs::remove_file(&path).unwrap();
+        (1..3).for_each(|term| drop(ballot.answer(&elect(term, 1)).unwrap()));
+        drop(ballot);
+        let (_, saved) = VotesFile::open(&path, 1).unwrap();
+        assert_eq!((saved.shard, saved.votes[&id(0)].term), (None, 2));
     }
 }
