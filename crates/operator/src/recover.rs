@@ -4,6 +4,8 @@
 //! empty slots. Lost replicas and witnesses keep their votes, so the nodes forget all lost ones if the rest is no
 //! majority.
 
+mod durable;
+
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail};
@@ -185,13 +187,17 @@ pub(crate) fn run(entry: SocketAddr, credentials: &Credentials, options: &Option
     let forgets = !state.is_ok && (inventory.lost.is_empty() || (state.has_slotless_voters && !has_majority));
     let gone: Vec<NodeId> = cluster.unreachable.iter().filter(|_| forgets).map(|(id, ..)| *id).collect();
     gone.iter().try_for_each(|id| cluster.ensure_down(*id))?;
+    let stuck = if cluster.unreachable.is_empty() { Vec::new() } else { durable::stuck(&mut cluster)? };
     if options.json {
         println!("{}", serde_json::to_string(&inventory)?);
     } else {
         print!("{}", inventory.describe(state.is_ok));
         gone.iter().for_each(|id| println!("The cluster forgets {id}, which doesn't answer."));
+        stuck
+            .iter()
+            .for_each(|id| println!("{id} lacks the voters of its sync set, and goes on with the data that it has."));
     }
-    if (inventory.lost.is_empty() && state.is_ok) || options.dry_run {
+    if (inventory.lost.is_empty() && state.is_ok && stuck.is_empty()) || options.dry_run {
         return Ok(());
     }
     println!("If you can start a lost primary again with its data, do that instead. Otherwise make sure that it has");
@@ -211,6 +217,7 @@ pub(crate) fn run(entry: SocketAddr, credentials: &Credentials, options: &Option
         forget(&mut cluster, *id, options)?;
     }
     await_work(&mut cluster)?;
+    durable::force(&mut cluster)?;
     cluster.unreachable.retain(|(id, ..)| !gone.contains(id));
     match cluster.unreachable.is_empty() {
         true => println!("[OK] The cluster works again."),
@@ -237,7 +244,8 @@ fn replace(cluster: &mut ClusterView, inventory: &Inventory, has_majority: bool)
             promote(&mut member.node, request)?;
         }
     }
-    cluster.refresh()?;
+    // A primary that may not lead doesn't count its keys.
+    durable::force(cluster)?;
     for (owner, slots) in repair::adoptions(cluster)? {
         let repair = Repair::Adopt(slots, owner);
         println!(">>> {repair}");

@@ -106,6 +106,22 @@ fn recover_works_when_the_lost_majority_includes_replicas_and_they_join_again_la
 }
 
 #[test]
+fn recover_lets_a_durable_shard_go_on_without_its_lost_voters() {
+    let mut cluster = Joined::form(3, &format!("{THREE_VOTERS} --sync-replication yes"));
+    cluster.await_all_voting();
+    let (primaries, replicas) = cluster.roles();
+    let left = replicas[0];
+    await_that("all are members", || cluster.ask(primaries[0], "INFO replication").contains("sync_repl_members:3"));
+    cluster.write(0..20);
+    cluster.kill(&[primaries[0], replicas[1]]);
+    await_that("it misses both", || cluster.ask(left, "CLUSTER NODES").matches("fail").count() == 2);
+    let (is_ok, said) = cluster.run(left, "cluster recover @ --yes");
+    assert!(is_ok, "{said}");
+    assert_eq!(cluster.ask(left, "SET order paid"), "OK", "{said}");
+    assert_eq!(cluster.count(0..20), 20);
+}
+
+#[test]
 fn seeds_without_their_folders_join_the_cluster_that_lives() {
     let mut cluster = Joined::form(2, PAIR);
     cluster.write(0..20);

@@ -1,0 +1,59 @@
+//! The part of a recovery that concerns durable writes. A sync set has voters of its own, and lost nodes may be most of them.
+
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use quorate_cluster::NodeId;
+
+use crate::change::{await_that, field};
+use crate::cluster_view::{ClusterView, Member};
+
+/// A primary that has waited for this time does not get its majority by itself.
+const ELECTION: Duration = Duration::from_secs(3);
+
+/// The primaries with slots that may not lead their sync set. A primary is left out if one of its replicas has more data, because
+/// that replica takes over when the cluster works.
+fn waiting(cluster: &mut ClusterView) -> Result<Vec<NodeId>> {
+    let mut states = Vec::new();
+    for member in &mut cluster.members {
+        let info = member.node.say("INFO replication")?;
+        let offset = field(&info, "master_repl_offset").and_then(|offset| offset.parse::<u64>().ok());
+        let waits =
+            matches!(field(&info, "sync_repl_wait_reason"), Some("no_majority" | "incomplete" | "needs_replica"));
+        states.push((member.id(), member.reported.primary, offset, waits && !member.reported.slots.is_empty()));
+    }
+    let is_outdone = |id, offset| states.iter().any(|(_, primary, other, _)| *primary == Some(id) && *other > offset);
+    Ok(states
+        .iter()
+        .filter(|(id, _, offset, waits)| *waits && !is_outdone(*id, *offset))
+        .map(|state| state.0)
+        .collect())
+}
+
+/// The primaries that still wait after the time of an election.
+pub(super) fn stuck(cluster: &mut ClusterView) -> Result<Vec<NodeId>> {
+    let (begun, mut stuck) = (Instant::now(), Vec::new());
+    await_that("the sync sets to elect their primaries", || {
+        cluster.refresh()?;
+        stuck = waiting(cluster)?;
+        Ok(stuck.is_empty() || begun.elapsed() >= ELECTION)
+    })?;
+    Ok(stuck)
+}
+
+/// Lets each stuck primary lead with the data that it has.
+pub(super) fn force(cluster: &mut ClusterView) -> Result<()> {
+    let stuck = stuck(cluster)?;
+    for id in &stuck {
+        let member = cluster.node(*id)?;
+        println!(">>> {} leads without the lost voters of its sync set", member.address);
+        member.node.say("SYNCSET FORCE")?;
+    }
+    await_that("the primaries to lead", || Ok(waiting(cluster)?.iter().all(|id| !stuck.contains(id))))?;
+    let follows = |member: &&mut Member| member.reported.primary.is_some_and(|primary| stuck.contains(&primary));
+    for replica in cluster.members.iter_mut().filter(follows) {
+        // Its primary may have founded another shard. A replica without the directive refuses, and needs nothing.
+        let _ = replica.node.say("SYNCSET LEAVE");
+    }
+    Ok(())
+}
