@@ -75,6 +75,8 @@ impl Site {
             let primary = *site.deployment.primaries().first().ok_or("no server leads")?;
             match site.deployment.order(primary, &orders[0]).or_else(|_| site.deployment.order(primary, &orders[1])) {
                 Err(why) if why.to_lowercase().contains("unknown subcommand") => Ok(()),
+                // A shard with enough other voters has removed it already.
+                Err(why) if why.contains("No voter has this address") => Ok(()),
                 done => done,
             }
         })

@@ -230,6 +230,8 @@ impl Model {
             // decisions/0003-empty-primary.md: replicas of Redis copy a primary that is back at once with nothing.
             Kill if self.has_foreign_servers() && step.is_quick() && is_in_memory => Loss::Everything,
             Kill if self.has_foreign_servers() || self.has(Delay) || self.has(LongDelay) => Loss::Recent,
+            // protocols/replication.md: Redis' Sentinels give no lease, so a primary that returns takes writes until they demote it.
+            Kill if self.topology == Topology::RedisSentinel => Loss::Recent,
             // protocols/replication.md: the replicas have all writes of a killed primary. But they accept its older files.
             Kill if !step.is_quick() || is_in_memory && self.has_our_failover() => Loss::Nothing,
             _ => Loss::Recent,

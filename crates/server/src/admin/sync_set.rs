@@ -141,7 +141,8 @@ fn retire(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let Some(view) = thread.view().filter(|view| view.lease.is_some()) else {
         return Err(CommandError::text("ERR Only the leader of a shard can retire a voter. See SYNCSET INFO"));
     };
-    let Some(voter) = view.voters.iter().find(|voter| args.is(2, &name(&voter.addr))) else {
+    let wanted = String::from_utf8_lossy(args.at(2)).replace(['[', ']'], "");
+    let Some(voter) = view.voters.iter().find(|voter| name(&voter.addr).eq_ignore_ascii_case(&wanted)) else {
         return Err(CommandError::text("ERR No voter has this address. SYNCSET INFO lists them as HOST:PORT"));
     };
     if voter.id == thread.member() {
