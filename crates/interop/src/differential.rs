@@ -129,7 +129,7 @@ impl Session {
         Session { clients, transaction: None, past: Vec::new(), ignores_wording: false }
     }
 
-    /// Sends a request to all servers, and adds their replies to the report. Returns false if they differ.
+    /// Sends a request to all servers, and adds their replies to the report. Returns false if they or their data differ.
     fn compare(&mut self, request: Request, report: &mut Report) -> bool {
         report.replies += 1;
         let [valkey, redis, ours] = self.exchange(&request);
@@ -152,8 +152,9 @@ impl Session {
             report.unreached.remove(&request.command);
         }
         self.follow(&request, &valkey);
+        let differs_unseen = known::changes_other_data(&request.words);
         self.past.push(request);
-        true
+        !differs_unseen
     }
 
     /// The reply of each server with its bytes; `None` if there is none in time.

@@ -36,7 +36,7 @@ pub struct Difference {
     pub command: String,
     /// Why it is deliberate; `None` if it is not.
     pub reason: Option<&'static str>,
-    /// Earlier requests with the same keys, and the request itself.
+    /// Earlier requests with the same keys, and the request itself; for EXEC, its transaction.
     pub requests: Vec<String>,
     /// The reply of the references.
     pub expected: String,
@@ -66,14 +66,17 @@ impl Report {
             known.count += 1;
             return;
         }
-        let is_related =
-            |earlier: &&Request| earlier.words.iter().any(|word| is_key(word) && request.words.contains(word));
-        let mut requests: Vec<String> = past.iter().rev().filter(is_related).take(SHOWN).map(line).collect();
+        let multi = past.iter().rposition(|earlier| earlier.command == "multi").filter(|_| request.command == "exec");
+        let (past, queued) = past.split_at(multi.unwrap_or(past.len()));
+        let subjects = || queued.iter().chain([request]);
+        let is_used = |word: &Vec<u8>| is_key(word) && subjects().any(|subject| subject.words.contains(word));
+        let related = past.iter().rev().filter(|earlier| earlier.words.iter().any(is_used));
+        let mut requests: Vec<String> = related.take(SHOWN).map(line).collect();
         requests.reverse();
-        requests.push(line(request));
+        requests.extend(subjects().map(line));
         let given = given.map_or_else(|| "no reply".to_owned(), shown);
         let (command, expected) = (request.command.clone(), shown(expected));
-        let reason = known::reason(&command, &expected, &given);
+        let reason = known::reason(&command, &line(request), &expected, &given);
         self.differences.push(Difference { count: 1, command, reason, requests, expected, given, outlines });
     }
 }
