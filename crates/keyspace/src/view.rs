@@ -290,6 +290,11 @@ impl<'a> KeyView<'a> {
         found
     }
 
+    /// As [`KeyView::read`], but updates the access time also under `CLIENT NO-TOUCH`.
+    pub fn access(&mut self, db: Db, key: &[u8]) -> bool {
+        self.read(db, key).is_some() && (!self.scope.no_touch || self.look(db, key, true).is_some())
+    }
+
     /// Looks up `key` in order to change it: as [`KeyView::read`], but counts no hit or miss.
     #[inline]
     pub fn find(&mut self, db: Db, key: &[u8]) -> Option<&Record> {

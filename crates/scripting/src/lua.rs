@@ -201,7 +201,7 @@ impl Failure {
                 if frame.raw_get_field(1, c"err") == Kind::String {
                     text = frame.bytes(frame.top()).unwrap_or_default().to_vec();
                 } else {
-                    text.extend_from_slice(b"(error object is a table value)");
+                    text.extend_from_slice(b"unknown error");
                 }
                 frame.raw_get_field(1, c"ignore_error_stats_update");
                 counted = frame.truthy(frame.top());

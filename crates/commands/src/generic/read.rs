@@ -44,7 +44,7 @@ fn exists(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn touch(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let found = args.from(1).iter().filter(|key| cx.keys.read(cx.db, key).is_some()).count();
+    let found = args.from(1).iter().filter(|key| cx.keys.access(cx.db, key)).count();
     cx.reply.count(found);
     Ok(())
 }

@@ -279,4 +279,16 @@ mod tests {
              XINFO STREAM str => WRONGTYPE Operation against a key holding the wrong kind of value",
         );
     }
+
+    #[test]
+    fn a_group_that_has_read_everything_has_no_lag_after_a_trim_or_a_deletion() {
+        for removal in ["XTRIM s MAXLEN 1", "XDEL s 2 1"] {
+            let mut bench = Bench::new();
+            let setup = ["XADD s 1 a 1", "XADD s 2 a 1", "XADD s 3 a 1", "XGROUP CREATE s g 0"];
+            let reads = ["XREADGROUP GROUP g c COUNT 1 STREAMS s >", removal, "XREADGROUP GROUP g c STREAMS s >"];
+            setup.iter().chain(&reads).for_each(|line| drop(bench.run(line)));
+            let groups = bench.run("XINFO GROUPS s");
+            assert!(groups.ends_with("entries-read 3 lag 0]]"), "{removal}: {groups}");
+        }
+    }
 }

@@ -394,16 +394,20 @@ fn answer_new(
             Some(_) => reply::claimed_entry(&mut cx.reply, &entry, 0, 0),
             None => reply::entry(&mut cx.reply, &entry),
         }
-        delivery.entries_read = count_on(stream, delivery.entries_read, entry.id);
+        let previous = delivery.ids.last().copied().unwrap_or(group.last_id);
+        delivery.entries_read = count_on(stream, delivery.entries_read, previous, entry.id);
         delivery.ids.push(entry.id);
     }
     Ok(Some(delivery))
 }
 
-/// The number of entries that a group has read once it has read `id`. `read` is the number before; `None` is unknown.
-fn count_on(stream: &Stream, read: Option<u64>, id: StreamId) -> Option<u64> {
+/// The number of entries that a group has read once it has read `id`. `read` is the number up to the `previous` entry;
+/// `None` is unknown.
+fn count_on(stream: &Stream, read: Option<u64>, previous: StreamId, id: StreamId) -> Option<u64> {
+    // Entries between the two may have been trimmed or deleted.
+    let is_next = previous >= stream.first_id() && !stream.may_have_holes_from(previous);
     match read {
-        Some(read) if !stream.may_have_holes_from(id) => Some(read.wrapping_add(1)),
+        Some(read) if is_next => Some(read.wrapping_add(1)),
         _ if stream.entries_added() > 0 => stream.entries_up_to(id),
         read => read,
     }

@@ -181,7 +181,14 @@ fn set(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         }
         return Ok(());
     }
-    store(cx, key, value, options.lifetime);
+    match options.lifetime {
+        Lifetime::Until(at) if cx.expires_at_once(at) => {
+            if cx.keys.find(cx.db, key).is_some() {
+                cx.delete_instead(key, cx.keys.scope().lazy.expire);
+            }
+        }
+        lifetime => store(cx, key, value, lifetime),
+    }
     if matches!(options.condition, Condition::If(_)) {
         // The condition is decided, and some replicas don't know it. So they get a SET without it.
         match options.lifetime {
@@ -243,6 +250,13 @@ fn set_until(cx: &mut Exec<'_, '_>, args: Args<'_>, unit: Unit, command: &'stati
 #[cfg(test)]
 mod tests {
     use crate::testing::Bench;
+
+    #[test]
+    fn an_expiry_in_the_past_stores_nothing_and_removes_the_old_value() {
+        let mut bench = Bench::new();
+        bench.check("SET k v PXAT 1", "OK").propagates("").check("DBSIZE", "0").check("SET k v", "OK");
+        bench.check("SET k w PXAT 1 GET", "v").propagates("DEL k").notifies("del k").check("DBSIZE", "0");
+    }
 
     #[test]
     fn set_keeps_its_conditions() {

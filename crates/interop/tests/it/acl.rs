@@ -324,7 +324,7 @@ fn users_outlive_a_restart_in_either_file() {
     assert_eq!(text(&server.call(&["CONFIG", "REWRITE"]).unwrap()), "OK");
     assert!(!std::fs::read_to_string(&conf).unwrap().contains("user "));
     assert_eq!(text(&server.call(&["ACL", "LOAD"]).unwrap()), "OK");
-    assert!(client.receive().is_err(), "ACL LOAD must disconnect clients that are logged in");
+    assert_eq!(call(&mut client, "PING"), "PONG", "ACL LOAD must keep the clients of users that remain");
     std::fs::write(&users, "user u +nosuch\nuser u on").unwrap();
     let told = text(&server.call(&["ACL", "LOAD"]).unwrap());
     assert!(told.starts_with("-ERR users.acl:1: Error in applying operation '+nosuch': Unknown command"), "{told}");

@@ -187,3 +187,49 @@ fn the_values_and_rules_of_redis_8_8_load_and_lrm_ignores_reads() {
     assert!(idle_after("GET old") > 4000);
     assert!(idle_after("INCR old") < 1000);
 }
+
+#[test]
+fn a_scan_that_goes_on_in_another_process_misses_nothing() {
+    let fill = "for i = 1, 1000 do redis.call('SADD', KEYS[1], 'm' .. i) end";
+    // One pair of processes in 4,096 can't tell its cursors apart.
+    let seen = [(); 2].map(|()| {
+        let servers = [(); 2].map(|()| Server::start(&[]));
+        let mut clients = servers.each_ref().map(Server::connect);
+        clients.iter_mut().for_each(|client| drop(eval(client, fill, &["1", "set"])));
+        let (mut cursor, mut seen) = (b"0".to_vec(), BTreeSet::new());
+        for page in 0..100 {
+            let words: [&[u8]; 5] = [b"SSCAN", b"set", &cursor, b"COUNT", b"500"];
+            let Reply::Array(reply) = clients[page.min(1)].call(&words).unwrap() else { panic!() };
+            let [Reply::Bulk(next), Reply::Array(members)] = &reply[..] else { panic!("{reply:?}") };
+            seen.extend(members.iter().map(|member| format!("{member:?}")));
+            cursor.clone_from(next);
+            if cursor == b"0" {
+                break;
+            }
+        }
+        seen.len()
+    });
+    assert!(seen.contains(&1000), "{seen:?}");
+}
+
+#[test]
+fn touch_counts_as_an_access_under_no_touch() {
+    let server =
+        Server::start(&["--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0", "--lfu-decay-time", "0"]);
+    let mut client = server.connect();
+    assert_eq!(["SET key value", "CLIENT NO-TOUCH ON"].map(|line| call(&mut client, line)), ["OK"; 2]);
+    let frequencies = ["GET key", "TOUCH key"].map(|line| {
+        call(&mut client, line);
+        call(&mut client, "OBJECT FREQ key")
+    });
+    assert_eq!(frequencies, ["5", "6"]);
+}
+
+#[test]
+fn a_replica_publishes_to_its_shard_in_a_transaction_and_in_a_script() {
+    let cluster = Cluster::form(1, 1, &[]);
+    let mut client = cluster.node(1).connect();
+    assert_eq!(["MULTI", "SPUBLISH channel 1"].map(|line| call(&mut client, line)), ["OK", "QUEUED"]);
+    assert_eq!(client.call(&["EXEC"]).unwrap(), Reply::Array(vec![Reply::Int(0)]));
+    assert_eq!(eval(&mut client, "return redis.call('SPUBLISH', 'channel', 1)", &["0"]), Reply::Int(0));
+}

@@ -91,7 +91,7 @@ fn set(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         .map_err(|error| CommandError::Bytes(error.to_string().into_bytes()))?;
     if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"requirepass")) {
         let (server, own) = (cx.server(), cx.client.id);
-        users::bring_up_to_date(server, &mut cx.everyone(), own, |_| false);
+        users::bring_up_to_date(server, &mut cx.everyone(), own);
     }
     let published = cx.data.published();
     // The new limits must be in force before the client gets its reply.

@@ -83,14 +83,13 @@ pub(super) fn terms(config: &Config) -> Terms<'static> {
     Terms { catalog: catalog(), all_channels: config.security.channels == DefaultChannels::All }
 }
 
-/// Puts changed users in force. This closes all connections whose user no longer exists, or is one of `ended` and not
-/// the default user. It also closes connections with a subscription that their user may no longer have.
-pub(super) fn put_in_force(doors: &mut Doors, clients: &mut Clients, users: Users, ended: impl Fn(&User) -> bool) {
+/// Puts changed users in force. This closes all connections whose user no longer exists, and those with a subscription that
+/// their user may no longer have.
+pub(super) fn put_in_force(doors: &mut Doors, clients: &mut Clients, users: Users) {
     let is_fixed = |user: &Arc<User>| [&doors.own, &doors.server].iter().any(|fixed| Arc::ptr_eq(user, fixed));
     for client in clients.iter_mut().filter(|client| !is_fixed(&client.user)) {
-        let is_default = client.user.name() == quorate_acl::DEFAULT;
         match users.get(client.user.name()) {
-            Some(user) if (is_default || !ended(&client.user)) && !listens_to_more(client, user) => {
+            Some(user) if !listens_to_more(client, user) => {
                 client.user = Arc::clone(user);
             }
             _ => client.is_closing = true,

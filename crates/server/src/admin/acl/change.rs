@@ -22,15 +22,15 @@ fn error(parts: &[&[u8]]) -> CommandError {
 }
 
 /// Puts other users in force; see [`users::put_in_force`].
-fn put_in_force(cx: &mut Cx<'_, '_>, users: Users, ended: impl Fn(&User) -> bool) {
+fn put_in_force(cx: &mut Cx<'_, '_>, users: Users) {
     let (data, own) = (cx.data, cx.client.id);
-    users::put_in_force(data, &mut cx.everyone(), own, users, ended);
+    users::put_in_force(data, &mut cx.everyone(), own, users);
 }
 
 pub(super) fn setuser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let terms = users::terms(&cx.data.config.load());
     let users = with_user(&cx.data.published().users, args, terms)?;
-    put_in_force(cx, users, |_| false);
+    put_in_force(cx, users);
     cx.reply().ok();
     Ok(())
 }
@@ -38,7 +38,7 @@ pub(super) fn setuser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 pub(super) fn deluser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let (users, count) = without_users(&cx.data.published().users, args)?;
     if count > 0 {
-        put_in_force(cx, users, |_| false);
+        put_in_force(cx, users);
     }
     cx.reply().count(count);
     Ok(())
@@ -75,8 +75,7 @@ pub(crate) fn without_users(users: &Users, args: Args<'_>) -> Result<(Users, usi
 pub(super) fn load(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let config = cx.data.config.load_full();
     let users = read_file(&config, users::terms(&config))?;
-    // This disconnects the clients of all users but `default`, because their passwords may have changed.
-    put_in_force(cx, users, |_| true);
+    put_in_force(cx, users);
     cx.reply().ok();
     Ok(())
 }

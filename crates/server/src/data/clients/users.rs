@@ -125,37 +125,26 @@ pub fn save(config: &Config, users: &Users) -> std::io::Result<()> {
 
 /// Puts changed users in force. `own` is the client whose command does it.
 ///
-/// This closes all clients whose user no longer exists, or is one of `ended` and not the default user. It also closes
-/// clients with a subscription that their user may no longer have.
-pub fn put_in_force(
-    data: &Data,
-    everyone: &mut Everyone<'_, '_>,
-    own: ClientId,
-    users: Users,
-    ended: impl Fn(&User) -> bool,
-) {
+/// This closes all clients whose user no longer exists, and those with a subscription that their user may no longer have.
+pub fn put_in_force(data: &Data, everyone: &mut Everyone<'_, '_>, own: ClientId, users: Users) {
     let users = Arc::new(users);
     data.publish(|published| published.users = Arc::clone(&users));
-    bring_up_to_date(data, everyone, own, ended);
+    bring_up_to_date(data, everyone, own);
 }
 
 /// Updates every session to the users in force; see [`put_in_force`].
-pub fn bring_up_to_date(data: &Data, everyone: &mut Everyone<'_, '_>, own: ClientId, ended: impl Fn(&User) -> bool) {
+pub fn bring_up_to_date(data: &Data, everyone: &mut Everyone<'_, '_>, own: ClientId) {
     let published = data.published();
-    let is_over = |session: &Session, name: &[u8], user: Option<&Arc<User>>| {
-        let Some(user) = user else { return true };
-        session.user.as_deref().is_some_and(&ended) && name != quorate_acl::DEFAULT || listens_to_more(session, user)
-    };
     let update = |client: &Client, session: &mut Session| {
         let Some(before) = session.user.clone() else { return false };
         let user = published.users.get(before.name());
-        if user.is_some_and(|user| Arc::ptr_eq(user, &before)) && !ended(&before) {
+        if user.is_some_and(|user| Arc::ptr_eq(user, &before)) {
             // Another user has changed. That may still decide whether clients must log in.
             session.judge(published.needs_auth);
             *client.limits.lock() = guard::limits_of(session);
             return false;
         }
-        if is_over(session, before.name(), user) {
+        if user.is_none_or(|user| listens_to_more(session, user)) {
             return true;
         }
         session.user = user.cloned();

@@ -409,7 +409,8 @@ pub fn elsewhere_for_script(
         return Some(CROSS);
     }
     let writes = command.spec.flags.has(Flags::WRITE);
-    let asked = Asked { writes, readonly: session.readonly, asking: true, moves_keys: false };
+    let readonly = session.readonly || command.spec.flags.has(Flags::PUBSUB);
+    let asked = Asked { writes, readonly, asking: true, moves_keys: false };
     if !routing.map.is_ok {
         let text = match routing.reads_when_down {
             false => "ERR Script attempted to execute a command while the cluster is down",

@@ -49,19 +49,19 @@ fn run(cx: &mut Cx<'_>, name: &str, args: Args<'_>) -> Result<(), CommandError> 
     let doors = &mut cx.shell.context.doors;
     let mut reply = ReplyWriter::new(&mut client.out, client.protocol);
     let changed = match name {
-        "setuser" => Some((change::with_user(&doors.users, args, terms)?, false)),
-        "load" => Some((change::read_file(&cx.shell.context.config, terms)?, true)),
+        "setuser" => Some(change::with_user(&doors.users, args, terms)?),
+        "load" => Some(change::read_file(&cx.shell.context.config, terms)?),
         "deluser" => {
             let (users, count) = change::without_users(&doors.users, args)?;
             reply.count(count);
-            users::put_in_force(doors, &mut cx.shell.clients, users, |_| false);
+            users::put_in_force(doors, &mut cx.shell.clients, users);
             return Ok(());
         }
         _ => None,
     };
-    if let Some((users, ends_all)) = changed {
+    if let Some(users) = changed {
         reply.ok();
-        users::put_in_force(doors, &mut cx.shell.clients, users, |_| ends_all);
+        users::put_in_force(doors, &mut cx.shell.clients, users);
         return Ok(());
     }
     match name {
