@@ -51,6 +51,11 @@ fn clients_notice_no_durable_handovers_back_and_forth() {
 }
 
 #[test]
+fn clients_that_are_not_relayed_get_no_unknown_outcome_in_a_durable_handover() {
+    ends_well("witness durable,users,busy-list,scripts,scans,subscribers handover:0,handover:0");
+}
+
+#[test]
 fn a_server_that_forgets_its_data_is_caught_and_leaves_a_script() {
     if !are_possible() {
         return;

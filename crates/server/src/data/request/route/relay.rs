@@ -53,24 +53,25 @@ pub fn divert(
 ) -> Option<Gate> {
     let Role::Replica(following @ Following { relays_until: Some(until), .. }) = &published.role else { return None };
     let state = session.relay.as_deref().filter(|state| state.handover == *until);
-    if destination(session, command, args) == Destination::Here {
+    let (flags, is_relayed) = (command.spec.flags, is_relayed(data, session, *until));
+    if destination(session, command, args) == Destination::Here && (is_relayed || !flags.has(Flags::READONLY)) {
         return None;
     }
     if published.handover {
         // The new primary has not confirmed its role. Until then, this server's data are the latest.
-        return (!following.serves_stale || !command.spec.flags.has(Flags::READONLY)).then_some(Gate::Wait);
+        return (!following.serves_stale || !flags.has(Flags::READONLY)).then_some(Gate::Wait);
     }
     if state.is_some_and(|state| state.runs_here == Some(session.commands)) {
         return None;
     }
-    if !is_relayed(data, session, *until) {
+    if !is_relayed {
         // Durable writes promise a client of the primary that no read is old.
         let is_misled =
             data.commit_point.is_on() && session.waits != Some(false) && session.roles != data.commit_point.roles();
         let error =
             CommandError::text("READONLY This server has handed over, and may have old data. Connect to the primary.");
-        let shows_data = command.spec.flags.any(Flags::READONLY.and(Flags::MAY_REPLICATE)) && !session.observes;
-        return (is_misled && shows_data).then_some(Gate::Refused(error));
+        // Writes get the usual error of a replica.
+        return (is_misled && !flags.has(Flags::WRITE) && !session.observes).then_some(Gate::Refused(error));
     }
     let Some(transaction) = &session.transaction else { return Some(Gate::Relay) };
     let has_watched_here = session.watch.as_ref().filter(|watch| !watch.keys.is_empty());
