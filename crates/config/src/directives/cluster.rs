@@ -468,6 +468,7 @@ pub(super) static TABLE: &[Spec] = &[
     number("cluster-databases", decimal(1, INT), |c| c.cluster.databases.into(), |c, n| c.cluster.databases = n as u32)
         .is(Flags::IMMUTABLE)
         .later()
+        .takes("databases")
         .means("The number of databases that SELECT accepts in a cluster. Give all nodes the same number."),
     kept("cluster-ping-interval", Form::Number(decimal(0, LONG)), "1000", EACH_SECOND).is(Flags::HIDDEN).later(),
     kept(

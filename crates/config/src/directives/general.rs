@@ -279,7 +279,7 @@ pub(super) static TABLE: &[Spec] = &[
     number("databases", decimal(1, INT), |c| c.general.databases.into(), |c, n| c.general.databases = n as u32)
         .is(Flags::IMMUTABLE)
         .takes("databases")
-        .means("The number of databases for SELECT. A cluster node has one."),
+        .means("The number of databases for SELECT. A cluster node uses `cluster-databases` instead."),
     switch("always-show-logo", |c| c.general.always_show_logo, |c, on| c.general.always_show_logo = on)
         .is(Flags::IMMUTABLE)
         .means("Begin the log with the banner, even if the output is no terminal."),
