@@ -19,8 +19,10 @@ fn work(ports: [u16; 3], end: &Receiver<()>) {
     while end.recv_timeout(Duration::from_micros(500)) == Err(RecvTimeoutError::Timeout) {
         let key = format!("user:{}", rng.below(3000));
         let request = if rng.below(10) == 0 { redis::Cmd::set(key, "a value") } else { redis::Cmd::get(key) };
-        // Requests may fail during the failover.
-        let _ = request.exec(&mut connection);
+        // Only a new connection finds the successor of a dead primary.
+        if request.exec(&mut connection).is_err() {
+            connection = client.get_connection().unwrap_or(connection);
+        }
     }
 }
 
