@@ -54,7 +54,13 @@ pub fn divert(
     let Role::Replica(following @ Following { relays_until: Some(until), .. }) = &published.role else { return None };
     let state = session.relay.as_deref().filter(|state| state.handover == *until);
     let (flags, is_relayed) = (command.spec.flags, is_relayed(data, session, *until));
-    if destination(session, command, args) == Destination::Here && (is_relayed || !flags.has(Flags::READONLY)) {
+    // Durable writes promise a client of the primary that no read is old.
+    let is_misled = !is_relayed
+        && !session.observes
+        && data.commit_point.is_on()
+        && session.waits != Some(false)
+        && session.roles != data.commit_point.roles();
+    if destination(session, command, args) == Destination::Here && !(is_misled && command.shows_data) {
         return None;
     }
     if published.handover {
@@ -65,13 +71,10 @@ pub fn divert(
         return None;
     }
     if !is_relayed {
-        // Durable writes promise a client of the primary that no read is old.
-        let is_misled =
-            data.commit_point.is_on() && session.waits != Some(false) && session.roles != data.commit_point.roles();
         let error =
             CommandError::text("READONLY This server has handed over, and may have old data. Connect to the primary.");
         // Writes get the usual error of a replica.
-        return (is_misled && !flags.has(Flags::WRITE) && !session.observes).then_some(Gate::Refused(error));
+        return (is_misled && !flags.has(Flags::WRITE)).then_some(Gate::Refused(error));
     }
     let Some(transaction) = &session.transaction else { return Some(Gate::Relay) };
     let has_watched_here = session.watch.as_ref().filter(|watch| !watch.keys.is_empty());
