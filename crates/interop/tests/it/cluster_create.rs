@@ -6,7 +6,7 @@ use std::process::{Command, Output};
 use quorate_client::Reply;
 use quorate_interop::deployment::Make;
 use quorate_interop::shards::{ask, node};
-use quorate_interop::{Server, await_that, binary, free_port};
+use quorate_interop::{Server, assert_in_time, await_that, binary, free_port};
 
 fn create(nodes: &[Server]) -> Output {
     let addresses = nodes.iter().map(|node| node.address().to_string());
@@ -57,12 +57,14 @@ fn a_node_accepts_writes_as_soon_as_it_reports_a_working_cluster() {
     assert_eq!(ask(&node, "CLUSTER ADDSLOTSRANGE 0 16383"), "OK");
     // A new node waits for 2 s. No new map can be published during the transaction in which that time ends.
     let mut client = node.connect();
-    for line in ["MULTI", "DEBUG SLEEP 2.5", "CLUSTER INFO", "EXEC", "SET key value"] {
+    for line in ["MULTI", "DEBUG SLEEP 3", "CLUSTER INFO", "EXEC", "SET key value"] {
         client.push(&Vec::from_iter(line.split(' ')));
     }
     client.flush().unwrap();
     let [.., exec, set] = [(); 5].map(|()| client.receive().unwrap());
     let Reply::Array(replies) = exec else { panic!("{exec:?}") };
     let Reply::Bulk(info) = &replies[1] else { panic!("{replies:?}") };
-    assert!(info.starts_with(b"cluster_state:fail") || set == Reply::Simple(b"OK".to_vec()), "{set:?}");
+    let is_done = set == Reply::Simple(b"OK".to_vec());
+    assert!(info.starts_with(b"cluster_state:fail") || is_done, "{set:?}");
+    assert_in_time!(is_done, "the request must wait for the map that is due: {set:?}");
 }

@@ -113,6 +113,8 @@ struct Inner {
     has_data: bool,
     /// Number of orders to follow or to lead that replication has not carried out yet.
     turns: usize,
+    /// A request waits for the next map.
+    is_map_awaited: bool,
     fence: Arc<WriteFence>,
 }
 
@@ -129,6 +131,7 @@ impl Node {
             orders: 0,
             has_data: false,
             turns: 0,
+            is_map_awaited: false,
             fence: Arc::clone(&server.fence),
         };
         Node {
@@ -245,6 +248,16 @@ impl Node {
         self.inner.lock().tasks.front().is_some_and(|(barrier, _)| *barrier <= persisted)
     }
 
+    /// Whether a slot map is on disk, and not published yet. Then postponed requests are resumed when it is.
+    pub fn await_newer_map(&self) -> bool {
+        let persisted = self.persisted.load(Ordering::Acquire);
+        let is_due = |(barrier, task): &(u64, Output)| *barrier <= persisted && matches!(task, Output::Publish(_));
+        let mut inner = self.inner.lock();
+        let has_newer = inner.tasks.iter().any(is_due);
+        inner.is_map_awaited |= has_newer;
+        has_newer
+    }
+
     /// Performs the tasks for which the data plane must stand still.
     pub fn perform(&self, server: &Arc<Server>, everyone: &mut Everyone<'_, '_>) {
         self.perform_tasks(server, everyone, self.persisted.load(Ordering::Acquire));
@@ -298,7 +311,7 @@ impl Node {
                 }
                 server.publish(|next| next.cluster = Some(routing));
                 crate::data::request::route::after_change(&server.data);
-                if held_some {
+                if std::mem::take(&mut self.inner.lock().is_map_awaited) || held_some {
                     server.mail_all(|| Mail::Resume);
                 }
                 self.has_new_map.store(true, Ordering::Release);

@@ -162,6 +162,10 @@ impl Drivers for Arc<Server> {
         self.node().is_some_and(|node| node.look(|cluster| cluster.is_replica()))
     }
 
+    fn await_newer_map(&self) -> bool {
+        self.node().is_some_and(|node| node.await_newer_map())
+    }
+
     fn publish_to_cluster(&self, is_sharded: bool, channel: &[u8], payload: &[u8]) {
         if let Some(node) = self.node() {
             node.publish(self, is_sharded, channel, payload);

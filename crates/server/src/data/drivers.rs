@@ -41,6 +41,9 @@ pub trait Drivers: Any + Send + Sync {
     /// Whether the cluster knows this server as a replica. That role takes effect only after loading.
     fn is_cluster_replica(&self) -> bool;
 
+    /// Whether a newer slot map only waits for exclusive access. If so, postponed requests are resumed after it.
+    fn await_newer_map(&self) -> bool;
+
     /// Sends a Pub/Sub message to the other nodes of the cluster, or of the shard.
     fn publish_to_cluster(&self, is_sharded: bool, channel: &[u8], payload: &[u8]);
 

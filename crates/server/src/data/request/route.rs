@@ -110,7 +110,7 @@ pub enum Verdict {
     Here,
     /// It may run if its keys are here, which must be checked under their locks.
     IfPresent,
-    /// It has to wait: writes to its slot are held back until the slot has moved.
+    /// It has to wait: its slot is about to move, or a newer map is about to be published.
     Held,
     /// It may not run here.
     Refused(CommandError),
@@ -125,7 +125,8 @@ pub const ONE_DATABASE: CommandError =
 /// Routes a client's request by the slot map. Clears the client's ASKING flag.
 pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Command, args: Args<'_>) -> Verdict {
     let spec = command.spec;
-    let asking = session.asking || spec.flags.has(Flags::ASKING);
+    let was_asking = session.asking;
+    let asking = was_asking || spec.flags.has(Flags::ASKING);
     let ends_transaction = matches!(command.full_name.as_str(), "exec" | "discard" | "reset");
     if session.transaction.is_none() && spec.name != "multi" || ends_transaction {
         session.asking = false;
@@ -161,7 +162,9 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
     let may_write = asked.writes || spec.flags.has(Flags::MAY_REPLICATE);
     // The target may have the slot already. Durable writes promise that no read is old.
     let may_wait = may_write || data.commit_point.is_on();
-    match decide(routing, command, slot, asked, routing.speaks_otherwise(session)) {
+    let verdict = match decide(routing, command, slot, asked, routing.speaks_otherwise(session)) {
+        // A node that has sent the client here may know the next map already. Both would redirect it to each other.
+        Verdict::Refused(_) if data.drivers().await_newer_map() => Verdict::Held,
         Verdict::Here if may_wait && routing.map.is_held(slot.index() as u16) => Verdict::Held,
         Verdict::IfPresent
             if data.space.databases() > 1 && (changes_database || uses_other_database(command, args)) =>
@@ -169,7 +172,10 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
             Verdict::Refused(ONE_DATABASE)
         }
         verdict => verdict,
-    }
+    };
+    // A request that waits is routed again.
+    session.asking |= was_asking && matches!(verdict, Verdict::Held);
+    verdict
 }
 
 /// Whether a request names a database.
