@@ -275,6 +275,8 @@ impl Cluster {
                 self.grant(id);
             }
             (ExportNews::Verdict(true), Stage::Granted { epoch, .. }) => self.believe(id, epoch),
+            // The refused request may have come behind a grant that the target has accepted.
+            (ExportNews::Refused(_), Stage::Granted { .. }) => self.ask_for_verdict(id),
             (ExportNews::Refused(why), _) => self.end_export(id, Ending::Failed(why)),
             (ExportNews::Verdict(false), Stage::Granted { .. }) => {
                 self.end_export(id, Ending::Failed("The target node has not taken the slots".into()));

@@ -264,3 +264,19 @@ fn a_huge_value_moves_and_nobody_waits_for_it() {
         "a hash of {fields} fields moved in {took:?}; another key's INCR: p50 {half:?}, p99 {most:?}, longest {worst:?}"
     );
 }
+
+/// A source that took a refusal behind its grant for a failure would accept writes again, although the target owns the slots.
+#[test]
+fn keys_that_expire_while_their_slot_changes_hands_do_not_fail_the_move() {
+    let cluster = Cluster::form(2, 0, &["--network-threads", "1", "--hz", "500"]);
+    let fill = "for i = 1, 5000 do redis.call('SET', '{b}' .. i, 1, 'PX', i) end return 0";
+    assert_eq!(cluster.node(0).connect().call(&["EVAL", fill, "1", "{b}"]).unwrap(), Reply::Int(0));
+    for round in 0..8 {
+        let (mut source, number) = (cluster.node(round % 2).connect(), slot(b"b"));
+        let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {number} {number} NODE {}", cluster.id(1 - round % 2));
+        await_that("the owner begins the move", || call(&mut source, &order) == "OK");
+        await_that("the slot has moved", || call(&mut source, "EXISTS {b}").starts_with("MOVED"));
+        has_succeeded(&mut source);
+    }
+    assert!(cluster.running().all(|node| !node.log().contains("was refused")));
+}

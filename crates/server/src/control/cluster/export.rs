@@ -364,6 +364,8 @@ struct Work<'a> {
     options: WriteOptions,
     payload: Vec<u8>,
     drain: Option<Offset>,
+    /// The target may own the slots, and then refuses further requests for them.
+    is_granted: bool,
     said: Instant,
     /// The bytes that were sent up to the end of the copy; `None` before that.
     copied: Option<u64>,
@@ -405,6 +407,7 @@ fn run(server: &Arc<Server>, job: Job, orders: &Receiver<Go>) -> Result<(), End>
         options,
         payload: Vec::new(),
         drain: None,
+        is_granted: false,
         said: Instant::now(),
         copied: None,
     };
@@ -480,6 +483,9 @@ impl Work<'_> {
             self.copy_behind()?;
         } else if let Some((slot, db, cursor)) = self.progress.next() {
             self.copy_bite(slot, db, cursor)?;
+        } else if self.is_granted {
+            // Only expiry changes held slots, and their new owner does that itself.
+            self.tail.position.set(self.server.replog.end());
         } else {
             self.follow_log(self.server.replog.end())?;
         }
@@ -561,6 +567,7 @@ impl Work<'_> {
     }
 
     fn grant(&mut self, epoch: Epoch) -> io::Result<()> {
+        self.is_granted = true;
         if self.pipe.valkey.is_some() {
             self.pipe.say("FAILOVER-GRANTED");
             self.pipe.valkey = Some(Stage::Granted);
