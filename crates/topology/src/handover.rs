@@ -181,6 +181,11 @@ impl SentinelView {
     }
 }
 
+/// Whether a Sentinel's reply to INFO says that it distrusts its clock, and takes no action.
+pub fn is_in_tilt(info: &Reply) -> bool {
+    Info::read(info).flag("sentinel_tilt")
+}
+
 /// The replicas among which a Sentinel will choose, from its reply to SENTINEL REPLICAS. `None` if the operator has
 /// excluded all replicas that it knows.
 pub fn favourites(replicas: &Reply) -> Option<Vec<Address>> {

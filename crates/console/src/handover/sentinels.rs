@@ -51,7 +51,7 @@ struct Sentinel<'a> {
 /// The result of the search for a Sentinel.
 enum Found<'a> {
     Ready(Box<Sentinel<'a>>),
-    /// Those that answer are busy with a failover, or name another primary.
+    /// Those that answer are busy with a failover, in TILT mode, or name another primary.
     Busy,
     Nobody(Failure),
 }
@@ -146,7 +146,10 @@ impl<'a> Handover<'a> {
         let ask = async |hello: &Hello| -> Result<Option<Sentinel<'a>>, Failure> {
             let mut peer = Peer::at(hello.from.clone(), logins);
             let view = SentinelView::read(&peer.ask(&["SENTINEL", "MASTER", &hello.name]).await?);
-            let view = view.filter(|view| view.run_id == run_id && !view.is_failing_over);
+            // In TILT mode, a Sentinel accepts the order and waits for up to 30 s. The login may lack the right to INFO.
+            let info = peer.ask(&["INFO", "sentinel"]).await;
+            let is_tilted = info.is_ok_and(|info| handover::is_in_tilt(&info));
+            let view = view.filter(|view| view.run_id == run_id && !view.is_failing_over && !is_tilted);
             Ok(view.map(|view| Sentinel { peer, name: hello.name.clone(), view }))
         };
         let mut answers: FuturesUnordered<_> = hellos.iter().map(ask).collect();

@@ -78,6 +78,20 @@ fn a_sentinel_of_redis_is_not_asked_while_its_replica_lacks_writes() {
 }
 
 #[test]
+fn no_write_waits_for_a_sentinel_of_redis_in_tilt_mode() {
+    if !is_redis_installed() {
+        return;
+    }
+    let [primary, _replica] = pair("");
+    let sentinel = sentinel_of(&primary, Make::Redis, "sentinel down-after-milliseconds mymaster 60000");
+    assert_eq!(ask(&sentinel, "SENTINEL DEBUG TILT-TRIGGER 1"), "OK");
+    await_that("the Sentinel is in TILT mode", || sentinel.log().contains("+tilt"));
+    let (is_done, said) = run(&mut tool(&primary.address(), 3));
+    assert!(!is_done && !primary.log().contains("FAILOVER HOLD"), "{said}");
+    assert_writes(&primary);
+}
+
+#[test]
 fn a_sentinel_replaces_a_primary_that_dies_in_its_handover() {
     let [mut primary, replica] = stuck_pair("");
     let sentinel = sentinel_of(&primary, Make::Ours, "");
