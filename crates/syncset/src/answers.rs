@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use quorate_stdx::{Offset, ReplId};
 
-use crate::{Addr, Data, Membership};
+use crate::{Addr, Data, Membership, Replica};
 
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
@@ -114,11 +114,18 @@ impl Answers {
     }
 
     /// Whether all members have lost data. The server `id` has the data `own`. Only answers of this term or a later one
-    /// count.
-    pub(crate) fn have_all_lost(&self, id: ReplId, own: &Data, term: u64) -> bool {
+    /// count. A silent member has lost its folder if one of our `replicas` has its address and another id. Any other server there
+    /// proves nothing, because addresses are used again.
+    pub(crate) fn have_all_lost(&self, id: ReplId, own: &Data, term: u64, replicas: &[Replica]) -> bool {
         let data = |member: &ReplId| if *member == id { Some(*own) } else { self.data(member, term) };
-        let mut members = self.counting().flat_map(|membership| &membership.sync).peekable();
-        members.peek().is_some() && members.all(|member| data(member).is_some_and(|data| !data.is_complete))
+        let has_lost = |membership: &Membership, member: &ReplId| {
+            let is_successor = |new: &Replica| new.id != *member && membership.voters.get(member) == Some(&new.addr);
+            let is_replaced = !self.by.contains_key(member) && replicas.iter().any(is_successor);
+            is_replaced || data(member).is_some_and(|data| !data.is_complete)
+        };
+        let mut memberships = self.counting().peekable();
+        memberships.peek().is_some()
+            && memberships.all(|membership| membership.sync.iter().all(|member| has_lost(membership, member)))
     }
 
     pub(crate) fn is_member(&self, id: ReplId) -> bool {
@@ -229,12 +236,12 @@ mod tests {
     fn all_members_of_all_memberships_that_may_count_must_have_lost_data() {
         let mut answers = unheard_removal();
         let own = lost(7).unwrap();
-        assert!(!answers.have_all_lost(id('a'), &own, 0));
+        assert!(!answers.have_all_lost(id('a'), &own, 0, &[]));
         answers.add(id('b'), &addr('b'), 1, Some(&membership((1, 5), 'a', "ab", "abc")), lost(7));
-        assert!(answers.have_all_lost(id('a'), &own, 0));
+        assert!(answers.have_all_lost(id('a'), &own, 0, &[]));
         assert_eq!(answers.richer(id('a'), &own, |_| true), None);
         assert_eq!(answers.richer(id('a'), &lost(6).unwrap(), |_| true), Some(&addr('b')));
-        assert!(!answers.have_all_lost(id('a'), &own, 2), "the answers are too old");
+        assert!(!answers.have_all_lost(id('a'), &own, 2, &[]), "the answers are too old");
     }
 
     #[test]

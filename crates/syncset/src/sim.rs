@@ -190,6 +190,18 @@ mod tests {
     }
 
     #[test]
+    fn a_primary_without_a_record_leads_if_its_only_partner_returns_without_its_folder() {
+        let mut world = small_world("f");
+        world.crash(0, Loss::Certainty);
+        world.crash(1, Loss::Folder);
+        world.restart(0);
+        assert!(!world.watch(3000 * MS, |world| world.leader().is_some()), "the partner may have more");
+        world.restart(1);
+        assert!(world.watch(3000 * MS, |world| world.leader() == Some(0) && world.lists(0, 1)));
+        assert_eq!(world.violation, None);
+    }
+
+    #[test]
     fn a_member_that_stands_still_again_and_again_stays() {
         let mut world = small_world("f");
         for pause in 0..20 {

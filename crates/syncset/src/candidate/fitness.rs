@@ -38,7 +38,8 @@ impl Candidate {
 
     /// Names the voter whose answer was missing in the round that ends.
     pub(super) fn name_awaited(&mut self, core: &mut Core) {
-        let is_only_obstacle = self.election.is_none() && self.answers.have_all_lost(core.id(), &core.own_data(), 0);
+        let is_only_obstacle = self.election.is_none()
+            && self.answers.have_all_lost(core.id(), &core.own_data(), 0, &core.report.replicas);
         if let Some(voter) = self.awaited(core).filter(|_| is_only_obstacle && self.richer(core).is_none()).cloned() {
             self.tell(core, Event::Misses { voter });
         }
@@ -52,7 +53,7 @@ impl Candidate {
             return true;
         }
         let hearing = if core.has_lost_committed() { LONG_HEARING } else { HEARING };
-        self.answers.have_all_lost(core.id(), &own, term)
+        self.answers.have_all_lost(core.id(), &own, term, &core.report.replicas)
             && now.since(self.since) >= hearing
             && self.awaited(core).is_none()
             && self.richer(core).is_none()

@@ -61,6 +61,8 @@ pub struct CommitPoint {
     withholds_acks: AtomicBool,
     /// This server is a primary.
     leads: AtomicBool,
+    /// A server of our shard has asked to follow this one in its present role.
+    has_shard_replica: AtomicBool,
     /// Number of changes of our role.
     roles: AtomicU64,
     /// When a replica of another shard was last refused.
@@ -145,6 +147,7 @@ impl CommitPoint {
             ));
             return false;
         }
+        self.has_shard_replica.fetch_or(replica.shard.is_some(), Ordering::AcqRel);
         let replicas = self.replicas.load();
         let is_member = replicas.as_deref().is_some_and(|replicas| replicas.contains(&id));
         let leads = replicas.is_some() && data.mono().0 < self.lease.load(Ordering::Acquire);
@@ -338,6 +341,7 @@ impl CommitPoint {
     pub fn on_role(&self, data: &Data, leads: bool) {
         if self.leads.swap(leads, Ordering::AcqRel) != leads {
             self.roles.fetch_add(1, Ordering::AcqRel);
+            self.has_shard_replica.store(false, Ordering::Release);
         }
         if !self.is_on() {
             return self.wake(data);
@@ -387,9 +391,12 @@ impl CommitPoint {
 
     /// Whether this primary refuses requests because another server has newer data.
     pub fn lacks_writes(&self, data: &Data) -> bool {
-        self.is_on()
-            && matches!(self.closed(), Some(Closed::Incomplete | Closed::Deposed))
-            && self.refusal(data).is_some()
+        // A replica without a shard has only a copy of our data, and could not lead the shard in our place.
+        let is_outdone = match self.closed() {
+            Some(Closed::Incomplete) => self.has_shard_replica.load(Ordering::Acquire),
+            closed => closed == Some(Closed::Deposed),
+        };
+        self.is_on() && is_outdone && self.refusal(data).is_some()
     }
 
     /// The error for requests about data, if this primary has not been able to accept a write for a while.
