@@ -55,6 +55,11 @@ impl Site {
                 self.start(&[host])?;
             }
         }
+        // cookbook.md: after repeated failures, the next automatic rewrite comes only after a minute or more.
+        if self.deployment.info(host, "INFO persistence").get("aof_last_bgrewrite_status") == Some("err") {
+            self.await_persistence(host)?;
+            self.deployment.say(host, "BGREWRITEAOF")?;
+        }
         Ok(())
     }
 
