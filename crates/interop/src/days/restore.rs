@@ -23,8 +23,9 @@ impl Site {
     }
 
     fn copy_file(&self, from: &Path, to: &Path) -> Done {
-        self.note(format!("cp {} {}", from.display(), to.display()));
-        Ok(fs::copy(from, to).map(drop).map_err(|error| format!("{}: {error}", from.display()))?)
+        self.note(format!("cp {} {}; sync", from.display(), to.display()));
+        let copied = fs::copy(from, to).and_then(|_| fs::File::open(to)?.sync_all());
+        Ok(copied.map_err(|error| format!("{}: {error}", from.display()))?)
     }
 
     fn restore_primary(&mut self, backup: &Path) -> Done {

@@ -268,15 +268,19 @@ fn a_huge_value_moves_and_nobody_waits_for_it() {
 /// A source that took a refusal behind its grant for a failure would accept writes again, although the target owns the slots.
 #[test]
 fn keys_that_expire_while_their_slot_changes_hands_do_not_fail_the_move() {
-    let cluster = Cluster::form(2, 0, &["--network-threads", "1", "--hz", "500"]);
-    let fill = "for i = 1, 5000 do redis.call('SET', '{b}' .. i, 1, 'PX', i) end return 0";
-    assert_eq!(cluster.node(0).connect().call(&["EVAL", fill, "1", "{b}"]).unwrap(), Reply::Int(0));
-    for round in 0..8 {
-        let (mut source, number) = (cluster.node(round % 2).connect(), slot(b"b"));
-        let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {number} {number} NODE {}", cluster.id(1 - round % 2));
-        await_that("the owner begins the move", || call(&mut source, &order) == "OK");
-        await_that("the slot has moved", || call(&mut source, "EXISTS {b}").starts_with("MOVED"));
-        has_succeeded(&mut source);
+    let cluster = Cluster::form(2, 0, &["--network-threads", "1", "--enable-debug-command", "yes"]);
+    let (mut source, number) = (cluster.node(0).connect(), slot(b"b"));
+    // The source must not hear of the target's claim.
+    for line in ["DEBUG SET-ACTIVE-EXPIRE 0", "DEBUG DROP-CLUSTER-PACKET-FILTER -2"] {
+        assert_eq!(call(&mut source, line), "OK");
     }
-    assert!(cluster.running().all(|node| !node.log().contains("was refused")));
+    let fill = "for i = 0, 1999 do redis.call('SET', '{b}' .. i, 1, 'PX', 1) end return 0";
+    assert_eq!(source.call(&["EVAL", fill, "1", "{b}"]).unwrap(), Reply::Int(0));
+    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {number} {number} NODE {}", cluster.id(1));
+    assert_eq!(call(&mut source, &order), "OK");
+    await_that("the target owns the slot", || call(&mut cluster.node(1).connect(), "EXISTS {b}") == "0");
+    // Each read removes a key.
+    (0..2000).for_each(|key| drop(call(&mut source, &format!("EXISTS {{b}}{key}"))));
+    await_that("the migration succeeds", || has_succeeded(&mut source));
+    assert!(call(&mut source, "SET {b} late").starts_with("MOVED"));
 }
