@@ -156,6 +156,8 @@ pub fn forget_watched(cx: &mut Cx<'_, '_>) {
 }
 
 fn exec(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
+    // A change of roles must not turn the errors of a refused transaction into an unknown outcome.
+    cx.session.shows_data |= cx.session.transaction.as_ref().is_none_or(|transaction| !transaction.broken);
     let Some(transaction) = cx.session.transaction.take() else {
         return Err(CommandError::text("ERR EXEC without MULTI"));
     };

@@ -60,7 +60,8 @@ pub fn divert(
         && data.commit_point.is_on()
         && session.waits != Some(false)
         && session.roles != data.commit_point.roles();
-    if destination(session, command, args) == Destination::Here && !(is_misled && command.shows_data) {
+    let shows_data = command.shows_data || command.spec.name == "exec";
+    if destination(session, command, args) == Destination::Here && !(is_misled && shows_data) {
         return None;
     }
     if published.handover {
