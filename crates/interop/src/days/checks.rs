@@ -83,7 +83,7 @@ impl Site {
             self.heal()?;
             let write = |tag: &String| (tag.clone(), vec![words(&format!("SET {tag}probe 1"))]);
             self.wait("the deployment takes writes", |site| site.query(&TAGS.iter().map(write).collect::<Vec<_>>()))?;
-            let is_still_wrong = self.judge_status(Truth::Healthy, &entry)?.is_some();
+            let is_still_wrong = self.await_status(Truth::Healthy, &entry)?.is_some();
             self.violations.extend(is_still_wrong.then_some(violation));
         }
         self.heal()
