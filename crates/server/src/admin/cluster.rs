@@ -44,14 +44,8 @@ static SUBCOMMANDS: &[&Spec] = &[
         .with_tips(VARIES),
     &of("bumpepoch", Exactly(2), ORDER, "3.0.0", "Gives this node the greatest configuration epoch.").with_tips(VARIES),
     &of("cancelslotmigrations", Exactly(2), ORDER, "9.0.0", "Cancels all slot migrations from this node."),
-    &of(
-        "count-failure-reports",
-        Exactly(3),
-        LOOK.and(Flags::ADMIN),
-        "3.0.0",
-        "Counts the nodes that report a node as failing.",
-    )
-    .with_tips(VARIES),
+    &of("count-failure-reports", Exactly(3), LOOK, "3.0.0", "Counts the nodes that report a node as failing.")
+        .with_tips(VARIES),
     &of("countkeysinslot", Exactly(3), Flags::STALE, "3.0.0", "Counts the keys of a slot."),
     &of("delslots", AtLeast(3), ORDER, "3.0.0", "Removes the owners of slots in this node's view."),
     &of("delslotsrange", AtLeast(4), ORDER, "7.0.0", "Removes the owners of slot ranges in this node's view."),

@@ -55,13 +55,13 @@ pub static REPLCONF: Spec = of(
 );
 pub static WAIT: Spec = Spec {
     group: Group::Generic,
-    categories: &["connection"],
+    categories: &["keyspace", "connection"],
     ..of("wait", Arity::Exactly(3), Flags::BLOCKING, "3.0.0", "Waits until replicas have this connection's writes.")
         .with_tips(&["request_policy:all_shards", "response_policy:agg_min"])
 };
 pub static WAITAOF: Spec = Spec {
     group: Group::Generic,
-    categories: &["connection"],
+    categories: &["keyspace", "connection"],
     ..of("waitaof", Arity::Exactly(4), Flags::BLOCKING, "7.2.0", "Waits until this connection's writes are on disk.")
         .with_tips(&["request_policy:all_shards", "response_policy:agg_min"])
 };
