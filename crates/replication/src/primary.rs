@@ -680,10 +680,10 @@ impl Primary {
         addrs.find(|addr| target.is_none_or(|target| target.same_place(addr)))
     }
 
-    /// Whether the replica that announced `target` is online; `None` if there is no such replica.
+    /// Whether the replica that announced `target` is online as INFO shows it; `None` if there is no such replica.
     pub(crate) fn is_online(&self, target: &Addr) -> Option<bool> {
         let peers = self.peers.values().filter(|peer| peer.addr().same_place(target));
-        peers.map(Peer::is_online).reduce(|a, b| a || b)
+        peers.map(Peer::has_snapshot).reduce(|a, b| a || b)
     }
 
     /// The announced address of the replica that `target` means. Sentinels resolve names, so they may send the IP address

@@ -75,6 +75,11 @@ impl Peer {
         matches!(self.stage, Stage::Online)
     }
 
+    /// Whether it receives the stream, or will with its first acknowledgement.
+    pub(super) fn has_snapshot(&self) -> bool {
+        matches!(self.stage, Stage::AwaitingAck { .. } | Stage::Online)
+    }
+
     pub(super) fn good_until(&self, max_lag: Duration) -> Mono {
         self.heard + max_lag
     }
@@ -104,8 +109,7 @@ impl Peer {
             Stage::AwaitingAck { .. } | Stage::Online => PeerState::Online,
             Stage::Done { .. } => PeerState::RdbTransmitted,
         };
-        let streams = matches!(self.stage, Stage::AwaitingAck { .. } | Stage::Online);
-        let lag = if streams { now.since(self.heard) } else { Duration::ZERO };
+        let lag = if self.has_snapshot() { now.since(self.heard) } else { Duration::ZERO };
         PeerView { id, addr: self.addr(), state, offset: self.applied.unwrap_or_default(), lag }
     }
 }
