@@ -103,6 +103,7 @@ fn names(make: Make) -> Option<BTreeSet<String>> {
     let mut client = primary.connect();
     ask(&mut client, "SET a 1 EX 1000");
     await_that("the replica is linked", || field(&mut replica.connect(), "master_link_status") == "up");
+    await_that("the replica has the key", || ask(&mut replica.connect(), "DBSIZE") == Reply::Int(1));
     let mut names = names_in_info("primary", &mut client);
     names.extend(names_in_info("replica", &mut replica.connect()));
     names.extend(names_in_info("node", &mut node.connect()));

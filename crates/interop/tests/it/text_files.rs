@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use quorate_interop::cluster::call;
-use quorate_interop::{Server, binary, free_port};
+use quorate_interop::{Server, await_that, binary, free_port};
 
 type Form = fn(&str) -> Vec<u8>;
 
@@ -27,6 +27,9 @@ fn the_configuration_the_users_the_nodes_and_the_manifest_are_read_in_every_form
         let mut server = Server::start(&options);
         let folder = server.directory().to_owned();
         let id = call(&mut server.connect(), "CLUSTER MYID");
+        await_that("the id is on disk", || {
+            fs::read_to_string(folder.join("nodes.conf")).is_ok_and(|text| text.contains(&id))
+        });
         let library = "#!lua name=kept\nredis.register_function('f', function() return 1 end)";
         server.connect().call(&["FUNCTION", "LOAD", library]).unwrap();
         let save = |file: &str, text: &str| fs::write(folder.join(file), form(text)).unwrap();

@@ -162,7 +162,8 @@ fn moving_comes_only_if_it_is_switched_on_and_costs_the_client_no_state() {
         let streams = states.map(|request| {
             let mut stream = TcpStream::connect(old.address()).unwrap();
             stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-            write!(stream, "HELLO 3\r\nCLIENT MAINT_NOTIFICATIONS ON\r\n{request}\r\n").unwrap();
+            // In one packet, or the request could arrive after the handover.
+            stream.write_all(format!("HELLO 3\r\nCLIENT MAINT_NOTIFICATIONS ON\r\n{request}\r\n").as_bytes()).unwrap();
             stream
         });
         await_that("all listen", || old.info("everything", "maintenance_clients").as_deref() == Some("4"));
