@@ -28,7 +28,7 @@ use crate::workspace::{self, output, root};
 pub(crate) struct Options {
     /// Source of the program
     way: Way,
-    /// With readme: also run the checks that README names (20 minutes more)
+    /// With readme: also run the checks that README names (25 minutes more)
     #[arg(long)]
     ci: bool,
     /// With debian: binary to package (default: a new build with the profile release)
