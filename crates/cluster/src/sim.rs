@@ -34,8 +34,8 @@ mod year;
 #[cfg(test)]
 mod tests {
     use std::ops::Range;
-    use std::sync::atomic::{AtomicU64, Ordering};
 
+    use quorate_sim::{assert_all_pass, assert_caught, play_all};
     use quorate_stdx::print_trace;
 
     use super::reshards::{STEPS, TROUBLES, Trouble};
@@ -52,29 +52,10 @@ mod tests {
         quorate_stdx::seeds(60)
     }
 
-    /// The outcome of each seed, in the order of the seeds. Each processor takes the next seed when it is done with one, because
-    /// some seeds take far longer than others.
-    fn play<T: Send>(seeds: Range<u64>, play: impl Fn(u64) -> T + Sync) -> Vec<(u64, T)> {
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        let next = AtomicU64::new(seeds.start);
-        let take = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| seeds.contains(seed));
-        let mut outcomes: Vec<(u64, T)> = std::thread::scope(|scope| {
-            let part = |_| scope.spawn(|| std::iter::from_fn(take).map(|seed| (seed, play(seed))).collect::<Vec<_>>());
-            let parts: Vec<_> = (0..processors).map(part).collect();
-            parts.into_iter().flat_map(|part| part.join().expect("a seed has panicked")).collect()
-        });
-        outcomes.sort_by_key(|(seed, _)| *seed);
-        outcomes
-    }
-
     #[test]
     fn nothing_breaks_under_faults_and_all_agree_when_they_end() {
         print_trace(|seed| run_traced(seed, None).1);
-        for (seed, outcome) in play(seeds(), |seed| run(seed, None)) {
-            if let Err(violation) = outcome {
-                panic!("seed {seed}: {violation}\nreplay: SIM_SEED={seed} SIM_SEEDS=1, trace: SIM_TRACE={seed}");
-            }
-        }
+        play_all(seeds(), |seed| run(seed, None));
     }
 
     /// A node hears of a new epoch from a third one, and still knows the slots of the earlier epoch.
@@ -85,29 +66,18 @@ mod tests {
 
     #[test]
     fn nothing_breaks_when_replicas_vote() {
-        print_trace(|seed| run_with_voters(seed, true).1);
-        for (seed, outcome) in play(quorate_stdx::seeds(15), |seed| run_with_voters(seed, false).0) {
-            outcome.unwrap_or_else(|violation| panic!("seed {seed}: {violation}\ntrace: SIM_TRACE={seed}"));
-        }
+        assert_all_pass(quorate_stdx::seeds(15), run_with_voters);
     }
 
     #[test]
     fn nothing_breaks_while_slots_move_no_write_is_lost_and_none_doubled() {
-        let (mut successes, mut failures) = (0, 0);
         print_trace(|seed| run_transfers(seed, true, None).trace);
-        let seeds = quorate_stdx::seeds(30);
-        let is_sample = seeds.end - seeds.start < 30;
-        for (seed, outcome) in play(seeds, |seed| run_transfers(seed, false, None)) {
-            if let Err(violation) = outcome.result {
-                panic!("seed {seed}: {violation}\nreplay: SIM_SEED={seed} SIM_SEEDS=1, trace: SIM_TRACE={seed}");
-            }
-            successes += outcome.endings.0;
-            failures += outcome.endings.1;
-        }
-        assert!(
-            is_sample || successes > 0 && failures > 0,
-            "{successes} successes, {failures} failures: it tests too little"
-        );
+        let endings = play_all(quorate_stdx::seeds(30), |seed| {
+            let transfers = run_transfers(seed, false, None);
+            transfers.result.map(|()| transfers.endings)
+        });
+        let has_both = endings.iter().any(|ended| ended.0 > 0) && endings.iter().any(|ended| ended.1 > 0);
+        assert!(endings.len() < 30 || has_both, "no migration succeeds, or none fails");
     }
 
     /// The case that a seed plays: the number of steps of a move, and the trouble after them.
@@ -118,55 +88,39 @@ mod tests {
     /// This many seeds in a row play every trouble after every step of a move. The next ones have other delays.
     const RESHARDS: u64 = (STEPS * TROUBLES.len()) as u64;
 
-    fn play_reshards(seeds: Range<u64>, planted: Option<Planted>) -> Result<(), String> {
-        let outcomes = play(seeds, |seed| {
-            let (steps, trouble) = reshard_of(seed);
-            run_reshard(seed, (steps, trouble), false, planted)
-                .0
-                .map_err(|why| format!("{trouble:?} behind {steps} steps: {why}"))
-        });
-        outcomes.into_iter().try_for_each(|(seed, outcome)| outcome.map_err(|why| format!("seed {seed}: {why}")))
-    }
-
     #[test]
     fn nothing_breaks_when_a_failover_comes_between_two_steps_of_a_move_key_by_key() {
-        print_trace(|seed| run_reshard(seed, reshard_of(seed), true, None).1);
-        play_reshards(quorate_stdx::seeds(RESHARDS), None).unwrap_or_else(|violation| panic!("{violation}"));
+        assert_all_pass(quorate_stdx::seeds(RESHARDS), |seed, is_traced| {
+            run_reshard(seed, reshard_of(seed), is_traced, None)
+        });
     }
 
     #[test]
     fn a_new_primary_that_deletes_keys_which_have_moved_is_caught() {
-        let violation = play_reshards(0..RESHARDS, Some(Planted::DeletesStrays)).expect_err("keys are deleted");
-        assert!(violation.contains("key (0, "), "it was caught as something else: {violation}");
+        assert_caught(Planted::DeletesStrays, RESHARDS, "key (0, ", |seed, bug| {
+            run_reshard(seed, reshard_of(seed), false, bug).0
+        });
     }
 
     #[test]
     fn nothing_breaks_when_a_primary_fails_before_the_replicas_of_another_shard_have_synced() {
         // Each seed takes long: the simulated cluster runs for as long as a full sync.
-        for (seed, outcome) in play(quorate_stdx::seeds(6), |seed| run_merger(seed, None)) {
-            outcome.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
-        }
+        play_all(quorate_stdx::seeds(6), |seed| run_merger(seed, None));
     }
 
     #[test]
     fn a_replica_that_compares_the_offset_of_another_history_is_caught() {
-        let caught = (0..100).find_map(|seed| run_merger(seed, Some(Planted::ComparesHistories)).err());
-        let violation = caught.expect("a shard's data are lost");
-        assert!(violation.contains("key ("), "it was caught as something else: {violation}");
+        assert_caught(Planted::ComparesHistories, 100, "key (", run_merger);
     }
 
     #[test]
     fn a_primary_that_is_cut_off_loses_little_and_one_that_is_not_accepts_every_write() {
-        for (seed, outcome) in play(seeds(), |seed| run_isolation(seed, None)) {
-            outcome.unwrap_or_else(|violation| panic!("seed {seed}: {violation}\nreplay: SIM_SEED={seed} SIM_SEEDS=1"));
-        }
+        play_all(seeds(), |seed| run_isolation(seed, None));
     }
 
     /// Proves that the loss of writes is noticed.
     fn is_caught_in_isolation(bug: Planted) {
-        let caught = (0..500).find_map(|seed| run_isolation(seed, Some(bug)).err());
-        let violation = caught.unwrap_or_else(|| panic!("{bug:?} was not caught"));
-        assert!(violation.contains("were lost"), "{bug:?} was caught as something else: {violation}");
+        assert_caught(bug, 500, "were lost", run_isolation);
     }
 
     #[test]
@@ -181,9 +135,7 @@ mod tests {
 
     #[test]
     fn nodes_with_the_same_configuration_form_one_cluster_and_stay_apart_from_others() {
-        for (seed, outcome) in play(seeds(), |seed| run_joining(seed, None)) {
-            outcome.unwrap_or_else(|violation| panic!("seed {seed}: {violation}\nreplay: SIM_SEED={seed} SIM_SEEDS=1"));
-        }
+        play_all(seeds(), |seed| run_joining(seed, None));
     }
 
     /// Whether a seed of clusters that form by themselves fails with this text.
@@ -204,24 +156,17 @@ mod tests {
     #[test]
     fn a_cluster_gets_an_id_while_its_nodes_are_upgraded_one_by_one() {
         // Each seed takes long.
-        for (seed, outcome) in play(quorate_stdx::seeds(15), run_upgrade) {
-            outcome.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
-        }
+        play_all(quorate_stdx::seeds(15), run_upgrade);
     }
 
     #[test]
     fn the_same_seed_gives_the_same_trace() {
-        for seed in [1, 500] {
-            let (first, second) = (run_traced(seed, None).1, run_traced(seed, None).1);
-            assert!(first.lines().count() > 100, "seed {seed} does too little to be a test");
-            assert!(first == second, "seed {seed} gives two traces");
-        }
+        quorate_sim::assert_replays([1, 500], 100, |seed| run_traced(seed, None).1);
     }
 
     /// Seeds can't test a case that they never reach.
     #[test]
     fn the_seeds_reach_every_corner_that_has_a_name() {
-        let traces: String = (0..100).map(|seed| run_traced(seed, None).1).collect();
         let corners = [
             "ElectionWon",
             "VoteGranted",
@@ -242,8 +187,7 @@ mod tests {
             "HandshakeDone",
             "Forgotten",
         ];
-        let missed: Vec<_> = corners.iter().filter(|corner| !traces.contains(**corner)).collect();
-        assert!(missed.is_empty(), "never seen: {missed:?}");
+        quorate_sim::assert_reached(0..100, &corners, |seed| run_traced(seed, None).1);
     }
 
     #[test]
@@ -280,10 +224,7 @@ mod tests {
 
     /// Proves that a checker works: with the bug in place, some seed must fail with a text that contains `property`.
     fn is_caught(bug: Planted, property: &str) {
-        let tried = 4000;
-        let caught = (0..tried).find_map(|seed| run(seed, Some(bug)).err().map(|violation| (seed, violation)));
-        let Some((seed, violation)) = caught else { panic!("{bug:?} was not caught by {tried} seeds") };
-        assert!(violation.contains(property), "{bug:?}, seed {seed}, was caught as something else: {violation}");
+        assert_caught(bug, 4000, property, run);
     }
 
     #[test]
@@ -302,16 +243,11 @@ mod tests {
     }
     #[test]
     fn nothing_breaks_in_a_year_without_an_operator() {
-        print_trace(|seed| super::year::run(seed, true, None).1);
-        for (seed, outcome) in play(quorate_stdx::seeds(4), |seed| super::year::run(seed, false, None).0) {
-            outcome.unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
-        }
+        assert_all_pass(quorate_stdx::seeds(4), |seed, is_traced| super::year::run(seed, is_traced, None));
     }
 
     fn is_caught_in_a_year(bug: Planted, text: &str) {
-        let caught = (0..40).find_map(|seed| super::year::run(seed, false, Some(bug)).0.err());
-        let violation = caught.unwrap_or_else(|| panic!("{bug:?} was not caught"));
-        assert!(violation.contains(text), "{bug:?} was caught as something else: {violation}");
+        assert_caught(bug, 40, text, |seed, bug| super::year::run(seed, false, bug).0);
     }
 
     #[test]
@@ -336,16 +272,12 @@ mod tests {
 
     #[test]
     fn new_nodes_get_work_and_one_that_leaves_is_released() {
-        for seed in quorate_stdx::seeds(5) {
-            super::balance::grow_and_shrink(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
-        }
+        play_all(quorate_stdx::seeds(5), super::balance::grow_and_shrink);
     }
 
     #[test]
     fn no_node_remembers_those_that_were_replaced() {
-        for seed in quorate_stdx::seeds(50) {
-            super::balance::replace_all(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
-        }
+        play_all(quorate_stdx::seeds(50), super::balance::replace_all);
     }
 
     /// Prints measurements of a large cluster, and draws them into the file SIM_SVG: `cargo xtask cluster large`.

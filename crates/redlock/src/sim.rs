@@ -43,51 +43,23 @@ mod tests {
         quorate_stdx::print_trace(|seed| {
             run(seed, None, true).map_or_else(|violation| violation, |outcome| outcome.trace)
         });
-        let seeds = quorate_stdx::seeds(10_000);
-        let count = seeds.end - seeds.start;
-        let share = |skip| seeds.clone().skip(skip).step_by(2);
-        // Two threads, since most machines have at least two cores, and seeds are independent.
-        let mut sum = Outcome::default();
-        std::thread::scope(|scope| {
-            let other = scope.spawn(|| run_all(share(1)));
-            sum.add(&run_all(share(0)));
-            sum.add(&other.join().unwrap());
-        });
+        let outcomes = quorate_sim::play_all(quorate_stdx::seeds(10_000), |seed| run(seed, None, false));
+        let (count, mut sum) = (outcomes.len(), Outcome::default());
+        outcomes.iter().for_each(|outcome| sum.add(outcome));
         println!("{count} seeds: {sum:?}");
         if count >= 10_000 {
             assert!(sum.reaches_all(), "something was never seen: {sum:?}");
         }
     }
 
-    fn run_all(seeds: impl Iterator<Item = u64>) -> Outcome {
-        let mut sum = Outcome::default();
-        for seed in seeds {
-            match run(seed, None, false) {
-                Ok(outcome) => sum.add(&outcome),
-                Err(violation) => {
-                    panic!("seed {seed}: {violation}\nreplay: SIM_SEED={seed} SIM_SEEDS=1, trace: SIM_TRACE={seed}")
-                }
-            }
-        }
-        sum
-    }
-
     #[test]
     fn the_same_seed_gives_the_same_trace() {
-        for seed in [1, 2, 3, 500, 1_000_000] {
-            let trace = || run(seed, None, true).unwrap().trace;
-            let (first, second) = (trace(), trace());
-            assert!(first.lines().count() > 50, "seed {seed} does too little to be a test");
-            assert!(first == second, "seed {seed} gives two traces");
-        }
+        quorate_sim::assert_replays([1, 2, 3, 500, 1_000_000], 50, |seed| run(seed, None, true).unwrap().trace);
     }
 
     /// Checks that a checker works: with the planted bug, some seed must fail with this message.
     fn is_caught(bug: Planted, property: &str) {
-        let caught = (0..TRIES).find_map(|seed| run(seed, Some(bug), false).err().map(|violation| (seed, violation)));
-        let Some((seed, violation)) = caught else { panic!("{bug:?} was not caught by {TRIES} seeds") };
-        assert!(violation.contains(property), "{bug:?}, seed {seed}, was caught as something else: {violation}");
-        println!("{bug:?}: seed {seed}: {violation}");
+        quorate_sim::assert_caught(bug, TRIES, property, |seed, bug| run(seed, bug, false).map(drop));
     }
 
     #[test]

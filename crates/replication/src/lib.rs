@@ -45,8 +45,6 @@ mod replication;
 mod resync;
 #[cfg(test)]
 mod sim;
-#[cfg(test)]
-mod trace;
 mod view;
 mod wakes;
 pub mod wire;

@@ -3,11 +3,11 @@
 //! - `world.rs`: the queue of events, and the drivers of all nodes.
 //! - `node.rs`: a model of one server's data. The dataset is a set of write numbers. The log is a list of entries, and
 //!   a hash identifies each of its prefixes.
-//! - `net.rs`: connections that keep messages in order, with delays, cuts and partitions.
+//! - `net.rs`: the messages, and the state of a connection.
 //! - `checks.rs`: one function for each property that must hold.
 //! - `swarm.rs`: draws a deployment and its faults from a seed, ends the faults, and then requires convergence.
 //!
-//! Requests and replies cross the network as the bytes of `wire.rs`. `trace.rs` formats the trace of a run.
+//! Requests and replies cross the network as the bytes of `wire.rs`.
 
 pub(crate) mod checks;
 pub(crate) mod net;
@@ -17,7 +17,7 @@ pub(crate) mod world;
 
 #[cfg(test)]
 mod tests {
-    use super::swarm::{run, run_traced};
+    use super::swarm::play;
     use crate::config::Planted;
 
     /// A planted bug must show within this many seeds.
@@ -25,27 +25,17 @@ mod tests {
 
     #[test]
     fn nothing_breaks_under_faults_and_all_converge_when_they_end() {
-        quorate_stdx::print_trace(|seed| run_traced(seed, None).1);
-        for seed in quorate_stdx::seeds(3000) {
-            if let Err(violation) = run(seed, None) {
-                panic!("seed {seed}: {violation}\nreplay: SIM_SEED={seed} SIM_SEEDS=1, trace: SIM_TRACE={seed}");
-            }
-        }
+        quorate_sim::assert_all_pass(quorate_stdx::seeds(3000), |seed, is_traced| play(seed, None, is_traced));
     }
 
     #[test]
     fn the_same_seed_gives_the_same_trace() {
-        for seed in [1, 2, 3, 500, 1_000_000] {
-            let (first, second) = (run_traced(seed, None).1, run_traced(seed, None).1);
-            assert!(first.lines().count() > 100, "seed {seed} does too little to be a test");
-            assert!(first == second, "seed {seed} gives two traces");
-        }
+        quorate_sim::assert_replays([1, 2, 3, 500, 1_000_000], 100, |seed| play(seed, None, true).1);
     }
 
     /// Checks that the seeds reach all these cases. Cases that they miss are not tested.
     #[test]
     fn the_seeds_reach_every_corner_that_has_a_name() {
-        let traces: String = (0..1100).map(|seed| run_traced(seed, None).1).collect();
         let corners = [
             "Diverged",
             "ForeignHistory",
@@ -85,15 +75,12 @@ mod tests {
             "phase: Awaiting",
             "phase: Connecting",
         ];
-        let missed: Vec<_> = corners.iter().filter(|corner| !traces.contains(**corner)).collect();
-        assert!(missed.is_empty(), "never seen: {missed:?}");
+        quorate_sim::assert_reached(0..1100, &corners, |seed| play(seed, None, true).1);
     }
 
     /// Shows that a check works: with this bug, a seed must fail, and the message must contain `property`.
     fn is_caught(bug: Planted, property: &str) {
-        let caught = (0..TRIES).find_map(|seed| run(seed, Some(bug)).err().map(|violation| (seed, violation)));
-        let Some((seed, violation)) = caught else { panic!("{bug:?} was not caught by {TRIES} seeds") };
-        assert!(violation.contains(property), "{bug:?}, seed {seed}, was caught as something else: {violation}");
+        quorate_sim::assert_caught(bug, TRIES, property, |seed, bug| play(seed, bug, false).0);
     }
 
     #[test]

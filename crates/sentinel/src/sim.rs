@@ -31,65 +31,40 @@ pub(crate) enum Planted {
     VotesUnheard,
 }
 
-/// Plays one seed with a planted bug, if there is one. Returns the first violation, and on request a trace with a line
-/// for each event and action.
-pub(crate) type Play = fn(u64, Option<Planted>, bool) -> (Result<(), String>, String);
+/// Plays one seed, with a planted bug if there is one, and with a trace on request.
+pub(crate) type Play = fn(u64, Option<Planted>, bool) -> quorate_sim::Outcome;
 
 mod tests {
-    use std::ops::Range;
+    use quorate_sim::assert_all_pass;
 
     use super::newcomers::{fail_early, lose_disk};
     use super::swarm::play;
     use super::{Planted, Play};
 
-    /// Plays all seeds. All processor cores share the work.
-    fn play_all(play: Play, all: &Range<u64>) {
-        quorate_stdx::print_trace(|seed| play(seed, None, true).1);
-        let threads = std::thread::available_parallelism().map_or(1, |count| count.get());
-        let failures: Vec<String> = std::thread::scope(|scope| {
-            let work = |thread: usize| {
-                let mut seeds = all.clone().skip(thread).step_by(threads);
-                move || seeds.find_map(|seed| play(seed, None, false).0.err().map(|why| format!("seed {seed}: {why}")))
-            };
-            let workers: Vec<_> = (0..threads).map(|thread| scope.spawn(work(thread))).collect();
-            workers.into_iter().filter_map(|worker| worker.join().expect("a seed does not panic")).collect()
-        });
-        if let Some(failure) = failures.into_iter().next() {
-            panic!("{failure}\ntrace: cargo xtask sim NAME --trace SEED");
-        }
-    }
-
     #[test]
     fn nothing_breaks_under_faults_and_all_agree_when_they_end() {
-        play_all(play, &quorate_stdx::seeds(500));
+        assert_all_pass(quorate_stdx::seeds(500), |seed, is_traced| play(seed, None, is_traced));
     }
 
     #[test]
     fn a_failover_right_after_the_start_takes_no_longer_than_a_later_one() {
-        play_all(fail_early, &quorate_stdx::seeds(200));
+        assert_all_pass(quorate_stdx::seeds(200), |seed, is_traced| fail_early(seed, None, is_traced));
     }
 
     #[test]
     fn a_sentinel_can_lose_its_disk_at_any_step_of_an_election() {
-        play_all(lose_disk, &quorate_stdx::seeds(400));
+        assert_all_pass(quorate_stdx::seeds(400), |seed, is_traced| lose_disk(seed, None, is_traced));
     }
 
     #[test]
     fn the_same_seed_gives_the_same_trace() {
-        let mut lines = 0;
-        for seed in (0..20).chain([500, 1_000_000]) {
-            let (first, second) = (play(seed, None, true).1, play(seed, None, true).1);
-            lines += first.lines().count();
-            assert!(first == second, "seed {seed} gives two traces");
-        }
-        assert!(lines > 2000, "{lines} lines are too few to be a test");
+        quorate_sim::assert_replays((0..20).chain([500, 1_000_000]), 10, |seed| play(seed, None, true).1);
     }
 
     /// The simulation can't test events that no seed causes.
     #[test]
     fn the_seeds_reach_every_corner_that_has_a_name() {
-        let traces: String = (0..150).map(|seed| play(seed, None, true).1).collect();
-        for corner in [
+        let corners = [
             "+sdown",
             "-sdown",
             "+odown",
@@ -119,9 +94,8 @@ mod tests {
             "restarts with its disk",
             "restarts without its disk",
             "is told to follow with other data",
-        ] {
-            assert!(traces.contains(corner), "no seed reaches {corner}");
-        }
+        ];
+        quorate_sim::assert_reached(0..150, &corners, |seed| play(seed, None, true).1);
     }
 
     #[test]
@@ -134,10 +108,7 @@ mod tests {
             (Planted::VotesUnheard, lose_disk),
         ];
         for (planted, play) in bugs {
-            let caught = (0..2000).find_map(|seed| play(seed, Some(planted), false).0.err().map(|why| (seed, why)));
-            let (seed, why) = caught.unwrap_or_else(|| panic!("{planted:?} is never caught"));
-            println!("{planted:?}: seed {seed}: {why}");
-            assert!(play(seed, None, false).0.is_ok(), "seed {seed} fails without the bug too");
+            quorate_sim::assert_caught(planted, 2000, "", |seed, bug| play(seed, bug, false).0);
         }
     }
 }

@@ -18,95 +18,55 @@ mod swarm;
 mod world;
 
 mod tests {
+    use quorate_sim::{assert_all_pass, assert_caught};
     use quorate_stdx::{Machine, Rng};
 
     use super::host::Loss;
     use super::maintenance;
     use super::net::Net;
-    use super::swarm::{run, run_traced};
+    use super::swarm::play;
     use super::world::{MS, World};
     use crate::Input;
     use crate::planted::Planted;
 
-    /// Plays a seed, with a planted bug or without.
-    type Run = fn(u64, Option<Planted>) -> Result<(), String>;
-
-    fn maintain(seed: u64, planted: Option<Planted>) -> Result<(), String> {
-        maintenance::play(seed, planted, false).0
-    }
-
-    /// The bug that `SIM_BUG` names for a trace.
+    /// The bug that `SIM_BUG` names.
     fn named_bug() -> Option<Planted> {
-        let bug = std::env::var("SIM_BUG").unwrap_or_default();
+        let bug = std::env::var("SIM_BUG").ok()?;
         Planted::UNDER_FAULTS.into_iter().chain(Planted::IN_MAINTENANCE).find(|planted| format!("{planted:?}") == bug)
-    }
-
-    /// Plays the seeds of a test on all processor cores.
-    fn assert_all_pass(test: &str, all: std::ops::Range<u64>, run: Run) {
-        let threads = std::thread::available_parallelism().map_or(1, |count| count.get());
-        let first_failure = |thread: usize| {
-            let mut seeds = all.clone().skip(thread).step_by(threads);
-            seeds.find_map(|seed| run(seed, None).err().map(|why| (seed, why)))
-        };
-        let failures: Vec<(u64, String)> = std::thread::scope(|scope| {
-            let workers: Vec<_> = (0..threads).map(|thread| scope.spawn(move || first_failure(thread))).collect();
-            workers.into_iter().filter_map(|worker| worker.join().expect("a seed does not panic")).collect()
-        });
-        if let Some((seed, why)) = failures.into_iter().min() {
-            panic!("seed {seed}: {why}\ntrace: cargo xtask sim syncset::{test} --trace {seed}");
-        }
     }
 
     #[test]
     fn nothing_breaks() {
-        quorate_stdx::print_trace(|seed| run_traced(seed, named_bug()).1);
-        assert_all_pass("nothing_breaks", quorate_stdx::seeds(10_000), run);
+        assert_all_pass(quorate_stdx::seeds(10_000), |seed, is_traced| play(seed, named_bug(), is_traced));
     }
 
     #[test]
     fn maintenance_loses_nothing_and_needs_no_force() {
-        quorate_stdx::print_trace(|seed| maintenance::play(seed, named_bug(), true).1);
-        assert_all_pass("maintenance_loses_nothing_and_needs_no_force", quorate_stdx::seeds(420), maintain);
-    }
-
-    /// Each bug must fail within the seeds, and the same seed must pass without it.
-    fn assert_all_caught(bugs: &[Planted], seeds: u64, run: Run) {
-        let mut missed = Vec::new();
-        for planted in bugs {
-            match (0..seeds).find_map(|seed| run(seed, Some(*planted)).err().map(|why| (seed, why))) {
-                Some((seed, why)) => {
-                    println!("{planted:?}: seed {seed}: {why}");
-                    assert_eq!(run(seed, None), Ok(()), "seed {seed} fails without {planted:?}, too");
-                }
-                None => missed.push(planted),
-            }
-        }
-        assert!(missed.is_empty(), "never caught: {missed:?}");
+        assert_all_pass(quorate_stdx::seeds(420), |seed, is_traced| maintenance::play(seed, named_bug(), is_traced));
     }
 
     #[test]
     fn each_planted_bug_is_caught() {
-        assert_all_caught(&Planted::UNDER_FAULTS, 3000, run);
+        for bug in Planted::UNDER_FAULTS {
+            assert_caught(bug, 3000, "", |seed, bug| play(seed, bug, false).0);
+        }
     }
 
     #[test]
     fn each_planted_bug_of_maintenance_is_caught() {
-        assert_all_caught(&Planted::IN_MAINTENANCE, 420, maintain);
+        for bug in Planted::IN_MAINTENANCE {
+            assert_caught(bug, 420, "", |seed, bug| maintenance::play(seed, bug, false).0);
+        }
     }
 
     #[test]
     fn the_same_seed_gives_the_same_trace() {
-        for seed in (0..20).chain([1_000_000]) {
-            let (first, second) = (run_traced(seed, None).1, run_traced(seed, None).1);
-            assert!(first.lines().count() > 50, "seed {seed} does too little to be a test");
-            assert!(first == second, "seed {seed} gives two traces");
-        }
+        quorate_sim::assert_replays((0..20).chain([1_000_000]), 50, |seed| play(seed, None, true).1);
     }
 
     /// The simulation can't test events that no seed causes.
     #[test]
     fn the_seeds_reach_every_corner_that_has_a_name() {
-        let traces: String = (0..500).map(|seed| run_traced(seed, None).1).collect();
         let corners = [
             "Founded",
             "Elected",
@@ -123,8 +83,7 @@ mod tests {
             "loses: Folder",
             "loses: Certainty",
         ];
-        let missed: Vec<_> = corners.iter().filter(|corner| !traces.contains(**corner)).collect();
-        assert!(missed.is_empty(), "never seen: {missed:?}");
+        quorate_sim::assert_reached(0..500, &corners, |seed| play(seed, None, true).1);
     }
 
     /// Two servers and their witnesses, after the shard was founded.
@@ -214,7 +173,7 @@ mod tests {
     #[test]
     fn a_member_that_is_cut_off_leaves_within_150_ms() {
         let mut world = small_world("f");
-        world.net.isolate(&[1]);
+        world.net.paths.isolate(&[1]);
         assert!(world.watch(150 * MS, |world| !world.lists(0, 1)), "writes still wait for it");
     }
 
@@ -241,11 +200,11 @@ mod tests {
         "abc".chars().for_each(|name| world.add(name, 0, (name != 'a').then_some(0), true));
         (0..3).for_each(|host| world.restart(host));
         world.run(500 * MS);
-        world.net.isolate(&[1]);
+        world.net.paths.isolate(&[1]);
         world.run(500 * MS);
         world.promote(1);
         world.run(500 * MS);
-        world.net.heal();
+        world.net.paths.heal();
         assert!(world.watch(12_000 * MS, |world| world.lists(0, 1)), "it stays a primary that refuses everything");
         assert_eq!(world.violation, None);
     }
@@ -277,8 +236,8 @@ mod tests {
             let mut world = small_world("f");
             world.is_directed = false;
             world.run(moment * MS);
-            world.net.block(1, 0);
-            world.net.block(2, 0);
+            world.net.paths.block(1, 0);
+            world.net.paths.block(2, 0);
             world.run(500 * MS);
             assert!(world.lists(1, 1), "deaf after {moment} ms");
         }
@@ -287,7 +246,7 @@ mod tests {
     #[test]
     fn a_silent_voter_stays_while_a_member_returns_as_a_new_server() {
         for seed in [191_476, 388_039] {
-            run(seed, None).expect("the shard keeps a majority");
+            play(seed, None, false).0.expect("the shard keeps a majority");
         }
     }
 
@@ -334,7 +293,7 @@ mod tests {
         world.add('f', 0, None, false);
         (0..2).for_each(|host| world.restart(host));
         assert!(world.watch(500 * MS, |world| world.leader() == Some(0) && world.hosts[1].is_whole()));
-        world.net.block(0, 1);
+        world.net.paths.block(0, 1);
         world.restart(2);
         assert!(world.watch(200 * MS, |world| voters(world) == "abf" && world.hosts[2].saved.votes.len() == 1));
         world.crash(0, Loss::Nothing);

@@ -32,6 +32,7 @@ use Imports::{All, Only};
 pub(super) const LAYERS: &[Layer] = &[
     layer(FEATURES, Only(&[])),
     layer("quorate-stdx", Only(&[])),
+    layer(SIM, Only(&["quorate-stdx"])),
     layer("quorate-resp", Only(&["quorate-stdx"])),
     layer("quorate-values", Only(&["quorate-resp", "quorate-stdx"])),
     layer("quorate-keyspace", Only(&["quorate-values", "quorate-resp", "quorate-stdx"])),
@@ -93,6 +94,9 @@ pub(super) const LAYERS: &[Layer] = &[
 /// It has no code, so every crate may depend on it.
 pub(super) const FEATURES: &str = "quorate-features";
 
+/// The tests of every crate may import it, and no other code.
+const SIM: &str = "quorate-sim";
+
 /// No crate may import these.
 const TOPS: &[&str] = &["quorate", "quorate-bench", "quorate-interop", "xtask"];
 
@@ -144,6 +148,7 @@ fn refused(layer: &Layer, target: &str, is_ours: bool, is_dev: bool) -> Option<S
             return Some(format!("{name} must not import {target}: no crate may"));
         }
         let allowed = match layer.imports {
+            _ if target == SIM => is_dev,
             All => true,
             Only(allowed) => allowed.contains(&target) || target == FEATURES,
         };

@@ -629,42 +629,19 @@ pub(crate) fn run(seed: u64, planted: Option<Planted>) -> Result<usize, String> 
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-
     use super::*;
-
-    /// Plays seeds on all processors. Returns the number of changes, or the violation of the smallest seed that has one.
-    fn play(seeds: std::ops::Range<u64>, planted: Option<Planted>) -> Result<usize, String> {
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        let next = AtomicU64::new(seeds.start);
-        let take = || Some(next.fetch_add(1, Ordering::Relaxed)).filter(|seed| seeds.contains(seed));
-        let part = || -> Result<usize, (u64, String)> {
-            std::iter::from_fn(take).map(|seed| run(seed, planted).map_err(|why| (seed, why))).sum()
-        };
-        let outcomes: Vec<_> = std::thread::scope(|scope| {
-            let parts: Vec<_> = (0..processors).map(|_| scope.spawn(part)).collect();
-            parts.into_iter().map(|part| part.join().expect("a seed has panicked")).collect()
-        });
-        let failure = outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).min();
-        match failure {
-            Some((seed, why)) => Err(format!("seed {seed}: {why}\nreplay: SIM_SEED={seed} SIM_SEEDS=1")),
-            None => Ok(outcomes.into_iter().flatten().sum()),
-        }
-    }
 
     #[test]
     fn clusters_come_to_rest_and_never_make_two_changes_at_once_or_lose_a_copy() {
-        let seeds = quorate_stdx::seeds(10_000);
-        let count = seeds.end - seeds.start;
-        let changes = play(seeds, None).unwrap_or_else(|violation| panic!("{violation}"));
+        let outcomes = quorate_sim::play_all(quorate_stdx::seeds(10_000), |seed| run(seed, None));
+        let (count, changes) = (outcomes.len(), outcomes.iter().sum::<usize>());
         println!("{changes} changes in {count} clusters");
-        assert!(count < 100 || changes as u64 > count / 2, "{changes} changes are too few for a test");
+        assert!(count < 100 || changes > count / 2, "{changes} changes are too few for a test");
     }
 
     /// Proves that a checker works.
     fn is_caught(bug: Planted, property: &str) {
-        let violation = play(0..20_000, Some(bug)).expect_err("the bug must be caught");
-        assert!(violation.contains(property), "{bug:?} was caught as something else: {violation}");
+        quorate_sim::assert_caught(bug, 20_000, property, |seed, bug| run(seed, bug).map(drop));
     }
 
     #[test]

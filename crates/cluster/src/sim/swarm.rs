@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_sim::{Outcome, Trace};
 use quorate_stdx::{Mono, Rng};
 
 use super::reshards::Trouble;
@@ -32,7 +33,7 @@ pub(crate) fn run(seed: u64, planted: Option<Planted>) -> Result<(), String> {
 
 /// Slots move between primaries without replicas while clients write. The processes die and come back with their data. No
 /// acknowledged write may be lost or doubled.
-pub(crate) fn run_transfers(seed: u64, traced: bool, planted: Option<Planted>) -> Outcome {
+pub(crate) fn run_transfers(seed: u64, traced: bool, planted: Option<Planted>) -> Transfers {
     let mut swarm = Swarm::new(seed, planted);
     let hosts = if is_long(seed) { 3 + swarm.rng.below(3) as usize } else { 3 };
     let config = Config { full_coverage: false, ..swarm.world.config().clone() };
@@ -40,12 +41,12 @@ pub(crate) fn run_transfers(seed: u64, traced: bool, planted: Option<Planted>) -
     (swarm.primaries, swarm.replicas) = (hosts, 0);
     // In the worst case, a source waits as long as an election.
     swarm.length = swarm.length.max(Duration::from_secs(10));
-    swarm.world.trace = traced.then(String::new);
+    swarm.world.trace = Trace::new(traced);
     let result = swarm.play_transfers();
-    Outcome { result, trace: swarm.world.trace.take().unwrap_or_default(), endings: swarm.world.endings }
+    Transfers { result, trace: swarm.world.trace.take(), endings: swarm.world.endings }
 }
 
-pub(crate) struct Outcome {
+pub(crate) struct Transfers {
     pub(crate) result: Result<(), String>,
     pub(crate) trace: String,
     /// Numbers of successful and other ends of migrations.
@@ -58,11 +59,11 @@ pub(super) fn run_reshard(
     (steps, trouble): (usize, Trouble),
     traced: bool,
     planted: Option<Planted>,
-) -> (Result<(), String>, String) {
+) -> Outcome {
     let mut swarm = Swarm::new(seed, planted).of(3, 1);
-    swarm.world.trace = traced.then(String::new);
+    swarm.world.trace = Trace::new(traced);
     let outcome = swarm.play_reshard(steps, trouble);
-    (outcome, swarm.world.trace.take().unwrap_or_default())
+    (outcome, swarm.world.trace.take())
 }
 
 /// A shard joins another one, whose primary soon fails.
@@ -94,11 +95,11 @@ pub(super) fn run_upgrade(seed: u64) -> Result<(), String> {
     Swarm::new(seed, None).of(3, 1).play_upgrade()
 }
 
-pub(crate) fn run_traced(seed: u64, planted: Option<Planted>) -> (Result<(), String>, String) {
+pub(crate) fn run_traced(seed: u64, planted: Option<Planted>) -> Outcome {
     let mut swarm = Swarm::new(seed, planted);
-    swarm.world.trace = Some(String::new());
+    swarm.world.trace = Trace::new(true);
     let outcome = swarm.play();
-    (outcome, swarm.world.trace.take().unwrap_or_default())
+    (outcome, swarm.world.trace.take())
 }
 
 /// Time from `fault` of the first host, a primary, until one of its replicas leads in its place.

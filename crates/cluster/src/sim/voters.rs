@@ -3,18 +3,20 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_sim::{Outcome, Trace};
+
 use super::swarm::Swarm;
 use super::world::{Fault, World};
 use crate::config::Planted;
 use crate::{Config, Input, Order, VotePolicy};
 
 /// The usual faults of a seed.
-pub(super) fn run_with_voters(seed: u64, is_traced: bool) -> (Result<(), String>, String) {
+pub(super) fn run_with_voters(seed: u64, is_traced: bool) -> Outcome {
     let mut swarm = Swarm::new(seed, None);
     let config = Config { vote_policy: VotePolicy::Always, ..swarm.world.config().clone() };
     swarm.world = World::new(swarm.world.processes.len(), config, seed);
-    swarm.world.trace = is_traced.then(String::new);
-    (swarm.play(), swarm.world.trace.take().unwrap_or_default())
+    swarm.world.trace = Trace::new(is_traced);
+    (swarm.play(), swarm.world.trace.take())
 }
 
 /// Three primaries with a replica each, at a node timeout of 1 s.

@@ -4,12 +4,11 @@
 //! no connection is refused. If a process dies, its connections close and its host refuses new ones. If a host loses power, neither
 //! happens. A node finds only its persisted state again.
 
-use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
-use std::fmt::Write as _;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_sim::{Queue, Trace};
 use quorate_stdx::{Machine as _, Mono, Now, Rng, UnixMs};
 
 use super::checks::{Witness, check_slot};
@@ -46,35 +45,6 @@ struct Line {
     /// Arrival time of the last message at the other end. The next one must not overtake it.
     last: Mono,
 }
-
-/// An event in the queue.
-struct Due {
-    at: Mono,
-    /// Events at the same time happen in the order in which they were planned.
-    sequence: u64,
-    what: What,
-}
-
-impl Ord for Due {
-    fn cmp(&self, other: &Due) -> Ordering {
-        // The earliest event is the greatest, because the heap returns the greatest first.
-        (other.at, other.sequence).cmp(&(self.at, self.sequence))
-    }
-}
-
-impl PartialOrd for Due {
-    fn partial_cmp(&self, other: &Due) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Due {
-    fn eq(&self, other: &Due) -> bool {
-        self.sequence == other.sequence
-    }
-}
-
-impl Eq for Due {}
 
 pub(super) enum What {
     Wake {
@@ -196,7 +166,7 @@ pub(crate) struct World {
     pub(crate) processes: Vec<Option<Process>>,
     pub(super) disks: Vec<Option<NodesConf>>,
     config: Config,
-    heap: BinaryHeap<Due>,
+    queue: Queue<What>,
     pub(super) sequence: u64,
     cut_off: BTreeSet<usize>,
     /// Hosts without power, which do not even refuse connections.
@@ -210,7 +180,7 @@ pub(crate) struct World {
     pub(super) claims: bool,
     /// The next persisted state takes slots back.
     takes_back: bool,
-    pub(crate) trace: Option<String>,
+    pub(crate) trace: Trace,
     pub(crate) sent: u64,
     /// The cluster is too large to read each file back and to watch the owners of slots.
     pub(crate) is_large: bool,
@@ -249,7 +219,7 @@ impl World {
             processes: (0..hosts).map(|_| None).collect(),
             disks: vec![None; hosts],
             config,
-            heap: BinaryHeap::new(),
+            queue: Queue::default(),
             sequence: 0,
             cut_off: BTreeSet::new(),
             dark: BTreeSet::new(),
@@ -259,7 +229,7 @@ impl World {
             stakes: Stakes::Nothing,
             claims: false,
             takes_back: false,
-            trace: None,
+            trace: Trace::default(),
             sent: 0,
             is_large: false,
             traffic: None,
@@ -283,14 +253,12 @@ impl World {
     }
 
     fn note(&mut self, line: impl FnOnce() -> String) {
-        if let Some(trace) = &mut self.trace {
-            let _ = writeln!(trace, "{:>12} {}", self.now.0, line());
-        }
+        self.trace.note(self.now.0, line);
     }
 
     pub(super) fn at(&mut self, at: Mono, what: What) {
         self.sequence += 1;
-        self.heap.push(Due { at, sequence: self.sequence, what });
+        self.queue.put(at.0, what);
     }
 
     pub(crate) fn fault_at(&mut self, at: Mono, fault: Fault) {
@@ -307,10 +275,9 @@ impl World {
 
     /// Runs until `end`, or until an invariant is violated.
     pub(crate) fn run_until(&mut self, end: Mono) -> Result<(), String> {
-        while self.heap.peek().is_some_and(|due| due.at <= end) {
-            let due = self.heap.pop().expect("it was just seen");
-            self.now = self.now.max(due.at);
-            self.happen(due.what);
+        while let Some((at, what)) = self.queue.pop(end.0) {
+            self.now = self.now.max(Mono(at));
+            self.happen(what);
             if let Some(violation) = self.violation.take() {
                 return Err(violation);
             }
@@ -525,7 +492,7 @@ impl World {
     // ---- the driver -------------------------------------------------------------------------------------
 
     pub(super) fn hand(&mut self, host: usize, input: Input) {
-        if self.trace.is_some() && !matches!(input, Input::Timeout | Input::Replication(_)) {
+        if self.trace.is_on() && !matches!(input, Input::Timeout | Input::Replication(_)) {
             let shown = match &input {
                 Input::Received { link, packet } => format!("{link:?} {}", summary(packet)),
                 other => format!("{other:?}"),

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use quorate_sim::{Outcome, Trace};
 use quorate_stdx::Rng;
 
 use super::swarm::Swarm;
@@ -55,7 +56,7 @@ impl World {
 }
 
 /// Returns the outcome and the trace.
-pub(super) fn run(seed: u64, is_traced: bool, planted: Option<Planted>) -> (Result<(), String>, String) {
+pub(super) fn run(seed: u64, is_traced: bool, planted: Option<Planted>) -> Outcome {
     let mut rng = Rng::new(seed);
     let config = Config {
         node_timeout: NODE_TIMEOUT,
@@ -68,11 +69,11 @@ pub(super) fn run(seed: u64, is_traced: bool, planted: Option<Planted>) -> (Resu
     };
     let mut world = World::new(HOSTS, config, rng.next_u64());
     world.saved_offsets = Some(vec![0; HOSTS]);
-    world.trace = is_traced.then(String::new);
+    world.trace = Trace::new(is_traced);
     let swarm =
         Swarm { length: Duration::ZERO, world, primaries: 1, replicas: 1, rng, has_faults: true, is_lopsided: false };
     let mut year = Year { swarm, written: Vec::new(), older: 0 };
-    (year.play(), year.swarm.world.trace.unwrap_or_default())
+    (year.play(), year.swarm.world.trace.take())
 }
 
 impl Year {

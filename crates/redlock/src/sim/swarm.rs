@@ -7,14 +7,13 @@
 
 use std::time::Duration;
 
+use quorate_sim::{Drift, MS, Mix, Trace};
 use quorate_stdx::Rng;
 
 use super::Planted;
 use super::node::{Node, Resource};
 use super::world::{Server, Wish, World};
 use crate::Terms;
-
-const MS: u64 = 1000;
 
 /// Counts of events, so that a test can check that the seeds reach all of them.
 #[derive(Debug, Default, Clone)]
@@ -65,14 +64,15 @@ impl Outcome {
 pub(crate) fn run(seed: u64, planted: Option<Planted>, is_traced: bool) -> Result<Outcome, String> {
     let mut dice = Rng::new(seed ^ 0x10C4);
     let mut world = deploy(&mut dice, planted);
-    world.is_traced = is_traced;
-    let mix = Mix::draw(&mut dice);
+    world.trace = Trace::new(is_traced);
+    let mut mix = Mix(ACTIONS.iter().map(|(most, _)| dice.below(most + 1) * dice.below(2)).collect());
+    mix.0[0] += 1;
     let steps = 10 + dice.below(30);
     for _ in 0..steps {
         let pause = [2 * MS, 20 * MS, 200 * MS][dice.below(3) as usize];
         let until = world.now + 1 + dice.below(pause);
         world.run_until(until);
-        mix.act(&mut world, &mut dice);
+        ACTIONS[mix.pick(&mut dice)].1(&mut world, &mut dice);
         if world.violation.is_some() {
             break;
         }
@@ -81,8 +81,8 @@ pub(crate) fn run(seed: u64, planted: Option<Planted>, is_traced: bool) -> Resul
         heal(&mut world, &mut dice, planted);
     }
     match world.violation {
-        Some(violation) => Err(violation + "\n" + &world.outcome.trace),
-        None => Ok(world.outcome),
+        Some(violation) => Err(violation + "\n" + &world.trace.take()),
+        None => Ok(Outcome { trace: world.trace.take(), ..world.outcome }),
     }
 }
 
@@ -94,17 +94,23 @@ fn deploy(dice: &mut Rng, planted: Option<Planted>) -> World {
     let count = [3, 5, 5, 4, 1][dice.below(5) as usize];
     let bound = if is_within { 4000 } else { [4000, 50_000, 300_000][dice.below(3) as usize] };
     let mut drift = || dice.below(2 * bound + 1) as i64 - bound as i64;
-    let ppms: Vec<i64> = (0..count + 4).map(|_| drift()).collect();
+    let drifts: Vec<Drift> = (0..count + 4).map(|_| Drift(drift())).collect();
     let is_monotonic = is_within || dice.below(2) == 0;
-    let server =
-        |n: usize| Server { node: Node::new(planted), is_up: true, hung_until: 0, ppm: ppms[n], jump: 0, is_monotonic };
+    let server = |n: usize| Server {
+        node: Node::new(planted),
+        is_up: true,
+        hung_until: 0,
+        drift: drifts[n],
+        jump: 0,
+        is_monotonic,
+    };
     let delay = (50 + dice.below(400), [0, 500, 5 * MS, 60 * MS][dice.below(4) as usize]);
     let servers = (0..count).map(server).collect();
     let mut world = World::new(Rng::new(dice.next_u64()), servers, delay, is_within);
     let clients = 2 + dice.below(3) as usize;
-    for ppm in ppms.into_iter().skip(count).take(clients) {
+    for drift in drifts.into_iter().skip(count).take(clients) {
         let wishes = (0..2 + dice.below(5)).map(|_| wish(dice, count, planted)).collect();
-        world.add_client(ppm, wishes);
+        world.add_client(drift, wishes);
     }
     for client in 0..clients {
         world.begin(client, dice.below(30 * MS));
@@ -129,9 +135,6 @@ fn wish(dice: &mut Rng, nodes: usize, planted: Option<Planted>) -> Wish {
     let work = [0, ttl * MS / 4, ttl * MS, 3 * ttl * MS][dice.below(4) as usize];
     Wish { resources, terms, work, extensions: dice.below(4) as u32, is_demanded: false }
 }
-
-/// The weight of each action.
-struct Mix([u64; ACTIONS.len()]);
 
 type Action = fn(&mut World, &mut Rng);
 
@@ -184,27 +187,6 @@ fn quarantine(world: &World, dice: &mut Rng) -> Duration {
     match world.is_within || dice.below(2) == 0 {
         true => Duration::from_millis(LONGEST + LONGEST / 50),
         false => Duration::ZERO,
-    }
-}
-
-impl Mix {
-    fn draw(dice: &mut Rng) -> Mix {
-        let mut weights = [0; ACTIONS.len()];
-        for (weight, (most, _)) in weights.iter_mut().zip(&ACTIONS) {
-            *weight = dice.below(most + 1) * dice.below(2);
-        }
-        weights[0] += 1;
-        Mix(weights)
-    }
-
-    fn act(&self, world: &mut World, dice: &mut Rng) {
-        let mut draw = dice.below(self.0.iter().sum());
-        for (weight, (_, action)) in self.0.iter().zip(&ACTIONS) {
-            if draw < *weight {
-                return action(world, dice);
-            }
-            draw -= weight;
-        }
     }
 }
 

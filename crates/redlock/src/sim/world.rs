@@ -1,9 +1,9 @@
 //! The event queue, the connections, and the drivers of all machines.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_sim::{Drift, Queue, Trace};
 use quorate_stdx::{Machine, Mono, Now, Rng, UnixMs};
 
 use super::checks::{self, Granted, Store, Tokens};
@@ -19,8 +19,7 @@ const WRONG: i64 = 5_000;
 pub(crate) struct World {
     pub(crate) now: u64,
     pub(crate) dice: Rng,
-    events: BTreeMap<(u64, u64), Event>,
-    next_event: u64,
+    events: Queue<Event>,
     pub(crate) servers: Vec<Server>,
     pub(crate) clients: Vec<Client>,
     /// The shortest delay of a message, and the greatest addition to it, in microseconds.
@@ -33,15 +32,14 @@ pub(crate) struct World {
     store: Store,
     pub(crate) violation: Option<String>,
     pub(crate) outcome: Outcome,
-    pub(crate) is_traced: bool,
+    pub(crate) trace: Trace,
 }
 
 pub(crate) struct Server {
     pub(crate) node: Node,
     pub(crate) is_up: bool,
     pub(crate) hung_until: u64,
-    /// The clock error in parts per million. A positive value means that the clock is fast.
-    pub(crate) ppm: i64,
+    pub(crate) drift: Drift,
     /// The error of the wall clock, in microseconds.
     pub(crate) jump: i64,
     /// Whether keys expire by a clock that doesn't jump.
@@ -49,7 +47,7 @@ pub(crate) struct Server {
 }
 
 pub(crate) struct Client {
-    ppm: i64,
+    drift: Drift,
     paused_until: u64,
     session: Option<Session>,
     next_lock: u64,
@@ -125,8 +123,7 @@ impl World {
         World {
             now: 1000,
             dice,
-            events: BTreeMap::new(),
-            next_event: 0,
+            events: Queue::default(),
             servers,
             clients: Vec::new(),
             delay,
@@ -136,24 +133,21 @@ impl World {
             store: Store::default(),
             violation: None,
             outcome: Outcome::default(),
-            is_traced: false,
+            trace: Trace::default(),
         }
     }
 
-    pub(crate) fn add_client(&mut self, ppm: i64, wishes: Vec<Wish>) {
+    pub(crate) fn add_client(&mut self, drift: Drift, wishes: Vec<Wish>) {
         let connections = self.servers.iter().map(|_| Connection::default()).collect();
-        self.clients.push(Client { ppm, paused_until: 0, session: None, next_lock: 0, connections, wishes });
+        self.clients.push(Client { drift, paused_until: 0, session: None, next_lock: 0, connections, wishes });
     }
 
     pub(crate) fn trace(&mut self, line: impl FnOnce() -> String) {
-        if self.is_traced {
-            writeln!(self.outcome.trace, "{:>10} {}", self.now, line()).expect("a string takes everything");
-        }
+        self.trace.note(self.now, line);
     }
 
     fn schedule(&mut self, at: u64, event: Event) {
-        self.events.insert((at.max(self.now), self.next_event), event);
-        self.next_event += 1;
+        self.events.put(at.max(self.now), event);
     }
 
     pub(crate) fn begin(&mut self, client: usize, delay: u64) {
@@ -169,12 +163,9 @@ impl World {
 
     /// Processes all events up to this time.
     pub(crate) fn run_until(&mut self, until: u64) {
-        while self.violation.is_none() {
-            let Some(entry) = self.events.first_entry() else { break };
-            if entry.key().0 > until {
-                break;
-            }
-            let ((at, _), event) = entry.remove_entry();
+        while self.violation.is_none()
+            && let Some((at, event)) = self.events.pop(until)
+        {
             self.now = at;
             self.perform(event);
         }
@@ -244,7 +235,7 @@ impl World {
 
     /// The clocks of a client: a monotonic clock that is fast or slow, and an exact wall clock.
     fn clock(&self, client: usize) -> Now {
-        let mono = scaled(self.now, self.clients[client].ppm);
+        let mono = self.clients[client].drift.local(self.now);
         Now { mono: Mono(mono), unix: UnixMs(((EPOCH + self.now) / 1000) as i64) }
     }
 
@@ -253,7 +244,7 @@ impl World {
         let Some(session) = self.clients[client].session.as_mut().filter(|session| session.number == lock) else {
             return;
         };
-        let line = self.is_traced.then(|| format!("client {client} lock {lock} {input:?}"));
+        let line = self.trace.is_on().then(|| format!("client {client} lock {lock} {input:?}"));
         if matches!(input, Input::Timeout) && session.lock.poll_timeout().is_none_or(|(at, _)| at > now.mono) {
             session.lock.handle(now, input);
             assert_eq!(session.lock.poll_output(), None, "a timeout that comes early changes nothing");
@@ -272,10 +263,10 @@ impl World {
     }
 
     fn arm(&mut self, client: usize) {
-        let (now, ppm) = (self.now, self.clients[client].ppm);
+        let (now, drift) = (self.now, self.clients[client].drift);
         let Some(session) = &mut self.clients[client].session else { return };
         let Some((at, _)) = session.lock.poll_timeout() else { return };
-        let at = unscaled(at.0, ppm).max(now);
+        let at = drift.global(at.0).max(now);
         if session.wake.is_none_or(|wake| wake > at) {
             session.wake = Some(at);
             let lock = session.number;
@@ -470,7 +461,7 @@ impl World {
     fn local(&self, node: usize) -> u64 {
         let server = &self.servers[node];
         let jump = if server.is_monotonic { 0 } else { server.jump };
-        (EPOCH + scaled(self.now, server.ppm)).saturating_add_signed(jump)
+        (EPOCH + server.drift.local(self.now)).saturating_add_signed(jump)
     }
 
     fn wall(&self, node: usize) -> u64 {
@@ -502,7 +493,7 @@ impl World {
         *connection = Connection { generation, ..Connection::default() };
         let is_lost = self.dice.below(2) == 0;
         let mut failed = Vec::new();
-        self.events.retain(|_, event| match event {
+        self.events.retain(|event| match event {
             Event::Request { client: c, node: n, generation: g, lock, request, .. }
                 if (*c, *n) == (client, node) && *g < generation =>
             {
@@ -563,13 +554,4 @@ impl World {
             }
         }
     }
-}
-
-fn scaled(time: u64, ppm: i64) -> u64 {
-    (i128::from(time) * i128::from(1_000_000 + ppm) / 1_000_000) as u64
-}
-
-/// The simulated time at which a clock reaches an instant.
-fn unscaled(local: u64, ppm: i64) -> u64 {
-    (i128::from(local) * 1_000_000 / i128::from(1_000_000 + ppm)) as u64 + 1
 }

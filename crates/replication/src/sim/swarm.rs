@@ -1,10 +1,8 @@
 //! Draws a deployment and its faults from a seed, runs it, and then ends all faults.
-//!
-//! Each seed draws its own mix: the frequency of each fault, the delays and the size of the backlog. Many mixes that
-//! lack some of the faults find more than one mix in which all of them are frequent.
 
 use std::time::Duration;
 
+use quorate_sim::{Delay, MS, Mix, Outcome, SECOND, Trace};
 use quorate_stdx::Rng;
 
 use crate::config::Planted;
@@ -14,30 +12,19 @@ use super::checks;
 use super::net::Net;
 use super::world::{Pace, Restart, World};
 
-const MS: u64 = 1000;
-const SECOND: u64 = 1_000_000;
-
-/// Runs one seed and returns the first violated property.
-pub(crate) fn run(seed: u64, planted: Option<Planted>) -> Result<(), String> {
-    play(seed, planted, false).0
-}
-
-/// Like `run`, but also returns a trace of all events.
-pub(crate) fn run_traced(seed: u64, planted: Option<Planted>) -> (Result<(), String>, String) {
-    play(seed, planted, true)
-}
-
-fn play(seed: u64, planted: Option<Planted>, traced: bool) -> (Result<(), String>, String) {
+/// Plays one seed.
+pub(crate) fn play(seed: u64, planted: Option<Planted>, traced: bool) -> Outcome {
     let mut dice = Rng::new(seed ^ 0x5EED);
     let mut world = deploy(&mut dice, planted);
-    world.trace = traced.then(String::new);
-    let mix = Mix::draw(&mut dice);
+    world.trace = Trace::new(traced);
+    let mix = Mix::draw(&mut dice, &ACTIONS.map(|(most, _)| most), 20);
     let steps = 30 + dice.below(50);
     for _ in 0..steps {
         let pause = [2 * MS, 20 * MS, 300 * MS, SECOND][dice.below(4) as usize];
         let until = world.now + 1 + dice.below(pause);
         world.run_until(until);
-        mix.act(&mut world, &mut dice);
+        let ((_, action), node) = (ACTIONS[mix.pick(&mut dice)], any(&world, &mut dice));
+        action(&mut world, &mut dice, node);
         if world.violation.is_some() {
             break;
         }
@@ -46,11 +33,11 @@ fn play(seed: u64, planted: Option<Planted>, traced: bool) -> (Result<(), String
         Some(violation) => Err(violation),
         None => heal(&mut world, &mut dice),
     };
-    (outcome, world.trace.unwrap_or_default())
+    (outcome, world.trace.take())
 }
 
 fn deploy(dice: &mut Rng, planted: Option<Planted>) -> World {
-    let net = Net::new(100 + dice.below(3 * MS), [0, MS, 30 * MS][dice.below(3) as usize]);
+    let net = Net::new(Delay { least: 100 + dice.below(3 * MS), jitter: [0, MS, 30 * MS][dice.below(3) as usize] });
     let slow = [MS, 50 * MS, 2 * SECOND, 8 * SECOND];
     let mut duration = || {
         let most = slow[(dice.below(3) + dice.below(2) * dice.below(2)) as usize];
@@ -91,9 +78,6 @@ fn follow(world: &mut World, node: usize, to: usize, by: Authority) {
     world.order(node, Order::Follow { to, by });
 }
 
-/// The weights of the actions.
-struct Mix([u64; ACTIONS.len()]);
-
 type Action = fn(&mut World, &mut Rng, usize);
 
 /// The actions, each with the maximum of its weight.
@@ -106,9 +90,7 @@ const ACTIONS: [(u64, Action); 15] = [
     }),
     (5, |world, dice, node| {
         let other = any(world, dice);
-        if other != node {
-            world.net.block(node, other);
-        }
+        world.net.paths.cut(node, other);
     }),
     (8, |world, _, _| world.heal()),
     (6, |world, _, node| world.crash(node)),
@@ -177,25 +159,6 @@ fn interrupt(world: &mut World, dice: &mut Rng, _: usize) {
         match dice.below(3) {
             0 => world.crash(to),
             _ => world.cut(from, to),
-        }
-    }
-}
-
-impl Mix {
-    fn draw(dice: &mut Rng) -> Mix {
-        let mut weights = ACTIONS.map(|(most, _)| if dice.below(3) == 0 { 0 } else { dice.below(most + 1) });
-        weights[0] += 20;
-        Mix(weights)
-    }
-
-    fn act(&self, world: &mut World, dice: &mut Rng) {
-        let mut pick = dice.below(self.0.iter().sum());
-        let node = any(world, dice);
-        for (weight, (_, action)) in self.0.iter().zip(ACTIONS) {
-            if pick < *weight {
-                return action(world, dice, node);
-            }
-            pick -= weight;
         }
     }
 }

@@ -3,9 +3,9 @@
 //! The machines make every protocol decision. The drivers do the same as the server's driver, but on models.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fmt::Write as _;
 use std::rc::Rc;
 
+use quorate_sim::{End, Paths, Queue, Trace};
 use quorate_stdx::{Machine, Mono, Now, Offset, Rng, UnixMs};
 
 use crate::Replication;
@@ -19,13 +19,13 @@ use crate::{
 };
 
 use super::checks::{self, Holders};
-use super::net::{From, Msg, Net};
+use super::net::{Conn, Msg, Net};
 use super::node::{Disk, Image, Kind, Log, Node, Taking, Upstream};
 
 #[derive(Debug)]
 enum Due {
     Wake { node: usize, boot: u64 },
-    Deliver { conn: u64, from: From },
+    Deliver { conn: u64, from: End },
     Connected { node: usize, boot: u64, link: LinkId, to: Option<usize> },
     Written { node: usize, boot: u64, id: SnapshotId },
     Sent { node: usize, boot: u64, id: SnapshotId, replica: PeerId },
@@ -54,8 +54,7 @@ pub(crate) struct Pace {
 
 pub(crate) struct World {
     pub(crate) now: u64,
-    heap: BTreeMap<(u64, u64), Due>,
-    seq: u64,
+    queue: Queue<Due>,
     pub(crate) nodes: Vec<Node>,
     pub(crate) net: Net,
     pub(crate) rng: Rng,
@@ -68,7 +67,7 @@ pub(crate) struct World {
     writes: u64,
     waits: BTreeMap<WaitId, u64>,
     orders: u64,
-    pub(crate) trace: Option<String>,
+    pub(crate) trace: Trace,
     /// The first violated property.
     pub(crate) violation: Option<String>,
 }
@@ -77,8 +76,7 @@ impl World {
     pub(crate) fn new(seed: u64, net: Net, pace: Pace) -> World {
         World {
             now: 1_000_000,
-            heap: BTreeMap::new(),
-            seq: 0,
+            queue: Queue::default(),
             nodes: Vec::new(),
             net,
             rng: Rng::new(seed),
@@ -89,7 +87,7 @@ impl World {
             writes: 0,
             waits: BTreeMap::new(),
             orders: 0,
-            trace: None,
+            trace: Trace::default(),
             violation: None,
         }
     }
@@ -99,17 +97,11 @@ impl World {
     }
 
     fn at(&mut self, at: u64, due: Due) {
-        self.seq += 1;
-        self.heap.insert((at.max(self.now), self.seq), due);
+        self.queue.put(at.max(self.now), due);
     }
 
-    fn tell(&mut self, node: usize, text: &str) {
-        if let Some(trace) = &mut self.trace {
-            let since = self.now - 1_000_000;
-            let (seconds, rest) = (since / 1_000_000, since % 1_000_000 / 100);
-            let name = &self.nodes[node].name;
-            let _ = writeln!(trace, "{seconds:>4}.{rest:04} {name} {text}");
-        }
+    fn tell(&mut self, node: usize, text: impl FnOnce() -> String) {
+        self.trace.note(self.now, || format!("{} {}", self.nodes[node].name, text()));
     }
 
     fn violate(&mut self, outcome: Result<(), String>) {
@@ -169,10 +161,10 @@ impl World {
         if !self.nodes[node].up {
             return;
         }
-        self.tell(node, "-- crashes");
+        self.tell(node, || "-- crashes".into());
         self.nodes[node].up = false;
         self.nodes[node].boot += 1;
-        for (conn, end) in self.net.of(node) {
+        for (conn, end) in self.net.ends_at(node) {
             self.close(conn, end);
         }
     }
@@ -206,7 +198,7 @@ impl World {
         node.heard.clear();
         let start = Start { saved: position, held: 0, follow: node.follows.take() };
         node.machine = Replication::new(node.config.clone(), start, seed, clock);
-        self.tell(index, &format!("-- restarts ({how:?})"));
+        self.tell(index, || format!("-- restarts ({how:?})"));
         self.drain(index);
     }
 
@@ -259,14 +251,14 @@ impl World {
 
     // ---- network ----------------------------------------------------------------------------------------
 
-    fn send(&mut self, conn: u64, from: From, msg: Msg) {
-        if let Some(at) = self.net.send(conn, from, msg, self.now, &mut self.rng) {
+    fn send(&mut self, conn: u64, from: End, msg: Msg) {
+        if let Some(at) = self.net.send(conn, from, Some(msg), self.now, &mut self.rng) {
             self.at(at, Due::Deliver { conn, from });
         }
     }
 
-    fn close(&mut self, conn: u64, end: From) {
-        if let Some(at) = self.net.close(conn, end, self.now, &mut self.rng) {
+    fn close(&mut self, conn: u64, end: End) {
+        if let Some(at) = self.net.send(conn, end, None, self.now, &mut self.rng) {
             self.at(at, Due::Deliver { conn, from: end });
         }
     }
@@ -274,29 +266,29 @@ impl World {
     /// Resets all connections between two nodes.
     pub(crate) fn cut(&mut self, a: usize, b: usize) {
         for conn in self.net.between(a, b) {
-            self.lost(conn, From::Server);
-            self.lost(conn, From::Client);
+            self.lost(conn, End::Server);
+            self.lost(conn, End::Client);
         }
     }
 
     pub(crate) fn heal(&mut self) {
-        for (conn, from) in self.net.heal() {
-            let at = self.now + self.net.delay(&mut self.rng);
+        for (conn, from) in self.net.reroute(Paths::default()) {
+            let at = self.now + self.net.delay.draw(&mut self.rng);
             self.at(at, Due::Deliver { conn, from });
         }
     }
 
     /// One end notices that the other is gone, and closes its own side.
-    fn lost(&mut self, id: u64, gone: From) {
+    fn lost(&mut self, id: u64, gone: End) {
         let Some(conn) = self.net.conns.get(&id) else { return };
         let end = gone.other();
-        if !conn.open[end.index()] {
+        if !conn.is_open(end) {
             return;
         }
-        let (client, server, link, joined) = (conn.client, conn.server, conn.link, conn.joined);
+        let (client, server, link, joined) = (conn.client, conn.server, conn.state.link, conn.state.joined);
         self.close(id, end);
         match end {
-            From::Client => {
+            End::Client => {
                 let upstream = &mut self.nodes[client].upstream;
                 match upstream.as_mut().filter(|upstream| upstream.link == link) {
                     Some(upstream) if upstream.loads => upstream.conn = None,
@@ -306,11 +298,11 @@ impl World {
                 let why = "reset".into();
                 self.handle(client, Input::Replica(replica::Input::LinkDown { link, why }));
             }
-            From::Server if joined => {
+            End::Server if joined => {
                 self.nodes[server].readers.remove(&PeerId(id));
                 self.handle(server, Input::Primary(primary::Input::Left { replica: PeerId(id) }));
             }
-            From::Server => {}
+            End::Server => {}
         }
     }
 
@@ -318,12 +310,9 @@ impl World {
 
     /// Runs all events that are due until `until`.
     pub(crate) fn run_until(&mut self, until: u64) {
-        while let Some(entry) = self.heap.first_entry() {
-            let (at, _) = *entry.key();
-            if at > until || self.violation.is_some() {
-                break;
-            }
-            let due = entry.remove();
+        while self.violation.is_none()
+            && let Some((at, due)) = self.queue.pop(until)
+        {
             self.now = at;
             self.happen(due);
         }
@@ -337,14 +326,12 @@ impl World {
     fn happen(&mut self, due: Due) {
         match due {
             Due::Wake { node, boot } => self.on_wake(node, boot),
-            Due::Deliver { conn, from } => {
-                if let Some(msg) = self.net.deliver(conn, from) {
-                    match from {
-                        From::Client => self.on_server_message(conn, msg),
-                        From::Server => self.on_client_message(conn, msg),
-                    }
-                }
-            }
+            Due::Deliver { conn, from } => match self.net.deliver(conn, from) {
+                Some(Some(Msg::Request(bytes))) => self.on_request(conn, &bytes),
+                Some(Some(msg)) => self.on_client_message(conn, msg),
+                Some(None) => self.lost(conn, from),
+                None => {}
+            },
             Due::Connected { node, boot, link, to } => self.on_connected(node, boot, link, to),
             Due::Written { node, boot, id } if self.is_alive(node, boot) => {
                 if let Some(taking) = self.nodes[node].taking.get(&id) {
@@ -354,9 +341,9 @@ impl World {
             }
             Due::Sent { node, boot, id, replica } if self.is_alive(node, boot) => {
                 let Some(taking) = self.nodes[node].taking.get(&id) else { return };
-                if self.net.conns.get(&replica.0).is_some_and(|conn| conn.open[From::Server.index()]) {
+                if self.net.conns.get(&replica.0).is_some_and(|conn| conn.is_open(End::Server)) {
                     let image = taking.image.clone();
-                    self.send(replica.0, From::Server, Msg::Image(image));
+                    self.send(replica.0, End::Server, Msg::Image(image));
                     self.handle(node, Input::Primary(primary::Input::SnapshotSent { id, replica }));
                 }
             }
@@ -382,8 +369,7 @@ impl World {
         let clock = self.clock();
         let silent = matches!(input, Input::Timeout | Input::Fed { .. });
         if !silent {
-            let text = super::super::trace::input_line(&input);
-            self.tell(index, &text);
+            self.tell(index, || format!("< {input:?}"));
         }
         self.nodes[index].machine.handle(clock, input);
         self.drain(index);
@@ -392,10 +378,7 @@ impl World {
     fn drain(&mut self, index: usize) {
         let mut later = VecDeque::new();
         while let Some(output) = self.nodes[index].machine.poll_output() {
-            if self.trace.is_some() {
-                let text = super::super::trace::output_line(&output);
-                self.tell(index, &text);
-            }
+            self.tell(index, || format!("> {output:?}"));
             self.perform(index, output, &mut later);
         }
         let outcome = checks::check_progress(&mut self.nodes[index]);
@@ -439,7 +422,7 @@ impl World {
             }
         }
         for (conn, entry) in sent {
-            self.send(conn, From::Server, Msg::Stream(entry));
+            self.send(conn, End::Server, Msg::Stream(entry));
         }
     }
 
@@ -499,7 +482,7 @@ impl World {
     fn perform_primary(&mut self, index: usize, output: primary::Output, later: &mut VecDeque<Input>) {
         use primary::Output as O;
         let line =
-            |world: &mut World, replica: PeerId, line: String| world.send(replica.0, From::Server, Msg::Line(line));
+            |world: &mut World, replica: PeerId, line: String| world.send(replica.0, End::Server, Msg::Line(line));
         match output {
             O::Continue { replica, id } => line(self, replica, crate::wire::continue_line(id)),
             O::FullResync { replica, id, at, line: true } => {
@@ -510,7 +493,7 @@ impl World {
             O::Refuse { replica, why } => {
                 line(self, replica, why.line().into());
                 if let Some(conn) = self.net.conns.get_mut(&replica.0) {
-                    conn.joined = false;
+                    conn.state.joined = false;
                 }
             }
             O::TakeSnapshot { id, target, .. } => self.take_snapshot(index, id, target, later),
@@ -528,13 +511,13 @@ impl World {
                 let hash = node.log.hash_at(from);
                 node.readers.insert(replica, super::node::Reader { next: from, flows: true });
                 // A position that is no boundary between commands gets a hash that no node has.
-                self.send(replica.0, From::Server, Msg::StreamStart { from, hash: hash.unwrap_or(0) });
+                self.send(replica.0, End::Server, Msg::StreamStart { from, hash: hash.unwrap_or(0) });
                 self.flow(index);
             }
             O::KeepAlive { replica } => line(self, replica, String::new()),
             O::Drop { replica, .. } => {
                 self.nodes[index].readers.remove(&replica);
-                self.close(replica.0, From::Server);
+                self.close(replica.0, End::Server);
             }
             O::PingReplicas | O::AskAcks => {
                 if self.nodes[index].held {
@@ -597,7 +580,7 @@ impl World {
                     Upstream { link, conn, image, receives: false, loads: false, streams: false, early, start };
                 self.nodes[index].upstream = Some(upstream);
                 let to = self.find(&to);
-                let at = now + self.net.delay(&mut self.rng);
+                let at = now + self.net.delay.draw(&mut self.rng);
                 self.at(at, Due::Connected { node: index, boot, link, to });
             }
             O::Disconnect { link } => {
@@ -609,7 +592,7 @@ impl World {
                     later.push_back(Input::Replica(replica::Input::Applied { link, upto }));
                 }
                 if let Some(conn) = upstream.conn {
-                    self.close(conn, From::Client);
+                    self.close(conn, End::Client);
                 }
             }
             O::Send { link, request } | O::Acknowledge { link, request, .. } => {
@@ -660,7 +643,7 @@ impl World {
         let mut bytes = Vec::new();
         request.encode(&mut bytes);
         if let Some(conn) = self.upstream(index, link).and_then(|upstream| upstream.conn) {
-            self.send(conn, From::Client, Msg::Request(bytes));
+            self.send(conn, End::Client, Msg::Request(bytes));
         }
     }
 
@@ -671,13 +654,13 @@ impl World {
             return;
         }
         match to {
-            Some(server) if self.net.is_blocked(node, server) => {
+            Some(server) if self.net.paths.is_blocked(node, server) => {
                 // There is no answer. The kernel would retry for minutes.
                 let at = self.now + 100_000;
                 self.at(at, Due::Connected { node, boot, link, to });
             }
             Some(server) if self.nodes[server].up => {
-                let conn = self.net.open(node, server, link);
+                let conn = self.net.open(node, server, Conn { link, introduction: Default::default(), joined: false });
                 let upstream = self.upstream(node, link).expect("it was there a moment ago");
                 upstream.conn = Some(conn);
                 self.handle(node, Input::Replica(replica::Input::LinkUp { link }));
@@ -691,13 +674,7 @@ impl World {
 
     fn on_client_message(&mut self, id: u64, msg: Msg) {
         let Some(conn) = self.net.conns.get(&id) else { return };
-        let (node, link, server) = (conn.client, conn.link, conn.server);
-        if !conn.open[From::Client.index()] {
-            return;
-        }
-        if let Msg::Close = msg {
-            return self.lost(id, From::Server);
-        }
+        let (node, link, server) = (conn.client, conn.state.link, conn.server);
         let boot = self.nodes[node].boot;
         let now = self.now;
         let Some(upstream) = self.upstream(node, link) else { return };
@@ -727,7 +704,7 @@ impl World {
                 }
                 self.apply_early(node, link);
             }
-            Msg::Request(_) | Msg::Close => {}
+            Msg::Request(_) => {}
         }
     }
 
@@ -808,18 +785,6 @@ impl World {
 
     // ---- the primary's end of a connection -------------------------------------------------------------
 
-    fn on_server_message(&mut self, id: u64, msg: Msg) {
-        let Some(conn) = self.net.conns.get(&id) else { return };
-        if !conn.open[From::Server.index()] {
-            return;
-        }
-        match msg {
-            Msg::Request(bytes) => self.on_request(id, &bytes),
-            Msg::Close => self.lost(id, From::Client),
-            _ => {}
-        }
-    }
-
     fn on_request(&mut self, id: u64, bytes: &[u8]) {
         let Some(conn) = self.net.conns.get_mut(&id) else { return };
         let (server, replica) = (conn.server, PeerId(id));
@@ -829,19 +794,19 @@ impl World {
             false => vec![text.trim_end().as_bytes()],
         };
         match words.as_slice() {
-            [b"PING"] => self.send(id, From::Server, Msg::Line("+PONG".into())),
+            [b"PING"] => self.send(id, End::Server, Msg::Line("+PONG".into())),
             [b"INFO"] => {
                 let info = self.nodes[server].info(self.now);
-                self.send(id, From::Server, Msg::Info(info));
+                self.send(id, End::Server, Msg::Info(info));
             }
-            [b"REPLCONF", args @ ..] => match conn.introduction.replconf(args) {
-                Ok(Replconf::Introduced) => self.send(id, From::Server, Msg::Line("+OK".into())),
-                Ok(Replconf::Acked { applied, fsynced }) if conn.joined => {
+            [b"REPLCONF", args @ ..] => match conn.state.introduction.replconf(args) {
+                Ok(Replconf::Introduced) => self.send(id, End::Server, Msg::Line("+OK".into())),
+                Ok(Replconf::Acked { applied, fsynced }) if conn.state.joined => {
                     self.fed(server);
                     self.handle(server, Input::Primary(primary::Input::Acked { replica, applied, fsynced }));
                 }
                 Ok(_) => {}
-                Err(error) => self.send(id, From::Server, Msg::Line(format!("-{error}"))),
+                Err(error) => self.send(id, End::Server, Msg::Line(format!("-{error}"))),
             },
             [b"PSYNC", history, next, rest @ ..] => {
                 let psync = Psync::parse(history, next, rest).expect("the machine writes numbers");
@@ -855,8 +820,9 @@ impl World {
 
     fn ask(&mut self, id: u64, asks: Asks) {
         let Some(conn) = self.net.conns.get_mut(&id) else { return };
-        conn.joined = true;
-        let (server, introduction, ip) = (conn.server, conn.introduction.clone(), self.nodes[conn.client].name.clone());
+        conn.state.joined = true;
+        let (server, introduction, ip) =
+            (conn.server, conn.state.introduction.clone(), self.nodes[conn.client].name.clone());
         self.fed(server);
         let asked = primary::Input::Asked { replica: PeerId(id), ip, asks, introduction };
         self.handle(server, Input::Primary(asked));

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quorate_sim::{Outcome, Trace};
 use quorate_stdx::Rng;
 
 use crate::address::Addr;
@@ -60,19 +61,19 @@ fn strike(world: &mut World, dice: &mut Rng) -> u64 {
 fn isolate(world: &mut World, host: Host) {
     let hosts = world.sentinels.len() + world.servers.len();
     for other in (0..hosts).filter(|other| *other != host) {
-        world.blocked.extend([(host, other), (other, host)]);
+        world.paths.cut(host, other);
     }
 }
 
 /// Plays a fault in the first moments of a deployment, or later. A failover must always be fast.
-pub(crate) fn fail_early(seed: u64, planted: Option<Planted>, traced: bool) -> (Result<(), String>, String) {
+pub(crate) fn fail_early(seed: u64, planted: Option<Planted>, traced: bool) -> Outcome {
     let mut dice = Rng::new(seed ^ 0x0EA5_11E5);
     let mut world = deploy(&mut dice, planted);
-    world.trace = traced.then(String::new);
+    world.trace = Trace::new(traced);
     let has_lease = dice.below(4) == 0;
     world.servers.iter_mut().for_each(|server| server.has_lease = has_lease);
     let outcome = fail_in(&mut world, &mut dice).and_then(|()| heal(&mut world));
-    (outcome, world.trace.unwrap_or_default())
+    (outcome, world.trace.take())
 }
 
 fn fail_in(world: &mut World, dice: &mut Rng) -> Result<(), String> {
@@ -80,7 +81,7 @@ fn fail_in(world: &mut World, dice: &mut Rng) -> Result<(), String> {
     // In some seeds, two Sentinels never reach each other. Then one of them is missing to the other, if it is new.
     let is_cut = dice.below(4) == 0;
     if is_cut {
-        world.blocked.extend([(0, 1), (1, 0)]);
+        world.paths.cut(0, 1);
     }
     let is_spread = dice.below(3) == 0;
     for host in 0..hosts {
@@ -157,10 +158,10 @@ fn await_successor(world: &mut World) -> Result<u64, String> {
 }
 
 /// Replaces a Sentinel by one without its disk during an election. Successive seeds do so at successive events.
-pub(crate) fn lose_disk(seed: u64, planted: Option<Planted>, traced: bool) -> (Result<(), String>, String) {
+pub(crate) fn lose_disk(seed: u64, planted: Option<Planted>, traced: bool) -> Outcome {
     let mut dice = Rng::new(seed ^ 0x0D15_C105);
     let mut world = deploy(&mut dice, planted);
-    world.trace = traced.then(String::new);
+    world.trace = Trace::new(traced);
     let has_lease = dice.below(8) == 0;
     world.servers.iter_mut().for_each(|server| server.has_lease = has_lease);
     let hosts = 0..world.sentinels.len();
@@ -196,7 +197,7 @@ pub(crate) fn lose_disk(seed: u64, planted: Option<Planted>, traced: bool) -> (R
     }
     let until = world.now + dice.below(15 * SECOND);
     world.run_until(until);
-    (heal(&mut world), world.trace.unwrap_or_default())
+    (heal(&mut world), world.trace.take())
 }
 
 fn replace(world: &mut World, host: Host) {
@@ -209,7 +210,7 @@ fn replace(world: &mut World, host: Host) {
 fn split(world: &mut World, hosts: &[Host]) {
     for (index, one) in hosts.iter().enumerate() {
         for other in hosts.iter().skip(index + 1).step_by(2) {
-            world.blocked.extend([(*one, *other), (*other, *one)]);
+            world.paths.cut(*one, *other);
         }
     }
     let until = world.now + 3 * SECOND;

@@ -1,11 +1,9 @@
 //! Draws a deployment and its faults from a seed. First anything may fail. Then all faults end, and all nodes must
 //! agree.
-//!
-//! Each seed draws its own mix of faults. Many runs in which some faults never happen find more than one run with all
-//! faults.
 
 use std::time::Duration;
 
+use quorate_sim::{Delay, Mix, Outcome, Trace};
 use quorate_stdx::Rng;
 
 use crate::address::Addr;
@@ -21,20 +19,23 @@ use super::world::{Host, MS, NAME, SECOND, World};
 const TIMEOUT: u64 = 240 * SECOND;
 
 /// Runs one seed. See [`super::Play`].
-pub(crate) fn play(seed: u64, planted: Option<Planted>, traced: bool) -> (Result<(), String>, String) {
+pub(crate) fn play(seed: u64, planted: Option<Planted>, traced: bool) -> Outcome {
     let mut dice = Rng::new(seed ^ 0x0005_EA71);
     let mut world = deploy(&mut dice, planted);
-    world.trace = traced.then(String::new);
+    world.trace = Trace::new(traced);
     // With a lower quorum, Sentinels that have not met could elect two leaders.
-    let is_safe = world.sentinels[0].origin.primaries[NAME].watch.quorum as usize > world.sentinels.len() / 2;
+    let quorum = world.sentinels[0].origin.primaries[NAME].watch.quorum as usize;
+    let is_safe = quorum > world.sentinels.len() / 2;
     let is_new = is_safe && dice.below(5) == 0;
     (0..world.sentinels.len()).for_each(|host| world.start(host, !is_new));
-    let mut mix = Mix::draw(&mut dice, &world);
+    let mix = Mix::draw(&mut dice, &ACTIONS.map(|(most, _)| most), 10);
+    // If the quorum exceeds the majority, one lost disk could prevent all elections. Then no disk is lost.
+    let mut losses = u64::from(quorum > world.sentinels.len() / 2 + 1);
     // Let the Sentinels discover each other. In a new deployment, the first fault may come earlier.
     let until = world.now + if is_new { dice.below(3 * SECOND) } else { 4 * SECOND };
     world.run_until(until);
     // A newcomer is only safe if another Sentinel knows all of them.
-    mix.losses += u64::from(is_new);
+    losses += u64::from(is_new);
     let steps = 8 + dice.below(25);
     for _ in 0..steps {
         let pause = [5 * MS, 50 * MS, SECOND, 4 * SECOND][dice.below(4) as usize];
@@ -43,18 +44,19 @@ pub(crate) fn play(seed: u64, planted: Option<Planted>, traced: bool) -> (Result
         if world.checks.violation.is_some() {
             break;
         }
-        mix.act(&mut world, &mut dice);
+        ACTIONS[mix.pick(&mut dice)].1(&mut world, &mut dice, &mut losses);
     }
     let outcome = match world.checks.violation.clone() {
         Some(violation) => Err(violation),
         None => heal(&mut world),
     };
-    (outcome, world.trace.unwrap_or_default())
+    (outcome, world.trace.take())
 }
 
 fn deploy(dice: &mut Rng, planted: Option<Planted>) -> World {
     let mut world = World::new(dice.next_u64(), Periods::default(), planted);
-    world.delay = [(100, 300), (500, 3 * MS), (MS, 40 * MS)][dice.below(3) as usize];
+    let (least, jitter) = [(100, 300), (500, 3 * MS), (MS, 40 * MS)][dice.below(3) as usize];
+    world.delay = Delay { least, jitter };
     world.disk = ([MS, 10 * MS, 150 * MS][dice.below(3) as usize], [0, 0, 0, 20][dice.below(4) as usize]);
     let sentinels = [3, 3, 3, 5][dice.below(4) as usize];
     let servers = 2 + dice.below(3) as usize;
@@ -156,24 +158,18 @@ const ACTIONS: [(u64, Action); 15] = [
     }),
     (12, |world, dice, _| {
         let (a, b) = (any_host(world, dice), any_host(world, dice));
-        if a != b {
-            world.blocked.insert((a, b));
-            if dice.below(3) != 0 {
-                world.blocked.insert((b, a));
-            }
+        world.paths.block(a, b);
+        if a != b && dice.below(3) != 0 {
+            world.paths.block(b, a);
         }
     }),
     (8, |world, dice, _| {
         // A random group of hosts is isolated from the others.
         let hosts = world.sentinels.len() + world.servers.len();
         let inside: Vec<Host> = (0..hosts).filter(|_| dice.below(2) == 0).collect();
-        for &a in &inside {
-            for b in (0..hosts).filter(|b| !inside.contains(b)) {
-                world.blocked.extend([(a, b), (b, a)]);
-            }
-        }
+        world.paths.isolate(&inside);
     }),
-    (15, |world, _, _| world.blocked.clear()),
+    (15, |world, _, _| world.paths.heal()),
     (10, |world, dice, _| {
         let (host, until) = (any_host(world, dice), world.now + dice.below(8 * SECOND));
         world.tell(|| format!("host {host} stands still"));
@@ -209,38 +205,12 @@ fn any_host(world: &World, dice: &mut Rng) -> Host {
     dice.below((world.sentinels.len() + world.servers.len()) as u64) as usize
 }
 
-struct Mix {
-    weights: [u64; ACTIONS.len()],
-    losses: u64,
-}
-
-impl Mix {
-    fn draw(dice: &mut Rng, world: &World) -> Mix {
-        let mut weights = ACTIONS.map(|(most, _)| if dice.below(3) == 0 { 0 } else { dice.below(most + 1) });
-        weights[0] += 10;
-        // If the quorum exceeds the majority, one lost disk could prevent all elections. Then no disk is lost.
-        let quorum = world.sentinels[0].origin.primaries[NAME].watch.quorum as usize;
-        let losses = u64::from(quorum > world.sentinels.len() / 2 + 1);
-        Mix { weights, losses }
-    }
-
-    fn act(&mut self, world: &mut World, dice: &mut Rng) {
-        let mut pick = dice.below(self.weights.iter().sum());
-        for (weight, (_, action)) in self.weights.iter().zip(ACTIONS) {
-            if pick < *weight {
-                return action(world, dice, &mut self.losses);
-            }
-            pick -= weight;
-        }
-    }
-}
-
 /// Ends all faults. Then all nodes must agree, and the agreement must last.
 pub(crate) fn heal(world: &mut World) -> Result<(), String> {
     world.tell(|| "all heals".to_owned());
-    world.blocked.clear();
+    world.paths.heal();
     world.disk.1 = 0;
-    world.delay = (200, 500);
+    world.delay = Delay { least: 200, jitter: 500 };
     (0..world.servers.len()).for_each(|index| world.start_server(index, true));
     (0..world.sentinels.len()).for_each(|host| world.start(host, true));
     let deadline = world.now + TIMEOUT;

@@ -1,9 +1,10 @@
-//! The heap of events, the network, and the drivers of the machines.
+//! The queue of events, the network, and the drivers of the machines.
 
-use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use quorate_resp::Reply as Wire;
+use quorate_sim::{Delay, Paths, Queue, Trace};
+pub(crate) use quorate_sim::{MS, SECOND};
 use quorate_stdx::{Machine as _, Mono, Now, ReplId, Rng, UnixMs};
 
 use crate::address::Addr;
@@ -18,8 +19,6 @@ use super::Planted;
 use super::checks::Checks;
 use super::server::{Server, Turned, history};
 
-pub(crate) const MS: u64 = 1000;
-pub(crate) const SECOND: u64 = 1_000_000;
 /// The name of the only primary.
 pub(crate) const NAME: &str = "m";
 
@@ -78,46 +77,15 @@ enum Event {
     Unconfirmed(Addr, Vec<Host>),
 }
 
-/// An event and its time. Events with the same time happen in the order in which they were planned.
-#[derive(Debug)]
-struct Planned {
-    at: u64,
-    sequence: u64,
-    event: Event,
-}
-
-impl Ord for Planned {
-    fn cmp(&self, other: &Planned) -> Ordering {
-        // The heap returns its greatest item first.
-        (other.at, other.sequence).cmp(&(self.at, self.sequence))
-    }
-}
-
-impl PartialOrd for Planned {
-    fn partial_cmp(&self, other: &Planned) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Planned {
-    fn eq(&self, other: &Planned) -> bool {
-        self.sequence == other.sequence
-    }
-}
-
-impl Eq for Planned {}
-
 pub(crate) struct World {
     pub(crate) now: u64,
     pub(crate) dice: Rng,
     pub(crate) sentinels: Vec<Node>,
     pub(crate) servers: Vec<Server>,
-    events: BinaryHeap<Planned>,
-    sequence: u64,
+    events: Queue<Event>,
     conns: BTreeMap<Key, Conn>,
-    pub(crate) blocked: BTreeSet<(Host, Host)>,
-    /// The minimum delay of a message, and the maximum random addition, both in microseconds.
-    pub(crate) delay: (u64, u64),
+    pub(crate) paths: Paths,
+    pub(crate) delay: Delay,
     /// The duration of a write to a disk in microseconds, and the share of failed writes in percent.
     pub(crate) disk: (u64, u64),
     pub(crate) periods: Periods,
@@ -128,7 +96,7 @@ pub(crate) struct World {
     next_question: u64,
     /// The number of replication IDs so far.
     histories: u64,
-    pub(crate) trace: Option<String>,
+    pub(crate) trace: Trace,
 }
 
 impl World {
@@ -138,11 +106,10 @@ impl World {
             dice: Rng::new(seed),
             sentinels: Vec::new(),
             servers: Vec::new(),
-            events: BinaryHeap::new(),
-            sequence: 0,
+            events: Queue::default(),
             conns: BTreeMap::new(),
-            blocked: BTreeSet::new(),
-            delay: (200, 500),
+            paths: Paths::default(),
+            delay: Delay { least: 200, jitter: 500 },
             disk: (2 * MS, 0),
             periods,
             planted,
@@ -150,7 +117,7 @@ impl World {
             asked: BTreeMap::new(),
             next_question: 0,
             histories: 0,
-            trace: None,
+            trace: Trace::default(),
         };
         world.at(SECOND, Event::Replicate);
         world
@@ -175,15 +142,11 @@ impl World {
     }
 
     pub(crate) fn tell(&mut self, line: impl FnOnce() -> String) {
-        let now = self.now;
-        if let Some(trace) = &mut self.trace {
-            trace.push_str(&format!("{:>10.3} {}\n", now as f64 / 1000.0, line()));
-        }
+        self.trace.note(self.now, line);
     }
 
     fn at(&mut self, at: u64, event: Event) {
-        self.sequence += 1;
-        self.events.push(Planned { at: at.max(self.now), sequence: self.sequence, event });
+        self.events.put(at.max(self.now), event);
     }
 
     fn clock(&self, host: Host) -> Now {
@@ -200,10 +163,6 @@ impl World {
     fn server(&mut self, host: Host) -> Option<&mut Server> {
         let index = host.checked_sub(self.sentinels.len())?;
         self.servers.get_mut(index)
-    }
-
-    pub(crate) fn is_cut(&self, a: Host, b: Host) -> bool {
-        self.blocked.contains(&(a, b))
     }
 
     fn is_up(&self, host: Host) -> bool {
@@ -227,14 +186,9 @@ impl World {
 
     // ---- the network ----------------------------------------------------------------------------------------
 
-    fn travel(&mut self) -> u64 {
-        let (least, more) = self.delay;
-        least + self.dice.below(more + 1)
-    }
-
     /// The arrival time of a message that is sent now. Messages on one connection arrive in order.
     fn arrival(&mut self, key: Key, way: usize) -> u64 {
-        let at = self.now + self.travel();
+        let at = self.now + self.delay.draw(&mut self.dice);
         let conn = self.conns.get_mut(&key).expect("it was looked up");
         conn.last[way] = conn.last[way].max(at);
         conn.last[way]
@@ -243,7 +197,7 @@ impl World {
     /// Sends from the Sentinel that has opened the connection.
     fn send(&mut self, key: Key, event: Event) {
         let Some(conn) = self.conns.get(&key) else { return };
-        if conn.is_lost || self.is_cut(key.0, conn.to) {
+        if conn.is_lost || self.paths.is_blocked(key.0, conn.to) {
             return self.lose_silently(key);
         }
         let at = self.arrival(key, 0);
@@ -253,7 +207,7 @@ impl World {
     /// Sends to the Sentinel that has opened the connection.
     fn send_back(&mut self, key: Key, event: Event) {
         let Some(conn) = self.conns.get(&key) else { return };
-        if conn.is_lost || self.is_cut(conn.to, key.0) {
+        if conn.is_lost || self.paths.is_blocked(conn.to, key.0) {
             return self.lose_silently(key);
         }
         let at = self.arrival(key, 1);
@@ -273,7 +227,7 @@ impl World {
         let conn = Conn { to: host, is_open: false, listens, is_lost: false, last: [0, 0], life, accepted_by: 0 };
         self.conns.insert(key, conn);
         let is_dark = self.server(host).is_some_and(|server| server.is_dark);
-        if is_dark || self.is_cut(key.0, host) || self.is_cut(host, key.0) {
+        if is_dark || self.paths.is_blocked(key.0, host) || self.paths.is_blocked(host, key.0) {
             return self.lose_silently(key);
         }
         self.send(key, Event::Arrives(key));
@@ -506,15 +460,18 @@ impl World {
     // ---- events ---------------------------------------------------------------------------------------------
 
     pub(crate) fn run_until(&mut self, until: u64) {
-        while self.checks.violation.is_none() && self.events.peek().is_some_and(|next| next.at <= until) {
-            self.step();
+        while self.checks.violation.is_none()
+            && let Some((at, event)) = self.events.pop(until)
+        {
+            self.now = at;
+            self.on_event(event);
         }
         self.now = self.now.max(until);
     }
 
     /// Handles only the next event.
     pub(crate) fn step(&mut self) {
-        if let Some(Planned { at, event, .. }) = self.events.pop() {
+        if let Some((at, event)) = self.events.pop(u64::MAX) {
             self.now = at;
             self.on_event(event);
         }
@@ -730,7 +687,7 @@ impl World {
             let primary = self.servers.iter().position(|server| server.addr == of);
             let source = primary.filter(|&primary| {
                 let other = &self.servers[primary];
-                other.is_up && other.frozen_until <= self.now && !self.is_cut(base + index, base + primary)
+                other.is_up && other.frozen_until <= self.now && !self.paths.is_blocked(base + index, base + primary)
             });
             let source = source.map(|primary| (self.servers[primary].offset, self.servers[primary].history));
             let (now, lags) = (self.now, self.dice.below(4) == 0);
@@ -784,7 +741,7 @@ impl World {
             let of_host: Vec<Key> =
                 self.conns.iter().filter(|(_, conn)| conn.to == host).map(|(key, _)| *key).collect();
             for key in of_host {
-                let at = self.now + self.travel();
+                let at = self.now + self.delay.draw(&mut self.dice);
                 self.at(at, Event::Closes(key, LostReason::Closed));
             }
         }

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use quorate_sim::Drift;
 use quorate_stdx::{Mono, Offset, ReplId};
 
 use super::checks::Operation;
@@ -20,8 +21,7 @@ pub(crate) struct Host {
     /// The number of starts. Messages of earlier processes are dropped.
     pub(crate) boot: u64,
     pub(crate) frozen_until: u64,
-    /// The error of its clock in parts per million. A positive value means that the clock is fast.
-    pub(crate) ppm: i64,
+    pub(crate) drift: Drift,
     /// The saved state on its disk.
     pub(crate) saved: Saved,
     /// The saved state that it is writing.

@@ -2,6 +2,7 @@
 //!
 //! In all of them, `old` leads at the beginning, and `new` is another server.
 
+use quorate_sim::{Outcome, Trace};
 use quorate_stdx::Rng;
 
 use super::host::Loss;
@@ -32,10 +33,10 @@ const STEPS: [Step; 14] = [
 ];
 
 /// Plays one seed. Returns the first violated property, and the trace if one is wanted.
-pub(crate) fn play(seed: u64, planted: Option<Planted>, is_traced: bool) -> (Result<(), String>, String) {
+pub(crate) fn play(seed: u64, planted: Option<Planted>, is_traced: bool) -> Outcome {
     let mut dice = Rng::new(seed ^ 0x57E9);
     let mut world = deploy(&mut dice, planted, false);
-    world.trace = is_traced.then(String::new);
+    world.trace = Trace::new(is_traced);
     found(&mut world, false);
     // The steps begin in peace, and the times that they allow assume a healthy network.
     (world.net.jitter, world.net.loss) = (world.net.jitter.min(5 * MS), 0);
@@ -46,7 +47,7 @@ pub(crate) fn play(seed: u64, planted: Option<Planted>, is_traced: bool) -> (Res
     if world.violation.is_none() {
         heal(&mut world);
     }
-    (world.violation.take().map_or(Ok(()), Err), world.trace.unwrap_or_default())
+    (world.violation.take().map_or(Ok(()), Err), world.trace.take())
 }
 
 fn expect(world: &mut World, what: &str, holds: impl Fn(&World) -> bool) {
@@ -85,7 +86,7 @@ fn configure(world: &mut World, primary: usize) {
 
 /// Cuts a server off from the other servers, but not from the witnesses.
 fn cut_off(world: &mut World, host: usize) {
-    world.servers().for_each(|other| world.net.cut(host, other));
+    world.servers().for_each(|other| world.net.paths.cut(host, other));
 }
 
 /// After a failover, the power fails. The leader starts as a replica of its predecessor, before all other voters.
@@ -141,7 +142,7 @@ fn return_with_less(world: &mut World, dice: &mut Rng, old: usize, _: usize) {
     world.history.keep(left);
     world.restart(old);
     world.run(dice.below(2) * 3000 * MS);
-    world.net.heal();
+    world.net.paths.heal();
     world.run(2500 * MS);
     replace(world, richest, richest);
     expect(world, "the server with the most data leads", |world| world.leader() == Some(richest));
@@ -158,7 +159,7 @@ fn reset_a_replica(world: &mut World, _: &mut Rng, old: usize, new: usize) {
 /// A replica moves to another shard. The checks know only one list, so this happens in a world without clients.
 fn move_a_replica(outer: &mut World, dice: &mut Rng, _: usize, _: usize) {
     let mut world = World::new(Rng::new(dice.next_u64()), Net::new(200, 200, 0), outer.planted);
-    (world.are_clients_quiet, world.trace) = (true, outer.trace.take());
+    (world.are_clients_quiet, world.trace) = (true, std::mem::take(&mut outer.trace));
     for (name, follows) in [('a', None), ('b', Some(0)), ('c', None), ('d', Some(2))] {
         world.add(name, 0, follows, true);
     }
@@ -280,7 +281,7 @@ fn restart_distant_voters(world: &mut World, dice: &mut Rng, old: usize, new: us
     make_distant(world, dice, &[old]);
     calm(world, old);
     world.run(400 * MS);
-    world.net.isolate(&[old]);
+    world.net.paths.isolate(&[old]);
     for host in (0..world.hosts.len()).filter(|host| *host != old) {
         world.crash(host, Loss::Nothing);
         world.restart(host);

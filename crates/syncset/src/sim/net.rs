@@ -2,14 +2,14 @@
 //!
 //! A link keeps its messages in order. A lost message breaks it, and each end notices that later, by itself.
 
+use quorate_sim::Paths;
 use quorate_stdx::Rng;
 
 const HOSTS_MAX: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct Net {
-    /// For each host, the hosts that its messages don't reach.
-    blocked: [[bool; HOSTS_MAX]; HOSTS_MAX],
+    pub(crate) paths: Paths,
     links: Vec<Link>,
     /// The shortest delay of a message, in microseconds.
     pub(crate) latency: u64,
@@ -39,7 +39,7 @@ pub(crate) enum To {
 
 impl Net {
     pub(crate) fn new(latency: u64, jitter: u64, loss: u64) -> Net {
-        Net { blocked: Default::default(), links: Vec::new(), latency, jitter, lags: [0; HOSTS_MAX], loss }
+        Net { paths: Paths::default(), links: Vec::new(), latency, jitter, lags: [0; HOSTS_MAX], loss }
     }
 
     pub(crate) fn delay(&self, from: usize, to: usize, dice: &mut Rng) -> u64 {
@@ -49,42 +49,6 @@ impl Net {
     pub(crate) fn loses(&self, dice: &mut Rng) -> bool {
         self.loss > 0 && dice.below(self.loss) == 0
     }
-
-    // ---- paths ------------------------------------------------------------------------------------------
-
-    pub(crate) fn is_blocked(&self, from: usize, to: usize) -> bool {
-        self.blocked[from][to]
-    }
-
-    pub(crate) fn block(&mut self, from: usize, to: usize) {
-        // A host always reaches itself.
-        self.blocked[from][to] = from != to;
-    }
-
-    /// Blocks both directions.
-    pub(crate) fn cut(&mut self, a: usize, b: usize) {
-        self.block(a, b);
-        self.block(b, a);
-    }
-
-    pub(crate) fn join(&mut self, a: usize, b: usize) {
-        (self.blocked[a][b], self.blocked[b][a]) = (false, false);
-    }
-
-    pub(crate) fn heal(&mut self) {
-        self.blocked = Default::default();
-    }
-
-    /// Cuts all paths between these hosts and the others.
-    pub(crate) fn isolate(&mut self, group: &[usize]) {
-        for inside in group {
-            for outside in (0..HOSTS_MAX).filter(|host| !group.contains(host)) {
-                self.cut(*inside, outside);
-            }
-        }
-    }
-
-    // ---- links ------------------------------------------------------------------------------------------
 
     /// Opens a link, and returns its number.
     pub(crate) fn connect(&mut self, replica: usize, source: usize) -> usize {

@@ -41,8 +41,8 @@ fn usurp(world: &mut World, dice: &mut Rng) {
     let Some((old, new)) = pair(world, dice) else { return };
     calm(world, old);
     match dice.below(3) {
-        0 => world.net.isolate(&[old]),
-        1 => world.net.cut(old, new),
+        0 => world.net.paths.isolate(&[old]),
+        1 => world.net.paths.cut(old, new),
         _ => {}
     }
     world.run(dice.below(10 * MS));
@@ -57,19 +57,19 @@ fn freeze(world: &mut World, dice: &mut Rng) {
     world.run(dice.below(20 * MS));
     let time = (150 + dice.below(150)) * MS;
     world.freeze(old, time);
-    world.net.cut(old, new);
+    world.net.paths.cut(old, new);
     replace(world, old, new);
     world.run(time - 5 * MS);
-    world.net.isolate(&[old]);
+    world.net.paths.isolate(&[old]);
     world.run(100 * MS);
 }
 
 /// The link to a member fails for a short time. Then the leader fails, too, and this member replaces it.
 fn lag(world: &mut World, dice: &mut Rng) {
     let Some((old, new)) = pair(world, dice) else { return };
-    world.net.cut(old, new);
+    world.net.paths.cut(old, new);
     world.run((30 + dice.below(60)) * MS);
-    world.net.isolate(&[old]);
+    world.net.paths.isolate(&[old]);
     replace(world, old, new);
     world.run(250 * MS);
 }
@@ -77,11 +77,11 @@ fn lag(world: &mut World, dice: &mut Rng) {
 /// The leader proposes to remove a silent member, but the proposal reaches no voter.
 fn remove(world: &mut World, dice: &mut Rng) {
     let Some((old, new)) = pair(world, dice) else { return };
-    world.net.cut(old, new);
+    world.net.paths.cut(old, new);
     if !world.watch(400 * MS, |world| !world.lists(old, new)) {
         return;
     }
-    world.net.isolate(&[old]);
+    world.net.paths.isolate(&[old]);
     world.run(dice.below(90 * MS));
     replace(world, old, new);
     world.run(250 * MS);
@@ -91,12 +91,12 @@ fn remove(world: &mut World, dice: &mut Rng) {
 /// data.
 fn rejoin(world: &mut World, dice: &mut Rng) {
     let Some((old, new)) = pair(world, dice) else { return };
-    world.net.cut(old, new);
+    world.net.paths.cut(old, new);
     if !world.watch(400 * MS, |world| !world.lists(old, new)) {
         return;
     }
     world.run(30 * MS);
-    world.net.join(old, new);
+    world.net.paths.join(old, new);
     if !world.watch(400 * MS, |world| world.lists(old, new)) {
         return;
     }
@@ -104,10 +104,10 @@ fn rejoin(world: &mut World, dice: &mut Rng) {
         world.net.break_link(link);
     }
     for host in (0..world.hosts.len()).filter(|host| *host != old) {
-        world.net.block(host, old);
+        world.net.paths.block(host, old);
     }
     world.run((5 + dice.below(40)) * MS);
-    world.net.isolate(&[old]);
+    world.net.paths.isolate(&[old]);
     world.run(dice.below(50 * MS));
     replace(world, old, new);
     world.run(250 * MS);
@@ -116,7 +116,7 @@ fn rejoin(world: &mut World, dice: &mut Rng) {
 /// A server that was removed is promoted, and the members are told to follow it.
 fn outsider(world: &mut World, dice: &mut Rng) {
     let Some((old, new)) = pair(world, dice) else { return };
-    world.net.cut(old, new);
+    world.net.paths.cut(old, new);
     if !world.watch(400 * MS, |world| !world.lists(old, new)) {
         return;
     }
@@ -124,7 +124,7 @@ fn outsider(world: &mut World, dice: &mut Rng) {
     if dice.below(3) > 0 && world.may_lose(old) {
         world.crash(old, Loss::Tail);
     }
-    world.net.isolate(&[old]);
+    world.net.paths.isolate(&[old]);
     replace(world, old, new);
     world.run(250 * MS);
 }
@@ -137,7 +137,7 @@ fn amnesia(world: &mut World, dice: &mut Rng) {
     }
     world.crash(new, Loss::Tail);
     world.restart(new);
-    world.net.isolate(&[old]);
+    world.net.paths.isolate(&[old]);
     replace(world, old, new);
     world.run(250 * MS);
 }
@@ -155,9 +155,9 @@ fn duel(world: &mut World, dice: &mut Rng) {
 fn strand(world: &mut World, dice: &mut Rng) {
     let Some((old, new)) = pair(world, dice) else { return };
     calm(world, old);
-    world.net.cut(old, new);
+    world.net.paths.cut(old, new);
     world.run((105 + dice.below(20)) * MS);
-    world.net.isolate(&[old]);
+    world.net.paths.isolate(&[old]);
     for host in (0..world.hosts.len()).filter(|host| *host != old && *host != new) {
         world.crash(host, Loss::Nothing);
         world.restart(host);
@@ -199,7 +199,7 @@ fn blackout(world: &mut World, dice: &mut Rng) {
 fn forget(world: &mut World, dice: &mut Rng) {
     let Some((old, new)) = pair(world, dice) else { return };
     world.hosts[old].disk = 500 * MS;
-    world.net.cut(old, new);
+    world.net.paths.cut(old, new);
     let has_removed = |world: &World| match &world.hosts[old].server().rule {
         Rule::Open { replicas, .. } => !replicas.contains(&world.hosts[new].id),
         Rule::Closed(_) => false,
@@ -210,8 +210,8 @@ fn forget(world: &mut World, dice: &mut Rng) {
     world.crash(old, Loss::Nothing);
     world.hosts[old].disk = world.disk;
     world.restart(old);
-    world.net.heal();
-    world.net.isolate(&[old, new]);
+    world.net.paths.heal();
+    world.net.paths.isolate(&[old, new]);
     world.promote(new);
     world.follow(old, new);
     world.run(300 * MS);
@@ -236,7 +236,7 @@ pub(crate) fn split(world: &mut World, _: &mut Rng) {
         return;
     }
     // The old leader has added a voter. Nobody else hears of that.
-    world.net.isolate(&[old, late]);
+    world.net.paths.isolate(&[old, late]);
     for host in [new, 2, missed] {
         match host == new {
             true => world.promote(new),
@@ -248,8 +248,8 @@ pub(crate) fn split(world: &mut World, _: &mut Rng) {
         return;
     }
     // One of the voters that have elected the new leader hears nothing of its memberships.
-    world.net.heal();
-    world.net.isolate(&[new, 2]);
+    world.net.paths.heal();
+    world.net.paths.isolate(&[new, 2]);
     world.run(300 * MS);
     world.promote(old);
     for host in [missed, late] {

@@ -3,6 +3,7 @@
 //! A seed begins in peace, until all servers are members. Then it plays one of the scenarios, and some random faults. No
 //! fault takes the data of the last member that has everything: such a loss is outside of the promise.
 
+use quorate_sim::{Outcome, Trace};
 use quorate_stdx::Rng;
 
 use super::host::Loss;
@@ -18,22 +19,13 @@ const TIMEOUT: u64 = 600 * MS;
 const SLOW_BOUND: u64 = 20_000 * MS;
 const SLOW_TIMEOUT: u64 = 4000 * MS;
 
-/// Plays one seed, and returns the first violated property.
-pub(crate) fn run(seed: u64, planted: Option<Planted>) -> Result<(), String> {
-    play(seed, planted, false).0
-}
-
-/// Like `run`, but also returns a trace.
-pub(crate) fn run_traced(seed: u64, planted: Option<Planted>) -> (Result<(), String>, String) {
-    play(seed, planted, true)
-}
-
-fn play(seed: u64, planted: Option<Planted>, is_traced: bool) -> (Result<(), String>, String) {
+/// Plays one seed.
+pub(crate) fn play(seed: u64, planted: Option<Planted>, is_traced: bool) -> Outcome {
     let mut dice = Rng::new(seed ^ 0x5C5E7);
     let scenario = dice.below(SCENARIOS.len() as u64 + 2) as usize;
     let is_split = scenario == SCENARIOS.len();
     let mut world = deploy(&mut dice, planted, is_split);
-    world.trace = is_traced.then(String::new);
+    world.trace = Trace::new(is_traced);
     found(&mut world, is_split);
     if world.violation.is_none() {
         match SCENARIOS.get(scenario) {
@@ -48,7 +40,7 @@ fn play(seed: u64, planted: Option<Planted>, is_traced: bool) -> (Result<(), Str
         heal(&mut world);
     }
     let outcome = world.violation.take().map_or(Ok(()), Err);
-    (outcome, world.trace.unwrap_or_default())
+    (outcome, world.trace.take())
 }
 
 pub(super) fn deploy(dice: &mut Rng, planted: Option<Planted>, is_split: bool) -> World {
@@ -106,16 +98,16 @@ type Fault = fn(&mut World, &mut Rng, usize);
 
 /// Random faults and orders. Each gets a random server.
 const FAULTS: [Fault; 15] = [
-    |world, _, host| world.net.isolate(&[host]),
+    |world, _, host| world.net.paths.isolate(&[host]),
     |world, dice, host| {
         let other = dice.below(world.hosts.len() as u64) as usize;
-        world.net.block(host, other);
+        world.net.paths.block(host, other);
     },
     |world, dice, _| {
         let half: Vec<usize> = (0..world.hosts.len()).filter(|_| dice.below(2) == 0).collect();
-        world.net.isolate(&half);
+        world.net.paths.isolate(&half);
     },
-    |world, _, _| world.net.heal(),
+    |world, _, _| world.net.paths.heal(),
     |world, dice, host| world.freeze(host, dice.below(300 * MS)),
     |world, dice, _| {
         let host = dice.below(world.hosts.len() as u64) as usize;
@@ -178,7 +170,7 @@ fn disturb(world: &mut World, dice: &mut Rng) {
 
 /// Ends all faults. A Sentinel, or an operator who reads INFO, promotes a server if none leads.
 pub(super) fn heal(world: &mut World) {
-    world.net.heal();
+    world.net.paths.heal();
     (world.net.jitter, world.net.loss, world.net.lags) = (500, 0, Default::default());
     let (bound, timeout) = if world.are_disks_slow { (SLOW_BOUND, SLOW_TIMEOUT) } else { (BOUND, TIMEOUT) };
     if !world.are_disks_slow {

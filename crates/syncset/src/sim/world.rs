@@ -5,9 +5,10 @@ mod faults;
 mod links;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::ops::Range;
 
+pub(crate) use quorate_sim::MS;
+use quorate_sim::{Drift, Queue, Trace};
 use quorate_stdx::{Mono, Now, ReplId, Rng, UnixMs};
 
 use super::checks::{History, Operation};
@@ -17,9 +18,6 @@ use crate::answers::Answers;
 use crate::planted::Planted;
 use crate::trace::Line;
 use crate::{Addr, Config, Input, Membership, Reply, Request, Rule, Saved, SyncSet, Voter};
-
-/// Times are in microseconds.
-pub(crate) const MS: u64 = 1000;
 
 #[derive(Debug)]
 enum Due {
@@ -101,9 +99,8 @@ enum Message {
 
 pub(crate) struct World {
     pub(crate) now: u64,
-    /// The events by time and number, and whether each has reached its host already.
-    queue: BTreeMap<(u64, u64), (Due, bool)>,
-    events: u64,
+    /// The events, and whether each has reached its host already.
+    queue: Queue<(Due, bool)>,
     pub(crate) dice: Rng,
     pub(crate) hosts: Vec<Host>,
     pub(crate) net: Net,
@@ -126,7 +123,7 @@ pub(crate) struct World {
     /// A primary that gets no appends. So nothing uncommitted delays its reads.
     pub(crate) reads_only: Option<usize>,
     values: u32,
-    pub(crate) trace: Option<String>,
+    pub(crate) trace: Trace,
     renewals: BTreeSet<String>,
     pub(crate) violation: Option<String>,
 }
@@ -135,8 +132,7 @@ impl World {
     pub(crate) fn new(dice: Rng, net: Net, planted: Option<Planted>) -> World {
         let mut world = World {
             now: 1000 * MS,
-            queue: BTreeMap::new(),
-            events: 0,
+            queue: Queue::default(),
             dice,
             hosts: Vec::new(),
             net,
@@ -152,7 +148,7 @@ impl World {
             are_clients_quiet: false,
             reads_only: None,
             values: 0,
-            trace: None,
+            trace: Trace::default(),
             renewals: BTreeSet::new(),
             violation: None,
         };
@@ -166,12 +162,10 @@ impl World {
     }
 
     fn tell(&mut self, host: usize, line: impl FnOnce() -> Option<Line>) {
-        let Some(trace) = &mut self.trace else { return };
-        let Some(Line { text, is_renewal }) = line() else { return };
-        let since = self.now - 1000 * MS;
-        let name = self.hosts[host].name;
-        if !is_renewal || self.renewals.insert(format!("{name} {text}")) {
-            let _ = writeln!(trace, "{:>5}.{:03} {name} {text}", since / MS, since % MS);
+        let Some(Line { text, is_renewal }) = self.trace.is_on().then(line).flatten() else { return };
+        let line = format!("{} {text}", self.hosts[host].name);
+        if !is_renewal || self.renewals.insert(line.clone()) {
+            self.trace.note(self.now - 1000 * MS, || line);
         }
     }
 
@@ -222,7 +216,7 @@ impl World {
             is_up: false,
             boot: 0,
             frozen_until: 0,
-            ppm,
+            drift: Drift(ppm),
             saved: Saved::default(),
             writing: None,
             saving: None,
@@ -242,18 +236,14 @@ impl World {
     }
 
     pub(crate) fn clock(&self, host: usize) -> Now {
-        let million = 1_000_000;
-        let rate = (million + self.hosts[host].ppm) as u64;
         // Monotonic clocks begin at any time.
-        let mono = Mono(self.now * rate / million as u64 + 7_000_000 * host as u64);
+        let mono = Mono(self.hosts[host].drift.local(self.now) + 7_000_000 * host as u64);
         Now { mono, unix: UnixMs((self.now / MS) as i64) }
     }
 
     /// The time at which the clock of a host shows `at`.
     fn time_of(&self, host: usize, at: Mono) -> u64 {
-        let million = 1_000_000;
-        let rate = (million + self.hosts[host].ppm) as u64;
-        at.0.saturating_sub(7_000_000 * host as u64) * million as u64 / rate + 1
+        self.hosts[host].drift.global(at.0.saturating_sub(7_000_000 * host as u64))
     }
 
     fn find(&self, addr: &Addr) -> Option<usize> {
@@ -309,18 +299,16 @@ impl World {
     // ---- time -------------------------------------------------------------------------------------------
 
     fn put(&mut self, at: u64, due: Due, has_arrived: bool) {
-        self.events += 1;
-        self.queue.insert((at.max(self.now), self.events), (due, has_arrived));
+        self.queue.put(at.max(self.now), (due, has_arrived));
     }
 
     /// Runs the next event. Returns false if there is none before `end`.
     fn step(&mut self, end: u64) -> bool {
-        let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 <= end) else {
+        let Some((at, (due, has_arrived))) = self.queue.pop(end) else {
             self.now = end;
             return false;
         };
-        self.now = entry.key().0;
-        let (due, has_arrived) = entry.remove();
+        self.now = at;
         self.happen(due, has_arrived);
         self.violation.is_none()
     }
@@ -353,7 +341,7 @@ impl World {
             Due::Request { from, to, .. } | Due::Reply { from, to, .. } => (*from, *to),
             Due::Data { link, to, .. } => self.net.ends(*link, *to),
         };
-        if !has_arrived && self.net.is_blocked(from, to) {
+        if !has_arrived && self.net.paths.is_blocked(from, to) {
             if let Due::Data { link, .. } = due {
                 self.net.break_link(link);
             }

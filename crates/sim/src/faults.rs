@@ -1,0 +1,80 @@
+//! Blocked paths, wrong clocks, and the mix of faults of a seed.
+
+use quorate_stdx::Rng;
+
+const HOSTS_MAX: usize = u32::BITS as usize;
+
+/// For each of at most 32 hosts, the hosts that its messages don't reach. A host always reaches itself.
+#[derive(Debug, Clone, Default)]
+pub struct Paths([u32; HOSTS_MAX]);
+
+impl Paths {
+    pub fn is_blocked(&self, from: usize, to: usize) -> bool {
+        self.0[from] & (1 << to) != 0
+    }
+
+    pub fn block(&mut self, from: usize, to: usize) {
+        self.0[from] |= u32::from(from != to) << to;
+    }
+
+    /// Blocks both directions.
+    pub fn cut(&mut self, a: usize, b: usize) {
+        self.block(a, b);
+        self.block(b, a);
+    }
+
+    /// Cuts all paths between these hosts and the others.
+    pub fn isolate(&mut self, group: &[usize]) {
+        for outside in (0..HOSTS_MAX).filter(|host| !group.contains(host)) {
+            group.iter().for_each(|inside| self.cut(*inside, outside));
+        }
+    }
+
+    pub fn join(&mut self, a: usize, b: usize) {
+        self.0[a] &= !(1 << b);
+        self.0[b] &= !(1 << a);
+    }
+
+    pub fn heal(&mut self) {
+        *self = Paths::default();
+    }
+}
+
+/// The error of a clock in parts per million. A positive value means that the clock is fast.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Drift(pub i64);
+
+impl Drift {
+    /// The time that the clock shows at the simulated time `now`.
+    pub fn local(self, now: u64) -> u64 {
+        now.saturating_add_signed((i128::from(now) * i128::from(self.0)).div_euclid(1_000_000) as i64)
+    }
+
+    /// The first simulated time after the clock has reached `local`.
+    pub fn global(self, local: u64) -> u64 {
+        (i128::from(local) * 1_000_000 / i128::from(1_000_000 + self.0)) as u64 + 1
+    }
+}
+
+/// The weights of the faults of a seed. Many mixes that lack some faults find more than one mix in which all are frequent.
+#[derive(Debug)]
+pub struct Mix(pub Vec<u64>);
+
+impl Mix {
+    /// Leaves out a third of the faults, and gives each other one a weight up to its maximum. The first gets `base` more.
+    pub fn draw(dice: &mut Rng, maxima: &[u64], base: u64) -> Mix {
+        let mut mix =
+            Mix(maxima.iter().map(|most| if dice.below(3) == 0 { 0 } else { dice.below(most + 1) }).collect());
+        mix.0[0] += base;
+        mix
+    }
+
+    /// The index of the next fault.
+    pub fn pick(&self, dice: &mut Rng) -> usize {
+        let mut left = dice.below(self.0.iter().sum());
+        self.0
+            .iter()
+            .position(|weight| left.checked_sub(*weight).map(|rest| left = rest).is_none())
+            .expect("a weight is not 0")
+    }
+}
