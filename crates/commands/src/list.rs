@@ -11,7 +11,7 @@ use quorate_values::list::End;
 use crate::{Args, CommandError};
 
 /// Parses LEFT or RIGHT at `index`.
-fn end(args: Args<'_>, index: usize) -> Result<End, CommandError> {
+pub(crate) fn end(args: Args<'_>, index: usize) -> Result<End, CommandError> {
     if args.is(index, "LEFT") {
         Ok(End::Front)
     } else if args.is(index, "RIGHT") {
@@ -23,7 +23,7 @@ fn end(args: Args<'_>, index: usize) -> Result<End, CommandError> {
 
 /// Converts the range from `start` to `stop`, both included, to the first index and the number of elements. Negative
 /// indices count from the end of the list, which has `len` elements.
-fn span(start: i64, stop: i64, len: usize) -> (usize, usize) {
+pub(crate) fn span(start: i64, stop: i64, len: usize) -> (usize, usize) {
     let len = i64::try_from(len).expect("a list has fewer elements than memory has bytes");
     let from_start = |index: i64| if index < 0 { len.saturating_add(index).max(0) } else { index };
     let (start, stop) = (from_start(start), if stop < 0 { len.saturating_add(stop) } else { stop.min(len - 1) });

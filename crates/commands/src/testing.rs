@@ -50,14 +50,9 @@ impl Bench {
         render(&self.reply(&words))
     }
 
-    /// Runs a request and returns its reply.
-    pub(crate) fn reply(&mut self, words: &[&[u8]]) -> Reply {
-        let args = Args::new(words);
-        let spec = lookup(args);
-        assert!(spec.arity.accepts(args.len()), "wrong number of arguments for {}", spec.name);
-        let Run::Data(run) = spec.run else { panic!("{} is no data command", spec.name) };
+    fn scope(&mut self) -> Scope {
         self.seed += 1;
-        let scope = Scope {
+        Scope {
             now: UnixMs(self.now),
             expiry: Expiry::Remove,
             access: AccessPolicy::Lru,
@@ -67,7 +62,37 @@ impl Bench {
             broadcasts: false,
             acting: 0.into(),
             rng: RefCell::new(Rng::new(self.seed)),
+        }
+    }
+
+    /// Calls `work` with one view of all keys, and a function that runs a line on it with its inverses. That function
+    /// returns the length of the line's effects.
+    pub(crate) fn with_view<R>(
+        &mut self,
+        work: impl FnOnce(&mut KeyView<'_>, &dyn Fn(&mut KeyView<'_>, &str) -> usize) -> R,
+    ) -> R {
+        let scope = self.scope();
+        let (db, protocol, settings, origin) = (self.db, self.protocol, &self.settings, self.origin);
+        let run = |view: &mut KeyView<'_>, line: &str| {
+            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+            let args = Args::new(&words);
+            let spec = lookup(args);
+            let Run::Data(run) = spec.run else { panic!("{} is no data command", spec.name) };
+            crate::add_inverses(view, db, spec, args, &settings.limits);
+            let done = Job { run, args, db, protocol, settings, origin }.run(view);
+            view.end_inverses();
+            done.propagated.len()
         };
+        self.member.exclusively(|exclusive| work(&mut exclusive.view(&scope), &run))
+    }
+
+    /// Runs a request and returns its reply.
+    pub(crate) fn reply(&mut self, words: &[&[u8]]) -> Reply {
+        let args = Args::new(words);
+        let spec = lookup(args);
+        assert!(spec.arity.accepts(args.len()), "wrong number of arguments for {}", spec.name);
+        let Run::Data(run) = spec.run else { panic!("{} is no data command", spec.name) };
+        let scope = self.scope();
         let job =
             Job { run, args, db: self.db, protocol: self.protocol, settings: &self.settings, origin: self.origin };
         let done = if spec.needs_exclusive(args) {

@@ -59,6 +59,10 @@ impl Extras {
         })
     }
 
+    pub(crate) fn is_watched(&self, db: Db, key: &[u8]) -> bool {
+        self.watched.get(db, key).is_some()
+    }
+
     pub(crate) fn is_watched_by(&self, db: Db, key: &[u8], flag: &WatchFlag) -> bool {
         let has = |flags: &BTreeMap<usize, WatchFlag>| flags.contains_key(&address(flag));
         self.watched.get(db, key).is_some_and(|watchers| has(&watchers.armed) || has(&watchers.raised))

@@ -34,6 +34,7 @@ pub use slot::{SLOTS, Slot};
 pub use slot_set::SlotSet;
 pub use space::{Db, Exclusive, Flushed, Keyspace, Locker, Member, Place};
 pub use tracking::{Holder, Stale, Tracking};
+pub use undo::Inverse;
 pub use view::by_slot::place_in_walk;
 pub use view::{Bite, EntryMut, Expired, Expiry, KeyView, Moved, Notice, Relocation, Scope, Sweep};
 pub use walk::{Sink, Step, Walk};

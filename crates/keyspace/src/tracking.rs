@@ -199,7 +199,13 @@ impl KeyView<'_> {
 
     #[cold]
     fn tell(&self, data: &mut SlotData, slot: Slot, db: Db, key: &[u8], by: u64) {
-        data.touch(db, key);
+        match self.undo() {
+            None => data.touch(db, key),
+            Some(undo) if data.extras.as_ref().is_some_and(|extras| extras.is_watched(db, key)) => {
+                undo.watched.borrow_mut().push((db, key.into()));
+            }
+            Some(_) => {}
+        }
         let tracking = self.space.tracking();
         let holders = match &mut data.extras {
             Some(extras) if !extras.held.is_empty() => {

@@ -2,12 +2,15 @@
 //!
 //! A script that runs beside others holds the slots of the keys that it declared. If it turns out to need more, it must
 //! not wait for another slot while it holds these: two such scripts could deadlock. So its changes are undone, its
-//! slots are released, and it runs again with exclusive access. A view that keeps an [`Undo`] copies the old value of
-//! each key before its first change. The caller bounds the cost by asking for the weight of a key first.
+//! slots are released, and it runs again with exclusive access.
 //!
-//! Values and expiries are restored. Hints and statistics (access times, hits, the flag of a client that watches a key)
-//! may stay changed: they are allowed to be wrong in that direction.
+//! A view that keeps an [`Undo`] copies the old value of each key before its first change. For a large value, the caller can
+//! supply an [`Inverse`] of each command instead, which holds only the elements that the command changes.
+//!
+//! Values and expiries are restored, and clients that watch a key learn only of changes that stay. Hints and statistics (access
+//! times, hits, invalidation messages) may stay changed: they are allowed to be wrong in that direction.
 
+use std::cell::RefCell;
 use std::collections::HashMap;
 
 use smallvec::SmallVec;
@@ -15,39 +18,49 @@ use smallvec::SmallVec;
 use crate::entry::{Entry, Record};
 use crate::space::Db;
 
+/// Restores an entry as it was before one command. It also runs if that command has changed nothing.
+pub type Inverse = Box<dyn FnOnce(&mut Entry)>;
+
 /// The old entries of one key name, per database; `None` if the key did not exist.
 type Before = SmallVec<[(Db, Option<Entry>); 1]>;
 
-/// The old values of the keys that a view has changed.
+/// The old values of the keys that a view has changed. All inverses of a key are older than its copy.
 #[derive(Default)]
 pub(crate) struct Undo {
-    saved: HashMap<Box<[u8]>, Before>,
+    pub(crate) copies: HashMap<Box<[u8]>, Before>,
+    pub(crate) inverses: Vec<(Db, Box<[u8]>, Inverse)>,
+    /// Number of the last inverses that belong to the running command.
+    pub(crate) current: usize,
+    /// Changed keys that clients watch.
+    pub(crate) watched: RefCell<Vec<(Db, Box<[u8]>)>>,
+    /// The changes are being undone, so nothing is saved.
+    pub(crate) is_reverting: bool,
     weight: usize,
 }
 
 impl Undo {
-    /// Whether the key's old value is saved already.
+    /// Whether the key's old value is copied already.
     pub(crate) fn has(&self, db: Db, key: &[u8]) -> bool {
-        self.saved.get(key).is_some_and(|saved| saved.iter().any(|(at, _)| *at == db))
+        self.copies.get(key).is_some_and(|saved| saved.iter().any(|(at, _)| *at == db))
     }
 
-    /// Saves a key's old value before its first change; later calls do nothing.
+    /// Whether the running command has an inverse for the key.
+    pub(crate) fn has_inverse(&self, db: Db, key: &[u8]) -> bool {
+        self.inverses.iter().rev().take(self.current).any(|(at, name, _)| *at == db && **name == *key)
+    }
+
+    /// Copies a key's old value before its first change; later calls do nothing.
     pub(crate) fn save(&mut self, db: Db, key: &[u8], old: Option<&Record>) {
-        if self.has(db, key) {
+        if self.is_reverting || self.has(db, key) {
             return;
         }
         self.weight += old.map_or(0, Record::weight);
-        self.saved.entry(key.into()).or_default().push((db, old.map(Record::to_entry)));
+        self.copies.entry(key.into()).or_default().push((db, old.map(Record::to_entry)));
     }
 
-    /// Rough size of the saved values in bytes.
+    /// Rough size of the copies in bytes.
     pub(crate) fn weight(&self) -> usize {
         self.weight
-    }
-
-    /// The saved keys with their old entries, in no particular order.
-    pub(crate) fn into_saved(self) -> impl Iterator<Item = (Box<[u8]>, Db, Option<Entry>)> {
-        self.saved.into_iter().flat_map(|(key, saved)| saved.into_iter().map(move |(db, old)| (key.clone(), db, old)))
     }
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod by_slot;
 mod changing;
 mod fields;
 mod relocate;
+mod reverting;
 mod sample;
 mod sweep;
 mod waiting;
@@ -361,7 +362,11 @@ impl<'a> KeyView<'a> {
         if !self.scope.no_touch {
             self.note_access(entry);
         }
-        self.before_change(slot, db, hash, key);
+        if self.undo().is_some_and(|undo| undo.has_inverse(db, key)) {
+            self.save_for_walk(slot, db, hash, key);
+        } else {
+            self.before_change(slot, db, hash, key);
+        }
         Some(EntryMut::new(find()?, space, counters, slot, db))
     }
 
@@ -595,38 +600,17 @@ impl<'a> KeyView<'a> {
             let data = unsafe { self.space.data(slot) };
             undo.save(db, key, data.table(db).and_then(|table| table.get(hash, key)));
         }
+        self.save_for_walk(slot, db, hash, key);
+    }
+
+    #[inline]
+    fn save_for_walk(&mut self, slot: Slot, db: Db, hash: u64, key: &[u8]) {
         // SAFETY: a view exists only while its member is active or has exclusive access.
         if let Some(walk) = unsafe { self.space.walk() } {
             // SAFETY: the slot is held, and no other reference into it is alive.
             let data = unsafe { self.space.data_mut(slot) };
             walk.before_change(data, slot, db, position(hash), hash, key);
         }
-    }
-
-    /// Saves old values from here on, so that [`KeyView::take_back`] can undo the changes: see [`crate::undo`].
-    pub fn keep_undo(&mut self) {
-        self.rare().undo = Some(Undo::default());
-    }
-
-    /// Rough size in bytes of the old values saved so far plus those of `keys`; 0 if none are saved.
-    pub fn undo_weight<'k>(&self, db: Db, keys: impl Iterator<Item = &'k [u8]>) -> usize {
-        let Some(undo) = self.rare.as_ref().and_then(|rare| rare.undo.as_ref()) else { return 0 };
-        let fresh = keys.filter(|key| !undo.has(db, key));
-        undo.weight() + fresh.filter_map(|key| self.peek_raw(db, key)).map(Record::weight).sum::<usize>()
-    }
-
-    /// Undoes all changes since [`KeyView::keep_undo`], including the removal of expired keys.
-    pub fn take_back(&mut self) {
-        let Some(undo) = self.rare.as_mut().and_then(|rare| rare.undo.take()) else { return };
-        for (key, db, old) in undo.into_saved() {
-            match old {
-                Some(old) => self.insert(db, old),
-                None => drop(self.remove_raw(db, &key)),
-            }
-        }
-        let rare = self.rare();
-        rare.notices.clear();
-        rare.ready.clear();
     }
 
     /// Takes the events to report besides the command's own, in order.

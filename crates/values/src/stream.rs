@@ -10,6 +10,7 @@
 //!
 //! Not here: clocks (ids and times are arguments), and the replies of commands.
 
+mod ends;
 mod group;
 mod id;
 mod node;
@@ -21,6 +22,7 @@ use crate::limits::Limits;
 use crate::listpack::Listpack;
 use crate::small_map::SmallMap;
 
+pub use ends::{Ends, SavedGroups};
 pub use group::{Consumer, ConsumerNumber, Group, Owner, Pending};
 pub use id::StreamId;
 pub use node::EntryRef;

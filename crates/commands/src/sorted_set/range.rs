@@ -94,7 +94,7 @@ pub(crate) static ZREVRANGEBYSCORE: Spec = Spec {
 
 /// The kind of the bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum By {
+pub(crate) enum By {
     Rank,
     Score,
     Lex,
@@ -107,7 +107,7 @@ enum Order {
 }
 
 /// The bounds of a range. They are parsed before the key is read.
-pub(super) enum Bounds<'a> {
+pub(crate) enum Bounds<'a> {
     Rank(i64, i64),
     Score(quorate_values::ScoreRange),
     Lex(quorate_values::LexRange<'a>),
@@ -115,7 +115,7 @@ pub(super) enum Bounds<'a> {
 
 impl<'a> Bounds<'a> {
     /// Parses the bounds at `from` and after it.
-    pub(super) fn parse(by: By, args: Args<'a>, from: usize) -> Result<Bounds<'a>, CommandError> {
+    pub(crate) fn parse(by: By, args: Args<'a>, from: usize) -> Result<Bounds<'a>, CommandError> {
         Bounds::of(by, args.at(from), args.at(from + 1))
     }
 
@@ -132,7 +132,7 @@ impl<'a> Bounds<'a> {
     }
 
     /// The ranks of the members within the bounds. [`Bounds::Rank`] counts from the lowest score here.
-    pub(super) fn ranks(&self, zset: &ZSet) -> Range<usize> {
+    pub(crate) fn ranks(&self, zset: &ZSet) -> Range<usize> {
         match self {
             Bounds::Rank(start, end) => index_range(*start, *end, zset.len()),
             Bounds::Score(range) => zset.ranks_by_score(range),

@@ -197,6 +197,12 @@ impl Options {
     }
 }
 
+/// The trimming of an XADD or XTRIM. The outer `None` is for a request that is invalid, or changes groups or producers.
+pub(crate) fn plain_trimming(args: Args<'_>, adds: bool) -> Option<Option<Keep>> {
+    let options = Options::parse(args, adds).ok()?;
+    (options.references == References::Keep && options.mark_at.is_none()).then_some(options.keep)
+}
+
 /// The number of trimmed entries, and what replicas can't derive from the request.
 #[derive(Debug, Default)]
 struct Trimmed {

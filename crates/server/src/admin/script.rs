@@ -266,6 +266,7 @@ fn finish(mut host: ScriptHost<'_, '_>, own: Own, loner: Option<&ScriptId>, inte
     let ScriptHost { data, local, keys, .. } = host;
     match keys {
         Keys::Held(mut view) => {
+            view.keep_changes();
             log_total(data, local);
             Finished::Done { later: blocked::serve(data, local, &mut view) }
         }

@@ -11,7 +11,8 @@
 //!    once (PUBLISH, events, MONITOR, the statistics) is held back until then.
 //! 3. *When a script needs more than it holds*, everything is taken back, and it runs again with exclusive access,
 //!    where it can reach everything. Its client notices only the time. "More" means another slot, a command on all keys
-//!    or on the server, or changes whose old values take too much memory ([`MOST_UNDO`]).
+//!    or on the server, or changes whose old values take too much memory ([`MOST_UNDO`]). The commands of
+//!    queues keep only the elements that they change (`commands/inverse.rs`).
 //! 4. *The thread remembers such a script* (a loner), and gives it exclusive access at once from then on. After
 //!    `PROBATION` runs that did not need it, the script runs beside others again.
 //!

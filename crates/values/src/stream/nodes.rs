@@ -100,6 +100,18 @@ impl Nodes {
         }
     }
 
+    /// Puts saved nodes back, of which the last was the newest. Nodes that were added since are removed.
+    pub(super) fn restore(&mut self, saved: Vec<(StreamId, Listpack)>) {
+        let older = &mut self.rest.get_or_insert_default().older;
+        older.extend(self.newest.take());
+        let newest = saved.last().map(|(base, _)| *base);
+        while older.last_key_value().is_some_and(|(base, _)| Some(*base) > newest) {
+            older.pop_last();
+        }
+        older.extend(saved);
+        self.newest = older.pop_last();
+    }
+
     pub(super) fn remove(&mut self, base: StreamId) {
         let older = self.rest.as_mut().map(|rest| &mut rest.older);
         if self.newest.as_ref().is_some_and(|(newest, _)| *newest == base) {

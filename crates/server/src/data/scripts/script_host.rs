@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_acl::Context;
-use quorate_commands::{Args, CommandError, Flags, Origin, Readers};
+use quorate_commands::{Args, CommandError, Flags, Origin, Readers, add_inverses};
 use quorate_keyspace::{Db, Exclusive, KeyView, Scope, Slot, SlotSet};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_scripting::{Host, LogLevel, Replicate, Stop};
@@ -333,11 +333,11 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 if !spec.flags.has(Flags::WRITE) {
                     return true;
                 }
-                let weight = match &mut self.keys {
-                    Keys::Held(view) => view.undo_weight(db, spec.keys_of(args)),
-                    Keys::Exclusive(exclusive) => exclusive.view(self.scope).undo_weight(db, spec.keys_of(args)),
-                };
-                weight <= MOST_UNDO
+                let Keys::Held(view) = &mut self.keys else { return true };
+                view.undo_weight(db, spec.keys_of(args)) <= MOST_UNDO / 8 || {
+                    add_inverses(view, db, spec, args, &self.local.published.settings.limits);
+                    view.undo_weight(db, spec.keys_of(args)) <= MOST_UNDO
+                }
             }
             Runner::Server(_) => {
                 matches!(spec.name, "ping" | "echo" | "select" | "time" | "publish" | "spublish")
@@ -353,6 +353,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         let Runner::Data(run) = command.runner else { unreachable!("the caller has checked") };
         let job = Job { spec: command.spec, run, args, db, protocol: self.session.protocol, origin: Origin::Script };
         let end = run_data(view, self.local, &job, reply);
+        view.end_inverses();
         self.state.held_back.dirty += self.local.effects.dirty();
         self.local.effects.restrict(self.state.readers, db, args.words());
         if self.session.tracking.is_some() {
