@@ -62,6 +62,8 @@ pub struct BalanceSettings {
     /// Replicas that each primary should have. If `None`, as many as the primary with the fewest has, but at least one if any has
     /// one.
     pub replicas: Option<usize>,
+    /// `cluster-shards`, if the replicas vote. Then a majority needs no three shards, and departures may leave this few.
+    pub fewest_shards: Option<usize>,
     /// A deliberate bug, which proves that the simulation's checkers work.
     #[cfg(test)]
     pub(crate) planted: Option<Planted>,

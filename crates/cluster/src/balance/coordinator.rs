@@ -245,6 +245,7 @@ impl CoordinatorState {
         Wishes {
             measure: self.measure,
             replicas: settings.replicas,
+            fewest_shards: settings.fewest_shards,
             pace: self.pace,
             may_move: !limits.forbids_slots,
             may_place: !limits.forbids_replicas,

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use super::change::{Amount, Change, Measure};
 use crate::NodeId;
 
-/// With fewer shards, the loss of one primary leaves no majority. So a cluster with replicas keeps this many.
+/// With fewer shards, the loss of one primary leaves no majority. So a cluster with replicas keeps this many, unless they vote.
 const FEWEST_SHARDS: usize = 3;
 /// Most changes of an outlook.
 const LONGEST_OUTLOOK: usize = 12;
@@ -81,6 +81,8 @@ pub(crate) struct Wishes {
     pub(crate) measure: Measure,
     /// Replicas of each primary. If `None`, as many as the primary with the fewest has, but at least one if any has one.
     pub(crate) replicas: Option<usize>,
+    /// See [`BalanceSettings::fewest_shards`](super::BalanceSettings::fewest_shards).
+    pub(crate) fewest_shards: Option<usize>,
     /// The part of an average shard that may move at a time, of [`WHOLE`].
     pub(crate) pace: u64,
     pub(crate) may_move: bool,
@@ -336,7 +338,8 @@ impl<'s> Table<'s> {
 
     /// The shard whose slots must move to the others, because a node leaves and the rest is too small for all shards.
     fn dissolved(&self) -> Option<usize> {
-        let fewest = if self.wanted > 0 { self.shards.min(FEWEST_SHARDS) } else { 1 };
+        let kept = self.wishes.fewest_shards.map_or(FEWEST_SHARDS, |fewest| fewest.clamp(1, FEWEST_SHARDS));
+        let fewest = if self.wanted > 0 { self.shards.min(kept) } else { 1 };
         if self.shards <= self.possible.max(fewest) {
             return None;
         }
@@ -602,8 +605,15 @@ mod tests {
     use super::super::sim::{check_copies, sketch};
     use super::*;
 
-    const WISHES: Wishes =
-        Wishes { measure: Measure::Slots, replicas: None, pace: WHOLE, may_move: true, may_place: true, planted: None };
+    const WISHES: Wishes = Wishes {
+        measure: Measure::Slots,
+        replicas: None,
+        fewest_shards: None,
+        pace: WHOLE,
+        may_move: true,
+        may_place: true,
+        planted: None,
+    };
 
     fn id(number: u8) -> NodeId {
         NodeId::parse(format!("{number:040x}").as_bytes()).unwrap()
@@ -735,6 +745,19 @@ mod tests {
     }
 
     #[test]
+    fn three_shards_become_two_only_if_the_replicas_vote() {
+        let mut planned = pairs();
+        planned[0].leaves = true;
+        let shards_at_rest = |fewest_shards| {
+            let mut planned = planned.clone();
+            let wishes = Wishes { replicas: Some(1), fewest_shards, ..WISHES };
+            outlook(planned.clone(), &wishes).iter().for_each(|change| apply(&mut planned, change));
+            slots(&planned).len()
+        };
+        assert_eq!([None, Some(1), Some(2), Some(3), Some(9)].map(shards_at_rest), [3, 2, 2, 3, 3]);
+    }
+
+    #[test]
     fn the_slots_of_a_node_that_leaves_move_if_the_others_are_too_few() {
         let mut planned: Vec<PlannedNode> = (1..6).map(|number| primary(number, 3276)).collect();
         planned[2].leaves = true;
@@ -851,6 +874,7 @@ mod tests {
             pace: [WHOLE, WHOLE / 16][below(2) as usize],
             may_move: below(8) > 0,
             may_place: below(8) > 0,
+            fewest_shards: [None, Some(1), Some(2)][below(3) as usize],
             ..WISHES
         };
         (planned, wishes)

@@ -398,8 +398,8 @@ impl World {
     }
 
     fn wishes(&self) -> Wishes {
-        let (measure, replicas) = (Measure::Slots, self.settings.replicas);
-        Wishes { measure, replicas, pace: WHOLE, may_move: true, may_place: true, planted: None }
+        let BalanceSettings { measure, replicas, fewest_shards, .. } = self.settings;
+        Wishes { measure, replicas, fewest_shards, pace: WHOLE, may_move: true, may_place: true, planted: None }
     }
 
     fn begin_change(&mut self, id: NodeId, change: Change) -> Result<(), String> {

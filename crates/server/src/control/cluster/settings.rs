@@ -59,8 +59,10 @@ fn balance(config: &Config) -> BalanceSettings {
         BalanceBy::Load => Measure::Load,
         BalanceBy::Traffic => Measure::Traffic,
     };
-    let replicas = (!config.cluster.join.is_empty()).then(|| config.cluster.replicas.into());
-    BalanceSettings { measure, zone: config.general.availability_zone.to_string().into(), replicas }
+    let joins = !config.cluster.join.is_empty();
+    let replicas = joins.then(|| config.cluster.replicas.into());
+    let fewest_shards = (joins && config.cluster.vote == Vote::Always).then(|| config.cluster.shards.into());
+    BalanceSettings { measure, zone: config.general.availability_zone.to_string().into(), replicas, fewest_shards }
 }
 
 pub(super) fn bus_port(config: &Config) -> u16 {
