@@ -168,9 +168,24 @@ impl Joined {
 
     /// How many of the keys with these numbers exist.
     pub fn count(&self, numbers: std::ops::Range<usize>) -> usize {
+        numbers.len() - self.missing(numbers).len()
+    }
+
+    /// The numbers among these whose keys don't exist.
+    ///
+    /// # Panics
+    /// If a node answers with an error.
+    pub fn missing(&self, numbers: impl IntoIterator<Item = usize>) -> Vec<usize> {
         let mut router = self.router();
-        let exists = |key: &String| router.call(key.as_bytes(), &[b"EXISTS", key.as_bytes()]) == Reply::Int(1);
-        numbers.map(|number| format!("key:{number}")).filter(exists).count()
+        let is_missing = |number: &usize| {
+            let key = format!("key:{number}");
+            match router.call(key.as_bytes(), &[b"EXISTS", key.as_bytes()]) {
+                Reply::Int(count) => count == 0,
+                Reply::Error(text) => panic!("EXISTS {key}: {}", String::from_utf8_lossy(&text)),
+                other => panic!("EXISTS {key}: {other:?}"),
+            }
+        };
+        numbers.into_iter().filter(is_missing).collect()
     }
 
     /// Runs a tool. `@` among the words stands for the address of `host`. Returns whether it succeeded, and all that it printed.

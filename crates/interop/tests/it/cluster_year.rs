@@ -1,10 +1,11 @@
 //! A year in an hour: a cluster of real processes under load grows and shrinks by single nodes, replaces disks and addresses, and
-//! loses power. It gets no command except to start, stop and retire nodes. After each event it must be whole and even, have every
-//! promised key, and know no dead node.
+//! loses power. It gets no command except to start, stop and retire nodes. After each event it must be whole, have every
+//! promised key, and know no dead node. In the end it must also be even and healthy.
 //!
 //! `QUORATE_YEAR_EVENTS=200` plays a whole year, `QUORATE_SEED` chooses its events, and `QUORATE_YEAR_DURABLE=1` switches durable
 //! writes on. The first event is always a fourth node, which makes the second shard.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,11 +17,14 @@ use quorate_stdx::Rng;
 
 /// The hosts that `cluster-join` names. They keep their addresses.
 const SEEDS: usize = 2;
+const FEWEST_NODES: usize = 3;
 const MOST_NODES: usize = 12;
+/// Events from one power failure to the next.
+const OUTAGE_DISTANCE: usize = 40;
 /// Keys that are written before each event.
 const KEYS: usize = 100;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
     Grow,
     Shrink,
@@ -35,33 +39,40 @@ fn number(variable: &str, otherwise: u64) -> u64 {
     std::env::var(variable).map_or(otherwise, |text| text.parse().expect("the variable is a number"))
 }
 
-fn draw(rng: &mut Rng) -> Event {
-    match rng.below(40) {
-        0..9 => Event::Grow,
-        9..17 => Event::Shrink,
-        17..26 => Event::LoseDisk,
-        26..32 => Event::NewAddress,
-        32..38 => Event::Replace,
-        _ => Event::LosePower,
+/// Draws the events so that the cluster swings between its smallest and its largest size, and loses power at regular distances.
+struct Calendar {
+    rng: Rng,
+    is_growing: bool,
+}
+
+impl Calendar {
+    fn draw(&mut self, number: usize, nodes: usize) -> Event {
+        self.is_growing = nodes == FEWEST_NODES || (self.is_growing && nodes < MOST_NODES);
+        let (onward, back) = if self.is_growing { (Event::Grow, Event::Shrink) } else { (Event::Shrink, Event::Grow) };
+        match self.rng.below(20) {
+            _ if number == 0 => Event::Grow,
+            _ if number % OUTAGE_DISTANCE == OUTAGE_DISTANCE / 2 => Event::LosePower,
+            0 if (FEWEST_NODES + 1..MOST_NODES).contains(&nodes) => back,
+            0..7 => onward,
+            7..12 => Event::LoseDisk,
+            12..16 => Event::NewAddress,
+            _ => Event::Replace,
+        }
     }
 }
 
-/// Does nothing if the cluster is too small or too large for the event.
 fn suffer(cluster: &mut Joined, event: Event, rng: &mut Rng) {
     let hosts = cluster.hosts();
     let any = hosts[rng.below(hosts.len() as u64) as usize];
     let other = hosts[SEEDS + rng.below((hosts.len() - SEEDS) as u64) as usize];
-    // The balance keeps three shards, once it has them.
-    let fewest = (2 * cluster.roles().0.len().min(3)).max(3);
     match event {
-        Event::Grow if hosts.len() < MOST_NODES => cluster.start((0..).find(|host| !hosts.contains(host)).unwrap()),
-        Event::Shrink if hosts.len() > fewest => {
+        Event::Grow => cluster.start((0..).find(|host| !hosts.contains(host)).unwrap()),
+        Event::Shrink => {
             let (is_ok, said) = cluster.run(other, "cluster leave @ --timeout 120");
             assert!(is_ok, "{said}");
             cluster.kill(&[other]);
             cluster.lose_folder(other);
         }
-        Event::Grow | Event::Shrink => {}
         Event::LoseDisk | Event::NewAddress | Event::Replace => {
             let host = if matches!(event, Event::LoseDisk) { any } else { other };
             cluster.kill(&[host]);
@@ -88,6 +99,16 @@ fn await_rest(cluster: &Joined) {
     await_that("the balance rests", || has_all_shards() && cluster.hosts().into_iter().any(is_balanced));
     cluster.await_whole();
     cluster.await_all_voting();
+}
+
+/// The numbers of slots of the primaries, as a seed sees them.
+fn shares(cluster: &Joined) -> Vec<usize> {
+    let count = |range: &str| {
+        let (first, last) = range.split_once('-').unwrap_or((range, range));
+        last.parse::<usize>().unwrap() - first.parse::<usize>().unwrap() + 1
+    };
+    let slots = |line: &str| line.split(' ').skip(8).map(count).sum::<usize>();
+    cluster.ask(0, "CLUSTER NODES").lines().map(slots).filter(|slots| *slots > 0).collect()
 }
 
 /// Writes keys until `stop` is set. Returns those that were acknowledged.
@@ -121,23 +142,26 @@ impl Drop for Stop<'_> {
 #[test]
 fn a_cluster_runs_itself_for_a_year() {
     let (events, is_durable) = (number("QUORATE_YEAR_EVENTS", 1) as usize, number("QUORATE_YEAR_DURABLE", 0) > 0);
-    let mut rng = Rng::new(number("QUORATE_SEED", 1));
+    let mut calendar = Calendar { rng: Rng::new(number("QUORATE_SEED", 1)), is_growing: true };
+    let (mut counts, mut sizes) = (BTreeMap::<Event, usize>::new(), BTreeSet::new());
     let options = format!(
         "--cluster-shards 1 --cluster-replicas 1 --cluster-balance yes --cluster-vote always --appendonly yes \
          --appendfsync always --cluster-secret one-long-secret-for-all --sync-replication {}",
         if is_durable { "yes" } else { "no" }
     );
     let mut cluster = Joined::new(SEEDS, &options);
-    (0..3).for_each(|host| cluster.start(host));
+    (0..FEWEST_NODES).for_each(|host| cluster.start(host));
     await_rest(&cluster);
     let (seed, stop) = (cluster.running[&0].address(), AtomicBool::new(false));
     let acknowledged = std::thread::scope(|scope| {
         let (load, stop) = (scope.spawn(|| load(seed, &stop)), Stop(&stop));
         for number in 0..events {
-            let (event, written) = (if number == 0 { Event::Grow } else { draw(&mut rng) }, (number + 1) * KEYS);
+            let (event, written) = (calendar.draw(number, cluster.running.len()), (number + 1) * KEYS);
             cluster.write(written - KEYS..written);
             println!("event {number} of {} nodes: {event:?}", cluster.running.len());
-            suffer(&mut cluster, event, &mut rng);
+            suffer(&mut cluster, event, &mut calendar.rng);
+            *counts.entry(event).or_default() += 1;
+            sizes.insert(cluster.running.len());
             await_rest(&cluster);
             assert_eq!(cluster.count(0..written), written, "keys that all copies had are lost");
         }
@@ -145,8 +169,13 @@ fn a_cluster_runs_itself_for_a_year() {
         load.join().unwrap()
     });
     assert!(!acknowledged.is_empty());
+    let is_even =
+        |shares: Vec<usize>| shares.iter().all(|share| share.abs_diff(16384 / shares.len()) <= 1639 / shares.len());
+    await_that("the shards differ by at most a tenth from their mean", || is_even(shares(&cluster)));
+    await_that("`quorate status` finds the cluster healthy", || cluster.run(0, "status @").0);
+    println!("{counts:?}; sizes {sizes:?}; slots {:?}; {} writes of the load", shares(&cluster), acknowledged.len());
     if is_durable {
-        let lost: Vec<&usize> = acknowledged.iter().filter(|key| cluster.count(**key..**key + 1) == 0).collect();
+        let lost = cluster.missing(acknowledged);
         assert!(lost.is_empty(), "acknowledged keys are lost: {lost:?}");
     }
 }
