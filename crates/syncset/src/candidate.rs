@@ -53,6 +53,8 @@ pub(crate) struct Candidate {
     since: Mono,
     /// When a server with more data has answered last. The next round may not have its answer yet.
     outdone_at: Option<Mono>,
+    /// The term in which it has led before it was outvoted. No leader of an earlier one can lead any more.
+    led: u64,
     /// The last obstacle that the log file names.
     told: Option<Event>,
     /// When it first found that it may lack committed writes.
@@ -108,10 +110,10 @@ impl Candidate {
         candidate
     }
 
-    /// A leader that has met this higher term. Voters that know it follow only a leader with an even higher one.
-    pub(crate) fn outvoted(core: &mut Core, now: Mono, term: u64) -> Candidate {
-        let mut candidate = Candidate::idle(now);
-        candidate.heard = term;
+    /// The leader of the term `led` has met the higher one `heard`. Voters that know that one follow only a leader with an even
+    /// higher one.
+    pub(crate) fn outvoted(core: &mut Core, now: Mono, led: u64, heard: u64) -> Candidate {
+        let mut candidate = Candidate { led, heard, ..Candidate::idle(now) };
         let time = MOMENT + core.jitter(ROUND);
         candidate.rest(now, time);
         candidate
@@ -122,6 +124,7 @@ impl Candidate {
             takes_over: false,
             since: now,
             outdone_at: None,
+            led: 0,
             told: None,
             incomplete_at: None,
             forced: None,
@@ -310,10 +313,10 @@ impl Candidate {
         let id = core.id();
         let newest = self.answers.standing(|_| true)?;
         // A newer one that doesn't hold was proposed by a leader that failed too early.
-        let current = self.answers.holding().unwrap_or(newest);
+        let current = self.answers.holding().filter(|holding| holding.term >= self.led).unwrap_or(newest);
         // Sentinels take a primary that refuses everything for down, and never tell it to follow.
         let is_hopeless = self.incomplete_at.is_some_and(|at| now.since(at) >= HOPELESS) && self.answers.leads(current);
-        if (!self.takes_over || is_hopeless) && current.leader != id {
+        if (!self.takes_over || is_hopeless) && current.leader != id && current.term >= self.led {
             let current = self.answers.located(current);
             core.depose(now, &current);
             self.rest(now, TIMEOUT);

@@ -138,10 +138,9 @@ impl SyncSet {
     /// Another server may lead. If none does, this one stands again.
     fn step_down(&mut self, now: Mono, term: u64) {
         self.core.close(now, Closed::NoMajority);
-        if let Role::Leader(leader) = &self.role {
-            leader.resign(&mut self.core, now);
-        }
-        self.role = Role::Candidate(Box::new(Candidate::outvoted(&mut self.core, now, term)));
+        let Role::Leader(leader) = &self.role else { return };
+        leader.resign(&mut self.core, now);
+        self.role = Role::Candidate(Box::new(Candidate::outvoted(&mut self.core, now, leader.term, term)));
     }
 
     // ---- messages ---------------------------------------------------------------------------------------
@@ -197,7 +196,7 @@ impl SyncSet {
             Role::Candidate(candidate) => candidate.on_led(&mut self.core, now, membership),
             // A replica was promoted before it knew its shard.
             Role::Founder(_) if joins => {
-                self.role = Role::Candidate(Box::new(Candidate::outvoted(&mut self.core, now, 0)))
+                self.role = Role::Candidate(Box::new(Candidate::outvoted(&mut self.core, now, 0, 0)))
             }
             Role::Founder(_) | Role::Leader(_) => {}
         }

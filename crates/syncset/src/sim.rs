@@ -26,8 +26,8 @@ mod tests {
     use super::net::Net;
     use super::swarm::play;
     use super::world::{MS, World};
-    use crate::Input;
     use crate::planted::Planted;
+    use crate::{Closed, Input, Rule};
 
     /// The bug that `SIM_BUG` names.
     fn named_bug() -> Option<Planted> {
@@ -228,6 +228,33 @@ mod tests {
         let moments = || (0..40).map(|step| step * MS / 10);
         assert!(moments().any(|moment| !does_a_slow_replica_take_over(moment, false)), "no moment is critical");
         assert!(moments().all(|moment| does_a_slow_replica_take_over(moment, true)));
+    }
+
+    #[test]
+    fn a_new_leader_is_not_deposed_by_a_predecessor_that_has_stood_in_vain() {
+        let is_deposed = |world: &World| world.hosts[1].server().rule == Rule::Closed(Closed::Deposed);
+        let mut disturbed = 0;
+        for moment in 0..120 {
+            let mut world = small_world("f");
+            (world.is_directed, world.are_clients_quiet) = (false, true);
+            world.crash(0, Loss::Nothing);
+            world.promote(1);
+            world.run(moment * MS);
+            // Only the predecessor's own voter learns its term.
+            world.net.paths.block(1, 0);
+            world.restart(0);
+            world.run(MS / 2);
+            world.net.paths.isolate(&[0]);
+            world.run(150 * MS);
+            world.follow(0, 1);
+            world.net.paths.heal();
+            // Without the witness, the older membership is the newest one that a majority of the answers shows.
+            world.freeze(2, 400 * MS);
+            assert!(!world.watch(1000 * MS, is_deposed), "the predecessor returns after {moment} ms");
+            assert_eq!((world.leader(), &world.violation), (Some(1), &None));
+            disturbed += usize::from(world.stored(1).is_some_and(|membership| membership.term > 2));
+        }
+        assert!(disturbed > 0, "no moment is critical");
     }
 
     #[test]

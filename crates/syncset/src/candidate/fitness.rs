@@ -32,7 +32,10 @@ impl Candidate {
         }
         if let Some(by) = self.richer(core).cloned() {
             self.outdone_at = Some(now);
-            self.tell(core, Event::Outdone { by });
+            // While answers are missing, a server with even more data may follow, and each round would name both.
+            if self.answers.missing().next().is_none() || !matches!(self.told, Some(Event::Outdone { .. })) {
+                self.tell(core, Event::Outdone { by });
+            }
         }
     }
 
