@@ -197,16 +197,28 @@ impl Topology {
                 }
             }
         }
-        let names: BTreeSet<&Address> = self
-            .live()
-            .flat_map(|(_, facts)| &facts.watched)
-            .filter(|watched| Some(watched.name.as_str()) == name)
-            .map(|watched| self.known_as(&watched.primary))
-            .collect();
-        if names.len() > 1 {
-            let list: Vec<String> = names.iter().map(|address| address.to_string()).collect();
-            found.add(HealthVerdict::Degraded, None, format!("Sentinels disagree on {what}: {}", list.join(", ")));
+        if let Some(name) = name {
+            self.judge_agreement(name, found);
         }
+    }
+
+    /// Checks that all Sentinels name the same primary.
+    fn judge_agreement(&self, name: &str, found: &mut Findings) {
+        let views = || self.live().flat_map(|(_, facts)| &facts.watched).filter(|watched| watched.name == name);
+        let primaries: BTreeSet<&Address> = views().map(|watched| self.known_as(&watched.primary)).collect();
+        if primaries.len() < 2 {
+            return;
+        }
+        let list: Vec<String> = primaries.iter().map(|address| address.to_string()).collect();
+        let mut text = format!("Sentinels disagree on {name}: {}", list.join(", "));
+        // A Sentinel adopts only a configuration with a higher epoch.
+        let epoch = views().map(|watched| watched.epoch).max().unwrap_or(0);
+        let is_final = |watched: &Watched| !watched.flags.iter().any(|flag| flag == "failover_in_progress");
+        if epoch > 0 && views().all(|watched| watched.epoch == epoch && is_final(watched)) {
+            text += ". They have the same epoch, so that stays. Stop the Sentinel that is wrong, delete the line \
+                     `sentinel config-epoch` from its file, and start it";
+        }
+        found.add(HealthVerdict::Degraded, None, text);
     }
 
     /// Checks that a majority of independent servers can grant a lock. A single missing server is reported as a problem of its own.

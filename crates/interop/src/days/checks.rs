@@ -11,7 +11,8 @@ use super::day::Setting;
 use super::model::{Loss, Promise};
 use super::oracles::{self, Copy, Notice, Oracle, Truth, Usage, Violation, Write};
 use super::site::{Done, Site, TIMEOUT};
-use crate::faults::deployment::Role;
+use crate::deployment::NAME;
+use crate::faults::deployment::{Role, Topology};
 use crate::faults::health::Shards;
 use crate::faults::journal::quoted;
 use crate::router::{Router, texts};
@@ -69,7 +70,28 @@ impl Site {
                 done => return done,
             }
         }
+        if self.model.topology == Topology::RedisSentinel {
+            let whole_or_stuck = |site: &Site| match site.deployment.stuck_sentinel() {
+                None => site.check_whole().map(|_| None),
+                stuck => Ok(stuck),
+            };
+            if let Some(sentinel) = self.wait("the deployment is whole", whole_or_stuck)? {
+                self.reset_epoch(sentinel)?;
+            }
+        }
         self.wait("the deployment is whole", Site::check_whole)
+    }
+
+    /// cookbook.md: a Sentinel of Redis that names another primary with the same epoch never changes its mind.
+    fn reset_epoch(&mut self, sentinel: usize) -> Done {
+        self.stop(&[sentinel])?;
+        self.edit(sentinel, "sentinel config-epoch", &format!("{NAME} 0"))?;
+        self.start(&[sentinel])?;
+        self.wait("the Sentinels agree", |site| {
+            let named = |host| site.deployment.named_by(host);
+            let agree = site.deployment.sentinels().into_iter().all(|other| named(other) == named(sentinel));
+            agree.then_some(()).ok_or_else(|| format!("the one on host {sentinel} names another primary"))
+        })
     }
 
     /// Waits until the deployment is whole, and `quorate status` says so.

@@ -206,7 +206,7 @@ impl Site {
         let file = self.deployment.hosts.file(host);
         self.note(format!("sed -i '/^{name} /d' {0}; echo '{name} {value}' >> {0}", file.display()));
         let text = fs::read_to_string(&file).map_err(|error| error.to_string())?;
-        let others = text.lines().filter(|line| line.split(' ').next() != Some(name));
+        let others = text.lines().filter(|line| !line.starts_with(&format!("{name} ")));
         let text: String = others.chain([&*format!("{name} {value}")]).map(|line| format!("{line}\n")).collect();
         Ok(fs::write(file, text).map_err(|error| error.to_string())?)
     }

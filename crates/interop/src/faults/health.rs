@@ -1,6 +1,6 @@
 //! Tells whether the processes of a deployment work together. Each check returns the first flaw that it finds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::Reply;
 
@@ -49,6 +49,20 @@ impl Deployment {
         let reply = self.ask(sentinel, &["SENTINEL", "GET-MASTER-ADDR-BY-NAME", NAME])?;
         let address = self.directory.lock().named_primary(reply)?;
         self.servers().into_iter().find(|server| self.address(*server) == address)
+    }
+
+    /// A Sentinel that names a replica as the primary, although all have ended their failovers with the same epoch.
+    pub(crate) fn stuck_sentinel(&self) -> Option<usize> {
+        let epoch = |host: &usize| {
+            let fields = texts(self.ask(*host, &["SENTINEL", "MASTER", NAME])?);
+            let field = |name: &str| fields.chunks(2).find(|pair| pair[0] == name)?.get(1).cloned();
+            field("config-epoch").filter(|_| field("flags").is_some_and(|flags| !flags.contains("failover")))
+        };
+        let (sentinels, shards) = (self.sentinels(), self.check_links().ok()?);
+        let epochs: BTreeSet<String> = sentinels.iter().map(epoch).collect::<Option<_>>()?;
+        let is_right = |host: &usize| self.named_by(*host).is_some_and(|named| shards.contains_key(&named));
+        let (right, wrong): (Vec<usize>, Vec<usize>) = sentinels.into_iter().partition(is_right);
+        wrong.first().copied().filter(|_| epochs.len() == 1 && right.len() > wrong.len())
     }
 
     /// The number of members and of voters in the sync set of a primary.

@@ -75,6 +75,27 @@ fn our_sentinels_and_servers_are_told_as_they_are() {
     tell_the_truth_about_sentinels(Make::Ours);
 }
 
+#[test]
+fn the_remedy_for_sentinels_that_disagree_in_one_epoch_works() {
+    let Some(all) = Deployment::start(&[Make::Ours; 2], &[Make::Redis], "") else { return };
+    let name = quorate_interop::deployment::NAME;
+    let watching = |server: &Process| {
+        format!("sentinel monitor {name} 127.0.0.1 {} 2\nsentinel config-epoch {name} 4", server.port())
+    };
+    let Deployment { servers, sentinels } = all;
+    drop(sentinels);
+    let [right, mut wrong] = [0, 1].map(|server| Process::sentinel(Make::Redis, &watching(&servers[server])));
+    let (_, report) = status(&[right.address(), wrong.address()], &[]);
+    assert!(report.contains("They have the same epoch") && report.contains("`sentinel config-epoch`"), "{report}");
+
+    wrong.kill();
+    let file = std::fs::read_to_string(wrong.file()).unwrap();
+    let kept: Vec<&str> = file.lines().filter(|line| !line.starts_with("sentinel config-epoch")).collect();
+    std::fs::write(wrong.file(), kept.join("\n")).unwrap();
+    wrong.start();
+    await_that("the Sentinels agree", || wrong.named_primary() == Some(servers[0].port()));
+}
+
 fn tell_the_truth_about_a_cluster(make: Make) {
     let Some(mut nodes) = shards::form(make, shards::EVEN) else { return };
     for node in &nodes {
