@@ -168,6 +168,20 @@ fn keys(meter: &mut Meter) {
     meter.compare_arguments("prefixes of a request", "CLIENT TRACKING ON BCAST …; CLIENT TRACKING OFF", "PREFIX p%");
 }
 
+fn streams(meter: &mut Meter) {
+    run(&mut meter.client, "XGROUP CREATE s g $ MKSTREAM");
+    // Each new consumer takes the place of one that was deleted, near the end of all.
+    let consumers = |meter: &mut Meter, numbers: Range<usize>| {
+        let deleted = format!("XGROUP DELCONSUMER s g c{:05}", numbers.end - 2);
+        run(&mut meter.client, &(each(numbers, "XGROUP CREATECONSUMER s g c%;") + &deleted));
+    };
+    let probe = "XADD s * f v; XREADGROUP GROUP g new STREAMS s >; XGROUP DELCONSUMER s g new;";
+    meter.compare("consumers of a group", 300, consumers, probe);
+    let groups = |meter: &mut Meter, numbers| run(&mut meter.client, &each(numbers, "XGROUP CREATE s g% $;"));
+    let probe = "XGROUP CREATE s a $; XADD s * f v; XREADGROUP GROUP a one STREAMS s >; XGROUP DESTROY s a;";
+    meter.compare("groups of a stream", 100, groups, probe);
+}
+
 fn clients(meter: &mut Meter) {
     // A client that is served waits again, because its requests are in a pipeline.
     let again = |request: &str| format!("{request};").repeat(2 * ROUNDS);
@@ -178,7 +192,7 @@ fn clients(meter: &mut Meter) {
 #[test]
 fn requests_cost_about_the_same_when_a_list_has_ten_times_its_size() {
     let Some(mut meter) = Meter::start() else { return };
-    for lists in [keys, users, clients] {
+    for lists in [keys, users, streams, clients] {
         lists(&mut meter);
     }
     assert!(meter.findings.is_empty(), "{:#?}", meter.findings);

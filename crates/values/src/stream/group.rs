@@ -87,6 +87,8 @@ pub struct Group {
     pub entries_read: Option<u64>,
     pending: SmallMap<StreamId, Pending>,
     consumers: Vec<Option<Consumer>>,
+    /// The numbers of the gaps in `consumers`.
+    free: Vec<ConsumerNumber>,
     /// The consumers' numbers, sorted by their names.
     by_name: Vec<ConsumerNumber>,
     /// `None` until an entry is released or [`Group::order_by_time`] is called. Most groups never need it.
@@ -125,17 +127,15 @@ impl Group {
     pub fn add_consumer(&mut self, name: &[u8], seen: i64) -> ConsumerNumber {
         let (Ok(index) | Err(index)) = self.search(name);
         let consumer = Consumer { name: name.into(), seen, active: None, pending: SmallMap::default() };
-        let has_gap = self.consumers.len() > self.by_name.len();
-        let gap = has_gap.then(|| self.consumers.iter().position(Option::is_none)).flatten();
-        let number = gap.unwrap_or_else(|| {
+        let number = self.free.pop().unwrap_or_else(|| {
             make_room(&mut self.consumers);
             self.consumers.push(None);
-            self.consumers.len() - 1
+            (self.consumers.len() - 1) as ConsumerNumber
         });
         make_room(&mut self.by_name);
-        self.consumers[number] = Some(consumer);
-        self.by_name.insert(index, number as ConsumerNumber);
-        number as ConsumerNumber
+        self.consumers[number as usize] = Some(consumer);
+        self.by_name.insert(index, number);
+        number
     }
 
     /// Removes a consumer and its pending entries, and returns the number of these entries. `None` if no consumer has
@@ -143,8 +143,9 @@ impl Group {
     pub fn remove_consumer(&mut self, name: &[u8]) -> Option<usize> {
         let number = self.by_name.remove(self.search(name).ok()?);
         let consumer = self.consumers[number as usize].take()?;
-        while self.consumers.last().is_some_and(Option::is_none) {
-            self.consumers.pop();
+        self.free.push(number);
+        if self.by_name.is_empty() {
+            (self.consumers, self.free) = (Vec::new(), Vec::new());
         }
         for (id, ()) in consumer.pending.iter() {
             if let Some(pending) = self.pending.remove(id) {
@@ -261,7 +262,8 @@ impl Group {
         let slots = self.consumers.capacity() * size_of::<Option<Consumer>>();
         // The nodes of a tree are about two thirds full.
         let queue = self.queue.as_ref().map_or(0, |queue| queue.entries.len() * size_of::<(i64, StreamId)>() * 3 / 2);
-        self.pending.heap_bytes() + consumers + slots + queue + self.by_name.capacity() * size_of::<ConsumerNumber>()
+        let numbers = (self.by_name.capacity() + self.free.capacity()) * size_of::<ConsumerNumber>();
+        self.pending.heap_bytes() + consumers + slots + queue + numbers
     }
 
     /// Approximate number of allocations.
