@@ -41,7 +41,7 @@ pub(crate) struct ImportOptions {
 /// Carries out `quorate cluster import`.
 ///
 /// # Errors
-/// The server is a cluster node or has several databases, or a key is refused. Keys moved by then stay moved.
+/// The server is a cluster node, the cluster lacks one of its databases, or a key is refused. Keys moved by then stay moved.
 pub(crate) fn run(cluster: &mut ClusterView, how: &ImportOptions, options: &Options) -> Result<()> {
     let from = crate::node::address(&how.from)?;
     // Connect without TLS even if the cluster uses it. For MIGRATE, the server's own configuration decides.
@@ -51,10 +51,9 @@ pub(crate) fn run(cluster: &mut ClusterView, how: &ImportOptions, options: &Opti
     if source.say("INFO cluster")?.contains("cluster_enabled:1") {
         bail!("can't import from {from}: it is a cluster node");
     }
-    let databases = source.say("INFO keyspace")?.lines().filter(|line| line.starts_with("db")).count();
-    let keys: usize = source.say("DBSIZE")?.parse().context("DBSIZE returns no number")?;
-    if databases > usize::from(keys > 0) {
-        bail!("can't import from {from}: it has keys outside of database 0; move them there first");
+    let (databases, keys) = (source.databases()?, source.count_keys()? as usize);
+    if let Some(last) = databases.iter().max() {
+        check_database(cluster, *last).with_context(|| format!("can't import from {from}"))?;
     }
     let verb = if how.copy { "Copying" } else { "Moving" };
     println!(">>> {verb} {keys} keys from {from} to the cluster");
@@ -65,25 +64,58 @@ pub(crate) fn run(cluster: &mut ClusterView, how: &ImportOptions, options: &Opti
         bail!("not confirmed: nothing was changed");
     }
     let mut bar = ProgressBar::new(format!("{from}"), keys);
-    let (mut cursor, mut done) = ("0".to_owned(), 0);
+    let mut done = 0;
+    for db in databases {
+        let count = |keys: usize| {
+            done += keys;
+            bar.at(done, "");
+        };
+        source.in_database(db, |source| import_database(cluster, source, db, how, count))?;
+    }
+    drop(bar);
+    println!("[OK] {done} keys {}.", if how.copy { "copied" } else { "moved" });
+    Ok(())
+}
+
+/// Checks that each primary has a database with this number, before any key moves.
+fn check_database(cluster: &mut ClusterView, db: u32) -> Result<()> {
+    for id in cluster.primaries().map(|member| member.id()).collect::<Vec<_>>() {
+        let primary = cluster.node(id)?;
+        if primary.node.in_database(db, |_| Ok(())).is_err() {
+            bail!(
+                "it has keys outside of database 0, and {} lacks database {db}; start all nodes with cluster-databases {}, or \
+                 move these keys to database 0",
+                primary.address,
+                db + 1
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Sends the keys of the selected database `db`, and reports each batch to `count`.
+fn import_database(
+    cluster: &mut ClusterView,
+    source: &mut Node,
+    db: u32,
+    how: &ImportOptions,
+    mut count: impl FnMut(usize),
+) -> Result<()> {
+    let (from, mut cursor) = (source.address, "0".to_owned());
     loop {
         let reply = source.call(&["SCAN", &cursor, "COUNT", &COUNT.to_string()])?;
         let Reply::Array(parts) = reply else { bail!("{from} sends an invalid reply to SCAN") };
         let [next, Reply::Array(found)] = &parts[..] else { bail!("{from} sends an invalid reply to SCAN") };
         let found: Vec<Vec<u8>> = found.iter().filter_map(bytes).collect();
         for (target, keys) in by_target(cluster, found)? {
-            send(&mut source, target, &keys, how, &cluster.credentials)?;
-            done += keys.len();
-            bar.at(done, "");
+            send(source, (target, db), &keys, how, &cluster.credentials)?;
+            count(keys.len());
         }
         cursor = text(next);
         if cursor == "0" {
-            break;
+            return Ok(());
         }
     }
-    drop(bar);
-    println!("[OK] {done} keys {}.", if how.copy { "copied" } else { "moved" });
-    Ok(())
 }
 
 fn bytes(reply: &Reply) -> Option<Vec<u8>> {
@@ -112,7 +144,7 @@ fn by_target(cluster: &mut ClusterView, keys: Vec<Vec<u8>>) -> Result<BTreeMap<S
 
 fn send(
     source: &mut Node,
-    to: SocketAddr,
+    (to, db): (SocketAddr, u32),
     keys: &[Vec<u8>],
     how: &ImportOptions,
     credentials: &Credentials,
@@ -120,7 +152,7 @@ fn send(
     let mut options = Vec::new();
     options.extend(how.copy.then_some("COPY"));
     options.extend(how.replace.then_some("REPLACE"));
-    let words = migrate_words(to, 0, &options, credentials, keys.iter().cloned());
+    let words = migrate_words(to, db, &options, credentials, keys.iter().cloned());
     // If a key has expired since SCAN, MIGRATE ignores it.
     source.call(&words).map(drop)
 }

@@ -1,13 +1,14 @@
 //! Tests `cluster-databases`: slots move with the keys of all databases, also to and from Valkey.
 
 use std::collections::BTreeMap;
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{call, join, shares};
 use quorate_interop::peers::Newer;
 use quorate_interop::shards::ask;
-use quorate_interop::{Server, await_data, await_that, free_port};
+use quorate_interop::{Server, await_data, await_that, binary, free_port};
 use quorate_stdx::Rng;
 
 /// The slot of the tag `{b}`, which the first node owns.
@@ -178,4 +179,28 @@ fn a_replica_of_redis_is_refused_because_it_would_mix_the_databases() {
     await_that("the replica knows its primary", || ask(&redis, &follow) == "OK");
     await_that("its log has the reason", || redis.log().contains("With cluster-databases"));
     assert!(ask(&ours, "INFO replication").contains("connected_slaves:0"));
+}
+
+#[test]
+fn an_import_keeps_the_databases_or_changes_nothing() {
+    let source = Server::start(&[]);
+    let keys = || [0, 2].into_iter().flat_map(|db| ["a", "b"].map(|key| (db, key)));
+    keys().for_each(|(db, key)| assert_eq!(call(&mut connect(&source, db), &format!("SET {key} {db}")), "OK"));
+    let import = |databases: [&str; 2]| {
+        let nodes = join(databases.map(|databases| start(Kind::Ours, databases).unwrap()).into(), &shares(2));
+        let (to, from) = (nodes[0].address().to_string(), source.address().to_string());
+        let output =
+            Command::new(binary()).args(["cluster", "import", &to, "--from", &from, "--yes"]).output().unwrap();
+        (nodes, String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+    };
+    let (nodes, said) = import(["3", "2"]);
+    assert!(said.contains("start all nodes with cluster-databases 3"), "{said}");
+    assert!(nodes.iter().all(|node| ask(node, "DBSIZE") == "0"));
+
+    let (nodes, said) = import(["3", "3"]);
+    assert!(said.contains("[OK] 4 keys moved"), "{said}");
+    for (db, key) in keys() {
+        let owner = &nodes[usize::from(key == "a")];
+        assert_eq!(call(&mut connect(owner, db), &format!("GET {key}")), db.to_string());
+    }
 }
