@@ -1,9 +1,11 @@
 //! Tests servers with a low limit on open files: at `maxclients`, they refuse clients with an error and can still write files.
 
 use std::ffi::OsString;
+use std::process::{Child, Command, Stdio};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::call;
+use quorate_interop::shards::ask;
 use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port};
 
 const LIMIT: usize = 256;
@@ -17,10 +19,10 @@ fn limited(options: &str) -> Server {
 }
 
 /// Connects clients until the server refuses one, and returns the others.
-fn fill(server: &Server) -> Vec<Client> {
+fn fill(connect: impl Fn() -> Client) -> Vec<Client> {
     let mut clients = Vec::new();
     for _ in 0..LIMIT {
-        let mut client = server.connect();
+        let mut client = connect();
         match client.call(&["PING"]).unwrap() {
             Reply::Error(text) => {
                 assert_eq!(String::from_utf8_lossy(&text), "ERR max number of clients reached");
@@ -48,7 +50,7 @@ fn the_reserve_follows_the_threads_and_the_features() {
     let features = format!("--network-threads 2 --cluster-enabled yes --cluster-port {bus} --metrics-port {metrics}");
     for options in ["--network-threads 8", "--network-threads 24", &features] {
         let server = limited(options);
-        let mut clients = fill(&server);
+        let mut clients = fill(|| server.connect());
         require_files(&mut clients[0]);
         // A connection of the start may still have held its place.
         let info = call(&mut clients[0], "INFO clients");
@@ -69,5 +71,31 @@ fn clients_leave_descriptors_also_if_links_have_taken_more_than_their_reserve() 
     await_that("the node has accepted the links", || {
         std::fs::read_dir(format!("/proc/{}/fd", server.pid())).unwrap().count() > 135
     });
-    require_files(&mut fill(&server)[0]);
+    require_files(&mut fill(|| server.connect())[0]);
+}
+
+#[test]
+fn a_sentinel_with_all_its_clients_still_writes_its_file_and_watches_a_new_primary() {
+    let (primary, folder, port) = (Server::start(&[]), tempfile::tempdir().unwrap(), free_port());
+    let file = folder.path().join("sentinel.conf");
+    std::fs::write(&file, format!("port {port}\nbind 127.0.0.1\n")).unwrap();
+    let script = format!("ulimit -n {LIMIT} && exec \"$0\" sentinel \"$1\"");
+    let child = Command::new("sh").args(["-c", &script]).arg(binary()).arg(&file).stdout(Stdio::null()).spawn();
+    let _sentinel = Ending(child.unwrap());
+    let connect = || Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT);
+    await_that("the Sentinel listens", || connect().is_ok());
+    let mut clients = fill(|| connect().unwrap());
+    assert_eq!(call(&mut clients[0], &format!("SENTINEL MONITOR m 127.0.0.1 {} 1", primary.port())), "OK");
+    assert_eq!(call(&mut clients[0], "SENTINEL FLUSHCONFIG"), "OK");
+    await_that("it has both links to the primary", || {
+        ask(&primary, "CLIENT LIST").matches("name=sentinel-").count() == 2
+    });
+}
+
+struct Ending(Child);
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        quorate_interop::crash::stop(&mut self.0, "the Sentinel", String::new);
+    }
 }
