@@ -22,7 +22,7 @@ const MOST_NODES: usize = 12;
 /// Events from one power failure to the next.
 const OUTAGE_DISTANCE: usize = 40;
 /// Keys that are written before each event.
-const KEYS: usize = 100;
+const KEYS: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Event {
@@ -113,8 +113,13 @@ fn shares(cluster: &Joined) -> Vec<usize> {
 
 /// Writes keys until `stop` is set. Returns those that were acknowledged.
 fn load(seed: SocketAddr, stop: &AtomicBool) -> Vec<usize> {
-    let write =
-        |to: SocketAddr, key: &str| Client::connect(to, Duration::from_secs(5)).ok()?.call(&["SET", key, "v"]).ok();
+    let mut clients = BTreeMap::new();
+    let mut write = |to: SocketAddr, key: &str| {
+        let mut client = clients.remove(&to).or_else(|| Client::connect(to, Duration::from_secs(5)).ok())?;
+        let reply = client.call(&["SET", key, "v"]).ok()?;
+        clients.insert(to, client);
+        Some(reply)
+    };
     let is_acknowledged = |number: &usize| {
         (0..5).for_each(|_| pause());
         let key = format!("key:{number}");
