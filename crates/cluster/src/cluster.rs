@@ -239,8 +239,7 @@ impl Cluster {
 
     /// Whether this node's offset is comparable with those of its primary and the other replicas.
     pub(crate) fn has_history(&self) -> bool {
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::ComparesHistories) {
+        if self.config.has(crate::config::Planted::ComparesHistories) {
             return true;
         }
         self.data == DataOrigin::Primary
@@ -496,7 +495,6 @@ impl Cluster {
             match wanted {
                 Some((node, ip, port)) => {
                     let consents = has_consent || self.has_foreign_data();
-                    #[cfg(test)]
                     let consents = consents && !self.config.has(crate::config::Planted::MovesWithoutConsent);
                     self.push(Output::Follow { node, ip: ip.to_string(), port, consents });
                 }

@@ -47,8 +47,7 @@ pub struct Config {
     pub balance: Option<BalanceSettings>,
     pub announce: Announce,
     /// A deliberate bug, which proves that the simulation's checkers work.
-    #[cfg(test)]
-    pub(crate) planted: Option<Planted>,
+    pub planted: Option<Planted>,
 }
 
 /// The addresses and names that this node announces to others.
@@ -72,9 +71,8 @@ pub struct Announce {
 }
 
 /// Deliberate bugs that the simulation's checkers must catch.
-#[cfg(test)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Planted {
+pub enum Planted {
     /// A voter may vote more than once in an epoch.
     VotesTwice,
     /// A candidate wins with one vote.
@@ -144,17 +142,15 @@ impl Default for Config {
                 human_name: String::new(),
                 zone: String::new(),
             },
-            #[cfg(test)]
             planted: None,
         }
     }
 }
 
 impl Config {
-    /// Whether this deliberate bug is in place.
-    #[cfg(test)]
+    /// Whether this deliberate bug is in place. A release build contains none.
     pub(crate) fn has(&self, bug: Planted) -> bool {
-        self.planted == Some(bug)
+        cfg!(any(test, debug_assertions)) && self.planted == Some(bug)
     }
 
     /// Time limit of an election: twice the node timeout, at least 2 s.

@@ -64,7 +64,7 @@ mod view;
 pub use balance::{BalanceSettings, BalanceView, ChangeKind, Measure, NodeLoad, Steering};
 pub use bus::packet;
 pub use cluster::Cluster;
-pub use config::{Announce, Config};
+pub use config::{Announce, Config, Planted};
 pub use epoch::Epoch;
 pub use event::{Event, Level, MemberEvent, Refusal};
 pub use failover::voters::VotePolicy;

@@ -48,14 +48,12 @@ pub struct Config {
     /// `replica-refuse-empty-primary`: see docs/decisions/0003-empty-primary.md.
     pub refuse_empty_primary: bool,
     /// A deliberate bug, with which the simulation tests its checks.
-    #[cfg(test)]
-    pub(crate) planted: Option<Planted>,
+    pub planted: Option<Planted>,
 }
 
 /// Bugs that the checks must detect.
-#[cfg(test)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Planted {
+pub enum Planted {
     /// A promotion keeps the old replication id.
     KeepsIdOnPromotion,
     /// A replica counts as up to date as soon as its snapshot is sent.
@@ -72,9 +70,16 @@ pub(crate) enum Planted {
     IgnoresHold,
     /// A replica takes over from any server that asks it to.
     TakesOverForAnybody,
+    /// A member of a sync set loads the snapshot of a primary without `sync-replication`.
+    TrustsPlainPrimary,
 }
 
 impl Config {
+    /// Whether this deliberate bug is in place. A release build contains none.
+    pub(crate) fn has(&self, bug: Planted) -> bool {
+        cfg!(any(test, debug_assertions)) && self.planted == Some(bug)
+    }
+
     /// Whether our data may be the last copy of writes that a sync set has acknowledged.
     pub(crate) fn has_shard(&self) -> bool {
         matches!(self.member, Some((_, Some(_))))
@@ -104,7 +109,6 @@ impl Default for Config {
             announced: true,
             append_only: false,
             refuse_empty_primary: true,
-            #[cfg(test)]
             planted: None,
         }
     }

@@ -49,7 +49,7 @@ mod view;
 mod wakes;
 pub mod wire;
 
-pub use config::{Config, Secret};
+pub use config::{Config, Planted, Secret};
 pub use event::{Event, FailoverEvent, Level, LinkEvent, PeerEvent};
 pub use history::History;
 pub use introduction::{Filter, Format, Introduction, Replconf, ReplconfError, Wanted};

@@ -718,9 +718,8 @@ impl Primary {
 }
 
 fn decide(cx: &Cx<'_>, psync: &Psync) -> Resync {
-    #[cfg(test)]
-    if let (Some(crate::config::Planted::ForgetsTheLimit), Some((previous, _))) =
-        (cx.config.planted, cx.history.previous())
+    if cx.config.has(crate::Planted::ForgetsTheLimit)
+        && let Some((previous, _)) = cx.history.previous()
     {
         let careless = crate::History::continuing(cx.history.id(), previous, Offset(u64::MAX));
         return resync(&careless, cx.backlog.held(), psync);
@@ -732,8 +731,7 @@ fn decide(cx: &Cx<'_>, psync: &Psync) -> Resync {
 fn come_online(cx: &mut Cx<'_>, replica: PeerId, peer: &mut Peer, at: Offset) {
     peer.stage = Stage::Online;
     peer.heard = cx.now;
-    #[cfg(test)]
-    if cx.config.planted == Some(crate::config::Planted::CountsUnacknowledged) {
+    if cx.config.has(crate::config::Planted::CountsUnacknowledged) {
         peer.applied = Some(cx.backlog.end());
     }
     cx.push(Output::StreamFrom { replica, from: at });

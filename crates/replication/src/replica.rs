@@ -580,11 +580,7 @@ impl Replica {
         let offer = *offer;
         let case = self.replacement(cx, &offer, theirs, ours);
         let verdict = may_replace(&case);
-        #[cfg(test)]
-        let verdict = match cx.config.planted {
-            Some(crate::config::Planted::LoadsEmptiness) => Ok(()),
-            _ => verdict,
-        };
+        let verdict = if cx.config.has(crate::config::Planted::LoadsEmptiness) { Ok(()) } else { verdict };
         let Err(refused) = verdict else { return Turn::Replace };
         let in_cluster = self.upstream.as_ref().is_some_and(|upstream| upstream.node.is_some());
         cx.announce(LinkEvent::OfferRefused { refused, ours, in_cluster });
@@ -658,8 +654,7 @@ impl Replica {
         self.is_stuck = true;
         cx.announce(LinkEvent::Unapplied { why, pause });
         self.link = PrimaryLink::Waiting { until: cx.now + pause };
-        #[cfg(test)]
-        if cx.config.planted == Some(crate::config::Planted::GoesOnAfterHalf) {
+        if cx.config.has(crate::config::Planted::GoesOnAfterHalf) {
             return Turn::Stay;
         }
         self.resumable = false;

@@ -286,8 +286,7 @@ impl Replication {
 
     /// Whether our offset must not change.
     fn is_quiet(&self) -> bool {
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::IgnoresHold) {
+        if self.config.has(crate::config::Planted::IgnoresHold) {
             return self.handover.is_under_way();
         }
         self.handover.is_under_way() || self.held
@@ -399,11 +398,7 @@ impl Replication {
         cx.standing = Standing::Primary;
         let (previous, limit) = (cx.history.id(), cx.backlog.end());
         let id = ReplId::random(cx.rng);
-        #[cfg(test)]
-        let id = match cx.config.planted {
-            Some(crate::config::Planted::KeepsIdOnPromotion) => previous,
-            _ => id,
-        };
+        let id = if cx.config.has(crate::config::Planted::KeepsIdOnPromotion) { previous } else { id };
         cx.history.shift(id, limit);
         cx.announce(PeerEvent::Leading { id, previous, limit });
         cx.backlog.has_company(); // The time without replicas starts now.
@@ -519,8 +514,7 @@ impl Replication {
             AskedId::Id(id) if id == self.history.id() => None,
             AskedId::Id(_) | AskedId::Unknown | AskedId::Strange => Some(Refusal::FailoverForeign),
         };
-        #[cfg(test)]
-        let refusal = refusal.filter(|_| self.config.planted != Some(crate::config::Planted::TakesOverForAnybody));
+        let refusal = refusal.filter(|_| !self.config.has(crate::config::Planted::TakesOverForAnybody));
         if let Some(why) = refusal {
             self.out.push_back(primary::Output::Refuse { replica, why }.into());
             return false;

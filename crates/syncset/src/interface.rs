@@ -16,8 +16,7 @@ pub struct Config {
     /// `min-sync-replicas`: a member that falls silent stays in the sync set if fewer replicas would remain in it.
     pub min_replicas: usize,
     /// A deliberate bug, with which the simulation tests its checks.
-    #[cfg(test)]
-    pub(crate) planted: Option<crate::planted::Planted>,
+    pub planted: Option<crate::planted::Planted>,
 }
 
 /// The state that must survive a restart.

@@ -106,6 +106,7 @@ pub use interface::{
 pub use machine::SyncSet;
 pub use membership::{Addr, MEMBERS_MAX, Membership};
 pub use message::{Data, Lineage, Position, Reply, Request, Verdict};
+pub use planted::Planted;
 pub use voter::{SHARDS_MAX, Voter};
 
 /// How often a leader renews its promises, and how often the server reports the state of its data.

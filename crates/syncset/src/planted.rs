@@ -1,10 +1,10 @@
 //! Deliberate bugs, with which the simulation tests its checks. Each one breaks a rule of the protocol, and its text
-//! has a schedule that shows it. Outside of tests there are none.
+//! has a schedule that shows it. A release build contains none.
 
 use crate::Config;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Planted {
+pub enum Planted {
     /// Rule 1: replies don't wait for one of the members. Its link fails, a client gets a reply, and the leader dies.
     ForgetsMember,
     /// Rule 2: a silent member no longer counts as soon as its removal is proposed. The proposal reaches no voter, so
@@ -102,28 +102,15 @@ impl Planted {
 /// The planted bug of this run, if there is one.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Bugs {
-    #[cfg(test)]
     planted: Option<Planted>,
 }
 
-#[cfg(test)]
 impl Bugs {
     pub(crate) fn of(config: &Config) -> Bugs {
         Bugs { planted: config.planted }
     }
 
     pub(crate) fn has(self, bug: Planted) -> bool {
-        self.planted == Some(bug)
-    }
-}
-
-#[cfg(not(test))]
-impl Bugs {
-    pub(crate) fn of(_: &Config) -> Bugs {
-        Bugs::default()
-    }
-
-    pub(crate) fn has(self, _: Planted) -> bool {
-        false
+        cfg!(any(test, debug_assertions)) && self.planted == Some(bug)
     }
 }

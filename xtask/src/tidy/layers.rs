@@ -46,6 +46,7 @@ pub(super) const LAYERS: &[Layer] = &[
     machine("quorate-replication", Only(&["quorate-stdx"])),
     machine("quorate-syncset", Only(&["quorate-stdx"])),
     machine("quorate-cluster", Only(&["quorate-stdx"])),
+    machine("quorate-node", Only(&["quorate-cluster", "quorate-replication", "quorate-syncset", "quorate-stdx"])),
     // It parses replies, so that no malformed reply reaches the machine.
     machine("quorate-sentinel", Only(&["quorate-resp", "quorate-stdx"])),
     Layer {

@@ -306,11 +306,7 @@ impl Cluster {
         let Election::Asking { epoch, votes, .. } = &self.election else { return };
         let (epoch, count) = (*epoch, votes.len());
         let needed = self.majority();
-        #[cfg(test)]
-        let needed = match self.config.planted {
-            Some(crate::config::Planted::WinsWithOneVote) => 1,
-            _ => needed,
-        };
+        let needed = if self.config.has(crate::config::Planted::WinsWithOneVote) { 1 } else { needed };
         if count >= needed {
             self.announce(Event::ElectionWon(epoch));
             let me = self.myself_mut();
@@ -370,10 +366,7 @@ impl Cluster {
         if header.current_epoch < self.current_epoch {
             return Err("its epoch is outdated");
         }
-        #[cfg(test)]
-        let votes_twice = self.config.planted == Some(crate::config::Planted::VotesTwice);
-        #[cfg(not(test))]
-        let votes_twice = false;
+        let votes_twice = self.config.has(crate::config::Planted::VotesTwice);
         if self.last_vote_epoch == self.current_epoch && !votes_twice {
             return Err("already voted in this epoch");
         }

@@ -155,8 +155,7 @@ impl Cluster {
     }
 
     fn must_hold(&self) -> bool {
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::IgnoresSilence) {
+        if self.config.has(crate::config::Planted::IgnoresSilence) {
             return false;
         }
         let now = self.now.mono;
@@ -168,8 +167,7 @@ impl Cluster {
 
     /// Runs before each input. `now` is the time of the input.
     pub(crate) fn note_standstill(&mut self, now: Mono) {
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::IgnoresStandstill) {
+        if self.config.has(crate::config::Planted::IgnoresStandstill) {
             return;
         }
         if self.isolation.expected > 0 && now.since(self.now.mono) >= self.standstill() {

@@ -75,7 +75,6 @@ impl Cluster {
         self.restart.is_starting = true;
         // Until the driver reports, this node doesn't know what it has.
         self.status.is_loading = true;
-        #[cfg(test)]
         if self.config.has(crate::config::Planted::LeadsAfterRestart) {
             return;
         }

@@ -79,8 +79,7 @@ impl Cluster {
         let is_known = |node: &Node| {
             node.id == self.me || node.is_in_handshake() || node.is_failed() || node.counts_all_voters.is_some()
         };
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::TakesVoteInMinority) {
+        if self.config.has(crate::config::Planted::TakesVoteInMinority) {
             return has_task;
         }
         let answers = |node: &&Node| {

@@ -91,8 +91,7 @@ impl Cluster {
 
     /// Whether to process a packet, or why not.
     pub(crate) fn judge(&self, link: LinkId, header: &Header) -> Result<(), Refusal> {
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::TrustsStrangers) {
+        if self.config.has(crate::config::Planted::TrustsStrangers) {
             return Ok(());
         }
         let sender = self.known(header.sender).map(|sender| &self.nodes[sender]);

@@ -135,7 +135,6 @@ impl Cluster {
 
     fn is_search_due(&self) -> bool {
         let Some(since) = self.joining.asked_at.map(|at| self.now.mono.since(at)) else { return true };
-        #[cfg(test)]
         if self.config.has(crate::config::Planted::IgnoresSeeds) && !self.is_lost() {
             return false;
         }
@@ -261,8 +260,7 @@ impl Cluster {
     fn is_quorum(&self, nodes: &BTreeSet<NodeId>) -> bool {
         let is_theirs = |seed: &&Seed| self.node_at(&seed.address).is_some_and(|node| nodes.contains(&node));
         let words: BTreeSet<usize> = self.joining.seeds.iter().filter(is_theirs).map(|seed| seed.word).collect();
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::FoundsWithHalf) {
+        if self.config.has(crate::config::Planted::FoundsWithHalf) {
             return nodes.len() * 2 >= self.expected();
         }
         nodes.len() * 2 > self.expected() && words.len() * 2 > self.config.seeds

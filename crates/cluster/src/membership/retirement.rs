@@ -90,7 +90,6 @@ impl Cluster {
 
     /// Runs at each tick.
     pub(crate) fn tend_retirement(&mut self) {
-        #[cfg(test)]
         if self.config.has(crate::config::Planted::KeepsDeadVoters) {
             return;
         }

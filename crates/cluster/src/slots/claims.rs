@@ -146,8 +146,7 @@ impl Cluster {
     /// The slots that a claim wins and the claimant does not have yet.
     fn won_by(&self, claim: Claim<'_>) -> Slots {
         let wanted = claim.slots.without(&self.nodes[claim.node].slots);
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::BelievesOldClaims) {
+        if self.config.has(crate::config::Planted::BelievesOldClaims) {
             return wanted;
         }
         let better = self.nodes.owners_of(&wanted).into_iter().filter(|node| node.config_epoch >= claim.config_epoch);

@@ -146,8 +146,7 @@ impl SlotExport {
 impl Cluster {
     /// Slots whose writes wait.
     pub(crate) fn held(&self) -> Slots {
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::HoldsNothing) {
+        if self.config.has(crate::config::Planted::HoldsNothing) {
             return Slots::none();
         }
         let given = self.exports.values().filter(|export| export.holds()).map(|export| &export.slots);
@@ -281,8 +280,7 @@ impl Cluster {
             (ExportNews::Verdict(false), Stage::Granted { .. }) => {
                 self.end_export(id, Ending::Failed("The target node has not taken the slots".into()));
             }
-            #[cfg(test)]
-            (ExportNews::Broken(why), _) if self.config.planted == Some(crate::config::Planted::WritesInDoubt) => {
+            (ExportNews::Broken(why), _) if self.config.has(crate::config::Planted::WritesInDoubt) => {
                 self.end_export(id, Ending::Failed(why));
             }
             // Now only the target knows whether it has taken the slots.
@@ -362,8 +360,7 @@ impl Cluster {
 
     /// Restores the grants that were not settled when this node stopped.
     pub(crate) fn adopt_saved_grants(&mut self, granted: Vec<SavedGrant>) {
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::ForgetsGrants) {
+        if self.config.has(crate::config::Planted::ForgetsGrants) {
             return;
         }
         let now = self.now;

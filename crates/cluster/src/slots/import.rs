@@ -136,8 +136,7 @@ impl Cluster {
 
     /// Restores the claims that were unconfirmed when this node stopped.
     pub(crate) fn adopt_saved_claims(&mut self, claimed: Vec<SavedGrant>) {
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::ForgetsClaims) {
+        if self.config.has(crate::config::Planted::ForgetsClaims) {
             return;
         }
         for SavedGrant { id, other: from, epoch, slots } in claimed {

@@ -93,8 +93,7 @@ impl Cluster {
         if self.myself().is_primary() && !self.reshard.inherits {
             return;
         }
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::DeletesStrays) {
+        if self.config.has(crate::config::Planted::DeletesStrays) {
             return;
         }
         SlotStates { migrating: self.migrating, importing: self.importing, dirty: self.dirty } = states;
@@ -151,8 +150,7 @@ impl Cluster {
         let theirs = others.fold(Slots::none(), |theirs, node| theirs.and(&node.slots)).common(occupied);
         let coming = self.imports.values().fold(Slots::none(), |coming, import| coming.and(&import.slots));
         let strays = theirs.without(&coming).without(&self.importing.keys().copied().collect());
-        #[cfg(test)]
-        if self.config.planted == Some(crate::config::Planted::DeletesStrays) {
+        if self.config.has(crate::config::Planted::DeletesStrays) {
             self.drops_due = self.drops_due.and(&strays);
             return;
         }

@@ -19,7 +19,8 @@ pub(super) fn obstacle(config: &Config, origin: Origin, reply: &Reply, answer: &
         return error.strip_prefix("NOMASTERLINK ");
     }
     let needs_all = matches!(answer, PsyncReply::FullResync { .. } | PsyncReply::Unsupported) || says(KEEP_YOUR_DATA);
-    (needs_all && origin.is_plain && config.has_shard()).then_some(PLAIN_PRIMARY)
+    let is_plain = origin.is_plain && !config.has(crate::Planted::TrustsPlainPrimary);
+    (needs_all && is_plain && config.has_shard()).then_some(PLAIN_PRIMARY)
 }
 
 impl Replica {

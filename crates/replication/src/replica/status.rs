@@ -43,9 +43,8 @@ impl Replica {
     }
 
     /// Whether our dataset is a state of our primary's history.
-    pub(crate) fn has_history(&self, _config: &crate::Config) -> bool {
-        #[cfg(test)]
-        if _config.planted == Some(crate::config::Planted::ClaimsForeignHistory) {
+    pub(crate) fn has_history(&self, config: &crate::Config) -> bool {
+        if config.has(crate::config::Planted::ClaimsForeignHistory) {
             return self.upstream.is_some() && self.resumable;
         }
         self.upstream.as_ref().is_some_and(|upstream| upstream.has_history)

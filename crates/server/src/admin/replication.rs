@@ -222,10 +222,10 @@ fn synchronise(cx: &mut Cx<'_, '_>, asks: Asks) -> Outcome {
     if is_replica && cx.data.is_clustered && cx.data.space.databases() > 1 && !introduction.knows_cluster_databases() {
         return Err(CommandError::text("ERR With cluster-databases, replicas must run Quorate or Valkey 9"));
     }
-    super::sync_set::admit(cx.server(), &introduction, &ip, needs_all(cx.server(), &asks))?;
-    if cx.server().node().is_some_and(|node| !node.look(|machine| machine.may_lead())) && needs_all(cx.server(), &asks)
-    {
-        return Err(CommandError::text("NOMASTERLINK This primary has restarted, and a replica may have more data"));
+    let needs_all = needs_all(cx.server(), &asks);
+    super::sync_set::admit(cx.server(), &introduction, &ip, needs_all)?;
+    if let Some(node) = cx.server().node() {
+        node.look(|machine| quorate_node::cluster::admit(machine, needs_all)).map_err(CommandError::text)?;
     }
     let Ok(socket) = cx.session.socket.try_clone() else {
         return Err(CommandError::text("ERR no file descriptor is left for a replica, raise 'maxclients'"));

@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
+use quorate_node::leadership::Application;
+use quorate_node::sync_set::retirement;
 use quorate_replication::Introduction;
-use quorate_replication::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA, OTHER_SHARD};
 use quorate_resp::{Protocol, ReplyWriter};
-use quorate_syncset::{Addr, Request, View};
+use quorate_syncset::{Addr, Input, Request};
 
 use crate::admin::help::reply_help;
 use crate::control::server::Server;
@@ -48,31 +49,29 @@ pub(super) static RUNS: [Entry; 1] = [(&SYNCSET, &FUNCTIONS)];
 static FUNCTIONS: [(&str, ServerRun); 6] =
     [("force", force), ("help", help), ("info", info), ("leave", leave), ("retire", retire), ("vote", vote)];
 
-/// Decides whether the sync set lets a replica follow this server. `ip` is the address of its connection, and `needs_all` means
+/// Asks the node whether the sync set lets a replica follow this server. `ip` is the address of its connection, and `needs_all` means
 /// that a snapshot would replace its data. A refused replica keeps its data, and asks again.
 pub(super) fn admit(server: &Server, replica: &Introduction, ip: &str, needs_all: bool) -> Outcome {
     let addr = Addr { host: replica.ip.as_deref().unwrap_or(ip).to_owned(), port: replica.port };
-    let mut earlier_links = Vec::new();
+    let (mut earlier_links, mut other_lag, mut view) = (Vec::new(), None, None);
     if let (Some(set), Some(id)) = (&server.sync_set, replica.member) {
         earlier_links
             .extend(server.replicas.all().iter().filter(|link| link.member == Some(id)).map(|link| link.client));
         let mut peers = server.control.view(server).replicas;
         peers.retain(|peer| earlier_links.iter().any(|client| client.0 == peer.id.0));
         let elsewhere = peers.iter().filter(|peer| (&peer.addr.host, peer.addr.port) != (&addr.host, addr.port));
-        let lag = elsewhere.map(|peer| peer.lag).min();
-        if id == set.member() || server.commit_point.applicants.is_duplicate(id, &addr, lag, server.mono()) {
-            return Err(CommandError::text(DUPLICATE_MEMBER));
-        }
-        // A node of a cluster leaves its old shard by itself.
-        let is_foreign =
-            |view: Arc<View>| view.closed.is_none() && replica.shard.is_some() && replica.shard != view.shard;
-        if !server.is_clustered && set.view().is_some_and(is_foreign) {
-            return Err(CommandError::text(OTHER_SHARD));
-        }
+        (other_lag, view) = (elsewhere.map(|peer| peer.lag).min(), set.view());
     }
-    if !server.commit_point.admits(server, replica, &addr, needs_all) {
-        return Err(CommandError::text(KEEP_YOUR_DATA));
-    }
+    let application = Application {
+        introduction: replica,
+        addr: &addr,
+        needs_all,
+        other_lag,
+        view: view.as_deref(),
+        lease: server.commit_point.lease(),
+        is_clustered: server.is_clustered,
+    };
+    server.commit_point.leadership().admit(&application, server.mono()).map_err(CommandError::text)?;
     // Only one link may acknowledge writes for a member.
     earlier_links.into_iter().for_each(|client| server.condemn(client));
     Ok(())
@@ -121,7 +120,7 @@ fn ask_witness(cx: &Cx<'_, '_>, request: Request) -> Outcome {
 }
 
 fn force(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    thread(cx)?.force();
+    thread(cx)?.order(Input::Force);
     cx.reply().ok();
     Ok(())
 }
@@ -131,28 +130,19 @@ fn leave(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     if cx.data.published().role == Role::Primary {
         return Err(CommandError::text("ERR Only a replica can leave its shard. Name its next primary first"));
     }
-    thread.leave(false);
+    thread.order(Input::Leave { leads: false });
     cx.reply().ok();
     Ok(())
 }
 
 fn retire(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let thread = thread(cx)?;
-    let Some(view) = thread.view().filter(|view| view.lease.is_some()) else {
-        return Err(CommandError::text("ERR Only the leader of a shard can retire a voter. See SYNCSET INFO"));
-    };
     let wanted = String::from_utf8_lossy(args.at(2)).replace(['[', ']'], "");
-    let Some(voter) = view.voters.iter().find(|voter| name(&voter.addr).eq_ignore_ascii_case(&wanted)) else {
-        return Err(CommandError::text("ERR No voter has this address. SYNCSET INFO lists them as HOST:PORT"));
-    };
-    if voter.id == thread.member() {
-        return Err(CommandError::text("ERR The leader can't retire itself. Hand over to a replica first"));
-    }
-    let is_member = view.sync.iter().any(|(id, _)| *id == voter.id);
-    if is_member && view.sync.len() - 1 <= cx.data.config.load().replication.min_sync_replicas as usize {
-        return Err(CommandError::text("ERR min-sync-replicas needs this member. Add another replica first"));
-    }
-    thread.retire(voter.id);
+    let min_replicas = cx.data.config.load().replication.min_sync_replicas as usize;
+    let order = retirement(thread.view().as_deref(), thread.member(), min_replicas, |addr| {
+        name(addr).eq_ignore_ascii_case(&wanted)
+    });
+    thread.order(order.map_err(CommandError::text)?);
     cx.reply().ok();
     Ok(())
 }

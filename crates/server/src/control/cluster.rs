@@ -15,6 +15,8 @@
 //! **The barrier.** An output for the data plane that follows a `Persist` waits until the bus thread has written that
 //! to disk. An operator's command doesn't wait: as in Redis, it answers when it is in force, and nodes.conf is written
 //! afterwards.
+//!
+//! [`quorate_node::cluster`] keeps both queues.
 
 mod authentication;
 mod bus;
@@ -27,7 +29,7 @@ mod load;
 mod seeds;
 mod settings;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -36,12 +38,12 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_cluster::packet::Published;
 use quorate_cluster::{
-    Answer, Cluster, Input, LinkId, MemoryUse, NodesConf, Order, OrderId, Output, ReplicaStatus, SlotStates, Slots,
-    TransferId,
+    Answer, Cluster, Input, LinkId, MemoryUse, NodesConf, Order, Output, SlotStates, Slots, TransferId,
 };
 use quorate_keyspace::{Db, Slot, WriteFence};
+use quorate_node::cluster::{ClusterPart, Facts, follow_order, is_turn};
 use quorate_replication as replication;
-use quorate_stdx::{Machine as _, Mono, ReplId};
+use quorate_stdx::{Mono, Now};
 
 use crate::control::server::Server;
 use crate::data::clients::mail::Mail;
@@ -100,19 +102,7 @@ pub struct Waiting {
 }
 
 struct Inner {
-    machine: Cluster,
-    /// Outputs for the bus thread.
-    bus: VecDeque<Output>,
-    /// Outputs for a thread with exclusive access, each with the number of `Persist` outputs before it.
-    tasks: VecDeque<(u64, Output)>,
-    /// Number of `Persist` outputs so far.
-    barriers: u64,
-    answers: BTreeMap<OrderId, Answer>,
-    orders: u64,
-    /// Set once a primary's stream has reached us, or once we hold keys.
-    has_data: bool,
-    /// Number of orders to follow or to lead that replication has not carried out yet.
-    turns: usize,
+    part: ClusterPart,
     /// A request waits for the next map.
     is_map_awaited: bool,
     fence: Arc<WriteFence>,
@@ -122,18 +112,7 @@ impl Node {
     /// Creates the node from the state in nodes.conf, if there is one.
     pub fn new(server: &Server, saved: Saved, conf: Option<NodesConf>, seed: u64) -> Node {
         let machine = Cluster::new(settings::of(&server.config.load()), conf, seed, server.now());
-        let inner = Inner {
-            machine,
-            bus: VecDeque::new(),
-            tasks: VecDeque::new(),
-            barriers: 0,
-            answers: BTreeMap::new(),
-            orders: 0,
-            has_data: false,
-            turns: 0,
-            is_map_awaited: false,
-            fence: Arc::clone(&server.fence),
-        };
+        let inner = Inner { part: ClusterPart::new(machine), is_map_awaited: false, fence: Arc::clone(&server.fence) };
         Node {
             inner: Mutex::new(inner),
             waker: OnceLock::new(),
@@ -152,37 +131,27 @@ impl Node {
         }
     }
 
-    /// Publishes the first map before clients connect: without a map, a server counts as no cluster node. The map
-    /// needn't wait for its `Persist`, because it says that the cluster is down.
+    /// Publishes the first map before clients connect: without a map, a server counts as no cluster node.
     fn publish_first_map(&self, server: &Server) {
-        let is_map = |(_, task): &(u64, Output)| matches!(task, Output::Publish(_));
-        let mut inner = self.inner.lock();
-        let at = inner.tasks.iter().position(is_map).expect("a new machine publishes a map");
-        let Some((_, Output::Publish(map))) = inner.tasks.remove(at) else { unreachable!("it was just found") };
+        let map = self.inner.lock().part.take_first_map();
         let routing = Arc::new(Routing::new(map, &server.config.load()));
         server.publish(|next| next.cluster = Some(routing));
     }
 
     /// Calls `look` with the machine, under its lock.
     pub fn look<R>(&self, look: impl FnOnce(&mut Cluster) -> R) -> R {
-        look(&mut self.inner.lock().machine)
+        look(self.inner.lock().part.machine_mut())
     }
 
     /// Gives the machine an operator's order with exclusive access. Its effect on clients is in force when this
     /// returns.
     pub fn order(&self, server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, order: Order) -> Answer {
         let mut inner = self.inner.lock();
-        inner.orders += 1;
-        let by = OrderId(inner.orders);
         inner.tell_status(server);
-        let is_reset = matches!(order, Order::Reset { .. });
-        inner.machine.handle(server.now(), Input::Ordered { by, order });
-        inner.sort();
-        let answer = inner.answers.remove(&by).expect("the machine answers each order before it takes the next input");
+        let (answer, for_sync_set) = inner.change(|part| part.order(server.now(), order));
         drop(inner);
-        // The node becomes a primary next, which must not count as a promotion in its shard.
-        if let Some(set) = server.sync_set.as_ref().filter(|_| is_reset && answer == Answer::Ok) {
-            set.leave(true);
+        if let (Some(set), Some(input)) = (&server.sync_set, for_sync_set) {
+            set.order(input);
         }
         self.perform_tasks(server, everyone, u64::MAX);
         self.wake();
@@ -191,13 +160,7 @@ impl Node {
 
     /// Gives the machine an order whose effect on clients may come later, after the `Persist` outputs before it.
     pub fn order_later(&self, server: &Server, order: Order) -> Answer {
-        let mut inner = self.inner.lock();
-        inner.orders += 1;
-        let by = OrderId(inner.orders);
-        inner.machine.handle(server.now(), Input::Ordered { by, order });
-        inner.sort();
-        let answer = inner.answers.remove(&by).expect("the machine answers each order before it takes the next input");
-        drop(inner);
+        let (answer, _) = self.inner.lock().change(|part| part.order(server.now(), order));
         self.wake();
         answer
     }
@@ -220,8 +183,7 @@ impl Node {
 
     pub(super) fn submit(&self, server: &Server, input: Input) {
         let mut inner = self.inner.lock();
-        inner.machine.handle(server.now(), input);
-        inner.sort();
+        inner.handle(server.now(), input);
         drop(inner);
         self.wake();
     }
@@ -245,15 +207,14 @@ impl Node {
             return true;
         }
         let persisted = self.persisted.load(Ordering::Acquire);
-        self.inner.lock().tasks.front().is_some_and(|(barrier, _)| *barrier <= persisted)
+        self.inner.lock().part.due_tasks(persisted).next().is_some()
     }
 
     /// Whether a slot map is on disk, and not published yet. Then postponed requests are resumed when it is.
     pub fn await_newer_map(&self) -> bool {
         let persisted = self.persisted.load(Ordering::Acquire);
-        let is_due = |(barrier, task): &(u64, Output)| *barrier <= persisted && matches!(task, Output::Publish(_));
         let mut inner = self.inner.lock();
-        let has_newer = inner.tasks.iter().any(is_due);
+        let has_newer = inner.part.due_tasks(persisted).any(|task| matches!(task, Output::Publish(_)));
         inner.is_map_awaited |= has_newer;
         has_newer
     }
@@ -272,7 +233,7 @@ impl Node {
     fn perform_tasks(&self, server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, persisted: u64) {
         loop {
             let mut inner = self.inner.lock();
-            let Some((_, task)) = inner.tasks.pop_front_if(|(barrier, _)| *barrier <= persisted) else {
+            let Some(task) = inner.part.next_task(persisted) else {
                 drop(inner);
                 if !self.find_occupied(server) {
                     return;
@@ -282,7 +243,9 @@ impl Node {
             drop(inner);
             let is_turn = is_turn(&task);
             self.perform_task(server, everyone, task);
-            self.inner.lock().turns -= usize::from(is_turn);
+            if is_turn {
+                self.inner.lock().part.end_turn();
+            }
         }
     }
 
@@ -317,10 +280,7 @@ impl Node {
                 self.has_new_map.store(true, Ordering::Release);
             }
             Output::Follow { node, ip, port, consents } => {
-                let to = replication::Addr::new(ip, port);
-                let node = ReplId::parse(&node.digits()).expect("both IDs have 40 hexadecimal digits");
-                let by = replication::Authority::Cluster { node, consents };
-                server.control.order(server, everyone, replication::Order::Follow { to, by });
+                server.control.order(server, everyone, follow_order(node, replication::Addr::new(ip, port), consents));
             }
             Output::Lead { has_all } => {
                 server.control.lead(server, everyone, !has_all);
@@ -360,93 +320,35 @@ impl Node {
 }
 
 impl Inner {
-    /// Moves the machine's outputs to the two queues.
-    fn sort(&mut self) {
-        while let Some(output) = self.machine.poll_output() {
-            match output {
-                Output::Answer { by, answer } => {
-                    self.answers.insert(by, answer);
-                }
-                Output::Publish(_)
-                | Output::Follow { .. }
-                | Output::Lead { .. }
-                | Output::PauseWrites
-                | Output::ResumeWrites
-                | Output::HoldSlots { .. }
-                | Output::DropKeys(_)
-                | Output::FindOccupied
-                | Output::ShareSlotStates(_)
-                | Output::DropEverything
-                | Output::ReleaseWrites => {
-                    self.turns += usize::from(is_turn(&output));
-                    self.tasks.push_back((self.barriers, output));
-                }
-                Output::Persist(_) => {
-                    self.barriers += 1;
-                    self.bus.push_back(output);
-                }
-                Output::Connect { .. }
-                | Output::Disconnect { .. }
-                | Output::Send { .. }
-                | Output::StartExport { .. }
-                | Output::Drain { .. }
-                | Output::Grant { .. }
-                | Output::AskVerdict { .. }
-                | Output::EndExport { .. }
-                | Output::FindSeeds
-                | Output::AskReplicas
-                | Output::MeasureLoad(_)
-                | Output::Deliver(_)
-                | Output::Announce(_) => self.bus.push_back(output),
-            }
-        }
-        isolation::follow(&self.fence, &self.machine);
+    /// Changes the machine. The write fence follows it under the same lock.
+    fn change<R>(&mut self, change: impl FnOnce(&mut ClusterPart) -> R) -> R {
+        let result = change(&mut self.part);
+        isolation::follow(&self.fence, self.part.machine());
+        result
+    }
+
+    fn handle(&mut self, now: Now, input: Input) {
+        self.change(|part| part.handle(now, input));
     }
 
     /// Tells the machine the state of our data.
     fn tell_status(&mut self, server: &Server) {
-        let now = server.now();
-        let (is_linked, has_history) = match &server.published().role {
-            Role::Primary => (false, false),
-            // While an order to follow another primary is pending, the published state is about the previous one.
-            Role::Replica(following) => (following.link_up, following.has_history && self.turns == 0),
-        };
-        let streamed_at = Some(server.streamed_at.load(Ordering::Relaxed)).filter(|at| *at > 0).map(Mono);
-        let linked_at = if is_linked { Some(now.mono) } else { streamed_at };
-        self.has_data |= linked_at.is_some() || !server.space.is_empty();
-        let published = server.published();
-        // A replica's offset is about data that the snapshot being loaded replaces.
-        let is_loading = published.loading != Loading::No && published.role != Role::Primary;
-        let offset = server.replog.backlog().filter(|_| !is_loading).map_or(0, |held| held.end.0);
-        let rests_for = server.progress().rests_for(now.mono);
-        // A primary counts as having the data that it is still loading.
-        let has_data = self.has_data || (published.loading != Loading::No && published.role == Role::Primary);
-        let counts = &server.control.counts;
-        let syncs = counts.full.load(Ordering::Relaxed) + counts.partial.load(Ordering::Relaxed);
-        let followers = isolation::followers(server);
-        let is_member = server.sync_set.as_ref().is_some_and(|set| set.is_member());
-        let lacks_writes = server.commit_point.lacks_writes(server);
-        let config = server.config.load();
-        let has_saved_keys =
-            (config.append_only.enabled || !config.snapshots.save.is_empty()) && !server.space.is_empty();
-        let status = ReplicaStatus {
-            is_loading: published.loading != Loading::No,
-            has_saved_keys,
-            memory: memory_use(server),
-            is_member,
+        let (now, config, counts) = (server.now(), server.config.load(), &server.control.counts);
+        let lacks_writes = server.commit_point.is_on() && server.commit_point.leadership().lacks_writes(now.mono);
+        let facts = Facts {
+            state: server.node_state(),
+            streamed_at: Some(server.streamed_at.load(Ordering::Relaxed)).filter(|at| *at > 0).map(Mono),
+            end: server.replog.backlog().map(|held| held.end).unwrap_or_default(),
+            has_keys: !server.space.is_empty(),
+            saves: config.append_only.enabled || !config.snapshots.save.is_empty(),
+            has_all_writes: server.sync_set.as_ref().is_some_and(|set| set.is_member()),
             lacks_writes,
-            is_stuck: matches!(&published.role, Role::Replica(following) if following.is_stuck),
-            offset,
-            is_linked,
-            linked_at,
-            has_data,
-            rests_for,
-            has_history,
-            syncs,
-            followers,
+            memory: memory_use(server),
+            rests_for: server.progress().rests_for(now.mono),
+            syncs: counts.full.load(Ordering::Relaxed) + counts.partial.load(Ordering::Relaxed),
+            followers: isolation::followers(server),
         };
-        self.machine.handle(now, Input::Replication(status));
-        self.sort();
+        self.change(|part| part.report(now, &facts));
     }
 }
 
@@ -456,11 +358,6 @@ fn memory_use(server: &Server) -> MemoryUse {
     let backlog = server.replog.backlog().map_or(0, |held| held.end.0 - held.start.0);
     let dataset = if server.space.is_empty() { 0 } else { grown.saturating_sub(backlog) };
     MemoryUse { used, dataset, limit: server.published().memory.max }
-}
-
-/// Whether an output tells replication to follow or to lead.
-fn is_turn(output: &Output) -> bool {
-    matches!(output, Output::Follow { .. } | Output::Lead { .. })
 }
 
 /// Subscribes the node to changes of the configuration.
@@ -505,7 +402,7 @@ pub fn open(server: &Arc<Server>, seed: u64) -> anyhow::Result<Option<bus::Bus>>
         log::warning(&format!("WARNING: This node {warning}"));
     }
     let node = Node::new(server, saved, conf, seed);
-    node.inner.lock().sort();
+    isolation::follow(&server.fence, node.inner.lock().part.machine());
     node.publish_first_map(server);
     assert!(server.cluster.set(node).is_ok(), "a server is one node");
     attach(server);

@@ -14,17 +14,17 @@
 //! also within a transaction. Other threads leave them to the control thread. It performs them in order, before the
 //! next input.
 //!
-//! **The log's end.** Before each input the machine gets the end of the log, read from the log itself. So decisions
-//! that it makes while the data plane stands still rest on exact offsets.
+//! [`quorate_node::replication`] orders the inputs, and tells the other machines of the outputs.
 
 mod drain;
+mod host;
 pub mod lease;
 mod perform;
 pub mod settings;
 mod snapshots;
 pub mod upstream;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -32,10 +32,11 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 use quorate_keyspace::{Db, Member};
+use quorate_node::LinkState;
+use quorate_node::replication::{ReplicationPart, Successor};
 use quorate_replication::primary::{self, Goal};
 use quorate_replication::{
-    Answer, BacklogView, Config, History, Input, Order, OrderId, Output, PeerId, Replication, RoleView, SnapshotId,
-    Start, View, WaitId,
+    Answer, BacklogView, Config, History, Input, Order, PeerId, Replication, RoleView, SnapshotId, Start, View, WaitId,
 };
 use quorate_stdx::{Machine, Mono, Offset};
 
@@ -45,6 +46,7 @@ use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
 use crate::data::replication::replicas::Replicas;
 use crate::persist::Loaded;
+use host::ServerHost;
 
 /// How often to check the output limits of replicas while keys change.
 const TICK: Duration = Duration::from_millis(100);
@@ -79,57 +81,25 @@ impl Counts {
     }
 }
 
-/// The machine, its next inputs, and its outputs that are not performed yet.
+/// The machine, and the work that its outputs have begun.
 struct Inner {
-    machine: Replication,
-    inputs: VecDeque<Input>,
-    outputs: VecDeque<Output>,
-    /// Whether the machine knows the log's end for the next input.
-    told: bool,
-    answers: BTreeMap<OrderId, Answer>,
-    orders: u64,
+    part: ReplicationPart,
     /// Clients in WAIT and WAITAOF, with the offset that they wait for and their deadline.
     waits: BTreeMap<WaitId, (Goal, Option<Mono>)>,
     /// Writes are paused for a handover, but its machine has not been told yet.
     drain: Option<drain::Drain>,
-    /// Whether our primary may get the requests of our former clients.
-    successor: Successor,
     /// The link to our primary, if there is one.
     upstream: Option<Arc<upstream::Upstream>>,
     /// Snapshots for replicas that are being taken or sent.
     snapshots: BTreeMap<SnapshotId, snapshots::Taking>,
     /// A snapshot that waits for the end of another walk.
     postponed: Option<primary::Output>,
-    /// The last `Input::WritesHeld` that the machine got: whether writes are held for a handover in the cluster.
-    told_held: bool,
     /// The published state of the link to our primary.
     told_link: LinkState,
     /// When the control thread wakes up by itself.
     sleeps_until: Mono,
     /// The end of the log that was loaded at the start. The first log that is opened begins with it.
     tail: Vec<u8>,
-}
-
-/// The published state of the link to our primary.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct LinkState {
-    /// Whether the stream flows.
-    up: bool,
-    /// See [`Replication::has_history`].
-    has_history: bool,
-    /// See [`Replication::is_stuck`].
-    is_stuck: bool,
-}
-
-/// The relation of our primary to the last handover of this server.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Successor {
-    None,
-    /// This server has handed over to it.
-    First,
-    /// This server was told to follow it afterwards. It is a successor unless it replaces our data: then it may belong to
-    /// another deployment.
-    Later,
 }
 
 /// Why [`Inner::run`] has stopped.
@@ -147,19 +117,12 @@ impl Control {
         let machine = Replication::new(config, start, seed, now);
         let (nudge, nudged) = bounded(1);
         let inner = Inner {
-            machine,
-            inputs: VecDeque::new(),
-            outputs: VecDeque::new(),
-            told: false,
-            answers: BTreeMap::new(),
-            orders: 0,
+            part: ReplicationPart::new(machine),
             waits: BTreeMap::new(),
             drain: None,
-            successor: Successor::None,
             upstream: None,
             snapshots: BTreeMap::new(),
             postponed: None,
-            told_held: false,
             told_link: LinkState::default(),
             sleeps_until: Mono(0),
             tail: Vec::new(),
@@ -169,7 +132,7 @@ impl Control {
 
     /// The machine's replication ID and its predecessor.
     pub fn history(&self, now: quorate_stdx::Now) -> History {
-        self.inner.lock().machine.view(now).history
+        self.inner.lock().part.machine.view(now).history
     }
 
     /// Replaces the machine by one that continues from the loaded snapshot, if that names its history and offset. Call
@@ -185,9 +148,9 @@ impl Control {
         let start =
             Start { saved: loaded.replication, held: loaded.tail.len() as u64, follow: settings::primary(&config) };
         inner.tail.clone_from(&loaded.tail);
-        inner.machine =
+        inner.part.machine =
             Replication::new(settings::of(&config, server.commit_point.identity()), start, seed, server.now());
-        server.history.store(Arc::new(inner.machine.view(server.now()).history));
+        server.history.store(Arc::new(inner.part.machine.view(server.now()).history));
     }
 
     /// Performs the first outputs: the role, the log, the first attempt to reach a primary. Loading has skipped the
@@ -222,20 +185,20 @@ impl Control {
         let mut inner = self.inner.lock();
         let tick = if inner.postponed.is_some() { SHORT_TICK } else { rest };
         let tick = if inner.drain.is_some() { drain::LOOK } else { tick };
-        let due = inner.machine.poll_timeout().map_or(tick, |(at, _)| at.since(now).min(tick));
+        let due = inner.part.machine.poll_timeout().map_or(tick, |(at, _)| at.since(now).min(tick));
         inner.sleeps_until = now + due;
         due
     }
 
     fn turn(&self, server: &Arc<Server>, member: &mut Member) {
         let mut inner = self.inner.lock();
-        if inner.machine.poll_timeout().is_some_and(|(at, _)| at <= server.mono()) {
-            inner.inputs.push_back(Input::Timeout);
+        if inner.part.machine.poll_timeout().is_some_and(|(at, _)| at <= server.mono()) {
+            inner.part.inputs.push_back(Input::Timeout);
         }
         inner.retry_postponed(server);
         let is_drained = inner.drain.take_if(|drain| drain.is_done(server)).is_some();
         if is_drained && server.node().is_none() {
-            inner.inputs.push_back(Input::WritesPaused);
+            inner.part.inputs.push_back(Input::WritesPaused);
         }
         let left = inner.run(server, None);
         drop(inner);
@@ -280,9 +243,9 @@ impl Control {
     /// performed with exclusive access.
     pub fn submit(&self, server: &Arc<Server>, input: Input) {
         let mut inner = self.inner.lock();
-        inner.inputs.push_back(input);
+        inner.part.inputs.push_back(input);
         let left = inner.run(server, None);
-        let earlier = inner.machine.poll_timeout().is_some_and(|(at, _)| at < inner.sleeps_until);
+        let earlier = inner.part.machine.poll_timeout().is_some_and(|(at, _)| at < inner.sleeps_until);
         drop(inner);
         if left == Left::NeedsExclusive || earlier {
             self.wake();
@@ -292,7 +255,7 @@ impl Control {
     /// Gives the machine an input with exclusive access, and performs all outputs.
     pub fn submit_exclusively(&self, server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, input: Input) {
         let mut inner = self.inner.lock();
-        inner.inputs.push_back(input);
+        inner.part.inputs.push_back(input);
         inner.run(server, Some(everyone));
         drop(inner);
         self.wake();
@@ -330,11 +293,9 @@ impl Control {
 
     fn order_as_is(&self, server: &Arc<Server>, everyone: &mut Everyone<'_, '_>, order: Order) -> Answer {
         let mut inner = self.inner.lock();
-        inner.orders += 1;
-        let by = OrderId(inner.orders);
-        inner.inputs.push_back(Input::Ordered { by, order });
+        let by = inner.part.order(order);
         inner.run(server, Some(everyone));
-        let answer = inner.answers.remove(&by).expect("the machine answers each order before it takes the next input");
+        let answer = inner.part.take_answer(by);
         drop(inner);
         self.wake();
         answer
@@ -378,7 +339,7 @@ impl Control {
         let mut inner = self.inner.lock();
         // Read under the lock that a change of history needs, so the offset belongs to the current history.
         let Some(upto) = server.aof.durable_offset() else { return };
-        inner.inputs.push_back(Input::Fsynced { upto });
+        inner.part.inputs.push_back(Input::Fsynced { upto });
         let left = inner.run(server, None);
         drop(inner);
         if left == Left::NeedsExclusive {
@@ -389,12 +350,16 @@ impl Control {
     /// The address to which the relay connects: the source of our replication stream, if that is a successor.
     pub fn relay_address(&self) -> Option<std::net::SocketAddr> {
         let inner = self.inner.lock();
-        inner.upstream.as_ref().filter(|upstream| upstream.streams() && inner.successor != Successor::None)?.address()
+        inner
+            .upstream
+            .as_ref()
+            .filter(|upstream| upstream.streams() && inner.part.successor() != Successor::None)?
+            .address()
     }
 
     /// The state that INFO and ROLE show, with the current end of the log.
     pub fn view(&self, server: &Server) -> View {
-        let mut view = self.inner.lock().machine.view(server.now());
+        let mut view = self.inner.lock().part.machine.view(server.now());
         if let Some(held) = server.replog.backlog() {
             view.offset = held.end;
             view.backlog = Some(BacklogView { first_byte: held.start.0 + 1, length: held.end.0 - held.start.0 });
@@ -426,12 +391,6 @@ fn log_end(server: &Server) -> u64 {
     server.replog.backlog().map_or(0, |held| held.end.0)
 }
 
-/// Whether writes are held because a replica in the cluster takes over. The replica waits until it has exactly our
-/// data, so nothing may be appended to the log.
-fn is_handed_over(server: &Server) -> bool {
-    server.node().is_some() && server.published().handover
-}
-
 /// Subscribes the control plane to changes of the configuration.
 pub fn attach(server: &Arc<Server>) {
     let listener = Arc::downgrade(server);
@@ -452,12 +411,14 @@ impl Inner {
     /// access.
     fn run(&mut self, server: &Arc<Server>, mut everyone: Option<&mut Everyone<'_, '_>>) -> Left {
         loop {
-            if let Some(output) = self.outputs.pop_front().or_else(|| self.machine.poll_output()) {
+            if let Some(output) = self.part.next_output() {
                 if everyone.is_none() && self.needs_exclusive(&output) {
-                    self.outputs.push_front(output);
+                    self.part.deferred.push_front(output);
                     return Left::NeedsExclusive;
                 }
-                self.perform(server, everyone.as_deref_mut(), output);
+                if let Some(output) = self.part.relay(&mut ServerHost(server), output) {
+                    self.perform(server, everyone.as_deref_mut(), output);
+                }
                 continue;
             }
             if self.told_link != self.link_state() {
@@ -467,22 +428,9 @@ impl Inner {
                 self.publish_link(server);
             }
             self.start_snapshots(server);
-            let held = is_handed_over(server);
-            if std::mem::replace(&mut self.told_held, held) != held {
-                self.machine.handle(server.now(), Input::WritesHeld { held });
-                continue;
+            if !self.part.step(&ServerHost(server)) {
+                return Left::Nothing;
             }
-            let Some(input) = self.inputs.pop_front() else { return Left::Nothing };
-            if !self.told
-                && let Some(held) = server.replog.backlog()
-            {
-                self.told = true;
-                self.inputs.push_front(input);
-                self.machine.handle(server.now(), Input::Fed { held });
-                continue;
-            }
-            self.told = false;
-            self.machine.handle(server.now(), input);
         }
     }
 

@@ -6,14 +6,13 @@
 //!   timers, the state of the data ────┘             └─────────┘           └─► data/replication/commit_point.rs
 //! ```
 //!
-//! The machine asks for durable state before some outputs. If sync-set.conf can't be written, these outputs wait. So
-//! this server neither votes nor answers clients until the disk works again.
+//! [`quorate_node::sync_set`] joins the machine to the others.
 
 mod driver;
 mod events;
 mod file;
+mod host;
 mod proof;
-mod report;
 mod voters;
 pub mod witness;
 
@@ -28,12 +27,12 @@ use arc_swap::ArcSwapOption;
 use crossbeam_channel::{Receiver, Sender, bounded};
 use parking_lot::Mutex;
 use quorate_config::Config;
+use quorate_node::sync_set::{WITNESSES_MAX, has_all_writes};
 use quorate_stdx::{Mono, Offset, ReplId};
 use quorate_syncset::{Addr, Input, Request, RequestId, Saved, View, VoterView};
 
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
-use driver::Driver;
 pub use events::reason;
 use file::VotesFile;
 use proof::Proof;
@@ -42,8 +41,6 @@ use proof::Proof;
 pub const FILE: &str = "sync-set.conf";
 /// Inputs that wait for the thread. More are dropped, and their senders ask again.
 const QUEUE_MAX: usize = 1024;
-/// Maximum number of witnesses to remember, and to ask. Each has a connection of its own while a voter is missing.
-const WITNESSES_MAX: usize = 32;
 /// A voter that has been silent for this time is reported.
 const MISSED_AFTER: Duration = Duration::from_secs(2);
 /// A Sentinel lets a server in under this name, with a password by which the Sentinel itself logs in to servers.
@@ -128,11 +125,11 @@ impl SyncSetThread {
 
     /// Whether this server has all acknowledged writes, as far as it knows, or at least more of them than its primary.
     pub fn is_member(&self) -> bool {
-        let is_listed = |view: &View| view.sync.iter().any(|(id, _)| *id == self.member);
-        self.view().is_some_and(|view| (view.is_complete && is_listed(&view)) || view.has_more_than_primary)
+        self.view().is_some_and(|view| has_all_writes(&view, self.member))
     }
 
-    fn order(&self, input: Input) {
+    /// Hands in an input that must not get lost.
+    pub fn order(&self, input: Input) {
         self.orders.lock().push(input);
         // This only wakes the thread. With a full queue, it is awake.
         let _ = self.sender.try_send(Input::Timeout);
@@ -141,11 +138,6 @@ impl SyncSetThread {
     /// The dataset is loaded, up to this position. Call it before the first role.
     pub fn on_loaded(&self, server: &Server, loaded: Option<(ReplId, Offset)>) {
         self.order(Input::Loaded { is_intact: self.proof.take(server, loaded) });
-    }
-
-    /// Our role has changed.
-    pub fn on_role(&self, leads: bool, takes_over: bool) {
-        self.order(if leads { Input::Lead { takes_over } } else { Input::Follow });
     }
 
     /// The settings have changed. Call it before the append-only file follows them.
@@ -158,11 +150,6 @@ impl SyncSetThread {
         self.proof.on_replaced(server);
     }
 
-    /// Our data are about to be replaced.
-    pub fn on_replaced(&self) {
-        self.order(Input::Replaced);
-    }
-
     /// The process ends, and all its other threads have ended.
     pub fn on_stopped(&self, server: &Server) {
         if self.is_stored.load(Ordering::Acquire) && self.orders.lock().is_empty() {
@@ -173,21 +160,6 @@ impl SyncSetThread {
     /// Hands in a request of another member. Its client gets the answer by mail.
     pub fn ask(&self, client: ClientId, request: Request) {
         let _ = self.sender.try_send(Input::Asked { by: RequestId(client.0), request });
-    }
-
-    /// An operator accepts that acknowledged writes are lost.
-    pub fn force(&self) {
-        self.order(Input::Force);
-    }
-
-    /// Gives up our shard. With `leads`, this server goes on as a primary.
-    pub fn leave(&self, leads: bool) {
-        self.order(Input::Leave { leads });
-    }
-
-    /// Removes a voter from the shard that this server leads.
-    pub fn retire(&self, voter: ReplId) {
-        self.order(Input::Retire { voter });
     }
 
     /// Whether a Sentinel has sent a hello from this address.
@@ -211,7 +183,7 @@ pub fn start(server: &Arc<Server>, seed: u64) -> Option<std::io::Result<JoinHand
     let server = Arc::clone(server);
     let run = move || {
         if let Some(thread) = &server.sync_set {
-            Driver::new(&server, thread, seed).run();
+            driver::run(&server, thread, seed);
         }
     };
     Some(std::thread::Builder::new().name("sync-set".to_owned()).spawn(run))

@@ -1,6 +1,5 @@
 //! The replication stream as network threads use it: sent to our replicas, and applied from our primary.
 
-pub mod applicants;
 pub mod apply_buffer;
 pub mod commit_point;
 pub mod disk_marks;

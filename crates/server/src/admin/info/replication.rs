@@ -51,7 +51,8 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
         lines.field("sync_repl_members", count);
         lines.field("sync_repl_lagging_members", lagging);
         lines.field("sync_repl_lease_ms", view.and_then(|view| view.lease).unwrap_or_default().as_millis());
-        if let Some(obstacle) = commit_point.obstacle().or_else(|| set.missing_vote(server.mono())) {
+        let obstacle = commit_point.leadership().obstacle().map(str::to_owned);
+        if let Some(obstacle) = obstacle.or_else(|| set.missing_vote(server.mono())) {
             lines.field("sync_repl_obstacle", obstacle);
         }
     }

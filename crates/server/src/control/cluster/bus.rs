@@ -147,16 +147,15 @@ impl Bus {
     fn timeout(&self) -> Duration {
         let inner = lock(Bus::node(&self.server));
         let now = self.server.mono();
-        inner.machine.poll_timeout().map_or(LONGEST_SLEEP, |(at, _)| at.since(now).min(LONGEST_SLEEP))
+        inner.part.machine().poll_timeout().map_or(LONGEST_SLEEP, |(at, _)| at.since(now).min(LONGEST_SLEEP))
     }
 
     fn tick(&mut self) {
         let now = self.server.now();
         let mut inner = lock(Bus::node(&self.server));
-        if inner.machine.poll_timeout().is_some_and(|(at, _)| at <= now.mono) {
+        if inner.part.machine().poll_timeout().is_some_and(|(at, _)| at <= now.mono) {
             inner.tell_status(&self.server);
-            inner.machine.handle(now, Input::Timeout);
-            inner.sort();
+            inner.handle(now, Input::Timeout);
         }
     }
 
@@ -167,15 +166,14 @@ impl Bus {
         if matches!(input, Input::Received { .. } | Input::Closed { .. }) {
             inner.tell_status(&self.server);
         }
-        inner.machine.handle(self.server.now(), input);
-        inner.sort();
+        inner.handle(self.server.now(), input);
     }
 
     // ---- outputs ----------------------------------------------------------------------------------------
 
     fn perform(&mut self) {
         loop {
-            let output = lock(Bus::node(&self.server)).bus.pop_front();
+            let output = lock(Bus::node(&self.server)).part.next_for_bus();
             let Some(output) = output else { break };
             self.perform_one(output);
         }
@@ -220,7 +218,7 @@ impl Bus {
     }
 
     fn me(&self) -> NodeId {
-        lock(Bus::node(&self.server)).machine.id()
+        lock(Bus::node(&self.server)).part.machine().id()
     }
 
     fn start_export(&mut self, job: export::Job) {
@@ -240,17 +238,10 @@ impl Bus {
         }
     }
 
-    /// Writes nodes.conf. If more `Persist` outputs wait, it writes only the last, which includes all others.
-    /// Heartbeats must not wait for several writes.
+    /// Writes nodes.conf. If more `Persist` outputs wait, it writes only the last.
     fn persist(&self, mut conf: NodesConf) {
         let node = Bus::node(&self.server);
-        let mut count = 1;
-        lock(node).bus.retain_mut(|output| {
-            let Output::Persist(later) = output else { return true };
-            std::mem::swap(&mut conf, later);
-            count += 1;
-            false
-        });
+        let count = lock(node).part.merge_persists(&mut conf);
         if let Err(error) = node.saved.lock().write(&conf.to_text(self.server.config.load().tls.cluster)) {
             // A vote must be on disk before it is given, so a node that can't write must stop.
             log::warning(&format!("Fatal: can't update cluster config file: {}", plain(&error)));

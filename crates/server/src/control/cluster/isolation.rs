@@ -30,10 +30,10 @@ impl Node {
     /// Lets writes go on, unless the machine has changed its mind.
     pub(super) fn release_writes(&self, server: &Server) {
         let inner = self.inner.lock();
-        if inner.machine.holds_writes() {
+        if inner.part.machine().holds_writes() {
             return;
         }
-        server.fence.decide(HoldReason::Isolation, false, inner.machine.writable_until());
+        server.fence.decide(HoldReason::Isolation, false, inner.part.machine().writable_until());
         drop(inner);
         server.mail_all(|| Mail::Resume);
     }
@@ -47,18 +47,10 @@ impl Node {
 
 /// How far our replicas are. Connections that never acknowledge anything (SYNC) don't count.
 pub(super) fn followers(server: &Server) -> Followers {
-    let written = server.replog.written();
-    let links = server.replicas.all();
-    let online = || links.iter().filter(|link| link.is_online());
-    let reports = || online().filter_map(|link| Some((link.acked(), link.heard()?)));
-    let lagging = reports().filter(|(acked, _)| *acked < written);
-    Followers {
-        count: reports().count(),
-        written: written.0,
-        acked: reports().map(|(acked, _)| acked.0).min().unwrap_or_default(),
-        heard: lagging.map(|(_, heard)| heard).min().unwrap_or_default(),
-        is_idle: server.idle.is_idle(),
-    }
+    let (written, links) = (server.replog.written(), server.replicas.all());
+    let online = links.iter().filter(|link| link.is_online());
+    let reports = online.filter_map(|link| Some((link.acked(), link.heard()?)));
+    quorate_node::cluster::followers(reports, written, server.idle.is_idle())
 }
 
 /// Requests acknowledgements from our replicas.

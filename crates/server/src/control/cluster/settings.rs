@@ -34,6 +34,7 @@ pub(super) fn of(config: &Config) -> Settings {
             Vote::Witness => VotePolicy::Witness,
         },
         balance: (cluster.balance && cluster.vote != Vote::Witness).then(|| balance(config)),
+        planted: None,
         announce: Announce {
             ip: text(&cluster.announce_ip).map(Into::into),
             port: if config.tls.cluster { tls } else { plain },

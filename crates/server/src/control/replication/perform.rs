@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quorate_node::LinkState;
+use quorate_node::replication::Successor;
 use quorate_replication::primary::{self, Goal, WaitEnd};
-use quorate_replication::wire::{Request, continue_line, full_resync_line};
-use quorate_replication::{Event, FullReason, Input, Output, PeerEvent, Role, WaitId, lease, replica};
+use quorate_replication::wire::{continue_line, full_resync_line};
+use quorate_replication::{Event, FullReason, Input, Output, PeerEvent, Role, WaitId, replica};
 
+use super::Inner;
 use super::upstream::{self, Go};
-use super::{Inner, LinkState, Successor};
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::mail::Mail;
@@ -66,7 +68,7 @@ impl Inner {
                 server.maintenance.announce(server, Planned::FailingOver);
                 self.drain = super::drain::Drain::begin(server);
                 if self.drain.is_none() {
-                    self.inputs.push_front(Input::WritesPaused);
+                    self.part.inputs.push_front(Input::WritesPaused);
                 }
             }
             Output::ResumeWrites => {
@@ -74,9 +76,7 @@ impl Inner {
                 server.maintenance.end_failover(server);
                 server.mail_all(|| Mail::Resume);
             }
-            Output::Answer { by, answer } => {
-                self.answers.insert(by, answer);
-            }
+            Output::Answer { .. } => unreachable!("the node keeps the answers"),
             Output::Announce(event) => announce(server, &event),
             Output::Primary(output) => self.perform_primary(server, everyone, output),
             Output::Replica(output) => self.perform_replica(server, everyone, output),
@@ -84,8 +84,7 @@ impl Inner {
     }
 
     pub(super) fn link_state(&self) -> LinkState {
-        let up = self.machine.streams() && self.upstream.as_ref().is_some_and(|upstream| upstream.streams());
-        LinkState { up, has_history: self.machine.has_history(), is_stuck: self.machine.is_stuck() }
+        self.part.link_state(self.upstream.as_ref().is_some_and(|upstream| upstream.streams()))
     }
 
     fn publish_role(&mut self, server: &Arc<Server>, role: &Role) {
@@ -94,19 +93,7 @@ impl Inner {
             Role::Replica { .. } => PublishedRole::Replica(server.following()),
         };
         self.told_link = LinkState::default();
-        let was_replica = server.published().role != PublishedRole::Primary;
         let leads = published == PublishedRole::Primary;
-        self.successor = match self.successor {
-            _ if leads => Successor::None,
-            _ if !was_replica && server.published().handover => Successor::First,
-            Successor::None => Successor::None,
-            Successor::First | Successor::Later => Successor::Later,
-        };
-        server.lease.submit(server, lease::Input::Role { leads });
-        server.commit_point.on_role(server, leads);
-        if let Some(set) = &server.sync_set {
-            set.on_role(leads, was_replica);
-        }
         server.replog.set_leading(leads);
         log::set_role(if leads { b'M' } else { b'S' });
         server.publish(|next| next.role = published);
@@ -195,10 +182,6 @@ impl Inner {
                 server.replicas.remove(&server.replog, client);
                 server.condemn(client);
             }
-            // The machine decided this before writes were held. Now nothing may be appended.
-            P::PingReplicas | P::AskAcks if super::is_handed_over(server) => {}
-            // Servers that may lead compare their offsets, so a PING must not make this one look ahead.
-            P::PingReplicas if server.commit_point.closed().is_some() => {}
             P::PingReplicas => {
                 server.replog.append_aside(PING);
                 server.replicas.flush(&server.replog);
@@ -207,7 +190,7 @@ impl Inner {
                 server.replog.append_aside(GETACK);
                 server.replicas.flush(&server.replog);
                 if let Some(held) = server.replog.backlog() {
-                    self.inputs.push_front(Input::Fed { held });
+                    self.part.inputs.push_front(Input::Fed { held });
                 }
             }
             P::WaitOver { id, local, replicas, why } => self.end_wait(server, id, local, replicas, why),
@@ -219,7 +202,7 @@ impl Inner {
     fn end_wait(&mut self, server: &Server, id: WaitId, local: bool, replicas: usize, why: WaitEnd) {
         let Some((goal, deadline)) = self.waits.remove(&id) else { return };
         let reply = match why {
-            WaitEnd::RoleChanged if self.successor == Successor::First => {
+            WaitEnd::RoleChanged if self.part.successor() == Successor::First => {
                 let request = wait_request(goal, deadline.map(|at| at.since(server.mono())));
                 server.mail_client(ClientId(id.0), |client| Mail::Repeat { client, request });
                 return;
@@ -254,7 +237,7 @@ impl Inner {
                 Ok(upstream) => self.upstream = Some(upstream),
                 Err(error) => {
                     let why = format!("can't start a thread: {error}");
-                    self.inputs.push_back(Input::Replica(replica::Input::LinkDown { link, why }));
+                    self.part.inputs.push_back(Input::Replica(replica::Input::LinkDown { link, why }));
                 }
             },
             R::Disconnect { link } => {
@@ -264,12 +247,12 @@ impl Inner {
             }
             R::Send { link, request } => {
                 if let Some(upstream) = ours(link) {
-                    upstream.send(&limit_ack(server, request));
+                    upstream.send(&request);
                 }
             }
             R::Acknowledge { link, request, sure } => {
                 if let Some(upstream) = ours(link).filter(|upstream| sure || !upstream.has_unread()) {
-                    upstream.send(&limit_ack(server, request));
+                    upstream.send(&request);
                 }
             }
             R::Receive { link, framing } => {
@@ -278,12 +261,6 @@ impl Inner {
                 }
             }
             R::Load { link } => {
-                if self.successor == Successor::Later {
-                    self.successor = Successor::None;
-                }
-                if let Some(set) = &server.sync_set {
-                    set.on_replaced();
-                }
                 if let Some(upstream) = ours(link) {
                     upstream.go(Go::Load);
                 }
@@ -301,14 +278,6 @@ impl Inner {
             }
         }
     }
-}
-
-/// A member of a sync set may acknowledge less than it has applied.
-fn limit_ack(server: &Server, mut request: Request) -> Request {
-    if let Request::Ack { applied, .. } = &mut request {
-        *applied = server.commit_point.acknowledgeable(server, *applied);
-    }
-    request
 }
 
 /// Records that our primary's stream starts or ends now. At this moment we hold its data, however briefly the stream

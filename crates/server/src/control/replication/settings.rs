@@ -45,6 +45,7 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
         announced: replication.announced,
         append_only: config.append_only.enabled,
         refuse_empty_primary: replication.refuse_empty_primary,
+        planted: None,
     }
 }
 

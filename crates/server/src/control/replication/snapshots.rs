@@ -102,7 +102,7 @@ impl Inner {
                 Ok(file) => Some(Arc::new(file)),
                 Err(error) => {
                     log::warning(&format!("Can't create a file for a replica's snapshot: {error}"));
-                    self.inputs.push_front(Input::Primary(primary::Input::SnapshotFailed { id }));
+                    self.part.inputs.push_front(Input::Primary(primary::Input::SnapshotFailed { id }));
                     return;
                 }
             },
@@ -126,7 +126,7 @@ impl Inner {
             hold: server.replog.read_from(at),
         };
         self.snapshots.insert(id, taking);
-        self.inputs.push_front(Input::Primary(primary::Input::SnapshotTaken { id, at }));
+        self.part.inputs.push_front(Input::Primary(primary::Input::SnapshotTaken { id, at }));
     }
 
     /// Retries the snapshot that waits for the end of another walk.
@@ -134,7 +134,7 @@ impl Inner {
         if !server.persistence.is_walking()
             && let Some(order) = self.postponed.take()
         {
-            self.outputs.push_back(quorate_replication::Output::Primary(order));
+            self.part.deferred.push_back(quorate_replication::Output::Primary(order));
         }
     }
 
@@ -180,7 +180,7 @@ impl Inner {
             self.snapshots.iter().filter(|(_, taking)| taking.begun.is_some()).map(|(id, _)| *id).collect();
         for id in ids {
             let untold = |input: &Input| matches!(input, Input::Primary(primary::Input::SnapshotTaken { id: of, .. }) if *of == id);
-            if self.inputs.iter().any(untold) {
+            if self.part.inputs.iter().any(untold) {
                 continue; // The machine has yet to name its replicas.
             }
             let Some(taking) = self.snapshots.get_mut(&id) else { continue };
@@ -222,7 +222,7 @@ impl Inner {
             if let Some(walk) = &taking.walk {
                 walk.cancel();
             }
-            self.inputs.push_back(Input::Primary(primary::Input::SnapshotFailed { id }));
+            self.part.inputs.push_back(Input::Primary(primary::Input::SnapshotFailed { id }));
         }
     }
 }

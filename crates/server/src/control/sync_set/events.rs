@@ -10,7 +10,7 @@ use crate::os::log;
 pub(super) fn announce(data: &Data, event: &Event) {
     let explain = |text: String| {
         log::warning(&text);
-        data.commit_point.explain(text);
+        data.commit_point.leadership().explain(&text);
     };
     match event {
         Event::Founded { .. } => log::notice("Writes are accepted from now on: the sync set has its first replica"),

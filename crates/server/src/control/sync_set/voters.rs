@@ -164,7 +164,7 @@ fn on_refused(server: &Server, to: &Addr, error: String, told: &mut String) -> D
     if let Some(set) = server.sync_set.as_ref().filter(|_| is_about_login) {
         // The text quotes another server, and becomes one line of INFO.
         *set.refusal.lock() = Some((text.replace(char::is_control, " "), server.mono() + 2 * REFUSED_PAUSE));
-        server.commit_point.explain(text);
+        server.commit_point.leadership().explain(&text);
     }
     if is_lasting { REFUSED_PAUSE } else { PAUSE }
 }

@@ -2,8 +2,8 @@
 //!
 //! A reply may show writes that only this server has. So it waits until they are *committed*: until all replicas of the
 //! sync set have them. It also waits while the lease of this server has expired, because another server may lead and
-//! have newer data. The machine of the sync set names the replicas and renews the lease (`control/sync_set.rs`). This
-//! file only compares offsets.
+//! have newer data. The machine of the sync set names the replicas and renews the lease (`control/sync_set.rs`), and
+//! [`Leadership`] decides about replicas and refusals. This file only compares offsets.
 //!
 //! The replicas change only with exclusive access. So each reply is judged by the replicas that counted when it was
 //! sent, and everything that earlier replies have shown is committed.
@@ -15,29 +15,18 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_commands::CommandError;
 use quorate_keyspace::HoldReason;
-use quorate_replication::Introduction;
+use quorate_node::leadership::{Leadership, UNKNOWN_AFTER};
 use quorate_stdx::{Mono, Offset, ReplId};
-use quorate_syncset::{Addr, Closed, Rule};
+use quorate_syncset::{Closed, Rule};
 
 use crate::data::clients::mail::Mail;
-use crate::data::replication::applicants::Applicants;
 use crate::data::state::Data;
 
-/// After this time, a reply that still waits becomes an error, so that clients learn that the outcome is unknown.
-pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
-/// Requests wait for this time while no write can be accepted. Later ones are refused. Pauses of the process don't count, up to
-/// [`UNKNOWN_AFTER`].
-const REFUSED_AFTER: Duration = Duration::from_secs(1);
-/// The time in which Redis' Sentinels notice a promotion, and send the other replicas to the new primary.
-const REDIRECTION: Duration = Duration::from_secs(15);
-/// A refused replica asks again within this time.
-const ASKS_AGAIN: Duration = Duration::from_secs(5);
 /// The value of `committed` while no replica is needed.
 const ALL: u64 = u64::MAX;
 
@@ -46,41 +35,23 @@ const ALL: u64 = u64::MAX;
 pub struct CommitPoint {
     /// `sync-replication`: our id in the sync set.
     member: Option<ReplId>,
-    /// The id of the shard whose data this server has.
-    shard: Mutex<Option<ReplId>>,
+    leadership: Mutex<Leadership>,
     /// Everything before this offset of the log is committed.
     committed: AtomicU64,
     /// Replies may be sent until then, in microseconds of the server's clock.
     lease: AtomicU64,
     /// The replicas whose acknowledgements count; `None` while this server may not lead.
     replicas: ArcSwapOption<BTreeSet<ReplId>>,
-    closed: Mutex<Option<Closure>>,
-    /// The obstacle that an operator must remove before this primary can lead, with the remedy.
-    obstacle: Mutex<Option<String>>,
     /// This replica acknowledges nothing, because its files don't have its data yet.
     withholds_acks: AtomicBool,
     /// This server is a primary.
     leads: AtomicBool,
-    /// A server of our shard has asked to follow this one in its present role.
-    has_shard_replica: AtomicBool,
     /// Number of changes of our role.
     roles: AtomicU64,
-    /// When a replica of another shard was last refused.
-    refused_at: Mutex<Option<Mono>>,
-    pub applicants: Applicants,
     /// A postponed request waits for the next commit.
     has_postponed: AtomicBool,
     /// Network threads that keep replies.
     waiting: Mutex<Vec<usize>>,
-}
-
-/// A time in which this server may not lead.
-#[derive(Debug, Clone, Copy)]
-struct Closure {
-    why: Closed,
-    since: Mono,
-    /// The part of the time in which the process has run.
-    waited: Duration,
 }
 
 /// Replies that are held back.
@@ -110,10 +81,10 @@ impl CommitPoint {
     /// `identity` is our id in the sync set and that of our shard; `None` if `sync-replication` is off. `leads` says whether
     /// the server starts as a primary.
     pub fn new(identity: Option<(ReplId, Option<ReplId>)>, leads: bool) -> CommitPoint {
-        let (member, shard) = (identity.map(|(member, _)| member), Mutex::new(identity.and_then(|(_, shard)| shard)));
+        let (member, leadership) = (identity.map(|(member, _)| member), Mutex::new(Leadership::new(identity, None)));
         let lease = if leads { 0 } else { u64::MAX };
         let (lease, leads) = (lease.into(), leads.into());
-        CommitPoint { member, shard, lease, leads, ..CommitPoint::default() }
+        CommitPoint { member, leadership, lease, leads, ..CommitPoint::default() }
     }
 
     #[inline]
@@ -123,36 +94,17 @@ impl CommitPoint {
 
     /// Our id in the sync set, and the id of our shard, for our primary.
     pub fn identity(&self) -> Option<(ReplId, Option<ReplId>)> {
-        self.member.map(|member| (member, *self.shard.lock()))
+        self.leadership().identity()
     }
 
-    /// Returns whether the shard is another one than before.
-    pub fn set_shard(&self, shard: Option<ReplId>) -> bool {
-        std::mem::replace(&mut *self.shard.lock(), shard) != shard
+    /// Take no other lock while you hold this one.
+    pub fn leadership(&self) -> MutexGuard<'_, Leadership> {
+        self.leadership.lock()
     }
 
-    /// Whether a replica may follow this server now. `needs_all` means that a snapshot would replace its data. They may
-    /// be the last copy of acknowledged writes, unless this server leads and the replica has left the sync set.
-    pub fn admits(&self, data: &Data, replica: &Introduction, addr: &Addr, needs_all: bool) -> bool {
-        let Some(id) = replica.member else { return true };
-        if !self.is_on() {
-            return !needs_all || replica.shard.is_none();
-        }
-        if replica.shard.is_some() && replica.shard != *self.shard.lock() {
-            *self.refused_at.lock() = Some(data.mono());
-            self.explain(format!(
-                "Replica {}:{} belongs to another shard, and may have acknowledged writes. Promote it, or run SYNCSET LEAVE \
-                 there to give them up",
-                addr.host, addr.port
-            ));
-            return false;
-        }
-        self.has_shard_replica.fetch_or(replica.shard.is_some(), Ordering::AcqRel);
-        let replicas = self.replicas.load();
-        let is_member = replicas.as_deref().is_some_and(|replicas| replicas.contains(&id));
-        let leads = replicas.is_some() && data.mono().0 < self.lease.load(Ordering::Acquire);
-        self.applicants.add(id, addr, is_member && needs_all, data.mono());
-        !needs_all || (!is_member && (leads || replica.shard.is_none()))
+    /// Replies may be sent until then.
+    pub fn lease(&self) -> Mono {
+        Mono(self.lease.load(Ordering::Acquire))
     }
 
     /// The part of the stream up to `applied` that this replica may acknowledge. With `appendfsync always`, its disk must have
@@ -293,7 +245,7 @@ impl CommitPoint {
         let before = self.committed.load(Ordering::Acquire);
         // While no replica was needed, replies may have shown everything.
         let shown = if before == ALL { data.replog.end().0 } else { before };
-        let (committed, replicas, closed) = match rule {
+        let (committed, replicas, closed) = match rule.clone() {
             Rule::Open { replicas, .. } if replicas.is_empty() => (ALL, Some(replicas), None),
             Rule::Open { replicas, .. } => (shown, Some(replicas), None),
             Rule::Closed(why) => (shown, None, Some(why)),
@@ -306,15 +258,7 @@ impl CommitPoint {
         }
         let holds = closed.is_some_and(|why| why != Closed::Follows);
         let held = data.fence.decide(HoldReason::SyncSet, holds, None);
-        let mut state = self.closed.lock();
-        let before = state.filter(|closure| closure.why != Closed::Follows);
-        let (since, waited) =
-            before.map_or_else(|| (data.mono(), Duration::ZERO), |before| (before.since, before.waited));
-        *state = closed.map(|why| Closure { why, since, waited });
-        if !holds {
-            *self.obstacle.lock() = None;
-        }
-        drop(state);
+        self.leadership().on_rule(&rule, data.mono());
         self.count(data);
         self.wake(data);
         if held && !holds {
@@ -339,16 +283,13 @@ impl CommitPoint {
 
     /// Our role has changed. The calling thread has exclusive access.
     pub fn on_role(&self, data: &Data, leads: bool) {
-        if self.leads.swap(leads, Ordering::AcqRel) != leads {
-            self.roles.fetch_add(1, Ordering::AcqRel);
-            self.has_shard_replica.store(false, Ordering::Release);
+        let has_changed = self.leads.swap(leads, Ordering::AcqRel) != leads;
+        self.roles.fetch_add(u64::from(has_changed), Ordering::AcqRel);
+        let rule = self.leadership().on_role(leads, has_changed);
+        match rule {
+            Some(rule) => self.apply(data, rule),
+            None => self.wake(data),
         }
-        if !self.is_on() {
-            return self.wake(data);
-        }
-        self.applicants.forget_requests();
-        // Until the machine has decided, a new primary answers nothing.
-        self.apply(data, Rule::Closed(if leads { Closed::NoMajority } else { Closed::Follows }));
     }
 
     /// The log begins anew with another history. The calling thread has exclusive access.
@@ -358,78 +299,23 @@ impl CommitPoint {
         }
     }
 
-    /// Why this primary may not lead; `None` if it may, or if it is a replica.
+    /// See [`Leadership::closed`].
     pub fn closed(&self) -> Option<Closed> {
-        self.closed.lock().map(|closure| closure.why).filter(|why| *why != Closed::Follows)
+        self.leadership().closed()
     }
 
-    /// The process has run for this time since the last call.
-    pub fn count_wait(&self, passed: Duration) {
-        if let Some(closure) = &mut *self.closed.lock() {
-            closure.waited += passed;
-        }
-    }
-
-    /// Names an obstacle and its remedy, if this primary may not lead. The text stays until it leads or follows.
-    pub fn explain(&self, obstacle: String) {
-        if self.closed().is_some() {
-            // The text quotes other servers, and becomes one line of a reply.
-            *self.obstacle.lock() = Some(obstacle.replace(char::is_control, " "));
-        }
-    }
-
-    pub fn obstacle(&self) -> Option<String> {
-        self.obstacle.lock().clone()
-    }
-
-    /// The error for a Sentinel's PING. A server that has lost its folder must be replaced if replicas take it for their
-    /// primary. Otherwise it must look healthy, or no Sentinel would tell it which primary to follow.
+    /// See [`Leadership::complaint`].
     pub fn complaint(&self, data: &Data) -> Option<CommandError> {
-        let is_wanted = || self.refused_at.lock().is_some_and(|at| data.mono().since(at) < ASKS_AGAIN);
-        self.refusal(data).filter(|_| self.closed() != Some(Closed::NeedsReplica) || is_wanted())
+        self.leadership().complaint(data.mono()).map(error)
     }
 
-    /// Whether this primary refuses requests because another server has newer data.
-    pub fn lacks_writes(&self, data: &Data) -> bool {
-        // A replica without a shard has only a copy of our data, and could not lead the shard in our place.
-        let is_outdone = match self.closed() {
-            Some(Closed::Incomplete) => self.has_shard_replica.load(Ordering::Acquire),
-            closed => closed == Some(Closed::Deposed),
-        };
-        self.is_on() && is_outdone && self.refusal(data).is_some()
-    }
-
-    /// The error for requests about data, if this primary has not been able to accept a write for a while.
+    /// See [`Leadership::refusal`].
     #[cold]
     pub fn refusal(&self, data: &Data) -> Option<CommandError> {
-        let Closure { why, since, waited } = (*self.closed.lock())?;
-        let expects_replicas = why == Closed::NeedsReplica && self.roles() > 0 && waited < REDIRECTION;
-        let is_passing = expects_replicas || (waited < REFUSED_AFTER && data.mono().since(since) < UNKNOWN_AFTER);
-        let obstacle = self.obstacle();
-        let text = match why {
-            Closed::Follows => return None,
-            _ if is_passing => return None,
-            Closed::NeedsReplica if obstacle.is_some() => {
-                "NOREPLICAS This server can't form a sync set. Nothing was done"
-            }
-            Closed::NeedsReplica => {
-                "NOREPLICAS This server has no replica yet, and sync-replication needs one. Start a replica with \
-                 sync-replication yes"
-            }
-            Closed::NoMajority => {
-                "NOREPLICAS This server doesn't reach a majority of the shard's voters. Nothing was done. See SYNCSET INFO"
-            }
-            Closed::Incomplete => {
-                "NOREPLICAS This server may lack acknowledged writes that other members of the sync set have. Nothing was \
-                 done. Promote another member, or accept the loss with SYNCSET FORCE"
-            }
-            Closed::AwaitsPromises | Closed::Deposed => {
-                "NOREPLICAS Another server leads this shard. Nothing was done. Ask that server"
-            }
-        };
-        Some(match obstacle {
-            Some(obstacle) => CommandError::Bytes(format!("{text}. {obstacle}").into_bytes()),
-            None => CommandError::text(text),
-        })
+        self.leadership().refusal(data.mono()).map(error)
     }
+}
+
+fn error(text: String) -> CommandError {
+    CommandError::Bytes(text.into_bytes())
 }

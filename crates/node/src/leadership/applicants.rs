@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorate_stdx::{Mono, ReplId};
 use quorate_syncset::{Addr, MEMBERS_MAX};
 
@@ -17,11 +16,8 @@ const ALIVE: Duration = Duration::from_secs(3);
 /// A message that comes this much later was not on its way before.
 const IN_FLIGHT: Duration = Duration::from_millis(500);
 
-#[derive(Default)]
-pub struct Applicants(Mutex<Lists>);
-
-#[derive(Default)]
-struct Lists {
+#[derive(Debug, Default)]
+pub(crate) struct Applicants {
     asked: BTreeMap<ReplId, (Addr, Mono)>,
     /// Members that need a snapshot. They get it when they have left the sync set.
     outdated: BTreeMap<ReplId, Addr>,
@@ -32,30 +28,28 @@ struct Lists {
 
 impl Applicants {
     /// A server of our shard asks to follow. `is_outdated` means that it is a member, and needs a snapshot.
-    pub fn add(&self, id: ReplId, addr: &Addr, is_outdated: bool, now: Mono) {
-        let mut lists = self.0.lock();
-        if lists.asked.len() < MEMBERS_MAX || lists.asked.contains_key(&id) {
-            lists.asked.insert(id, (addr.clone(), now));
+    pub(crate) fn add(&mut self, id: ReplId, addr: &Addr, is_outdated: bool, now: Mono) {
+        if self.asked.len() < MEMBERS_MAX || self.asked.contains_key(&id) {
+            self.asked.insert(id, (addr.clone(), now));
         }
         if is_outdated {
-            lists.outdated.insert(id, addr.clone());
+            self.outdated.insert(id, addr.clone());
         }
     }
 
-    pub fn recent(&self, now: Mono) -> Vec<(ReplId, Addr)> {
-        let mut lists = self.0.lock();
-        lists.asked.retain(|_, (_, at)| now.since(*at) < RECENT);
-        lists.asked.iter().map(|(id, (addr, _))| (*id, addr.clone())).collect()
+    pub(crate) fn recent(&mut self, now: Mono) -> Vec<(ReplId, Addr)> {
+        self.asked.retain(|_, (_, at)| now.since(*at) < RECENT);
+        self.asked.iter().map(|(id, (addr, _))| (*id, addr.clone())).collect()
     }
 
     /// The members that were refused a snapshot since the last call.
-    pub fn take_outdated(&self) -> BTreeMap<ReplId, Addr> {
-        std::mem::take(&mut self.0.lock().outdated)
+    pub(crate) fn take_outdated(&mut self) -> BTreeMap<ReplId, Addr> {
+        std::mem::take(&mut self.outdated)
     }
 
     /// Requests from before a change of our role say nothing about the present one.
-    pub fn forget_requests(&self) {
-        self.0.lock().asked.clear();
+    pub(crate) fn forget_requests(&mut self) {
+        self.asked.clear();
     }
 
     /// Whether the server at `addr` has the id of another one. `other_lag` is the time since the last message of a replica with
@@ -63,9 +57,8 @@ impl Applicants {
     ///
     /// That replica may be the same server before it moved, whose link was never closed. Then the link falls silent. Otherwise
     /// the refusal lasts, or the copy would take the place of the original in its next pause.
-    pub fn is_duplicate(&self, id: ReplId, addr: &Addr, other_lag: Option<Duration>, now: Mono) -> bool {
-        let (mut lists, key) = (self.0.lock(), (id, addr.clone()));
-        let duplicates = &mut lists.duplicates;
+    pub(crate) fn is_duplicate(&mut self, id: ReplId, addr: &Addr, other_lag: Option<Duration>, now: Mono) -> bool {
+        let (duplicates, key) = (&mut self.duplicates, (id, addr.clone()));
         match (duplicates.get(&key).copied(), other_lag.filter(|lag| *lag < ALIVE)) {
             (Some(None), _) => {}
             (_, None) => {
@@ -87,7 +80,7 @@ mod tests {
     #[test]
     fn a_server_that_has_moved_waits_for_its_old_link_and_a_copy_stays_refused() {
         let verdicts = |lags: [Option<u64>; 3]| {
-            let (applicants, addr) = (Applicants::default(), Addr { host: "new".into(), port: 1 });
+            let (mut applicants, addr) = (Applicants::default(), Addr { host: "new".into(), port: 1 });
             let mut seconds = (0..).step_by(2).map(|second| Mono(second * 1_000_000));
             lags.map(|lag| {
                 applicants.is_duplicate(ReplId::NONE, &addr, lag.map(Duration::from_secs), seconds.next().unwrap())

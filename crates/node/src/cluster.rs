@@ -1,0 +1,244 @@
+//! The cluster's machine, with the two queues of its outputs, and with its view of replication and of the sync set.
+//!
+//! The *bus* queue never waits for the data plane. *Tasks* need the data plane to stand still, and each waits until the `Persist`
+//! outputs before it are on disk.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use quorate_cluster::{
+    Answer, Cluster, Followers, Input, MemoryUse, NodeId, NodesConf, Order, OrderId, Output, ReplicaStatus,
+};
+use quorate_replication as replication;
+use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId};
+use quorate_syncset as syncset;
+
+use crate::{Planted, State};
+
+/// The facts from which the machine learns the state of our data.
+#[derive(Debug)]
+pub struct Facts {
+    pub state: State,
+    /// When our primary's stream last began or ended; `None` if it never has.
+    pub streamed_at: Option<Mono>,
+    /// The end of the log; 0 while it is closed.
+    pub end: Offset,
+    pub has_keys: bool,
+    /// The settings ask for snapshots or for an append-only file.
+    pub saves: bool,
+    /// See [`crate::sync_set::has_all_writes`].
+    pub has_all_writes: bool,
+    /// See [`crate::leadership::Leadership::lacks_writes`].
+    pub lacks_writes: bool,
+    pub memory: MemoryUse,
+    /// How long no network thread has made progress.
+    pub rests_for: Duration,
+    /// Number of full and partial syncs of replicas with this server.
+    pub syncs: u64,
+    pub followers: Followers,
+}
+
+pub struct ClusterPart {
+    machine: Cluster,
+    bus: VecDeque<Output>,
+    /// Each with the number of `Persist` outputs before it.
+    tasks: VecDeque<(u64, Output)>,
+    /// Number of `Persist` outputs so far.
+    barriers: u64,
+    answers: BTreeMap<OrderId, Answer>,
+    orders: u64,
+    /// Set once a primary's stream has reached us, or once we hold keys.
+    has_data: bool,
+    /// Number of orders to follow or to lead that replication has not carried out yet.
+    turns: usize,
+    pub planted: Option<Planted>,
+}
+
+impl ClusterPart {
+    pub fn new(machine: Cluster) -> ClusterPart {
+        let (bus, tasks, answers) = Default::default();
+        let mut part = ClusterPart {
+            machine,
+            bus,
+            tasks,
+            barriers: 0,
+            answers,
+            orders: 0,
+            has_data: false,
+            turns: 0,
+            planted: None,
+        };
+        part.sort();
+        part
+    }
+
+    pub fn machine(&self) -> &Cluster {
+        &self.machine
+    }
+
+    /// For queries that update the machine's caches. They cause no outputs.
+    pub fn machine_mut(&mut self) -> &mut Cluster {
+        &mut self.machine
+    }
+
+    pub fn handle(&mut self, now: Now, input: Input) {
+        self.machine.handle(now, input);
+        self.sort();
+    }
+
+    /// Returns the answer, and an input that the sync set must get before the next task is performed.
+    pub fn order(&mut self, now: Now, order: Order) -> (Answer, Option<syncset::Input>) {
+        self.orders += 1;
+        let (by, is_reset) = (OrderId(self.orders), matches!(order, Order::Reset { .. }));
+        self.handle(now, Input::Ordered { by, order });
+        let answer = self.answers.remove(&by).expect("the machine answers each order before it takes the next input");
+        // The node becomes a primary next, which must not count as a promotion in its shard.
+        let leaves = is_reset && answer == Answer::Ok && !Planted::ResetPromotes.is(self.planted);
+        (answer, leaves.then_some(syncset::Input::Leave { leads: true }))
+    }
+
+    /// Tells the machine the state of our data.
+    pub fn report(&mut self, now: Now, facts: &Facts) {
+        let Facts { state, memory, lacks_writes, rests_for, syncs, followers, .. } = *facts;
+        let link = state.link();
+        let linked_at = if link.up { Some(now.mono) } else { facts.streamed_at };
+        self.has_data |= linked_at.is_some() || facts.has_keys;
+        let status = ReplicaStatus {
+            // A replica's offset is about data that the snapshot being loaded replaces.
+            offset: if state.is_loading && !state.leads() { 0 } else { facts.end.0 },
+            is_linked: link.up,
+            linked_at,
+            // A primary counts as having the data that it is still loading.
+            has_data: self.has_data || (state.is_loading && state.leads()),
+            is_loading: state.is_loading,
+            has_saved_keys: facts.saves && facts.has_keys,
+            is_member: facts.has_all_writes,
+            // While an order to follow another primary is pending, the published state is about the previous one.
+            has_history: link.has_history && self.turns == 0,
+            is_stuck: link.is_stuck,
+            memory,
+            rests_for,
+            lacks_writes,
+            syncs,
+            followers,
+        };
+        self.handle(now, Input::Replication(status));
+    }
+
+    fn sort(&mut self) {
+        while let Some(output) = self.machine.poll_output() {
+            match output {
+                Output::Answer { by, answer } => {
+                    self.answers.insert(by, answer);
+                }
+                Output::Publish(_)
+                | Output::Follow { .. }
+                | Output::Lead { .. }
+                | Output::PauseWrites
+                | Output::ResumeWrites
+                | Output::HoldSlots { .. }
+                | Output::DropKeys(_)
+                | Output::FindOccupied
+                | Output::ShareSlotStates(_)
+                | Output::DropEverything
+                | Output::ReleaseWrites => {
+                    self.turns += usize::from(is_turn(&output));
+                    self.tasks.push_back((self.barriers, output));
+                }
+                Output::Persist(_) => {
+                    self.barriers += 1;
+                    self.bus.push_back(output);
+                }
+                Output::Connect { .. }
+                | Output::Disconnect { .. }
+                | Output::Send { .. }
+                | Output::StartExport { .. }
+                | Output::Drain { .. }
+                | Output::Grant { .. }
+                | Output::AskVerdict { .. }
+                | Output::EndExport { .. }
+                | Output::FindSeeds
+                | Output::AskReplicas
+                | Output::MeasureLoad(_)
+                | Output::Deliver(_)
+                | Output::Announce(_) => self.bus.push_back(output),
+            }
+        }
+    }
+
+    pub fn next_for_bus(&mut self) -> Option<Output> {
+        self.bus.pop_front()
+    }
+
+    /// Replaces `conf` by that of the last waiting `Persist`, which includes all others. Heartbeats must not wait for several
+    /// writes. Returns the number of outputs that `conf` stands for.
+    pub fn merge_persists(&mut self, conf: &mut NodesConf) -> u64 {
+        let mut count = 1;
+        self.bus.retain_mut(|output| {
+            let Output::Persist(later) = output else { return true };
+            std::mem::swap(conf, later);
+            count += 1;
+            false
+        });
+        count
+    }
+
+    /// The tasks that are due once `persisted` outputs of the kind `Persist` are on disk.
+    pub fn due_tasks(&self, persisted: u64) -> impl Iterator<Item = &Output> {
+        self.tasks.iter().take_while(move |(barrier, _)| *barrier <= persisted).map(|(_, task)| task)
+    }
+
+    /// Takes the first of these. After one for which [`is_turn`] holds, call [`ClusterPart::end_turn`].
+    pub fn next_task(&mut self, persisted: u64) -> Option<Output> {
+        self.tasks.pop_front_if(|(barrier, _)| *barrier <= persisted).map(|(_, task)| task)
+    }
+
+    pub fn end_turn(&mut self) {
+        self.turns -= 1;
+    }
+
+    /// Takes the first map of a new machine. It needn't wait for its `Persist`, because it says that the cluster is down.
+    pub fn take_first_map(&mut self) -> std::sync::Arc<quorate_cluster::Map> {
+        let at = self.tasks.iter().position(|(_, task)| matches!(task, Output::Publish(_)));
+        match at.and_then(|at| self.tasks.remove(at)) {
+            Some((_, Output::Publish(map))) => map,
+            _ => unreachable!("a new machine publishes a map"),
+        }
+    }
+}
+
+/// Whether a task tells replication to follow or to lead.
+pub fn is_turn(task: &Output) -> bool {
+    matches!(task, Output::Follow { .. } | Output::Lead { .. })
+}
+
+/// Decides whether the cluster lets a replica follow this node. `needs_all` means that a snapshot would replace its data.
+///
+/// # Errors
+/// The error for the replica, which asks again.
+pub fn admit(machine: &Cluster, needs_all: bool) -> Result<(), &'static str> {
+    if needs_all && !machine.may_lead() {
+        Err("NOMASTERLINK This primary has restarted, and a replica may have more data")
+    } else {
+        Ok(())
+    }
+}
+
+/// Translates [`Output::Follow`] for replication.
+pub fn follow_order(node: NodeId, to: replication::Addr, consents: bool) -> replication::Order {
+    let node = ReplId::parse(&node.digits()).expect("both IDs have 40 hexadecimal digits");
+    replication::Order::Follow { to, by: replication::Authority::Cluster { node, consents } }
+}
+
+/// Sums up the replicas that are online. Each has its acknowledged offset, and the time at which that last grew. `written` is the
+/// end of the last write.
+pub fn followers(replicas: impl Iterator<Item = (Offset, Mono)> + Clone, written: Offset, is_idle: bool) -> Followers {
+    let lagging = replicas.clone().filter(|(acked, _)| *acked < written);
+    Followers {
+        count: replicas.clone().count(),
+        written: written.0,
+        acked: replicas.map(|(acked, _)| acked.0).min().unwrap_or_default(),
+        heard: lagging.map(|(_, heard)| heard).min().unwrap_or_default(),
+        is_idle,
+    }
+}

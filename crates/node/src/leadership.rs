@@ -1,0 +1,289 @@
+//! What follows from the rule of the sync set for the rest of a server: which replicas it admits, when it refuses requests, and
+//! when it tells Sentinels or a cluster to replace it.
+
+mod applicants;
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_replication::Introduction;
+use quorate_replication::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA, OTHER_SHARD};
+use quorate_stdx::{Mono, ReplId};
+use quorate_syncset::{Addr, Closed, Rule, View};
+
+use crate::Planted;
+use applicants::Applicants;
+
+/// After this time, a reply that still waits becomes an error, so that clients learn that the outcome is unknown.
+pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
+/// Requests wait for this time while no write can be accepted. Later ones are refused. Pauses of the process don't count, up to
+/// [`UNKNOWN_AFTER`].
+const REFUSED_AFTER: Duration = Duration::from_secs(1);
+/// The time in which Redis' Sentinels notice a promotion, and send the other replicas to the new primary.
+const REDIRECTION: Duration = Duration::from_secs(15);
+/// A refused replica asks again within this time.
+const ASKS_AGAIN: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub struct Leadership {
+    /// Our id in the sync set; `None` without `sync-replication`.
+    member: Option<ReplId>,
+    /// The id of the shard whose data this server has.
+    shard: Option<ReplId>,
+    /// The replicas whose acknowledgements count; `None` while this server may not lead.
+    replicas: Option<BTreeSet<ReplId>>,
+    closure: Option<Closure>,
+    /// The obstacle that an operator must remove before this primary can lead, with the remedy.
+    obstacle: Option<String>,
+    /// The role has changed since the start.
+    has_turned: bool,
+    /// A server of our shard has asked to follow this one in its present role.
+    has_shard_replica: bool,
+    /// When a replica of another shard was last refused.
+    refused_at: Option<Mono>,
+    pub(crate) applicants: Applicants,
+    planted: Option<Planted>,
+}
+
+/// A time in which this primary may not lead.
+#[derive(Debug, Clone, Copy)]
+struct Closure {
+    why: Closed,
+    since: Mono,
+    /// The part of the time in which the process has run.
+    waited: Duration,
+}
+
+/// A replica's PSYNC or SYNC, with the facts about this server that it is judged by.
+pub struct Application<'a> {
+    pub introduction: &'a Introduction,
+    /// The address that the replica announces, or from which it connects.
+    pub addr: &'a Addr,
+    /// A snapshot would replace the replica's data.
+    pub needs_all: bool,
+    /// The time since the last message of a replica with the same id at another address, if there is one.
+    pub other_lag: Option<Duration>,
+    /// The last state of the sync set's machine.
+    pub view: Option<&'a View>,
+    /// The end of the sync set's lease.
+    pub lease: Mono,
+    pub is_clustered: bool,
+}
+
+impl Leadership {
+    /// `identity` is our id in the sync set and that of our shard; `None` without `sync-replication`.
+    pub fn new(identity: Option<(ReplId, Option<ReplId>)>, planted: Option<Planted>) -> Leadership {
+        let shard = identity.and_then(|(_, shard)| shard).filter(|_| !Planted::StartsWithoutShard.is(planted));
+        Leadership { member: identity.map(|(member, _)| member), shard, planted, ..Leadership::default() }
+    }
+
+    /// Our id in the sync set, and the id of our shard, for our primary.
+    pub fn identity(&self) -> Option<(ReplId, Option<ReplId>)> {
+        self.member.map(|member| (member, self.shard))
+    }
+
+    /// Returns whether the shard is another one than before.
+    pub(crate) fn set_shard(&mut self, shard: Option<ReplId>) -> bool {
+        std::mem::replace(&mut self.shard, shard) != shard
+    }
+
+    /// Replication has announced our role. Returns the rule that holds until the sync set has decided, if there is a sync set.
+    pub fn on_role(&mut self, leads: bool, has_changed: bool) -> Option<Rule> {
+        self.has_turned |= has_changed;
+        self.has_shard_replica &= !has_changed;
+        self.applicants.forget_requests();
+        self.member.map(|_| Rule::Closed(if leads { Closed::NoMajority } else { Closed::Follows }))
+    }
+
+    pub fn on_rule(&mut self, rule: &Rule, now: Mono) {
+        let (since, waited) = self.closure.map_or((now, Duration::ZERO), |before| (before.since, before.waited));
+        (self.replicas, self.closure) = match rule {
+            Rule::Open { replicas, .. } => (Some(replicas.clone()), None),
+            Rule::Closed(Closed::Follows) => (None, None),
+            Rule::Closed(why) => (None, Some(Closure { why: *why, since, waited })),
+        };
+        if self.closure.is_none() {
+            self.obstacle = None;
+        }
+    }
+
+    /// Decides whether a replica may follow this server now. A snapshot may replace the last copy of acknowledged writes, unless
+    /// this server leads and the replica has left the sync set.
+    ///
+    /// # Errors
+    /// The error for the replica, which keeps its data and asks again.
+    pub fn admit(&mut self, application: &Application<'_>, now: Mono) -> Result<(), &'static str> {
+        let Application { introduction: replica, addr, needs_all, .. } = *application;
+        let Some(id) = replica.member else { return Ok(()) };
+        let Some(own) = self.member else {
+            return if needs_all && replica.shard.is_some() { Err(KEEP_YOUR_DATA) } else { Ok(()) };
+        };
+        let is_duplicate = id == own || self.applicants.is_duplicate(id, addr, application.other_lag, now);
+        if is_duplicate && !Planted::AdmitsDuplicates.is(self.planted) {
+            return Err(DUPLICATE_MEMBER);
+        }
+        let is_foreign = |shard: Option<ReplId>| replica.shard.is_some() && replica.shard != shard;
+        // A node of a cluster leaves its old shard by itself.
+        if !application.is_clustered
+            && application.view.is_some_and(|view| view.closed.is_none() && is_foreign(view.shard))
+        {
+            return Err(OTHER_SHARD);
+        }
+        if is_foreign(self.shard) {
+            self.refused_at = Some(now);
+            self.explain(&format!(
+                "Replica {}:{} belongs to another shard, and may have acknowledged writes. Promote it, or run SYNCSET LEAVE \
+                 there to give them up",
+                addr.host, addr.port
+            ));
+            return Err(KEEP_YOUR_DATA);
+        }
+        self.has_shard_replica |= replica.shard.is_some();
+        let is_member = self.replicas.as_ref().is_some_and(|replicas| replicas.contains(&id));
+        let leads = self.replicas.is_some() && now < application.lease;
+        self.applicants.add(id, addr, is_member && needs_all, now);
+        let may_replace = !is_member && (leads || replica.shard.is_none());
+        if needs_all && !may_replace { Err(KEEP_YOUR_DATA) } else { Ok(()) }
+    }
+
+    /// Why this primary may not lead; `None` if it may, or if it is a replica.
+    pub fn closed(&self) -> Option<Closed> {
+        self.closure.map(|closure| closure.why)
+    }
+
+    /// The process has run for this time since the last call.
+    pub(crate) fn count_wait(&mut self, passed: Duration) {
+        if let Some(closure) = &mut self.closure {
+            closure.waited += passed;
+        }
+    }
+
+    /// Names an obstacle and its remedy, if this primary may not lead. The text stays until it leads or follows.
+    pub fn explain(&mut self, obstacle: &str) {
+        if self.closure.is_some() {
+            // The text quotes other servers, and becomes one line of a reply.
+            self.obstacle = Some(obstacle.replace(char::is_control, " "));
+        }
+    }
+
+    pub fn obstacle(&self) -> Option<&str> {
+        self.obstacle.as_deref()
+    }
+
+    /// The error for a Sentinel's PING. A server that has lost its folder must be replaced if replicas take it for their
+    /// primary. Otherwise it must look healthy, or no Sentinel would tell it which primary to follow.
+    pub fn complaint(&self, now: Mono) -> Option<String> {
+        let is_wanted = self.refused_at.is_some_and(|at| now.since(at) < ASKS_AGAIN);
+        self.refusal(now).filter(|_| self.closed() != Some(Closed::NeedsReplica) || is_wanted)
+    }
+
+    /// Whether this primary refuses requests because another server has newer data.
+    pub fn lacks_writes(&self, now: Mono) -> bool {
+        // A replica without a shard has only a copy of our data, and could not lead the shard in our place.
+        let is_outdone = match self.closed() {
+            Some(Closed::Incomplete) => self.has_shard_replica,
+            closed => closed == Some(Closed::Deposed),
+        };
+        is_outdone && self.refuses(now)
+    }
+
+    /// Whether this primary has not been able to accept a write for a while.
+    pub fn refuses(&self, now: Mono) -> bool {
+        let Some(Closure { why, since, waited }) = self.closure else { return false };
+        let expects_replicas = why == Closed::NeedsReplica && self.has_turned && waited < REDIRECTION;
+        !expects_replicas && (waited >= REFUSED_AFTER || now.since(since) >= UNKNOWN_AFTER)
+    }
+
+    /// The error for requests about data, if this primary refuses them.
+    pub fn refusal(&self, now: Mono) -> Option<String> {
+        let text = match self.closed().filter(|_| self.refuses(now))? {
+            Closed::Follows => return None,
+            Closed::NeedsReplica if self.obstacle.is_some() => {
+                "NOREPLICAS This server can't form a sync set. Nothing was done"
+            }
+            Closed::NeedsReplica => {
+                "NOREPLICAS This server has no replica yet, and sync-replication needs one. Start a replica with \
+                 sync-replication yes"
+            }
+            Closed::NoMajority => {
+                "NOREPLICAS This server doesn't reach a majority of the shard's voters. Nothing was done. See SYNCSET INFO"
+            }
+            Closed::Incomplete => {
+                "NOREPLICAS This server may lack acknowledged writes that other members of the sync set have. Nothing was \
+                 done. Promote another member, or accept the loss with SYNCSET FORCE"
+            }
+            Closed::AwaitsPromises | Closed::Deposed => {
+                "NOREPLICAS Another server leads this shard. Nothing was done. Ask that server"
+            }
+        };
+        Some(self.obstacle.as_ref().map_or_else(|| text.to_owned(), |obstacle| format!("{text}. {obstacle}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::Rng;
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    fn id(seed: u64) -> ReplId {
+        ReplId::random(&mut Rng::new(seed))
+    }
+
+    /// Member 1 of shard 9.
+    fn under(rule: &Rule) -> Leadership {
+        let mut leadership = Leadership::new(Some((id(1), Some(id(9)))), None);
+        leadership.on_rule(rule, Mono(0));
+        leadership
+    }
+
+    /// The verdict at the time 5 for a replica that needs a snapshot.
+    fn verdict(leadership: &mut Leadership, member: u64, shard: Option<u64>, lease: u64) -> Result<(), &'static str> {
+        let introduction = &Introduction { member: Some(id(member)), shard: shard.map(id), ..Introduction::default() };
+        let (addr, lease) = (&Addr { host: "replica".into(), port: 1 }, Mono(lease));
+        let application = Application {
+            introduction,
+            addr,
+            needs_all: true,
+            other_lag: None,
+            view: None,
+            lease,
+            is_clustered: false,
+        };
+        leadership.admit(&application, Mono(5))
+    }
+
+    #[test]
+    fn only_a_leader_with_a_lease_replaces_the_data_of_a_former_member() {
+        let leader = &mut under(&Rule::Open { term: 1, replicas: [id(2)].into() });
+        assert_eq!(verdict(leader, 3, Some(9), 6), Ok(()));
+        assert_eq!(verdict(leader, 3, Some(9), 5), Err(KEEP_YOUR_DATA), "the lease has expired");
+        assert_eq!(verdict(leader, 3, None, 5), Ok(()), "a new server has nothing to lose");
+        assert_eq!(verdict(leader, 2, Some(9), 6), Err(KEEP_YOUR_DATA), "it is still a member");
+        assert_eq!(verdict(leader, 3, Some(8), 6), Err(KEEP_YOUR_DATA), "it belongs to another shard");
+        assert_eq!(verdict(leader, 1, Some(9), 6), Err(DUPLICATE_MEMBER));
+    }
+
+    #[test]
+    fn an_incomplete_primary_yields_after_a_second_and_only_to_a_server_of_its_shard() {
+        let primary = &mut under(&Rule::Closed(Closed::Incomplete));
+        assert!(!primary.refuses(Mono(0) + 2 * SECOND), "the process has stood still");
+        primary.count_wait(SECOND);
+        assert!(primary.refuses(Mono(0)) && !primary.lacks_writes(Mono(0)));
+        assert_eq!(verdict(primary, 2, Some(9), 0), Err(KEEP_YOUR_DATA));
+        assert!(primary.lacks_writes(Mono(0)));
+    }
+
+    #[test]
+    fn a_promoted_server_without_a_shard_waits_longer_for_its_replicas() {
+        let refuses_after = |is_promoted: bool, time: Duration| {
+            let primary = &mut under(&Rule::Closed(Closed::NeedsReplica));
+            primary.on_role(true, is_promoted);
+            primary.count_wait(time);
+            primary.refuses(Mono(0) + time)
+        };
+        assert!(refuses_after(false, SECOND) && !refuses_after(true, 14 * SECOND) && refuses_after(true, REDIRECTION));
+    }
+}

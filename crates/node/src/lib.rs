@@ -1,0 +1,26 @@
+//! The pure node: everything that joins the machines of replication, the sync set, the leader lease and the cluster.
+//!
+//! ```text
+//!                 follow, lead                     role, replaced data
+//!   ClusterPart ───────────────► ReplicationPart ─────────────────────► SyncSetPart ── rule ──► Leadership
+//!     ▲     │                      │       ▲      follow, resume            │  ▲                    │
+//!     │     │                 role ▼       └────────────────────────────────┘  │                    │
+//!     │     │                    lease      reset, other shard, forgotten node │                    │
+//!     │     └──────────────────────────────────────────────────────────────────┘                    │
+//!     └───────────────────────────────── this primary lacks writes ─────────────────────────────────┘
+//! ```
+//!
+//! The node has four parts, and no struct owns them all. The server runs each under another lock, so that a slow disk or a long
+//! command in one part can't delay another. A part reads the rest of its process through a trait or a struct of facts.
+//!
+//! There are two drivers: `control/` in the server, with threads and sockets, and the simulated world (crate `world`).
+
+pub mod cluster;
+pub mod leadership;
+mod planted;
+pub mod replication;
+mod state;
+pub mod sync_set;
+
+pub use planted::Planted;
+pub use state::{LinkState, Role, State};

@@ -1,0 +1,19 @@
+//! Deliberate bugs, with which the simulated world tests its checks. A release build contains none.
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Planted {
+    /// The first handshake after a start names no shard, so any primary sends a snapshot.
+    StartsWithoutShard,
+    /// A server takes its files for intact because of its present settings.
+    TrustsSettings,
+    /// A second server with the id of a member is admitted.
+    AdmitsDuplicates,
+    /// CLUSTER RESET of a replica counts as a promotion in its shard.
+    ResetPromotes,
+}
+
+impl Planted {
+    pub(crate) fn is(self, planted: Option<Planted>) -> bool {
+        cfg!(any(test, debug_assertions)) && planted == Some(self)
+    }
+}

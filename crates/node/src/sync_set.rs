@@ -1,0 +1,337 @@
+//! The machine of the sync set, with its reports, and with its effects on replication.
+//!
+//! The machine asks for durable state before some outputs. If that can't be written, these outputs wait. So this server neither
+//! votes nor answers clients until the disk works again.
+
+mod witnesses;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quorate_cluster::Cluster;
+use quorate_replication::{self as replication, History};
+use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId};
+use quorate_syncset::{
+    Addr, BEAT, Event, Input, Output, Position, Replica, Reply, Report, Request, RequestId, Rule, Saved, SyncSet,
+    Verdict, View,
+};
+
+use crate::leadership::Leadership;
+use crate::{LinkState, Planted, Role, State};
+use witnesses::Witnesses;
+pub use witnesses::{Candidates, WITNESSES_MAX};
+
+/// The rest of the process.
+pub trait Host {
+    fn now(&self) -> Now;
+    fn state(&self) -> State;
+    /// Is called once for each report.
+    fn data(&mut self) -> Data;
+    /// The id of our history.
+    fn history(&self) -> ReplId;
+    /// The end of the log on disk, if replies wait for the disk.
+    fn durable_end(&self) -> Option<Offset>;
+    /// The primary that the configuration names.
+    fn primary(&self) -> Option<Addr>;
+    fn candidates(&mut self) -> Candidates;
+    /// `None` outside of a cluster.
+    fn cluster<R>(&self, look: impl FnOnce(&Cluster) -> R) -> Option<R>;
+    fn leadership<R>(&mut self, change: impl FnOnce(&mut Leadership) -> R) -> R;
+    /// Makes the state durable. Returns whether that worked.
+    fn store(&mut self, saved: &Saved) -> bool;
+    fn perform(&mut self, action: Action);
+}
+
+/// The state of the log and of our replicas.
+pub struct Data {
+    pub history: History,
+    pub offset: Offset,
+    pub has_log: bool,
+    /// `None` if no replica is needed.
+    pub committed: Option<Offset>,
+    pub replicas: Vec<Replica>,
+}
+
+/// An action that has taken effect when [`Host::perform`] returns.
+#[derive(Debug)]
+pub enum Action {
+    Send {
+        to: Addr,
+        request: Request,
+    },
+    Answer {
+        by: RequestId,
+        reply: Reply,
+    },
+    /// Put the rule in force while the data plane stands still.
+    Rule(Rule),
+    /// Replies may be sent until then.
+    Lease {
+        until: Mono,
+    },
+    /// Our leader has committed the log up to here.
+    Committed(Offset),
+    /// Follow the leader, as after REPLICAOF.
+    Follow(replication::Order),
+    /// Lead again: this server has led last, and follows its own replica.
+    Resume,
+    /// Give replication our new identity, which our primary must learn with the next handshake.
+    Reconfigure,
+    /// Requests that wait for this primary are refused from now on.
+    Refuse,
+    Announce(Event),
+}
+
+pub struct SyncSetPart {
+    machine: SyncSet,
+    /// Outputs that wait for the file.
+    blocked: VecDeque<Output>,
+    /// Where each request of another member says that our primary's data are committed.
+    committed: BTreeMap<RequestId, Position>,
+    witnesses: Witnesses,
+    reported_at: Mono,
+    /// The machine waits for a report.
+    owes_report: bool,
+    /// The machine has got [`Input::Loaded`].
+    is_loaded: bool,
+    /// Waiting requests were told that they are refused from now on.
+    has_refused: bool,
+    /// The leader that the machine has named, until this server follows it.
+    leader: Option<Addr>,
+    /// The primary of the configuration. It stays after a promotion.
+    primary: Option<Addr>,
+    pub planted: Option<Planted>,
+}
+
+impl SyncSetPart {
+    pub fn new(machine: SyncSet) -> SyncSetPart {
+        SyncSetPart {
+            machine,
+            blocked: VecDeque::new(),
+            committed: BTreeMap::new(),
+            witnesses: Witnesses::default(),
+            reported_at: Mono(0),
+            owes_report: true,
+            is_loaded: false,
+            has_refused: false,
+            leader: None,
+            primary: None,
+            planted: None,
+        }
+    }
+
+    pub fn view(&self) -> View {
+        self.machine.view()
+    }
+
+    pub fn is_loaded(&self) -> bool {
+        self.is_loaded
+    }
+
+    /// Whether the machine knows if the files were intact, and its file has everything that it wants stored.
+    pub fn is_stored(&self) -> bool {
+        self.is_loaded && self.blocked.is_empty()
+    }
+
+    /// When [`SyncSetPart::tick`] and perhaps [`SyncSetPart::beat`] are due, if no input comes.
+    pub fn wakes_at(&self, now: Mono) -> Mono {
+        let next_report = if self.owes_report { now } else { self.reported_at + BEAT };
+        let due = if self.blocked.is_empty() { next_report } else { now + BEAT };
+        self.machine.poll_timeout().map_or(due, |(at, _)| at.min(due))
+    }
+
+    /// Takes an input of another part or of an operator. These come before all messages.
+    pub fn order(&mut self, host: &mut impl Host, mut order: Input) {
+        // A candidate compares its data with those of others, so it must know them.
+        if matches!(order, Input::Lead { .. }) && self.blocked.is_empty() {
+            self.report(host);
+        }
+        match &mut order {
+            Input::Loaded { is_intact } => {
+                self.is_loaded = true;
+                *is_intact |= Planted::TrustsSettings.is(self.planted) && host.durable_end().is_some();
+            }
+            Input::Lead { .. } | Input::Follow | Input::Leave { .. } => self.leader = None,
+            _ => {}
+        }
+        self.take(host, order);
+    }
+
+    /// Hands in a timeout if one is due, or tries the file again.
+    pub fn tick(&mut self, host: &mut impl Host) {
+        if self.machine.poll_timeout().is_some_and(|(at, _)| at <= host.now().mono) || !self.blocked.is_empty() {
+            self.take(host, Input::Timeout);
+        }
+    }
+
+    pub fn is_beat_due(&self, now: Mono) -> bool {
+        // A report must not seem to be about a rule that waits for the file.
+        (self.owes_report || now.since(self.reported_at) >= BEAT) && self.blocked.is_empty()
+    }
+
+    pub fn beat(&mut self, host: &mut impl Host, now: Mono) {
+        let passed = now.since(std::mem::replace(&mut self.reported_at, now));
+        self.report(host);
+        self.follow_cluster(host);
+        let now = host.now().mono;
+        let refuses = host.leadership(|leadership| {
+            // While this process stood still, it could not renew its lease. That time is no sign of a failure.
+            leadership.count_wait(passed.min(2 * BEAT));
+            leadership.refuses(now)
+        });
+        if refuses && !std::mem::replace(&mut self.has_refused, true) {
+            host.perform(Action::Refuse);
+        }
+    }
+
+    fn report(&mut self, host: &mut impl Host) {
+        self.owes_report = false;
+        let Data { history, offset, has_log, committed, mut replicas } = host.data();
+        let now = host.now().mono;
+        let (applicants, outdated) =
+            host.leadership(|own| (own.applicants.recent(now), own.applicants.take_outdated()));
+        for (id, addr) in outdated {
+            // After a power failure, its old link may still be open.
+            replicas.retain(|replica| replica.id != id);
+            if self.machine.view().sync.iter().any(|member| member.0 == id) {
+                replicas.push(Replica { id, addr, is_online: false, acked: Offset(0), is_heard: true });
+            }
+        }
+        self.primary = host.primary().or(self.primary.take());
+        let (witnesses, state) = (self.witnesses.look(host, now), host.state());
+        // A server that has started without files has no log, and must still say that it has nothing.
+        let is_known = self.is_loaded && (has_log || !state.is_loading);
+        let report = Report {
+            at: is_known.then(|| Position { history: history.id(), end: if has_log { offset } else { Offset(0) } }),
+            previous: history.previous().map(|(id, _)| id),
+            committed: committed.unwrap_or(offset),
+            replicas,
+            witnesses,
+            applicants,
+            primary: self.primary.clone(),
+            is_linked: state.link().up,
+            hands_over: state.hands_over,
+        };
+        self.take(host, Input::Report(report));
+    }
+
+    /// Leaves the shard if the cluster has moved this node to another one, and retires voters that it has forgotten.
+    fn follow_cluster(&mut self, host: &mut impl Host) {
+        let has_other_data = matches!(host.state().role, Role::Replica(LinkState { has_history: false, .. }));
+        let has_shard = matches!(host.leadership(|own| own.identity()), Some((_, Some(_))));
+        if self.is_loaded && has_shard && has_other_data && host.cluster(Cluster::has_foreign_data) == Some(true) {
+            self.take(host, Input::Leave { leads: false });
+        }
+        for voter in self.witnesses.forgotten_voters(&self.machine) {
+            self.take(host, Input::Retire { voter });
+        }
+    }
+
+    /// Takes a request or a reply of another member.
+    pub fn take(&mut self, host: &mut impl Host, input: Input) {
+        match &input {
+            Input::Asked { by, request: Request::Propose { committed, .. } } => {
+                self.committed.insert(*by, *committed);
+            }
+            // The answer waits for a report, and the next requests of that server wait for the answer.
+            Input::Asked { request, .. } if request.is_question() => self.owes_report = true,
+            _ => {}
+        }
+        self.machine.handle(host.now(), input);
+        while let Some(output) = self.machine.poll_output() {
+            // While the file can't be written, messages are lost as on a bad network.
+            let is_message = matches!(output, Output::Send { .. } | Output::Answer { .. } | Output::Lease { .. });
+            if self.blocked.is_empty() || !is_message {
+                self.blocked.push_back(output);
+            }
+            self.perform_all(host);
+        }
+        self.perform_all(host);
+        // Like REPLICAOF, this has to wait until the dataset is loaded.
+        if let Some(at) = self.leader.take_if(|_| !host.state().is_loading) {
+            let to = replication::Addr::new(at.host, at.port);
+            host.perform(Action::Follow(replication::Order::Follow { to, by: replication::Authority::Standing }));
+        }
+    }
+
+    fn perform_all(&mut self, host: &mut impl Host) {
+        while let Some(output) = self.blocked.pop_front() {
+            if let Output::Store(saved) | Output::Save { saved, .. } = &output
+                && !host.store(saved)
+            {
+                return self.blocked.push_front(output);
+            }
+            if let Some(action) = self.relay(host, output) {
+                host.perform(action);
+            }
+        }
+    }
+
+    fn relay(&mut self, host: &mut impl Host, output: Output) -> Option<Action> {
+        match output {
+            Output::Store(saved) => host.leadership(|own| own.set_shard(saved.shard)).then_some(Action::Reconfigure),
+            Output::Save { number, .. } => {
+                self.machine.handle(host.now(), Input::Saved { number });
+                None
+            }
+            Output::Send { to, mut request } => {
+                // Clients of replicas read what a proposal calls committed. If our own replies wait for the disk, these must, too.
+                if let (Request::Propose { committed, .. }, Some(end)) = (&mut request, host.durable_end()) {
+                    committed.end = committed.end.min(end);
+                }
+                Some(Action::Send { to, request })
+            }
+            Output::Answer { by, reply } => {
+                // If the other member leads, its report about committed data is for our clients, too.
+                if let (Some(committed), Verdict::Accepted { .. }) = (self.committed.remove(&by), &reply.verdict)
+                    && !host.state().leads()
+                    && host.history() == committed.history
+                {
+                    host.perform(Action::Committed(committed.end));
+                }
+                Some(Action::Answer { by, reply })
+            }
+            Output::Rule(rule) => {
+                (self.has_refused, self.owes_report) = (false, true);
+                Some(Action::Rule(rule))
+            }
+            Output::Lease { until } => Some(Action::Lease { until }),
+            // A cluster tells each node itself which primary to follow.
+            Output::Leader { .. } | Output::Resume if host.state().is_clustered => None,
+            Output::Leader { at } => {
+                self.leader = Some(at);
+                None
+            }
+            Output::Resume => (!host.state().hands_over).then_some(Action::Resume),
+            Output::Announce(event) => Some(Action::Announce(event)),
+        }
+    }
+}
+
+/// Whether the server with the id `own` has all acknowledged writes, as far as it knows, or at least more of them than its primary.
+pub fn has_all_writes(view: &View, own: ReplId) -> bool {
+    (view.is_complete && view.sync.iter().any(|(id, _)| *id == own)) || view.has_more_than_primary
+}
+
+/// Decides about SYNCSET RETIRE at the server with the id `own`. Returns the input that retires the voter which `is_named`.
+///
+/// # Errors
+/// The error for the operator.
+pub fn retirement(
+    view: Option<&View>,
+    own: ReplId,
+    min_replicas: usize,
+    is_named: impl Fn(&Addr) -> bool,
+) -> Result<Input, &'static str> {
+    let view = view
+        .filter(|view| view.lease.is_some())
+        .ok_or("ERR Only the leader of a shard can retire a voter. See SYNCSET INFO")?;
+    let voter = view.voters.iter().find(|voter| is_named(&voter.addr));
+    let voter = voter.ok_or("ERR No voter has this address. SYNCSET INFO lists them as HOST:PORT")?.id;
+    if voter == own {
+        return Err("ERR The leader can't retire itself. Hand over to a replica first");
+    }
+    if view.sync.iter().any(|(id, _)| *id == voter) && view.sync.len() - 1 <= min_replicas {
+        return Err("ERR min-sync-replicas needs this member. Add another replica first");
+    }
+    Ok(Input::Retire { voter })
+}

@@ -1,0 +1,85 @@
+//! Chooses the servers and Sentinels that could vote without having our data, and notices nodes that the cluster has forgotten.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_cluster::{Cluster, Health, NodeId};
+use quorate_stdx::{Mono, ReplId};
+use quorate_syncset::{Addr, SyncSet};
+
+use super::Host;
+
+/// Maximum number of witnesses to remember, and to ask. Each has a connection of its own while a voter is missing.
+pub const WITNESSES_MAX: usize = 32;
+/// How often to look for witnesses.
+const LOOK: Duration = Duration::from_millis(200);
+
+/// The possible witnesses besides the nodes of a cluster.
+pub struct Candidates {
+    /// `sync-witnesses`
+    pub named: Vec<Addr>,
+    /// The Sentinels that were heard lately.
+    pub sentinels: Vec<Addr>,
+    /// Nodes are reached at their second port, because either replication or the bus uses TLS, but not both.
+    pub uses_second_port: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Witnesses {
+    /// The preferred ones first.
+    chosen: Vec<Addr>,
+    /// The time at which `chosen` was up to date.
+    looked_at: Mono,
+    /// The nodes of the cluster at that time.
+    nodes: BTreeMap<NodeId, Addr>,
+    /// The addresses of the nodes that the cluster has forgotten since.
+    forgotten: BTreeSet<Addr>,
+}
+
+impl Witnesses {
+    /// Those of `sync-witnesses` come first, then the nodes of other shards, or the Sentinels.
+    pub(super) fn look(&mut self, host: &mut impl Host, now: Mono) -> Vec<Addr> {
+        if now.since(self.looked_at) >= LOOK || self.looked_at == Mono(0) {
+            let Candidates { named, sentinels, uses_second_port } = host.candidates();
+            (self.looked_at, self.chosen) = (now, named);
+            for addr in host.cluster(|cluster| self.look_at(cluster, uses_second_port)).unwrap_or(sentinels) {
+                if self.chosen.len() < WITNESSES_MAX && !self.chosen.contains(&addr) {
+                    self.chosen.push(addr);
+                }
+            }
+            self.chosen.truncate(WITNESSES_MAX);
+        }
+        self.chosen.clone()
+    }
+
+    /// The voters whose nodes the cluster has forgotten since the last call.
+    pub(super) fn forgotten_voters(&mut self, machine: &SyncSet) -> Vec<ReplId> {
+        if self.forgotten.is_empty() {
+            return Vec::new();
+        }
+        let forgotten = std::mem::take(&mut self.forgotten);
+        machine.view().voters.iter().filter(|voter| forgotten.contains(&voter.addr)).map(|voter| voter.id).collect()
+    }
+
+    /// Notes the nodes of the cluster, and returns those of other shards. Each node prefers those whose ids follow its own, so
+    /// that not all shards choose the same ones.
+    fn look_at(&mut self, cluster: &Cluster, uses_second_port: bool) -> Vec<Addr> {
+        let (own, id) = (cluster.shard_id(), cluster.id());
+        let mut others = cluster.views();
+        let addr = |node: &quorate_cluster::View| {
+            let host = node.address.ip.as_ref()?.to_string();
+            Some(Addr { host, port: node.address.port_for(uses_second_port) })
+        };
+        let nodes = others.iter().filter_map(|node| Some((node.id, addr(node)?))).collect();
+        let before = std::mem::replace(&mut self.nodes, nodes);
+        // A node gets another id at the end of its handshake.
+        let is_gone = |(id, addr): &(NodeId, Addr)| {
+            others.iter().all(|node| node.id != *id) && self.nodes.values().all(|known| known != addr)
+        };
+        let unlisted = before.into_iter().filter(|(id, _)| !self.nodes.contains_key(id));
+        self.forgotten.extend(unlisted.filter(is_gone).map(|(_, addr)| addr));
+        others.retain(|node| node.shard != own && node.health == Health::Fine);
+        others.sort_by_key(|node| (node.id < id, node.id));
+        others.iter().filter_map(addr).collect()
+    }
+}

@@ -1,0 +1,157 @@
+//! The server as the sync set's part of the node sees it: the facts that it reads, and the effects of its actions.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_cluster::Cluster;
+use quorate_keyspace::Member;
+use quorate_node::State;
+use quorate_node::leadership::Leadership;
+use quorate_node::sync_set::{Action, Candidates, Data, Host};
+use quorate_replication as replication;
+use quorate_stdx::{Now, Offset, ReplId};
+use quorate_syncset::{Addr, Replica, Saved};
+
+use super::events::announce;
+use super::file::VotesFile;
+use super::voters::Voters;
+use super::{FILE, SyncSetThread};
+use crate::control::replication::settings;
+use crate::control::server::Server;
+use crate::data::clients::client::ClientId;
+use crate::data::clients::mail::Mail;
+use crate::data::clients::sessions::Everyone;
+use crate::data::replication::replicas::Link;
+use crate::os::log;
+
+/// Time between two attempts to write the file.
+const RETRY: Duration = Duration::from_millis(100);
+/// A Sentinel is a witness for this time after its last hello.
+const WITNESS_FOR: Duration = Duration::from_secs(10);
+
+pub(super) struct ServerHost<'a> {
+    server: &'a Arc<Server>,
+    thread: &'a SyncSetThread,
+    file: VotesFile,
+    member: Member,
+    voters: Voters,
+    /// The steps of each network thread at the last report.
+    steps: Vec<i64>,
+}
+
+impl<'a> ServerHost<'a> {
+    pub(super) fn new(server: &'a Arc<Server>, thread: &'a SyncSetThread, file: VotesFile) -> ServerHost<'a> {
+        let voters = Voters::new(server, thread.sender.clone());
+        ServerHost { server, thread, file, member: server.space.join(), voters, steps: Vec::new() }
+    }
+
+    fn order(&mut self, order: replication::Order) {
+        let server = self.server;
+        Everyone::run(&mut self.member, |everyone| server.control.order(server, everyone, order));
+    }
+}
+
+impl Host for ServerHost<'_> {
+    fn now(&self) -> Now {
+        self.server.now()
+    }
+
+    fn state(&self) -> State {
+        self.server.node_state()
+    }
+
+    fn data(&mut self) -> Data {
+        let server = self.server;
+        // Read before the acknowledgements: then each thread that took a step since has read them.
+        let threads = server.workers.get().into_iter().flatten();
+        let steps: Vec<i64> = threads.clone().map(|thread| thread.stats.steps.get()).collect();
+        let idles: Vec<bool> = threads.map(|thread| thread.stats.idles.get() != 0).collect();
+        let has_moved = |worker: usize| idles[worker] || self.steps.get(worker) != steps.get(worker);
+        let view = server.control.view(server);
+        let replica = |link: &Arc<Link>| {
+            let peer = view.replicas.iter().find(|peer| peer.id.0 == link.client.0)?;
+            Some(Replica {
+                id: link.member?,
+                addr: Addr { host: peer.addr.host.clone(), port: peer.addr.port },
+                is_online: link.is_online() && !link.is_broken(),
+                acked: link.confirmed(server.disk.holds()),
+                is_heard: has_moved(link.worker),
+            })
+        };
+        let replicas = server.replicas.all().iter().filter_map(replica).collect();
+        self.steps = steps;
+        let committed = server.commit_point.committed();
+        Data { history: view.history, offset: view.offset, has_log: view.backlog.is_some(), committed, replicas }
+    }
+
+    fn history(&self) -> ReplId {
+        self.server.history.load().id()
+    }
+
+    fn durable_end(&self) -> Option<Offset> {
+        self.server.disk.holds().then(|| self.server.aof.durable_offset().unwrap_or_default())
+    }
+
+    fn primary(&self) -> Option<Addr> {
+        let config = self.server.config.load();
+        config.replication.primary.as_ref().map(|primary| Addr { host: primary.host.to_string(), port: primary.port })
+    }
+
+    fn candidates(&mut self) -> Candidates {
+        let (config, now) = (self.server.config.load(), self.server.mono());
+        let mut sentinels = self.thread.witnesses.lock();
+        sentinels.retain(|_, heard| now.since(*heard) < WITNESS_FOR);
+        Candidates {
+            named: config
+                .replication
+                .witnesses
+                .iter()
+                .map(|at| Addr { host: at.host.clone(), port: at.port })
+                .collect(),
+            sentinels: sentinels.keys().cloned().collect(),
+            uses_second_port: config.tls.replication != config.tls.cluster,
+        }
+    }
+
+    fn cluster<R>(&self, look: impl FnOnce(&Cluster) -> R) -> Option<R> {
+        self.server.node().map(|node| node.look(|cluster| look(cluster)))
+    }
+
+    fn leadership<R>(&mut self, change: impl FnOnce(&mut Leadership) -> R) -> R {
+        change(&mut self.server.commit_point.leadership())
+    }
+
+    fn store(&mut self, saved: &Saved) -> bool {
+        let Err(error) = self.file.write(saved) else { return true };
+        let error = crate::os::process::plain(&error);
+        log::warning(&format!("Can't write {FILE}: {error}. This server can't vote or lead until that works"));
+        std::thread::sleep(RETRY);
+        false
+    }
+
+    fn perform(&mut self, action: Action) {
+        let server = self.server;
+        match action {
+            Action::Send { to, request } => self.voters.send(to, request),
+            Action::Answer { by, reply } => {
+                let mut bytes = Vec::new();
+                quorate_resp::push_bulk(&mut bytes, reply.to_text().as_bytes());
+                server.mail_client(ClientId(by.0), |client| Mail::Answer { client, reply: bytes });
+            }
+            Action::Rule(rule) => Everyone::run(&mut self.member, |_| server.commit_point.apply(server, rule)),
+            Action::Lease { until } => server.commit_point.extend(server, until),
+            Action::Committed(upto) => server.commit_point.follow(server, upto),
+            Action::Follow(order) => self.order(order),
+            Action::Resume => {
+                log::warning("This server and its primary follow each other. It has led last, so it leads again");
+                self.order(replication::Order::Lead);
+            }
+            Action::Reconfigure => {
+                let settings = settings::of(&server.config.load(), server.commit_point.identity());
+                server.control.submit(server, replication::Input::Configure(Box::new(settings)));
+            }
+            Action::Refuse => server.mail_all(|| Mail::Resume),
+            Action::Announce(event) => announce(server, &event),
+        }
+    }
+}
