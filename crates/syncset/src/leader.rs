@@ -256,10 +256,13 @@ impl Leader {
     }
 
     /// All other voters, and the replicas. These learn the leader and the shard from the proposals.
+    ///
+    /// A voter that has moved is asked at its new address. A membership can name that only after its promise has renewed the lease.
     fn recipients(&self, core: &Core) -> BTreeMap<ReplId, Addr> {
         let replicas = core.report.replicas.iter().map(|replica| (replica.id, &replica.addr));
         let older = self.previous.iter().flat_map(|previous| &previous.voters);
-        let voters = older.chain(&self.membership.voters).map(|(id, addr)| (*id, addr));
+        let voters = older.chain(&self.membership.voters);
+        let voters = voters.map(|(id, addr)| (*id, self.new_address(core, id, addr).unwrap_or(addr)));
         let mut all: BTreeMap<ReplId, &Addr> = replicas.chain(voters).collect();
         all.remove(&core.id());
         all.into_iter().map(|(id, addr)| (id, addr.clone())).collect()

@@ -286,6 +286,18 @@ mod tests {
     }
 
     #[test]
+    fn a_leader_that_has_lost_one_voter_finds_the_other_at_its_new_address() {
+        for (lost, moved) in [(1, 2), (2, 1)] {
+            let mut world = small_world("f");
+            world.is_directed = false;
+            world.crash(lost, Loss::Nothing);
+            world.relocate(moved);
+            world.run(3000 * MS);
+            assert_eq!((world.leader(), world.violation), (Some(0), None), "host {moved} has moved");
+        }
+    }
+
+    #[test]
     fn a_witness_that_has_lost_its_votes_is_replaced_by_itself() {
         let mut world = small_world("e");
         world.crash(2, Loss::Folder);

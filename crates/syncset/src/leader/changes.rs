@@ -186,7 +186,7 @@ impl Leader {
     }
 
     /// The address of a voter, if it is no longer `addr`.
-    fn new_address<'a>(&'a self, core: &'a Core, id: &ReplId, addr: &Addr) -> Option<&'a Addr> {
+    pub(super) fn new_address<'a>(&'a self, core: &'a Core, id: &ReplId, addr: &Addr) -> Option<&'a Addr> {
         if let Some(replica) = core.replica(*id) {
             return Some(&replica.addr).filter(|new| *new != addr);
         }
