@@ -20,6 +20,8 @@ const REJOIN_DELAY: (Duration, Duration) = (Duration::from_millis(500), Duration
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct State {
     pub(crate) is_ok: bool,
+    /// Only slots without a working owner keep `is_ok` from being true.
+    pub(crate) lacks_only_coverage: bool,
     /// Something that `is_ok` depends on has changed.
     pub(crate) is_stale: bool,
     /// A tick has come. `is_ok` depends on time, too.
@@ -31,7 +33,14 @@ pub(crate) struct State {
 
 impl State {
     pub(crate) fn starting(now: Mono) -> State {
-        State { is_ok: false, is_stale: true, is_due: true, started: now, minority_at: None }
+        State {
+            is_ok: false,
+            lacks_only_coverage: false,
+            is_stale: true,
+            is_due: true,
+            started: now,
+            minority_at: None,
+        }
     }
 }
 
@@ -54,6 +63,10 @@ impl Cluster {
             self.note_away();
         }
         let is_ok = has_majority && self.may_lead() && (!self.config.full_coverage || self.is_covered());
+        let has_rejoined = self.state.minority_at.is_none_or(|at| now.since(at) >= self.rejoin_delay());
+        let lacks_only_coverage = !is_ok && has_majority && self.may_lead() && has_rejoined && self.restart.is_calm();
+        self.is_map_dirty |=
+            std::mem::replace(&mut self.state.lacks_only_coverage, lacks_only_coverage) != lacks_only_coverage;
         if is_ok == self.state.is_ok {
             return;
         }

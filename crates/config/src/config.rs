@@ -20,6 +20,7 @@ use crate::directives::locks::Locks;
 use crate::directives::memory::Memory;
 use crate::directives::metrics::Metrics;
 use crate::directives::network::Network;
+use crate::directives::plain::Plain;
 use crate::directives::process::Process;
 use crate::directives::replication::Replication;
 use crate::directives::security::Security;
@@ -34,6 +35,7 @@ use crate::text::Text;
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Config {
     pub network: Network,
+    pub plain: Plain,
     pub tls: Tls,
     pub general: General,
     pub snapshots: Snapshots,

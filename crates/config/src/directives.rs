@@ -17,6 +17,7 @@ pub(crate) mod locks;
 pub(crate) mod memory;
 pub(crate) mod metrics;
 pub(crate) mod network;
+pub(crate) mod plain;
 pub(crate) mod process;
 pub(crate) mod replication;
 pub(crate) mod scripting;
@@ -45,6 +46,7 @@ pub(crate) static AREAS: &[(&str, &[Spec])] = &[
     ("Shutdown", shutdown::TABLE),
     ("Scripts", scripting::TABLE),
     ("Cluster", cluster::TABLE),
+    ("The plain port", plain::TABLE),
     ("Majority locks", locks::TABLE),
     ("Metrics and probes", metrics::TABLE),
     ("Dashboard", dashboard::TABLE),

@@ -26,6 +26,7 @@ pub mod jobs;
 pub mod joined;
 pub mod local;
 pub mod peers;
+pub mod plain;
 pub mod pods;
 pub mod pseudo_terminal;
 pub mod router;

@@ -9,6 +9,7 @@ pub mod connection;
 pub mod debug;
 pub mod flush;
 pub mod function;
+pub mod gateway;
 mod help;
 pub mod hot_keys;
 pub mod info;
@@ -43,6 +44,7 @@ pub fn table() -> Vec<Entry> {
     table.extend(persistence::RUNS);
     table.extend(flush::RUNS);
     table.extend(function::RUNS);
+    table.extend(gateway::RUNS);
     table.extend(hot_keys::RUNS);
     table.extend(info::RUNS);
     table.extend(process::RUNS);

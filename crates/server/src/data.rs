@@ -2,6 +2,7 @@
 
 pub mod clients;
 pub mod drivers;
+pub mod forward;
 pub mod knobs;
 pub mod lock_quarantine;
 pub mod memory;

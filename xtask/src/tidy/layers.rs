@@ -68,6 +68,8 @@ pub(super) const LAYERS: &[Layer] = &[
     layer("quorate-lock", Only(&["quorate-redlock", "quorate-stdx"])),
     // It parses CLUSTER NODES in the same way as a node parses its own file.
     layer("quorate-operator", Only(&["quorate-client", "quorate-cluster", "quorate-stdx", "quorate-tls"])),
+    // It merges replies.
+    machine("quorate-route", Only(&["quorate-resp", "quorate-stdx"])),
     // It parses replies, too.
     machine("quorate-topology", Only(&["quorate-resp", "quorate-stdx"])),
     // Its page lets the operator crate plan the moves of slots.

@@ -13,6 +13,8 @@ use crate::{NodeId, SLOTS, Slots, TransferId};
 pub struct Map {
     /// Whether cluster_state is ok.
     pub is_ok: bool,
+    /// Whether it would be ok without `cluster-require-full-coverage`. The plain port goes by this.
+    pub may_serve: bool,
     /// The known nodes. The other fields refer to them by index.
     nodes: Arc<[NodeEndpoint]>,
     owners: Box<[u16]>,
@@ -101,6 +103,7 @@ impl Map {
         };
         Map {
             is_ok: cluster.is_ok(),
+            may_serve: cluster.is_ok() || cluster.state.lacks_only_coverage,
             nodes,
             owners: cluster.nodes.owners().into(),
             migrating: moving(&cluster.migrating),
@@ -114,6 +117,10 @@ impl Map {
 
     pub fn owner(&self, slot: u16) -> Option<&NodeEndpoint> {
         self.nodes.get(usize::from(self.owners[usize::from(slot)]))
+    }
+
+    pub fn other_nodes(&self) -> impl Iterator<Item = &NodeEndpoint> {
+        self.nodes.iter().enumerate().filter(|(index, _)| *index != usize::from(self.me)).map(|(_, node)| node)
     }
 
     /// Whether this node or its primary has `slot`.

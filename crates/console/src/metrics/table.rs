@@ -221,7 +221,17 @@ pub(super) static FIELDS: &[Field] = &[
         scale: 1e-6,
         ..counter("sync_repl_wait_usec", "quorate_sync_repl_wait_seconds_total", "Duration of these waits.")
     },
-    odd("sync_full", "redis_replica_resyncs_full", "Full synchronizations with replicas."),
+    gauge("plain_clients", "quorate_plain_clients", "Clients on the plain port."),
+gauge("plain_waiting_clients", "quorate_plain_waiting_clients", "Clients of the plain port that wait for a primary."),
+gauge("plain_guests", "quorate_plain_guests", "Sessions that run the requests of plain clients."),
+gauge("plain_links", "quorate_plain_links", "Open links to other nodes, for the plain port."),
+counter("plain_broken_links", "quorate_plain_broken_links_total", "Such links that were lost."),
+counter("plain_forwarded_requests", "quorate_plain_forwarded_requests_total", "Requests that a link has carried."),
+counter("plain_spanning_requests", "quorate_plain_spanning_requests_total", "Requests that needed several shards."),
+counter("plain_delayed_requests", "quorate_plain_delayed_requests_total", "Requests that waited for a primary."),
+counter("plain_timed_out_requests", "quorate_plain_timed_out_requests_total", "Requests that got LOADING after that."),
+counter("plain_unknown_outcomes", "quorate_plain_unknown_outcomes_total", "Clients closed because an outcome was unknown."),
+odd("sync_full", "redis_replica_resyncs_full", "Full synchronizations with replicas."),
     odd("sync_partial_ok", "redis_replica_partial_resync_accepted", "Accepted partial resynchronizations."),
     odd("sync_partial_err", "redis_replica_partial_resync_denied", "Refused partial resynchronizations."),
     // CPU

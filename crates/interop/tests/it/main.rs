@@ -72,6 +72,8 @@ mod newer_losses;
 mod newer_migration;
 mod newer_server;
 mod packaging;
+mod plain_faults;
+mod plain_port;
 mod readme_picture;
 mod redlock;
 mod refusals;

@@ -177,9 +177,10 @@ fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Writes the reply of HELLO.
 fn greet(cx: &mut Cx<'_, '_>) {
-    let is_replica = matches!(cx.local.published.role, crate::data::published::Role::Replica(_));
+    let is_plain = cx.session.plain.is_some();
+    let is_replica = !is_plain && matches!(cx.local.published.role, crate::data::published::Role::Replica(_));
     let (id, protocol) = (cx.client.id.0, cx.session.protocol);
-    let mode: &[u8] = if cx.data.is_clustered { b"cluster" } else { b"standalone" };
+    let mode: &[u8] = if cx.data.is_clustered && !is_plain { b"cluster" } else { b"standalone" };
     let config = cx.data.config.load();
     let zone = config.general.availability_zone.as_bytes();
     let mut reply = cx.reply();

@@ -4,6 +4,7 @@
 //! INFO runs beside other commands. Its numbers are sums over the counters of all threads, read while these change.
 
 mod commands;
+mod gateway;
 mod memory;
 mod persistence;
 mod replication;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 
 use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec};
 use quorate_keyspace::Db;
+use quorate_route::info::human;
 use quorate_stdx::printable;
 
 pub use replication::replication;
@@ -22,6 +24,7 @@ pub(crate) use server::{Identity, identity, listeners};
 pub(crate) use stats::{denials, kilobytes};
 
 use crate::control::server::Server;
+use crate::data::clients::client::Peer;
 use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;
 use crate::os::process;
@@ -44,7 +47,7 @@ pub(super) static RUNS: [Entry; 1] = [(&INFO, &[("", info)])];
 /// A section: its name in lower case, whether it is shown by default, and the function that writes it.
 type Section = (&'static str, bool, fn(&mut Lines, &Arc<Server>));
 
-static SECTIONS: [Section; 13] = [
+static SECTIONS: [Section; 14] = [
     ("server", true, server::server),
     ("clients", true, server::clients),
     ("memory", true, memory::memory),
@@ -57,6 +60,7 @@ static SECTIONS: [Section; 13] = [
     ("errorstats", true, commands::errorstats),
     ("latencystats", false, commands::latencystats),
     ("cluster", true, cluster),
+    ("gateway", true, gateway::gateway),
     ("keyspace", true, keyspace),
 ];
 
@@ -110,15 +114,6 @@ impl Lines {
     }
 }
 
-/// Formats a number of bytes with two decimals and the largest unit that fits.
-fn human(bytes: u64) -> String {
-    let units = [(1u64 << 50, "P"), (1 << 40, "T"), (1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K")];
-    match units.into_iter().find(|(unit, _)| bytes >= *unit) {
-        Some((unit, name)) => format!("{:.2}{name}", bytes as f64 / unit as f64),
-        None => format!("{bytes}B"),
-    }
-}
-
 /// All sections, for a thread that serves no clients.
 pub fn everything(server: &Arc<Server>) -> String {
     let mut lines = Lines::default();
@@ -132,7 +127,10 @@ fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // The memory and the CPU time that this thread has not reported yet must be included.
     cx.local.meter.tell(&cx.data.memory);
     cx.local.stats.note_cpu_time();
-    let lines = text(cx.server(), args.from(1));
+    let mut lines = text(cx.server(), args.from(1));
+    if let (Some(_), Peer::Inet { local, .. }) = (&cx.session.plain, &cx.session.peer) {
+        lines.text = quorate_route::info::as_standalone(&lines.text, local.port());
+    }
     cx.reply().verbatim(b"txt", lines.as_bytes());
     Ok(())
 }

@@ -156,7 +156,10 @@ fn failover(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn role(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let view = cx.server().control.view(cx.server());
+    let mut view = cx.server().control.view(cx.server());
+    if cx.session.plain.is_some() {
+        (view.role, view.replicas) = (RoleView::Primary, Vec::new());
+    }
     write_role(&mut cx.reply(), &view);
     Ok(())
 }

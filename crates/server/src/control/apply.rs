@@ -118,7 +118,7 @@ pub fn question_limit(config: &Config) {
 /// Reads the certificates and keys again, if TLS is used. New connections use them. If they are invalid, the earlier
 /// ones stay in force.
 fn read_certificates(server: &Server, new: &Config, directive: &str) -> Result<(), ChangeError> {
-    if !new.tls.is_used() {
+    if !new.tls.is_used() && new.plain.tls_port == 0 {
         return Ok(());
     }
     match Contexts::load(&new.tls) {

@@ -114,6 +114,13 @@ impl Drivers for Arc<Server> {
         self.control.submit(self, input);
     }
 
+    fn replica_addresses(&self) -> Vec<quorate_route::Address> {
+        let replicas = self.control.view(self).replicas.into_iter().filter(|replica| replica.addr.port > 0);
+        replicas
+            .map(|replica| quorate_route::Address { host: replica.addr.host.as_str().into(), port: replica.addr.port })
+            .collect()
+    }
+
     fn abandon_wait(&self, client: ClientId) {
         self.control.abandon_wait(self, client);
     }

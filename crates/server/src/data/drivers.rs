@@ -29,6 +29,8 @@ pub trait Drivers: Any + Send + Sync {
     /// Reports that a client which has been relayed is gone.
     fn end_relay(&self, client: ClientId);
 
+    /// The addresses that our replicas have announced.
+    fn replica_addresses(&self) -> Vec<quorate_route::Address>;
     /// Has the log written to the append-only file, or synced. A network thread calls this before it sends replies.
     fn write_log(&self);
 

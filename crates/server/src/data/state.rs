@@ -246,6 +246,17 @@ impl Data {
         ClientId(self.next_client.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
+    /// A number that differs between processes.
+    pub fn process_tag(&self) -> u64 {
+        u64::from_str_radix(&self.run_id.as_str()[..15], 16).unwrap_or(0)
+    }
+
+    /// The ID for a client of the plain port. Its high bits tell the nodes apart, and a double can still hold it.
+    pub fn next_plain_id(&self) -> ClientId {
+        const TAGS: u64 = 1 << 19;
+        ClientId(((TAGS + self.process_tag() % TAGS) << 32) + self.next_client_id().0)
+    }
+
     /// Sends mail to a network thread and wakes it.
     pub fn mail(&self, worker: usize, mail: Mail) {
         let handle = match worker {

@@ -77,6 +77,22 @@ pub struct Statistics {
     /// The thread's CPU clock when it was last read, nanoseconds.
     cpu_clock: Tally,
     pub gauges: Gauges,
+    pub gateway: GatewayStats,
+}
+
+/// The figures of the plain port; docs/plain-port.md explains them. The first four are present values.
+#[derive(Default)]
+pub struct GatewayStats {
+    pub clients: Tally,
+    pub waiting: Tally,
+    pub guests: Tally,
+    pub links: Tally,
+    pub broken_links: Tally,
+    pub forwarded: Tally,
+    pub spanning: Tally,
+    pub waits: Tally,
+    pub timeouts: Tally,
+    pub unknown: Tally,
 }
 
 /// Figures about the thread's clients at this moment. Each sweep updates them. `blocked` is also updated whenever a
@@ -191,6 +207,7 @@ impl Default for Statistics {
             cpu_nanos: Tally::default(),
             cpu_clock: Tally::default(),
             gauges: Gauges::default(),
+            gateway: GatewayStats::default(),
         }
     }
 }
@@ -298,7 +315,9 @@ impl Statistics {
         let of_clients = [&self.error_replies, &self.processed, &self.input_overflows, &self.output_overflows];
         let of_sockets = [&self.bytes_in, &self.bytes_out, &self.reads, &self.writes, &self.batches];
         let of_loop = [&self.replica_waits, &self.replica_wait_micros, &self.turns, &self.cpu_nanos];
-        for tally in of_clients.into_iter().chain(of_sockets).chain(of_loop) {
+        let GatewayStats { broken_links, forwarded, spanning, waits, timeouts, unknown, .. } = &self.gateway;
+        let of_gateway = [broken_links, forwarded, spanning, waits, timeouts, unknown];
+        for tally in of_clients.into_iter().chain(of_sockets).chain(of_loop).chain(of_gateway) {
             tally.add(-tally.get());
         }
         self.errors.lock().clear();

@@ -27,6 +27,8 @@ const OF_THE_METRICS: u64 = 24;
 const OF_THE_DASHBOARD: u64 = 48;
 /// Two links to each server and one to each other Sentinel, for a few primaries.
 const OF_A_SENTINEL: u64 = 32;
+/// The links of the network threads to the primaries, and those of other nodes to this one.
+const OF_THE_PLAIN_PORT: u64 = 256;
 /// Two links to each node of the largest cluster.
 const OF_THE_LARGEST_CLUSTER: u64 = 2000;
 
@@ -41,11 +43,18 @@ pub enum Process {
 
 /// The number of descriptors that clients must leave.
 fn reserve(config: &Config) -> u64 {
-    let ports = [config.network.port > 0, config.tls.port > 0, config.cluster.enabled];
+    let ports = [
+        config.network.port > 0,
+        config.tls.port > 0,
+        config.cluster.enabled,
+        config.plain.port > 0,
+        config.plain.tls_port > 0,
+    ];
     let listeners = config.network.bind.len() * ports.iter().filter(|is_open| **is_open).count() + 1;
     let features = [
         (config.cluster.enabled, OF_A_CLUSTER_NODE),
         (config.replication.sync, OF_A_SYNC_SET),
+        (config.plain.is_on(), OF_THE_PLAIN_PORT),
         (config.metrics.port > 0, OF_THE_METRICS),
         (config.dashboard.port > 0, OF_THE_DASHBOARD),
     ];

@@ -5,8 +5,10 @@
 //! may have to be sent ([`Socket::advance`]) although nothing is written.
 
 use std::io::{self, IoSlice, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
-use std::sync::Arc;
+use std::mem::ManuallyDrop;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, RawFd};
+use std::os::unix::net::UnixDatagram;
+use std::sync::{Arc, OnceLock};
 
 use mio::event::Source;
 use mio::net::{TcpStream, UnixStream};
@@ -18,14 +20,33 @@ pub enum Socket {
     Unix(UnixStream),
     /// TLS over TCP. Copies of the descriptor share the TLS session.
     Tls(TcpStream, Arc<quorate_tls::Stream>),
+    /// For a session without a connection. It never has input, and takes no output. All share one descriptor.
+    Absent(ManuallyDrop<UnixStream>),
 }
 
 impl Socket {
+    /// # Errors
+    /// This is the first one, and the process has no free descriptor.
+    pub fn absent() -> io::Result<Socket> {
+        static SHARED: OnceLock<UnixDatagram> = OnceLock::new();
+        let shared = match SHARED.get() {
+            Some(shared) => shared,
+            None => {
+                let unconnected = UnixDatagram::unbound()?;
+                unconnected.set_nonblocking(true)?;
+                SHARED.get_or_init(|| unconnected)
+            }
+        };
+        // SAFETY: the descriptor stays open as long as the process runs, and this owner never closes it.
+        Ok(Socket::Absent(ManuallyDrop::new(unsafe { UnixStream::from_raw_fd(shared.as_raw_fd()) })))
+    }
+
     /// The socket for the registration with a poll.
     pub fn source(&mut self) -> &mut dyn Source {
         match self {
             Socket::Tcp(stream) | Socket::Tls(stream, _) => stream,
             Socket::Unix(stream) => stream,
+            Socket::Absent(stream) => &mut **stream,
         }
     }
 
@@ -33,7 +54,7 @@ impl Socket {
     pub fn tcp(&self) -> Option<&TcpStream> {
         match self {
             Socket::Tcp(stream) | Socket::Tls(stream, _) => Some(stream),
-            Socket::Unix(_) => None,
+            Socket::Unix(_) | Socket::Absent(_) => None,
         }
     }
 
@@ -64,7 +85,7 @@ impl Socket {
         }
         match self {
             Socket::Tls(stream, tls) => tls.proceed(stream),
-            Socket::Tcp(_) | Socket::Unix(_) => Ok(true),
+            Socket::Tcp(_) | Socket::Unix(_) | Socket::Absent(_) => Ok(true),
         }
     }
 
@@ -76,7 +97,7 @@ impl Socket {
     pub fn advance(&self) -> io::Result<()> {
         match self {
             Socket::Tls(stream, tls) => tls.advance(stream),
-            Socket::Tcp(_) | Socket::Unix(_) => Ok(()),
+            Socket::Tcp(_) | Socket::Unix(_) | Socket::Absent(_) => Ok(()),
         }
     }
 
@@ -101,6 +122,7 @@ impl Socket {
             // A TLS record holds less than most pieces.
             Socket::Tls(stream, tls) => tls.write(stream, pieces.first().map_or(&[], |piece| piece)),
             Socket::Tcp(_) | Socket::Unix(_) => Ok(rustix::io::writev(self, pieces)?),
+            Socket::Absent(_) => Ok(0),
         }
     }
 
@@ -112,7 +134,7 @@ impl Socket {
         let copy = self.as_fd().try_clone_to_owned()?;
         Ok(match self {
             Socket::Tcp(_) => Socket::Tcp(TcpStream::from_std(copy.into())),
-            Socket::Unix(_) => Socket::Unix(UnixStream::from_std(copy.into())),
+            Socket::Unix(_) | Socket::Absent(_) => Socket::Unix(UnixStream::from_std(copy.into())),
             Socket::Tls(_, tls) => Socket::Tls(TcpStream::from_std(copy.into()), Arc::clone(tls)),
         })
     }
@@ -129,6 +151,7 @@ impl Socket {
         let _ = match self {
             Socket::Tcp(stream) => stream.shutdown(std::net::Shutdown::Both),
             Socket::Unix(stream) => stream.shutdown(std::net::Shutdown::Both),
+            Socket::Absent(_) => Ok(()),
             Socket::Tls(stream, tls) => {
                 tls.say_goodbye(stream);
                 stream.shutdown(std::net::Shutdown::Both)
@@ -176,6 +199,7 @@ impl AsFd for Socket {
         match self {
             Socket::Tcp(stream) | Socket::Tls(stream, _) => stream.as_fd(),
             Socket::Unix(stream) => stream.as_fd(),
+            Socket::Absent(stream) => stream.as_fd(),
         }
     }
 }

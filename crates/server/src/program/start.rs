@@ -76,7 +76,7 @@ fn configuration(options: &Options) -> Result<(Config, Vec<Kept>), ParseError> {
 /// # Errors
 /// TLS is configured but fails. The reason is in the log.
 pub(crate) fn contexts(config: &Config) -> anyhow::Result<Option<quorate_tls::Contexts>> {
-    if !config.tls.is_used() {
+    if !config.tls.is_used() && config.plain.tls_port == 0 {
         return Ok(None);
     }
     let contexts = quorate_tls::Contexts::load(&config.tls).map_err(|error| {
@@ -167,6 +167,7 @@ fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> any
     let threads = network_threads(&config);
     let contexts = contexts(&config)?;
     let users = users_of(&config, user_lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
+    crate::data::forward::login::check(&config, &users).map_err(anyhow::Error::msg)?;
     let server = Server::open(config, options.file.clone(), seed).map_err(anyhow::Error::msg)?;
     server.publish(|published| published.users = Arc::new(users));
     server.tls.store(contexts.map(Arc::new));

@@ -13,12 +13,14 @@ use crate::data::request::call::Cx;
 /// Calls `work` for each connection to which `filter` applies, in the order of their IDs. The calling thread has
 /// exclusive access.
 fn each(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, mut work: impl FnMut(&Arc<Client>, &mut Session)) {
-    let now = cx.now;
+    let (now, is_plain) = (cx.now, cx.session.plain.is_some());
     let clients: Vec<Arc<Client>> = cx.data.clients.lock().values().cloned().collect();
     let mut everyone = cx.everyone();
     for client in clients {
         let mut session = everyone.session(&client);
-        if filter.applies(&client, &session, now) {
+        // The plain port knows only its own clients. A guest is a part of one of them.
+        let is_known = session.front().is_some() || (!is_plain && session.guest().is_none());
+        if is_known && filter.applies(&client, &session, now) {
             work(&client, &mut session);
         }
     }

@@ -3,7 +3,7 @@
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_stdx::UnixMs;
 
-use crate::data::clients::client::ClientId;
+use crate::data::clients::client::{ClientId, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::published::Pause;
 use crate::data::request::call::Cx;
@@ -45,11 +45,21 @@ pub(super) fn unblock(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         Some(_) => return Err(CommandError::text("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
     };
     let id = ClientId(u64::try_from(args.int(2)?).unwrap_or(0));
+    let id = if cx.session.plain.is_some() { blocked_guest(cx, id).unwrap_or(ClientId(0)) } else { id };
     let error = with_error.then_some(UNBLOCKED);
     let unblocked =
         cx.data.waiters.unblock(cx.server(), id, error) || cx.server().control.end_wait(cx.server(), id, error);
     cx.reply().int(i64::from(unblocked));
     Ok(())
+}
+
+/// The guest that waits on this node for a client of a plain port.
+fn blocked_guest(cx: &mut Cx<'_, '_>, front: ClientId) -> Option<ClientId> {
+    let clients: Vec<_> = cx.data.clients.lock().values().cloned().collect();
+    let mut everyone = cx.everyone();
+    let waits =
+        |session: &Session| session.blocked.is_some() && session.guest().is_some_and(|guest| guest.front == front.0);
+    clients.iter().find(|client| waits(&everyone.session(client))).map(|client| client.id)
 }
 
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";

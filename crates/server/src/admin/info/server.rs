@@ -97,7 +97,8 @@ pub(crate) fn listeners(lines: &mut Lines, config: &Config) {
 
 pub(super) fn clients(lines: &mut Lines, server: &Arc<Server>) {
     let replicas = server.replicas.all().len();
-    let connected = server.clients.lock().len().saturating_sub(replicas);
+    let guests = server.sum(|stats| stats.gateway.guests.get()) as usize;
+    let connected = server.clients.lock().len().saturating_sub(replicas + guests);
     let largest = |pick: fn(&crate::data::stats::Gauges) -> &quorate_keyspace::Tally| {
         let workers = server.workers.get().into_iter().flatten();
         workers.map(|worker| pick(&worker.stats.gauges).get()).max().unwrap_or(0)

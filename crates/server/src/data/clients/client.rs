@@ -18,6 +18,7 @@ use quorate_stdx::{Mono, Offset};
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::clients::relay_state::RelayState;
 use crate::data::clients::sessions::{Owner, SessionCell};
+use crate::data::forward::state::{Front, Guest, Plain};
 use crate::data::published::Published;
 use crate::data::push::maintenance::Endpoint;
 use crate::data::push::tracking::Tracking;
@@ -202,6 +203,8 @@ pub enum Blocked {
     OnPause,
     /// Its replies wait for an fsync or for replicas (`worker/durable.rs`).
     OnDisk,
+    /// Its next request is at another node, or goes back to one (`forward.rs`).
+    OnLink,
 }
 
 /// The state that only the connection to our primary has.
@@ -332,6 +335,12 @@ pub struct Session {
     pub is_moving: bool,
     /// Set once a request of it has been relayed to a new primary.
     pub relay: Option<Box<RelayState>>,
+    /// Set for a client of the plain port, and for its guests.
+    pub plain: Option<Box<Plain>>,
+    /// The reply to GATEWAY HELLO, until GATEWAY OPEN.
+    pub challenge: Option<Box<[u8; 16]>>,
+    /// Another node has logged in with GATEWAY OPEN.
+    pub is_peer: bool,
     /// Bytes that it contributes to its thread's sum for `maxmemory-clients`.
     pub weight: usize,
     /// Bytes read since it connected.
@@ -410,11 +419,44 @@ impl Session {
             maintenance: None,
             is_moving: false,
             relay: None,
+            plain: None,
+            challenge: None,
+            is_peer: false,
             weight: 0,
             bytes_in: 0,
             bytes_out: 0,
             commands: 0,
         }
+    }
+
+    /// Set for a client of the plain port.
+    pub fn front(&self) -> Option<&Front> {
+        if let Some(Plain::Front(front)) = self.plain.as_deref() { Some(front) } else { None }
+    }
+
+    pub fn front_mut(&mut self) -> Option<&mut Front> {
+        if let Some(Plain::Front(front)) = self.plain.as_deref_mut() { Some(front) } else { None }
+    }
+
+    /// Set if it runs the requests of a client that is connected to a plain port.
+    pub fn guest(&self) -> Option<&Guest> {
+        if let Some(Plain::Guest(guest)) = self.plain.as_deref() { Some(guest) } else { None }
+    }
+
+    pub fn guest_mut(&mut self) -> Option<&mut Guest> {
+        if let Some(Plain::Guest(guest)) = self.plain.as_deref_mut() { Some(guest) } else { None }
+    }
+
+    /// Lets a client of the plain port stay after a change of our role, unless it has output from before. It reads no replica's keys.
+    pub fn outlast_role(&mut self, roles: u64) {
+        if !self.shows_data {
+            self.roles = roles;
+        }
+    }
+
+    /// Whether INFO counts it as blocked. A front doesn't count, because its guest does.
+    pub fn counts_as_blocked(&self) -> bool {
+        self.blocked.as_ref().is_some_and(|blocked| !matches!(blocked, Blocked::OnLink))
     }
 
     /// Writes a reply behind the pending output.

@@ -26,6 +26,8 @@ pub enum Mail {
         permit: Option<ConnectionPermit>,
         /// Error to send before the connection is closed. With TLS that is possible only after the handshake.
         refusal: Option<&'static str>,
+        /// It has come to the plain port.
+        is_plain: bool,
     },
     /// Gives the thread a connection from this process itself, which may do everything.
     AdoptOwn(Socket),
@@ -120,6 +122,10 @@ pub enum Mail {
     },
     /// For the observers' thread: its statistics start again (CONFIG RESETSTAT).
     ResetStatistics,
+    /// A gateway has logged in on the connection of one of its clients, which becomes a link.
+    Link(ClientId),
+    /// The address for one of its links to an owner.
+    Resolved { link: usize, found: std::io::Result<std::net::SocketAddr> },
     /// Replies that were held back may be sent: the disk or the replicas have more of the replication log.
     Durable,
 }

@@ -136,7 +136,8 @@ pub fn put_in_force(data: &Data, everyone: &mut Everyone<'_, '_>, own: ClientId,
 pub fn bring_up_to_date(data: &Data, everyone: &mut Everyone<'_, '_>, own: ClientId) {
     let published = data.published();
     let update = |client: &Client, session: &mut Session| {
-        let Some(before) = session.user.clone() else { return false };
+        // The gateway decides about the user of a guest.
+        let Some(before) = session.user.clone().filter(|_| session.guest().is_none()) else { return false };
         let user = published.users.get(before.name());
         if user.is_some_and(|user| Arc::ptr_eq(user, &before)) {
             // Another user has changed. That may still decide whether clients must log in.

@@ -40,6 +40,11 @@ NOTE: You only need to do one of the above things in order for the server to sta
 enum Listener {
     Tcp(TcpListener),
     Tls(TcpListener),
+    /// `plain-port`, or `plain-tls-port` if it is encrypted.
+    Gateway {
+        listener: TcpListener,
+        is_encrypted: bool,
+    },
     Unix {
         listener: UnixListener,
         path: Text,
@@ -66,6 +71,7 @@ impl Which {
         match listener {
             Listener::Tcp(_) => self != Which::Tls,
             Listener::Tls(_) => self != Which::Plain,
+            Listener::Gateway { .. } => self == Which::All,
             Listener::Unix { .. } => false,
         }
     }
@@ -105,6 +111,13 @@ impl Listeners {
         if which != Which::Plain {
             let bound = bind_all(config.tls.port, config)?;
             opened.extend(bound.into_iter().map(Listener::Tls));
+        }
+        if which == Which::All {
+            for (port, is_encrypted) in [(config.plain.port, false), (config.plain.tls_port, true)] {
+                opened.extend(
+                    bind_all(port, config)?.into_iter().map(|listener| Listener::Gateway { listener, is_encrypted }),
+                );
+            }
         }
         if let Some(path) = &config.network.unix_socket
             && !self.open.iter().any(|(_, listener)| matches!(listener, Listener::Unix { .. }))
@@ -162,23 +175,28 @@ impl Listeners {
         };
         loop {
             let accepted = match &self.open[index].1 {
-                Listener::Tcp(listener) => listener.accept().map(inet),
-                Listener::Tls(listener) => match listener.accept().map(inet) {
-                    Ok((Socket::Tcp(stream), peer)) => match data.incoming(stream, true) {
-                        Ok(socket) => Ok((socket, peer)),
-                        Err(error) => {
-                            log::warning(&format!("Error accepting a client connection: {error}"));
-                            continue;
-                        }
-                    },
-                    other => other,
-                },
+                Listener::Tcp(listener) | Listener::Gateway { listener, is_encrypted: false } => {
+                    listener.accept().map(inet)
+                }
+                Listener::Tls(listener) | Listener::Gateway { listener, is_encrypted: true } => {
+                    match listener.accept().map(inet) {
+                        Ok((Socket::Tcp(stream), peer)) => match data.incoming(stream, true) {
+                            Ok(socket) => Ok((socket, peer)),
+                            Err(error) => {
+                                log::warning(&format!("Error accepting a client connection: {error}"));
+                                continue;
+                            }
+                        },
+                        other => other,
+                    }
+                }
                 Listener::Unix { listener, path, .. } => {
                     listener.accept().map(|(stream, _)| (Socket::Unix(stream), Peer::Unix(path.to_string())))
                 }
             };
+            let is_plain = matches!(self.open[index].1, Listener::Gateway { .. });
             match accepted {
-                Ok((socket, peer)) => self.admit(data, socket, peer),
+                Ok((socket, peer)) => self.admit(data, socket, peer, is_plain),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // This client has already disconnected, but the next one may be waiting.
@@ -192,7 +210,7 @@ impl Listeners {
     }
 
     /// Passes a connection to a network thread, or refuses it.
-    fn admit(&mut self, data: &Data, socket: Socket, peer: Peer) {
+    fn admit(&mut self, data: &Data, socket: Socket, peer: Peer, is_plain: bool) {
         let config = data.config.load();
         data.connections.fetch_add(1, Ordering::Relaxed);
         let permit = ConnectionPermit::take(&self.taken, config.clients.max as usize);
@@ -215,7 +233,7 @@ impl Listeners {
         self.next_worker = data.progress().next_thread(self.next_worker, workers, data.mono());
         data.mail(
             self.next_worker,
-            Mail::Adopt { socket, peer, permit: Some(permit), refusal: is_denied.then_some(DENIED) },
+            Mail::Adopt { socket, peer, permit: Some(permit), refusal: is_denied.then_some(DENIED), is_plain },
         );
     }
 }
@@ -223,7 +241,7 @@ impl Listeners {
 impl Listener {
     fn source(&mut self) -> &mut dyn Source {
         match self {
-            Listener::Tcp(listener) | Listener::Tls(listener) => listener,
+            Listener::Tcp(listener) | Listener::Tls(listener) | Listener::Gateway { listener, .. } => listener,
             Listener::Unix { listener, .. } => listener,
         }
     }

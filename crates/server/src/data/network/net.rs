@@ -28,6 +28,9 @@ use crate::data::clients::client_table::ClientTable;
 use crate::data::clients::handoff::UpstreamHandle;
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::{Neighbours, Owner, SessionMut};
+use crate::data::forward::busy;
+use crate::data::forward::links::Links;
+use crate::data::forward::state::Plain;
 use crate::data::network::worker::inbox::Inbox;
 use crate::data::published::Role;
 use crate::data::push::tracking::{self, Note};
@@ -48,6 +51,8 @@ pub struct Net {
     owner: Owner,
     pub poll: Poll,
     pub clients: ClientTable,
+    /// The links of the plain port.
+    pub links: Box<Links>,
     /// Input that was read and not run yet.
     pub(crate) inbox: Inbox,
     /// Our primary, if bytes of its stream were read and wait to be applied.
@@ -67,6 +72,7 @@ impl Net {
             owner,
             poll,
             clients: ClientTable::default(),
+            links: Box::default(),
             inbox: Inbox::new(),
             follows_on: None,
             is_serving: false,
@@ -109,8 +115,10 @@ impl Net {
             _ => session.greet(&data.published()),
         }
         session.roles = data.commit_point.roles();
-        let id = data.next_client_id();
-        if let Err(error) = self.listen_to(id, &mut session) {
+        let id = if session.front().is_some() { data.next_plain_id() } else { data.next_client_id() };
+        if session.guest().is_none()
+            && let Err(error) = self.listen_to(id, &mut session)
+        {
             crate::os::log::warning(&format!("Error registering fd event for the new client: {error}"));
             return None;
         }
@@ -118,6 +126,13 @@ impl Net {
         data.clients.lock().insert(id, Arc::clone(&client));
         self.clients.insert(&client);
         Some(client)
+    }
+
+    /// Makes the session of a connection to the plain port a front.
+    pub fn make_front(&mut self, session: &mut Session, local: &Local) {
+        self.links.begin(session.since);
+        session.plain = Some(Box::new(Plain::Front(Default::default())));
+        local.stats.gateway.clients.add(1);
     }
 
     /// Makes a client of the connection to our primary. `early` is the part of its stream that has been read already.
@@ -164,10 +179,13 @@ impl Net {
     ) {
         while let Some(mail) = self.fresh_mail(data) {
             match mail {
-                Mail::Adopt { socket, peer, permit, refusal } => {
+                Mail::Adopt { socket, peer, permit, refusal, is_plain } => {
                     let mut session = Session::new(socket, peer, now.mono);
                     session.permit = permit;
                     session.refuse(refusal);
+                    if is_plain {
+                        self.make_front(&mut session, local);
+                    }
                     self.register(data, session);
                 }
                 // Read its stream now: it must not stay in the connection's buffers until the script ends.
@@ -188,6 +206,9 @@ impl Net {
         let is_on_disk = data.disk.has(mark);
         let by_default = data.commit_point.is_on();
         let is_committed = data.commit_point.lets(data, data.replog.end());
+        if self.links.is_used {
+            busy::serve(&mut self.links, data, now.mono);
+        }
         // Input that was read but not run comes before the bytes that are still in the sockets.
         self.inbox.put_back(&mut sessions);
         for client in self.clients.values() {

@@ -35,12 +35,15 @@ use std::time::Duration;
 
 use mio::{Events as MioEvents, Poll, Token, Waker};
 use quorate_keyspace::{SlotSet, Ticket};
+use quorate_resp::{Protocol, ReplyWriter};
 use quorate_stdx::Mono;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Kind, Peer, Session, Socket};
 use crate::data::clients::mail::{Mail, Mailbox};
 use crate::data::clients::permit::ConnectionPermit;
+use crate::data::forward::state::Plain;
 use crate::data::network::thread::Thread;
+use crate::data::published::Role;
 use crate::data::push::tracking::{self, Note};
 use crate::data::request::blocked;
 use crate::data::request::dispatch;
@@ -65,7 +68,7 @@ const QUIET_COMMANDS: i64 = 2;
 
 /// A network thread with the state of its loop.
 pub struct Worker {
-    thread: Thread,
+    pub(crate) thread: Thread,
     ring: Option<Ring>,
     /// Clients whose sockets the ring will read together, and whether each has closed its side. No command runs while
     /// there are any, so their sessions stay as they were.
@@ -119,7 +122,10 @@ impl Worker {
         if let (0, Some(Err(error))) = (index, &ring) {
             log::verbose(&format!("Can't use io_uring: {error}. Each read and write is a system call of its own"));
         }
-        let thread = Thread::new(data, index, poll, seed);
+        let mut thread = Thread::new(data, index, poll, seed);
+        if thread.data.config.load().plain.is_on() {
+            thread.net.links.begin(thread.now.mono);
+        }
         Worker {
             ring: ring.and_then(Result::ok),
             batch: Vec::with_capacity(ring::BATCH),
@@ -167,7 +173,10 @@ impl Worker {
         }
         let is_quiet =
             !self.restless && self.thread.local.stats.processed.get() - self.swept_commands <= QUIET_COMMANDS;
-        let sweep = if is_quiet { QUIET_SWEEP } else { SWEEP };
+        let mut sweep = if is_quiet { QUIET_SWEEP } else { SWEEP };
+        if self.thread.net.links.is_used {
+            sweep = sweep.min(self.timeout_of_links());
+        }
         match self.deadlines.first() {
             None => sweep,
             Some((at, _)) => {
@@ -189,6 +198,7 @@ impl Worker {
                 continue;
             }
             let Some(client) = self.thread.client(ClientId(event.token().0 as u64)) else {
+                self.thread.net.links.on_event(event);
                 continue;
             };
             if event.is_readable() || event.is_error() {
@@ -208,6 +218,9 @@ impl Worker {
         if let Some(client) = self.thread.net.follows_on.take() {
             self.follow_on(&client, false);
         }
+        if self.thread.net.links.is_used {
+            self.run_links();
+        }
         // A change of role here would make the outcome of all durable requests of this turn unknown.
         if !self.thread.data.commit_point.is_on() {
             self.thread.make_way();
@@ -226,6 +239,9 @@ impl Worker {
             self.hold_replies(roles);
         }
         self.write_all();
+        if self.thread.net.links.is_used {
+            self.flush_links();
+        }
         if self.grown > 0 {
             self.evict_clients();
         }
@@ -243,7 +259,11 @@ impl Worker {
 
     fn deliver(&mut self, mail: Mail) {
         match mail {
-            Mail::Adopt { socket, peer, permit, refusal } => self.adopt(socket, peer, permit, refusal),
+            Mail::Adopt { socket, peer, permit, refusal, is_plain } => {
+                self.adopt(socket, peer, permit, refusal, is_plain)
+            }
+            Mail::Link(client) => self.adopt_link(client),
+            Mail::Resolved { link, found } => self.on_resolved(link, found),
             Mail::AdoptOwn(socket) => self.adopt_own(socket),
             Mail::Message { clients, message } => self.pass_message(&clients, &message),
             Mail::Maintenance(notice) => self.pass_notice(&notice),
@@ -255,7 +275,7 @@ impl Worker {
                     tracking::tell_redirected(&data, session, keys.as_deref());
                 });
             }
-            Mail::Output { client, bytes } => self.with(client, |session| session.out.extend_from_slice(&bytes)),
+            Mail::Output { client, bytes } => self.pass_line(client, &bytes),
             Mail::Follow { socket, peer, input, upstream } => {
                 if let Some(client) =
                     self.thread.net.follow(&self.thread.data, socket, peer, input, &upstream, self.thread.now)
@@ -316,6 +336,22 @@ impl Worker {
         }
     }
 
+    /// Writes output that is no reply, such as a line of MONITOR.
+    fn pass_line(&mut self, client: ClientId, bytes: &[u8]) {
+        let leads = self.thread.local.published.role == Role::Primary;
+        self.with(client, |session| match session.plain.as_deref() {
+            // A replica would show the writes of its primary a second time.
+            Some(_) if !leads => {}
+            Some(Plain::Guest(_)) => {
+                let mut push = ReplyWriter::new(&mut session.out, Protocol::Resp3);
+                push.push(2);
+                push.bulk(b"monitor");
+                push.bulk(bytes);
+            }
+            Some(Plain::Front(_)) | None => session.out.extend_from_slice(bytes),
+        });
+    }
+
     fn with(&mut self, client: ClientId, change: impl FnOnce(&mut Session)) {
         let Some(client) = self.thread.client(client) else { return };
         let mut session = self.thread.presence.session(&client);
@@ -328,11 +364,21 @@ impl Worker {
         self.queue_write(&client);
     }
 
-    fn adopt(&mut self, socket: Socket, peer: Peer, permit: Option<ConnectionPermit>, refusal: Option<&'static str>) {
+    fn adopt(
+        &mut self,
+        socket: Socket,
+        peer: Peer,
+        permit: Option<ConnectionPermit>,
+        refusal: Option<&'static str>,
+        is_plain: bool,
+    ) {
         let mut session = Session::new(socket, peer, self.thread.now.mono);
         session.authenticated = !self.thread.local.published.needs_auth;
         session.permit = permit;
         session.refuse(refusal);
+        if is_plain {
+            self.thread.net.make_front(&mut session, &self.thread.local);
+        }
         if let Some(client) = self.thread.net.register(&self.thread.data, session) {
             self.queue_write(&client);
             self.read(&client, false);
@@ -349,6 +395,13 @@ impl Worker {
 
     fn served(&mut self, client: ClientId, ticket: Ticket, reply: &[u8]) {
         let Some(client) = self.thread.client(client) else { return };
+        if self.thread.presence.session(&client).guest().is_some()
+            && [&b"-MOVED "[..], b"-CLUSTERDOWN ", blocked::UNBLOCKED].iter().any(|start| reply.starts_with(start))
+            && let Some(waiter) = self.thread.data.waiters.get(ticket)
+        {
+            // Its keys have another primary now, so the request goes back to its gateway.
+            return self.ask_again(&waiter);
+        }
         let mut session = self.thread.presence.session(&client);
         match session.blocked.take() {
             Some(Blocked::OnKeys { ticket: own, until, slots, keys }) if own == ticket => {
@@ -424,7 +477,7 @@ impl Worker {
                     // The control plane watches this timeout, and answers.
                     continue;
                 }
-                Some(Blocked::OnPause | Blocked::OnDisk) | None => continue,
+                Some(Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink) | None => continue,
             };
             if let Some(Blocked::OnKeys { ticket, slots, keys, .. }) = session.blocked.take() {
                 self.thread.local.stats.gauges.blocked.add(-1);

@@ -16,6 +16,7 @@ use smallvec::SmallVec;
 use crate::data::clients::client::{ClientId, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
+use crate::data::published::{Published, Role};
 use crate::data::state::Data;
 
 type Name = Box<[u8]>;
@@ -46,19 +47,34 @@ pub enum Kind {
     Shard,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// PUBLISH, which reaches all nodes.
+    Publish,
+    /// SPUBLISH.
+    Shard,
+    /// A keyspace event.
+    Event,
+}
+
 /// A message on its way to subscribers.
 pub struct Message {
     /// The pattern that matched; `None` for subscribers of the channel itself.
     pattern: Option<Name>,
     channel: Name,
     payload: Name,
-    /// The channel belongs to a shard.
-    shard: bool,
+    source: Source,
     /// The message in RESP2 and in RESP3, encoded for the first subscriber that needs it.
     written: [OnceLock<Box<[u8]>>; 2],
 }
 
 impl Message {
+    /// Whether a front or a guest takes this message, so that its client gets it exactly once. The front takes what reaches all nodes.
+    /// Everything else counts only on a primary.
+    pub fn is_for_plain(&self, session: &Session, published: &Published) -> bool {
+        if self.source == Source::Publish { session.front().is_some() } else { published.role == Role::Primary }
+    }
+
     /// Appends the message in the form of this protocol.
     pub fn write(&self, out: &mut Vec<u8>, protocol: Protocol) {
         let written = match protocol {
@@ -82,7 +98,7 @@ impl Message {
             }
             None => {
                 reply.push(3);
-                reply.bulk(if self.shard { b"smessage" } else { b"message" });
+                reply.bulk(if self.source == Source::Shard { b"smessage" } else { b"message" });
             }
         }
         reply.bulk(&self.channel);
@@ -140,14 +156,18 @@ impl PubSub {
 
     /// Publishes to the subscribers of the channel and of matching patterns. Returns the number of receivers.
     pub fn publish(&self, data: &Data, channel: &[u8], payload: &[u8]) -> usize {
+        self.publish_from(Source::Publish, data, channel, payload)
+    }
+
+    fn publish_from(&self, source: Source, data: &Data, channel: &[u8], payload: &[u8]) -> usize {
         let mut count = 0;
         if let Some(listeners) = self.channels.read().get(channel) {
-            count += send(data, listeners, None, channel, payload, false);
+            count += send(data, listeners, None, channel, payload, source);
         }
         let patterns = self.patterns.read();
         for (pattern, listeners) in patterns.iter() {
             if glob_matches(pattern, channel, Case::Sensitive) {
-                count += send(data, listeners, Some(pattern), channel, payload, false);
+                count += send(data, listeners, Some(pattern), channel, payload, source);
             }
         }
         count
@@ -156,7 +176,7 @@ impl PubSub {
     /// Publishes to the subscribers of a shard channel. Returns the number of receivers.
     pub fn publish_to_shard(&self, data: &Data, channel: &[u8], payload: &[u8]) -> usize {
         match self.shard_channels.read().get(channel) {
-            Some(listeners) => send(data, listeners, None, channel, payload, true),
+            Some(listeners) => send(data, listeners, None, channel, payload, Source::Shard),
             None => 0,
         }
     }
@@ -197,10 +217,10 @@ fn send(
     pattern: Option<&Name>,
     channel: &[u8],
     payload: &[u8],
-    shard: bool,
+    source: Source,
 ) -> usize {
     let (pattern, channel, payload, written) = (pattern.cloned(), channel.into(), payload.into(), Default::default());
-    let message = Arc::new(Message { pattern, channel, payload, shard, written });
+    let message = Arc::new(Message { pattern, channel, payload, source, written });
     // There are few threads, but maybe many subscribers on each.
     let mut of_threads: SmallVec<[(usize, Vec<ClientId>); 4]> = SmallVec::new();
     for listener in listeners {
@@ -242,6 +262,9 @@ pub fn end_shard_channels(data: &Data, everyone: &mut Everyone<'_, '_>, is_elsew
     let clients: Vec<_> = data.clients.lock().values().cloned().collect();
     for client in clients {
         let mut session = everyone.session(&client);
+        if session.plain.is_some() {
+            continue;
+        }
         let gone: Vec<Name> = session.shard_channels.iter().filter(|name| is_elsewhere(name)).cloned().collect();
         for name in gone {
             session.shard_channels.remove(&name);
@@ -263,11 +286,11 @@ pub fn publish_events(data: &Data, events: &mut Events) {
     for event in events.take() {
         if mask.intersects(Class::KEYSPACE) {
             let channel = [format!("__keyspace@{}__:", event.db.0).as_bytes(), &event.key].concat();
-            data.pubsub.publish(data, &channel, event.name.as_bytes());
+            data.pubsub.publish_from(Source::Event, data, &channel, event.name.as_bytes());
         }
         if mask.intersects(Class::KEYEVENT) {
             let channel = format!("__keyevent@{}__:{}", event.db.0, event.name);
-            data.pubsub.publish(data, channel.as_bytes(), &event.key);
+            data.pubsub.publish_from(Source::Event, data, channel.as_bytes(), &event.key);
         }
     }
 }

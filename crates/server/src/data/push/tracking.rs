@@ -193,7 +193,7 @@ impl Note {
 /// no such message.
 fn write(data: &Data, session: &mut Session, is_redirected: bool, keys: Option<&[&[u8]]>) {
     let before = session.out.capacity();
-    let about = (session.protocol, session.is_subscriber());
+    let about = (if session.guest().is_some() { Protocol::Resp3 } else { session.protocol }, session.is_subscriber());
     write_to(&mut session.out, about, is_redirected, keys);
     let grown = session.out.capacity() - before;
     session.stale_bytes += grown;
@@ -225,19 +225,25 @@ fn write_to(out: &mut Vec<u8>, (protocol, subscribes): (Protocol, bool), is_redi
 
 /// Tells a client of this thread which keys are stale. With REDIRECT it tells the thread of the other client.
 pub fn tell(data: &Data, client: &Client, session: &mut Session, note: &Note) {
+    // A front hears of all changes from its guests.
+    let Some(tracking) = session.tracking.as_ref().filter(|_| session.front().is_none()) else { return };
+    let keys = note.of_interest(client.id, tracking);
+    if !keys.as_ref().is_some_and(Vec::is_empty) {
+        tell_keys(data, session, keys.as_deref());
+    }
+}
+
+/// As [`tell`], for these keys; `None` means all keys. Does nothing if the client tracks none.
+pub fn tell_keys(data: &Data, session: &mut Session, keys: Option<&[&[u8]]>) {
     let protocol = session.protocol;
     let Some(tracking) = &mut session.tracking else { return };
-    let keys = note.of_interest(client.id, tracking);
-    if keys.as_ref().is_some_and(Vec::is_empty) {
-        return;
-    }
     let Some(target) = tracking.redirect else {
-        return write(data, session, false, keys.as_deref());
+        return write(data, session, false, keys);
     };
     let target = data.clients.lock().get(&target).cloned();
     match target {
         Some(target) => {
-            let keys = keys.map(|keys| keys.into_iter().map(Box::from).collect());
+            let keys = keys.map(|keys| keys.iter().copied().map(Box::from).collect());
             data.mail(target.worker, Mail::Redirected { client: target.id, keys });
         }
         None => {

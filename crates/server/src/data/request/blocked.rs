@@ -449,7 +449,9 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
     let (mut reply, began) = (Vec::new(), Instant::now());
     // The changes of this request are not those of the client whose command made the key ready.
     let acting = view.scope().acting.replace(0);
+    let by_slot = std::mem::replace(&mut local.by_slot, data.is_clustered);
     let end = run_data(view, local, &job, &mut reply);
+    local.by_slot = by_slot;
     view.scope().acting.set(acting);
     if let Some(holder) = waiter.holder.filter(|_| waiter.command.spec.flags.has(Flags::READONLY)) {
         waiter.command.spec.keys_of(args).for_each(|key| view.remember(key, holder));

@@ -69,6 +69,8 @@ pub struct Local {
     pub saw_busy: bool,
     /// Memory was over `maxmemory` before the current request, and there was nothing to evict.
     pub no_room: bool,
+    /// The current request may use several slots of a cluster, so its effects are logged slot by slot.
+    pub by_slot: bool,
 }
 
 /// The next step after a command of the server has returned without an error.
@@ -144,6 +146,7 @@ impl Local {
             bus_messages: Vec::new(),
             saw_busy: false,
             no_room: false,
+            by_slot: false,
             appended: Offset(0),
         }
     }
@@ -307,7 +310,11 @@ pub enum End {
 /// Runs a data command on a view that covers its keys. Afterwards `local.effects` has its effects.
 #[inline(always)]
 pub fn run_data(view: &mut KeyView<'_>, local: &mut Local, job: &Job<'_>, out: &mut Vec<u8>) -> End {
-    run_with_outlet(view, local, job, out, None)
+    let end = run_with_outlet(view, local, job, out, None);
+    if local.by_slot {
+        crate::data::forward::by_slot::rewrite(view, &mut local.effects, job.spec, job.db, job.args);
+    }
+    end
 }
 
 /// As [`run_data`]. The command may send the beginning of its reply through `outlet`.

@@ -401,9 +401,12 @@ pub(crate) fn refuse(local: &mut Local, session: &mut Session, command: Option<&
 
 /// Redirects a request that belongs to another node. An open transaction can't succeed afterwards.
 #[cold]
-fn send_elsewhere(local: &mut Local, session: &mut Session, command: &Command, error: &CommandError) {
+pub(crate) fn send_elsewhere(local: &mut Local, session: &mut Session, command: &Command, error: &CommandError) {
     if command.spec.name == "exec" {
         session.transaction = None;
+    }
+    if let Some(guest) = session.guest_mut() {
+        guest.stop = Some(quorate_route::Stop::Wait);
     }
     answer_error(local, session, Some(command), &error.wire());
 }

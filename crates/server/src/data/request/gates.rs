@@ -227,7 +227,14 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     if no_room && needs_memory(session, command, flags) {
         return Gate::Refused(CommandError::text("OOM command not allowed when used memory > 'maxmemory'."));
     }
-    if let Some(error) = refuse_write(data, published, command, writes) {
+    // On a replica, and while loading, the plain port lets only requests without data get this far.
+    let is_beside = || session.plain.is_some() && (published.role != Role::Primary || published.loading != Loading::No);
+    if let Some(error) = refuse_write(data, published, command, writes)
+        && !(session.front().is_some()
+            && session.is_subscriber()
+            && session.protocol == quorate_resp::Protocol::Resp2
+            && writes)
+    {
         return relay::divert(data, published, session, command, args).unwrap_or(Gate::Refused(error));
     }
     if session.protocol == quorate_resp::Protocol::Resp2 && session.is_subscriber() && !allowed_in_subscription(command)
@@ -239,6 +246,7 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     }
     if let Role::Replica(replica) = &published.role
         && !replica.gates_open
+        && !is_beside()
     {
         if let Some(diverted) = relay::divert(data, published, session, command, args) {
             return diverted;
@@ -251,6 +259,7 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     }
     match published.loading {
         Loading::No => {}
+        _ if is_beside() => {}
         Loading::Blocking if always_has(session, command, flags, Flags::LOADING) => {}
         Loading::Async if !flags.has(Flags::NO_ASYNC_LOADING) => {}
         Loading::Blocking | Loading::Async => {
@@ -368,7 +377,7 @@ pub(crate) fn refuse_write(
     None
 }
 
-fn allowed_in_subscription(command: &Command) -> bool {
+pub(crate) fn allowed_in_subscription(command: &Command) -> bool {
     matches!(
         command.full_name.as_str(),
         "ping"

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use quorate_cluster::{Address, Asked, Map, NodeEndpoint, Route};
 use quorate_commands::{Args, CommandError, Flags, Indices, Keys, Origin, Spec};
 use quorate_config::{Config, EndpointKind};
-use quorate_keyspace::{KeyView, Scope, Slot};
+use quorate_keyspace::{KeyView, Scope, Slot, SlotSet};
 
 use crate::data::clients::client::{Kind, Session};
 use crate::data::published::{Published, Role};
@@ -156,6 +156,9 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
         routed_keys(command, args).into_iter().for_each(|index| note(args.at(index)));
     }
     let Some(slot) = slot else { return Verdict::Here };
+    if is_split && session.plain.is_some() {
+        return judge_plain(routing, session, command, args);
+    }
     if is_split {
         return Verdict::Refused(CommandError::text(CROSS_SLOT));
     }
@@ -163,6 +166,7 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
     // The target may have the slot already. Durable writes promise that no read is old.
     let may_wait = may_write || data.commit_point.is_on();
     let verdict = match decide(routing, command, slot, asked, routing.speaks_otherwise(session)) {
+        Verdict::Refused(_) if session.plain.is_some() => judge_plain(routing, session, command, args),
         // A node that has sent the client here may know the next map already. Both would redirect it to each other.
         Verdict::Refused(_) if data.drivers().await_newer_map() => Verdict::Held,
         Verdict::Here if may_wait && routing.map.is_held(slot.index() as u16) => Verdict::Held,
@@ -176,6 +180,35 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
     // A request that waits is routed again.
     session.asking |= was_asking && matches!(verdict, Verdict::Held);
     verdict
+}
+
+/// Routes a request of the plain port that the normal port would refuse. It may use several slots, and needs no other shard to work.
+#[cold]
+fn judge_plain(routing: &Routing, session: &Session, command: &Command, args: Args<'_>) -> Verdict {
+    let (map, slots) = (&routing.map, slots_of(session, command, args));
+    let numbers = || slots.iter().map(|slot| slot.index() as u16);
+    if session.front().is_some() {
+        // The front has routed it by the same map.
+        Verdict::Here
+    } else if !map.may_serve || numbers().any(|slot| !map.is_ours(slot) || map.is_moving(slot)) {
+        Verdict::Refused(CommandError::text(TRY_AGAIN))
+    } else if numbers().any(|slot| map.is_held(slot)) {
+        Verdict::Held
+    } else {
+        Verdict::Here
+    }
+}
+
+/// The slots that decide where a request belongs. For EXEC, they are those of the queued commands.
+pub fn slots_of(session: &Session, command: &Command, args: Args<'_>) -> SlotSet {
+    if command.spec.name != "exec" {
+        return SlotSet::of_keys(routed_keys(command, args).into_iter().map(|index| args.at(index)));
+    }
+    let queue = session.transaction.iter().flat_map(|transaction| &transaction.queue);
+    SlotSet::of_keys(queue.flat_map(|queued| {
+        let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+        routed_keys(queued.command, Args::new(&words)).into_iter().map(|index| &*queued.words[index])
+    }))
 }
 
 /// Whether a request names a database.
@@ -411,6 +444,10 @@ pub fn elsewhere_for_script(
         CommandError::text("ERR Script attempted to access keys that do not hash to the same slot");
     let mut keys = routed_keys(command, args).into_iter().map(|index| Slot::of(args.at(index)));
     let slot = keys.next()?;
+    if session.plain.is_some() {
+        let is_here = |slot: u16| routing.map.is_ours(slot) || (routing.map.is_moving(slot) && routing.map.is_ok);
+        return (!keys.chain([slot]).all(|slot| is_here(slot.index() as u16))).then_some(NOT_LOCAL);
+    }
     if keys.any(|other| other != slot) {
         return Some(CROSS);
     }

@@ -55,9 +55,13 @@ impl Worker {
                 self.thread.data.mail(OBSERVERS, Mail::Message { clients, message });
                 continue;
             }
-            // The message may tell of a change.
+            if session.plain.is_some() && !message.is_for_plain(&session, &self.thread.local.published) {
+                continue;
+            }
+            if session.front().is_some() { session.outlast_role(self.thread.data.commit_point.roles()); }
+// The message may tell of a change.
             session.shows_data |= !session.hears_only_hellos();
-            let protocol = session.protocol;
+            let protocol = if session.guest().is_some() { quorate_resp::Protocol::Resp3 } else { session.protocol };
             message.write(&mut session.out, protocol);
             self.weigh(&found);
             self.queue_write(&found);
@@ -69,6 +73,7 @@ impl Worker {
 fn is_at_rest(session: &Session) -> bool {
     session.authenticated
         && session.kind == Kind::Normal
+        && session.plain.is_none()
         && session.replies == ReplyMode::On
         && session.transaction.is_none()
         && session.watch.is_none()

@@ -13,7 +13,7 @@ impl Deadline {
     pub(super) fn of(session: &Session) -> Deadline {
         match &session.blocked {
             Some(Blocked::OnKeys { until, .. } | Blocked::OnAnswer { until }) => Deadline(*until),
-            Some(Blocked::OnPause | Blocked::OnDisk) | None => Deadline(None),
+            Some(Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink) | None => Deadline(None),
         }
     }
 

@@ -15,7 +15,7 @@ impl Worker {
     pub(super) fn count_if_blocked(&mut self, client: &Client) {
         let Thread { presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
-        if session.blocked.is_some() {
+        if session.counts_as_blocked() {
             local.stats.gauges.blocked.add(1);
         }
         if session.interest() != session.counted {
@@ -32,7 +32,7 @@ impl Worker {
         let (mut subscribers, mut watchers, mut cautious) = (0, 0, 0);
         for client in clients {
             let mut session = presence.session(client);
-            blocked += i64::from(session.blocked.is_some());
+            blocked += i64::from(session.counts_as_blocked());
             input = input.max(session.input.len());
             output = output.max(session.pending());
             let interest = session.interest();

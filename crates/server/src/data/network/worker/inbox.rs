@@ -25,6 +25,8 @@ use crate::os::log;
 /// lines of the CPU's cache.
 const SHARE: usize = 16_000;
 const _: () = assert!(BATCH * SHARE <= INBOX);
+/// A client of the plain port whose request is at another node is not read while its input has this many bytes.
+const FORWARDED_MAX: usize = READ;
 /// Size of the inbox, bytes.
 const INBOX: usize = 4 * READ;
 
@@ -205,7 +207,7 @@ impl Worker {
     }
 
     /// Reads a client's input and runs it at once; `ended` is true if the client has closed its side.
-    pub(super) fn read(&mut self, client: &Arc<Client>, ended: bool) {
+    pub(crate) fn read(&mut self, client: &Arc<Client>, ended: bool) {
         loop {
             let Thread { presence, local, now, .. } = &mut self.thread;
             let mut session = presence.session(client);
@@ -213,6 +215,16 @@ impl Worker {
                 return self.close(client);
             }
             let fresh = session.input.is_empty();
+            if !fresh
+                && matches!(session.blocked, Some(Blocked::OnLink))
+                && session.input.len() >= FORWARDED_MAX
+                && let Some(front) = session.front_mut()
+            {
+                front.has_unread = true;
+                session.ended_while_held |= ended;
+                // Nobody would get the element for which it waits.
+                return if ended && !is_forwarding(&session) { self.close(client) } else { self.queue_write(client) };
+            }
             let room = if fresh { READ } else { room_behind(&mut session.input) };
             let result = if fresh {
                 (&session.socket).read(&mut self.scratch)
@@ -277,7 +289,7 @@ pub(super) fn is_condemned(client: &Client, session: &Session) -> bool {
 #[inline(always)]
 fn received(session: &mut Session, result: io::Result<usize>, stats: &Statistics, now: Now) -> Received {
     match result {
-        Ok(0) if matches!(session.blocked, Some(Blocked::OnDisk)) => {
+        Ok(0) if matches!(session.blocked, Some(Blocked::OnDisk)) || is_forwarding(session) => {
             session.ended_while_held = true;
             Received::Nothing
         }
@@ -307,6 +319,12 @@ fn received(session: &mut Session, result: io::Result<usize>, stats: &Statistics
         }
         Ok(0) | Err(_) => Received::End,
     }
+}
+
+/// Whether a client of the plain port waits for a reply that will come soon. Its requests run even if it has closed its side.
+#[cold]
+fn is_forwarding(session: &Session) -> bool {
+    matches!(session.blocked, Some(Blocked::OnLink)) && session.front().is_some_and(|front| !front.is_blocked())
 }
 
 /// The result of a read from a client's socket.

@@ -24,7 +24,7 @@ const STRANGERS_REPLIES: usize = (16 << 10) + STRANGERS_OUTPUT;
 
 impl Worker {
     #[inline]
-    pub(super) fn queue_write(&mut self, client: &Arc<Client>) {
+    pub(crate) fn queue_write(&mut self, client: &Arc<Client>) {
         let mut session = self.thread.presence.session(client);
         if !session.queued_for_write && (session.pending() > 0 || session.closing.is_some()) {
             session.queued_for_write = true;
@@ -95,6 +95,8 @@ impl Worker {
         let finished = session.pending() == 0;
         if session.closing == Some(Closing::Now) || (session.closing == Some(Closing::AfterReplies) && finished) {
             self.close(client);
+        } else if !finished && session.held.is_none() && session.guest().is_some() {
+            self.pass_output(client);
         } else if !finished {
             self.check_output(client);
         } else if session.observes {
@@ -116,7 +118,7 @@ impl Worker {
     }
 
     /// Closes a client whose pending output exceeds a limit.
-    pub(super) fn check_output(&mut self, client: &Arc<Client>) {
+    pub(crate) fn check_output(&mut self, client: &Arc<Client>) {
         if self.keeps_limits(client) && !self.thread.presence.session(client).write_blocked {
             self.queue_write(client);
         }

@@ -84,6 +84,9 @@ impl Worker {
         let mut session = self.thread.presence.session(client);
         request.append(&mut session.input);
         session.input = request;
+        if let Some(guest) = session.guest_mut() {
+            guest.has_new_request = true;
+        }
         // It may have begun to read the next request.
         session.parser = RequestParser::default();
     }

@@ -25,7 +25,7 @@ const AHEAD: usize = 1 << 20;
 
 impl Worker {
     /// Runs the requests that a client has sent while it was blocked.
-    pub(super) fn go_on(&mut self, client: &Arc<Client>) {
+    pub(crate) fn go_on(&mut self, client: &Arc<Client>) {
         if self.thread.presence.session(client).kind == Kind::Primary {
             return self.follow_on(client, false);
         }
@@ -212,6 +212,7 @@ impl Worker {
     ) -> Step {
         let session = self.thread.presence.session(client);
         match session.kind {
+            Kind::Normal => {}
             Kind::Primary => {
                 let step = stream::request(&mut self.thread, client, words, bytes);
                 self.count_if_blocked(client);
@@ -227,10 +228,12 @@ impl Worker {
         if words.is_empty() {
             return Step::Done;
         }
-        let (before, is_tracker) = (Deadline::of(&session), session.tracking.is_some());
+        let (before, is_plain) = (Deadline::of(&session), session.plain.is_some());
+        let is_special = is_plain | session.tracking.is_some();
         let raw = is_multibulk.then_some(bytes);
-        let step = match is_tracker {
+        let step = match is_special {
             false => dispatch::request(&mut self.thread, client, words, raw, place),
+            true if is_plain => self.request_of_plain(client, words, raw, place),
             true => self.request_of_tracker(client, words, raw, place),
         };
         self.count_if_blocked(client);

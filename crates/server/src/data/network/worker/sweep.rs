@@ -38,8 +38,11 @@ impl Worker {
         for client in clients {
             let mut session = self.thread.presence.session(&client);
             let idle = self.thread.now.mono.since(session.active_at).as_secs();
-            let may_time_out =
-                session.kind == Kind::Normal && session.blocked.is_none() && !session.is_subscriber() && !session.aside;
+            let may_time_out = session.kind == Kind::Normal
+                && session.blocked.is_none()
+                && !session.is_subscriber()
+                && !session.aside
+                && session.guest().is_none();
             if client.condemned.load(Ordering::Acquire) || (timeout > 0 && may_time_out && idle > timeout) {
                 self.close(&client);
                 continue;
@@ -70,13 +73,16 @@ impl Worker {
         }
     }
 
-    pub(super) fn close(&mut self, client: &Arc<Client>) {
+    pub(crate) fn close(&mut self, client: &Arc<Client>) {
         if !self.thread.net.clients.remove(client.id) {
             return;
         }
         self.thread.data.clients.lock().remove(&client.id);
         if let Some(blocked) = self.thread.presence.session(client).blocked.take() {
             self.unblock(client, blocked);
+        }
+        if let Some(plain) = self.thread.presence.session(client).plain.take() {
+            self.forget_plain(client, &plain);
         }
         let Thread { data, presence, local, scope, net, .. } = &mut self.thread;
         let (mut session, locker) = presence.split(client);
@@ -122,7 +128,7 @@ impl Worker {
     /// Ends the wait of a client that is being closed.
     fn unblock(&mut self, client: &Client, blocked: Blocked) {
         let data = &self.thread.data;
-        if !matches!(blocked, Blocked::OnDisk) {
+        if !matches!(blocked, Blocked::OnDisk | Blocked::OnLink) {
             self.thread.local.stats.gauges.blocked.add(-1);
         }
         match blocked {
@@ -138,7 +144,7 @@ impl Worker {
                 }
                 data.drivers().abandon_wait(client.id);
             }
-            Blocked::OnPause | Blocked::OnDisk => {}
+            Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink => {}
         }
     }
 }

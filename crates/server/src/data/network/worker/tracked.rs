@@ -65,7 +65,7 @@ impl Worker {
 
     /// Runs a request of a client that tracks keys.
     #[cold]
-    pub(super) fn request_of_tracker(
+    pub(crate) fn request_of_tracker(
         &mut self,
         client: &Arc<Client>,
         words: &[&[u8]],

@@ -1,0 +1,52 @@
+//! The plain port, at which a primary with replicas or a whole cluster looks like one standalone server.
+
+use std::time::Duration;
+
+use crate::config::{from_millis, millis};
+use crate::quantity::decimal;
+use crate::spec::{Flags, NO_UNIT, Spec, number};
+
+#[derive(Debug, Clone, PartialEq)]
+pub struct Plain {
+    /// `plain-port`; 0 disables it.
+    pub port: u16,
+    /// `plain-tls-port`; 0 disables it.
+    pub tls_port: u16,
+    /// `plain-wait-limit`: how long a request waits for a primary.
+    pub wait_limit: Duration,
+}
+
+impl Plain {
+    pub fn is_on(&self) -> bool {
+        self.port > 0 || self.tls_port > 0
+    }
+}
+
+impl Default for Plain {
+    fn default() -> Plain {
+        // redis-py gives up after 5 s.
+        Plain { port: 0, tls_port: 0, wait_limit: Duration::from_secs(4) }
+    }
+}
+
+pub(super) static TABLE: &[Spec] = &[
+    number("plain-port", decimal(0, 65535), |c| c.plain.port.into(), |c, n| c.plain.port = n as u16)
+        .is(Flags::IMMUTABLE)
+        .ours()
+        .takes(NO_UNIT)
+        .means("The TCP port at which [the whole deployment looks like one server](plain-port.md). 0 is off."),
+    number("plain-tls-port", decimal(0, 65535), |c| c.plain.tls_port.into(), |c, n| c.plain.tls_port = n as u16)
+        .is(Flags::IMMUTABLE)
+        .ours()
+        .takes(NO_UNIT)
+        .means("The same for clients with TLS. 0 is off."),
+    number(
+        "plain-wait-limit",
+        decimal(100, 3_600_000),
+        |c| millis(c.plain.wait_limit),
+        |c, n| c.plain.wait_limit = from_millis(n),
+    )
+    .ours()
+    .takes("milliseconds")
+    .means("How long a request on the plain port waits during a failover or a slot move. Then it gets LOADING."),
+];

@@ -1,0 +1,153 @@
+//! Tests the plain port while primaries change, hang and die, and while slots move.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use quorate_interop::await_that;
+use quorate_interop::plain::{Nodes, Talk};
+use quorate_interop::shards::ask;
+
+/// No slow machine makes a request give up.
+const PATIENT: [&str; 2] = ["--plain-wait-limit", "50000"];
+/// A reply that was wrongly sent comes within this time.
+const A_MOMENT: Duration = Duration::from_millis(150);
+
+/// Increments `keys` through a gateway while `work` runs. No request may fail, be lost or run twice.
+fn count_during(mut talk: Talk, keys: &[&str], work: impl FnOnce(&dyn Fn())) {
+    struct Stop<'a>(&'a AtomicBool);
+    impl Drop for Stop<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let (stops, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
+    let requests = keys.iter().map(|key| format!("INCR {key}")).collect::<Vec<_>>().join("; ");
+    std::thread::scope(|scope| {
+        let _stop = Stop(&stops);
+        let counter = scope.spawn(|| {
+            while !stops.load(Ordering::Relaxed) {
+                let expected = vec![(rounds.load(Ordering::Relaxed) + 1).to_string(); keys.len()].join("; ");
+                assert_eq!(talk.ask(&requests), expected);
+                rounds.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+        let go_on = || {
+            let before = rounds.load(Ordering::Relaxed);
+            await_that("requests are answered", || {
+                rounds.load(Ordering::Relaxed) > before + 10 || counter.is_finished()
+            });
+        };
+        go_on();
+        work(&go_on);
+        go_on();
+    });
+}
+
+#[test]
+fn requests_follow_a_handover_and_blocked_clients_stay_blocked() {
+    let nodes = Nodes::replicated(2, &PATIENT);
+    let [mut near, mut far, mut watcher] = [0, 2, 2].map(|node| nodes.connect(node));
+    near.send("BLPOP near 0");
+    far.send("XREAD BLOCK 0 STREAMS far $");
+    assert_eq!(watcher.ask("WATCH w"), "OK");
+    await_that("both are blocked", || nodes.figure(0, "blocked_clients") == 2);
+    count_during(nodes.connect(0), &["x"], |_| {
+        count_during(nodes.connect(2), &["y", "z"], |_| {
+            assert_eq!(ask(nodes.node(0), &format!("FAILOVER TO 127.0.0.1 {}", nodes.node(1).port())), "OK");
+            await_that("the replica leads", || ask(nodes.node(1), "INFO replication").contains("role:master"));
+        });
+    });
+    assert_eq!(watcher.ask("MULTI; SET w 1; EXEC; RPUSH near 1; XADD far 1-1 f v"), "OK; QUEUED; nil; 1; 1-1");
+    assert_eq!([near.hear(), far.hear()], ["[near 1]", "[[far [[1-1 [f v]]]]]"]);
+}
+
+#[test]
+fn a_silent_primary_gives_loading_only_to_requests_that_were_not_done() {
+    let mut nodes = Nodes::replicated(1, &PATIENT);
+    let [mut writer, mut reader, mut late] = [(); 3].map(|()| nodes.connect(1));
+    assert_eq!(writer.ask("SET k 1; WAIT 1 0"), "OK; 1");
+    // Both requests are at the primary when it dies.
+    assert_eq!(ask(nodes.node(0), "CLIENT PAUSE 60000"), "OK");
+    let read = nodes.figure(1, "plain_delayed_requests");
+    writer.send("INCR k");
+    reader.send("GET k");
+    await_that("the gateway has sent both", || ask(nodes.node(1), "CLIENT LIST").matches("cmd=incr").count() == 1);
+    nodes.kill(0);
+    assert_eq!(writer.hear(), "closed");
+    await_that("the read waits", || nodes.figure(1, "plain_delayed_requests") > read);
+    assert_eq!(reader.hear_within(A_MOMENT), None);
+    assert_eq!(ask(nodes.node(1), "CONFIG SET plain-wait-limit 100"), "OK");
+    assert!(reader.hear().starts_with("LOADING The request was not done"));
+    let replies = late.ask("INCR k; MULTI; INCR k; EXEC; PING");
+    assert!(replies.matches("LOADING").count() == 2 && replies.ends_with("PONG"), "{replies}");
+    assert!(late.ask("INFO").contains("role:master"));
+    assert_eq!(ask(nodes.node(1), "CONFIG SET plain-wait-limit 50000"), "OK");
+    late.send("INCR k");
+    assert_eq!(ask(nodes.node(1), "REPLICAOF NO ONE"), "OK");
+    assert_eq!((late.hear(), nodes.figure(1, "plain_unknown_outcomes")), ("2".into(), 1));
+}
+
+#[test]
+fn forwarded_replies_and_events_wait_for_the_sync_set() {
+    let options = ["--sync-replication", "yes", "--min-sync-replicas", "2", "--notify-keyspace-events", "K$"];
+    let nodes = Nodes::replicated(2, &[&PATIENT[..], &options].concat());
+    let [mut writer, mut reader, mut listener, mut hasty] = [(); 4].map(|()| nodes.connect(1));
+    await_that("all are in the sync set", || nodes.figure(0, "sync_repl_members") == 3);
+    assert_eq!(writer.ask("SET k 0"), "OK");
+    assert_eq!(listener.ask("SUBSCRIBE __keyspace@0__:k"), "[subscribe __keyspace@0__:k 1]");
+    await_that("the primary knows the subscriber", || writer.ask("PUBSUB NUMSUB __keyspace@0__:k").ends_with(" 1]"));
+    assert_eq!(hasty.ask("CLIENT SYNC-REPLICATION OFF"), "OK");
+    nodes.signal(2, "STOP");
+    writer.send("SET k 1");
+    // The replies that wait don't stall the link.
+    await_that("the primary has the write", || hasty.ask("GET k") == "1");
+    reader.send("GET k");
+    assert_eq!([&mut writer, &mut reader, &mut listener].map(|talk| talk.hear_within(A_MOMENT)), [None, None, None]);
+    nodes.signal(2, "CONT");
+    assert_eq!([writer.hear(), reader.hear(), listener.hear()], ["OK", "1", "[message __keyspace@0__:k set]"]);
+}
+
+#[test]
+fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
+    let mut nodes = Nodes::cluster(3, 0, &[&PATIENT[..], &["--cluster-node-timeout", "1500"]].concat());
+    let [mut blocked, mut other] = [0, 2].map(|node| nodes.connect(node));
+    let id = |node| ask(nodes.node(node), "CLUSTER MYID");
+    blocked.send("BLPOP {b}list 0");
+    await_that("it is blocked", || nodes.figure(0, "blocked_clients") == 1);
+    count_during(nodes.connect(0), &["{b}1", "{b}2", "c"], |go_on| {
+        assert_eq!(ask(nodes.node(0), &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(1))), "OK");
+        await_that("the slot has moved", || {
+            assert_eq!(other.ask("DBSIZE"), "3");
+            ask(nodes.node(0), "GET {b}1").starts_with("MOVED")
+        });
+        // It returns key by key.
+        assert_eq!(ask(nodes.node(0), &format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(1))), "OK");
+        assert_eq!(ask(nodes.node(1), &format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(0))), "OK");
+        for key in ["{b}1", "{b}2"] {
+            assert_eq!(ask(nodes.node(1), &format!("MIGRATE 127.0.0.1 {} {key} 0 50000", nodes.node(0).port())), "OK");
+            go_on();
+        }
+        (0..3)
+            .for_each(|node| assert_eq!(ask(nodes.node(node), &format!("CLUSTER SETSLOT 3300 NODE {}", id(0))), "OK"));
+    });
+    assert_eq!((other.ask("RPUSH {b}list 1"), blocked.hear()), ("1".into(), "[{b}list 1]".into()));
+
+    nodes.kill(1);
+    await_that("the cluster is down", || ask(nodes.node(0), "GET b").starts_with("CLUSTERDOWN"));
+    blocked.send("GET c");
+    assert_eq!(other.ask("SET b 1; SET a 2; EVAL return(redis.call('get',KEYS[1])) 1 b"), "OK; OK; 1");
+    assert_eq!(ask(nodes.node(0), "CONFIG SET plain-wait-limit 100"), "OK");
+    assert!(blocked.hear().starts_with("LOADING"));
+    assert!(other.ask("CONFIG SET maxmemory-samples 7").starts_with("ERR The command succeeded on 2 of 3 nodes"));
+}
+
+#[test]
+fn a_busy_script_of_the_primary_is_killed_through_a_replica() {
+    let nodes = Nodes::replicated(1, &["--busy-reply-threshold", "20", "--network-threads", "1"]);
+    let [mut runner, mut other] = [(); 2].map(|()| nodes.connect(1));
+    runner.0.push(&["EVAL", "while true do end", "0"]);
+    runner.0.flush().unwrap();
+    await_that("the script is busy", || other.ask("GET a").starts_with("BUSY"));
+    assert_eq!(other.ask("SCRIPT KILL"), "OK");
+    assert!(runner.hear().contains("killed"));
+}

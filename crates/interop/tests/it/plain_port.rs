@@ -1,0 +1,282 @@
+//! Tests that the plain port looks like one server while nothing fails.
+//!
+//! With three shards, the tags `{b}` and `{f}` are on the first, `{c}` is on the second, and `{a}` on the third.
+
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::{Shutdown, SocketAddr, TcpStream};
+
+use quorate_client::{Client, Reply};
+use quorate_interop::certificates::Authority;
+use quorate_interop::plain::{Nodes, Talk};
+use quorate_interop::shards::ask;
+use quorate_interop::{Server, TIMEOUT, await_data, await_that, free_port};
+
+/// Each check runs through each of these gateways.
+fn is_one_server(nodes: &Nodes, gateways: [usize; 2]) {
+    let checks = [keys, transactions, blocking, walks, scripts, messages, tracking, users, clients, role];
+    for (check, [first, second]) in
+        checks.iter().flat_map(|check| [(check, gateways), (check, [gateways[1], gateways[0]])])
+    {
+        let (mut one, mut other) = (nodes.connect(first), nodes.connect(second));
+        assert_eq!(one.ask("FLUSHALL"), "OK");
+        check(&mut one, &mut other);
+        assert_eq!((one.ask("RESET"), other.ask("RESET")), ("RESET".into(), "RESET".into()));
+    }
+    half_closed(nodes.plain_ports[gateways[0]]);
+}
+
+fn keys(one: &mut Talk, other: &mut Talk) {
+    assert_eq!(
+        one.ask("SET a 1; PING; INCR b; INCR b; SET c 3; NOSUCH; GET a").replace("NOSUCH", ""),
+        "OK; PONG; 1; 2; OK; ERR unknown command '', with args beginning with: ; 1"
+    );
+    assert_eq!(other.ask("GET b; SELECT 15; GET b; SET b 9; SELECT 0; GET b"), "2; OK; nil; OK; OK; 2");
+    assert_eq!(one.ask("MSET b 5 f 6; MGET b f; RENAME b f; GET f"), "OK; [5 6]; OK; 5");
+    one.send("CLIENT REPLY SKIP; INCR a; CLIENT REPLY OFF; INCR c; INCR f; CLIENT REPLY ON; GET a; GET c; GET f");
+    assert_eq!([(); 4].map(|()| one.hear()), ["OK", "2", "4", "6"]);
+    assert!(other.ask("HELLO 3").contains("mode standalone role master"));
+    assert_eq!(other.ask("HSET {a}h x 1; HGETALL {a}h"), "1; %[x 1]");
+    let large = "v".repeat(700_000);
+    assert!(one.ask(&format!("SET a {large}; SET c {large}; GET a; STRLEN c")) == format!("OK; OK; {large}; 700000"));
+}
+
+fn transactions(one: &mut Talk, other: &mut Talk) {
+    assert_eq!(one.ask("MULTI; INCR b; SELECT 2; INCR f; EXEC; GET f"), "OK; QUEUED; QUEUED; QUEUED; [1 OK 1]; 1");
+    assert_eq!(one.ask("SELECT 0; WATCH c; GET c"), "OK; OK; nil");
+    assert_eq!(other.ask("SET c 1"), "OK");
+    assert_eq!(one.ask("MULTI; INCR c; EXEC; WATCH c; MULTI; INCR c; EXEC"), "OK; QUEUED; nil; OK; OK; QUEUED; [2]");
+    assert_eq!(one.ask("WATCH c; UNWATCH; INCR c; MULTI; INCR c; EXEC"), "OK; OK; 3; OK; QUEUED; [4]");
+    assert!(one.ask("MULTI; INCR c; GET; EXEC; GET c").ends_with("because of previous errors.; 4"));
+}
+
+fn await_blocked(talk: &mut Talk) {
+    await_that("a client is blocked", || talk.ask("INFO clients").contains("blocked_clients:1\r"));
+}
+
+fn blocking(one: &mut Talk, other: &mut Talk) {
+    let id = one.ask("CLIENT ID");
+    one.send("BLMOVE b f LEFT RIGHT 0; LLEN f");
+    await_blocked(other);
+    assert_eq!(other.ask("RPUSH b job"), "1");
+    assert_eq!([one.hear(), one.hear(), one.ask("BRPOP a 0.01")], ["job", "1", "nil"]);
+    one.send("BRPOP a 0");
+    await_that("it is unblocked", || other.ask(&format!("CLIENT UNBLOCK {id}")) == "1");
+    assert_eq!(one.hear(), "nil");
+}
+
+fn walks(one: &mut Talk, other: &mut Talk) {
+    let names: BTreeSet<String> = (0..300).map(|number| format!("{{{}}}{number}", number % 7)).collect();
+    one.ask(&names.iter().map(|name| format!("SET {name} 1")).collect::<Vec<_>>().join("; "));
+    let words = |reply: &str| {
+        reply.split([' ', '[', ']']).filter(|word| !word.is_empty()).map(str::to_owned).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        (other.ask("DBSIZE"), BTreeSet::from_iter(words(&other.ask("KEYS *")))),
+        ("300".to_owned(), names.clone())
+    );
+    assert!(names.contains(&other.ask("RANDOMKEY")));
+    await_that("INFO has all keys", || other.ask("INFO").contains("db0:keys=300,"));
+    let (mut cursor, mut found) = ("0".to_owned(), BTreeSet::new());
+    for round in 0..300 {
+        // A cursor works at any gateway.
+        let mut reply = words(&[&mut *one, &mut *other][round % 2].ask(&format!("SCAN {cursor}")));
+        cursor = reply.remove(0);
+        found.extend(reply);
+        if cursor == "0" {
+            break;
+        }
+    }
+    assert_eq!((cursor.as_str(), found), ("0", names));
+}
+
+fn scripts(one: &mut Talk, other: &mut Talk) {
+    let name = one.ask("SCRIPT LOAD return(redis.call('incr',KEYS[1]))");
+    assert_eq!(other.ask(&format!("EVALSHA {name} 1 a; EVALSHA {name} 1 b; EVALSHA {name} 1 c")), "1; 1; 1");
+    assert_eq!(other.ask("SCRIPT FLUSH"), "OK");
+    assert!(one.ask(&format!("EVALSHA {name} 1 a")).starts_with("NOSCRIPT"));
+    assert_eq!(
+        one.ask(&format!("EVAL return(redis.call('incr',KEYS[1])) 1 a; EVALSHA {name} 1 b; EVALSHA {name} 1 c")),
+        "2; 2; 2"
+    );
+    // This error is the script's own, so the request must not run again.
+    assert_eq!(one.ask("EVAL redis.call('incr',KEYS[1]);return{err='ASK\\0321\\032x'} 1 a; GET a"), "ASK 1 x; 3");
+    let library =
+        "#!lua name=lib\nredis.register_function('read', function(keys) return redis.call('get', keys[1]) end)";
+    assert_eq!(one.0.call(&["FUNCTION", "LOAD", "REPLACE", library]).unwrap(), Reply::Bulk(b"lib".to_vec()));
+    assert_eq!(other.ask("FCALL read 1 a; FCALL read 1 b; FCALL read 1 c"), "3; 2; 2");
+}
+
+fn messages(one: &mut Talk, other: &mut Talk) {
+    assert_eq!(
+        one.ask("SUBSCRIBE news; PSUBSCRIBE __keyspace@0__:*; SSUBSCRIBE a"),
+        "[subscribe news 1]; [psubscribe __keyspace@0__:* 2]; [ssubscribe a 1]"
+    );
+    await_that("each primary counts the subscriber", || {
+        other.ask("PUBSUB NUMSUB news; PUBSUB SHARDNUMSUB a") == "[news 1]; [a 1]"
+    });
+    assert_eq!((other.ask("PUBLISH news 1"), one.hear()), ("1".into(), "[message news 1]".into()));
+    assert_eq!((other.ask("SPUBLISH a 2"), one.hear()), ("1".into(), "[smessage a 2]".into()));
+    assert_eq!(other.ask("CONFIG SET notify-keyspace-events K$"), "OK");
+    for key in ["a", "b", "c"] {
+        assert_eq!(
+            (other.ask(&format!("SET {key} 1")), one.hear()),
+            ("OK".into(), format!("[pmessage __keyspace@0__:* __keyspace@0__:{key} set]"))
+        );
+    }
+    // No message has come twice.
+    assert_eq!((other.ask("PUBLISH news 3"), one.hear()), ("1".into(), "[message news 3]".into()));
+    assert!(one.ask("SET a 1").starts_with("ERR Can't execute 'set'"));
+    assert_eq!(one.ask("UNSUBSCRIBE"), "[unsubscribe news 1]");
+    await_that("no primary counts it", || other.ask("PUBSUB NUMSUB news") == "[news 0]");
+    assert_eq!(other.ask("CONFIG SET notify-keyspace-events "), "OK");
+}
+
+fn tracking(one: &mut Talk, other: &mut Talk) {
+    one.ask("HELLO 3");
+    assert_eq!(one.ask("CLIENT TRACKING ON; GET a; GET b; GET c"), "OK; nil; nil; nil");
+    for key in ["a", "b", "c"] {
+        assert_eq!((other.ask(&format!("SET {key} 1")), one.hear()), ("OK".into(), format!(">[invalidate [{key}]]")));
+    }
+    assert_eq!(one.ask("CLIENT TRACKING OFF; CLIENT TRACKING ON BCAST NOLOOP; SET f 1"), "OK; OK; OK");
+    for key in ["a", "b", "c"] {
+        assert_eq!((other.ask(&format!("SET {key} 2")), one.hear()), ("OK".into(), format!(">[invalidate [{key}]]")));
+    }
+}
+
+fn users(one: &mut Talk, other: &mut Talk) {
+    assert_eq!(one.ask("ACL SETUSER app on >secret ~a ~b +@all -incr"), "OK");
+    assert_eq!(other.ask("AUTH app secret; SET a 1; SET b 1"), "OK; OK; OK");
+    assert!(other.ask("GET a; GET c").starts_with("1; NOPERM"));
+    assert!(other.ask("EVAL return(redis.call('incr',KEYS[1])) 1 a").contains("no permissions to run the 'incr'"));
+    assert_eq!(one.ask("ACL SETUSER app +incr"), "OK");
+    assert_eq!(other.ask("EVAL return(redis.call('incr',KEYS[1])) 1 a"), "2");
+    assert_eq!(
+        (one.ask("CONFIG SET maxmemory-samples 7"), other.ask("CONFIG GET maxmemory-samples")),
+        ("OK".into(), "[maxmemory-samples 7]".into())
+    );
+    assert!(one.ask("CONFIG SET port 1").contains("about one node"));
+}
+
+fn clients(one: &mut Talk, other: &mut Talk) {
+    let id = other.ask("CLIENT ID");
+    assert_eq!(other.ask("CLIENT SETNAME worker; GET a; GET b; GET c"), "OK; nil; nil; nil");
+    let list = one.ask("CLIENT LIST");
+    assert!(
+        list.matches("name=worker").count() == 1 && list.contains(&format!("id={id} ")) && !list.contains("flags=S"),
+        "{list}"
+    );
+    assert_eq!(other.ask("MONITOR"), "OK");
+    for key in ["a", "b", "c"] {
+        assert_eq!(one.ask(&format!("SET {key} 1")), "OK");
+        assert!(other.hear().ends_with(&format!("\"SET\" \"{key}\" \"1\"")));
+    }
+}
+
+fn role(one: &mut Talk, _: &mut Talk) {
+    let info = one.ask("INFO");
+    assert!(
+        ["role:master", "connected_slaves:0", "redis_mode:standalone", "cluster_enabled:0"]
+            .iter()
+            .all(|line| info.contains(line)),
+        "{info}"
+    );
+    assert!(one.ask("ROLE").starts_with("[master ") && one.ask("CLUSTER SLOTS").contains("cluster support disabled"));
+    assert!(one.ask("REPLICAOF NO ONE").contains("normal port") && one.ask("GATEWAY HELLO 1").contains("normal port"));
+}
+
+/// `echo ... | nc` closes its side before the first reply.
+fn half_closed(port: u16) {
+    let (mut stream, mut replies) = (TcpStream::connect(("127.0.0.1", port)).unwrap(), String::new());
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(b"INCR {a}n\r\nINCR {b}n\r\nPING\r\nINCR {c}n\r\n").unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    stream.read_to_string(&mut replies).unwrap();
+    assert_eq!(replies, ":1\r\n:1\r\n+PONG\r\n:1\r\n");
+}
+
+#[test]
+fn a_primary_with_replicas_is_one_server() {
+    let nodes = Nodes::replicated(2, &[]);
+    is_one_server(&nodes, [1, 2]);
+    is_one_server(&nodes, [0, 1]);
+    assert_eq!(nodes.connect(1).ask("SET a 1; WAIT 2 0"), "OK; 2");
+    assert!(nodes.figure(1, "plain_forwarded_requests") > 300);
+    await_that("the guests are closed", || (0..3).all(|node| nodes.figure(node, "plain_guests") == 0));
+}
+
+#[test]
+fn a_cluster_is_one_server_and_logs_slot_by_slot() {
+    let nodes = Nodes::cluster(
+        3,
+        1,
+        &["--cluster-secret", "0123456789abcdef0123456789abcdef", "--enable-debug-command", "yes"],
+    );
+    is_one_server(&nodes, [0, 4]);
+    assert!(
+        ask(nodes.node(0), "GET a").starts_with("MOVED") && ask(nodes.node(0), "MGET b f").starts_with("CROSSSLOT")
+    );
+
+    let (mut talk, mut log) = (nodes.connect(1), Talk(nodes.node(3).connect()));
+    assert_eq!((talk.ask("FLUSHALL; WAIT 1 0"), log.ask("MONITOR")), ("OK; 1".into(), "OK".into()));
+    let requests = "MSET b 1 f 2; DEL b f; RPUSH b x y; LMOVE b f LEFT RIGHT; RPOPLPUSH b f; RENAME f b; SADD {b}s 1 2; SMOVE {b}s {f}s 1; \
+                    SUNIONSTORE {b}u {b}s {f}s; COPY b f DB 3; LMPOP 2 f b LEFT; ZADD {b}z 1 m 2 n; ZMPOP 2 {f}z {b}z MIN; SET b end";
+    assert!(!talk.ask(requests).contains("ERR"));
+    for line in std::iter::repeat_with(|| log.hear()).take_while(|line| !line.ends_with("\"end\"")) {
+        let has = |tag: char| line.contains(&format!("\"{tag}\"")) || line.contains(&format!("\"{{{tag}}}"));
+        assert!(!(has('b') && has('f')), "{line}");
+    }
+    await_data("the replica has the same keys", || {
+        ask(nodes.node(0), "DEBUG DIGEST") == ask(nodes.node(3), "DEBUG DIGEST")
+    });
+}
+
+#[test]
+fn clients_and_links_use_tls_and_passwords() {
+    let authority = Authority::new();
+    authority.issue("node");
+    let [primary_port, replica_port, plain_port] = [(); 3].map(|()| free_port());
+    let start = |port, more: &[&str]| {
+        let tls = authority.options("node", Some(port));
+        let login = ["--tls-replication", "yes", "--requirepass", "secret", "--masterauth", "secret"];
+        Server::start(&[&tls.iter().map(String::as_str).collect::<Vec<_>>(), &login[..], more].concat())
+    };
+    let primary = start(primary_port, &[]);
+    let replica = start(
+        replica_port,
+        &["--replicaof", "127.0.0.1", &primary_port.to_string(), "--plain-tls-port", &plain_port.to_string()],
+    );
+    let address = SocketAddr::new(replica.address().ip(), plain_port);
+    let mut talk = Talk(Client::connect_over(address, Some(&authority.client(Some("node"))), TIMEOUT).unwrap());
+    assert!(talk.ask("GET a").starts_with("NOAUTH"));
+    let large = "v".repeat(300_000);
+    assert_eq!(talk.ask("AUTH secret"), "OK");
+    assert!(talk.ask(&format!("SET a {large}; GET a")) == format!("OK; {large}"));
+
+    let mut stranger = Talk(primary.connect());
+    assert!(stranger.ask("GATEWAY HELLO 1; GATEWAY OPEN LINK x y").contains("; NOPERM A link needs"));
+    assert_eq!(stranger.ask("AUTH secret; ACL SETUSER app on nopass +@all ~app:*; AUTH app x"), "OK; OK; OK");
+    assert!(stranger.ask("GATEWAY HELLO 1; GATEWAY OPEN COMMANDS x y").contains("; NOPERM A link needs"));
+}
+
+#[test]
+fn a_link_must_prove_the_secret_and_a_password_needs_a_login_for_links() {
+    let server = Server::start(&[
+        "--cluster-enabled",
+        "yes",
+        "--cluster-port",
+        &free_port().to_string(),
+        "--cluster-secret",
+        &"s".repeat(32),
+    ]);
+    assert!(
+        Talk(server.connect()).ask("GATEWAY HELLO 1; GATEWAY OPEN LINK x y").ends_with("Give all nodes the same one")
+    );
+    let folder = tempfile::tempdir().unwrap();
+    let options =
+        ["server", "--port", &free_port().to_string(), "--plain-port", &free_port().to_string(), "--requirepass", "x"];
+    let ended =
+        std::process::Command::new(quorate_interop::binary()).args(options).current_dir(&folder).output().unwrap();
+    let said = String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned();
+    assert!(!ended.status.success() && said.contains("Set masterauth"), "{said}");
+}

@@ -1,0 +1,194 @@
+//! The frames of a link, which carries the messages of many streams.
+//!
+//! A frame is a length (4 bytes), a stream (8 bytes) and at most [`PIECE`] bytes of a message. Numbers are little-endian. The highest
+//! bit of the length says that the message goes on. The messages of one stream keep their order. Small messages of other streams
+//! overtake a large one, so a large value delays no other client for long.
+
+use std::collections::{BTreeMap, VecDeque};
+
+/// Most bytes of a message in one frame.
+const PIECE: usize = 64 << 10;
+const HEADER: usize = 12;
+const MORE: u32 = 1 << 31;
+/// Pieces of large messages that one call of [`Outbox::take`] returns.
+const PIECES_AT_ONCE: usize = 4;
+/// An empty buffer keeps at most this much memory, in bytes.
+const KEPT: usize = 1 << 20;
+
+/// The peer has sent bytes that are no frame or no message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Malformed;
+
+/// Messages that wait for the socket.
+#[derive(Debug, Default)]
+pub struct Outbox {
+    /// Whole frames.
+    ready: Vec<u8>,
+    /// The streams with a large message: the bytes of it that are framed already, and all messages that wait.
+    queues: BTreeMap<u64, (usize, VecDeque<Vec<u8>>)>,
+    /// Bytes in `queues` that are not framed yet.
+    queued: usize,
+    /// The stream whose piece was taken last.
+    last: u64,
+}
+
+impl Outbox {
+    /// Adds the message that `encode` appends to its argument.
+    pub fn send(&mut self, stream: u64, encode: impl FnOnce(&mut Vec<u8>)) {
+        let start = self.ready.len();
+        self.ready.extend_from_slice(&[0; HEADER]);
+        encode(&mut self.ready);
+        let len = self.ready.len() - start - HEADER;
+        if len <= PIECE && !self.queues.contains_key(&stream) {
+            return self.ready[start..start + HEADER].copy_from_slice(&header(stream, len, false));
+        }
+        let message = self.ready.split_off(start + HEADER);
+        self.ready.truncate(start);
+        self.ready.shrink_to(KEPT);
+        self.queued += len;
+        self.queues.entry(stream).or_default().1.push_back(message);
+    }
+
+    /// Bytes that wait.
+    pub fn len(&self) -> usize {
+        self.ready.len() + self.queued
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.ready.is_empty() && self.queues.is_empty()
+    }
+
+    /// Replaces the contents of `out` by the next frames.
+    pub fn take(&mut self, out: &mut Vec<u8>) {
+        for _ in 0..PIECES_AT_ONCE {
+            self.frame_piece();
+        }
+        out.clear();
+        out.shrink_to(KEPT);
+        std::mem::swap(out, &mut self.ready);
+    }
+
+    /// Frames one piece of the stream whose turn it is.
+    fn frame_piece(&mut self) {
+        let mut behind = self.queues.range(self.last.saturating_add(1)..).chain(&self.queues);
+        let Some(stream) = behind.next().map(|(stream, _)| *stream) else { return };
+        let (framed, messages) = self.queues.get_mut(&stream).expect("it was just found");
+        let rest = &messages[0][*framed..];
+        let (len, has_more) = (rest.len().min(PIECE), rest.len() > PIECE);
+        self.ready.extend_from_slice(&header(stream, len, has_more));
+        self.ready.extend_from_slice(&rest[..len]);
+        (self.last, self.queued, *framed) = (stream, self.queued - len, *framed + len);
+        if !has_more {
+            *framed = 0;
+            messages.pop_front();
+        }
+        if messages.is_empty() {
+            self.queues.remove(&stream);
+        }
+    }
+}
+
+fn header(stream: u64, len: usize, has_more: bool) -> [u8; HEADER] {
+    let mut header = [0; HEADER];
+    header[..4].copy_from_slice(&(len as u32 | if has_more { MORE } else { 0 }).to_le_bytes());
+    header[4..].copy_from_slice(&stream.to_le_bytes());
+    header
+}
+
+/// Bytes that have arrived, and are no whole message yet.
+#[derive(Debug, Default)]
+pub struct Inbox {
+    /// Callers append to it.
+    pub bytes: Vec<u8>,
+    /// The beginning of each stream's large message.
+    begun: BTreeMap<u64, Vec<u8>>,
+}
+
+impl Inbox {
+    /// Passes each whole message with its stream to `on_message`.
+    ///
+    /// # Errors
+    /// A frame is too long, or `on_message` fails. The link is useless afterwards.
+    pub fn drain(&mut self, mut on_message: impl FnMut(u64, &[u8]) -> Result<(), Malformed>) -> Result<(), Malformed> {
+        let mut rest = &self.bytes[..];
+        while let Some((word, behind)) = rest.split_first_chunk::<4>()
+            && let Some((stream, behind)) = behind.split_first_chunk::<8>()
+        {
+            let (word, stream) = (u32::from_le_bytes(*word), u64::from_le_bytes(*stream));
+            let len = (word & !MORE) as usize;
+            if len > PIECE {
+                return Err(Malformed);
+            }
+            let Some((piece, behind)) = behind.split_at_checked(len) else { break };
+            rest = behind;
+            if word & MORE != 0 {
+                self.begun.entry(stream).or_default().extend_from_slice(piece);
+            } else if let Some(mut message) = self.begun.remove(&stream) {
+                message.extend_from_slice(piece);
+                on_message(stream, &message)?;
+            } else {
+                on_message(stream, piece)?;
+            }
+        }
+        let used = self.bytes.len() - rest.len();
+        self.bytes.drain(..used);
+        self.bytes.shrink_to(KEPT);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::Rng;
+
+    use super::*;
+
+    fn receive(inbox: &mut Inbox, bytes: &[u8], got: &mut Vec<(u64, Vec<u8>)>) {
+        inbox.bytes.extend_from_slice(bytes);
+        let keep = |stream, message: &[u8]| {
+            got.push((stream, message.to_vec()));
+            Ok(())
+        };
+        assert_eq!(inbox.drain(keep), Ok(()));
+    }
+
+    #[test]
+    fn each_stream_keeps_its_order_however_the_bytes_are_cut() {
+        for seed in 0..20 {
+            let mut rng = Rng::new(seed);
+            let (mut outbox, mut inbox) = (Outbox::default(), Inbox::default());
+            let (mut sent, mut got, mut wire) = (Vec::new(), Vec::new(), Vec::new());
+            while sent.len() < 40 || !outbox.is_empty() {
+                if sent.len() < 40 && rng.below(3) > 0 {
+                    let len = [0, 1, 300, PIECE, PIECE + 1, 7 * PIECE][rng.below(6) as usize];
+                    let (stream, message) = (rng.below(3), vec![sent.len() as u8; len]);
+                    outbox.send(stream, |out| out.extend_from_slice(&message));
+                    sent.push((stream, message));
+                    continue;
+                }
+                outbox.take(&mut wire);
+                wire.chunks(1 + rng.below(50_000) as usize).for_each(|bytes| receive(&mut inbox, bytes, &mut got));
+            }
+            sent.sort_by_key(|(stream, _)| *stream);
+            got.sort_by_key(|(stream, _)| *stream);
+            assert!(sent == got && outbox.queued == 0, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn a_small_message_overtakes_a_large_one_of_another_stream() {
+        let (mut outbox, mut wire, mut got) = (Outbox::default(), Vec::new(), Vec::new());
+        outbox.send(1, |out| out.resize(100 * PIECE, 0));
+        outbox.send(1, |out| out.push(1));
+        outbox.send(2, |out| out.push(2));
+        outbox.take(&mut wire);
+        receive(&mut Inbox::default(), &wire, &mut got);
+        assert_eq!(got, [(2, vec![2])]);
+    }
+
+    #[test]
+    fn a_frame_that_is_too_long_is_refused_before_it_has_arrived() {
+        let mut inbox = Inbox { bytes: header(1, PIECE + 1, false).to_vec(), ..Inbox::default() };
+        assert_eq!(inbox.drain(|_, _| Ok(())), Err(Malformed));
+    }
+}

@@ -1,0 +1,80 @@
+//! Decides whether the owner at the other end of a link still works.
+//!
+//! Silence counts from a ping on, not from the last message. So a gateway that has stood still doesn't blame the owner.
+
+use std::time::Duration;
+
+use quorate_stdx::Mono;
+
+/// Silence before a ping, while a request waits for the owner.
+const PING_BUSY: Duration = Duration::from_millis(200);
+/// Time between two pings otherwise. They also tell the owner that the gateway lives.
+const PING_IDLE: Duration = Duration::from_secs(1);
+/// An owner that has not answered a ping for this long gets no new requests.
+const SUSPECT: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Health {
+    Fine,
+    /// New requests wait. The outcome of earlier ones may still come.
+    Suspect,
+    /// The link must be closed.
+    Dead,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Liveness {
+    heard_at: Mono,
+    pinged_at: Mono,
+    /// When the first ping was sent since the owner was last heard.
+    awaited_since: Option<Mono>,
+}
+
+impl Liveness {
+    pub fn new(now: Mono) -> Liveness {
+        Liveness { heard_at: now, pinged_at: now, awaited_since: None }
+    }
+
+    pub fn on_heard(&mut self, now: Mono) {
+        (self.heard_at, self.awaited_since) = (now, None);
+    }
+
+    /// Returns whether to send a ping now. `is_busy` says whether a request waits for the owner.
+    pub fn on_tick(&mut self, now: Mono, is_busy: bool) -> bool {
+        let is_silent = is_busy && self.awaited_since.is_none() && now.since(self.heard_at) >= PING_BUSY;
+        let pings = is_silent || now.since(self.pinged_at) >= PING_IDLE;
+        if pings {
+            self.pinged_at = now;
+            self.awaited_since.get_or_insert(now);
+        }
+        pings
+    }
+
+    /// `limit` is the longest silence of a primary, which may be running a slow command. One that `is_replaced` gets no such time.
+    pub fn health(&self, now: Mono, limit: Duration, is_replaced: bool) -> Health {
+        match self.awaited_since.map(|since| now.since(since)) {
+            Some(silence) if silence >= limit || (is_replaced && silence >= SUSPECT) => Health::Dead,
+            Some(silence) if silence >= SUSPECT => Health::Suspect,
+            _ => Health::Fine,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_counts_from_the_first_ping_on() {
+        let (at, limit) = (|millis: u64| Mono(millis * 1000), Duration::from_secs(6));
+        let mut liveness = Liveness::new(at(0));
+        assert!(!liveness.on_tick(at(300), false));
+        assert_eq!(liveness.health(at(60_000), limit, true), Health::Fine);
+        assert!(liveness.on_tick(at(60_000), true) && liveness.on_tick(at(61_000), true));
+        assert_eq!(liveness.health(at(61_000), limit, false), Health::Suspect);
+        assert_eq!(liveness.health(at(61_000), limit, true), Health::Dead);
+        assert_eq!(liveness.health(at(66_000), limit, false), Health::Dead);
+        liveness.on_heard(at(66_000));
+        assert_eq!(liveness.health(at(66_000), limit, true), Health::Fine);
+    }
+}

@@ -1,0 +1,384 @@
+//! The messages of a link. Each guest has a stream of its own; stream 0 is about the link.
+//!
+//! A message is its kind and its fields in order. Numbers take 7 bits a byte, and texts and lists begin with their length.
+//! Bytes behind the last field are ignored, so that a later version can add fields.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::frame::Malformed;
+
+/// The normal port of a node.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Address {
+    pub host: Arc<str>,
+    pub port: u16,
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{}:{}", self.host, self.port)
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Message<'a> {
+    /// The gateway asks for a sign of life.
+    Ping,
+    Pong,
+    /// Creates a guest, or changes it.
+    Profile(Profile<'a>),
+    /// Adds subscriptions to a guest, or removes them. No name means all names.
+    Listen {
+        topic: Topic,
+        is_on: bool,
+        names: Vec<&'a [u8]>,
+    },
+    /// A guest has at most one batch at a time.
+    Run(Batch<'a>),
+    /// Whole replies in RESP. With `has_pushes`, there may be pushes among them, which are always in RESP3.
+    Output {
+        has_pushes: bool,
+        bytes: &'a [u8],
+    },
+    /// Follows the last reply of a batch.
+    End(End),
+    /// Either end has closed the guest. The outcome of its batch is unknown.
+    Close,
+}
+
+/// The state of a client that seldom changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Profile<'a> {
+    /// The client's ID at the gateway.
+    pub id: u64,
+    /// Its IP address and port.
+    pub address: &'a [u8],
+    pub name: &'a [u8],
+    /// The name and the rules of its user; `None` if that user may do everything.
+    pub user: Option<(&'a [u8], &'a [u8])>,
+    pub tracking: Option<Tracking<'a>>,
+}
+
+/// The options of CLIENT TRACKING that an owner must know.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Tracking<'a> {
+    pub noloop: bool,
+    /// The prefixes of BCAST, at least one; none in the other modes.
+    pub prefixes: Vec<&'a [u8]>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Topic {
+    Channel,
+    Pattern,
+    ShardChannel,
+    /// MONITOR, which has no names.
+    Commands,
+}
+
+/// Requests of one client, with the state of its connection.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Batch<'a> {
+    pub db: u16,
+    pub is_resp3: bool,
+    /// CLIENT NO-TOUCH.
+    pub no_touch: bool,
+    /// CLIENT SYNC-REPLICATION.
+    pub waits: Option<bool>,
+    /// The client caches the keys that these requests read.
+    pub caches: bool,
+    /// As after ASKING.
+    pub is_asking: bool,
+    /// The requests are about the node itself, so a replica runs them too. [`End::replicas`] is filled.
+    pub is_for_any_node: bool,
+    /// Counts the client's sets of watched keys; 0 if it watches none. A guest forgets the keys of other sets.
+    pub watch: u64,
+    /// The gateway knows that a change of a watched key may have gone unnoticed.
+    pub is_watch_broken: bool,
+    /// For WAIT: the offset behind the last write that the client has run on this node without a guest.
+    pub written: u64,
+    /// The sources that the gateway has for the scripts that the requests name. `None` until the owner has asked for them.
+    pub scripts: Option<Vec<&'a [u8]>>,
+    /// The commands since MULTI, in RESP, if the request is EXEC.
+    pub queue: Option<&'a [u8]>,
+    /// In RESP.
+    pub requests: &'a [u8],
+}
+
+/// The outcome of a batch.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct End {
+    /// The reason why the last `rest` bytes of the requests were not run.
+    pub stop: Option<Stop>,
+    pub rest: u64,
+    /// If it is not empty, this request takes the place of the batch: a blocked request with the time that it has left.
+    pub again: Vec<u8>,
+    /// The database that is selected now.
+    pub db: u16,
+    /// The slots that the reply to KEYS or DBSIZE covers; see [`Coverage`](crate::Coverage).
+    pub coverage: u64,
+    /// The node's replicas, outside of a cluster.
+    pub replicas: Vec<Address>,
+}
+
+/// Why an owner has not run a request. Nothing of it was done.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Stop {
+    /// A failover or a slot move is under way, or the gateway's slot map is old.
+    Wait,
+    /// The node is a replica of this one.
+    Follows(Address),
+    /// The keys have moved to this node, but not their slot yet.
+    Ask(Address),
+    /// The node lacks the source of a script.
+    NoScript,
+    /// The request needs other shards too.
+    Spans,
+    /// The node answers only with this error now.
+    Refused(Vec<u8>),
+}
+
+struct Writer<'o>(&'o mut Vec<u8>);
+
+impl Writer<'_> {
+    fn number(&mut self, number: impl Into<u64>) -> &mut Self {
+        let mut number = number.into();
+        while number >= 0x80 {
+            self.0.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        self.0.push(number as u8);
+        self
+    }
+
+    fn kind(&mut self, kind: u8) -> &mut Self {
+        self.number(kind)
+    }
+
+    fn text(&mut self, text: &[u8]) -> &mut Self {
+        self.number(text.len() as u64).0.extend_from_slice(text);
+        self
+    }
+
+    fn texts(&mut self, texts: &[&[u8]]) -> &mut Self {
+        texts.iter().fold(self.number(texts.len() as u64), |writer, text| writer.text(text))
+    }
+
+    fn option<T>(&mut self, option: Option<T>, write: impl FnOnce(&mut Self, T) -> &mut Self) -> &mut Self {
+        match option {
+            Some(value) => write(self.number(true), value),
+            None => self.number(false),
+        }
+    }
+
+    fn address(&mut self, address: &Address) -> &mut Self {
+        self.text(address.host.as_bytes()).number(address.port)
+    }
+
+    fn profile(&mut self, profile: &Profile<'_>) -> &mut Self {
+        self.number(profile.id).text(profile.address).text(profile.name);
+        self.option(profile.user, |writer, (name, rules)| writer.text(name).text(rules));
+        self.option(profile.tracking.as_ref(), |writer, tracking| {
+            writer.number(tracking.noloop).texts(&tracking.prefixes)
+        })
+    }
+
+    fn batch(&mut self, batch: &Batch<'_>) -> &mut Self {
+        self.number(batch.db).number(batch.is_resp3).number(batch.no_touch).option(batch.waits, Writer::number);
+        self.number(batch.caches).number(batch.is_asking).number(batch.is_for_any_node);
+        self.number(batch.watch).number(batch.is_watch_broken).number(batch.written);
+        self.option(batch.scripts.as_deref(), Writer::texts).option(batch.queue, Writer::text).text(batch.requests)
+    }
+
+    fn end(&mut self, end: &End) -> &mut Self {
+        self.option(end.stop.as_ref(), |writer, stop| match stop {
+            Stop::Wait => writer.kind(0),
+            Stop::Follows(address) => writer.kind(1).address(address),
+            Stop::Ask(address) => writer.kind(2).address(address),
+            Stop::NoScript => writer.kind(3),
+            Stop::Spans => writer.kind(4),
+            Stop::Refused(error) => writer.kind(5).text(error),
+        });
+        self.number(end.rest).text(&end.again).number(end.db).number(end.coverage);
+        end.replicas.iter().fold(self.number(end.replicas.len() as u64), Writer::address)
+    }
+}
+
+struct Reader<'a>(&'a [u8]);
+
+type Read<T> = Result<T, Malformed>;
+
+impl<'a> Reader<'a> {
+    fn number<T: TryFrom<u64>>(&mut self) -> Read<T> {
+        let mut number = 0;
+        for shift in (0..64).step_by(7) {
+            let byte = *self.0.split_off_first().ok_or(Malformed)?;
+            number |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return T::try_from(number).map_err(|_| Malformed);
+            }
+        }
+        Err(Malformed)
+    }
+
+    fn flag(&mut self) -> Read<bool> {
+        Ok(self.number::<u8>()? != 0)
+    }
+
+    fn text(&mut self) -> Read<&'a [u8]> {
+        let len: usize = self.number()?;
+        self.0.split_off(..len).ok_or(Malformed)
+    }
+
+    fn list<T>(&mut self, read: impl Fn(&mut Self) -> Read<T>) -> Read<Vec<T>> {
+        (0..self.number::<u64>()?).map(|_| read(self)).collect()
+    }
+
+    fn option<T>(&mut self, read: impl FnOnce(&mut Self) -> Read<T>) -> Read<Option<T>> {
+        self.flag()?.then(|| read(self)).transpose()
+    }
+
+    fn address(&mut self) -> Read<Address> {
+        Ok(Address { host: std::str::from_utf8(self.text()?).map_err(|_| Malformed)?.into(), port: self.number()? })
+    }
+
+    fn profile(&mut self) -> Read<Profile<'a>> {
+        Ok(Profile {
+            id: self.number()?,
+            address: self.text()?,
+            name: self.text()?,
+            user: self.option(|reader| Ok((reader.text()?, reader.text()?)))?,
+            tracking: self
+                .option(|reader| Ok(Tracking { noloop: reader.flag()?, prefixes: reader.list(Reader::text)? }))?,
+        })
+    }
+
+    fn topic(&mut self) -> Read<Topic> {
+        let all = [Topic::Channel, Topic::Pattern, Topic::ShardChannel, Topic::Commands];
+        all.get(self.number::<usize>()?).copied().ok_or(Malformed)
+    }
+
+    fn batch(&mut self) -> Read<Batch<'a>> {
+        Ok(Batch {
+            db: self.number()?,
+            is_resp3: self.flag()?,
+            no_touch: self.flag()?,
+            waits: self.option(Reader::flag)?,
+            caches: self.flag()?,
+            is_asking: self.flag()?,
+            is_for_any_node: self.flag()?,
+            watch: self.number()?,
+            is_watch_broken: self.flag()?,
+            written: self.number()?,
+            scripts: self.option(|reader| reader.list(Reader::text))?,
+            queue: self.option(Reader::text)?,
+            requests: self.text()?,
+        })
+    }
+
+    fn stop(&mut self) -> Read<Stop> {
+        Ok(match self.number::<u8>()? {
+            0 => Stop::Wait,
+            1 => Stop::Follows(self.address()?),
+            2 => Stop::Ask(self.address()?),
+            3 => Stop::NoScript,
+            4 => Stop::Spans,
+            5 => Stop::Refused(self.text()?.to_vec()),
+            _ => return Err(Malformed),
+        })
+    }
+
+    fn end(&mut self) -> Read<End> {
+        Ok(End {
+            stop: self.option(Reader::stop)?,
+            rest: self.number()?,
+            again: self.text()?.to_vec(),
+            db: self.number()?,
+            coverage: self.number()?,
+            replicas: self.list(Reader::address)?,
+        })
+    }
+}
+
+impl<'a> Message<'a> {
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        let mut writer = Writer(out);
+        match self {
+            Message::Ping => writer.kind(0),
+            Message::Pong => writer.kind(1),
+            Message::Profile(profile) => writer.kind(2).profile(profile),
+            Message::Listen { topic, is_on, names } => writer.kind(3).kind(*topic as u8).number(*is_on).texts(names),
+            Message::Run(batch) => writer.kind(4).batch(batch),
+            Message::Output { has_pushes, bytes } => writer.kind(5).number(*has_pushes).text(bytes),
+            Message::End(end) => writer.kind(6).end(end),
+            Message::Close => writer.kind(7),
+        };
+    }
+
+    pub fn decode(bytes: &'a [u8]) -> Result<Message<'a>, Malformed> {
+        let mut reader = Reader(bytes);
+        Ok(match reader.number::<u8>()? {
+            0 => Message::Ping,
+            1 => Message::Pong,
+            2 => Message::Profile(reader.profile()?),
+            3 => Message::Listen { topic: reader.topic()?, is_on: reader.flag()?, names: reader.list(Reader::text)? },
+            4 => Message::Run(reader.batch()?),
+            5 => Message::Output { has_pushes: reader.flag()?, bytes: reader.text()? },
+            6 => Message::End(reader.end()?),
+            7 => Message::Close,
+            _ => return Err(Malformed),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::Rng;
+
+    use super::*;
+
+    fn samples() -> Vec<Message<'static>> {
+        let address = Address { host: "::1".into(), port: 65535 };
+        let tracking = Some(Tracking { noloop: true, prefixes: vec![b"", b"a:"] });
+        let profile =
+            Profile { id: u64::MAX, address: b"1.2.3.4:5", name: b"n", user: Some((b"u", b"+get")), tracking };
+        let (scripts, queue) = (Some(vec![&b"return 1"[..]]), Some(&b"PING\r\n"[..]));
+        let batch =
+            Batch { db: 300, waits: Some(false), watch: 7, scripts, queue, requests: &[9; 200], ..Batch::default() };
+        let mut samples =
+            vec![Message::Ping, Message::Pong, Message::Close, Message::Profile(profile), Message::Run(batch)];
+        samples.push(Message::Listen { topic: Topic::ShardChannel, is_on: true, names: vec![b"news"] });
+        samples.push(Message::Output { has_pushes: true, bytes: b"+OK\r\n" });
+        let (follows, ask) = (Stop::Follows(address.clone()), Stop::Ask(address.clone()));
+        for stop in [Stop::Wait, follows, ask, Stop::NoScript, Stop::Spans, Stop::Refused(b"BUSY".to_vec())] {
+            let replicas = vec![address.clone()];
+            samples.push(Message::End(End { stop: Some(stop), rest: 5, again: vec![1], db: 2, coverage: 3, replicas }));
+        }
+        samples
+    }
+
+    #[test]
+    fn each_message_survives_its_encoding_and_no_beginning_of_it_is_a_message() {
+        for message in samples() {
+            let mut bytes = Vec::new();
+            message.encode(&mut bytes);
+            assert_eq!(Message::decode(&bytes), Ok(message));
+            assert!((0..bytes.len()).all(|len| Message::decode(&bytes[..len]).is_err()));
+        }
+    }
+
+    #[test]
+    fn changed_bytes_are_refused_or_give_a_message_that_can_be_encoded() {
+        let mut rng = Rng::new(1);
+        for message in samples().iter().cycle().take(20_000) {
+            let (mut bytes, mut again) = (Vec::new(), Vec::new());
+            message.encode(&mut bytes);
+            let at = rng.below(bytes.len().min(32) as u64) as usize;
+            bytes[at] = rng.below(256) as u8;
+            let Ok(changed) = Message::decode(&bytes) else { continue };
+            changed.encode(&mut again);
+            assert_eq!(Message::decode(&again), Ok(changed));
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Where each command of a client on the plain port runs.
+
+use crate::merge::Merge;
+use crate::message::Topic;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Policy {
+    /// At the gateway. It is about the connection, or all nodes give the same reply.
+    Here,
+    /// Nowhere: it gets this error.
+    Refused(&'static str),
+    /// At the primary that has its keys, or at any primary if it has none.
+    Keys,
+    /// At the primary that has the slot of its cursor.
+    Scan,
+    /// At each primary. It only reads, so it can be repeated.
+    ReadShards(Merge),
+    /// At each primary, one by one.
+    EachShard(Merge),
+    /// At all shards as one step.
+    AllShards,
+    /// At the gateway, and then at each other node.
+    EachNode(Merge),
+    /// At the gateway, and then at those primaries that answer quickly.
+    Info,
+    /// At each primary at which the client has written.
+    Wait,
+    Watch,
+    Exec,
+    /// The primaries learn of the change first. Then it runs at the gateway.
+    Listen {
+        topic: Topic,
+        is_on: bool,
+    },
+    /// At the gateway. The reply waits until the primaries know of the change.
+    Tracking,
+}
+
+const NO_CLUSTER: Policy = Policy::Refused("ERR This instance has cluster support disabled");
+const NORMAL_PORT: Policy = Policy::Refused(
+    "ERR This command is about one node, so the plain port refuses it. Send it to that node's normal port",
+);
+
+/// The policy for a command such as `get` or `client|list`. `is_about_keys` says whether it needs nothing but keys.
+///
+/// A command of the server without an entry is refused, so a new one can't show a node's role by accident.
+pub fn policy_of(full_name: &str, is_about_keys: bool) -> Policy {
+    let listen = |topic, is_on| Policy::Listen { topic, is_on };
+    let (name, subcommand) = full_name.split_once('|').unwrap_or((full_name, ""));
+    match (name, subcommand) {
+        ("cluster" | "clusterscan" | "asking" | "readonly" | "readwrite", _) => NO_CLUSTER,
+        ("trimslots" | "restore-asking", _) | ("client", "maint_notifications" | "import-source") => NORMAL_PORT,
+        ("scan", _) => Policy::Scan,
+        ("dbsize", _) => Policy::ReadShards(Merge::Sum),
+        ("keys", _) => Policy::ReadShards(Merge::Join),
+        ("randomkey", _) => Policy::ReadShards(Merge::Random),
+        ("lastsave", _) => Policy::ReadShards(Merge::Min),
+        ("flushall" | "flushdb" | "save" | "bgsave" | "bgrewriteaof" | "debug", _)
+        | ("function", "load" | "delete" | "flush" | "restore")
+        | ("client", "pause" | "unpause") => Policy::EachShard(Merge::First),
+        ("swapdb", _) => Policy::AllShards,
+        ("acl", "setuser" | "deluser" | "save" | "load")
+        | ("config", "set" | "rewrite" | "resetstat")
+        | ("script", "load" | "flush") => Policy::EachNode(Merge::First),
+        ("script" | "function", "kill") => Policy::EachNode(Merge::Any),
+        ("client", "list") => Policy::EachNode(Merge::Lines),
+        ("client", "kill" | "unblock") => Policy::EachNode(Merge::Kills),
+        ("client", "tracking") => Policy::Tracking,
+        ("info", _) => Policy::Info,
+        ("wait" | "waitaof", _) => Policy::Wait,
+        ("watch", _) => Policy::Watch,
+        ("exec", _) => Policy::Exec,
+        ("subscribe" | "unsubscribe", _) => listen(Topic::Channel, name == "subscribe"),
+        ("psubscribe" | "punsubscribe", _) => listen(Topic::Pattern, name == "psubscribe"),
+        ("ssubscribe" | "sunsubscribe", _) => listen(Topic::ShardChannel, name == "ssubscribe"),
+        ("monitor", _) => listen(Topic::Commands, true),
+        ("acl" | "client" | "command" | "config" | "module" | "script", _) => Policy::Here,
+        ("auth" | "discard" | "echo" | "hello" | "lolwut" | "multi" | "ping" | "quit" | "reset", _) => Policy::Here,
+        ("role" | "select" | "time" | "unwatch", _) => Policy::Here,
+        ("eval" | "eval_ro" | "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro" | "function", _) => Policy::Keys,
+        ("publish" | "spublish" | "pubsub" | "migrate" | "object", _) => Policy::Keys,
+        ("commandlog" | "hotkeys" | "latency" | "memory" | "slowlog", _) => Policy::Keys,
+        _ if is_about_keys => Policy::Keys,
+        _ => NORMAL_PORT,
+    }
+}
+
+/// Whether the nodes need different values of a directive, so that CONFIG SET must not give all the same one.
+pub fn is_about_one_node(directive: &[u8]) -> bool {
+    let name = String::from_utf8_lossy(directive).to_ascii_lowercase();
+    let is_place = ["port", "tls-port", "bind", "bind-source-addr", "dir", "dbfilename", "availability-zone"];
+    is_place.contains(&name.as_str()) || name.contains("-announce-")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_that_show_or_change_the_role_of_a_node_are_refused() {
+        for name in ["replicaof", "psync", "failover", "shutdown", "syncset|info", "cluster|help", "a-new-command"] {
+            assert!(matches!(policy_of(name, false), Policy::Refused(_)), "{name}");
+        }
+        assert_eq!(policy_of("a-new-command", true), Policy::Keys);
+    }
+
+    #[test]
+    fn addresses_and_folders_are_about_one_node() {
+        assert!([&b"PORT"[..], b"dir", b"replica-announce-ip"].into_iter().all(is_about_one_node));
+        assert!(!is_about_one_node(b"maxmemory"));
+    }
+}

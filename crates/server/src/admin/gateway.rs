@@ -1,0 +1,96 @@
+//! GATEWAY: the login of another node, which forwards the requests of its plain port. `data/forward/login.rs` has the other end.
+
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+
+use crate::admin::help::reply_help;
+use crate::data::clients::client::{Blocked, Kind};
+use crate::data::clients::mail::Mail;
+use crate::data::forward::login::{Prover, Secrets, VERSION};
+use crate::data::request::call::Cx;
+use crate::data::request::table::Entry;
+
+const ANYTIME: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST);
+const LOGIN: Flags = ANYTIME.and(Flags::ADMIN).and(Flags::NO_AUTH).and(Flags::NO_MULTI).and(Flags::SKIP_SLOWLOG);
+
+const fn sub(name: &'static str, arity: Arity, flags: Flags, summary: &'static str) -> Spec {
+    Spec { name, group: Group::Server, arity, flags, since: "7.2.0", summary, run: Run::Server, ..Spec::BLANK }
+}
+
+static HELLO: Spec = sub("hello", Arity::Exactly(3), LOGIN, "Returns a challenge for the login of another node.");
+static HELP: Spec = sub("help", Arity::Exactly(2), ANYTIME, "Explains the subcommands.");
+static OPEN: Spec = sub("open", Arity::Exactly(5), LOGIN, "Logs another node in, which then acts for any user.");
+
+pub static GATEWAY: Spec = Spec {
+    name: "gateway",
+    group: Group::Server,
+    arity: Arity::AtLeast(2),
+    subcommands: &[&HELLO, &HELP, &OPEN],
+    since: "7.2.0",
+    summary: "A container for the commands with which nodes link their plain ports.",
+    ..Spec::BLANK
+};
+
+pub(super) static RUNS: [Entry; 1] = [(&GATEWAY, &[("hello", hello), ("help", help), ("open", open)])];
+
+fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    if args.at(2) != VERSION {
+        return Err(CommandError::text("ERR This node doesn't know that version of the link. Finish the upgrade"));
+    }
+    let challenge: [u8; 16] = rand::random();
+    cx.session.challenge = Some(Box::new(challenge));
+    cx.reply().bulk(&challenge);
+    Ok(())
+}
+
+/// Whether the connection's login gives it the right to act for any user.
+fn is_trusted(cx: &Cx<'_, '_>) -> bool {
+    let config = cx.data.config.load();
+    let named = config.replication.user.as_ref().filter(|_| config.plain.is_on());
+    let is_replication = named.is_some_and(|user| user.as_bytes() == cx.session.user_name());
+    cx.session.unrestricted || (is_replication && !cx.session.is_stranger(&cx.local.published))
+}
+
+fn open(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    let is_link = args.is(2, "LINK");
+    if !(is_link || args.is(2, "COMMANDS")) || cx.session.kind != Kind::Normal {
+        return Err(CommandError::Syntax);
+    }
+    let challenge = cx.session.challenge.take().ok_or(CommandError::text("ERR Send GATEWAY HELLO first"))?;
+    let (secrets, challenges) = (Secrets::of(&cx.data.config.load()), [&challenge[..], args.at(3)]);
+    if secrets.is_empty() && !is_trusted(cx) {
+        return Err(CommandError::text(
+            "NOPERM A link needs a user that may do everything, or the masteruser of a node with plain-port. Set masterauth",
+        ));
+    }
+    if !secrets.is_empty() && !secrets.accept(Prover::Gateway, challenges, args.at(4)) {
+        return Err(CommandError::text("NOPERM A link must prove cluster-secret. Give all nodes the same one"));
+    }
+    cx.session.trust();
+    cx.session.is_peer = true;
+    let run_id = cx.data.run_id;
+    let mut reply = cx.reply();
+    reply.array(2);
+    reply.bulk(run_id.as_bytes());
+    reply.bulk(&secrets.prove(Prover::Owner, challenges));
+    if is_link {
+        // The next bytes are frames, and no requests.
+        cx.session.blocked = Some(Blocked::OnLink);
+        cx.data.mail(cx.client.worker, Mail::Link(cx.client.id));
+    }
+    Ok(())
+}
+
+fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
+    reply_help(
+        cx,
+        "GATEWAY",
+        &[
+            "HELLO <version>",
+            "    Return a challenge for OPEN.",
+            "OPEN (LINK|COMMANDS) <challenge> <proof>",
+            "    Log a node in. <proof> shows that it knows cluster-secret; without a secret, it must have sent AUTH.",
+            "    After LINK, the connection carries the requests of that node's plain port.",
+        ],
+    );
+    Ok(())
+}

@@ -1,0 +1,30 @@
+//! The section Gateway of INFO: the plain port. A server without one has no such section.
+
+use std::sync::Arc;
+
+use quorate_keyspace::Tally;
+
+use crate::admin::info::Lines;
+use crate::control::server::Server;
+use crate::data::stats::GatewayStats;
+
+pub(super) fn gateway(lines: &mut Lines, server: &Arc<Server>) {
+    let config = server.config.load();
+    if !config.plain.is_on() {
+        return;
+    }
+    let sum = |pick: fn(&GatewayStats) -> &Tally| server.sum(|stats| pick(&stats.gateway).get());
+    lines.section("Gateway");
+    lines.field("plain_port", config.plain.port);
+    lines.field("plain_tls_port", config.plain.tls_port);
+    lines.field("plain_clients", sum(|stats| &stats.clients));
+    lines.field("plain_waiting_clients", sum(|stats| &stats.waiting));
+    lines.field("plain_guests", sum(|stats| &stats.guests));
+    lines.field("plain_links", sum(|stats| &stats.links));
+    lines.field("plain_broken_links", sum(|stats| &stats.broken_links));
+    lines.field("plain_forwarded_requests", sum(|stats| &stats.forwarded));
+    lines.field("plain_spanning_requests", sum(|stats| &stats.spanning));
+    lines.field("plain_delayed_requests", sum(|stats| &stats.waits));
+    lines.field("plain_timed_out_requests", sum(|stats| &stats.timeouts));
+    lines.field("plain_unknown_outcomes", sum(|stats| &stats.unknown));
+}

@@ -1,0 +1,30 @@
+//! The plain port: a primary with replicas, or a whole cluster, looks like one standalone server there.
+//!
+//! A client's session on that port is a *front*, and its node is the *gateway*. The front keeps the state of the connection: login,
+//! database, subscriptions, the queue of MULTI. It runs a request itself if nothing about it can go wrong (`front.rs`). Otherwise it
+//! sends a batch of requests over a link to the primary that owns their keys (`batch.rs`), or one request to several nodes (`gather.rs`).
+//!
+//! The owner runs a batch in a *guest*: an ordinary session without a socket (`guest.rs`). So gates, blocking, WATCH, scripts, tracking
+//! and the exit of durable writes work as for any client. Each network thread also has a link to itself, in memory.
+//!
+//! A request stays in the front's input until it is answered. An owner that can't run it *hands it back*, and the front routes it again
+//! until `plain-wait-limit` has passed. Only then is LOADING true: the request was not done. If a guest is lost with a batch that may
+//! write, the gateway closes the client.
+
+mod batch;
+pub mod busy;
+pub mod by_slot;
+mod front;
+mod gateway;
+mod gather;
+mod guest;
+pub mod links;
+pub mod login;
+mod placement;
+mod replies;
+pub mod spanning;
+pub mod state;
+pub mod topology;
+mod turn;
+mod walks;
+mod wire;

@@ -1,0 +1,205 @@
+//! Sends the requests at the start of a front's input to their owner, and applies the end of such a batch.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_commands::{Args, Flags};
+use quorate_keyspace::Db;
+use quorate_resp::{Limits, Parsed, RequestParser, encode_request};
+use quorate_route::{Batch, End, Message, Policy, Stop};
+use quorate_scripting::ScriptId;
+
+use crate::data::clients::client::{Closing, ReplyMode, Session};
+use crate::data::forward::gateway::Gateway;
+use crate::data::forward::placement::{self, Placement, is_repeatable, policy};
+use crate::data::forward::spanning;
+use crate::data::forward::state::{GuestHandle, Outcome, SentBatch, Sequel, Task};
+use crate::data::request::dispatch::resolve;
+use crate::data::request::table::Command;
+
+/// No further request joins a batch of this size, in bytes.
+const BATCH_MAX: usize = 256 << 10;
+/// A request follows this many hints of owners without a delay. Two nodes with different maps could send it to and fro.
+const HINTS_AT_ONCE: u32 = 3;
+
+/// The scripts that a request names, or the transaction that it runs.
+pub(super) fn scripts_of(session: &Session, command: &Command, args: Args<'_>) -> Vec<ScriptId> {
+    let names_one = |command: &Command| matches!(command.spec.name, "evalsha" | "evalsha_ro");
+    let queue =
+        session.transaction.iter().filter(|_| command.spec.name == "exec").flat_map(|transaction| &transaction.queue);
+    let queued = queue.filter(|queued| names_one(queued.command)).map(|queued| &*queued.words[1]);
+    queued.chain(args.get(1).filter(|_| names_one(command))).filter_map(ScriptId::parse).collect()
+}
+
+impl Gateway<'_> {
+    /// Sends the batch of a front that is [`Task::Ready`].
+    pub(super) fn send_batch(&mut self, link: usize) {
+        if !self.links.outgoing[link].is_open() {
+            return self.wait();
+        }
+        let (guest, input) = (self.guest_at(link), std::mem::take(&mut self.session.input));
+        let (sent, sources) = self.collect(guest, &input);
+        if sent.is_blocking && self.session.ended_while_held {
+            // Nobody would get the element.
+            self.session.closing = Some(Closing::AfterReplies);
+            return self.resume();
+        }
+        let queue = self.session.transaction.as_ref().map(|transaction| {
+            let mut queue = Vec::new();
+            transaction.queue.iter().for_each(|queued| encode_request(&mut queue, &queued.words));
+            queue
+        });
+        let is_raised = self.session.watch.as_ref().is_some_and(|watch| watch.flag.load(Ordering::Acquire));
+        let mut batch = Batch {
+            is_asking: self.front.attempt.asks.is_some(),
+            is_watch_broken: is_raised || self.front.watcher != guest.number,
+            scripts: self.front.attempt.sends_scripts.then(|| sources.iter().map(|source| &**source).collect()),
+            queue: queue.as_deref(),
+            requests: &input[..sent.len],
+            ..self.header()
+        };
+        if matches!(sent.sequel, Sequel::Watch(_)) && self.session.watch.is_none() {
+            self.front.watch += 1;
+            batch.watch = self.front.watch;
+        }
+        self.links.outgoing[link].wire.send(guest.number, &Message::Run(batch));
+        self.session.input = input;
+        self.begin(Task::Batch(sent));
+    }
+
+    /// Finds the requests that go to the guest together, and the sources that its owner has asked for.
+    fn collect(&mut self, guest: GuestHandle, input: &[u8]) -> (SentBatch, Vec<Arc<[u8]>>) {
+        let (sent_at, sequel) = (self.now, Sequel::Nothing);
+        let mut sent = SentBatch {
+            guest,
+            sent_at,
+            len: 0,
+            count: 0,
+            is_repeatable: true,
+            is_blocking: false,
+            has_replied: false,
+            sequel,
+        };
+        let (mut parser, mut sources) = (RequestParser::default(), Vec::new());
+        // These states apply to one request.
+        let is_alone = self.session.replies != ReplyMode::On
+            || self.session.tracking.as_ref().is_some_and(|tracking| tracking.caching)
+            || self.front.attempt.asks.is_some()
+            || self.front.attempt.sends_scripts;
+        // The first request has passed the limits already, which may have changed since.
+        let mut limits = Limits::authenticated(usize::MAX);
+        while sent.len < BATCH_MAX
+            && let Parsed::Request(len) = parser.parse(&input[sent.len..], &limits)
+        {
+            let words: smallvec::SmallVec<[&[u8]; 8]> = parser.arguments(&input[sent.len..]).collect();
+            let args = Args::new(&words);
+            let Some(command) = args.get(0).and_then(|_| resolve(args).ok()) else { break };
+            if sent.count > 0 && !self.may_follow(guest, command, args) {
+                break;
+            }
+            (sent.len, sent.count, self.session.last_command) = (sent.len + len, sent.count + 1, Some(command));
+            sent.is_repeatable &= is_repeatable(command);
+            sent.is_blocking = command.spec.flags.has(Flags::BLOCKING);
+            if self.front.attempt.sends_scripts {
+                sources = scripts_of(self.session, command, args)
+                    .iter()
+                    .filter_map(|id| self.data.scripts.source(id))
+                    .collect();
+            }
+            match command.spec.name {
+                // The client may use the script's name for keys of another node.
+                "eval" | "eval_ro" => self.data.scripts.remember(args.at(1)),
+                "watch" => {
+                    sent.sequel =
+                        Sequel::Watch(args.from(1).iter().map(|key| (self.session.db, (*key).into())).collect())
+                }
+                "exec" => sent.sequel = Sequel::Exec,
+                _ => {}
+            }
+            if is_alone || sent.is_blocking || !matches!(sent.sequel, Sequel::Nothing) {
+                break;
+            }
+            drop(words);
+            parser.clear();
+            limits = Limits::authenticated(self.local.published.settings.max_string);
+        }
+        (sent, sources)
+    }
+
+    /// Whether a request may join the batch for a guest.
+    fn may_follow(&self, guest: GuestHandle, command: &Command, args: Args<'_>) -> bool {
+        let is_there = || match self.place(&placement::slots(self.session, command, args)) {
+            Placement::At(target) => target == self.links.outgoing[guest.link].target,
+            Placement::Nowhere | Placement::Spans => false,
+        };
+        policy(self.data.is_clustered, command, args) == Policy::Keys
+            && !command.spec.flags.has(Flags::BLOCKING)
+            && self.is_admitted(command, args)
+            && (!self.data.is_clustered || (is_there() && !spanning::takes(self.data, self.session, command)))
+    }
+
+    /// The owner has answered all requests of the batch that it has run.
+    pub(super) fn end_batch(&mut self, sent: SentBatch, end: End) {
+        let is_replaced = !end.again.is_empty();
+        let done = if is_replaced { 0 } else { sent.len.saturating_sub(end.rest as usize) };
+        if is_replaced {
+            self.session.input.splice(..sent.len, end.again);
+        }
+        if done > 0 {
+            self.session.input.drain(..done);
+            if let Some(guest) = self.front.guests.iter_mut().find(|guest| guest.number == sent.guest.number) {
+                guest.has_written |= !sent.is_repeatable;
+            }
+            let count = if done == sent.len { sent.count } else { 1 };
+            self.local.stats.gateway.forwarded.add(count as i64);
+            self.apply(sent.sequel, sent.guest, Db(end.db));
+            self.count_answered(count);
+        }
+        let attempt = &mut self.front.attempt;
+        match end.stop {
+            None => return self.resume(),
+            Some(Stop::Wait) => return self.wait(),
+            Some(Stop::Ask(_) | Stop::Follows(_)) if attempt.repeats >= HINTS_AT_ONCE && attempt.repeats % 2 == 1 => {
+                return self.wait();
+            }
+            Some(Stop::Ask(address)) => attempt.asks = Some(address),
+            Some(Stop::Follows(primary)) => {
+                let links = &mut *self.links;
+                links.topology.on_follows(&links.outgoing[sent.guest.link].target, primary);
+            }
+            Some(Stop::NoScript) => attempt.sends_scripts = true,
+            Some(Stop::Spans) => attempt.outcome = Some(Outcome::Spans),
+            Some(Stop::Refused(error)) => attempt.outcome = Some(Outcome::Refused(error)),
+        }
+        attempt.repeats += 1;
+        self.resume();
+    }
+
+    fn apply(&mut self, sequel: Sequel, guest: GuestHandle, db: Db) {
+        match sequel {
+            Sequel::Nothing => {}
+            Sequel::Exec => (self.session.transaction, self.session.watch, self.session.db) = (None, None, db),
+            Sequel::Watch(keys) => {
+                // Only one guest can check its keys together with EXEC.
+                let is_split = self.session.watch.is_some() && self.front.watcher != guest.number;
+                let watch = self.session.watch.get_or_insert_default();
+                watch.flag.fetch_or(is_split, Ordering::AcqRel);
+                watch.bytes += keys.iter().map(|(_, key)| key.len()).sum::<usize>();
+                watch.keys.extend(keys.into_iter().map(|(db, key)| (db, key, false)));
+                self.front.watcher = guest.number;
+            }
+        }
+    }
+
+    /// The guest of the batch is gone, and has not reported its end.
+    pub(super) fn lose_batch(&mut self, sent: &SentBatch) {
+        if sent.is_repeatable && !sent.has_replied {
+            let attempt = &mut self.front.attempt;
+            attempt.since = attempt.since.or(Some(sent.sent_at));
+            return self.wait();
+        }
+        self.local.stats.gateway.unknown.add(1);
+        self.session.closing = Some(Closing::AfterReplies);
+        self.resume();
+    }
+}

@@ -1,0 +1,283 @@
+//! Decides for each request of a front whether it runs here, goes to other nodes, waits or is refused.
+
+use std::sync::Arc;
+
+use quorate_commands::{Args, CommandError, Flags};
+use quorate_keyspace::{Place, SlotSet};
+use quorate_resp::Protocol;
+use quorate_route::{Policy, is_about_one_node};
+use quorate_scripting::ScriptId;
+
+use crate::data::clients::client::{Client, Kind, Queued, ReplyMode};
+use crate::data::forward::gateway::{self, Gateway};
+use crate::data::forward::links::Reach;
+use crate::data::forward::placement::{self, Placement, policy};
+use crate::data::forward::spanning;
+use crate::data::forward::state::{Outcome, Target, Task};
+use crate::data::network::worker::Worker;
+use crate::data::request::dispatch::{self, Step};
+use crate::data::request::gates;
+use crate::data::request::guard::{self, Refusal};
+use crate::data::request::table::Command;
+use crate::data::scripts::cache::Retention;
+
+const NOT_IN_MULTI: &str = "ERR This command goes to several nodes, so the plain port refuses it inside a transaction";
+const MIXED: &str = "ERR On the plain port, a transaction can't both use data and change its connection";
+const ONE_DATABASE: &str = "ERR This cluster has one database. Set cluster-databases on all of its nodes";
+
+enum Decision {
+    /// The front runs it, or the usual gates refuse it.
+    Run,
+    /// The same, and its guests are out of date afterwards.
+    RunAndStartOver,
+    /// The front runs it, and then other nodes do.
+    RunFirst(Policy),
+    Spans(&'static Command),
+    /// It is answered, or its client is blocked.
+    Made(Step),
+}
+
+impl Worker {
+    /// Runs a request of a front or a guest.
+    pub(crate) fn request_of_plain(
+        &mut self,
+        client: &Arc<Client>,
+        words: &[&[u8]],
+        raw: Option<&[u8]>,
+        place: Option<Place>,
+    ) -> Step {
+        let args = Args::new(words);
+        match gateway::with(&mut self.thread, client, |gateway| gateway.decide(args, place)) {
+            None => self.request_of_guest(client, words, raw, place),
+            Some(Decision::Made(step)) => step,
+            Some(Decision::Run) => self.run_here(client, words, raw, place),
+            Some(Decision::RunAndStartOver) => {
+                let step = self.run_here(client, words, raw, place);
+                gateway::with(&mut self.thread, client, |gateway| {
+                    gateway.front.guests.clone().into_iter().for_each(|guest| gateway.dismiss(guest.number));
+                    gateway.front.is_described = false;
+                    gateway.keep_listening();
+                });
+                step
+            }
+            Some(Decision::RunFirst(policy)) => self.run_first(client, words, policy),
+            Some(Decision::Spans(command)) => {
+                self.thread.local.stats.gateway.spanning.add(1);
+                spanning::on_request(&mut self.thread, client, command, args)
+            }
+        }
+    }
+
+    /// Runs a request in the client's own session.
+    pub(super) fn run_here(
+        &mut self,
+        client: &Arc<Client>,
+        words: &[&[u8]],
+        raw: Option<&[u8]>,
+        place: Option<Place>,
+    ) -> Step {
+        self.thread.local.by_slot = self.thread.data.is_clustered;
+        let step = match self.thread.presence.session(client).tracking.is_some() {
+            false => dispatch::request(&mut self.thread, client, words, raw, place),
+            true => self.request_of_tracker(client, words, raw, place),
+        };
+        self.thread.local.by_slot = false;
+        step
+    }
+
+    /// Runs a request here, and keeps its reply until the other nodes have answered too.
+    fn run_first(&mut self, client: &Arc<Client>, words: &[&[u8]], policy: Policy) -> Step {
+        let mut session = self.thread.presence.session(client);
+        let (start, mode) = (session.out.len(), std::mem::replace(&mut session.replies, ReplyMode::On));
+        let step = self.run_here(client, words, None, None);
+        let mut session = self.thread.presence.session(client);
+        session.replies = mode;
+        if step == Step::Postponed {
+            return step;
+        }
+        // The request counts when it is answered.
+        session.commands -= 1;
+        let reply = session.out.split_off(start);
+        // A client that has closed itself gets its reply afterwards.
+        let closing = session.closing.take();
+        gateway::with(&mut self.thread, client, |gateway| {
+            gateway.front.is_described = false;
+            gateway.front.closes = closing.is_some();
+            gateway.spread(policy, words, reply);
+        });
+        Step::Postponed
+    }
+}
+
+impl Gateway<'_> {
+    fn decide(&mut self, args: Args<'_>, place: Option<Place>) -> Decision {
+        let Ok(command) = dispatch::resolve(args) else { return Decision::Run };
+        if let Some(outcome) = self.front.attempt.outcome.take() {
+            return self.conclude(command, outcome);
+        }
+        if !self.is_admitted(command, args) {
+            return Decision::Run;
+        }
+        self.session.last_command = Some(command);
+        self.front.is_described &= !command.changes_session;
+        let policy = policy(self.data.is_clustered, command, args);
+        if let Some(error) = self.refusal(command, policy, args) {
+            return self.refuse(command, error);
+        }
+        if self.session.transaction.is_some() && !dispatch::runs_inside_multi(command) {
+            self.session.commands += 1;
+            dispatch::queue(self.local, self.session, command, args);
+            return Decision::Made(Step::Done);
+        }
+        if self.data.is_clustered && spanning::takes(self.data, self.session, command) {
+            return Decision::Spans(command);
+        }
+        match policy {
+            Policy::Here if command.spec.name == "reset" => Decision::RunAndStartOver,
+            Policy::Watch if self.session.transaction.is_some() => Decision::Run,
+            Policy::Here | Policy::Refused(_) => Decision::Run,
+            Policy::Info if quorate_route::info::is_own(args.from(1)) => Decision::Run,
+            Policy::Info | Policy::EachNode(_) | Policy::Tracking => Decision::RunFirst(policy),
+            Policy::AllShards => Decision::Spans(command),
+            Policy::Exec => self.decide_exec(command, args),
+            Policy::Keys | Policy::Scan | Policy::Watch => {
+                let slots = match place.filter(|_| command.has_one_key_first) {
+                    Some(place) => SlotSet::One(place.slot),
+                    None => placement::slots(self.session, command, args),
+                };
+                self.route(command, &slots)
+            }
+            Policy::ReadShards(_) | Policy::EachShard(_) | Policy::Wait | Policy::Listen { .. } => {
+                self.gather(policy, command, args);
+                Decision::Made(Step::Postponed)
+            }
+        }
+    }
+
+    /// Whether the client may send this request. If not, the gates have the error.
+    pub(super) fn is_admitted(&self, command: &Command, args: Args<'_>) -> bool {
+        let (session, flags) = (&*self.session, command.spec.flags);
+        let is_allowed = || match guard::judge(session, command, args) {
+            _ if session.is_stranger(&self.local.published) => flags.has(Flags::NO_AUTH),
+            // Queued commands are checked again when they run.
+            Some(Refusal::Reaches(_)) => session.transaction.is_some(),
+            refusal => refusal.is_none(),
+        };
+        let only_listens = session.protocol == Protocol::Resp2 && session.is_subscriber();
+        let uses_keys = !flags.has(Flags::ADMIN) && flags.any(Flags::WRITE.and(Flags::READONLY));
+        (session.unrestricted || is_allowed())
+            && (!only_listens || gates::allowed_in_subscription(command))
+            && !(session.kind == Kind::Monitor && uses_keys)
+            && (!flags.has(Flags::ADMIN)
+                || gates::refuse_protected(self.data, &self.local.published, session, command).is_none())
+    }
+
+    /// The error if the plain port doesn't take this request.
+    fn refusal(&self, command: &Command, policy: Policy, args: Args<'_>) -> Option<CommandError> {
+        let is_queued = self.session.transaction.is_some();
+        match policy {
+            Policy::Refused(text) => Some(CommandError::text(text)),
+            Policy::EachNode(_) if is_queued && command.full_name != "script|load" => {
+                Some(CommandError::text(NOT_IN_MULTI))
+            }
+            Policy::EachNode(_) if command.full_name == "config|set" => {
+                let name = args.from(2).iter().step_by(2).find(|name| is_about_one_node(name))?;
+                let why = b"' is about one node, so the plain port refuses it. Set it on that node's normal port";
+                Some(CommandError::Bytes([b"ERR The directive '", *name, why].concat()))
+            }
+            Policy::Here
+                if command.spec.name == "select" && self.data.is_clustered && self.data.space.databases() == 1 =>
+            {
+                args.int(1).is_ok_and(|db| db > 0).then_some(CommandError::text(ONE_DATABASE))
+            }
+            _ => None,
+        }
+    }
+
+    fn refuse(&mut self, command: &'static Command, error: CommandError) -> Decision {
+        self.session.commands += 1;
+        self.local.stats.rejected(command);
+        if command.spec.name == "exec" {
+            self.session.watch = None;
+        }
+        match error.wire().starts_with(b"LOADING") {
+            // Clients would not look for this word behind EXECABORT.
+            true => dispatch::send_elsewhere(self.local, self.session, command, &error),
+            false => dispatch::refuse(self.local, self.session, Some(command), &error),
+        }
+        Decision::Made(Step::Done)
+    }
+
+    /// Ends a request that has been at other nodes.
+    fn conclude(&mut self, command: &'static Command, outcome: Outcome) -> Decision {
+        if std::mem::take(&mut self.front.closes) {
+            self.session.closing = Some(crate::data::clients::client::Closing::AfterReplies);
+        }
+        match outcome {
+            Outcome::Reply(reply) => {
+                self.write(&reply);
+                self.count_answered(1);
+                Decision::Made(Step::Done)
+            }
+            Outcome::Refused(error) => self.refuse(command, CommandError::Bytes(error)),
+            Outcome::RunHere => Decision::Run,
+            Outcome::Spans => Decision::Spans(command),
+        }
+    }
+
+    fn decide_exec(&mut self, command: &'static Command, args: Args<'_>) -> Decision {
+        let Some(transaction) = &mut self.session.transaction else { return Decision::Run };
+        if transaction.broken {
+            // The gates of a replica would complain about its writes instead.
+            transaction.queue.clear();
+            return Decision::Run;
+        }
+        let (mut uses_data, mut needs_all, mut changes_session) = (self.session.watch.is_some(), false, false);
+        for Queued { command, words } in &transaction.queue {
+            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+            match policy(self.data.is_clustered, command, Args::new(&words)) {
+                Policy::Here | Policy::Info | Policy::Listen { .. } | Policy::Tracking => {
+                    changes_session |= command.changes_session && command.spec.name != "select";
+                }
+                Policy::Scan | Policy::ReadShards(_) | Policy::EachShard(_) | Policy::AllShards => {
+                    (uses_data, needs_all) = (true, true);
+                }
+                // Only SCRIPT LOAD is queued. Other nodes get the source when they need it.
+                Policy::EachNode(_) => {
+                    _ = self.data.scripts.cache.add(ScriptId::of(words[2]), words[2], Retention::Pinned)
+                }
+                _ => uses_data = true,
+            }
+        }
+        match (uses_data, changes_session) {
+            (false, false) => Decision::Run,
+            (false, true) => Decision::RunAndStartOver,
+            (true, true) => self.refuse(command, CommandError::text(MIXED)),
+            _ if needs_all && self.links.topology.primaries.len() > 1 => Decision::Spans(command),
+            _ => {
+                let watched = self.session.watch.iter().flat_map(|watch| &watch.keys).map(|(_, key, _)| &**key);
+                let slots = placement::slots(self.session, command, args).union(SlotSet::of_keys(watched));
+                self.route(command, &slots)
+            }
+        }
+    }
+
+    /// Sends a request to the owner of its slots.
+    fn route(&mut self, command: &'static Command, slots: &SlotSet) -> Decision {
+        let asked = self.front.attempt.asks.clone().map(|address| Placement::At(Target::At(address)));
+        let link = match asked.unwrap_or_else(|| self.place(slots)) {
+            Placement::At(Target::Own) if self.may_run_here(command, slots) => return Decision::Run,
+            Placement::At(target) => self.reach(&target),
+            Placement::Spans => return Decision::Spans(command),
+            Placement::Nowhere => Reach::No,
+        };
+        match link {
+            Reach::Usable(link) => {
+                self.links.ready.push(self.client.id);
+                self.begin(Task::Ready(link));
+            }
+            Reach::Soon | Reach::No => self.wait(),
+        }
+        Decision::Made(Step::Postponed)
+    }
+}

@@ -1,0 +1,244 @@
+//! A front together with the links of its thread: its guests, its waits and its output.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_resp::Protocol;
+use quorate_route::{Batch, Message, Profile, Topic};
+use quorate_stdx::Mono;
+
+use crate::data::clients::client::{Blocked, Client, Kind, ReplyMode, Session};
+use crate::data::forward::links::{Dialer, Links, OWN, Reach};
+use crate::data::forward::state::{Attempt, Front, GuestHandle, Outcome, Plain, Target, Task};
+use crate::data::network::thread::Thread;
+use crate::data::push::tracking::{self, Mode};
+use crate::data::request::call::Local;
+use crate::data::state::Data;
+
+/// The delay before a request is routed again doubles each time, between these bounds. A new map or link ends it early.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
+
+/// No command runs while this lives, because the front is outside of its session.
+pub(super) struct Gateway<'g> {
+    pub(super) data: &'g Arc<Data>,
+    pub(super) links: &'g mut Links,
+    pub(super) dialer: Dialer<'g>,
+    pub(super) local: &'g mut Local,
+    pub(super) now: Mono,
+    pub(super) client: &'g Client,
+    pub(super) session: &'g mut Session,
+    pub(super) front: &'g mut Front,
+}
+
+/// Calls `work` if the client is a front.
+#[inline]
+pub(super) fn with<R>(thread: &mut Thread, client: &Client, work: impl FnOnce(&mut Gateway<'_>) -> R) -> Option<R> {
+    let Thread { data, presence, local, net, now, .. } = thread;
+    let mut session = presence.session(client);
+    let mut plain = session.plain.take()?;
+    let result = match &mut *plain {
+        Plain::Front(front) => {
+            let (links, now) = (&mut *net.links, now.mono);
+            if !links.topology.is_of(&local.published) {
+                links.topology.follow(&local.published, &data.config.load());
+            }
+            if front.attempt.request != session.commands {
+                front.attempt = Attempt { request: session.commands, ..Attempt::default() };
+            }
+            session.outlast_role(data.commit_point.roles());
+let dialer = Dialer { data, registry: net.poll.registry(), worker: net.index, now };
+            Some(work(&mut Gateway { data, links, dialer, local, now, client, session: &mut session, front }))
+        }
+        Plain::Guest(_) => None,
+    };
+    session.plain = Some(plain);
+    result
+}
+
+impl Gateway<'_> {
+    pub(super) fn reach(&mut self, target: &Target) -> Reach {
+        self.links.reach(target, self.dialer)
+    }
+
+    /// Blocks the client until [`Gateway::resume`].
+    pub(super) fn begin(&mut self, task: Task) {
+        self.session.blocked = Some(Blocked::OnLink);
+        self.front.task = task;
+        self.links.is_restless = true;
+    }
+
+    /// Lets the client go on with its input before the turn ends.
+    pub(super) fn resume(&mut self) {
+        self.front.task = Task::None;
+        self.links.resumed.push(self.client.id);
+    }
+
+    pub(super) fn wait_limit(&self) -> Duration {
+        self.data.config.load().plain.wait_limit
+    }
+
+    /// Routes the next request again after a delay, or refuses it if it has waited long enough. Nothing of it was done.
+    pub(super) fn wait(&mut self) {
+        let (limit, attempt) = (self.wait_limit(), &mut self.front.attempt);
+        if attempt.since.is_none() {
+            self.local.stats.gateway.waits.add(1);
+        }
+        let deadline = *attempt.since.get_or_insert(self.now) + limit;
+        let has_waited = self.front.gave_up_at.is_some_and(|at| self.session.active_at < at);
+        if self.now >= deadline || has_waited {
+            return self.give_up();
+        }
+        let at = deadline.min(self.now + (BACKOFF.0 * (1 << attempt.repeats.min(8))).min(BACKOFF.1));
+        (attempt.repeats, attempt.asks) = (attempt.repeats + 1, None);
+        self.links.timers.insert((at, self.client.id));
+        self.begin(Task::Waiting(at));
+    }
+
+    /// Answers the next request with LOADING. Nothing of it was done.
+    pub(super) fn give_up(&mut self) {
+        let primaries = self.links.topology.primaries.iter().filter_map(|target| self.links.find(target));
+        let refused =
+            primaries.map(|index| &self.links.outgoing[index]).find(|link| link.failure.starts_with("the login"));
+        let why = match refused {
+            Some(_) => "a node refuses the link of this one. See the log",
+            None => "its keys have no working primary, or are being moved. Try again",
+        };
+        let error = format!("LOADING The request was not done, because {why}");
+        self.front.attempt.outcome = Some(Outcome::Refused(error.into_bytes()));
+        self.front.gave_up_at = Some(self.now);
+        self.local.stats.gateway.timeouts.add(1);
+        self.begin(Task::None);
+        self.resume();
+    }
+
+    /// Appends replies, unless CLIENT REPLY forbids it. They have passed the exit of their owner, so they don't wait again.
+    pub(super) fn write(&mut self, replies: &[u8]) {
+        if self.session.replies == ReplyMode::On {
+            self.session.out.extend_from_slice(replies);
+        }
+    }
+
+    /// Records that `count` requests are answered.
+    pub(super) fn count_answered(&mut self, count: u64) {
+        self.session.commands += count;
+        self.front.attempt = Attempt { request: self.session.commands, ..Attempt::default() };
+        if self.session.replies == ReplyMode::Skip {
+            self.session.replies = ReplyMode::On;
+        }
+        if let Some(tracking) = self.session.tracking.as_mut().filter(|_| self.session.transaction.is_none()) {
+            tracking.caching = false;
+        }
+    }
+
+    /// The client's guest at the other end of an open link, with the present profile.
+    pub(super) fn guest_at(&mut self, link: usize) -> GuestHandle {
+        self.describe();
+        let known = self.front.guests.iter().position(|guest| guest.link == link);
+        let at = known.unwrap_or(self.front.guests.len());
+        if known.is_none() {
+            let number = self.links.next_number();
+            self.links.outgoing[link].fronts.insert(number, self.client.id);
+            self.front.guests.push(GuestHandle { link, number, profile: 0, has_written: false });
+        }
+        let (guest, (profile, version)) = (&mut self.front.guests[at], &self.front.profile);
+        let wire = &mut self.links.outgoing[link].wire;
+        if std::mem::replace(&mut guest.profile, *version) != *version {
+            wire.outbox.send(guest.number, |out| out.extend_from_slice(profile));
+        }
+        // The front itself is the listener on this node.
+        if known.is_none() && link != OWN {
+            let Session { channels, patterns, shard_channels, kind, .. } = &*self.session;
+            let topics =
+                [(Topic::Channel, channels), (Topic::Pattern, patterns), (Topic::ShardChannel, shard_channels)];
+            for (topic, names) in topics.into_iter().filter(|(_, names)| !names.is_empty()) {
+                let names = names.iter().map(|name| &**name).collect();
+                wire.send(guest.number, &Message::Listen { topic, is_on: true, names });
+            }
+            if *kind == Kind::Monitor {
+                wire.send(guest.number, &Message::Listen { topic: Topic::Commands, is_on: true, names: Vec::new() });
+            }
+        }
+        *guest
+    }
+
+    /// Brings the profile up to date.
+    fn describe(&mut self) {
+        let (session, front) = (&*self.session, &mut *self.front);
+        if front.is_described && front.user.as_ref().map(Arc::as_ptr) == session.user.as_ref().map(Arc::as_ptr) {
+            return;
+        }
+        (front.is_described, front.user) = (true, session.user.clone());
+        let limited = session.user.as_deref().filter(|user| !user.is_unrestricted());
+        let rules = limited.map(|user| {
+            let mut user = user.clone();
+            user.set_password(None);
+            user.rules()
+        });
+        let tracking = session.tracking.as_ref().map(|tracking| quorate_route::Tracking {
+            noloop: tracking.noloop,
+            prefixes: tracking.prefixes.iter().collect(),
+        });
+        let (address, mut bytes) = (session.peer.remote(), Vec::new());
+        let user = rules.as_deref().map(|rules| (session.user_name(), rules));
+        Message::Profile(Profile {
+            id: self.client.id.0,
+            address: address.as_bytes(),
+            name: &session.name,
+            user,
+            tracking,
+        })
+        .encode(&mut bytes);
+        if bytes != front.profile.0 {
+            front.profile = (bytes, front.profile.1 + 1);
+        }
+    }
+
+    /// An empty batch with the state of the connection.
+    pub(super) fn header(&self) -> Batch<'static> {
+        let session = &*self.session;
+        Batch {
+            db: session.db.0,
+            is_resp3: session.protocol == Protocol::Resp3,
+            no_touch: session.no_touch,
+            waits: session.waits,
+            caches: session.tracking.as_ref().is_some_and(|tracking| tracking.remembers()),
+            watch: if session.watch.is_some() { self.front.watch } else { 0 },
+            ..Batch::default()
+        }
+    }
+
+    /// Closes a guest, and gives up everything that only it knew. Its owner may still run the batch that it has.
+    pub(super) fn dismiss(&mut self, number: u64) {
+        let Some(at) = self.front.guests.iter().position(|guest| guest.number == number) else { return };
+        let guest = self.front.guests.swap_remove(at);
+        let link = &mut self.links.outgoing[guest.link];
+        if link.fronts.remove(&number).is_some() {
+            link.wire.send(number, &Message::Close);
+        }
+        self.front.has_lost_writer |= guest.has_written;
+        self.links.is_restless = true;
+        self.invalidate_all();
+    }
+
+    /// Tells a client that tracks keys that all of its copies may be stale.
+    pub(super) fn invalidate_all(&mut self) {
+        tracking::tell_keys(self.data, self.session, None);
+    }
+
+    /// Gives a client that listens a guest at each primary that works.
+    pub(super) fn keep_listening(&mut self) {
+        let broadcasts = self.session.tracking.as_ref().is_some_and(|tracking| tracking.mode == Mode::Broadcast);
+        let listens = broadcasts || self.session.is_subscriber() || self.session.kind == Kind::Monitor;
+        // A new guest would miss the subscription that is about to begin.
+        let is_changing = matches!(self.front.task, Task::Gather(_)) || self.front.attempt.outcome.is_some();
+        if !listens || is_changing {
+            return;
+        }
+        for at in 0..self.links.topology.primaries.len() {
+            let link = self.links.find(&self.links.topology.primaries[at]);
+            if let Some(link) = link.filter(|link| self.links.is_usable(*link) && (*link != OWN || broadcasts)) {
+                self.guest_at(link);
+            }
+        }
+    }
+}

@@ -1,0 +1,350 @@
+//! The owner's side of a link: runs the batches of gateways in guests, and sends their output back.
+//!
+//! A guest's socket never takes a byte. Its output moves to the link where that of other clients is written, so it has passed the
+//! exit of durable writes by then (`worker/durable.rs`). A guest that waits there delays no other guest of its link.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quorate_acl::User;
+use quorate_cluster::Route;
+use quorate_commands::Args;
+use quorate_keyspace::{Db, Place, Slot};
+use quorate_resp::{Limits, Parsed, Protocol, RequestParser};
+use quorate_route::{Batch, End, Malformed, Message, Profile, Stop, Topic};
+use quorate_stdx::Offset;
+
+use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Peer, Queued, Session, Socket, Transaction};
+use crate::data::clients::users;
+use crate::data::forward::batch::scripts_of;
+use crate::data::forward::state::{Guest, Plain};
+use crate::data::forward::topology::{address_of, followed, leads};
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::Worker;
+use crate::data::published::{Published, Role};
+use crate::data::push::prefixes::Prefixes;
+use crate::data::push::pubsub::{self, Listener};
+use crate::data::push::tracking::{Mode, Tracking};
+use crate::data::request::call::Access;
+use crate::data::request::dispatch::{self, Step};
+use crate::data::request::table::{Command, Runner};
+use crate::data::state::Data;
+
+/// An empty output buffer of a guest keeps at most this much memory, in bytes. A client may have a guest on each shard.
+const KEPT: usize = 4 << 10;
+
+impl Worker {
+    /// Handles a message of a gateway.
+    ///
+    /// # Errors
+    /// No gateway sends such a message.
+    pub(super) fn on_gateway(&mut self, link: u64, stream: u64, message: &[u8]) -> Result<(), Malformed> {
+        let Some(incoming) = self.thread.net.links.incoming.get(&link) else { return Ok(()) };
+        let guest = incoming.guests.get(&stream).and_then(|id| self.thread.client(*id));
+        match (Message::decode(message)?, guest) {
+            (Message::Profile(profile), guest) => {
+                let Some(guest) = guest.or_else(|| self.welcome(link, stream, &profile)) else { return Ok(()) };
+                self.describe_guest(&guest, &profile)?;
+            }
+            (Message::Listen { topic, is_on, names }, Some(guest)) => {
+                listen(&mut self.thread, &guest, topic, is_on, &names)
+            }
+            (Message::Run(batch), Some(guest)) => {
+                begin(&mut self.thread, &guest, &batch)?;
+                self.thread.net.links.touched.push(guest.id);
+                self.go_on(&guest);
+            }
+            (Message::Close, Some(guest)) => self.close(&guest),
+            // The gateway has not heard yet that the guest is closed.
+            (Message::Listen { .. } | Message::Run(_) | Message::Close, None) => {}
+            _ => return Err(Malformed),
+        }
+        Ok(())
+    }
+
+    /// Makes a guest; `None` if the process lacks a descriptor.
+    fn welcome(&mut self, link: u64, stream: u64, profile: &Profile<'_>) -> Option<Arc<Client>> {
+        let Thread { data, local, net, now, .. } = &mut self.thread;
+        let incoming = net.links.incoming.get_mut(&link)?;
+        let Ok(socket) = Socket::absent() else {
+            incoming.wire.send(stream, &Message::Close);
+            return None;
+        };
+        let named = std::str::from_utf8(profile.address).ok().and_then(|address| address.parse::<SocketAddr>().ok());
+        let mut remote = named.unwrap_or_else(|| ([0, 0, 0, 0], 0).into());
+        if let Some((_, gateway)) = incoming.ends.filter(|_| remote.ip().to_canonical().is_loopback()) {
+            // A client on the gateway's machine is no local client of this one.
+            remote.set_ip(gateway.ip());
+        }
+        let peer = Peer::Inet { remote, local: incoming.ends.map_or(remote, |(own, _)| own) };
+        let mut session = Session::new(socket, peer, now.mono);
+        session.write_blocked = true;
+        session.plain = Some(Box::new(Plain::Guest(Guest { link, stream, front: profile.id, ..Guest::default() })));
+        let client = net.register(data, session)?;
+        net.links.incoming.get_mut(&link)?.guests.insert(stream, client.id);
+        local.stats.gateway.guests.add(1);
+        Some(client)
+    }
+
+    fn describe_guest(&mut self, client: &Arc<Client>, profile: &Profile<'_>) -> Result<(), Malformed> {
+        let Thread { data, presence, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        session.trust();
+        if let Some((name, rules)) = profile.user {
+            let Some(user) = user_of(data, name, rules) else {
+                crate::os::log::warning(
+                    "Closing a client of the plain port: this node doesn't understand its user's ACL rules",
+                );
+                self.close(client);
+                return Ok(());
+            };
+            (session.user, session.unrestricted) = (Some(Arc::new(user)), false);
+        }
+        session.name = profile.name.to_vec();
+        if let Some(before) = session.tracking.take() {
+            data.trackers.end(client.id, &before);
+        }
+        let Some(wanted) = &profile.tracking else { return Ok(()) };
+        let mut prefixes = Prefixes::default();
+        wanted.prefixes.iter().for_each(|prefix| prefixes.insert(prefix));
+        data.trackers.begin(client, &prefixes);
+        // Each batch says whether the client caches its keys.
+        let mode = if prefixes.is_empty() { Mode::OptIn } else { Mode::Broadcast };
+        let tracking =
+            Tracking { mode, redirect: None, broken: false, noloop: wanted.noloop, caching: false, prefixes };
+        session.tracking = Some(Box::new(tracking));
+        session.guest_mut().ok_or(Malformed)?.has_pushes = true;
+        if mode == Mode::Broadcast && !self.thread.local.published.broadcasts {
+            let has_begun =
+                self.thread.exclusively(true, |parts, _| parts.data.publish(|published| published.broadcasts = true));
+            if has_begun.is_none() {
+                self.close(client);
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a request of a guest, or hands it back.
+    pub(super) fn request_of_guest(
+        &mut self,
+        client: &Arc<Client>,
+        words: &[&[u8]],
+        raw: Option<&[u8]>,
+        place: Option<Place>,
+    ) -> Step {
+        let args = Args::new(words);
+        let Ok(command) = dispatch::resolve(args) else { return self.run_here(client, words, raw, place) };
+        let Thread { data, presence, local, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        let (start, stop) = (session.out.len(), obstacle(data, &local.published, &session, command, args));
+        let caches = session.guest().is_some_and(|guest| guest.caches);
+        session.tracking.iter_mut().for_each(|tracking| tracking.caching = caches);
+        let step = match (stop, command.spec.name) {
+            (stop @ Some(_), _) => {
+                session.guest_mut().into_iter().for_each(|guest| guest.stop.clone_from(&stop));
+                Step::Postponed
+            }
+            (None, "scan") => self.scan_for_guest(client, words),
+            (None, "keys" | "dbsize") if data.is_clustered => self.walk_for_guest(client, words, command),
+            (None, _) => self.run_here(client, words, raw, place),
+        };
+        let Thread { presence, local, net, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        let given = session.guest_mut().and_then(|guest| guest.stop.take());
+        // A script can return any error, but a command on keys has these only from the routing.
+        let is_routed = given.is_some() || matches!(command.runner, Runner::Data(_));
+        let moving = is_routed.then(|| moving(&local.published, &session.out[start..])).flatten();
+        let Some(stop) = moving.or(given) else { return step };
+        session.out.truncate(start);
+        hand_back(&mut session, stop);
+        net.links.touched.push(client.id);
+        Step::Postponed
+    }
+
+    /// Moves the output of a guest to its link. Nothing holds that output back any more.
+    pub(crate) fn pass_output(&mut self, client: &Arc<Client>) {
+        let Thread { data, presence, net, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        let Session { plain, out, .. } = &mut *session;
+        let Some(Plain::Guest(guest)) = plain.as_deref_mut() else { return };
+        let Some(link) = net.links.incoming.get_mut(&guest.link) else { return };
+        if link.wire.is_full() {
+            if !std::mem::replace(&mut guest.is_stalled, true) {
+                link.stalled.push(client.id);
+            }
+            return self.check_output(client);
+        }
+        link.wire.send(guest.stream, &Message::Output { has_pushes: guest.has_pushes, bytes: out });
+        net.links.touched.push(client.id);
+        session.bytes_out += session.out.len() as u64;
+        session.out.clear();
+        session.out.shrink_to(KEPT);
+        data.trackers.sent(&mut session);
+        if session.closing == Some(Closing::AfterReplies) {
+            self.close(client);
+        }
+    }
+
+    /// Tells the gateway if the batch of a guest has ended, and all of its replies are in the link.
+    pub(super) fn end_if_done(&mut self, id: ClientId) {
+        let Some(client) = self.thread.client(id) else { return };
+        let Thread { data, presence, net, .. } = &mut self.thread;
+        let mut session = presence.session(&client);
+        let has_run = session.input.is_empty() && session.blocked.is_none();
+        let is_flushed = session.pending() == 0 && session.held.is_none() && session.closing.is_none();
+        let db = session.db.0;
+        let Some(guest) = session.guest_mut() else { return };
+        if !guest.is_running || !is_flushed || !(has_run || guest.stop.is_some()) {
+            return;
+        }
+        guest.is_running = false;
+        let (link, stream, is_new) = (guest.link, guest.stream, guest.has_new_request);
+        let replicas = match guest.is_for_any_node && !data.is_clustered {
+            true => data.drivers().replica_addresses(),
+            false => Vec::new(),
+        };
+        let mut end = End { stop: guest.stop.take(), db, coverage: guest.coverage, replicas, ..End::default() };
+        let rest = std::mem::take(&mut session.input);
+        (end.rest, end.again) = (rest.len() as u64, if is_new { rest } else { Vec::new() });
+        (session.blocked, session.transaction) = (None, None);
+        if let Some(link) = net.links.incoming.get_mut(&link) {
+            link.wire.send(stream, &Message::End(end));
+        }
+    }
+}
+
+/// Ends the batch of a guest before its next request.
+pub(super) fn hand_back(session: &mut Session, stop: Stop) {
+    session.blocked = Some(Blocked::OnLink);
+    if let Some(guest) = session.guest_mut() {
+        guest.stop = Some(stop);
+    }
+}
+
+/// The reason why this node runs no request about data now.
+fn absence(data: &Data, published: &Published) -> Option<Stop> {
+    let follows = || followed(&data.config.load()).filter(|_| published.role != Role::Primary && !data.is_clustered);
+    (!leads(published)).then(|| follows().map_or(Stop::Wait, Stop::Follows))
+}
+
+/// The reason why a request must go back before it reaches the gates.
+fn obstacle(data: &Data, published: &Published, session: &Session, command: &Command, args: Args<'_>) -> Option<Stop> {
+    let guest = session.guest().filter(|guest| !guest.is_for_any_node)?;
+    if let Some(stop) = absence(data, published) {
+        return Some(stop);
+    }
+    if published.held && command.spec.name != "info" && data.commit_point.refusal(data).is_some() {
+        return Some(Stop::Wait);
+    }
+    if let (Some(watch), Some(routing), "exec") = (&session.watch, &published.cluster, command.spec.name) {
+        // Another node may have changed a key whose slot is not safely here.
+        let is_here =
+            |slot: u16| routing.map.is_ours(slot) && !routing.map.is_moving(slot) && !routing.map.is_held(slot);
+        let has_left = watch.keys.iter().any(|(_, key, _)| !is_here(Slot::of(key).index() as u16));
+        watch.flag.fetch_or(has_left, Ordering::AcqRel);
+    }
+    let may_lack = !guest.has_scripts && matches!(command.runner, Runner::Server(_));
+    (may_lack && !scripts_of(session, command, args).iter().all(|id| data.scripts.exists(id))).then_some(Stop::NoScript)
+}
+
+/// The stop for a reply that the routing has given because the slot moves key by key.
+fn moving(published: &Published, reply: &[u8]) -> Option<Stop> {
+    let Some(text) = reply.strip_prefix(b"-ASK ") else {
+        return reply.starts_with(b"-TRYAGAIN ").then_some(Stop::Wait);
+    };
+    let slot = std::str::from_utf8(text).ok()?.split(' ').next()?.parse().ok()?;
+    Some(match published.cluster.as_ref()?.map.route_moving(slot, 1, 0) {
+        Route::Ask(node) => address_of(node).map_or(Stop::Wait, Stop::Ask),
+        _ => Stop::Wait,
+    })
+}
+
+fn user_of(data: &Data, name: &[u8], rules: &[u8]) -> Option<User> {
+    let terms = users::terms(&data.config.load());
+    let words: Vec<&[u8]> = rules.split(|byte| *byte == b' ').filter(|word| !word.is_empty()).collect();
+    User::new(name, terms).with(&quorate_acl::merge(&words).ok()?, terms).ok()
+}
+
+fn listen(thread: &mut Thread, client: &Client, topic: Topic, is_on: bool, names: &[&[u8]]) {
+    let (data, mut session) = (&thread.data, thread.presence.session(client));
+    let listener = Listener { client: client.id, worker: client.worker };
+    let Some(guest) = session.guest_mut() else { return };
+    guest.has_pushes = true;
+    let kind = match topic {
+        Topic::Channel => pubsub::Kind::Channel,
+        Topic::Pattern => pubsub::Kind::Pattern,
+        Topic::ShardChannel => pubsub::Kind::Shard,
+        Topic::Commands if std::mem::replace(&mut guest.is_monitor, true) => return,
+        Topic::Commands => return data.monitors.add(listener),
+    };
+    let mut names: Vec<Box<[u8]>> = names.iter().map(|name| Box::from(*name)).collect();
+    if names.is_empty() {
+        names.extend(pubsub::names(&mut session, kind).iter().cloned());
+    }
+    for name in names {
+        if is_on && pubsub::names(&mut session, kind).insert(name.clone()) {
+            session.subscribed_bytes += name.len();
+            data.pubsub.subscribe(kind, &name, listener);
+        } else if !is_on && pubsub::names(&mut session, kind).remove(&name) {
+            session.subscribed_bytes -= name.len();
+            data.pubsub.unsubscribe(kind, &name, client.id);
+        }
+    }
+}
+
+/// Gives a guest its next batch.
+fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), Malformed> {
+    let Thread { data, presence, local, scope, now, .. } = thread;
+    let (mut session, locker) = presence.split(client);
+    let guest = session.guest_mut().filter(|guest| !guest.is_running).ok_or(Malformed)?;
+    (guest.is_running, guest.has_new_request, guest.coverage) = (true, false, 0);
+    (guest.has_scripts, guest.is_for_any_node, guest.caches) =
+        (batch.scripts.is_some(), batch.is_for_any_node, batch.caches);
+    if std::mem::replace(&mut guest.watch, batch.watch) != batch.watch
+        && let Some(watch) = session.watch.take()
+    {
+        dispatch::unwatch(&watch, &mut Access::Active(locker), scope);
+    }
+    session.input.extend_from_slice(batch.requests);
+    if usize::from(batch.db) >= data.space.databases() {
+        let error = b"ERR DB index is out of range at the primary. Give all nodes the same number of databases";
+        hand_back(&mut session, Stop::Refused(error.to_vec()));
+        return Ok(());
+    }
+    session.db = Db(batch.db);
+    session.protocol = if batch.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+    (session.no_touch, session.asking, session.active_at) = (batch.no_touch, batch.is_asking, now.mono);
+    session.written = session.written.max(Offset(batch.written));
+    if session.waits != batch.waits {
+        session.choose_waits(batch.waits, data.commit_point.is_on());
+        // The next sweep counts exactly.
+        local.stats.gauges.cautious.add(i64::from(batch.waits == Some(true)));
+    }
+    batch.scripts.iter().flatten().for_each(|source| data.scripts.remember(source));
+    if let Some(queue) = batch.queue {
+        session.transaction = Some(Box::new(transaction(queue)));
+        if batch.watch != 0 && (batch.is_watch_broken || session.watch.is_none()) {
+            session.watch.get_or_insert_default().flag.store(true, Ordering::Release);
+        }
+    }
+    if let Some(stop @ Stop::Follows(_)) = absence(data, &local.published).filter(|_| batch.requests.is_empty()) {
+        hand_back(&mut session, stop);
+    }
+    Ok(())
+}
+
+/// The transaction with these requests. It is broken if this node doesn't know one of their commands.
+fn transaction(mut requests: &[u8]) -> Transaction {
+    let mut transaction = Transaction { bytes: requests.len(), ..Transaction::default() };
+    let mut parser = RequestParser::default();
+    while let Parsed::Request(len) = parser.parse(requests, &Limits::authenticated(usize::MAX)) {
+        let words: Vec<&[u8]> = parser.arguments(requests).collect();
+        let Some(Ok(command)) = words.first().map(|_| dispatch::resolve(Args::new(&words))) else { break };
+        transaction.queue.push(Queued { command, words: words.into_iter().map(<[u8]>::to_vec).collect() });
+        requests = &requests[len..];
+        parser.clear();
+    }
+    transaction.broken = !requests.is_empty();
+    transaction
+}

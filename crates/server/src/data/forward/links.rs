@@ -1,0 +1,339 @@
+//! The links of one network thread: those that it has opened as a gateway, and those that it serves as an owner.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use foldhash::HashMap;
+use mio::event::Event;
+use mio::{Registry, Token};
+use quorate_resp::parse_reply;
+use quorate_route::{Address, Health, Liveness, Malformed, Message};
+use quorate_stdx::Mono;
+
+use crate::data::clients::client::ClientId;
+use crate::data::clients::mail::Mail;
+use crate::data::forward::login::{Login, Next, Purpose};
+use crate::data::forward::state::Target;
+use crate::data::forward::topology::Topology;
+use crate::data::forward::wire::Wire;
+use crate::data::state::Data;
+use crate::os::link::Link;
+use crate::os::{dial, log};
+
+/// The number of a thread's link to itself, at both ends.
+pub const OWN: usize = 0;
+/// The tokens of links begin here, far above the IDs of clients.
+const OUTGOING: usize = 1 << 62;
+const INCOMING: usize = 1 << 61;
+/// Longest time for the connection and the login.
+const OPENING: Duration = Duration::from_secs(3);
+/// The delay before the next try doubles with each failure, between these bounds.
+const RETRY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+/// The place of a link that nobody has wanted for this long is used again.
+const FORGOTTEN: Duration = Duration::from_secs(60);
+/// No reply of a login is longer, in bytes.
+const LOGIN_MAX: usize = 16 << 10;
+
+pub enum State {
+    Down,
+    /// The name of the host is being resolved.
+    Resolving,
+    Opening(Box<Login>),
+    Open,
+}
+
+/// A link to an owner.
+pub struct Outgoing {
+    pub target: Target,
+    pub wire: Wire,
+    pub state: State,
+    /// When the state last changed.
+    since: Mono,
+    /// Tries that have failed since it was last open.
+    pub failures: u32,
+    /// The reason of the last failure.
+    pub failure: String,
+    pub liveness: Liveness,
+    pub health: Health,
+    /// The other end is this process, under an address that another node has named.
+    pub is_loop: bool,
+    /// The front of each guest.
+    pub fronts: HashMap<u64, ClientId>,
+}
+
+/// A link from a gateway.
+#[derive(Default)]
+pub struct Incoming {
+    pub wire: Wire,
+    /// Our address and the gateway's; `None` for the link in memory.
+    pub ends: Option<(SocketAddr, SocketAddr)>,
+    pub heard_at: Option<Mono>,
+    pub is_broken: bool,
+    /// The guest of each stream.
+    pub guests: HashMap<u64, ClientId>,
+    /// Guests whose output waits for room.
+    pub stalled: Vec<ClientId>,
+}
+
+/// Whether a link can take a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    Usable(usize),
+    /// It is being opened for the first time since it worked.
+    Soon,
+    No,
+}
+
+#[derive(Default)]
+pub struct Links {
+    /// The thread has to look at the rest in each turn.
+    pub is_used: bool,
+    pub topology: Topology,
+    pub outgoing: Vec<Outgoing>,
+    places: HashMap<Target, usize>,
+    pub incoming: HashMap<u64, Incoming>,
+    /// Messages from gateways that were read and not handled yet, each with its link and its stream.
+    pub arrived: VecDeque<(u64, u64, Vec<u8>)>,
+    /// Fronts whose next requests go to a link.
+    pub ready: Vec<ClientId>,
+    /// Fronts that go on with their input.
+    pub resumed: Vec<ClientId>,
+    /// Guests whose batch may have ended.
+    pub touched: Vec<ClientId>,
+    /// When waiting fronts go on.
+    pub timers: BTreeSet<(Mono, ClientId)>,
+    /// A link has opened or failed, so waiting requests may go on.
+    pub has_changed: bool,
+    /// A request may need a timeout, so the thread sweeps often.
+    pub is_restless: bool,
+    pub swept_at: Option<Mono>,
+    last_number: u64,
+}
+
+impl Outgoing {
+    fn new(target: Target, now: Mono) -> Outgoing {
+        Outgoing {
+            state: if target == Target::Own { State::Open } else { State::Down },
+            target,
+            wire: Wire::default(),
+            since: now,
+            failures: 0,
+            failure: String::new(),
+            liveness: Liveness::new(now),
+            health: Health::Fine,
+            is_loop: false,
+            fronts: HashMap::default(),
+        }
+    }
+
+    pub fn is_open(&self) -> bool {
+        matches!(self.state, State::Open)
+    }
+
+    pub fn takes_too_long(&self, now: Mono) -> bool {
+        matches!(self.state, State::Opening(_)) && now.since(self.since) > OPENING
+    }
+
+    /// Closes the link. The caller tells the fronts of its guests.
+    pub fn fail(&mut self, why: String, now: Mono) {
+        if let Target::At(address) = &self.target
+            && why != self.failure
+        {
+            // Only a refusal needs an operator. Others report a dead node.
+            let write = if why.starts_with("the login") { log::warning } else { log::verbose };
+            write(&format!("The link for the plain port to {address} is down: {why}"));
+        }
+        (self.wire, self.state, self.since) = (Wire::default(), State::Down, now);
+        (self.failures, self.failure) = (self.failures.saturating_add(1), why);
+    }
+
+    /// Reads the socket, and goes on with the login if it is under way.
+    pub fn read(&mut self, data: &Data, now: Mono) -> Result<(), String> {
+        if let Some(link) = &mut self.wire.link {
+            link.try_open().map_err(|error| error.to_string())?;
+        }
+        let read = self.wire.read().map_err(|error| error.to_string());
+        while let (State::Opening(login), Some(link)) = (&mut self.state, &mut self.wire.link) {
+            let bytes = &mut self.wire.inbox.bytes;
+            let (reply, len) = match parse_reply(bytes) {
+                Ok(Some(parsed)) => parsed,
+                Ok(None) if bytes.len() < LOGIN_MAX => break,
+                _ => return Err("the login has failed: the other end doesn't speak RESP".to_owned()),
+            };
+            bytes.drain(..len);
+            match login.on_reply(&reply).map_err(|why| format!("the login has failed: {why}"))? {
+                Next::Send(request) => link.output.extend_from_slice(&request),
+                Next::Wait => {}
+                Next::Done => {
+                    self.is_loop = login.run_id == data.run_id.as_bytes();
+                    (self.state, self.since, self.failures, self.failure) = (State::Open, now, 0, String::new());
+                    (self.liveness, self.health) = (Liveness::new(now), Health::Fine);
+                }
+            }
+        }
+        read
+    }
+}
+
+impl Links {
+    /// Prepares the thread for fronts and guests.
+    pub fn begin(&mut self, now: Mono) {
+        if !std::mem::replace(&mut self.is_used, true) {
+            self.outgoing.push(Outgoing::new(Target::Own, now));
+            self.incoming.insert(OWN as u64, Incoming::default());
+        }
+    }
+
+    /// A number for a guest or an incoming link.
+    pub fn next_number(&mut self) -> u64 {
+        self.last_number += 1;
+        self.last_number
+    }
+
+    pub fn token_of_incoming(number: u64) -> Token {
+        Token(INCOMING + number as usize)
+    }
+
+    /// Records an event that is for no client.
+    #[cold]
+    pub fn on_event(&mut self, event: &Event) {
+        let wire = match event.token().0 {
+            token @ OUTGOING.. => self.outgoing.get_mut(token - OUTGOING).map(|link| &mut link.wire),
+            token @ INCOMING.. => self.incoming.get_mut(&((token - INCOMING) as u64)).map(|link| &mut link.wire),
+            _ => None,
+        };
+        if let Some(wire) = wire.filter(|wire| wire.link.is_some()) {
+            let is_connecting = wire.link.as_ref().is_some_and(|link| !link.is_open);
+            wire.is_readable |= event.is_readable() || event.is_error() || is_connecting;
+            wire.has_ended |= event.is_read_closed();
+        }
+    }
+
+    pub fn find(&self, target: &Target) -> Option<usize> {
+        if *target == Target::Own { Some(OWN) } else { self.places.get(target).copied() }
+    }
+
+    pub fn is_usable(&self, index: usize) -> bool {
+        let link = &self.outgoing[index];
+        link.is_open() && link.health == Health::Fine && !link.wire.is_full()
+    }
+
+    /// Finds the link to a node, and begins to open it if it is down.
+    pub fn reach(&mut self, target: &Target, dialer: Dialer<'_>) -> Reach {
+        let index = self.find(target).unwrap_or_else(|| self.add(target, dialer.now));
+        if self.is_usable(index) {
+            return Reach::Usable(index);
+        }
+        let link = &mut self.outgoing[index];
+        let delay =
+            if link.failures == 0 { Duration::ZERO } else { (RETRY.0 * (1 << link.failures.min(8))).min(RETRY.1) };
+        if let (State::Down, Target::At(address)) = (&link.state, target)
+            && dialer.now.since(link.since) >= delay
+        {
+            dialer.dial(index, link, address);
+            self.is_restless = true;
+        }
+        match link.state {
+            State::Resolving | State::Opening(_) if link.failures == 0 => Reach::Soon,
+            _ => Reach::No,
+        }
+    }
+
+    /// Lets the next [`Links::reach`] try at once, and count as the first try.
+    pub fn forgive(&mut self, target: &Target) {
+        if let Some(index) = self.find(target) {
+            self.outgoing[index].failures = 0;
+        }
+    }
+
+    fn add(&mut self, target: &Target, now: Mono) -> usize {
+        let is_forgotten = |link: &Outgoing| matches!(link.state, State::Down) && now.since(link.since) > FORGOTTEN;
+        let link = Outgoing::new(target.clone(), now);
+        let index = self.outgoing.iter().position(is_forgotten).unwrap_or(self.outgoing.len());
+        match self.outgoing.get_mut(index) {
+            Some(place) => _ = self.places.remove(&std::mem::replace(place, link).target),
+            None => self.outgoing.push(link),
+        }
+        self.places.insert(target.clone(), index);
+        index
+    }
+
+    /// Reads the links from gateways, answers their pings, and queues their other messages in `arrived`.
+    pub fn read_incoming(&mut self, now: Mono) {
+        for (number, link) in &mut self.incoming {
+            let had = link.wire.inbox.bytes.len();
+link.is_broken |= link.wire.read().is_err();
+            let Wire { inbox, outbox, .. } = &mut link.wire;
+            if inbox.bytes.is_empty() {
+                continue;
+            }
+            if inbox.bytes.len() > had { link.heard_at = Some(now); }
+            let drained = inbox.drain(|stream, message| {
+                match stream {
+                    0 => outbox.send(0, |out| Message::Pong.encode(out)),
+                    _ => self.arrived.push_back((*number, stream, message.to_vec())),
+                }
+                Ok(())
+            });
+            link.is_broken |= drained == Err(Malformed);
+        }
+    }
+
+    /// Whether the next turn must follow at once.
+    pub fn has_work(&self) -> bool {
+        let has_room = |link: &Incoming| !link.stalled.is_empty() && !link.wire.is_full();
+        !(self.arrived.is_empty() && self.ready.is_empty() && self.resumed.is_empty())
+            || self.has_changed
+            || self.topology.has_moved
+            || self.outgoing.iter().any(|link| link.wire.has_work())
+            || self.incoming.values().any(|link| link.is_broken || link.wire.has_work() || has_room(link))
+    }
+}
+
+/// The means to open a link.
+#[derive(Clone, Copy)]
+pub struct Dialer<'a> {
+    pub data: &'a std::sync::Arc<Data>,
+    pub registry: &'a Registry,
+    /// Index of the network thread.
+    pub worker: usize,
+    pub now: Mono,
+}
+
+impl Dialer<'_> {
+    fn dial(self, index: usize, link: &mut Outgoing, address: &Address) {
+        if let Ok(ip) = address.host.parse::<IpAddr>() {
+            return self.connect(index, link, Ok(SocketAddr::new(ip, address.port)));
+        }
+        let (data, address, worker, failures) = (self.data.clone(), address.clone(), self.worker, link.failures);
+        let look_up = move || {
+            // A server may listen on only one of its name's addresses.
+            let found = dial::resolve(&address.host, address.port).map(|found| found[failures as usize % found.len()]);
+            data.mail(worker, Mail::Resolved { link: index, found });
+        };
+        match std::thread::Builder::new().name("resolver".to_owned()).spawn(look_up) {
+            Ok(_) => link.state = State::Resolving,
+            Err(error) => link.fail(error.to_string(), self.now),
+        }
+    }
+
+    pub fn connect(self, index: usize, link: &mut Outgoing, address: io::Result<SocketAddr>) {
+        let config = self.data.config.load();
+        let is_encrypted = if self.data.is_clustered { config.tls.cluster } else { config.tls.replication };
+        let connected = address
+            .and_then(|address| dial::begin_to_connect(address, config.network.source_address.as_ref()))
+            .and_then(|stream| self.data.outgoing(stream, is_encrypted))
+            .and_then(|socket| Link::new(socket, false, self.registry, Token(OUTGOING + index)));
+        match connected {
+            Ok(mut connection) => {
+                let login = Login::new(&config, Purpose::Link);
+                connection.output.extend_from_slice(login.first());
+                (link.wire.link, link.state, link.since) =
+                    (Some(connection), State::Opening(Box::new(login)), self.now);
+            }
+            Err(error) => link.fail(error.to_string(), self.now),
+        }
+    }
+}

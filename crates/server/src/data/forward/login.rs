@@ -1,0 +1,140 @@
+//! The login of one node at the normal port of another.
+//!
+//! A peer acts for any user. With `cluster-secret`, each end proves the secret over a challenge of the other. Without it, the
+//! connection logs in as `masteruser`, like a replica. `admin/gateway.rs` has the other end.
+
+use aws_lc_rs::constant_time::verify_slices_are_equal;
+use aws_lc_rs::hmac::{HMAC_SHA256, Key, sign};
+use quorate_acl::Users;
+use quorate_config::{Config, Secret};
+use quorate_resp::{Reply, encode_request};
+
+/// The version of the messages on a link.
+pub const VERSION: &[u8] = b"1";
+
+/// What a connection carries after the login.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Purpose {
+    /// The frames of a link.
+    Link,
+    /// Requests and replies in RESP.
+    Commands,
+}
+
+/// The end that gives a proof. Each end has its own, so that none can be sent back.
+#[derive(Debug, Clone, Copy)]
+pub enum Prover {
+    Gateway,
+    Owner,
+}
+
+/// The words of `cluster-secret`. The first gives proofs, and all are accepted.
+pub struct Secrets(Vec<Key>);
+
+impl Secrets {
+    pub fn of(config: &Config) -> Secrets {
+        let secret = config.cluster.secret.as_ref().map_or(&b""[..], Secret::reveal);
+        let words = secret.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+        Secrets(words.map(|word| Key::new(HMAC_SHA256, word)).collect())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    fn proofs(&self, prover: Prover, [owners, gateways]: [&[u8]; 2]) -> impl Iterator<Item = Vec<u8>> {
+        let text = [b"quorate link ", &[prover as u8][..], owners, gateways].concat();
+        self.0.iter().map(move |key| sign(key, &text).as_ref().to_vec())
+    }
+
+    /// `challenges` are the owner's and the gateway's. The proof is empty without a secret.
+    pub fn prove(&self, prover: Prover, challenges: [&[u8]; 2]) -> Vec<u8> {
+        self.proofs(prover, challenges).next().unwrap_or_default()
+    }
+
+    pub fn accept(&self, prover: Prover, challenges: [&[u8]; 2], proof: &[u8]) -> bool {
+        self.proofs(prover, challenges).any(|valid| verify_slices_are_equal(&valid, proof).is_ok())
+    }
+}
+
+/// Checks at the start that the nodes of a deployment like this one can log in at each other.
+///
+/// # Errors
+/// The text names the remedy.
+pub fn check(config: &Config, users: &Users) -> Result<(), &'static str> {
+    let is_open = users.default_user().needs_no_login() && users.default_user().is_unrestricted();
+    match !config.plain.is_on() || is_open || !Secrets::of(config).is_empty() || config.replication.password.is_some() {
+        true => Ok(()),
+        false => Err(
+            "plain-port needs a login for the links between the nodes, because the user 'default' has a password or \
+                      limits. Set masterauth (and masteruser) on all nodes, or cluster-secret in a cluster",
+        ),
+    }
+}
+
+/// The next step of a [`Login`].
+#[derive(Debug, PartialEq, Eq)]
+pub enum Next {
+    Send(Vec<u8>),
+    /// Another reply must come first.
+    Wait,
+    Done,
+}
+
+/// The connecting end of a login.
+pub struct Login {
+    purpose: Purpose,
+    secrets: Secrets,
+    first: Vec<u8>,
+    awaits_auth: bool,
+    own_challenge: [u8; 16],
+    challenge: Option<Vec<u8>>,
+    /// The `run_id` of the other end, when the login is done.
+    pub run_id: Vec<u8>,
+}
+
+impl Login {
+    pub fn new(config: &Config, purpose: Purpose) -> Login {
+        let (secrets, mut first) = (Secrets::of(config), Vec::new());
+        let password = config.replication.password.as_ref().filter(|_| secrets.is_empty());
+        if let Some(password) = password {
+            let user = config.replication.user.as_ref().map_or(quorate_acl::DEFAULT, |user| user.as_bytes());
+            encode_request(&mut first, &[b"AUTH", user, password.reveal()]);
+        }
+        encode_request(&mut first, &[&b"GATEWAY"[..], b"HELLO", VERSION]);
+        let (awaits_auth, own_challenge) = (password.is_some(), rand::random());
+        Login { purpose, secrets, first, awaits_auth, own_challenge, challenge: None, run_id: Vec::new() }
+    }
+
+    /// The bytes to send when the connection is established.
+    pub fn first(&self) -> &[u8] {
+        &self.first
+    }
+
+    /// # Errors
+    /// The login has failed for this reason.
+    pub fn on_reply(&mut self, reply: &Reply) -> Result<Next, String> {
+        match (reply, &self.challenge) {
+            (Reply::Error(text), _) => Err(String::from_utf8_lossy(text).into_owned()),
+            _ if std::mem::take(&mut self.awaits_auth) => Ok(Next::Wait),
+            (Reply::Bulk(challenge), None) => {
+                let proof = self.secrets.prove(Prover::Gateway, [challenge, &self.own_challenge]);
+                let purpose: &[u8] = if self.purpose == Purpose::Link { b"LINK" } else { b"COMMANDS" };
+                let mut request = Vec::new();
+                encode_request(&mut request, &[b"GATEWAY", &b"OPEN"[..], purpose, &self.own_challenge, &proof]);
+                self.challenge = Some(challenge.clone());
+                Ok(Next::Send(request))
+            }
+            (Reply::Array(items), Some(challenge)) if let [Reply::Bulk(run_id), Reply::Bulk(proof)] = &items[..] => {
+                if !self.secrets.is_empty()
+                    && !self.secrets.accept(Prover::Owner, [challenge, &self.own_challenge], proof)
+                {
+                    return Err("that node has not proved our cluster-secret".to_owned());
+                }
+                self.run_id.clone_from(run_id);
+                Ok(Next::Done)
+            }
+            _ => Err("unexpected reply to GATEWAY".to_owned()),
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! The parts of a session that only fronts and guests have.
+
+use std::sync::Arc;
+
+use quorate_acl::User;
+use quorate_keyspace::Db;
+use quorate_route::{Address, Answer, Merge, Stop, Topic};
+use quorate_stdx::Mono;
+
+pub enum Plain {
+    Front(Front),
+    Guest(Guest),
+}
+
+/// A node to which requests go.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Target {
+    Own,
+    At(Address),
+}
+
+/// A client on the plain port.
+#[derive(Default)]
+pub struct Front {
+    pub task: Task,
+    pub attempt: Attempt,
+    /// When a request last got LOADING. The requests that had arrived by then have waited as long.
+    pub gave_up_at: Option<Mono>,
+    pub guests: Vec<GuestHandle>,
+    /// The message that describes the client to its guests, and the number of its changes.
+    pub profile: (Vec<u8>, u32),
+    /// No command has changed the session since `profile` was made.
+    pub is_described: bool,
+    /// The user that `profile` describes.
+    pub user: Option<Arc<User>>,
+    /// Number of the current set of watched keys.
+    pub watch: u64,
+    /// The guest that watches them.
+    pub watcher: u64,
+    /// A guest that has written is gone, so the next WAIT can confirm nothing.
+    pub has_lost_writer: bool,
+    /// The current request has closed its own connection, which ends behind the reply.
+    pub closes: bool,
+    /// Its socket may hold input that was not read.
+    pub has_unread: bool,
+}
+
+impl Front {
+    /// Whether it waits for keys or replicas at an owner.
+    pub fn is_blocked(&self) -> bool {
+        match &self.task {
+            Task::Batch(batch) => batch.is_blocking,
+            Task::Gather(gather) => gather.kind == GatherKind::Wait,
+            Task::None | Task::Ready(_) | Task::Waiting(_) => false,
+        }
+    }
+}
+
+/// A guest, as its front knows it.
+#[derive(Debug, Clone, Copy)]
+pub struct GuestHandle {
+    /// Index of its link.
+    pub link: usize,
+    /// Its stream on that link. No other guest of this thread ever has the same one.
+    pub number: u64,
+    /// The version of the profile that it has.
+    pub profile: u32,
+    pub has_written: bool,
+}
+
+/// The reason why a front is blocked.
+#[derive(Default)]
+pub enum Task {
+    #[default]
+    None,
+    /// Its next requests go to this link before the turn ends.
+    Ready(usize),
+    /// Its next request is routed again at this time.
+    Waiting(Mono),
+    Batch(SentBatch),
+    Gather(Box<Gather>),
+}
+
+/// The history of the request at the start of a front's input.
+#[derive(Default)]
+pub struct Attempt {
+    /// `Session::commands` before that request. With another count, this is the history of an earlier one.
+    pub request: u64,
+    /// When it first had to wait.
+    pub since: Option<Mono>,
+    /// How often it was routed again.
+    pub repeats: u32,
+    /// The node to which its keys have moved ahead of their slot.
+    pub asks: Option<Address>,
+    /// The owner has asked for the sources of its scripts.
+    pub sends_scripts: bool,
+    pub outcome: Option<Outcome>,
+}
+
+/// What other nodes have made of a request.
+pub enum Outcome {
+    /// A whole reply.
+    Reply(Vec<u8>),
+    /// It was not done, and gets this error.
+    Refused(Vec<u8>),
+    /// The gateway runs it now.
+    RunHere,
+    Spans,
+}
+
+/// Requests that one owner is running.
+pub struct SentBatch {
+    pub guest: GuestHandle,
+    pub sent_at: Mono,
+    /// Their length in the front's input, in bytes.
+    pub len: usize,
+    pub count: u64,
+    /// It is harmless to run them twice.
+    pub is_repeatable: bool,
+    pub is_blocking: bool,
+    /// Some of their replies have reached the client's output.
+    pub has_replied: bool,
+    pub sequel: Sequel,
+}
+
+/// The change of a front after its batch has run.
+pub enum Sequel {
+    Nothing,
+    Watch(Vec<(Db, Box<[u8]>)>),
+    Exec,
+}
+
+/// A request that several nodes are running.
+pub struct Gather {
+    pub kind: GatherKind,
+    pub merge: Merge,
+    pub began: Mono,
+    /// In RESP; empty if the nodes only have to confirm earlier messages.
+    pub request: Vec<u8>,
+    /// A change of subscriptions that precedes the request.
+    pub listen: Option<Listen>,
+    pub parts: Vec<Part>,
+}
+
+pub struct Listen {
+    pub topic: Topic,
+    pub is_on: bool,
+    pub names: Vec<Box<[u8]>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum GatherKind {
+    /// All primaries must answer, or it begins again. With `covers`, their slots must add up too.
+    Read { covers: bool },
+    /// It begins again only if no primary has done it.
+    Write,
+    /// It goes to all nodes, also to those that the answers name.
+    Nodes,
+    /// It waits only for a moment, and only for primaries that are known to work.
+    Quick,
+    /// WAIT or WAITAOF.
+    Wait,
+}
+
+/// The share of one node in a [`Gather`].
+pub struct Part {
+    pub target: Target,
+    pub state: PartState,
+    pub answer: Answer,
+    pub coverage: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PartState {
+    /// Its link is being opened.
+    Unsent,
+    /// To the guest with this number.
+    Sent(u64),
+    Answered,
+    NotDone,
+    Unknown,
+}
+
+/// The session in which an owner runs the requests of a front.
+#[derive(Default)]
+pub struct Guest {
+    /// Number of its link, and its stream there.
+    pub link: u64,
+    pub stream: u64,
+    /// The ID of its front.
+    pub front: u64,
+    /// It has a batch whose end was not reported yet.
+    pub is_running: bool,
+    /// The current request was not done, and goes back to the gateway with the rest of the batch.
+    pub stop: Option<Stop>,
+    /// Its input is a blocked request that runs again, and no longer the one that the gateway has sent.
+    pub has_new_request: bool,
+    /// The gateway has sent all sources of scripts that it has.
+    pub has_scripts: bool,
+    pub is_for_any_node: bool,
+    /// Its client caches the keys that the batch reads.
+    pub caches: bool,
+    pub coverage: u64,
+    /// Number of the set of keys that it watches.
+    pub watch: u64,
+    /// It has had a subscription, or has tracked keys.
+    pub has_pushes: bool,
+    pub is_monitor: bool,
+    /// Its output waits for room in the link.
+    pub is_stalled: bool,
+}

@@ -1,0 +1,128 @@
+//! The primaries and their slots, as one network thread of a gateway sees them.
+
+use std::sync::Arc;
+
+use quorate_cluster::{NodeEndpoint, SLOTS};
+use quorate_config::Config;
+use quorate_keyspace::Slot;
+use quorate_route::Address;
+
+use crate::data::forward::state::Target;
+use crate::data::published::{Loading, Published, Role};
+
+/// The entry of a slot without an owner.
+const NOBODY: u16 = u16::MAX;
+
+#[derive(Default)]
+pub struct Topology {
+    /// The state from which it was made.
+    published: Option<Arc<Published>>,
+    /// The primaries that have slots. Outside of a cluster there is one.
+    pub primaries: Vec<Target>,
+    /// For each slot, an index in `primaries`. Empty outside of a cluster.
+    owners: Vec<u16>,
+    /// Outside of a cluster: this node, or the one that it follows.
+    configured: Option<Target>,
+    /// Some keys have a new primary since the thread last cleared this flag.
+    pub has_moved: bool,
+}
+
+/// The address at which other nodes reach a node of a cluster; `None` if it is unknown.
+pub fn address_of(node: &NodeEndpoint) -> Option<Address> {
+    (!node.ip.is_empty() && node.port > 0).then(|| Address { host: Arc::clone(&node.ip), port: node.port })
+}
+
+/// The server that this one follows, outside of a cluster.
+pub fn followed(config: &Config) -> Option<Address> {
+    config
+        .replication
+        .primary
+        .as_ref()
+        .map(|primary| Address { host: primary.host.to_string().into(), port: primary.port })
+}
+
+/// Whether this node may run requests about data for the plain port.
+pub fn leads(published: &Published) -> bool {
+    published.role == Role::Primary
+        && published.loading == Loading::No
+        && published.cluster.as_ref().is_none_or(|routing| routing.map.may_serve)
+}
+
+impl Topology {
+    #[inline]
+    pub fn is_of(&self, published: &Arc<Published>) -> bool {
+        self.published.as_ref().is_some_and(|known| Arc::ptr_eq(known, published))
+    }
+
+    pub fn follow(&mut self, published: &Arc<Published>, config: &Config) {
+        let before = self.published.replace(Arc::clone(published)).and_then(|before| before.cluster.clone());
+        let Some(routing) = &published.cluster else {
+            let own = (published.role == Role::Primary && !config.cluster.enabled).then_some(Target::Own);
+            let configured = own.or_else(|| followed(config).map(Target::At));
+            if configured != self.configured {
+                self.configured = configured;
+                self.forget_chain();
+            }
+            return;
+        };
+        if before.is_some_and(|before| Arc::ptr_eq(&before.map, &routing.map)) {
+            return;
+        }
+        let (mut primaries, mut owners) = (Vec::new(), Vec::with_capacity(SLOTS.into()));
+        let mut last: Option<(&NodeEndpoint, u16)> = None;
+        for slot in 0..SLOTS {
+            let Some(node) = routing.map.owner(slot) else {
+                owners.push(NOBODY);
+                continue;
+            };
+            let known = last.filter(|(known, _)| std::ptr::eq(*known, node)).map(|(_, index)| index);
+            let index = known.unwrap_or_else(|| {
+                let target =
+                    if routing.map.is_ours(slot) { Some(Target::Own) } else { address_of(node).map(Target::At) };
+                target.map_or(NOBODY, |target| index_of(&mut primaries, target))
+            });
+            last = Some((node, index));
+            owners.push(index);
+        }
+        self.has_moved |= primaries != self.primaries || owners != self.owners;
+        (self.primaries, self.owners) = (primaries, owners);
+    }
+
+    /// Our primary is a replica itself, so requests go further up the chain.
+    pub fn on_follows(&mut self, replica: &Target, primary: Address) {
+        if self.owners.is_empty() && self.primaries.first() == Some(replica) && *replica != Target::Own {
+            (self.primaries, self.has_moved) = (vec![Target::At(primary)], true);
+        }
+    }
+
+    /// Begins again with the server that this one follows.
+    pub fn forget_chain(&mut self) {
+        if self.owners.is_empty() && self.primaries.first() != self.configured.as_ref() {
+            (self.primaries, self.has_moved) = (self.configured.iter().cloned().collect(), true);
+        }
+    }
+
+    #[inline]
+    pub fn owner(&self, slot: Slot) -> Option<&Target> {
+        self.primaries.get(self.owners.get(slot.index()).map_or(0, |index| usize::from(*index)))
+    }
+
+    /// Whether each slot has an owner.
+    pub fn is_complete(&self) -> bool {
+        !self.primaries.is_empty() && !self.owners.contains(&NOBODY)
+    }
+
+    /// All nodes of the cluster but this one.
+    pub fn other_nodes(&self) -> Vec<Address> {
+        let routing = self.published.iter().filter_map(|published| published.cluster.as_ref());
+        routing.flat_map(|routing| routing.map.other_nodes()).filter_map(address_of).collect()
+    }
+}
+
+fn index_of(targets: &mut Vec<Target>, target: Target) -> u16 {
+    let index = targets.iter().position(|known| *known == target).unwrap_or(targets.len());
+    if index == targets.len() {
+        targets.push(target);
+    }
+    index as u16
+}

@@ -1,0 +1,107 @@
+//! SCAN, KEYS and DBSIZE for guests.
+//!
+//! A node of a cluster also has keys of other shards: those that it imports, and those that it has not deleted yet after an export.
+//! The replies leave them out. A slot that moves key by key is complete on no node, so these commands wait for it.
+
+use std::sync::Arc;
+
+use quorate_keyspace::{SLOTS, Slot, SlotSet};
+use quorate_resp::{Reply, parse_reply};
+use quorate_route::{Coverage, Stop, cursor_after, cursor_from, slot_of_cursor};
+use quorate_values::parse_u64_leniently;
+
+use crate::data::clients::client::{Client, Session};
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::Worker;
+use crate::data::published::Published;
+use crate::data::request::dispatch::Step;
+use crate::data::request::table::Command;
+
+/// Whether this node has all keys of a slot.
+fn is_complete(published: &Published, slot: u16) -> bool {
+    published.cluster.as_ref().is_none_or(|routing| routing.map.is_ours(slot) && !routing.map.is_moving(slot))
+}
+
+fn slot_of(key: &[u8]) -> u16 {
+    Slot::of(key).index() as u16
+}
+
+/// Writes the keys that `is_wanted` by their slot.
+fn write_keys(session: &mut Session, keys: &[Reply], is_wanted: impl Fn(u16) -> bool) {
+    let keys = keys.iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(key) } else { None });
+    let keys: Vec<_> = keys.filter(|key| is_wanted(slot_of(key))).collect();
+    let mut reply = session.reply();
+    reply.array(keys.len());
+    keys.iter().for_each(|key| reply.bulk(key));
+}
+
+/// Removes the reply behind `start` if it is an array, and returns its elements with the output that has followed.
+fn take_array(session: &mut Session, start: usize) -> Option<(Vec<Reply>, Vec<u8>)> {
+    let Ok(Some((Reply::Array(items), len))) = parse_reply(&session.out[start..]) else { return None };
+    let behind = session.out.split_off(start + len);
+    session.out.truncate(start);
+    Some((items, behind))
+}
+
+impl Worker {
+    /// Scans up to the first slot that this node doesn't have.
+    pub(super) fn scan_for_guest(&mut self, client: &Arc<Client>, words: &[&[u8]]) -> Step {
+        let Some(cursor) = parse_u64_leniently(words[1]) else { return self.run_here(client, words, None, None) };
+        let (first, process) = (slot_of_cursor(cursor), self.thread.data.process_tag());
+        let mut session = self.thread.presence.session(client);
+        if !is_complete(&self.thread.local.published, first) {
+            session.guest_mut().into_iter().for_each(|guest| guest.stop = Some(Stop::Wait));
+            return Step::Postponed;
+        }
+        let (start, own) = (session.out.len(), cursor_from(cursor, process).to_string());
+        let step = self.run_here(client, &[&[words[0], own.as_bytes()], &words[2..]].concat(), None, None);
+        let mut session = self.thread.presence.session(client);
+        let Some((items, behind)) = take_array(&mut session, start) else { return step };
+        if let [Reply::Bulk(next), Reply::Array(keys)] = &items[..] {
+            let next = parse_u64_leniently(next).unwrap_or(0);
+            let last = if next == 0 { SLOTS as u16 - 1 } else { slot_of_cursor(next) };
+            let end =
+                (first..=last).find(|slot| !is_complete(&self.thread.local.published, *slot)).unwrap_or(SLOTS as u16);
+            session.reply().array(2);
+            session.reply().bulk(cursor_after(next, end, process).to_string().as_bytes());
+            write_keys(&mut session, keys, |slot| slot < end);
+        }
+        session.out.extend_from_slice(&behind);
+        step
+    }
+
+    /// Runs KEYS or DBSIZE in a cluster, and records the slots that the reply covers.
+    pub(super) fn walk_for_guest(&mut self, client: &Arc<Client>, words: &[&[u8]], command: &Command) -> Step {
+        let start = self.thread.presence.session(client).out.len();
+        let step = self.run_here(client, words, None, None);
+        let Thread { data, presence, local, scope, interrupted, .. } = &mut self.thread;
+        if *interrupted {
+            return step;
+        }
+        let (mut session, locker) = presence.split(client);
+        let (db, is_complete) = (session.db, |slot: u16| is_complete(&local.published, slot));
+        let occupied = || {
+            std::iter::successors(data.space.next_occupied(db, 0), |slot| {
+                data.space.next_occupied(db, slot.index() + 1)
+            })
+        };
+        let covered = Coverage::of((0..SLOTS as u16).filter(|slot| is_complete(*slot)));
+        session.guest_mut().into_iter().for_each(|guest| guest.coverage = covered);
+        if command.spec.name == "keys" {
+            if let Some((keys, behind)) = take_array(&mut session, start) {
+                write_keys(&mut session, &keys, is_complete);
+                session.out.extend_from_slice(&behind);
+            }
+        } else if session.out[start..].starts_with(b":") {
+            // Other threads may be deleting foreign keys, so the sum of all slots is of no use.
+            let mut view = locker.view(SlotSet::None, scope);
+            let count =
+                occupied().filter(|slot| is_complete(slot.index() as u16)).map(|slot| view.count_in(db, slot)).sum();
+            let end = session.out[start..].iter().position(|byte| *byte == b'\n').map_or(start, |at| start + at + 1);
+            let mut reply = Vec::new();
+            quorate_resp::ReplyWriter::new(&mut reply, session.protocol).count(count);
+            session.out.splice(start..end, reply);
+        }
+        step
+    }
+}

@@ -1,0 +1,83 @@
+//! One end of a link: its socket and the frames on their way.
+
+use std::io::{self, ErrorKind};
+
+use quorate_route::{Inbox, Message, Outbox};
+
+use crate::os::link::Link;
+
+/// Bytes to read from a socket at once.
+const READ: usize = 64 << 10;
+/// Bytes to read from a link, or to write to it, before the others have their turn.
+const TURN: usize = 1 << 20;
+/// A link with this many unsent bytes takes no more requests or replies.
+const FULL: usize = 16 << 20;
+
+#[derive(Default)]
+pub struct Wire {
+    /// `None` for a thread's link to itself, and while a link is down.
+    pub link: Option<Link>,
+    pub outbox: Outbox,
+    pub inbox: Inbox,
+    /// The socket may hold input.
+    pub is_readable: bool,
+    /// The peer has closed its side, which no further event will report.
+    pub has_ended: bool,
+}
+
+impl Wire {
+    pub fn send(&mut self, stream: u64, message: &Message<'_>) {
+        self.outbox.send(stream, |out| message.encode(out));
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.outbox.len() >= FULL
+    }
+
+    /// Whether there is something to read or to write that no event will announce.
+    pub fn has_work(&self) -> bool {
+        self.is_readable || (!self.outbox.is_empty() && self.link.as_ref().is_none_or(|link| link.unsent() == 0))
+    }
+
+    /// Reads into the inbox. After an error, the inbox has everything that came before it.
+    pub fn read(&mut self) -> io::Result<()> {
+        let (bytes, mut count) = (&mut self.inbox.bytes, 0);
+        let Some(link) = self.link.as_ref().filter(|link| link.is_open) else {
+            self.is_readable = false;
+            return Ok(());
+        };
+        while self.is_readable && count < TURN {
+            bytes.reserve(READ);
+            let room = bytes.capacity() - bytes.len();
+            match link.socket.read_behind(bytes) {
+                Ok(0) => return Err(io::Error::new(ErrorKind::UnexpectedEof, "the other node has closed it")),
+                Ok(read) => (count, self.is_readable) = (count + read, read == room || self.has_ended),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.is_readable = false,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes as much as the socket takes.
+    pub fn flush(&mut self) -> io::Result<()> {
+        let Some(link) = &mut self.link else { return Ok(()) };
+        link.flush()?;
+        let mut count = 0;
+        while link.unsent() == 0 && !self.outbox.is_empty() && count < TURN {
+            self.outbox.take(&mut link.output);
+            count += link.output.len();
+            link.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Passes the frames to the other end of a link in memory.
+    pub fn pass_to(&mut self, other: &mut Wire) {
+        if other.inbox.bytes.is_empty() && !self.outbox.is_empty() {
+            // These are whole frames, so the other end empties its inbox.
+            self.outbox.take(&mut other.inbox.bytes);
+        }
+    }
+}
