@@ -35,6 +35,25 @@ const NODE_REDIS: &str = "6.4.0";
 /// Applications keep old libraries for years. These are installed in `py-old` and `node-old`.
 const OLD_REDIS_PY: &str = "4.6.0";
 const OLD_NODE_REDIS: &str = "4.7.1";
+/// Libraries that run unchanged through the plain port. They choose their own clients, so they are in `py-jobs` and `node-jobs`.
+const PYTHON_JOBS: &[(&str, &str)] = &[
+    ("celery", "5.7.0"),
+    ("Django", "5.2.20"),
+    ("django-redis", "7.0.0"),
+    ("dramatiq", "2.2.1"),
+    ("huey", "3.5.5"),
+    ("limits", "5.8.0"),
+    ("redis", "8.2.1"),
+    ("rq", "3.1.0"),
+];
+const NODE_JOBS: &[(&str, &str)] = &[
+    ("@socket.io/redis-adapter", "8.3.0"),
+    ("bullmq", "6.9.0"),
+    ("ioredis", IOREDIS),
+    ("rate-limiter-flexible", "11.7.1"),
+    ("socket.io", "4.8.4"),
+    ("socket.io-client", "4.8.4"),
+];
 const AXE_CORE: &str = "4.14.1";
 const PROMETHEUS_CLIENT: &str = "0.26.0";
 const PYYAML: &str = "6.0.3";
@@ -78,6 +97,8 @@ enum Origin {
     Npm,
     /// pip and npm, into the folders for old versions.
     Old,
+    /// pip and npm, into the folders for job queues and the like.
+    Jobs,
 }
 
 const PEERS: &[Peer] = &[
@@ -110,6 +131,8 @@ const PEERS: &[Peer] = &[
     Peer { name: "node-redis", find: node_redis, from: Origin::Npm },
     Peer { name: "node-redis 4", find: |_| of_node_in("node-old", "redis", OLD_NODE_REDIS), from: Origin::Old },
     Peer { name: "redis-py 4", find: |_| of_python_in("py-old", "redis", OLD_REDIS_PY), from: Origin::Old },
+    Peer { name: "jobs (py)", find: |_| all_of(PYTHON_JOBS, "py-jobs", of_python_in), from: Origin::Jobs },
+    Peer { name: "jobs (npm)", find: |_| all_of(NODE_JOBS, "node-jobs", of_node_in), from: Origin::Jobs },
     Peer { name: "redlock (npm)", find: redlock_js, from: Origin::Npm },
     Peer { name: "ServiceMonitor", find: prometheus_operator, from: Origin::Npm },
     Peer { name: "redis-server", find: of_conda, from: Origin::Conda("redis-8.6") },
@@ -143,6 +166,13 @@ pub(crate) fn provide(install: bool) -> Result<Vec<String>> {
         }
         if lacks(Origin::Npm) {
             refusals.extend(install_for_node().err());
+        }
+        if lacks(Origin::Jobs) {
+            let pinned = |all: &[(&str, &str)], sign| {
+                Vec::from_iter(all.iter().map(|(name, version)| format!("{name}{sign}{version}")))
+            };
+            refusals.extend(pip_install("py-jobs", &pinned(PYTHON_JOBS, "==")).err());
+            refusals.extend(npm_install("node-jobs", &pinned(NODE_JOBS, "@")).err());
         }
         if lacks(Origin::Old) {
             refusals.extend(pip_install("py-old", &[format!("redis=={OLD_REDIS_PY}")]).err());
@@ -281,6 +311,19 @@ fn of_conda(peer: &Peer) -> Result<(String, PathBuf)> {
         ensure!(is_there, "target/peers/{environment} lacks {package} {version}");
     }
     Ok(("conda-forge".to_owned(), path))
+}
+
+/// Finds each of these packages with `find`.
+fn all_of(
+    packages: &[(&str, &str)],
+    folder: &str,
+    find: fn(&str, &str, &str) -> Result<(String, PathBuf)>,
+) -> Result<(String, PathBuf)> {
+    let mut place = PathBuf::new();
+    for (package, version) in packages {
+        place = find(folder, package, version).with_context(|| (*package).to_owned())?.1;
+    }
+    Ok((format!("{} packages", packages.len()), place))
 }
 
 /// Finds a package of exactly this version that pip has installed.

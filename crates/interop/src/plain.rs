@@ -17,7 +17,14 @@ pub struct Nodes {
 }
 
 fn start(port: u16, options: &[&str]) -> Server {
-    Server::start(&[&["--plain-port", &port.to_string(), "--repl-diskless-sync-delay", "0"], options].concat())
+    // No slow machine makes a request give up.
+    Server::start(
+        &[
+            &["--plain-port", &port.to_string(), "--plain-wait-limit", "50000", "--repl-diskless-sync-delay", "0"],
+            options,
+        ]
+        .concat(),
+    )
 }
 
 impl Nodes {
@@ -30,11 +37,10 @@ impl Nodes {
             servers.push(start(*port, &[options, &["--replicaof", "localhost", &primary]].concat()));
         }
         let nodes = Nodes { servers: servers.into_iter().map(Some).collect(), plain_ports };
-        if !options.contains(&"--requirepass") {
-            await_that("the replicas follow", || {
-                ask(nodes.node(0), "INFO replication").matches("state=online").count() == replicas
-            });
-        }
+
+        await_that("the replicas follow", || {
+            ask(nodes.node(0), "INFO replication").matches("state=online").count() == replicas
+        });
         nodes
     }
 

@@ -13,7 +13,7 @@ mod policy;
 
 pub use cursor::{cursor_after, cursor_from, slot_of_cursor};
 pub use frame::{Inbox, Malformed, Outbox};
-pub use liveness::{Health, Liveness};
+pub use liveness::{Health, Liveness, short_wait};
 pub use merge::{Answer, Coverage, Merge};
 pub use message::{Address, Batch, End, Message, Profile, Stop, Topic, Tracking};
 pub use policy::{Policy, is_about_one_node, policy_of};

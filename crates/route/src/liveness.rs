@@ -10,8 +10,11 @@ use quorate_stdx::Mono;
 const PING_BUSY: Duration = Duration::from_millis(200);
 /// Time between two pings otherwise. They also tell the owner that the gateway lives.
 const PING_IDLE: Duration = Duration::from_secs(1);
-/// An owner that has not answered a ping for this long gets no new requests.
-const SUSPECT: Duration = Duration::from_millis(500);
+
+/// The time after which a node counts as slow, if requests wait for at most `wait_limit`.
+pub fn short_wait(wait_limit: Duration) -> Duration {
+    (wait_limit / 8).max(Duration::from_millis(500))
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Health {
@@ -50,11 +53,12 @@ impl Liveness {
         pings
     }
 
-    /// `limit` is the longest silence of a primary, which may be running a slow command. One that `is_replaced` gets no such time.
-    pub fn health(&self, now: Mono, limit: Duration, is_replaced: bool) -> Health {
+    /// An owner is suspect after a `short` silence. A primary may be running a slow command, so it is dead only after a `long` one,
+    /// unless it `is_replaced`.
+    pub fn health(&self, now: Mono, (short, long): (Duration, Duration), is_replaced: bool) -> Health {
         match self.awaited_since.map(|since| now.since(since)) {
-            Some(silence) if silence >= limit || (is_replaced && silence >= SUSPECT) => Health::Dead,
-            Some(silence) if silence >= SUSPECT => Health::Suspect,
+            Some(silence) if silence >= long || (is_replaced && silence >= short) => Health::Dead,
+            Some(silence) if silence >= short => Health::Suspect,
             _ => Health::Fine,
         }
     }
@@ -66,7 +70,8 @@ mod tests {
 
     #[test]
     fn silence_counts_from_the_first_ping_on() {
-        let (at, limit) = (|millis: u64| Mono(millis * 1000), Duration::from_secs(6));
+        let (at, limit) =
+            (|millis: u64| Mono(millis * 1000), (short_wait(Duration::from_secs(4)), Duration::from_secs(6)));
         let mut liveness = Liveness::new(at(0));
         assert!(!liveness.on_tick(at(300), false));
         assert_eq!(liveness.health(at(60_000), limit, true), Health::Fine);

@@ -107,6 +107,8 @@ pub struct Deployment {
     pub(super) folder: Folder,
     /// `cluster-secret` of all nodes.
     secret: String,
+    /// `plain-port` of the first server, if it is still to be started.
+    pub(super) plain_port: Option<u16>,
 }
 
 impl Deployment {
@@ -116,14 +118,14 @@ impl Deployment {
         let secret = format!("{:032x}", rand::random::<u128>());
         let folder = Folder::create(path)?;
         plan_file::write(&folder.path, &plan, &secret)?;
-        Ok(Deployment { plan, folder, secret })
+        Ok(Deployment { plan, folder, secret, plain_port: None })
     }
 
     /// Opens a deployment that was started earlier.
     pub(super) fn open(path: &Path) -> Result<Deployment> {
         let folder = Folder::open(path)?;
         let (plan, secret) = plan_file::read(&folder.path)?;
-        Ok(Deployment { plan, folder, secret })
+        Ok(Deployment { plan, folder, secret, plain_port: None })
     }
 
     /// Starts all nodes, and joins them.
@@ -157,6 +159,7 @@ impl Deployment {
         let Plan { strategy, port: first, silence, .. } = self.plan;
         let mut lines = "replica-announce-ip 127.0.0.1\n".to_owned();
         lines.extend(self.plan.password().map(|password| format!("masterauth {password}\n")));
+        lines.extend(self.plain_port.filter(|_| index == 0).map(|port| format!("plain-port {port}\n")));
         match strategy {
             Strategy::Cluster => {
                 lines += "cluster-enabled yes\ncluster-announce-ip 127.0.0.1\n";

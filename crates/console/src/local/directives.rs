@@ -3,8 +3,18 @@
 use anyhow::{Result, bail};
 
 /// Directives that no two servers can share, or that would hide the servers from the list of processes.
-const OF_ONE_SERVER: [&str; 8] =
-    ["cluster-port", "daemonize", "dashboard", "dir", "metrics-port", "port", "tls-port", "unixsocket"];
+const OF_ONE_SERVER: [&str; 10] = [
+    "cluster-port",
+    "daemonize",
+    "dashboard",
+    "dir",
+    "metrics-port",
+    "plain-port",
+    "plain-tls-port",
+    "port",
+    "tls-port",
+    "unixsocket",
+];
 
 /// The last value of a directive among the words of a command line.
 fn value<'a>(words: &'a [String], name: &str) -> Option<&'a str> {
@@ -15,6 +25,11 @@ fn value<'a>(words: &'a [String], name: &str) -> Option<&'a str> {
 /// The password of the default user.
 pub(super) fn password(words: &[String]) -> Option<&str> {
     value(words, "requirepass").filter(|password| !password.is_empty())
+}
+
+/// Whether the servers may have users whose passwords `quorate up` doesn't know.
+pub(super) fn may_define_users(words: &[String]) -> bool {
+    ["aclfile", "include", "user"].iter().any(|name| value(words, name).is_some())
 }
 
 /// Refuses directives with which the deployment could not start.

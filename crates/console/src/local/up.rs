@@ -13,6 +13,9 @@ use super::{DeploymentFolder, FOLDER};
 
 /// Milliseconds of silence after which a node counts as failed.
 const SILENCE: u32 = 5000;
+const FIRST_PORT: u16 = 7000;
+/// The port that clients use unless they are told another one.
+const USUAL_PORT: u16 = 6379;
 
 #[derive(clap::Parser)]
 #[command(
@@ -43,8 +46,11 @@ pub(crate) struct Up {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(MOST_SERVERS)))]
     nodes: Option<u16>,
     /// Port of the first server; the others follow, and Sentinels begin 1000 ports higher.
-    #[arg(long, default_value_t = 7000, value_parser = clap::value_parser!(u16).range(1..=50_000))]
+    #[arg(long, default_value_t = FIRST_PORT, value_parser = clap::value_parser!(u16).range(1..=50_000))]
     port: u16,
+    /// Port at which the first server looks like one standalone server; 0 for none (default: 6379 if that is free and --port is 7000).
+    #[arg(long, value_name = "PORT", conflicts_with = "binary")]
+    plain_port: Option<u16>,
     /// Serve the dashboard with actions, at port 7379 unless PORT is given.
     #[arg(long, value_name = "PORT", num_args = 0..=1, default_missing_value = "7379")]
     dashboard: Option<u16>,
@@ -98,7 +104,9 @@ pub(crate) async fn up(mut options: Up) -> Result<u8> {
         is_self_forming: options.self_forming,
     };
     let mut signals = [signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?];
+    let plain_port = plain_port(&options, strategy)?;
     let mut deployment = Deployment::create(plan, &options.folder.dir)?;
+    deployment.plain_port = plain_port;
     let launched = tokio::select! {
         launched = launch(&options, count, &mut deployment) => launched,
         () = interrupted(&mut signals) => Err(anyhow!("interrupted")),
@@ -118,6 +126,22 @@ pub(crate) async fn up(mut options: Up) -> Result<u8> {
         println!("{} processes were stopped", folder.end_all()?);
     }
     Ok(0)
+}
+
+/// The plain port of the first server. A deployment at other ports may run beside another one, and leaves the usual port to that.
+fn plain_port(options: &Up, strategy: Strategy) -> Result<Option<u16>> {
+    let listen = |port| std::net::TcpListener::bind(("127.0.0.1", port));
+    let Some(port) = options.plain_port else {
+        let fits = strategy != Strategy::Redlock && options.binary.is_none() && options.port == FIRST_PORT;
+        let is_free = || options.dashboard != Some(USUAL_PORT) && listen(USUAL_PORT).is_ok();
+        return Ok(
+            (fits && !super::directives::may_define_users(&options.directives) && is_free()).then_some(USUAL_PORT)
+        );
+    };
+    if let (1.., Err(error)) = (port, listen(port)) {
+        bail!("can't listen at port {port}: {error}; choose another with --plain-port");
+    }
+    Ok(Some(port).filter(|port| *port > 0))
 }
 
 /// The directives of `--durable`. Independent servers have no replicas, so only their disks can keep a write.
@@ -146,6 +170,9 @@ async fn launch(options: &Up, count: u16, deployment: &mut Deployment) -> Result
         println!("\n{line}");
     }
     println!("\n{}", how_to_connect(&deployment.plan));
+    if let Some(port) = deployment.plain_port {
+        println!("As one server, for any client: redis://127.0.0.1:{port}");
+    }
     let rows = commands(&options.folder.dir).map(|(command, effect)| vec![command, format!("# {effect}")]);
     println!("\n{}", crate::text::table(&rows).join("\n"));
     Ok(())

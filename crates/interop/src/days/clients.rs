@@ -13,6 +13,7 @@ use quorate_client::{Client, Reply};
 
 use super::dataset::{SCANNED, TAGS, key, words};
 use super::day::Setting;
+use super::directives::PLAIN_PORT;
 use super::model::Model;
 use super::oracles::{Notice, Write};
 use crate::faults::deployment::Deployment;
@@ -29,13 +30,14 @@ const SCRIPT_SHA1: &str = "f4d24541261242fd1be161c98c2e7d1a6910a6dc";
 type Turn = fn(&mut Player, usize) -> Option<()>;
 
 /// The clients beside the writer, with the settings that start them.
-const CLIENTS: [(Setting, Turn); 10] = [
+const CLIENTS: [(Setting, Turn); 11] = [
     (Setting::Readers, Player::read),
     (Setting::Transactions, Player::transact),
     (Setting::Scripts, |player, tag| {
         player.store(tag, |n| vec![format!("EVALSHA {SCRIPT_SHA1} 1 {} {n}", key(tag, "written"))])
     }),
     (Setting::Scans, Player::scan),
+    (Setting::PlainClient, Player::use_plain_port),
     (Setting::BlockingPops, |player, _| player.store(0, |n| vec![format!("RPUSH {} {n}", key(0, "queue"))])),
     (Setting::BlockingPops, |player, _| {
         player.ask(0, &[format!("BLMOVE {} {} LEFT RIGHT 0.2", key(0, "queue"), key(0, "done"))]).map(drop)
@@ -93,6 +95,7 @@ impl Clients {
                 has_script,
                 scan: None,
                 subscription: None,
+                gateway: None,
             };
             let enter = deployment.hosts.lan.entrance(deployment.client_host());
             // A client that can't start never ends a round, which fails the day.
@@ -143,6 +146,7 @@ struct Player {
     /// The cursor of the scan that is under way, and the members so far.
     scan: Option<(String, BTreeSet<String>)>,
     subscription: Option<Client>,
+    gateway: Option<Client>,
 }
 
 impl Player {
@@ -251,6 +255,45 @@ impl Player {
             self.note(number, false);
         }
         self.subscription = Some(client);
+        Some(())
+    }
+
+    /// Connects to the plain port of a replica, or of a primary that has none.
+    fn connect_to_gateway(&mut self) -> Option<Client> {
+        self.ask(0, &[format!("EXISTS {}", TAGS[0])])?;
+        let (directory, mut address) = (self.directory.get(), self.router.route(TAGS[0].as_bytes())?);
+        let Reply::Array(mut role) = directory.connect(address, LIMITS).ok()?.call(&["ROLE"]).ok()? else {
+            return None;
+        };
+        if let Some(Reply::Array(mut replicas)) = role.pop()
+            && let Some([host, port, _]) = replicas.pop().map(texts).as_deref()
+        {
+            address = directory.resolve(host, port)?;
+        }
+        address.set_port(PLAIN_PORT);
+        directory.connect(address, LIMITS).ok()
+    }
+
+    /// Stores a number through a plain port, and reads it back. After a failure, the client looks for another node.
+    fn use_plain_port(&mut self, tag: usize) -> Option<()> {
+        let mut client = self.gateway.take().or_else(|| self.connect_to_gateway())?;
+        let number = self.shared.numbers.fetch_add(1, Relaxed);
+        for command in ["SADD", "SISMEMBER"] {
+            let notice = match client.call(&words(&format!("{command} {} {number}", key(tag, "written")))) {
+                Ok(Reply::Int(0)) => Notice::StaleRead,
+                Ok(Reply::Error(text)) => Notice::Error(String::from_utf8_lossy(&text).into_owned()),
+                Ok(_) if command == "SADD" => {
+                    self.note(number, true);
+                    continue;
+                }
+                Ok(_) => continue,
+                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => Notice::Timeout,
+                Err(_) => Notice::ClosedConnection,
+            };
+            self.notice(notice);
+            return None;
+        }
+        self.gateway = Some(client);
         Some(())
     }
 

@@ -77,6 +77,8 @@ pub enum Setting {
     BlockingPops,
     /// A client receives the messages that another one publishes.
     Subscribers,
+    /// Each server has a plain port, and a client writes and reads through that of a replica.
+    PlainClient,
 }
 
 /// What the operator does, or what happens to the deployment.

@@ -9,6 +9,7 @@ use crate::faults::deployment::{Role, SENTINEL_PORT, SERVER_PORT};
 
 /// The user of clients and tools, if there are several users.
 pub(super) const ADMIN: &str = "admin";
+pub(super) const PLAIN_PORT: u16 = 6400;
 pub(super) const SENTINEL_PASSWORD: &str = "password-of-sentinels";
 
 /// The directives of a kind of persistence, as names and values.
@@ -65,6 +66,8 @@ impl Process<'_> {
                     format!("cluster-announce-hostname {name}\ncluster-preferred-endpoint-type hostname")
                 }
                 Names => format!("replica-announce-ip {name}"),
+                PlainClient if model.has_tls() => format!("plain-tls-port {PLAIN_PORT}"),
+                PlainClient => format!("plain-port {PLAIN_PORT}"),
                 Maxmemory => "maxmemory 100mb\nmaxmemory-policy allkeys-lru".to_owned(),
                 VotingReplicas if self.role == Role::Server => "cluster-vote always".to_owned(),
                 // With these limits, some MiB and some hundred keys behave like a large dataset.

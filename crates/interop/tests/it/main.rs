@@ -73,6 +73,7 @@ mod newer_migration;
 mod newer_server;
 mod packaging;
 mod plain_faults;
+mod plain_libraries;
 mod plain_port;
 mod readme_picture;
 mod redlock;

@@ -7,8 +7,6 @@ use quorate_interop::await_that;
 use quorate_interop::plain::{Nodes, Talk};
 use quorate_interop::shards::ask;
 
-/// No slow machine makes a request give up.
-const PATIENT: [&str; 2] = ["--plain-wait-limit", "50000"];
 /// A reply that was wrongly sent comes within this time.
 const A_MOMENT: Duration = Duration::from_millis(150);
 
@@ -45,7 +43,7 @@ fn count_during(mut talk: Talk, keys: &[&str], work: impl FnOnce(&dyn Fn())) {
 
 #[test]
 fn requests_follow_a_handover_and_blocked_clients_stay_blocked() {
-    let nodes = Nodes::replicated(2, &PATIENT);
+    let nodes = Nodes::replicated(2, &[]);
     let [mut near, mut far, mut watcher] = [0, 2, 2].map(|node| nodes.connect(node));
     near.send("BLPOP near 0");
     far.send("XREAD BLOCK 0 STREAMS far $");
@@ -63,7 +61,7 @@ fn requests_follow_a_handover_and_blocked_clients_stay_blocked() {
 
 #[test]
 fn a_silent_primary_gives_loading_only_to_requests_that_were_not_done() {
-    let mut nodes = Nodes::replicated(1, &PATIENT);
+    let mut nodes = Nodes::replicated(1, &[]);
     let [mut writer, mut reader, mut late] = [(); 3].map(|()| nodes.connect(1));
     assert_eq!(writer.ask("SET k 1; WAIT 1 0"), "OK; 1");
     // Both requests are at the primary when it dies.
@@ -90,7 +88,7 @@ fn a_silent_primary_gives_loading_only_to_requests_that_were_not_done() {
 #[test]
 fn forwarded_replies_and_events_wait_for_the_sync_set() {
     let options = ["--sync-replication", "yes", "--min-sync-replicas", "2", "--notify-keyspace-events", "K$"];
-    let nodes = Nodes::replicated(2, &[&PATIENT[..], &options].concat());
+    let nodes = Nodes::replicated(2, &options);
     let [mut writer, mut reader, mut listener, mut hasty] = [(); 4].map(|()| nodes.connect(1));
     await_that("all are in the sync set", || nodes.figure(0, "sync_repl_members") == 3);
     assert_eq!(writer.ask("SET k 0"), "OK");
@@ -109,7 +107,7 @@ fn forwarded_replies_and_events_wait_for_the_sync_set() {
 
 #[test]
 fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
-    let mut nodes = Nodes::cluster(3, 0, &[&PATIENT[..], &["--cluster-node-timeout", "1500"]].concat());
+    let mut nodes = Nodes::cluster(3, 0, &["--cluster-node-timeout", "2000"]);
     let [mut blocked, mut other] = [0, 2].map(|node| nodes.connect(node));
     let id = |node| ask(nodes.node(node), "CLUSTER MYID");
     blocked.send("BLPOP {b}list 0");
@@ -133,7 +131,7 @@ fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
     assert_eq!((other.ask("RPUSH {b}list 1"), blocked.hear()), ("1".into(), "[{b}list 1]".into()));
 
     nodes.kill(1);
-    await_that("the cluster is down", || ask(nodes.node(0), "GET b").starts_with("CLUSTERDOWN"));
+    await_that("the cluster is down", || Talk(nodes.node(0).connect()).ask("GET b").starts_with("CLUSTERDOWN"));
     blocked.send("GET c");
     assert_eq!(other.ask("SET b 1; SET a 2; EVAL return(redis.call('get',KEYS[1])) 1 b"), "OK; OK; 1");
     assert_eq!(ask(nodes.node(0), "CONFIG SET plain-wait-limit 100"), "OK");

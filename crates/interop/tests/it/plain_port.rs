@@ -238,8 +238,10 @@ fn clients_and_links_use_tls_and_passwords() {
     let [primary_port, replica_port, plain_port] = [(); 3].map(|()| free_port());
     let start = |port, more: &[&str]| {
         let tls = authority.options("node", Some(port));
-        let login = ["--tls-replication", "yes", "--requirepass", "secret", "--masterauth", "secret"];
-        Server::start(&[&tls.iter().map(String::as_str).collect::<Vec<_>>(), &login[..], more].concat())
+        let login = ["--tls-replication", "yes", "--masterauth", "secret", "--plain-wait-limit", "50000"];
+        let server = Server::start(&[&tls.iter().map(String::as_str).collect::<Vec<_>>(), &login[..], more].concat());
+        assert_eq!(ask(&server, "CONFIG SET requirepass secret"), "OK");
+        server
     };
     let primary = start(primary_port, &[]);
     let replica = start(

@@ -46,7 +46,7 @@ pub(super) fn with<R>(thread: &mut Thread, client: &Client, work: impl FnOnce(&m
                 front.attempt = Attempt { request: session.commands, ..Attempt::default() };
             }
             session.outlast_role(data.commit_point.roles());
-let dialer = Dialer { data, registry: net.poll.registry(), worker: net.index, now };
+            let dialer = Dialer { data, registry: net.poll.registry(), worker: net.index, now };
             Some(work(&mut Gateway { data, links, dialer, local, now, client, session: &mut session, front }))
         }
         Plain::Guest(_) => None,
@@ -77,10 +77,15 @@ impl Gateway<'_> {
         self.data.config.load().plain.wait_limit
     }
 
+    /// How long a request waits for a node that it can do without.
+    pub(super) fn short_wait(&self) -> Duration {
+        quorate_route::short_wait(self.wait_limit())
+    }
+
     /// Routes the next request again after a delay, or refuses it if it has waited long enough. Nothing of it was done.
     pub(super) fn wait(&mut self) {
         let (limit, attempt) = (self.wait_limit(), &mut self.front.attempt);
-        if attempt.since.is_none() {
+        if !std::mem::replace(&mut attempt.has_waited, true) {
             self.local.stats.gateway.waits.add(1);
         }
         let deadline = *attempt.since.get_or_insert(self.now) + limit;

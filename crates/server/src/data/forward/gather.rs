@@ -1,7 +1,5 @@
 //! Runs one request of a front at several nodes, and merges their replies.
 
-use std::time::Duration;
-
 use quorate_commands::Args;
 use quorate_resp::encode_request;
 use quorate_route::{Answer, Batch, Coverage, End, Merge, Message, Policy, Stop};
@@ -12,9 +10,6 @@ use crate::data::forward::links::{OWN, Reach};
 use crate::data::forward::state::{Gather, GatherKind, Listen, Outcome, Part, PartState, Target, Task};
 use crate::data::forward::topology::leads;
 use crate::data::request::table::Command;
-
-/// Longest wait of a [`GatherKind::Quick`].
-const QUICK: Duration = Duration::from_millis(500);
 
 fn part(target: Target) -> Part {
     let node = match &target {
@@ -138,7 +133,7 @@ impl Gateway<'_> {
     /// Sends the parts whose links are ready, gives up those that take too long, and merges the replies when all have ended.
     pub(super) fn advance(&mut self, mut gather: Box<Gather>) {
         let waited = self.now.since(gather.began);
-        let is_late = gather.kind == GatherKind::Quick && waited >= QUICK;
+        let is_late = gather.kind == GatherKind::Quick && waited >= self.short_wait();
         for at in 0..gather.parts.len() {
             let state = match gather.parts[at].state {
                 PartState::Unsent => match self.reach(&gather.parts[at].target) {

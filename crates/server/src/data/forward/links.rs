@@ -264,12 +264,14 @@ impl Links {
     pub fn read_incoming(&mut self, now: Mono) {
         for (number, link) in &mut self.incoming {
             let had = link.wire.inbox.bytes.len();
-link.is_broken |= link.wire.read().is_err();
+            link.is_broken |= link.wire.read().is_err();
             let Wire { inbox, outbox, .. } = &mut link.wire;
             if inbox.bytes.is_empty() {
                 continue;
             }
-            if inbox.bytes.len() > had { link.heard_at = Some(now); }
+            if inbox.bytes.len() > had {
+                link.heard_at = Some(now);
+            }
             let drained = inbox.drain(|stream, message| {
                 match stream {
                     0 => outbox.send(0, |out| Message::Pong.encode(out)),

@@ -88,6 +88,8 @@ pub struct Attempt {
     pub request: u64,
     /// When it first had to wait.
     pub since: Option<Mono>,
+    /// The statistics count it as delayed.
+    pub has_waited: bool,
     /// How often it was routed again.
     pub repeats: u32,
     /// The node to which its keys have moved ahead of their slot.

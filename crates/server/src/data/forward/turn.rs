@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_route::{Health, Malformed, Message, Stop};
+use quorate_route::{Health, Malformed, Message, Stop, short_wait};
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Peer, Socket};
 use crate::data::forward::links::{Dialer, Incoming, Links, OWN, State};
@@ -267,7 +267,10 @@ impl Worker {
         let primaries = if config.plain.is_on() { links.topology.primaries.clone() } else { Vec::new() };
         let dialer = Dialer { data, registry: net.poll.registry(), worker: net.index, now };
         primaries.iter().for_each(|target| _ = links.reach(target, dialer));
-        let limit = config.plain.wait_limit.max(config.busy_reply_threshold.0 + BUSY_MARGIN);
+        let limits = (
+            short_wait(config.plain.wait_limit),
+            config.plain.wait_limit.max(config.busy_reply_threshold.0 + BUSY_MARGIN),
+        );
         let mut failed = Vec::new();
         for (index, link) in links.outgoing.iter_mut().enumerate().skip(OWN + 1) {
             if link.takes_too_long(now) {
@@ -276,7 +279,7 @@ impl Worker {
                 if link.liveness.on_tick(now, is_busy.get(index) == Some(&true)) {
                     link.wire.send(0, &Message::Ping);
                 }
-                link.health = link.liveness.health(now, limit, !primaries.contains(&link.target));
+                link.health = link.liveness.health(now, limits, !primaries.contains(&link.target));
                 failed.extend((link.health == Health::Dead).then_some((index, "the other node is silent")));
             }
         }

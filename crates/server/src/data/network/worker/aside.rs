@@ -58,8 +58,10 @@ impl Worker {
             if session.plain.is_some() && !message.is_for_plain(&session, &self.thread.local.published) {
                 continue;
             }
-            if session.front().is_some() { session.outlast_role(self.thread.data.commit_point.roles()); }
-// The message may tell of a change.
+            if session.front().is_some() {
+                session.outlast_role(self.thread.data.commit_point.roles());
+            }
+            // The message may tell of a change.
             session.shows_data |= !session.hears_only_hellos();
             let protocol = if session.guest().is_some() { quorate_resp::Protocol::Resp3 } else { session.protocol };
             message.write(&mut session.out, protocol);
