@@ -28,6 +28,7 @@ const ABOUT_THE_SERVER: &[&str] = &[
     "config",
     "echo",
     "failover",
+    "gateway",
     "info",
     "latency",
     "lease",
