@@ -37,7 +37,7 @@ pub use directives::lazy_free::LazyFree;
 pub use directives::locks::{Locks, TtlClock};
 pub use directives::memory::{Memory, Policy};
 pub use directives::network::Network;
-pub use directives::plain::Plain;
+pub use directives::plain::{PipelineOrder, Plain};
 pub use directives::process::{OomScore, Process};
 pub use directives::replication::{DisklessLoad, Primary, Replication, Witness};
 pub use directives::security::{DefaultChannels, Security};

@@ -1,5 +1,6 @@
 //! Deployments whose nodes have a plain port, and a client for it.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -109,7 +110,13 @@ impl Talk {
     /// # Panics
     /// If none comes in time.
     pub fn hear(&mut self) -> String {
-        self.hear_within(TIMEOUT).expect("a reply comes in time")
+        match self.0.receive() {
+            Ok(reply) => shown(&reply),
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
+                panic!("no reply comes in time")
+            }
+            Err(_) => "closed".to_owned(),
+        }
     }
 
     pub fn hear_within(&mut self, limit: Duration) -> Option<String> {

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use crate::choice::Choice;
 use crate::config::{from_millis, millis};
 use crate::quantity::decimal;
-use crate::spec::{Flags, NO_UNIT, Spec, number};
+use crate::spec::{Flags, NO_UNIT, Spec, choice, number};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plain {
@@ -14,6 +15,22 @@ pub struct Plain {
     pub tls_port: u16,
     /// `plain-wait-limit`: how long a request waits for a primary.
     pub wait_limit: Duration,
+    /// `plain-pipeline-order`
+    pub order: PipelineOrder,
+}
+
+/// The order in which the requests of one pipeline take effect in a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PipelineOrder {
+    /// As they were sent.
+    Connection,
+    /// As they were sent for each key. Shards work side by side.
+    Key,
+}
+
+impl Choice for PipelineOrder {
+    const WORDS: &'static [(&'static str, PipelineOrder)] =
+        &[("connection", PipelineOrder::Connection), ("key", PipelineOrder::Key)];
 }
 
 impl Plain {
@@ -25,7 +42,7 @@ impl Plain {
 impl Default for Plain {
     fn default() -> Plain {
         // redis-py gives up after 5 s.
-        Plain { port: 0, tls_port: 0, wait_limit: Duration::from_secs(4) }
+        Plain { port: 0, tls_port: 0, wait_limit: Duration::from_secs(4), order: PipelineOrder::Connection }
     }
 }
 
@@ -49,4 +66,12 @@ pub(super) static TABLE: &[Spec] = &[
     .ours()
     .takes("milliseconds")
     .means("How long a request on the plain port waits during a failover or a slot move. Then it gets LOADING."),
+    choice(
+        "plain-pipeline-order",
+        PipelineOrder::words,
+        |c| c.plain.order.as_word(),
+        |c, word| c.plain.order = Choice::named(word),
+    )
+    .ours()
+    .means("The order in which a pipeline takes effect in a cluster. With `key`, its shards work at the same time."),
 ];

@@ -107,15 +107,15 @@ fn forwarded_replies_and_events_wait_for_the_sync_set() {
 
 #[test]
 fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
-    let mut nodes = Nodes::cluster(3, 0, &["--cluster-node-timeout", "2000"]);
+    let mut nodes = Nodes::cluster(3, 0, &["--cluster-node-timeout", "2000", "--plain-pipeline-order", "key"]);
     let [mut blocked, mut other] = [0, 2].map(|node| nodes.connect(node));
     let id = |node| ask(nodes.node(node), "CLUSTER MYID");
     blocked.send("BLPOP {b}list 0");
     await_that("it is blocked", || nodes.figure(0, "blocked_clients") == 1);
-    count_during(nodes.connect(0), &["{b}1", "{b}2", "c"], |go_on| {
+    count_during(nodes.connect(0), &["c", "{b}1", "{b}2", "a"], |go_on| {
         assert_eq!(ask(nodes.node(0), &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(1))), "OK");
         await_that("the slot has moved", || {
-            assert_eq!(other.ask("DBSIZE"), "3");
+            assert_eq!(other.ask("DBSIZE"), "4");
             ask(nodes.node(0), "GET {b}1").starts_with("MOVED")
         });
         // It returns key by key.
@@ -129,6 +129,8 @@ fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
             .for_each(|node| assert_eq!(ask(nodes.node(node), &format!("CLUSTER SETSLOT 3300 NODE {}", id(0))), "OK"));
     });
     assert_eq!((other.ask("RPUSH {b}list 1"), blocked.hear()), ("1".into(), "[{b}list 1]".into()));
+
+    assert_eq!(other.ask("SET b 1; SET c 5; INCR b; INCR c; GET b; PING; GET c"), "OK; OK; 2; 6; 2; PONG; 6");
 
     nodes.kill(1);
     await_that("the cluster is down", || Talk(nodes.node(0).connect()).ask("GET b").starts_with("CLUSTERDOWN"));

@@ -21,7 +21,7 @@ fn is_one_server(nodes: &Nodes, gateways: [usize; 2]) {
         let (mut one, mut other) = (nodes.connect(first), nodes.connect(second));
         assert_eq!(one.ask("FLUSHALL"), "OK");
         check(&mut one, &mut other);
-        assert_eq!((one.ask("RESET"), other.ask("RESET")), ("RESET".into(), "RESET".into()));
+        assert_eq!((other.ask("RESET"), one.ask("RESET")), ("RESET".into(), "RESET".into()));
     }
     half_closed(nodes.plain_ports[gateways[0]]);
 }

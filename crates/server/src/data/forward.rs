@@ -12,7 +12,7 @@
 //! write, the gateway closes the client.
 
 mod batch;
-pub mod busy;
+mod busy;
 pub mod by_slot;
 mod front;
 mod gateway;
@@ -22,6 +22,7 @@ pub mod links;
 pub mod login;
 mod placement;
 mod replies;
+mod scatter;
 pub mod spanning;
 pub mod state;
 pub mod topology;

@@ -18,7 +18,7 @@ use crate::data::request::dispatch::resolve;
 use crate::data::request::table::Command;
 
 /// No further request joins a batch of this size, in bytes.
-const BATCH_MAX: usize = 256 << 10;
+pub(super) const BATCH_MAX: usize = 256 << 10;
 /// A request follows this many hints of owners without a delay. Two nodes with different maps could send it to and fro.
 const HINTS_AT_ONCE: u32 = 3;
 
@@ -36,6 +36,9 @@ impl Gateway<'_> {
     pub(super) fn send_batch(&mut self, link: usize) {
         if !self.links.outgoing[link].is_open() {
             return self.wait();
+        }
+        if self.scatter() {
+            return;
         }
         let (guest, input) = (self.guest_at(link), std::mem::take(&mut self.session.input));
         let (sent, sources) = self.collect(guest, &input);
@@ -81,11 +84,7 @@ impl Gateway<'_> {
             sequel,
         };
         let (mut parser, mut sources) = (RequestParser::default(), Vec::new());
-        // These states apply to one request.
-        let is_alone = self.session.replies != ReplyMode::On
-            || self.session.tracking.as_ref().is_some_and(|tracking| tracking.caching)
-            || self.front.attempt.asks.is_some()
-            || self.front.attempt.sends_scripts;
+        let is_alone = self.is_alone();
         // The first request has passed the limits already, which may have changed since.
         let mut limits = Limits::authenticated(usize::MAX);
         while sent.len < BATCH_MAX
@@ -124,6 +123,14 @@ impl Gateway<'_> {
             limits = Limits::authenticated(self.local.published.settings.max_string);
         }
         (sent, sources)
+    }
+
+    /// Whether a state applies only to the next request.
+    pub(super) fn is_alone(&self) -> bool {
+        self.session.replies != ReplyMode::On
+            || self.session.tracking.as_ref().is_some_and(|tracking| tracking.caching)
+            || self.front.attempt.asks.is_some()
+            || self.front.attempt.sends_scripts
     }
 
     /// Whether a request may join the batch for a guest.

@@ -10,38 +10,43 @@ use crate::data::forward::links::{Links, OWN};
 use crate::data::scripts::{Kill, Kind};
 use crate::data::state::Data;
 
-pub fn serve(links: &mut Links, data: &Data, now: Mono) {
-    for link in links.outgoing.iter_mut().skip(OWN + 1).filter(|link| link.is_open()) {
-        // The answers are read after the script, so this silence is not the owner's.
-        link.liveness.on_heard(now);
-        if link.liveness.on_tick(now, false) {
-            link.wire.send(0, &Message::Ping);
+impl Links {
+    pub fn serve_busy(&mut self, data: &Data, now: Mono) {
+        if !self.is_used {
+            return;
         }
-        // The next turn meets an error again.
-        let _ = link.wire.flush();
-    }
-    links.incoming.values_mut().for_each(|link| link.wire.is_readable = true);
-    links.read_incoming(now);
-    links.arrived.retain(|(link, stream, message)| {
-        let (Ok(Message::Run(batch)), Some(link)) = (Message::decode(message), links.incoming.get_mut(link)) else {
-            return true;
-        };
-        let mut end = End { db: batch.db, ..End::default() };
-        let refusal = match killed_kind(batch.requests).map(|kind| data.scripts.kill(kind)) {
-            Some(Kill::Done) => None,
-            Some(Kill::Unkillable) => {
-                Some(b"UNKILLABLE The script has written data already. Wait for its end".to_vec())
+        for link in self.outgoing.iter_mut().skip(OWN + 1).filter(|link| link.is_open()) {
+            // The answers are read after the script, so this silence is not the owner's.
+            link.liveness.on_heard(now);
+            if link.liveness.on_tick(now, false) {
+                link.wire.send(0, &Message::Ping);
             }
-            _ => Some(data.scripts.busy_error().wire().to_vec()),
-        };
-        match refusal {
-            None => link.wire.send(*stream, &Message::Output { has_pushes: false, bytes: b"+OK\r\n" }),
-            Some(error) => (end.stop, end.rest) = (Some(Stop::Refused(error)), batch.requests.len() as u64),
+            // The next turn meets an error again.
+            let _ = link.wire.flush();
         }
-        link.wire.send(*stream, &Message::End(end));
-        false
-    });
-    links.incoming.values_mut().for_each(|link| link.is_broken |= link.wire.flush().is_err());
+        self.incoming.values_mut().for_each(|link| link.wire.is_readable = true);
+        self.read_incoming(now);
+        self.arrived.retain(|(link, stream, message)| {
+            let (Ok(Message::Run(batch)), Some(link)) = (Message::decode(message), self.incoming.get_mut(link)) else {
+                return true;
+            };
+            let mut end = End { db: batch.db, ..End::default() };
+            let refusal = match killed_kind(batch.requests).map(|kind| data.scripts.kill(kind)) {
+                Some(Kill::Done) => None,
+                Some(Kill::Unkillable) => {
+                    Some(b"UNKILLABLE The script has written data already. Wait for its end".to_vec())
+                }
+                _ => Some(data.scripts.busy_error().wire().to_vec()),
+            };
+            match refusal {
+                None => link.wire.send(*stream, &Message::Output { has_pushes: false, bytes: b"+OK\r\n" }),
+                Some(error) => (end.stop, end.rest) = (Some(Stop::Refused(error)), batch.requests.len() as u64),
+            }
+            link.wire.send(*stream, &Message::End(end));
+            false
+        });
+        self.incoming.values_mut().for_each(|link| link.is_broken |= link.wire.flush().is_err());
+    }
 }
 
 /// The kind of scripts that a batch kills, if it is SCRIPT KILL or FUNCTION KILL. The gateway has checked the user's right.

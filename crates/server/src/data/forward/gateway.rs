@@ -9,6 +9,7 @@ use quorate_stdx::Mono;
 
 use crate::data::clients::client::{Blocked, Client, Kind, ReplyMode, Session};
 use crate::data::forward::links::{Dialer, Links, OWN, Reach};
+use crate::data::forward::placement::basis;
 use crate::data::forward::state::{Attempt, Front, GuestHandle, Outcome, Plain, Target, Task};
 use crate::data::network::thread::Thread;
 use crate::data::push::tracking::{self, Mode};
@@ -39,8 +40,8 @@ pub(super) fn with<R>(thread: &mut Thread, client: &Client, work: impl FnOnce(&m
     let result = match &mut *plain {
         Plain::Front(front) => {
             let (links, now) = (&mut *net.links, now.mono);
-            if !links.topology.is_of(&local.published) {
-                links.topology.follow(&local.published, &data.config.load());
+            if !links.topology.is_of(basis(&local.published)) {
+                links.topology.follow(basis(&local.published), &data.config.load());
             }
             if front.attempt.request != session.commands {
                 front.attempt = Attempt { request: session.commands, ..Attempt::default() };
@@ -101,6 +102,13 @@ impl Gateway<'_> {
 
     /// Answers the next request with LOADING. Nothing of it was done.
     pub(super) fn give_up(&mut self) {
+        self.front.attempt.outcome = Some(Outcome::Refused(self.time_out()));
+        self.begin(Task::None);
+        self.resume();
+    }
+
+    /// Counts a request that has waited in vain, and returns its error.
+    pub(super) fn time_out(&mut self) -> Vec<u8> {
         let primaries = self.links.topology.primaries.iter().filter_map(|target| self.links.find(target));
         let refused =
             primaries.map(|index| &self.links.outgoing[index]).find(|link| link.failure.starts_with("the login"));
@@ -108,12 +116,10 @@ impl Gateway<'_> {
             Some(_) => "a node refuses the link of this one. See the log",
             None => "its keys have no working primary, or are being moved. Try again",
         };
-        let error = format!("LOADING The request was not done, because {why}");
-        self.front.attempt.outcome = Some(Outcome::Refused(error.into_bytes()));
+
         self.front.gave_up_at = Some(self.now);
         self.local.stats.gateway.timeouts.add(1);
-        self.begin(Task::None);
-        self.resume();
+        format!("LOADING The request was not done, because {why}").into_bytes()
     }
 
     /// Appends replies, unless CLIENT REPLY forbids it. They have passed the exit of their owner, so they don't wait again.

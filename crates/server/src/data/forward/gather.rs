@@ -7,8 +7,8 @@ use quorate_stdx::Offset;
 
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::links::{OWN, Reach};
+use crate::data::forward::placement::{Placement, leads};
 use crate::data::forward::state::{Gather, GatherKind, Listen, Outcome, Part, PartState, Target, Task};
-use crate::data::forward::topology::leads;
 use crate::data::request::table::Command;
 
 fn part(target: Target) -> Part {
@@ -87,8 +87,7 @@ impl Gateway<'_> {
         gather.add(writers.map(|guest| self.links.outgoing[guest.link].target.clone()));
         gather.add((self.session.written > Offset(0)).then_some(Target::Own));
         if gather.parts.is_empty() {
-            let crate::data::forward::placement::Placement::At(target) = self.place(&quorate_keyspace::SlotSet::None)
-            else {
+            let Placement::At(target) = self.place(&quorate_keyspace::SlotSet::None) else {
                 return None;
             };
             matches!(self.reach(&target), Reach::Usable(_)).then(|| gather.add([target]))?;

@@ -10,7 +10,8 @@ use quorate_values::parse_u64_leniently;
 use crate::data::clients::client::Session;
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::state::Target;
-use crate::data::forward::topology::leads;
+use crate::data::forward::topology::Basis;
+use crate::data::published::{Loading, Published, Role};
 use crate::data::request::route;
 use crate::data::request::table::{Command, Runner, table};
 
@@ -23,6 +24,18 @@ pub(super) enum Placement {
     /// No primary is known for its keys.
     Nowhere,
     Spans,
+}
+
+/// Whether this node may run requests about data for the plain port.
+pub(super) fn leads(published: &Published) -> bool {
+    published.role == Role::Primary
+        && published.loading == Loading::No
+        && published.cluster.as_ref().is_none_or(|routing| routing.map.may_serve)
+}
+
+#[inline]
+pub(super) fn basis(published: &Published) -> Basis<'_> {
+    (published.cluster.as_ref().map(|routing| &routing.map), published.role == Role::Primary)
 }
 
 /// The policy for a request. Outside of a cluster, all shards are one.

@@ -24,6 +24,7 @@ impl Gateway<'_> {
             Message::End(end) => match std::mem::take(&mut self.front.task) {
                 Task::Batch(sent) if sent.guest.number == guest => self.end_batch(sent, end),
                 Task::Gather(gather) => self.end_part(gather, guest, Some(end)),
+                Task::Scatter(scatter) => self.end_share(scatter, guest, Some(end)),
                 other => self.front.task = other,
             },
             Message::Close => self.on_lost(guest),
@@ -37,6 +38,11 @@ impl Gateway<'_> {
             Task::Batch(sent) if sent.guest.number == guest => {
                 sent.has_replied = true;
                 self.write(bytes);
+            }
+            Task::Scatter(scatter) => {
+                let has_written = scatter.on_replies(guest, bytes);
+                let known = self.front.guests.iter_mut().find(|known| known.number == guest);
+                known.into_iter().for_each(|known| known.has_written |= has_written);
             }
             Task::Gather(gather) => {
                 if let Some(part) = gather.parts.iter_mut().find(|part| part.state == PartState::Sent(guest)) {
@@ -76,6 +82,7 @@ impl Gateway<'_> {
         match std::mem::take(&mut self.front.task) {
             Task::Batch(sent) if sent.guest.number == guest => self.lose_batch(&sent),
             Task::Gather(gather) => self.end_part(gather, guest, None),
+            Task::Scatter(scatter) => self.end_share(scatter, guest, None),
             other => self.front.task = other,
         }
     }
@@ -84,6 +91,7 @@ impl Gateway<'_> {
     pub(super) fn on_tick(&mut self) {
         match std::mem::take(&mut self.front.task) {
             Task::Gather(gather) => self.advance(gather),
+            Task::Scatter(scatter) => self.go_on_scattered(scatter, true),
             Task::Batch(sent)
                 if sent.is_repeatable
                     && !sent.has_replied

@@ -1,9 +1,11 @@
 //! The parts of a session that only fronts and guests have.
 
+use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use quorate_acl::User;
-use quorate_keyspace::Db;
+use quorate_keyspace::{Db, Slot};
 use quorate_route::{Address, Answer, Merge, Stop, Topic};
 use quorate_stdx::Mono;
 
@@ -51,7 +53,7 @@ impl Front {
         match &self.task {
             Task::Batch(batch) => batch.is_blocking,
             Task::Gather(gather) => gather.kind == GatherKind::Wait,
-            Task::None | Task::Ready(_) | Task::Waiting(_) => false,
+            Task::None | Task::Ready(_) | Task::Waiting(_) | Task::Scatter(_) => false,
         }
     }
 }
@@ -79,6 +81,7 @@ pub enum Task {
     Waiting(Mono),
     Batch(SentBatch),
     Gather(Box<Gather>),
+    Scatter(Box<Scatter>),
 }
 
 /// The history of the request at the start of a front's input.
@@ -181,6 +184,39 @@ pub enum PartState {
     Answered,
     NotDone,
     Unknown,
+}
+
+/// Requests of a pipeline that several owners are running side by side.
+pub struct Scatter {
+    pub requests: Vec<Scattered>,
+    pub since: Mono,
+    /// The replies, as they have arrived.
+    pub replies: Vec<u8>,
+    /// The batches that are under way.
+    pub shares: Vec<Share>,
+    /// The next round has only this request, whose key has moved to this node ahead of its slot.
+    pub asks: Option<(usize, Address)>,
+    /// An owner has handed requests back, so the next round must not follow at once.
+    pub must_wait: bool,
+    /// A guest was lost with a write.
+    pub is_unknown: bool,
+}
+
+pub struct Scattered {
+    /// Its place in the front's input.
+    pub bytes: Range<usize>,
+    pub slot: Slot,
+    pub is_repeatable: bool,
+    /// Its place in [`Scatter::replies`].
+    pub reply: Option<Range<usize>>,
+}
+
+/// The batch of one guest in a [`Scatter`].
+pub struct Share {
+    pub guest: u64,
+    pub link: usize,
+    /// The indices of its requests that have no reply yet.
+    pub waiting: VecDeque<usize>,
 }
 
 /// The session in which an owner runs the requests of a front.

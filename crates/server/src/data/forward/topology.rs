@@ -2,21 +2,24 @@
 
 use std::sync::Arc;
 
-use quorate_cluster::{NodeEndpoint, SLOTS};
+use quorate_cluster::{Map, NodeEndpoint, SLOTS};
 use quorate_config::Config;
 use quorate_keyspace::Slot;
 use quorate_route::Address;
 
 use crate::data::forward::state::Target;
-use crate::data::published::{Loading, Published, Role};
 
 /// The entry of a slot without an owner.
 const NOBODY: u16 = u16::MAX;
 
+/// The slot map, if there is one, and whether this node is a primary.
+pub type Basis<'a> = (Option<&'a Arc<Map>>, bool);
+
 #[derive(Default)]
 pub struct Topology {
-    /// The state from which it was made.
-    published: Option<Arc<Published>>,
+    /// The slot map from which it was made, and whether this node was a primary.
+    map: Option<Arc<Map>>,
+    is_primary: bool,
     /// The primaries that have slots. Outside of a cluster there is one.
     pub primaries: Vec<Target>,
     /// For each slot, an index in `primaries`. Empty outside of a cluster.
@@ -41,23 +44,17 @@ pub fn followed(config: &Config) -> Option<Address> {
         .map(|primary| Address { host: primary.host.to_string().into(), port: primary.port })
 }
 
-/// Whether this node may run requests about data for the plain port.
-pub fn leads(published: &Published) -> bool {
-    published.role == Role::Primary
-        && published.loading == Loading::No
-        && published.cluster.as_ref().is_none_or(|routing| routing.map.may_serve)
-}
-
 impl Topology {
     #[inline]
-    pub fn is_of(&self, published: &Arc<Published>) -> bool {
-        self.published.as_ref().is_some_and(|known| Arc::ptr_eq(known, published))
+    pub fn is_of(&self, (map, is_primary): Basis<'_>) -> bool {
+        self.map.as_ref().map(Arc::as_ptr) == map.map(Arc::as_ptr) && self.is_primary == is_primary
     }
 
-    pub fn follow(&mut self, published: &Arc<Published>, config: &Config) {
-        let before = self.published.replace(Arc::clone(published)).and_then(|before| before.cluster.clone());
-        let Some(routing) = &published.cluster else {
-            let own = (published.role == Role::Primary && !config.cluster.enabled).then_some(Target::Own);
+    pub fn follow(&mut self, (map, is_primary): Basis<'_>, config: &Config) {
+        let before = std::mem::replace(&mut self.map, map.cloned());
+        self.is_primary = is_primary;
+        let Some(map) = map else {
+            let own = (is_primary && !config.cluster.enabled).then_some(Target::Own);
             let configured = own.or_else(|| followed(config).map(Target::At));
             if configured != self.configured {
                 self.configured = configured;
@@ -65,20 +62,19 @@ impl Topology {
             }
             return;
         };
-        if before.is_some_and(|before| Arc::ptr_eq(&before.map, &routing.map)) {
+        if before.is_some_and(|before| Arc::ptr_eq(&before, map)) {
             return;
         }
         let (mut primaries, mut owners) = (Vec::new(), Vec::with_capacity(SLOTS.into()));
         let mut last: Option<(&NodeEndpoint, u16)> = None;
         for slot in 0..SLOTS {
-            let Some(node) = routing.map.owner(slot) else {
+            let Some(node) = map.owner(slot) else {
                 owners.push(NOBODY);
                 continue;
             };
             let known = last.filter(|(known, _)| std::ptr::eq(*known, node)).map(|(_, index)| index);
             let index = known.unwrap_or_else(|| {
-                let target =
-                    if routing.map.is_ours(slot) { Some(Target::Own) } else { address_of(node).map(Target::At) };
+                let target = if map.is_ours(slot) { Some(Target::Own) } else { address_of(node).map(Target::At) };
                 target.map_or(NOBODY, |target| index_of(&mut primaries, target))
             });
             last = Some((node, index));
@@ -114,8 +110,7 @@ impl Topology {
 
     /// All nodes of the cluster but this one.
     pub fn other_nodes(&self) -> Vec<Address> {
-        let routing = self.published.iter().filter_map(|published| published.cluster.as_ref());
-        routing.flat_map(|routing| routing.map.other_nodes()).filter_map(address_of).collect()
+        self.map.iter().flat_map(|map| map.other_nodes()).filter_map(address_of).collect()
     }
 }
 

@@ -12,6 +12,7 @@ use quorate_route::{Health, Malformed, Message, Stop, short_wait};
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Peer, Socket};
 use crate::data::forward::links::{Dialer, Incoming, Links, OWN, State};
+use crate::data::forward::placement::basis;
 use crate::data::forward::state::{Plain, Task};
 use crate::data::forward::{gateway, guest};
 use crate::data::network::thread::Thread;
@@ -43,8 +44,8 @@ impl Worker {
         let Thread { data, local, net, now, .. } = &mut self.thread;
         let (links, now) = (&mut *net.links, now.mono);
         let is_due = links.swept_at.is_none_or(|at| now.since(at) >= SWEEP);
-        if is_due || !links.topology.is_of(&local.published) {
-            links.topology.follow(&local.published, &data.config.load());
+        if is_due || !links.topology.is_of(basis(&local.published)) {
+            links.topology.follow(basis(&local.published), &data.config.load());
         }
         if let Some(own) = links.incoming.get_mut(&(OWN as u64)) {
             own.wire.pass_to(&mut links.outgoing[OWN].wire);

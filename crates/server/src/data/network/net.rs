@@ -28,7 +28,7 @@ use crate::data::clients::client_table::ClientTable;
 use crate::data::clients::handoff::UpstreamHandle;
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::{Neighbours, Owner, SessionMut};
-use crate::data::forward::busy;
+
 use crate::data::forward::links::Links;
 use crate::data::forward::state::Plain;
 use crate::data::network::worker::inbox::Inbox;
@@ -206,9 +206,7 @@ impl Net {
         let is_on_disk = data.disk.has(mark);
         let by_default = data.commit_point.is_on();
         let is_committed = data.commit_point.lets(data, data.replog.end());
-        if self.links.is_used {
-            busy::serve(&mut self.links, data, now.mono);
-        }
+        self.links.serve_busy(data, now.mono);
         // Input that was read but not run comes before the bytes that are still in the sockets.
         self.inbox.put_back(&mut sessions);
         for client in self.clients.values() {

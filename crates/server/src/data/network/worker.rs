@@ -245,15 +245,19 @@ impl Worker {
         if self.grown > 0 {
             self.evict_clients();
         }
-        if self.thread.local.published.memory.max > 0 {
-            // Report the memory of incomplete requests now. It would be in the next sample, and be counted twice if
-            // reported later.
-            self.thread.local.meter.used(&self.thread.data.memory);
-        }
+        self.report_memory();
         self.thread.presence.leave();
         let changes = self.thread.local.stats.dirty.get();
         if std::mem::replace(&mut self.changes, changes) != changes {
             self.thread.data.on_change();
+        }
+    }
+
+    /// Reports the memory of incomplete requests. It would be in the next sample, and be counted twice if reported later.
+    #[inline]
+    fn report_memory(&mut self) {
+        if self.thread.local.published.memory.max > 0 {
+            self.thread.local.meter.used(&self.thread.data.memory);
         }
     }
 

@@ -227,22 +227,16 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     if no_room && needs_memory(session, command, flags) {
         return Gate::Refused(CommandError::text("OOM command not allowed when used memory > 'maxmemory'."));
     }
+    let only_listens = || session.protocol == quorate_resp::Protocol::Resp2 && session.is_subscriber();
     // On a replica, and while loading, the plain port lets only requests without data get this far.
     let is_beside = || session.plain.is_some() && (published.role != Role::Primary || published.loading != Loading::No);
     if let Some(error) = refuse_write(data, published, command, writes)
-        && !(session.front().is_some()
-            && session.is_subscriber()
-            && session.protocol == quorate_resp::Protocol::Resp2
-            && writes)
+        && !(is_beside() && only_listens())
     {
         return relay::divert(data, published, session, command, args).unwrap_or(Gate::Refused(error));
     }
-    if session.protocol == quorate_resp::Protocol::Resp2 && session.is_subscriber() && !allowed_in_subscription(command)
-    {
-        return Gate::Refused(CommandError::Text(Cow::Owned(format!(
-            "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-            command.full_name
-        ))));
+    if only_listens() && !allowed_in_subscription(command) {
+        return Gate::Refused(not_in_subscription(command));
     }
     if let Role::Replica(replica) = &published.role
         && !replica.gates_open
@@ -257,14 +251,8 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
             ));
         }
     }
-    match published.loading {
-        Loading::No => {}
-        _ if is_beside() => {}
-        Loading::Blocking if always_has(session, command, flags, Flags::LOADING) => {}
-        Loading::Async if !flags.has(Flags::NO_ASYNC_LOADING) => {}
-        Loading::Blocking | Loading::Async => {
-            return Gate::Refused(CommandError::text("LOADING Redis is loading the dataset in memory"));
-        }
+    if is_kept_by_loading(published, session, command, flags) && !is_beside() {
+        return Gate::Refused(CommandError::text("LOADING Redis is loading the dataset in memory"));
     }
     // The hello message of a Sentinel may be what ends the pause.
     let is_hello = session.observes && command.spec.name == "publish";
@@ -286,6 +274,14 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
         return Gate::Wait;
     }
     Gate::Open
+}
+
+fn is_kept_by_loading(published: &Published, session: &Session, command: &Command, flags: Flags) -> bool {
+    match published.loading {
+        Loading::No => false,
+        Loading::Blocking => !always_has(session, command, flags, Flags::LOADING),
+        Loading::Async => flags.has(Flags::NO_ASYNC_LOADING),
+    }
 }
 
 /// The verdict for a request about data, if the sync set doesn't let this primary lead.
@@ -375,6 +371,14 @@ pub(crate) fn refuse_write(
         return Some(CommandError::text("READONLY You can't write against a read only replica."));
     }
     None
+}
+
+#[cold]
+fn not_in_subscription(command: &Command) -> CommandError {
+    CommandError::Text(Cow::Owned(format!(
+        "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+        command.full_name
+    )))
 }
 
 pub(crate) fn allowed_in_subscription(command: &Command) -> bool {
