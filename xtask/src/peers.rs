@@ -2,8 +2,9 @@
 //!
 //! | manager | packages | place |
 //! | --- | --- | --- |
-//! | apt | Debian's Redis 7.0.15, Tcl, HAProxy, valgrind, Chromium, promtool | the system |
-//! | micromamba | [`ENVIRONMENTS`]: newer servers, Helm, cargo-deny, oxlint | `target/peers/<environment>` |
+//! | apt | Debian's Redis 7.0.15, Tcl, HAProxy, valgrind, Chromium, promtool, systemd-nspawn | the system |
+//! | debootstrap | a minimal Debian with systemd | `target/peers/debian` |
+//! | micromamba | [`ENVIRONMENTS`]: newer servers, Kubernetes, Helm, cargo-deny, oxlint | `target/peers/<environment>` |
 //! | pip | client libraries, Prometheus' parser, PyYAML, the schemas of Kubernetes, Ruff | `target/peers/py` |
 //! | npm | client libraries, axe-core, the schemas of the Prometheus Operator | `target/peers/node` |
 //!
@@ -70,6 +71,7 @@ const ENVIRONMENTS: &[(&str, &[(&str, &str)])] = &[
     ("redis-8.6", &[("redis-server", "8.6.2")]),
     ("redis-8.8", &[("redis-server", "8.8.0")]),
     ("valkey-9.1", &[("valkey-server", "9.1.0")]),
+    ("kubernetes", &[("etcd", "3.4.16"), ("kubernetes-client", "1.34.3"), ("kubernetes-server", "1.34.3")]),
     (TOOLS, &[("cargo-deny", "0.19.0"), ("kubernetes-helm", "4.1.3"), ("oxlint", "1.2.0")]),
 ];
 const TOOLS: &str = "tools";
@@ -93,6 +95,7 @@ enum Origin {
     Debian(&'static str),
     /// The environment of this name.
     Conda(&'static str),
+    Debootstrap,
     Pip,
     Npm,
     /// pip and npm, into the folders for old versions.
@@ -109,13 +112,12 @@ const PEERS: &[Peer] = &[
     Peer { name: "dpkg-source", find: any_version, from: Origin::Debian("dpkg-dev") },
     Peer { name: "python3", find: any_version, from: Origin::Debian("python3-venv") },
     Peer { name: "haproxy", find: haproxy, from: Origin::Debian("haproxy") },
-    Peer {
-        name: "ip",
-        find: |peer| program(peer.name).map(|path| (String::new(), path)).context("not installed"),
-        from: Origin::Debian("iproute2"),
-    },
+    Peer { name: "ip", find: on_the_path, from: Origin::Debian("iproute2") },
     Peer { name: "valgrind", find: valgrind, from: Origin::Debian("valgrind") },
     Peer { name: "promtool", find: any_version, from: Origin::Debian("prometheus") },
+    Peer { name: "systemd-nspawn", find: on_the_path, from: Origin::Debian("systemd-container") },
+    Peer { name: "debootstrap", find: on_the_path, from: Origin::Debian("debootstrap") },
+    Peer { name: "Debian", find: debian, from: Origin::Debootstrap },
     Peer { name: "redis-py", find: redis_py, from: Origin::Pip },
     Peer { name: "redlock-py", find: redlock_py, from: Origin::Pip },
     Peer { name: "prometheus (py)", find: prometheus_client, from: Origin::Pip },
@@ -138,6 +140,7 @@ const PEERS: &[Peer] = &[
     Peer { name: "redis-server", find: of_conda, from: Origin::Conda("redis-8.6") },
     Peer { name: "redis-server", find: of_conda, from: Origin::Conda("redis-8.8") },
     Peer { name: "valkey-server", find: of_conda, from: Origin::Conda("valkey-9.1") },
+    Peer { name: "kube-apiserver", find: of_conda, from: Origin::Conda("kubernetes") },
     Peer { name: "cargo-deny", find: of_conda, from: Origin::Conda(TOOLS) },
     Peer { name: "helm", find: of_conda, from: Origin::Conda(TOOLS) },
     Peer { name: "oxlint", find: of_conda, from: Origin::Conda(TOOLS) },
@@ -160,6 +163,9 @@ pub(crate) fn provide(install: bool) -> Result<Vec<String>> {
             if lacks(Origin::Conda(environment)) {
                 refusals.extend(install_environment(environment, packages).err());
             }
+        }
+        if lacks(Origin::Debootstrap) {
+            refusals.extend(install_debian().err());
         }
         if lacks(Origin::Pip) {
             refusals.extend(install_for_python().err());
@@ -226,6 +232,18 @@ fn any_version(peer: &Peer) -> Result<(String, PathBuf)> {
     }
     let (path, printed) = version_of(peer.name)?;
     Ok((first_version(&printed).context("--version prints no version number")?, path))
+}
+
+fn on_the_path(peer: &Peer) -> Result<(String, PathBuf)> {
+    Ok((String::new(), program(peer.name).context("not installed")?))
+}
+
+/// Finds the root folder of the container in which the systemd units run.
+fn debian(_: &Peer) -> Result<(String, PathBuf)> {
+    let root = workspace::scratch("peers")?.join("debian");
+    // debootstrap removes its own folder when it has finished.
+    ensure!(root.join("lib/systemd/systemd").is_file() && !root.join("debootstrap").exists(), "not installed");
+    Ok((fs::read_to_string(root.join("etc/debian_version"))?.trim().to_owned(), root))
 }
 
 fn haproxy(peer: &Peer) -> Result<(String, PathBuf)> {
@@ -405,6 +423,19 @@ fn install_environment(environment: &str, packages: &[(&str, &str)]) -> Result<(
     }
     create.args(["create", "--yes", "--quiet", "--override-channels", "--channel", "conda-forge", "--prefix"]);
     output(create.arg(place).args(wanted)).map(drop)
+}
+
+fn install_debian() -> Result<()> {
+    let debootstrap = program("debootstrap").context("can't install a Debian for containers without debootstrap")?;
+    let root = workspace::scratch("peers")?.join("debian");
+    println!("debootstrap into {}", root.display());
+    if root.exists() {
+        fs::remove_dir_all(&root).with_context(|| format!("can't remove {}", root.display()))?;
+    }
+    // In a namespace of their own, its mounts also end if it is interrupted.
+    let mut install = Command::new("unshare");
+    install.arg("--mount").arg(debootstrap).args(["--variant=minbase", "--include=systemd,adduser", "bookworm"]);
+    output(install.arg(root)).map(drop)
 }
 
 fn install_for_python() -> Result<()> {

@@ -129,7 +129,9 @@ fn beside(path: &Path, temporary: &Path, text: &[u8], locks: bool) -> io::Result
     // An earlier process with the same process id may have left this file behind.
     let _ = fs::remove_file(temporary);
     let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(temporary)?;
-    if let Some(old) = &old {
+    let new = file.metadata()?;
+    // Some filters of system calls kill a process for this call, so it is made only if it is needed.
+    if let Some(old) = old.as_ref().filter(|old| (old.uid(), old.gid()) != (new.uid(), new.gid())) {
         // Only root may change the owner. Without root, the new file belongs to this process' user.
         let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
     }

@@ -34,6 +34,7 @@ mod server;
 pub mod shards;
 pub mod soak;
 pub mod steady;
+pub mod systemd;
 
 pub use binary::binary;
 pub use checker::{Model, Record, linearize};

@@ -1,0 +1,100 @@
+//! Installs the Debian package in a container, and runs its units under real systemd.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use quorate_client::{Client, Reply};
+use quorate_interop::router::{text, texts};
+use quorate_interop::systemd::Container;
+use quorate_interop::{TIMEOUT, await_data, await_that, binary, http, peers};
+
+const UNITS: &str = "quorate@main quorate@second quorate-sentinel@watch quorate@left quorate@right quorate-dashboard";
+
+/// The file of `second` belongs to root, so each rewrite tries to give the new file away. The units forbid that call.
+const CONFIGURE: &str = r"
+cd /etc/quorate
+printf 'port 6380\nreplicaof 127.0.0.1 6379\nappendonly yes\n' > second.conf
+printf 'sentinel monitor mymaster 127.0.0.1 6379 1\n' > watch.conf
+printf 'port 7000\n' > left.conf
+printf 'port 7001\n' > right.conf
+printf 'cluster-enabled yes\ncluster-join 127.0.0.1:7000 127.0.0.1:7001\ncluster-shards 1\n' | tee -a left.conf right.conf
+printf 'cluster-replicas 1\nappendonly yes\n' | tee -a left.conf right.conf
+printf 'repl-diskless-sync-delay 0\n' | tee -a main.conf second.conf left.conf right.conf
+echo WATCH=127.0.0.1:26379 > dashboard.env
+chown quorate:quorate watch.conf left.conf right.conf
+chown root:quorate second.conf
+chmod 660 second.conf
+";
+
+fn ask(port: u16, words: &[&str]) -> Option<Reply> {
+    Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).ok()?.call(words).ok()
+}
+
+fn says(port: u16, words: &[&str], part: &str) -> bool {
+    ask(port, words).and_then(text).is_some_and(|text| text.contains(part))
+}
+
+fn follows(replica: u16, primary: u16) -> bool {
+    says(replica, &["INFO", "replication"], &format!("master_port:{primary}\r\nmaster_link_status:up"))
+        && says(primary, &["INFO", "replication"], "state=online")
+}
+
+/// Restarts a primary, which hands over to its replica first.
+fn restart_primary(container: &Container, unit: &str, [primary, replica]: [u16; 2]) {
+    await_that("the primary takes a write", || says(primary, &["SET", "key", "value"], "OK"));
+    container.run(&format!("systemctl restart {unit}"));
+    await_that(&format!("{unit} follows its former replica"), || follows(primary, replica));
+    await_data("the new primary has the write", || says(replica, &["GET", "key"], "value"));
+}
+
+#[test]
+fn the_units_of_the_installed_package_rewrite_their_files_fail_over_and_restart() {
+    let place = tempfile::tempdir().unwrap();
+    let Some(container) = peers::has_program("dpkg-deb").then(|| Container::boot(place.path())).flatten() else {
+        return;
+    };
+    let mut build = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/debian/build.sh"));
+    build.arg(binary()).arg(place.path()).env("COMPRESSION", "none").stdout(Stdio::null());
+    assert!(build.status().unwrap().success());
+    container.run("dpkg --install /media/quorate_*.deb");
+    container.run(CONFIGURE);
+    container.run("systemctl enable --now quorate@main quorate@second");
+    container.within(|| {
+        // A Sentinel finds a later replica only after 10 s.
+        await_that("the replica is linked", || follows(6380, 6379));
+        container.run(&format!("systemctl start {UNITS}"));
+        for words in [&["CONFIG", "SET", "maxmemory", "64mb"][..], &["CONFIG", "REWRITE"], &["SAVE"]] {
+            assert!(says(6380, words, "OK"), "{words:?}");
+        }
+        await_that("the Sentinel has heard the replica", || {
+            let Some(Reply::Array(replicas)) = ask(26379, &["SENTINEL", "REPLICAS", "mymaster"]) else { return false };
+            replicas.into_iter().any(|fields| texts(fields).contains(&"ok".to_owned()))
+        });
+        await_that("the primary has heard the Sentinel", || says(6379, &["INFO", "replication"], "sentinel_heard:1"));
+        restart_primary(&container, "quorate@main", [6379, 6380]);
+        container.run("grep -q '^replicaof 127.0.0.1 6380' /etc/quorate/main.conf");
+
+        await_that("the nodes form a shard", || follows(7000, 7001) || follows(7001, 7000));
+        match follows(7001, 7000) {
+            true => restart_primary(&container, "quorate@left", [7000, 7001]),
+            false => restart_primary(&container, "quorate@right", [7001, 7000]),
+        }
+        await_that("the dashboard shows the servers", || {
+            http::get(7379, "/api/state").is_some_and(|(_, state)| state.contains("127.0.0.1:6380"))
+        });
+        let restarts = || container.run(&format!("systemctl show --value --property NRestarts {UNITS}"));
+        assert_eq!(restarts().split_whitespace().collect::<String>(), "000000", "a process has died");
+
+        container.run("grep -q '^sentinel monitor mymaster 127.0.0.1 6380' /etc/quorate/watch.conf");
+        let id = ask(26379, &["SENTINEL", "MYID"]).and_then(text).unwrap();
+        container.run("systemctl kill --signal KILL quorate@main quorate-sentinel@watch quorate-dashboard");
+        await_that("systemd has restarted the processes", || {
+            restarts().split_whitespace().collect::<String>() == "101001"
+                && follows(6379, 6380)
+                && says(26379, &["SENTINEL", "MYID"], &id)
+                && http::get(7379, "/").is_some()
+        });
+    });
+    container.run("dpkg --purge quorate; test -s /var/lib/quorate/second/dump.rdb");
+    assert_eq!(container.run("systemctl list-units --state active --no-legend 'quorate*.service'"), "");
+}
