@@ -11,7 +11,11 @@ groups:
           summary: "{{ $labels.instance }} does not report its state"
           description: "The process hangs or is too busy: it answers the request for metrics, but without its state. Read its log."
       - alert: RedisTargetGone
-        expr: up{job=~".*(quorate|redis).*"} == 0
+        # A target is ours if its job or a label of the Helm chart says so, or if it has had our metrics.
+        expr: >-
+          up{job=~".*(quorate|redis).*"} == 0
+          or up{app_kubernetes_io_name="quorate"} == 0
+          or (up == 0 and on (job, instance) last_over_time(redis_up[1d]))
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -118,7 +122,11 @@ groups:
           summary: "{{ $labels.instance }} knows no replica of {{ $labels.master_name }}"
           description: "If the primary fails now, no server can take over."
       - alert: SentinelsDisagree
-        expr: count by (master_name) (count by (master_name, master_address) (redis_sentinel_master_slaves)) > 1
+        # Several deployments may use one name. Their jobs, or their labels in Kubernetes, tell them apart.
+        expr: >-
+          count by (job, namespace, app_kubernetes_io_instance, master_name) (
+            group by (job, namespace, app_kubernetes_io_instance, master_name, master_address) (redis_sentinel_master_slaves)
+          ) > 1
         for: 2m
         labels: { severity: warning }
         annotations:

@@ -46,6 +46,7 @@ pub use directives::slow_log::{SizeLog, SlowLog};
 pub use directives::snapshots::{SaveRule, Snapshots};
 pub use directives::testing::Testing;
 pub use directives::tls::{ClientAuthentication, Tls};
+pub use line::quoted;
 pub use page::{page, reference};
 pub use parse::{Kept, Loaded, Mode, ParseError, Place, Rename, Source, load};
 pub use rewrite::{Scope, UserLines, rewrite, rewritten};

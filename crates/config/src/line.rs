@@ -103,7 +103,7 @@ fn unescaped(byte: u8) -> u8 {
 }
 
 /// The argument as it is written to a file, in quotes only if necessary.
-pub(crate) fn quoted(argument: &[u8]) -> Vec<u8> {
+pub fn quoted(argument: &[u8]) -> Vec<u8> {
     if is_plain(argument) {
         return argument.to_vec();
     }

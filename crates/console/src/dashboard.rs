@@ -82,7 +82,8 @@ pub(crate) struct Options {
 
 pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
     let (seeds, roster) = options.folder.locate(&options.watch)?;
-    let listener = TcpListener::bind(options.listen).await.with_context(|| format!("can't bind {}", options.listen))?;
+    let listener = crate::listener::bind(options.listen).and_then(TcpListener::from_std);
+    let listener = listener.with_context(|| format!("can't bind {}", options.listen))?;
     let place = listener.local_addr().context("can't read the address of the listener")?;
     let token = options.actions.then(|| match std::env::var(TOKEN) {
         Ok(token) if !token.is_empty() => token,
@@ -104,8 +105,7 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
 /// # Errors
 /// The address can't be bound, or the thread can't be started.
 pub fn start(address: SocketAddr, node: SocketAddr, password: Option<String>) -> std::io::Result<SocketAddr> {
-    let listener = std::net::TcpListener::bind(address)?;
-    listener.set_nonblocking(true)?;
+    let listener = crate::listener::bind(address)?;
     let place = listener.local_addr()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let seed = Address { host: node.ip().to_string(), port: node.port() };

@@ -15,6 +15,7 @@ mod dashboard;
 mod handover;
 mod history;
 mod json;
+mod listener;
 mod local;
 mod maybe_tls;
 pub mod metrics;

@@ -43,5 +43,5 @@ pub(super) static TABLE: &[Spec] = &[
         .is(Flags::IMMUTABLE)
         .ours()
         .takes("IP address")
-        .means("The address on which the metrics are served. 0.0.0.0 is all."),
+        .means("The address on which the metrics are served. `::` is all, and `0.0.0.0` all of IPv4."),
 ];

@@ -32,10 +32,11 @@ use super::assets;
 use super::board::{Board, RequestKind};
 use super::gate::{Gate, Headers, Refusal};
 use super::inspector::Inspector;
+use crate::listener;
 
 type Body = BoxBody<Bytes, Infallible>;
 
-/// The number of simultaneous connections; more wait.
+/// The number of simultaneous connections.
 const CONNECTIONS: usize = 256;
 /// The longest body of a request, in bytes.
 const LONGEST: usize = 64 << 10;
@@ -57,27 +58,21 @@ pub(super) struct Service {
 
 /// Accepts connections forever.
 pub(super) async fn accept(listener: TcpListener, parts: Rc<Service>) {
-    let places = Rc::new(tokio::sync::Semaphore::new(CONNECTIONS));
-    loop {
-        let place = Rc::clone(&places);
-        let Ok(stream) = listener.accept().await else {
-            // File descriptors may be short for a moment.
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            continue;
-        };
+    listener::serve(listener, CONNECTIONS, |stream, has_asked| {
         let parts = Rc::clone(&parts);
-        tokio::task::spawn_local(async move {
-            let Ok(_place) = place.acquire().await else { return };
+        async move {
             let service = service_fn(|request| {
+                has_asked.set(true);
                 let parts = Rc::clone(&parts);
                 async move { Ok::<_, Infallible>(sealed(answer(request, &parts).await)) }
             });
             let mut server = hyper::server::conn::http1::Builder::new();
             server.timer(TokioTimer::new()).header_read_timeout(SLOWEST).max_buf_size(32 * 1024);
             // Browsers may close connections at any time.
-            let _ = server.serve_connection(TokioIo::new(stream.0), service).await;
-        });
-    }
+            let _ = server.serve_connection(TokioIo::new(stream), service).await;
+        }
+    })
+    .await;
 }
 
 async fn answer(request: Request<Incoming>, parts: &Service) -> Response<Body> {

@@ -5,7 +5,7 @@
 
 use std::convert::Infallible;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -20,11 +20,12 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use quorate_topology::{Info, Refusal};
 
 use super::{Format, Said, page};
+use crate::listener;
 
 /// Returns the current state, or None if it is unavailable. It is called for each request on the endpoint's thread, and blocks it.
 pub type Told = dyn Fn() -> Option<Said> + Send + Sync;
 
-/// The number of simultaneous connections; more wait.
+/// The number of simultaneous connections.
 const CONNECTIONS: usize = 16;
 /// The time limit for the headers of a request.
 const SLOWEST: Duration = Duration::from_secs(10);
@@ -34,8 +35,7 @@ const SLOWEST: Duration = Duration::from_secs(10);
 /// # Errors
 /// The address can't be bound, or the thread can't be started.
 pub fn start(address: SocketAddr, told: Arc<Told>) -> io::Result<SocketAddr> {
-    let listener = TcpListener::bind(address)?;
-    listener.set_nonblocking(true)?;
+    let listener = listener::bind(address)?;
     let place = listener.local_addr()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     thread::Builder::new().name("metrics".to_owned()).spawn(move || {
@@ -50,17 +50,11 @@ pub fn start(address: SocketAddr, told: Arc<Told>) -> io::Result<SocketAddr> {
 }
 
 async fn accept(listener: tokio::net::TcpListener, told: Arc<Told>) {
-    let places = Arc::new(tokio::sync::Semaphore::new(CONNECTIONS));
-    loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
-        let Ok((stream, _)) = listener.accept().await else {
-            // File descriptors may be short for a moment.
-            tokio::time::sleep(Duration::from_millis(50)).await;
-            continue;
-        };
+    listener::serve(listener, CONNECTIONS, |stream, has_asked| {
         let told = Arc::clone(&told);
-        tokio::spawn(async move {
+        async move {
             let service = service_fn(|request| {
+                has_asked.set(true);
                 let answer = answer(&request, &*told);
                 async move { Ok::<_, Infallible>(answer) }
             });
@@ -68,9 +62,9 @@ async fn accept(listener: tokio::net::TcpListener, told: Arc<Told>) {
             server.timer(TokioTimer::new()).header_read_timeout(SLOWEST).max_buf_size(16 * 1024);
             // The client may disconnect at any time.
             let _ = server.serve_connection(TokioIo::new(stream), service).await;
-            drop(place);
-        });
-    }
+        }
+    })
+    .await;
 }
 
 fn answer<B>(request: &Request<B>, told: &Told) -> Response<Full<Bytes>> {
