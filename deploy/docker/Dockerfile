@@ -1,6 +1,6 @@
 # syntax=docker/dockerfile:1
 # docker build -f deploy/docker/Dockerfile -t quorate .
-# docker buildx build --platform linux/amd64,linux/arm64 -f deploy/docker/Dockerfile -t REGISTRY/quorate --push .
+# docker buildx build --platform linux/amd64,linux/arm64 -f deploy/docker/Dockerfile -t REGISTRY/quorate:0.1.0 --push .
 FROM --platform=$BUILDPLATFORM docker.io/library/rust:1.95-bookworm AS build
 ARG TARGETARCH
 # The build context lacks the history: --build-arg QUORATE_COMMIT=$(git rev-parse --short=10 HEAD) names the commit for --version.
@@ -30,7 +30,7 @@ END
 FROM docker.io/library/debian:bookworm-slim
 RUN groupadd --system --gid 999 quorate && useradd --system --uid 999 --gid quorate --home-dir /data quorate \
  && mkdir /data && chown quorate:quorate /data
-# In the Helm chart, a node that stops asks Kubernetes whether it will return.
+# The chart of commit 582cc95 asks Kubernetes with curl, and users may update the image before the chart.
 RUN apt-get update && apt-get install -y --no-install-recommends curl && rm -rf /var/lib/apt/lists/*
 COPY --from=build /quorate /usr/local/bin/quorate
 # Existing scripts and Helm charts start Redis' programs by these names.

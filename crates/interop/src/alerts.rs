@@ -21,8 +21,22 @@ pub fn check(scrapes: &[(String, Option<String>)], names: &[&str], wakes: bool) 
     for (instance, page) in scrapes {
         let up = format!("up {}", u8::from(page.is_some()));
         let lines = page.iter().flat_map(|page| page.lines()).filter(|line| !line.starts_with('#'));
-        input.extend(lines.chain([up.as_str()]).filter_map(|line| series(line, instance)));
+        input.extend(lines.chain([up.as_str()]).filter_map(|line| with_target(line, instance)));
     }
+    check_series(&input, names, wakes)
+}
+
+/// Like [`check`], for series that have all their labels. Each line is a series and its constant value.
+///
+/// # Errors
+/// promtool's report, if other alerts fire.
+///
+/// # Panics
+/// If promtool is not installed.
+pub fn check_series(lines: &[String], names: &[&str], wakes: bool) -> Result<(), String> {
+    let constant =
+        |(series, value): (&str, &str)| json!({ "series": series, "values": vec![value; MINUTES + 1].join(" ") });
+    let input: Vec<Value> = lines.iter().filter_map(|line| line.rsplit_once(' ')).map(constant).collect();
     let expect = |expression: &str, labels: Vec<String>| {
         let samples: Vec<Value> = labels.iter().map(|labels| json!({ "labels": labels, "value": 1 })).collect();
         json!({ "expr": expression, "eval_time": format!("{MINUTES}m"), "exp_samples": samples })
@@ -45,10 +59,9 @@ pub fn check(scrapes: &[(String, Option<String>)], names: &[&str], wakes: bool) 
     }
 }
 
-/// A line of a page as a constant series, with the labels that Prometheus adds.
-fn series(line: &str, instance: &str) -> Option<Value> {
+/// A line of a page with the labels that Prometheus adds.
+fn with_target(line: &str, instance: &str) -> Option<String> {
     let (series, value) = line.rsplit_once(' ')?;
     let (name, labels) = series.split_once('{').unwrap_or((series, "}"));
-    let series = format!("{name}{{job=\"quorate\",instance={instance:?},{labels}");
-    Some(json!({ "series": series, "values": vec![value; MINUTES + 1].join(" ") }))
+    Some(format!("{name}{{job=\"quorate\",instance={instance:?},{labels} {value}"))
 }

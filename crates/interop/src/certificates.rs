@@ -33,8 +33,12 @@ impl Authority {
     /// # Panics
     /// If a file can't be written.
     pub fn issue(&self, name: &str) {
+        self.issue_for(name, vec!["localhost".to_owned(), "127.0.0.1".to_owned()]);
+    }
+
+    /// Like [`Authority::issue`], for these host names and addresses.
+    pub(crate) fn issue_for(&self, name: &str, names: Vec<String>) {
         let key = KeyPair::generate().expect("the system has random numbers");
-        let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         let mut params = CertificateParams::new(names).expect("the names are valid");
         params.distinguished_name.push(DnType::CommonName, name);
         let certificate = params.signed_by(&key, &self.issuer).expect("the key can sign");

@@ -25,6 +25,7 @@ mod written;
 pub use cases::{CLUSTER_CASES, Case, SENTINEL_CASES};
 pub use deployment::Topology;
 pub use lan::Lan;
+pub(crate) use lan::run as run_program;
 pub use suite::{Plan, Row, run};
 pub use table::{growth_table, table};
 

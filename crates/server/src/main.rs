@@ -69,6 +69,7 @@ fn run(invocation: Invocation) -> ExitCode {
         Invocation::Lock(words) => quorate_lock::run(&words),
         Invocation::Cluster(words) => quorate_operator::run(&words),
         Invocation::Migrate(words) => quorate_operator::migration::run(&words, &ThisServer),
+        Invocation::Pod(words) => quorate_pod::run(&words),
         Invocation::View(command, words) => quorate_console::run(&command, &words),
         Invocation::Manual(folder) => match quorate_server::program::manual::write_pages(&folder) {
             Ok(()) => ExitCode::SUCCESS,

@@ -7,7 +7,10 @@ mode: cluster
 # Pods with data. `kubectl scale` changes the number, too. An upgrade keeps it unless this value changes.
 replicas: 6
 
-image: quorate
+# Give it a tag or a digest. Otherwise pods that start at different times may run different versions.
+image: quorate:0.1.0
+# If it is empty: Always for the tag `latest` and for an image without a tag, otherwise IfNotPresent.
+imagePullPolicy: ""
 # Names of Secrets with the login of the registry.
 imagePullSecrets: []
 
@@ -35,9 +38,10 @@ tls:
   clients: "optional"
 
 persistence:
-  # Without volumes, only a cluster keeps its data when pods move: each node hands it to others first.
+  # Without volumes, the data are only in memory. A pod ends only when another one has them.
   enabled: true
-  size: 8Gi
+  # If it is empty, four times the memory limit, and at least 8Gi. An upgrade can't change it.
+  size: ""
   # If it is empty, the default class of Kubernetes.
   storageClass: ""
 
@@ -79,3 +83,5 @@ serviceMonitor:
 routerImage: haproxy:3.2
 
 clusterDomain: cluster.local
+# The time for which the DNS of Kubernetes may repeat an old answer. An update waits that long after each pod.
+dnsCacheSeconds: 30

@@ -77,6 +77,11 @@ pub(super) const LAYERS: &[Layer] = &[
         "quorate-console",
         Only(&["quorate-operator", "quorate-topology", "quorate-resp", "quorate-stdx", "quorate-tls"]),
     ),
+    // It writes directives, and reads INFO.
+    layer(
+        "quorate-pod",
+        Only(&["quorate-client", "quorate-config", "quorate-stdx", "quorate-tls", "quorate-topology"]),
+    ),
     layer(
         "quorate-interop",
         Only(&[

@@ -259,7 +259,7 @@ fn end(host: usize, other: usize) -> String {
 }
 
 /// Runs a program with this standard input.
-pub(super) fn run(words: &[&str], input: &str) -> Result<(), String> {
+pub(crate) fn run(words: &[&str], input: &str) -> Result<(), String> {
     let what = words.join(" ");
     let failed = |error: std::io::Error| format!("{what}: {error}");
     let mut command = Command::new(words[0]);

@@ -1,16 +1,7 @@
-//! Tests the Helm chart without Kubernetes: checks its manifests, and runs its pods on hosts of their own.
+//! Checks the manifests of the Helm chart, and the alerts for its pods. `kubernetes.rs` runs them.
 
-use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
-
-use quorate_client::Reply;
-use quorate_interop::certificates::Authority;
-use quorate_interop::cluster::Router;
-use quorate_interop::faults::{Lan, are_possible};
-use quorate_interop::pods::{Pods, render};
-use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{TIMEOUT, await_data, await_that, http, is_measurement};
+use quorate_interop::chart::{self, render};
+use quorate_interop::{alerts, peers};
 use serde_json::{Value, json};
 
 /// The manifests of a release. `None` if Helm is not installed.
@@ -31,7 +22,7 @@ fn chooses(selector: &Value, object: &Value) -> bool {
 
 #[test]
 fn all_examples_fit_kubernetes_and_restrict_their_pods() {
-    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy/helm/quorate/ci");
+    let examples = chart::folder().join("ci");
     let mut seen = 0;
     for file in std::fs::read_dir(examples).unwrap() {
         let file = file.unwrap().path();
@@ -50,6 +41,9 @@ fn all_examples_fit_kubernetes_and_restrict_their_pods() {
                 assert_eq!(container["securityContext"], expected, "{pod}");
                 assert!(container["resources"]["limits"]["memory"].is_string(), "{pod}");
                 assert!(container["livenessProbe"].is_object() && container["readinessProbe"].is_object(), "{pod}");
+                // A hung process would get the grace period of its pod, which may be an hour.
+                assert_eq!(container["livenessProbe"]["terminationGracePeriodSeconds"], 10, "{pod}");
+                assert_eq!(container["imagePullPolicy"], "IfNotPresent", "{pod}");
             }
             seen += 1;
         }
@@ -98,7 +92,6 @@ fn values_that_can_not_work_are_refused_with_a_reason() {
         ("mode=clustre", "'cluster', 'sentinel', 'replication'"),
         ("replica=3", "'replica' not allowed"),
         ("replicas=4", "needs 6 pods"),
-        ("mode=sentinel,persistence.enabled=false", "a primary would restart empty"),
         ("durable=true,cluster.replicas=0", "a replica for each primary"),
         ("mode=replication,joins=quorate", "set mode to cluster"),
     ] {
@@ -108,224 +101,49 @@ fn values_that_can_not_work_are_refused_with_a_reason() {
     }
 }
 
-/// Sends a request about each of some keys, which are in slots of all shards.
-fn for_all_keys(pods: &Pods, command: &str) -> Vec<Reply> {
-    let password = pods.password();
-    pods.within("quorate-0", || {
-        let mut router = Router::new(([127, 0, 0, 1], 6379).into(), Some(password));
-        let ask = |number: u32| {
-            let key = format!("key:{number}");
-            let words = [command.as_bytes(), key.as_bytes(), b"value"];
-            router.call(key.as_bytes(), &words[..if command == "SET" { 3 } else { 2 }])
-        };
-        (0..200).map(ask).collect()
-    })
+#[test]
+fn texts_that_look_like_other_values_stay_texts_and_the_volume_grows_with_the_memory() {
+    let values = "zone=1,resources.limits.memory=5.5Gi,image=registry:5000/quorate";
+    let texts = "joins=no,auth.secret=123,tls.secret=1e3,persistence.storageClass=true,imagePullSecrets={7}";
+    let Some(documents) = manifests("on", &["--set", values, "--set-string", texts]) else { return };
+    let set = &documents.iter().find(|document| document["kind"] == "StatefulSet").unwrap()["spec"];
+    assert_eq!(set["template"]["spec"]["nodeSelector"]["topology.kubernetes.io/zone"], "1");
+    assert_eq!(set["template"]["spec"]["containers"][0]["imagePullPolicy"], "Always", "the image has no tag");
+    assert_eq!(set["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"], "22Gi");
+    manifests("on", &["--set", "mode=sentinel,serviceMonitor.enabled=true"]).unwrap();
 }
 
-/// Writes all keys, and waits until the replicas have them.
-fn write_all_keys(pods: &Pods) {
-    let replies = for_all_keys(pods, "SET");
-    assert!(replies.iter().all(|reply| *reply == Reply::Simple(b"OK".to_vec())), "{replies:?}");
-    await_data("each replica has all keys of its primary", || {
-        names(0..6).iter().all(|pod| {
-            let info = pods.text(pod, &["INFO", "replication"]);
-            let offset = info.lines().find_map(|line| line.strip_prefix("master_repl_offset:"));
-            let is_copied = |offset: &str| info.contains(&format!(",offset={offset},"));
-            info.contains("role:slave") || offset.is_some_and(is_copied)
-        })
-    });
-}
-
-fn assert_all_keys(pods: &Pods) {
-    let replies = for_all_keys(pods, "GET");
-    assert!(replies.iter().all(|reply| *reply == Reply::Bulk(b"value".to_vec())), "{replies:?}");
-}
-
-fn names(ordinals: std::ops::Range<usize>) -> Vec<String> {
-    ordinals.map(|ordinal| format!("quorate-{ordinal}")).collect()
-}
-
-/// Waits until the first pods are a cluster that works, with this number of primaries.
-fn await_cluster(pods: &Pods, count: usize, shards: usize) {
-    let expected = [
-        "cluster_state:ok".to_owned(),
-        "cluster_slots_ok:16384".to_owned(),
-        format!("cluster_known_nodes:{count}"),
-        format!("cluster_size:{shards}"),
-    ];
-    await_that(&format!("{count} pods form {shards} shards"), || {
-        names(0..count).iter().all(|pod| {
-            let info = pods.text(pod, &["CLUSTER", "INFO"]);
-            expected.iter().all(|line| info.lines().any(|other| other == line)) && pods.is_fine(pod, "readinessProbe")
-        })
-    });
+/// The labels that the Prometheus Operator gives the target of a pod behind this Service.
+fn target_labels(documents: &[Value], service: &str, namespace: &str, instance: u32) -> String {
+    let find = |kind: &'static str| documents.iter().filter(move |document| document["kind"] == kind);
+    let found = find("Service").find(|other| other["metadata"]["name"] == service).unwrap();
+    let copied =
+        find("ServiceMonitor").next().unwrap()["spec"]["targetLabels"].as_array().unwrap().iter().map(|name| {
+            let name = name.as_str().unwrap();
+            format!(",{}={}", name.replace(['.', '/'], "_"), found["metadata"]["labels"][name])
+        });
+    format!("job={service:?},namespace={namespace:?},instance=\"{instance}\"{}", copied.collect::<String>())
 }
 
 #[test]
-fn a_cluster_forms_moves_grows_and_shrinks() {
-    let Some(documents) = manifests("quorate", &[]) else { return };
-    if !are_possible() {
+fn alerts_find_a_dead_pod_of_any_release_and_keep_releases_apart() {
+    let Some(documents) = manifests("cache", &["--set", "mode=sentinel,serviceMonitor.enabled=true"]) else { return };
+    if !peers::has_program("promtool") {
         return;
     }
-    let mut pods = Pods::new(documents, 8).unwrap();
-    pods.scale("quorate", 6);
-    for (host, pod) in names(0..6).iter().enumerate() {
-        pods.start(pod, host);
-    }
-    await_cluster(&pods, 6, 3);
-    write_all_keys(&pods);
-    assert!(pods.exec("quorate-0", &["quorate", "status", "--live", "--quiet", "127.0.0.1:6379"]));
-
-    // All pods get the address of another one.
-    let first = names(0..6);
-    let first: Vec<&str> = first.iter().map(String::as_str).collect();
-    pods.kill(&first);
-    let begun = Instant::now();
-    for (host, pod) in first.iter().enumerate() {
-        pods.start(pod, (host + 1) % 6);
-    }
-    await_cluster(&pods, 6, 3);
-    assert_all_keys(&pods);
-    println!("with new addresses, the cluster has all keys after {:.1?}", begun.elapsed());
-    assert!(!is_measurement() || begun.elapsed() <= Duration::from_secs(10));
-
-    pods.scale("quorate", 8);
-    pods.start("quorate-6", 6);
-    pods.start("quorate-7", 7);
-    await_cluster(&pods, 8, 4);
-    assert_all_keys(&pods);
-
-    pods.scale("quorate", 6);
-    pods.stop(&["quorate-7", "quorate-6"]);
-    await_cluster(&pods, 6, 3);
-    assert_all_keys(&pods);
-
-    pods.start("quorate-dashboard", 7);
-    await_that("the dashboard shows all nodes", || {
-        let Some((200, text)) = pods.within("quorate-dashboard", || http::get(7379, "/api/state")) else {
-            return false;
-        };
-        let state: Value = serde_json::from_str(&text).unwrap_or_default();
-        state["nodes"].as_array().is_some_and(|nodes| nodes.len() == 6)
-    });
-    assert!(pods.is_fine("quorate-dashboard", "readinessProbe"));
-}
-
-#[test]
-fn a_shard_without_volumes_restarts_pod_by_pod_and_keeps_its_keys() {
-    let Some(documents) = manifests("quorate", &["--set", "persistence.enabled=false"]) else { return };
-    if !are_possible() {
-        return;
-    }
-    let mut pods = Pods::new(documents, 6).unwrap();
-    pods.scale("quorate", 6);
-    for (host, pod) in names(0..6).iter().enumerate() {
-        pods.start(pod, host);
-    }
-    await_cluster(&pods, 6, 3);
-    write_all_keys(&pods);
-    let follows = |replica: &String, primary: usize| {
-        let line = format!("master_host:{}", Lan::ip(primary));
-        pods.text(replica, &["INFO", "replication"]).lines().any(|other| other == line)
+    let sentinel = |namespace: &str, instance: u32, primary: &str| {
+        let labels = target_labels(&documents, "cache-sentinel", namespace, instance);
+        format!("redis_sentinel_master_slaves{{{labels},master_name=\"mymaster\",master_address={primary:?}}} 2")
     };
-    let shard = names(0..6).into_iter().enumerate().find_map(|(host, replica)| {
-        let primary = (0..6).find(|primary| follows(&replica, *primary))?;
-        Some([(host, replica), (primary, format!("quorate-{primary}"))])
-    });
-    let seeds = (0..6).map(|host| (Lan::ip(host), 6379).into()).collect();
-    let plan = Plan { seeds, rate: 2000, timeout: TIMEOUT, password: Some(pods.password()) };
-    let client = pods.within("quorate-0", || Steady::start(plan));
-    let mut order = shard.unwrap().to_vec();
-    if is_measurement() {
-        let others: Vec<_> = names(0..6).into_iter().enumerate().filter(|pod| !order.contains(pod)).collect();
-        order.extend(others);
+    let dead = format!("up{{{}}} 0", target_labels(&documents, "cache-nodes", "a", 1));
+    let foreign = "up{job=\"web\",namespace=\"a\",instance=\"9\"} 0".to_owned();
+    for (lines, firing) in [
+        (vec![sentinel("a", 1, "one:6379"), sentinel("b", 2, "other:6379"), foreign], &[][..]),
+        (
+            vec![dead, sentinel("a", 2, "one:6379"), sentinel("a", 3, "other:6379")],
+            &["RedisTargetGone", "SentinelsDisagree"],
+        ),
+    ] {
+        alerts::check_series(&lines, firing, false).unwrap_or_else(|report| panic!("{lines:?}: {report}"));
     }
-    // The second pod ends while the first one may still be without its copy.
-    for (host, pod) in order {
-        pods.stop(&[&pod]);
-        pods.start(&pod, host);
-        await_that("the new pod is ready", || pods.is_fine(&pod, "readinessProbe"));
-    }
-    await_cluster(&pods, 6, 3);
-    assert_all_keys(&pods);
-    let report = client.finish();
-    println!("{report}");
-    assert!(report.lost == 0 && report.errors.is_empty());
-}
-
-/// A Secret with a certificate, as cert-manager writes it.
-fn certificate(authority: &Authority) -> Value {
-    authority.issue("server");
-    let read = |name: &str| std::fs::read_to_string(authority.file(name)).unwrap();
-    let texts = json!({ "tls.crt": read("server.crt"), "tls.key": read("server.key"), "ca.crt": read("ca.crt") });
-    json!({ "kind": "Secret", "metadata": { "name": "quorate-tls" }, "stringData": texts })
-}
-
-#[test]
-fn clients_find_the_primary_that_sentinels_promote_over_tls() {
-    let options = ["--set", "mode=sentinel,replicas=2,tls.secret=quorate-tls"];
-    let Some(mut documents) = manifests("quorate", &options) else { return };
-    if Command::new("haproxy").arg("-v").stdout(Stdio::null()).status().is_err() {
-        return quorate_stdx::skip_without("haproxy");
-    }
-    if !are_possible() {
-        return;
-    }
-    let authority = Authority::new();
-    documents.push(certificate(&authority));
-    let mut pods = Pods::new(documents, 6).unwrap();
-    pods.tls = Some(authority.client(None));
-    let all = ["quorate-0", "quorate-1", "quorate-sentinel-0", "quorate-sentinel-1", "quorate-sentinel-2"];
-    for (host, pod) in all.into_iter().chain(["quorate-router"]).enumerate() {
-        pods.start(pod, host);
-    }
-    await_that("each Sentinel knows the others and the replica", || {
-        all[2..].iter().all(|pod| {
-            let Some(Reply::Array(fields)) = pods.ask(pod, &["SENTINEL", "MASTER", "mymaster"]) else { return false };
-            let bulk = |text: &str| Reply::Bulk(text.as_bytes().to_vec());
-            let has = |name: &str, value: &str| fields.chunks(2).any(|pair| *pair == [bulk(name), bulk(value)]);
-            has("num-slaves", "1") && has("num-other-sentinels", "2")
-        })
-    });
-    await_that("all pods are ready", || all.iter().all(|pod| pods.is_fine(pod, "readinessProbe")));
-    let leads_to = |pods: &Pods, pod: &str| {
-        let process = |pod: &str| {
-            let info = pods.text(pod, &["INFO", "server"]);
-            info.lines().find(|line| line.starts_with("run_id:")).map(str::to_owned)
-        };
-        process(pod).is_some_and(|id| process("quorate-router") == Some(id))
-    };
-    await_that("the Service leads to the primary", || leads_to(&pods, "quorate-0"));
-    assert_eq!(pods.ask("quorate-router", &["SET", "key", "value"]), Some(Reply::Simple(b"OK".to_vec())));
-
-    // An update replaces the pod of the primary.
-    pods.stop(&["quorate-0"]);
-    await_that("the Service leads to the new primary", || leads_to(&pods, "quorate-1"));
-    assert_eq!(pods.ask("quorate-router", &["GET", "key"]), Some(Reply::Bulk(b"value".to_vec())));
-    pods.start("quorate-0", 0);
-    await_that("the old primary is a replica", || {
-        pods.text("quorate-0", &["INFO", "replication"]).contains("master_link_status:up")
-    });
-    assert!(leads_to(&pods, "quorate-1"));
-}
-
-#[test]
-fn the_first_pod_stays_the_primary_without_sentinels() {
-    let options = ["--set", "mode=replication,replicas=2"];
-    let Some(documents) = manifests("quorate", &options) else { return };
-    if !are_possible() {
-        return;
-    }
-    let mut pods = Pods::new(documents, 3).unwrap();
-    pods.start("quorate-1", 1);
-    pods.start("quorate-0", 0);
-    let is_linked = |pods: &Pods| pods.text("quorate-1", &["INFO", "replication"]).contains("master_link_status:up");
-    await_that("the replica is linked", || is_linked(&pods));
-    assert_eq!(pods.ask("quorate-0", &["SET", "key", "value"]), Some(Reply::Simple(b"OK".to_vec())));
-    pods.stop(&["quorate-0"]);
-    pods.start("quorate-0", 2);
-    await_that("the replica has found the primary at its new address", || {
-        is_linked(&pods) && pods.ask("quorate-1", &["GET", "key"]) == Some(Reply::Bulk(b"value".to_vec()))
-    });
-    assert!(pods.text("quorate-0", &["INFO", "replication"]).contains("role:master"));
 }

@@ -1,180 +1,107 @@
-//! Tests the Kubernetes manifests without Kubernetes. A plain shell runs the scripts of the pods, at ports of this machine.
+//! Installs the Helm chart with real Helm into a real control plane, and operates it under load.
+//!
+//! By default, two releases take a few steps, with IPv6 and a short cache of DNS. These variables choose more:
+//!
+//! | variable | meaning |
+//! | --- | --- |
+//! | `CHART_RUNS` | `all`, or the names of runs, such as `sentinel-memory-durable,cluster-upgrade`. They use IPv4 |
+//! | `CHART_STEPS` | only these steps after the installation, such as `Evict,LoseVolume` |
+//! | `CHART_DNS_SECONDS` | the time for which DNS caches an answer, instead of 30 |
+//! | `CHART_AT_ONCE` | the number of runs at the same time, instead of 4 |
+//! | `QUORATE_RELEASE` | the binary of commit 582cc95, for the runs that upgrade from its chart |
 
-use std::os::unix::fs::symlink;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+mod steps;
 
-use quorate_client::{Client, Reply};
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{TIMEOUT, await_that, binary, free_port, http, peers};
-use serde_json::Value;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::PathBuf;
+use std::sync::Mutex;
+use std::time::Duration;
 
-/// The configuration has to quote these characters.
-const PASSWORD: &str = "a \"pass\\word\"";
+use quorate_interop::binary;
+use quorate_interop::kubernetes::{self, Family, Plan};
 
-fn documents() -> Option<Vec<Value>> {
-    Some(peers::manifests()?["kubernetes/quorate.yaml"].as_array().unwrap().clone())
+use self::steps::{IMAGE, Mode, RELEASED_IMAGE, Run, Step};
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 
-fn of_kind<'a>(documents: &'a [Value], kind: &'static str) -> impl Iterator<Item = &'a Value> {
-    documents.iter().filter(move |document| document["kind"] == kind)
+fn short_runs() -> Vec<Run> {
+    let run = |mode, name: &str, steps: &[Step]| Run {
+        name: name.to_owned(),
+        mode,
+        has_volumes: true,
+        is_durable: false,
+        has_tls: mode == Mode::Sentinel,
+        is_small: true,
+        steps: steps.to_vec(),
+    };
+    vec![
+        run(Mode::Sentinel, "sentinel", &[Step::Install, Step::LoseVolume, Step::ChangeSetting]),
+        run(Mode::Cluster, "cluster", &[Step::Install, Step::AddZone, Step::RemoveZone]),
+    ]
+}
+
+/// Each mode with and without volumes and durable writes. The chart of 582cc95 allows only a cluster to have no volumes.
+fn all_runs() -> Vec<Run> {
+    let (mut runs, mut upgrades) = (Vec::new(), Vec::new());
+    for mode in [Mode::Sentinel, Mode::Replication, Mode::Cluster] {
+        for (has_volumes, is_durable) in [(true, false), (true, true), (false, false), (false, true)] {
+            let [memory, durable] =
+                [(!has_volumes, "-memory"), (is_durable, "-durable")].map(|(is, word)| if is { word } else { "" });
+            let name = format!("{mode:?}{memory}{durable}").to_lowercase();
+            let has_tls = mode == Mode::Sentinel && has_volumes && is_durable;
+            let run = Run { name, mode, has_volumes, is_durable, has_tls, is_small: false, steps: Step::ALL.to_vec() };
+            if has_volumes || mode == Mode::Cluster {
+                let steps = vec![Step::InstallReleased, Step::Upgrade, Step::Evict];
+                upgrades.push(Run { name: format!("{}-upgrade", run.name), steps, ..run.clone() });
+            }
+            runs.push(run);
+        }
+    }
+    runs.into_iter().chain(upgrades).collect()
+}
+
+fn chosen_runs(names: &str) -> Vec<Run> {
+    let mut runs = all_runs();
+    runs.retain(|run| names == "all" || names.split(',').any(|name| name == run.name));
+    assert!(names == "all" || runs.len() == names.split(',').count(), "CHART_RUNS names an unknown run");
+    if variable("QUORATE_RELEASE").is_none() && runs.iter().any(|run| run.steps.contains(&Step::Upgrade)) {
+        println!("SKIPPED the upgrade of the chart: QUORATE_RELEASE names no binary");
+        runs.retain(|run| !run.steps.contains(&Step::Upgrade));
+    }
+    if let Some(steps) = variable("CHART_STEPS") {
+        for run in &mut runs {
+            let first = run.steps[0];
+            run.steps.retain(|step| *step == first || steps.split(',').any(|name| name == format!("{step:?}")));
+        }
+    }
+    runs
 }
 
 #[test]
-fn pods_are_probed_and_found_by_their_services() {
-    let Some(documents) = documents() else { return };
-    let port = free_port();
-    let _server = Process::server(Make::Ours, &format!("metrics-port {port}"));
-    let mut probes = 0;
-    for set in of_kind(&documents, "StatefulSet") {
-        let container = &set["spec"]["template"]["spec"]["containers"][0];
-        let ports = container["ports"].as_array().unwrap();
-        for probe in ["startupProbe", "livenessProbe", "readinessProbe"] {
-            let get = &container[probe]["httpGet"];
-            assert!(ports.iter().any(|port| port["name"] == get["port"]), "{probe}: {get}");
-            assert_eq!(http::get(port, get["path"].as_str().unwrap()).unwrap().0, 200, "{get}");
-            probes += 1;
-        }
-        assert!(container["resources"]["limits"]["memory"].is_string(), "{container}");
-        let password = container["env"].as_array().unwrap().iter().find(|variable| variable["name"] == "QUORATE_AUTH");
-        assert!(password.unwrap()["valueFrom"]["secretKeyRef"]["key"].is_string(), "{container}");
-        let labels = &set["spec"]["template"]["metadata"]["labels"];
-        assert_eq!(&set["spec"]["selector"]["matchLabels"], labels);
-        let mut services = of_kind(&documents, "Service");
-        let service = services.find(|service| service["metadata"]["name"] == set["spec"]["serviceName"]);
-        assert_eq!(&service.unwrap()["spec"]["selector"], labels);
-    }
-    assert_eq!(probes, 6);
-    let router = &of_kind(&documents, "Deployment").next().unwrap()["spec"]["template"]["metadata"]["labels"];
-    assert!(of_kind(&documents, "Service").any(|service| service["spec"]["selector"] == *router));
-    // The policy applies to all pods.
-    let chosen = &of_kind(&documents, "NetworkPolicy").next().unwrap()["spec"]["podSelector"]["matchLabels"];
-    assert_eq!(chosen["app.kubernetes.io/name"], router["app.kubernetes.io/name"]);
-}
-
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        // The process may have ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-/// Starts a program in a pod, which has the password and finds `quorate` on its PATH.
-fn in_pod(place: &Path, program: &str) -> Command {
-    // The link may be there already.
-    let _ = symlink(binary(), place.join("quorate"));
-    let path = format!("{}:{}", place.display(), std::env::var("PATH").unwrap());
-    let mut command = Command::new(program);
-    command.env("PATH", path).env("QUORATE_AUTH", PASSWORD).env("MEMORY_LIMIT", "1073741824");
-    command.env("NAMESPACE", "default").env_remove("REDISCLI_AUTH").stdin(Stdio::null()).stdout(Stdio::null());
-    command
-}
-
-struct Pod {
-    _process: Running,
-    port: u16,
-    metrics: u16,
-}
-
-impl Pod {
-    /// Runs the script of a pod. `first` is the port of the server quorate-0; `None` if this is that server.
-    fn start(script: &Value, name: &str, place: &Path, first: Option<u16>) -> Pod {
-        let [port, metrics] = [(); 2].map(|()| free_port());
-        let home = place.join(name);
-        std::fs::create_dir(&home).unwrap();
-        // The ports in other texts may contain this one.
-        let mut script = script.as_str().unwrap().replace("9121", &metrics.to_string());
-        for (from, to) in [
-            ("/data", home.display().to_string()),
-            ("0.0.0.0", "127.0.0.1".to_owned()),
-            ("$(hostname).quorate-sentinel", "127.0.0.1".to_owned()),
-            ("$(hostname).quorate", "127.0.0.1".to_owned()),
-            ("$(hostname)", name.to_owned()),
-            ("quorate-0.quorate 6379", format!("127.0.0.1 {}", first.unwrap_or(port))),
-            ("\"$conf\" -", format!("\"$conf\" --port {port} --bind 127.0.0.1 -")),
-        ] {
-            script = script.replace(from, &to);
-        }
-        let process = in_pod(place, "sh").args(["-c", &script]).spawn().unwrap();
-        Pod { _process: Running(process), port, metrics }
-    }
-}
-
-fn ask(port: u16, words: &[&str]) -> Option<Reply> {
-    let mut client = Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT).ok()?;
-    client.call(&["AUTH", PASSWORD]).ok()?;
-    client.call(words).ok()
-}
-
-fn has_line(port: u16, line: &str) -> bool {
-    let Some(Reply::Bulk(info)) = ask(port, &["INFO"]) else { return false };
-    String::from_utf8_lossy(&info).lines().any(|other| other == line)
-}
-
-fn bulks(words: [&str; 2]) -> [Reply; 2] {
-    words.map(|word| Reply::Bulk(word.as_bytes().to_vec()))
-}
-
-#[test]
-fn pods_log_in_to_each_other_and_the_primary_is_found_after_a_handover() {
-    let Some(documents) = documents() else { return };
-    let data = &of_kind(&documents, "ConfigMap").next().unwrap()["data"];
-    let place = tempfile::tempdir().unwrap();
-    let first = Pod::start(&data["server.sh"], "quorate-0", place.path(), None);
-    let second = Pod::start(&data["server.sh"], "quorate-1", place.path(), Some(first.port));
-    await_that("the replica is linked", || has_line(second.port, "master_link_status:up"));
-    // Three quarters of the limit.
-    let limit = ask(first.port, &["CONFIG", "GET", "maxmemory"]);
-    assert_eq!(limit, Some(Reply::Array(bulks(["maxmemory", "805306368"]).to_vec())));
-    let sentinel = Pod::start(&data["sentinel.sh"], "quorate-sentinel-0", place.path(), Some(first.port));
-    await_that("the Sentinel has logged in to the primary, and knows the replica", || {
-        let Some(Reply::Array(fields)) = ask(sentinel.port, &["SENTINEL", "MASTER", "mymaster"]) else { return false };
-        fields.chunks(2).any(|pair| pair == bulks(["num-slaves", "1"]))
+fn the_chart_loses_no_write_on_a_real_control_plane() {
+    let number = |name: &str, default: u64| variable(name).map_or(default, |text| text.parse().unwrap());
+    let (runs, family, seconds) = match variable("CHART_RUNS") {
+        None => (short_runs(), Family::V6, 1),
+        Some(names) => (chosen_runs(&names), Family::V4, number("CHART_DNS_SECONDS", 30)),
+    };
+    let released = variable("QUORATE_RELEASE").map(|path| (RELEASED_IMAGE.to_owned(), PathBuf::from(path)));
+    let images = released.into_iter().chain([(IMAGE.to_owned(), binary().into())]).collect();
+    let (waiting, failures) = (Mutex::new(runs.iter()), Mutex::new(Vec::new()));
+    kubernetes::run(Plan { family, dns_cache: Duration::from_secs(seconds), images }, |kubernetes| {
+        let play = || {
+            while let Some(run) = { waiting.lock().unwrap().next() } {
+                if let Err(panic) = catch_unwind(AssertUnwindSafe(|| run.play(kubernetes, seconds))) {
+                    println!("{} FAILED", run.name);
+                    failures.lock().unwrap().push(panic);
+                }
+            }
+        };
+        std::thread::scope(|scope| (0..number("CHART_AT_ONCE", 4)).for_each(|_| drop(scope.spawn(play))));
     });
-    drop(sentinel);
-    let Some((_router, front)) = route(data["haproxy.cfg"].as_str().unwrap(), place.path(), [&first, &second]) else {
-        return;
-    };
-    let leads_to = |pod: &Pod| {
-        has_line(front, &format!("tcp_port:{}", pod.port))
-            && ask(front, &["SET", "key", "value"]) == Some(Reply::Simple(b"OK".to_vec()))
-    };
-    await_that("the Service leads to the primary", || leads_to(&first));
-    let mut hooks = of_kind(&documents, "StatefulSet")
-        .map(|set| &set["spec"]["template"]["spec"]["containers"][0]["lifecycle"]["preStop"]["exec"]["command"]);
-    let hook = hooks.find_map(Value::as_array).unwrap();
-    let here = format!("127.0.0.1:{}", first.port);
-    let words: Vec<String> = hook.iter().map(|word| word.as_str().unwrap().replace("127.0.0.1:6379", &here)).collect();
-    assert!(in_pod(place.path(), &words[0]).args(&words[1..]).status().unwrap().success());
-    await_that("the Service leads to the new primary", || leads_to(&second));
-}
-
-/// Starts HAProxy with the configuration of the manifest, but with the addresses of these pods. Returns its port. If it is not
-/// installed, prints a line and returns `None`.
-fn route(config: &str, place: &Path, pods: [&Pod; 2]) -> Option<(Running, u16)> {
-    if Command::new("haproxy").arg("-v").stdout(Stdio::null()).status().is_err() {
-        quorate_stdx::skip_without("haproxy");
-        return None;
+    // The message of each panic is printed already.
+    if let Some(panic) = failures.into_inner().unwrap().pop() {
+        resume_unwind(panic);
     }
-    let file = place.join("haproxy.cfg");
-    std::fs::write(&file, config).unwrap();
-    assert!(in_pod(place, "haproxy").arg("-c").arg("-f").arg(&file).status().unwrap().success(), "{config}");
-    // Here the addresses need no DNS.
-    let (config, _) = config.split_once("\nresolvers ").unwrap();
-    let front = free_port();
-    let config = config.replace(" resolvers cluster init-addr none", "");
-    let mut config = config.replace("bind :6379", &format!("bind 127.0.0.1:{front}")) + "\n";
-    // The third server is gone.
-    let addresses = pods.map(|pod| (pod.port, pod.metrics)).into_iter().chain([(free_port(), free_port())]);
-    for (index, (port, metrics)) in addresses.enumerate() {
-        let name = format!("\"quorate-{index}.quorate.${{NAMESPACE}}.svc.cluster.local:6379\" check port 9121");
-        assert!(config.contains(&name), "{config}");
-        config = config.replace(&name, &format!("127.0.0.1:{port} check port {metrics}"));
-    }
-    std::fs::write(&file, config).unwrap();
-    let router = in_pod(place, "haproxy").arg("-db").arg("-f").arg(&file).spawn().unwrap();
-    Some((Running(router), front))
 }

@@ -33,6 +33,8 @@ pub enum Invocation {
     Cluster(Vec<OsString>),
     /// Run `quorate migrate` with these arguments.
     Migrate(Vec<OsString>),
+    /// Run `quorate pod` with these arguments.
+    Pod(Vec<OsString>),
     /// Run this command of `quorate_console` with these arguments.
     View(String, Vec<OsString>),
     /// Write the manual pages to this folder.
@@ -139,6 +141,7 @@ fn dispatch(what: &str, rest: &[Vec<u8>]) -> Invocation {
         "lock" => Invocation::Lock(os_words(rest)),
         "cluster" => Invocation::Cluster(os_words(rest)),
         "migrate" => Invocation::Migrate(os_words(rest)),
+        "pod" => Invocation::Pod(os_words(rest)),
         view if quorate_console::COMMANDS.contains(&view) => Invocation::View(view.to_owned(), os_words(rest)),
         "-v" | "--version" => Invocation::Say(version()),
         "help" if !rest.is_empty() => {
@@ -236,6 +239,7 @@ fn usage() -> String {
      \x20      quorate top HOST:PORT\n\
      \x20      quorate handover HOST:PORT\n\
      \x20      quorate dashboard --watch HOST:PORT [--actions]\n\
+     \x20      quorate pod start | stop ...   (in the Helm chart)\n\
      \x20      quorate check-rdb | check-aof FILE\n\
      \x20      quorate completions bash | zsh | fish\n\
      \x20      quorate manual FOLDER\n\
@@ -260,7 +264,7 @@ mod tests {
                 panic!("{}", path.display())
             }
             Invocation::Demo(words) => panic!("{words:?}"),
-            Invocation::Migrate(words) => panic!("{words:?}"),
+            Invocation::Migrate(words) | Invocation::Pod(words) => panic!("{words:?}"),
             Invocation::Lock(words) | Invocation::Cluster(words) | Invocation::View(_, words) => panic!("{words:?}"),
             Invocation::Say(text) | Invocation::Refuse(text) => panic!("{text}"),
         }

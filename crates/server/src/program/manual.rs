@@ -49,6 +49,7 @@ pub fn command() -> Command {
         quorate_lock::command(),
         quorate_operator::command(),
         quorate_operator::migration::command(),
+        quorate_pod::command(),
     ];
     for other in others.into_iter().chain(quorate_console::commands()) {
         // Each is named like a program of its own, such as `quorate lock`.

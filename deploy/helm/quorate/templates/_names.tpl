@@ -3,14 +3,18 @@
 {{ .Values.joins | default .Release.Name }}
 {{- end }}
 
+{{- define "quorate.domain" -}}
+{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
 {{/* The name that resolves to all servers. Below it, each server has a name of its own. */}}
 {{- define "quorate.nodes" -}}
-{{ include "quorate.cluster" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{ include "quorate.cluster" . }}-nodes.{{ include "quorate.domain" . }}
 {{- end }}
 
 {{/* The same for Sentinels. */}}
 {{- define "quorate.sentinels" -}}
-{{ .Release.Name }}-sentinel.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{ .Release.Name }}-sentinel.{{ include "quorate.domain" . }}
 {{- end }}
 
 {{- define "quorate.secret" -}}
@@ -20,7 +24,7 @@
 {{/* The labels by which Services and policies choose pods. Call it with `root`, and with `component` unless it means all pods. */}}
 {{- define "quorate.selector" -}}
 app.kubernetes.io/name: quorate
-app.kubernetes.io/part-of: {{ include "quorate.cluster" .root }}
+app.kubernetes.io/part-of: {{ include "quorate.cluster" .root | quote }}
 {{- with .component }}
 app.kubernetes.io/component: {{ . }}
 {{- end }}
@@ -29,7 +33,7 @@ app.kubernetes.io/component: {{ . }}
 {{/* The labels of pods. If several releases form a cluster, their pods differ in the instance. */}}
 {{- define "quorate.podLabels" -}}
 {{ include "quorate.selector" . }}
-app.kubernetes.io/instance: {{ .root.Release.Name }}
+app.kubernetes.io/instance: {{ .root.Release.Name | quote }}
 {{- end }}
 
 {{- define "quorate.labels" -}}
@@ -46,19 +50,54 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- if eq $before (toString .Values.replicas) }}{{ $live.spec.replicas }}{{ else }}{{ .Values.replicas }}{{ end }}
 {{- end }}
 
+{{/* A quantity such as 1.5Gi, in bytes. */}}
+{{- define "quorate.bytes" -}}
+{{- $unit := regexFind "[A-Za-z]*$" (toString .) -}}
+{{- $factors := dict "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
+{{ mulf (toString . | trimSuffix $unit | float64) (get $factors $unit | default 1) | int64 }}
+{{- end }}
+
+{{/* The GiB that a volume needs. During a rewrite, it holds two append-only files, the writes between them, and snapshots. */}}
+{{- define "quorate.neededStorage" -}}
+{{- $limit := dig "limits" "memory" 0 (.Values.resources | default dict) | include "quorate.bytes" -}}
+{{ divf (mulf $limit 4) 1073741824 | ceil | int }}
+{{- end }}
+
+{{/* The size of a server's volume. Kubernetes refuses to change it, so an upgrade keeps the first one. */}}
+{{- define "quorate.storage" -}}
+{{- $size := printf "%dGi" (max 8 (include "quorate.neededStorage" .)) -}}
+{{- range lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "volumeClaimTemplates" list -}}
+{{- $size = .spec.resources.requests.storage -}}
+{{- end -}}
+{{ .Values.persistence.size | default $size }}
+{{- end }}
+
+{{/* Not empty while pods of the chart 0.1.0 may run. Their hooks need its scripts and its service account. */}}
+{{- define "quorate.hasOldPods" -}}
+{{- if lookup "v1" "ConfigMap" .Release.Namespace .Release.Name -}}
+{{- range list .Release.Name (printf "%s-sentinel" .Release.Name) -}}
+{{- with lookup "apps/v1" "StatefulSet" $.Release.Namespace . -}}
+{{- $isUpdating := ne (dig "status" "currentRevision" "" .) (dig "status" "updateRevision" "" .) -}}
+{{- $isOld := eq (index .metadata.labels "helm.sh/chart") "quorate-0.1.0" -}}
+{{- if or $isOld $isUpdating }}yes{{ end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end }}
+
 {{/* Refuses values that don't fit together. */}}
 {{- define "quorate.check" -}}
 {{- $nodes := mul .Values.cluster.shards (add1 .Values.cluster.replicas) -}}
 {{- if gt (len .Release.Name) 40 }}
 {{- fail "the name of the release is too long; use at most 40 characters" }}
+{{- else if and .Values.durable (or (lt (int .Values.replicas) 2) (and (eq .Values.mode "cluster") (lt (int .Values.cluster.replicas) 1))) }}
+{{- fail "durable needs a replica for each primary: raise replicas, and cluster.replicas in a cluster" }}
 {{- else if eq .Values.mode "cluster" }}
 {{- if and (not .Values.joins) (lt (int .Values.replicas) (int $nodes)) }}
 {{- fail (printf "a cluster with these values needs %d pods; raise replicas, or lower cluster.shards or cluster.replicas" $nodes) }}
 {{- end }}
 {{- else if .Values.joins }}
 {{- fail "only nodes of a cluster can join another release; set mode to cluster" }}
-{{- else if and (not .Values.persistence.enabled) (gt (int .Values.replicas) 1) }}
-{{- fail "without volumes, a primary would restart empty; set persistence.enabled to true, or mode to cluster" }}
 {{- else if and (eq .Values.mode "sentinel") (gt (int .Values.replicas) 16) }}
 {{- fail "HAProxy looks for the primary among at most 16 servers; lower replicas" }}
 {{- end }}

@@ -1,8 +1,11 @@
 {{/* The settings that all pods share. Call it with `root`, `component`, and `user`, the ID of the image's user. */}}
 {{- define "quorate.pod" -}}
 {{- $values := .root.Values -}}
-{{- if and (eq .component "server") (eq $values.mode "cluster") -}}
-serviceAccountName: {{ .root.Release.Name }}
+{{- if eq .component "scale" -}}
+serviceAccountName: {{ .root.Release.Name }}-scale
+{{- else if has .component (list "server" "sentinel") -}}
+{{/* `helm uninstall` deletes an account before the pods have ended. So the pods of a second zone use that of the first. */ -}}
+serviceAccountName: {{ include "quorate.cluster" .root | quote }}
 {{- else -}}
 automountServiceAccountToken: false
 {{- end }}
@@ -17,11 +20,11 @@ securityContext:
 {{- with $values.imagePullSecrets }}
 imagePullSecrets:
   {{- range . }}
-  - name: {{ . }}
+  - name: {{ quote . }}
   {{- end }}
 {{- end }}
 {{- $chosen := merge (dict) $values.nodeSelector }}
-{{- with $values.zone }}
+{{- with include "quorate.zone" .root }}
 {{- $_ := set $chosen "topology.kubernetes.io/zone" . }}
 {{- end }}
 {{- with $chosen }}
@@ -40,18 +43,58 @@ topologySpreadConstraints:
   {{- end }}
 {{- end }}
 
+{{/* `--set zone=1` gives a number. */}}
+{{- define "quorate.zone" -}}
+{{- if kindIs "string" .Values.zone }}{{ .Values.zone }}{{ else if not (kindIs "invalid" .Values.zone) }}{{ int64 .Values.zone }}{{ end }}
+{{- end }}
+
+{{/* The settings that all containers share. Call it with `root` and `image`. */}}
 {{- define "quorate.container" -}}
+{{- $isPinned := and (regexMatch ":[^/]+$" .image) (not (hasSuffix ":latest" .image)) -}}
+image: {{ quote .image }}
+imagePullPolicy: {{ .root.Values.imagePullPolicy | default (ternary "IfNotPresent" "Always" $isPinned) }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: { drop: [ALL] }
 {{- end }}
 
-{{/* `/live` also succeeds while a server loads its dataset, so a long load causes no restart. */}}
-{{- define "quorate.probes" -}}
-startupProbe: { httpGet: { path: /live, port: metrics }, periodSeconds: 2, failureThreshold: 30 }
-livenessProbe: { httpGet: { path: /live, port: metrics }, periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 3 }
+{{/* The time in which a pod must end, in seconds. In a cluster, a node may have to move all its keys. */}}
+{{- define "quorate.grace" -}}
+{{ eq .Values.mode "cluster" | ternary 3600 600 }}
+{{- end }}
+
+{{/* The command, the hook and the probes of a server or a Sentinel. Call it with `root` and `component`. */}}
+{{- define "quorate.process" -}}
+{{- $values := .root.Values -}}
+{{- $options := list .component "--mode" $values.mode "--release" (include "quorate.cluster" .root) "--domain" (include "quorate.domain" .root) -}}
+{{- if eq $values.mode "cluster" -}}
+{{- $options = concat $options (list "--shards" (toString $values.cluster.shards) "--replicas" (toString $values.cluster.replicas)) -}}
+{{- end -}}
+{{- if and (eq .component "server") (not $values.persistence.enabled) -}}
+{{- $options = append $options "--no-volume" -}}
+{{- end -}}
+{{- $options = concat $options (include "quorate.connect" .root | fromJsonArray) -}}
+{{- /* The nodes of a cluster tell each other their addresses. Only its clients with TLS use names. */ -}}
+{{- $cache := hasKey $values "dnsCacheSeconds" | ternary $values.dnsCacheSeconds 30 -}}
+{{- $settle := and (eq $values.mode "cluster") (not $values.tls.secret) | ternary 0 $cache | add 5 -}}
+{{- /* The last minute is for the server, which sends the rest of its replication log. */ -}}
+{{- $limits := list "--settle" (toString $settle) "--within" (sub (include "quorate.grace" .root) 60 | toString) -}}
+command: {{ concat (list "quorate" "pod" "start") $options | toJson }}
+lifecycle:
+  preStop:
+    exec:
+      command: {{ concat (list "quorate" "pod" "stop") $options $limits (list "--secret" (include "quorate.secret" .root)) | toJson }}
+# `/live` also succeeds while a server loads its dataset, so a long load causes no restart.
+startupProbe: { httpGet: { path: /live, port: metrics }, periodSeconds: 1, failureThreshold: 300, terminationGracePeriodSeconds: 10 }
+livenessProbe: { httpGet: { path: /live, port: metrics }, periodSeconds: 10, timeoutSeconds: 5, terminationGracePeriodSeconds: 10 }
 readinessProbe: { httpGet: { path: /ready, port: metrics }, periodSeconds: 2, timeoutSeconds: 5 }
+{{- end }}
+
+{{/* The variables that tell `quorate pod` where it runs. */}}
+{{- define "quorate.identity" -}}
+- { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+- { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
 {{- end }}
 
 {{/* A volume for the data of each pod. Call it with `root` and `size`. */}}
@@ -62,20 +105,20 @@ volumeClaimTemplates:
       accessModes: [ReadWriteOnce]
       resources: { requests: { storage: {{ .size }} } }
       {{- with .root.Values.persistence.storageClass }}
-      storageClassName: {{ . }}
+      storageClassName: {{ quote . }}
       {{- end }}
 {{- end }}
 
-{{/* The volume with scripts, settings and the certificate. */}}
+{{/* The volume with the settings and the certificate. */}}
 {{- define "quorate.files" -}}
 - name: files
   projected:
     defaultMode: 0440
     sources:
-      - configMap: { name: {{ .Release.Name }} }
+      - configMap: { name: {{ .Release.Name }}-settings }
       {{- with .Values.tls.secret }}
       - secret:
-          name: {{ . }}
+          name: {{ quote . }}
           items:
             {{- range list "tls.crt" "tls.key" "ca.crt" }}
             - { key: {{ . }}, path: tls/{{ . }} }
@@ -86,7 +129,7 @@ volumeClaimTemplates:
 {{/* The variable with the password, which `quorate` and redis-cli read, too. */}}
 {{- define "quorate.login" -}}
 - name: REDISCLI_AUTH
-  valueFrom: { secretKeyRef: { name: {{ include "quorate.secret" . }}, key: password } }
+  valueFrom: { secretKeyRef: { name: {{ include "quorate.secret" . | quote }}, key: password } }
 {{- end }}
 
 {{/* The directives for the port, its encryption, metrics and the log. Call it with `root` and `port`. */}}
@@ -103,7 +146,7 @@ tls-replication yes
 port {{ .port }}
 {{- end }}
 metrics-port 9121
-metrics-bind 0.0.0.0
+metrics-bind ::
 log-format json
 {{- end }}
 
@@ -114,4 +157,33 @@ log-format json
 {{- else -}}
 []
 {{- end }}
+{{- end }}
+
+{{/* The directives of a server. */}}
+{{- define "quorate.serverConf" -}}
+{{ include "quorate.listen" (dict "root" . "port" 6379) }}
+{{- if and (eq .Values.mode "cluster") .Values.tls.secret }}
+tls-cluster yes
+# Clients compare the names of nodes with their certificates.
+cluster-preferred-endpoint-type hostname
+{{- end }}
+dir /data
+{{- if .Values.persistence.enabled }}
+appendonly yes
+{{- else }}
+save ""
+{{- end }}
+{{- if .Values.durable }}
+sync-replication yes
+{{- if .Values.persistence.enabled }}
+appendfsync always
+{{- end }}
+{{- end }}
+{{- with .Values.config }}
+{{ trim . }}
+{{- end }}
+{{- end }}
+
+{{- define "quorate.sentinelConf" -}}
+{{ include "quorate.listen" (dict "root" . "port" 26379) }}
 {{- end }}

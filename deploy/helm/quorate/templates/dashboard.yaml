@@ -7,7 +7,7 @@
 {{- $seeds = printf "%s-%d.%s:6379" $.Release.Name $index (include "quorate.nodes" $) | append $seeds }}
 {{- end }}
 {{- end }}
-{{- $command := list "quorate" "dashboard" "--listen" "0.0.0.0:7379" "--watch" (join "," $seeds) }}
+{{- $command := list "quorate" "dashboard" "--listen" "[::]:7379" "--watch" (join "," $seeds) }}
 {{- range .Values.dashboard.names }}
 {{- $command = concat $command (list "--name" .) }}
 {{- end }}
@@ -29,19 +29,18 @@ spec:
       {{- include "quorate.pod" (dict "root" . "component" "dashboard" "user" 999) | nindent 6 }}
       containers:
         - name: dashboard
-          image: {{ .Values.image }}
+          {{- include "quorate.container" (dict "root" . "image" .Values.image) | nindent 10 }}
           command: {{ concat $command (include "quorate.connect" . | fromJsonArray) | toJson }}
           env:
             {{- include "quorate.login" . | nindent 12 }}
             {{- if .Values.dashboard.actions }}
             - name: QUORATE_DASHBOARD_TOKEN
-              valueFrom: { secretKeyRef: { name: {{ include "quorate.secret" . }}, key: dashboard-token } }
+              valueFrom: { secretKeyRef: { name: {{ include "quorate.secret" . | quote }}, key: dashboard-token } }
             {{- end }}
           ports:
             - { name: http, containerPort: 7379 }
-          livenessProbe: { httpGet: { path: /, port: http }, periodSeconds: 10, timeoutSeconds: 5 }
+          livenessProbe: { httpGet: { path: /, port: http }, periodSeconds: 10, timeoutSeconds: 5, terminationGracePeriodSeconds: 10 }
           readinessProbe: { httpGet: { path: /, port: http }, periodSeconds: 2 }
-          {{- include "quorate.container" . | nindent 10 }}
           resources:
             requests: { cpu: 20m, memory: 64Mi }
             limits: { memory: 128Mi }

@@ -1,42 +1,21 @@
-{{- $isCluster := eq .Values.mode "cluster" }}
-{{- if and .Values.durable (or (lt (int .Values.replicas) 2) (and $isCluster (lt (int .Values.cluster.replicas) 1))) }}
-{{- fail "durable needs a replica for each primary: raise replicas, and cluster.replicas in a cluster" }}
-{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ .Release.Name }}-settings
   labels: {{- include "quorate.labels" (dict "root" .) | nindent 4 }}
 data:
-  server.conf: |
-    {{- include "quorate.listen" (dict "root" . "port" 6379) | nindent 4 }}
-    {{- if and $isCluster .Values.tls.secret }}
-    tls-cluster yes
-    # Clients compare the names of nodes with their certificates.
-    cluster-preferred-endpoint-type hostname
-    {{- end }}
-    dir /data
-    {{- if .Values.persistence.enabled }}
-    appendonly yes
-    {{- else }}
-    save ""
-    {{- end }}
-    {{- if .Values.durable }}
-    sync-replication yes
-    {{- if .Values.persistence.enabled }}
-    appendfsync always
-    {{- end }}
-    {{- end }}
-    {{- with .Values.config }}
-    {{- trim . | nindent 4 }}
-    {{- end }}
-  {{- if $isCluster }}
-  cluster.sh: | {{- .Files.Get "files/cluster.sh" | trim | nindent 4 }}
-  {{- else }}
-  server.sh: | {{- .Files.Get "files/server.sh" | trim | nindent 4 }}
-  {{- end }}
+  server.conf: | {{- include "quorate.serverConf" . | nindent 4 }}
   {{- if eq .Values.mode "sentinel" }}
-  sentinel.conf: | {{- include "quorate.listen" (dict "root" . "port" 26379) | nindent 4 }}
-  sentinel.sh: | {{- .Files.Get "files/sentinel.sh" | trim | nindent 4 }}
+  sentinel.conf: | {{- include "quorate.sentinelConf" . | nindent 4 }}
   haproxy.cfg: | {{- .Files.Get "files/haproxy.cfg" | trim | nindent 4 }}
   {{- end }}
+{{- if include "quorate.hasOldPods" . }}
+---
+# The files of the chart 0.1.0. The first upgrade after the end of its pods removes them.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ quote .Release.Name }}
+  labels: {{- include "quorate.labels" (dict "root" .) | nindent 4 }}
+data: {{- (lookup "v1" "ConfigMap" .Release.Namespace .Release.Name).data | toYaml | nindent 2 }}
+{{- end }}

@@ -2,7 +2,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels:
     {{- include "quorate.labels" (dict "root" .) | nindent 4 }}
     {{- with .Values.serviceMonitor.labels }}
@@ -11,6 +11,8 @@ metadata:
 spec:
   selector:
     matchLabels: {{- include "quorate.selector" (dict "root" .) | nindent 6 }}
+  # The alert rules know our targets by this label, also those that have never answered.
+  targetLabels: [app.kubernetes.io/name]
   endpoints:
     - { port: metrics, interval: {{ .Values.serviceMonitor.interval }} }
 {{- end }}

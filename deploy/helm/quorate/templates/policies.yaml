@@ -3,7 +3,7 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ $.Release.Name }}{{ if ne . "server" }}-{{ . }}{{ end }}
+  name: "{{ $.Release.Name }}{{ if ne . "server" }}-{{ . }}{{ end }}"
   labels: {{- include "quorate.labels" (dict "root" $ "component" .) | nindent 4 }}
 spec:
   maxUnavailable: 1
@@ -15,7 +15,7 @@ spec:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "quorate.labels" (dict "root" .) | nindent 4 }}
 spec:
   podSelector:

@@ -3,7 +3,7 @@
 apiVersion: v1
 kind: Secret
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "quorate.labels" (dict "root" .) | nindent 4 }}
 data:
   {{- range list "password" "cluster-secret" "dashboard-token" }}

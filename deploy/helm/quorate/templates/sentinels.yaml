@@ -1,4 +1,7 @@
 {{- if eq .Values.mode "sentinel" }}
+{{- /* Kubernetes refuses to take volumes away, and the chart 0.1.0 always gave them to Sentinels. */}}
+{{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-sentinel" .Release.Name) }}
+{{- $hasClaims := or .Values.persistence.enabled (dig "spec" "volumeClaimTemplates" list $live) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -16,23 +19,20 @@ spec:
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9121"
-        checksum/files: {{ include (print $.Template.BasePath "/files.yaml") . | sha256sum }}
+        checksum/files: {{ include "quorate.sentinelConf" . | sha256sum }}
     spec:
       {{- include "quorate.pod" (dict "root" . "component" "sentinel" "user" 999) | nindent 6 }}
+      terminationGracePeriodSeconds: {{ include "quorate.grace" . }}
       containers:
         - name: sentinel
-          image: {{ .Values.image }}
-          command: [sh, /etc/quorate/sentinel.sh]
+          {{- include "quorate.container" (dict "root" . "image" .Values.image) | nindent 10 }}
+          {{- include "quorate.process" (dict "root" . "component" "sentinel") | nindent 10 }}
           env:
             {{- include "quorate.login" . | nindent 12 }}
-            - { name: POD, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
-            - { name: HOST, value: $(POD).{{ include "quorate.sentinels" . }} }
-            - { name: FIRST, value: {{ .Release.Name }}-0.{{ include "quorate.nodes" . }} }
+            {{- include "quorate.identity" . | nindent 12 }}
           ports:
             - { name: sentinel, containerPort: 26379 }
             - { name: metrics, containerPort: 9121 }
-          {{- include "quorate.probes" . | nindent 10 }}
-          {{- include "quorate.container" . | nindent 10 }}
           resources:
             requests: { cpu: 50m, memory: 64Mi }
             limits: { memory: 64Mi }
@@ -41,7 +41,12 @@ spec:
             - { name: files, mountPath: /etc/quorate }
       volumes:
         {{- include "quorate.files" . | nindent 8 }}
+        {{- if not $hasClaims }}
+        - { name: data, emptyDir: {} }
+        {{- end }}
+  {{- if $hasClaims }}
   {{- include "quorate.claim" (dict "root" . "size" "100Mi") | nindent 2 }}
+  {{- end }}
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -56,25 +61,29 @@ spec:
     metadata:
       labels: {{- include "quorate.podLabels" (dict "root" . "component" "router") | nindent 8 }}
       annotations:
-        checksum/files: {{ include (print $.Template.BasePath "/files.yaml") . | sha256sum }}
+        checksum/files: {{ .Files.Get "files/haproxy.cfg" | sha256sum }}
     spec:
       {{- include "quorate.pod" (dict "root" . "component" "router" "user" 99) | nindent 6 }}
       containers:
         - name: haproxy
-          image: {{ .Values.routerImage }}
+          {{- include "quorate.container" (dict "root" . "image" .Values.routerImage) | nindent 10 }}
           command: [haproxy, -db, -f, /etc/quorate/haproxy.cfg]
           env:
             - { name: SERVERS, value: {{ include "quorate.nodes" . }} }
+            - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
           ports:
             - { name: redis, containerPort: 6379 }
-          livenessProbe: { tcpSocket: { port: redis }, periodSeconds: 10 }
-          readinessProbe: { tcpSocket: { port: redis }, periodSeconds: 2 }
-          {{- include "quorate.container" . | nindent 10 }}
+            - { name: probes, containerPort: 8404 }
+          # A new pod gets clients when it has found the primary. An old one serves them until its Service has dropped it.
+          startupProbe: { httpGet: { path: /primary, port: probes }, periodSeconds: 1, failureThreshold: 600 }
+          livenessProbe: { tcpSocket: { port: probes }, periodSeconds: 10, terminationGracePeriodSeconds: 10 }
+          readinessProbe: { tcpSocket: { port: probes }, periodSeconds: 2 }
+          lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }
           resources:
             requests: { cpu: 50m, memory: 64Mi }
             limits: { memory: 256Mi }
           volumeMounts:
             - { name: files, mountPath: /etc/quorate }
       volumes:
-        - { name: files, configMap: { name: {{ .Release.Name }} } }
+        - { name: files, configMap: { name: {{ .Release.Name }}-settings } }
 {{- end }}

@@ -4,7 +4,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ .Release.Name }}
+  name: {{ quote .Release.Name }}
   labels: {{- include "quorate.labels" (dict "root" .) | nindent 4 }}
 spec:
   selector:
@@ -28,7 +28,22 @@ spec:
   ports:
     - { name: redis, port: 6379 }
     - { name: metrics, port: 9121 }
-{{- if eq $mode "sentinel" }}
+{{- if eq $mode "replication" }}
+---
+# Replicas connect here. The address stays when the primary restarts, so they don't wait for the caches of DNS.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-primary
+  labels: {{- include "quorate.labels" (dict "root" .) | nindent 4 }}
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "quorate.selector" (dict "root" . "component" "server") | nindent 4 }}
+    statefulset.kubernetes.io/pod-name: {{ .Release.Name }}-0
+  ports:
+    - { name: redis, port: 6379 }
+{{- else if eq $mode "sentinel" }}
 ---
 apiVersion: v1
 kind: Service

@@ -1,0 +1,159 @@
+//! Runs the real control plane of Kubernetes, and the pods that it schedules.
+//!
+//! | real | ours |
+//! | --- | --- |
+//! | etcd, the API server, the controller manager and the scheduler (`control_plane`); Helm and kubectl | the kubelet (`kubelet`, `pod`, `container`), the network, a DNS with a cache, and the proxy for Services |
+//!
+//! Everything listens within network namespaces without names, which end with the last thread and process that use them. `release`
+//! operates the chart there, and `load` writes to it meanwhile.
+
+mod api;
+mod container;
+mod control_plane;
+mod dns;
+mod kubelet;
+pub mod load;
+mod network;
+mod pod;
+mod proxy;
+pub mod release;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use self::api::Api;
+use self::container::Entrance;
+use self::control_plane::ControlPlane;
+pub use self::network::Family;
+use self::network::Network;
+use crate::{crash, peers};
+
+/// The time between two looks of our controllers at the objects.
+const TICK: Duration = Duration::from_millis(200);
+
+pub struct Plan {
+    pub family: Family,
+    /// The time for which DNS repeats an answer, also that a name does not exist.
+    pub dns_cache: Duration,
+    /// The binary of Quorate in each image. All other programs are those of this machine.
+    pub images: BTreeMap<String, PathBuf>,
+}
+
+pub struct Kubernetes {
+    plan: Plan,
+    place: tempfile::TempDir,
+    helm: PathBuf,
+    kubectl: PathBuf,
+    network: Network,
+    api: Api,
+    /// The running containers, by namespace and name of their pods.
+    containers: Mutex<BTreeMap<(String, String), Entrance>>,
+    /// The warnings that a kubelet would give, each with its namespace.
+    warnings: Mutex<Vec<(String, String)>>,
+    is_over: AtomicBool,
+}
+
+/// Starts Kubernetes, and runs `work` on its node. If a program or a privilege is missing, prints a line instead.
+///
+/// # Panics
+/// If the control plane does not come up, if a container has panicked, or if `work` does.
+pub fn run(plan: Plan, work: impl FnOnce(&Kubernetes) + Send) {
+    let programs = (peers::conda_program("kubernetes", "kubectl"), peers::conda_program("tools", "helm"));
+    let (Some(kubectl), Some(helm)) = programs else { return };
+    if !peers::has_program("haproxy") || !crate::faults::are_possible() {
+        return;
+    }
+    let on_node = move || {
+        let (network, place) = (Network::enter(plan.family), tempfile::tempdir().expect("a folder can be created"));
+        let (control_plane, api) = ControlPlane::start(&network, place.path());
+        let (containers, warnings, is_over) = Default::default();
+        let kubernetes = Kubernetes { plan, place, helm, kubectl, network, api, containers, warnings, is_over };
+        std::thread::scope(|scope| {
+            // The threads end when this is dropped, also by a panic.
+            let _end = End(&kubernetes, control_plane);
+            let kubernetes = &kubernetes;
+            for resource in api::WATCHED {
+                scope.spawn(move || kubernetes.api.watch(resource, || kubernetes.is_over()));
+            }
+            for controller in [kubelet::run, dns::serve, proxy::serve] {
+                scope.spawn(move || controller(kubernetes));
+            }
+            work(kubernetes);
+        });
+    };
+    std::thread::scope(|scope| scope.spawn(on_node).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+}
+
+struct End<'a>(&'a Kubernetes, ControlPlane);
+
+impl Drop for End<'_> {
+    fn drop(&mut self) {
+        self.0.is_over.store(true, Ordering::Relaxed);
+        self.1.stop();
+    }
+}
+
+impl Kubernetes {
+    fn is_over(&self) -> bool {
+        self.is_over.load(Ordering::Relaxed)
+    }
+
+    fn warn(&self, namespace: &str, warning: String) {
+        lock(&self.warnings).push((namespace.to_owned(), warning));
+    }
+
+    /// The folder with a log for each name of a pod.
+    fn logs(&self, namespace: &str) -> PathBuf {
+        self.place.path().join("logs").join(namespace)
+    }
+
+    /// Shows the logs of a namespace if the test is failing, and fails it if a process has panicked.
+    fn check_logs(&self, namespace: &str) {
+        for entry in std::fs::read_dir(self.logs(namespace)).into_iter().flatten().flatten() {
+            let name = format!("{namespace}/{}", entry.file_name().display());
+            let log = std::fs::read_to_string(entry.path()).unwrap_or_default();
+            if std::thread::panicking() {
+                crash::show_log(&name, &log);
+            }
+            crash::check_log(&name, &log);
+        }
+    }
+
+    /// Runs Helm or kubectl as an administrator, and returns its output.
+    #[track_caller]
+    fn tool(&self, program: &PathBuf, namespace: &str, words: &[&str]) -> String {
+        let mut command = Command::new(program);
+        command.env_clear().env("HOME", self.place.path()).env("KUBECONFIG", self.place.path().join("kubeconfig"));
+        let output = command.args(["--namespace", namespace]).args(words).stdin(Stdio::null()).output();
+        let output = output.expect("the program can be started");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{namespace}: {} {words:?}: {said}", program.display());
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+}
+
+/// Locks also after a panic, so that its own message ends the test.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The elements of an array; none if the field is missing.
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// A string; empty if the field is missing.
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// The namespace and the name of an object.
+fn key(object: &Value) -> (String, String) {
+    (text(&object["metadata"]["namespace"]).to_owned(), text(&object["metadata"]["name"]).to_owned())
+}

@@ -1,0 +1,102 @@
+//! A client that writes rising numbers to a few keys. Each write returns the previous number, so the client sees whether an
+//! acknowledged write is lost.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use quorate_client::Reply;
+
+use super::lock;
+use crate::await_data;
+use crate::router::{Directory, Limits, Router, error_code, text};
+
+const KEYS: usize = 24;
+const INTERVAL: Duration = Duration::from_millis(40);
+const LIMITS: Limits = Limits { connect: Duration::from_secs(1), reply: Duration::from_secs(3) };
+
+#[derive(Debug, Default)]
+pub struct Report {
+    pub acknowledged: usize,
+    /// A line for each key that had less than its last acknowledged number.
+    pub lost: Vec<String>,
+    /// The longest time in which a write found no server that took it.
+    pub longest_wait: Duration,
+    /// How often a write was repeated for each reason.
+    pub errors: BTreeMap<String, usize>,
+}
+
+#[derive(Default)]
+struct Shared {
+    report: Mutex<Report>,
+    /// The writer holds this during each attempt.
+    turn: Mutex<()>,
+    passwords: Mutex<Vec<String>>,
+}
+
+/// The client's thread. It ends with this value.
+pub struct Load(Arc<Shared>);
+
+impl Load {
+    pub(super) fn start(directory: Directory) -> Load {
+        let shared = Arc::new(Shared { passwords: directory.login.clone().into(), ..Shared::default() });
+        let theirs = Arc::downgrade(&shared);
+        std::thread::spawn(move || write(&theirs, directory));
+        Load(shared)
+    }
+
+    /// Lets the client try this password when a server refuses the other one.
+    pub fn add_password(&self, password: &str) {
+        lock(&self.0.passwords).push(password.to_owned());
+    }
+
+    /// Sends no write during `work`.
+    pub fn pause(&self, work: impl FnOnce()) {
+        let _turn = lock(&self.0.turn);
+        work();
+    }
+
+    /// Lets the client write each key once more, so that it notices each loss. Then it begins a new report.
+    pub fn report(&self) -> Report {
+        let count = || lock(&self.0.report).acknowledged;
+        let goal = count() + KEYS + 1;
+        await_data("the client has written all keys", || count() >= goal);
+        std::mem::take(&mut lock(&self.0.report))
+    }
+}
+
+fn write(shared: &Weak<Shared>, mut directory: Directory) {
+    let mut router = Router::with(directory.clone().into(), LIMITS);
+    let (mut acknowledged, mut index, mut number, mut waited) = ([0; KEYS], 0, 0_u64, Duration::ZERO);
+    while let Some(shared) = shared.upgrade() {
+        std::thread::park_timeout(INTERVAL);
+        let (_turn, begun, key) = (lock(&shared.turn), Instant::now(), format!("key:{index}"));
+        number += 1;
+        let request = ["SET", &key, &number.to_string(), "GET"].map(str::to_owned).to_vec();
+        let reply = router.follow(key.as_bytes(), &[request]).map(|mut replies| replies.remove(0));
+        let mut report = lock(&shared.report);
+        waited += begun.elapsed() + INTERVAL;
+        report.longest_wait = report.longest_wait.max(waited);
+        let error = match reply {
+            Err(unanswered) => format!("{unanswered:?}"),
+            Ok(error @ Reply::Error(_)) => error_code(&error).unwrap_or_default().to_owned(),
+            Ok(previous) => {
+                let previous = text(previous).and_then(|text| text.parse().ok()).unwrap_or(0);
+                if previous < acknowledged[index] {
+                    report.lost.push(format!("{key} has {previous} instead of {}", acknowledged[index]));
+                }
+                report.acknowledged += 1;
+                (acknowledged[index], waited) = (number, Duration::ZERO);
+                index = (index + 1) % KEYS;
+                continue;
+            }
+        };
+        if error == "NOAUTH" {
+            let mut passwords = lock(&shared.passwords);
+            passwords.rotate_left(1);
+            directory.login = passwords[..1].to_vec();
+            router = Router::with(directory.clone().into(), LIMITS);
+        }
+        *report.errors.entry(error).or_default() += 1;
+    }
+}

@@ -1,0 +1,417 @@
+//! The steps of an operator, as the chart's README describes them. After each one, the deployment must be healthy, and have all
+//! acknowledged writes.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use quorate_client::Reply;
+use quorate_interop::kubernetes::Kubernetes;
+use quorate_interop::kubernetes::load::Load;
+use quorate_interop::kubernetes::release::{NAME, Release};
+use quorate_interop::router::{Discovery, error_code, text, texts};
+use quorate_interop::{assert_in_time, chart};
+use serde_json::{Value, json};
+
+/// The default of the chart.
+pub(super) const IMAGE: &str = "quorate:0.1.0";
+pub(super) const RELEASED_IMAGE: &str = "quorate:582cc95";
+const FIRST_CONFIG: &str = "maxmemory-policy allkeys-lru\nuser intern on >secret ~* +@all\n";
+/// The longest time without writes in a planned step, if another server can take over.
+const LONGEST_WAIT: Duration = Duration::from_secs(8);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Cluster,
+    Sentinel,
+    Replication,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Step {
+    Install,
+    InstallReleased,
+    Upgrade,
+    /// Of a primary.
+    Evict,
+    ScaleUp,
+    /// Under Sentinels, the primary is among the pods that leave.
+    ScaleDown,
+    /// A primary dies together with its volume.
+    LoseVolume,
+    ChangeSetting,
+    ChangePassword,
+    AddZone,
+    RemoveZone,
+    /// A primary and its replica are deleted at once.
+    DeleteShard,
+    Hang,
+    /// All pods die, and get new addresses.
+    PowerFailure,
+    /// After `kubectl scale`, onto the volume of a pod that has left.
+    ScaleWithHelm,
+    Uninstall,
+}
+
+impl Step {
+    pub(super) const ALL: [Step; 14] = [
+        Step::Install,
+        Step::Evict,
+        Step::ScaleUp,
+        Step::ScaleDown,
+        Step::LoseVolume,
+        Step::ChangeSetting,
+        Step::ChangePassword,
+        Step::AddZone,
+        Step::RemoveZone,
+        Step::DeleteShard,
+        Step::Hang,
+        Step::PowerFailure,
+        Step::ScaleWithHelm,
+        Step::Uninstall,
+    ];
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct Run {
+    pub(super) name: String,
+    pub(super) mode: Mode,
+    pub(super) has_volumes: bool,
+    pub(super) is_durable: bool,
+    pub(super) has_tls: bool,
+    /// With as few servers as the mode allows, and without the dashboard.
+    pub(super) is_small: bool,
+    pub(super) steps: Vec<Step>,
+}
+
+struct Operator<'a> {
+    run: &'a Run,
+    release: Release<'a>,
+    values: Value,
+    /// The number of servers that should run.
+    servers: usize,
+    load: Option<Load>,
+}
+
+impl Run {
+    pub(super) fn play(&self, kubernetes: &Kubernetes, dns_seconds: u64) {
+        let release = Release::prepare(kubernetes, &self.name, self.has_tls);
+        let servers = self.servers();
+        let values = json!({
+            "mode": format!("{:?}", self.mode).to_lowercase(),
+            "replicas": servers,
+            "cluster": { "replicas": self.replicas_of_a_shard() },
+            "durable": self.is_durable,
+            "persistence": { "enabled": self.has_volumes },
+            "tls": { "secret": if self.has_tls { "tls" } else { "" } },
+            "dashboard": { "enabled": !self.is_small },
+            "dnsCacheSeconds": dns_seconds,
+            "config": FIRST_CONFIG,
+        });
+        let mut operator = Operator { run: self, release, values, servers, load: None };
+        for step in self.steps.iter().filter(|step| self.allows(**step)) {
+            let begun = Instant::now();
+            operator.take(*step);
+            let outcome = if *step == Step::Uninstall { String::new() } else { operator.check(*step) };
+            println!("{} {step:?}: {:.0?} {outcome}", self.name, begun.elapsed());
+        }
+    }
+
+    fn servers(&self) -> usize {
+        match self.mode {
+            Mode::Cluster => 3 * (1 + self.replicas_of_a_shard()),
+            _ => 3 - usize::from(self.is_small),
+        }
+    }
+
+    fn replicas_of_a_shard(&self) -> usize {
+        usize::from(!self.is_small)
+    }
+
+    fn allows(&self, step: Step) -> bool {
+        match step {
+            Step::AddZone | Step::RemoveZone => self.mode == Mode::Cluster,
+            Step::PowerFailure => self.has_volumes,
+            _ => true,
+        }
+    }
+}
+
+impl Operator<'_> {
+    fn take(&mut self, step: Step) {
+        match step {
+            Step::Install => self.helm("install", NAME, &chart::folder(), &self.values, &["--wait"]),
+            Step::InstallReleased => self.install_released(),
+            Step::Upgrade => self.upgrade(),
+            Step::Evict => self.evict(),
+            Step::ScaleUp => self.scale(self.servers + 2),
+            Step::ScaleDown => self.scale_down(),
+            Step::LoseVolume => self.lose_volume(),
+            Step::ChangeSetting => self.change_setting(),
+            Step::ChangePassword => self.change_password(),
+            Step::AddZone => {
+                let mut values = self.values.clone();
+                (values["joins"], values["zone"]) = (json!(NAME), json!(1));
+                self.helm("install", "db-b", &chart::folder(), &values, &[]);
+                self.servers += self.run.servers();
+            }
+            Step::RemoveZone => {
+                self.release.helm(&["uninstall", "db-b"]);
+                self.servers -= self.run.servers();
+            }
+            Step::DeleteShard => self.delete(&self.shard(), None),
+            Step::Hang => self.hang(),
+            Step::PowerFailure => {
+                let pods = [self.release.names("server"), self.release.names("sentinel")].concat();
+                self.crash(&pods);
+            }
+            Step::ScaleWithHelm => {
+                self.servers += 1;
+                self.values["replicas"] = json!(self.servers);
+                self.upgrade();
+            }
+            Step::Uninstall => {
+                self.load = None;
+                self.release.helm(&["uninstall", NAME]);
+                self.release.await_that("all pods have ended", || none(&self.release.names("")));
+                assert_eq!(self.release.warnings(), [""; 0]);
+            }
+        }
+    }
+
+    /// Waits for a healthy deployment, and judges what the client has seen.
+    fn check(&mut self, step: Step) -> String {
+        self.await_health();
+        let discovery = if self.run.mode == Mode::Cluster { Discovery::Nodes } else { Discovery::Pinned };
+        let report = self.load.get_or_insert_with(|| self.release.load(discovery)).report();
+        let (name, warnings) = (&self.run.name, self.release.warnings());
+        assert!(report.lost.is_empty(), "{name} {step:?} has lost acknowledged writes: {report:?}");
+        // The pods of the old chart have its hooks.
+        let is_smooth = ![Step::Upgrade, Step::LoseVolume, Step::Hang, Step::PowerFailure].contains(&step);
+        assert!(warnings.is_empty() || [Step::Upgrade, Step::Hang].contains(&step), "{name} {step:?}: {warnings:?}");
+        if is_smooth && self.run.mode != Mode::Replication && !self.run.is_small {
+            assert_in_time!(report.longest_wait < LONGEST_WAIT, "{name} {step:?} has held writes back: {report:?}");
+        }
+        format!(
+            "{} writes, longest wait {:.1?}, repeated {:?}",
+            report.acknowledged, report.longest_wait, report.errors
+        )
+    }
+
+    fn await_health(&self) {
+        self.release.await_that("the deployment is healthy", || {
+            self.release.is_rolled_out()?;
+            let servers = self.release.names("server");
+            expect("servers", servers.len(), self.servers)?;
+            if self.run.mode == Mode::Cluster {
+                for server in &servers {
+                    let shards = self.servers / (1 + self.run.replicas_of_a_shard());
+                    expect("nodes", self.number(server, &["CLUSTER", "INFO"], "cluster_known_nodes"), self.servers)?;
+                    expect("shards", self.number(server, &["CLUSTER", "INFO"], "cluster_size"), shards)?;
+                }
+            } else {
+                let replicas = servers.iter().map(|server| self.number(server, &["INFO"], "connected_slaves"));
+                expect("direct replicas", replicas.max().unwrap_or(0), self.servers - 1)?;
+            }
+            for sentinel in self.release.names("sentinel") {
+                let known = self.release.ask(&sentinel, &["SENTINEL", "REPLICAS", "mymaster"]);
+                let count = if let Some(Reply::Array(replicas)) = known { replicas.len() } else { 0 };
+                expect("replicas that a Sentinel knows", count, self.servers - 1)?;
+            }
+            match self.run.mode {
+                Mode::Sentinel => self.release.quorate("db-sentinel-0", "status", 26379),
+                // Without replicas, a cluster always counts as degraded.
+                Mode::Cluster if self.run.is_small => {
+                    expect("slots", self.number("db-0", &["CLUSTER", "INFO"], "cluster_slots_ok"), 16384)
+                }
+                _ => self.release.quorate("db-0", "status", 6379),
+            }
+        });
+    }
+
+    // ---- looks ------------------------------------------------------------------------------------------
+
+    fn field(&self, pod: &str, words: &[&str], name: &str) -> String {
+        let info = self.release.ask(pod, words).and_then(text).unwrap_or_default();
+        info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().to_owned()
+    }
+
+    fn number(&self, pod: &str, words: &[&str], name: &str) -> usize {
+        self.field(pod, words, name).parse().unwrap_or(0)
+    }
+
+    /// A primary with keys, and one of its replicas.
+    fn shard(&self) -> Vec<String> {
+        let (servers, mut shard) = (self.release.names("server"), Vec::new());
+        let field = |pod: &String, name: &str| self.field(pod, &["INFO", "replication"], name);
+        self.release.await_that("a primary has a replica", || {
+            let has_replica = |pod: &&String| field(pod, "role") == "master" && field(pod, "slave0").contains("online");
+            let primary = servers.iter().find(has_replica).ok_or("there is no such primary")?;
+            let follows =
+                |pod: &&String| *pod != primary && field(pod, "master_replid") == field(primary, "master_replid");
+            shard = vec![primary.clone(), servers.iter().find(follows).ok_or("it has no replica")?.clone()];
+            Ok(())
+        });
+        shard
+    }
+
+    fn uids(&self, component: &str) -> Vec<Value> {
+        self.release.pods(component).iter().map(|pod| pod["metadata"]["uid"].clone()).collect()
+    }
+
+    // ---- steps ------------------------------------------------------------------------------------------
+
+    fn helm(&self, verb: &str, name: &str, chart: &Path, values: &Value, options: &[&str]) {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, values.to_string()).unwrap();
+        let words =
+            [verb, name, chart.to_str().unwrap(), "--timeout", "150s", "--values", file.path().to_str().unwrap()];
+        self.release.helm(&[&words, options].concat());
+    }
+
+    fn upgrade(&self) {
+        self.helm("upgrade", NAME, &chart::folder(), &self.values, &[]);
+    }
+
+    fn install_released(&mut self) {
+        let place = tempfile::tempdir().unwrap();
+        let mut extract = Command::new("sh");
+        extract.args(["-c", "git archive 582cc95:deploy/helm/quorate | tar -x -C \"$0\""]).arg(place.path());
+        assert!(extract.current_dir(chart::folder().join("../../..")).status().unwrap().success());
+        let mut values = self.values.clone();
+        values.as_object_mut().unwrap().retain(|name, _| !["durable", "dnsCacheSeconds"].contains(&name.as_str()));
+        values["image"] = json!(RELEASED_IMAGE);
+        if self.run.is_durable {
+            values["config"] = json!(format!("{FIRST_CONFIG}sync-replication yes\nappendfsync always\n"));
+        }
+        self.helm("install", NAME, place.path(), &values, &[]);
+    }
+
+    fn evict(&self) {
+        let (primary, before) = (self.shard().remove(0), self.uids("server"));
+        let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": primary } });
+        let path = format!("pods/{primary}/eviction");
+        let evict = || self.release.send("POST", "api/v1", &path, Some(eviction.clone())).map(drop);
+        self.release.await_that("the budget allows an eviction", evict);
+        self.await_replaced(&before, 1);
+    }
+
+    /// Waits until this number of the servers in `before` is gone.
+    fn await_replaced(&self, before: &[Value], count: usize) {
+        self.release.await_that("the pods have ended", || {
+            let now = self.uids("server");
+            expect("pods that are gone", before.iter().filter(|uid| !now.contains(uid)).count(), count)
+        });
+    }
+
+    fn scale(&mut self, servers: usize) {
+        self.release.kubectl(&["scale", "statefulset", NAME, &format!("--replicas={servers}")]);
+        self.servers = servers;
+    }
+
+    fn scale_down(&mut self) {
+        let (primary, last) = (self.shard().remove(0), format!("db-{}", self.servers - 1));
+        if self.run.mode == Mode::Sentinel && primary != last {
+            // Otherwise HAProxy may not know the last pod yet.
+            let seconds = self.values["dnsCacheSeconds"].as_u64().unwrap() as usize + 3;
+            let is_known = || self.number(&last, &["INFO"], "uptime_in_seconds") > seconds;
+            self.release.await_that("DNS has the last pod", || is_known().then_some(()).ok_or_else(String::new));
+            self.release.ask(&last, &["CONFIG", "SET", "replica-priority", "1"]).unwrap();
+            self.release.await_that("the last pod leads", || self.release.quorate(&primary, "handover", 6379));
+        }
+        self.scale(self.run.servers());
+    }
+
+    fn delete(&self, pods: &[String], grace: Option<u64>) {
+        let (before, servers) = (self.uids("server"), self.release.names("server"));
+        for pod in pods {
+            self.release
+                .send("DELETE", "api/v1", &format!("pods/{pod}"), Some(json!({ "gracePeriodSeconds": grace })))
+                .unwrap();
+        }
+        self.await_replaced(&before, pods.iter().filter(|pod| servers.contains(pod)).count());
+    }
+
+    /// Kills pods. Without durable writes, only those writes are safe that have reached the replicas, so the client waits for that.
+    fn crash(&self, pods: &[String]) {
+        if self.run.is_durable {
+            return self.kill(pods);
+        }
+        let is_behind = |pod: &String| {
+            let info = self.release.ask(pod, &["INFO", "replication"]).and_then(text).unwrap_or_default();
+            let offset = info.lines().find_map(|line| line.strip_prefix("master_repl_offset:")).unwrap_or("?");
+            info.lines().any(|line| line.contains("state=") && !line.contains(&format!(",offset={offset},")))
+        };
+        self.load.as_ref().unwrap().pause(|| {
+            let behind = || self.release.names("server").into_iter().filter(is_behind).collect::<Vec<_>>();
+            self.release.await_that("the replicas have all writes", || none(&behind()));
+            self.kill(pods);
+        });
+    }
+
+    fn kill(&self, pods: &[String]) {
+        // Our kubelet notices the deletion a moment later.
+        pods.iter().for_each(|pod| self.release.freeze(pod));
+        self.delete(pods, Some(0));
+    }
+
+    fn lose_volume(&self) {
+        let primary = self.shard().remove(0);
+        if self.run.has_volumes {
+            self.release.send("DELETE", "api/v1", &format!("persistentvolumeclaims/data-{primary}"), None).unwrap();
+        }
+        self.crash(&[primary]);
+    }
+
+    fn change_setting(&mut self) {
+        let before = [self.uids("sentinel"), self.uids("router")];
+        // Each failover does this.
+        for server in self.release.names("server") {
+            self.release.ask(&server, &["CONFIG", "REWRITE"]).unwrap();
+        }
+        self.values["config"] = json!("maxmemory-samples 7");
+        self.upgrade();
+        self.await_health();
+        for server in self.release.names("server") {
+            let get = |name: &str| texts(self.release.ask(&server, &["CONFIG", "GET", name]).unwrap()).pop().unwrap();
+            assert_eq!([get("maxmemory-policy"), get("maxmemory-samples")], ["noeviction", "7"], "{server}");
+            self.assert_refused(&server, &["AUTH", "intern", "secret"]);
+        }
+        assert_eq!([self.uids("sentinel"), self.uids("router")], before, "only servers have this setting");
+    }
+
+    fn change_password(&self) {
+        // The configuration has to quote these characters.
+        let (old, new) = (self.release.password(), "a \"new\" pass\\word");
+        self.load.as_ref().unwrap().add_password(new);
+        let patch = json!({ "stringData": { "password": new } }).to_string();
+        self.release.kubectl(&["patch", "secret", NAME, "--patch", &patch]);
+        let chosen = format!("app.kubernetes.io/part-of={NAME},app.kubernetes.io/component!=router");
+        self.release.kubectl(&["rollout", "restart", "statefulset,deployment", "--selector", &chosen]);
+        self.await_health();
+        for pod in [self.release.names("server"), self.release.names("sentinel")].concat() {
+            self.assert_refused(&pod, &["AUTH", &old]);
+        }
+    }
+
+    fn assert_refused(&self, pod: &str, login: &[&str]) {
+        assert_eq!(error_code(&self.release.ask(pod, login).unwrap()), Some("WRONGPASS"), "{pod}");
+    }
+
+    fn hang(&self) {
+        let replica = self.shard().remove(1);
+        self.release.freeze(&replica);
+        self.release.await_that("the container has restarted", || {
+            let pod = self.release.pods("server").into_iter().find(|pod| pod["metadata"]["name"] == replica).unwrap();
+            expect("restarts", pod["status"]["containerStatuses"][0]["restartCount"].as_u64().unwrap() as usize, 1)
+        });
+    }
+}
+
+fn expect(what: &str, found: usize, wanted: usize) -> Result<(), String> {
+    if found == wanted { Ok(()) } else { Err(format!("{found} {what} instead of {wanted}")) }
+}
+
+fn none(names: &[String]) -> Result<(), String> {
+    if names.is_empty() { Ok(()) } else { Err(format!("{names:?}")) }
+}

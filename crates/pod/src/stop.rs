@@ -1,0 +1,244 @@
+//! `quorate pod stop`: the preStop hook. It looks at the deployment again and again, and returns when this pod may end. Each look
+//! decides anew, so an operator can still undo a scale-down, and no error of Kubernetes is final.
+
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+use jiff::{SignedDuration, Timestamp};
+use quorate_topology::Refusal;
+
+use crate::api::{Api, Status};
+use crate::log::Log;
+use crate::peer::{Peer, has_keys, is_linked, is_primary, text};
+use crate::pod::{MAJORITY, Mode, PRIMARY_NAME, Pod};
+use crate::roster::{Component, Roster};
+use crate::shard::{Place, Server, Step};
+use crate::turn::{self, Fate};
+use crate::volume::Volume;
+use crate::{password, retire};
+
+/// The delay before each look. Times of deletion are whole seconds, so the first look sees all pods that may be ahead of this one.
+const POLL: Duration = Duration::from_secs(1);
+/// The time without an answer of Kubernetes after which the hook goes on alone. DNS caches notice `helm uninstall` within it.
+const API_PATIENCE: Duration = Duration::from_secs(40);
+/// The time in which a failover ends, and in which a busy process answers again.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+enum Outcome {
+    /// With the reason why the pod may end.
+    Stop(&'static str),
+    /// With the event to wait for.
+    Wait(String),
+}
+
+struct Hook {
+    pod: Pod,
+    log: Log,
+    begun: Instant,
+    /// The last answer of Kubernetes.
+    heard: Instant,
+    /// When this pod's turn has come.
+    turn: Option<Instant>,
+    is_password_current: bool,
+    /// Whether this hook has announced the departure of its node to the cluster.
+    is_leaving: bool,
+}
+
+pub(crate) fn run(pod: Pod) -> Result<()> {
+    let (begun, log) = (Instant::now(), Log::of_hook());
+    let limit = Duration::from_secs(pod.options.within.into());
+    let mut hook = Hook { pod, log, begun, heard: begun, turn: None, is_password_current: false, is_leaving: false };
+    let mut pause = POLL;
+    while begun.elapsed() < limit {
+        sleep(pause);
+        let asked = Instant::now();
+        let roster = hook.pod.roster();
+        // A slow API gets fewer requests.
+        pause = POLL + asked.elapsed();
+        match hook.look(roster) {
+            Ok(Outcome::Stop(reason)) => {
+                hook.log.say(format!("This pod may end: {reason}"));
+                return Ok(());
+            }
+            Ok(Outcome::Wait(event)) => hook.log.say(format!("Before this pod ends, it waits for {event}")),
+            Err(error) => hook.log.say(format!("This pod can't end yet: {error:#}")),
+        }
+    }
+    hook.stay(&mut hook.pod.access.own(hook.pod.options.component)?)?;
+    bail!("the deployment still needs this pod after {} s; its log has the reason", limit.as_secs())
+}
+
+impl Hook {
+    fn look(&mut self, roster: Result<Roster>) -> Result<Outcome> {
+        let (options, name) = (&self.pod.options, &self.pod.name);
+        let mut own = match self.pod.access.own(options.component) {
+            Ok(own) => own,
+            Err(error) if is_not_listening(&error) => return Ok(Outcome::Stop("its process has not started")),
+            Err(_) if self.begun.elapsed() >= PATIENCE => return Ok(Outcome::Stop("its process does not answer")),
+            Err(error) => return Err(error),
+        };
+        let fate = match &roster {
+            Ok(roster) => {
+                self.heard = Instant::now();
+                turn::fate(roster, name, options.component)
+            }
+            // `helm uninstall` has deleted both the account and the Service.
+            Err(error) if Status::is_refusal(error) && self.pod.resolve(Component::Server).is_empty() => Fate::AllStop,
+            Err(error) if self.heard.elapsed() < API_PATIENCE => bail!("{error:#}"),
+            Err(_) => turn::fate_without_roster(options, name),
+        };
+        let roster = roster.as_ref().ok();
+        match (fate, options.mode, options.component) {
+            (Fate::Restarts, ..) => return Ok(Outcome::Stop("only its container restarts")),
+            (Fate::AllStop, ..) => return self.stay(&mut own).map(|()| Outcome::Stop("the whole deployment stops")),
+            // The balance lets any number of nodes leave at once.
+            (Fate::Leaves, Mode::Cluster, _) => return self.leave(&mut own),
+            // A handover must not promote a replica that leaves, too.
+            (Fate::Leaves, _, Component::Server) => drop(own.call(&["CONFIG", "SET", "replica-priority", "0"])?),
+            _ => {}
+        }
+        if let Some(event) = roster.map(|roster| self.await_turn(roster)).transpose()?.flatten() {
+            return Ok(Outcome::Wait(event));
+        }
+        match self.pod.options.component {
+            Component::Server => self.end_server(&mut own, fate, roster),
+            Component::Sentinel => Ok(end_sentinel(&mut own)),
+        }
+    }
+
+    /// Returns the event to wait for. The queue gets only half of the time, so that the rest is left for the data.
+    fn await_turn(&mut self, roster: &Roster) -> Result<Option<String>> {
+        if self.begun.elapsed().as_secs() >= u64::from(self.pod.options.within / 2) {
+            return Ok(None);
+        }
+        self.update_password(roster)?;
+        let settle = SignedDuration::from_secs(self.pod.options.settle.into());
+        Ok(turn::obstacle(roster, &self.pod.name, Timestamp::now(), settle))
+    }
+
+    fn update_password(&mut self, roster: &Roster) -> Result<()> {
+        let Some(secret) = self.pod.options.secret.as_ref().filter(|_| !self.is_password_current) else {
+            return Ok(());
+        };
+        let password =
+            Api::of_this_pod()?.password(secret).with_context(|| format!("can't read the Secret {secret}"))?;
+        if password != self.pod.password() {
+            self.pod.access.passwords.splice(1.., [password.clone()]);
+            password::spread(&self.pod.access, roster, &password).context("can't tell all pods the new password")?;
+            self.log.say("All pods accept the new password");
+        }
+        self.is_password_current = true;
+        Ok(())
+    }
+
+    fn end_server(&mut self, own: &mut Peer, fate: Fate, roster: Option<&Roster>) -> Result<Outcome> {
+        let server = self.examine(own, fate, roster)?;
+        match server.step() {
+            Step::Wait(event) => return Ok(Outcome::Wait(event.to_owned())),
+            Step::Leave => return self.leave(own),
+            Step::Stop => self.stay(own)?,
+            Step::HandOver => {
+                self.stay(own)?;
+                match self.hand_over() {
+                    Err(_) if server.may_stop_as_primary() => return Ok(Outcome::Stop("no replica can take over")),
+                    Err(error) => return Err(error),
+                    // The next look finds a replica.
+                    Ok(()) if fate == Fate::Leaves => return Ok(Outcome::Wait("the new primary".to_owned())),
+                    Ok(()) => {}
+                }
+            }
+        }
+        if fate == Fate::Leaves {
+            retire::run(&self.pod, own, roster, &mut self.log)?;
+        }
+        Ok(Outcome::Stop("no other server depends on it"))
+    }
+
+    fn examine(&mut self, own: &mut Peer, fate: Fate, roster: Option<&Roster>) -> Result<Server> {
+        let (options, info) = (&self.pod.options, own.info(&["INFO"])?);
+        let place = if is_primary(&info) {
+            let has_replica = info.numbered("slave").any(|(_, replica)| replica.contains("state=online"));
+            let is_cluster = options.mode == Mode::Cluster;
+            let is_down = is_cluster && own.info(&["CLUSTER", "INFO"])?.get("cluster_state") != Some("ok");
+            let needs_replica = match roster {
+                _ if is_cluster => options.replicas > 0,
+                Some(roster) => fate == Fate::Leaves || roster.wanted(Component::Server).count() > 1,
+                None => has_replica,
+            };
+            Place::Primary { needs_replica, has_replica, takes_writes: !is_down && Refusal::of(&info).is_none() }
+        } else {
+            // A link to a machine that has died stays up for a minute.
+            let answers = || self.pod.access.primary_of(&info).and_then(|mut primary| primary.info(&["INFO"]));
+            Place::Replica { has_primary: is_linked(&info) && answers().is_ok_and(|info| is_primary(&info)) }
+        };
+        Ok(Server {
+            mode: options.mode,
+            place,
+            would_lose_keys: options.no_volume && has_keys(&info),
+            has_volume: !options.no_volume,
+            has_waited: self.turn.get_or_insert_with(Instant::now).elapsed() >= PATIENCE,
+            are_others_ready: roster.is_some_and(|roster| turn::are_others_ready(roster, &self.pod.name)),
+        })
+    }
+
+    /// Runs `quorate handover`, which holds back writes for at most 10 s.
+    fn hand_over(&self) -> Result<()> {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["handover", "--within", "10", &format!("127.0.0.1:{}", Component::Server.port())]);
+        let tls = &self.pod.options.encryption;
+        command.args(tls.tls.then_some("--tls"));
+        for (option, file) in [("--cacert", &tls.cacert), ("--cert", &tls.cert), ("--key", &tls.key)] {
+            command.args(file.iter().flat_map(|file| [option.as_ref(), file.as_os_str()]));
+        }
+        // All pods accept the newest password.
+        let output =
+            command.envs(self.pod.access.passwords.last().map(|password| ("QUORATE_AUTH", password))).output()?;
+        if !output.status.success() {
+            bail!("{}", String::from_utf8_lossy(&output.stderr).trim());
+        }
+        Ok(())
+    }
+
+    /// Lets the balance of the cluster take all work from this node.
+    fn leave(&mut self, own: &mut Peer) -> Result<Outcome> {
+        let cluster = own.info(&["CLUSTER", "INFO"])?;
+        if cluster.number("cluster_known_nodes") == 1 && cluster.number("cluster_size") == 0 {
+            return Ok(Outcome::Stop("its node has never joined the cluster"));
+        }
+        self.is_leaving = true;
+        match own.fields(&["CLUSTER", "BALANCE"])?.get("departure") {
+            Some("ready") => {
+                Volume::of_this_pod().mark_as_left()?;
+                return Ok(Outcome::Stop("its node has left the cluster"));
+            }
+            Some("no") => drop(own.call(&["CLUSTER", "LEAVE"])?),
+            _ => {}
+        }
+        Ok(Outcome::Wait("other nodes to take its work; quorate cluster balance shows their progress".to_owned()))
+    }
+
+    /// Takes back a departure, because the node would still want to leave after its restart.
+    fn stay(&mut self, own: &mut Peer) -> Result<()> {
+        if self.is_leaving {
+            own.call(&["CLUSTER", "LEAVE", "CANCEL"])?;
+            self.is_leaving = false;
+        }
+        Ok(())
+    }
+}
+
+/// A Sentinel stays while it is needed for the majority. If there is none anyway, its restart can only help.
+fn end_sentinel(own: &mut Peer) -> Outcome {
+    // The reply is such as "OK 2 usable Sentinels."
+    let reply = own.call(&["SENTINEL", "CKQUORUM", PRIMARY_NAME]).map(|reply| text(&reply)).unwrap_or_default();
+    if reply.split(' ').nth(1).and_then(|usable| usable.parse().ok()) == Some(MAJORITY) {
+        return Outcome::Wait("the third Sentinel, because one alone can't replace a primary".to_owned());
+    }
+    Outcome::Stop("no majority of the Sentinels depends on it")
+}
+
+fn is_not_listening(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
+}
