@@ -28,6 +28,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use quorate_topology::Address;
 use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use self::board::Board;
@@ -95,7 +96,12 @@ pub(crate) async fn show(options: Options) -> anyhow::Result<u8> {
     });
     println!("The page is at http://{place}");
     let gate = gate::Gate::new(options.names, token);
-    serve(listener, &seeds, roster, options.access.connect_options()?, gate).await;
+    // The first process of a container ignores signals without a handler.
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        () = serve(listener, &seeds, roster, options.access.connect_options()?, gate) => {}
+        _ = terminate.recv() => {}
+    }
     Ok(0)
 }
 
