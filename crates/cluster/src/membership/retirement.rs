@@ -227,15 +227,16 @@ impl Cluster {
     fn adopt_absent_voters(&mut self) {
         let (now, needed) = (self.now.mono, self.majority());
         for (id, count) in self.tally(|report| &report.absent) {
-            let is_new = self.nodes.get(id).is_none_or(|node| !node.has_vote && !node.is_heard());
+            let is_new =
+                self.nodes.get(id).is_none_or(|node| !node.has_vote && !node.is_heard() && node.slots.is_empty());
             if count < needed || !is_new || id == self.me || self.banned.contains_key(&id) {
                 continue;
             }
             if !self.nodes.has(id) {
-                let health = Health::Failed { since: now };
-                self.nodes.insert(Node { role: Role::Primary, health, ..Node::new(id, Address::default(), now) });
+                self.nodes.insert(Node { role: Role::Primary, ..Node::new(id, Address::default(), now) });
             }
-            self.node_mut(id).has_vote = true;
+            let node = self.node_mut(id);
+            (node.has_vote, node.health) = (true, Health::Failed { since: now });
             self.state.is_stale = true;
             self.note_moved();
         }
@@ -254,5 +255,28 @@ impl Cluster {
             self.remove_node(node);
             self.state.is_stale = true;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::{Now, Rng, UnixMs};
+
+    use super::*;
+    use crate::Config;
+
+    #[test]
+    fn an_absent_voter_counts_as_failed_also_if_gossip_has_named_it_first() {
+        let now = Now { mono: Mono(1), unix: UnixMs(1) };
+        let mut machine = Cluster::new(Config::default(), None, 1, now);
+        let [dead, first, second] = [2, 3, 4].map(|seed| NodeId::random(&mut Rng::new(seed)));
+        // Its successor has answered at its address. Without an address it gets no ping, so it would never be suspected.
+        machine.nodes.insert(Node::new(dead, Address::default(), now.mono));
+        for id in [first, second] {
+            let absent_voters = Some(AbsentVoters { absent: vec![dead], ..AbsentVoters::default() });
+            machine.nodes.insert(Node { has_vote: true, absent_voters, ..Node::new(id, Address::default(), now.mono) });
+        }
+        machine.tend_retirement();
+        assert!(machine.nodes[dead].is_voter() && machine.nodes[dead].is_failed());
     }
 }
