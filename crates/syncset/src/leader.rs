@@ -39,6 +39,8 @@ pub(crate) struct Leader {
     is_open: bool,
     /// Whether this leader has founded the shard.
     is_founder: bool,
+    /// The end of our data at the election. An earlier leader may have committed all of them.
+    inherited: Offset,
     voters: BTreeMap<ReplId, Promise>,
     members: BTreeMap<ReplId, Progress>,
     /// Replicas whose acknowledgements count before they are members.
@@ -127,6 +129,7 @@ impl Leader {
             holds: false,
             is_open: false,
             is_founder,
+            inherited: core.end(),
             voters: BTreeMap::new(),
             members: BTreeMap::new(),
             joining: BTreeSet::new(),
@@ -504,11 +507,17 @@ impl Leader {
             let is_silent = self.members.get(&replica.id).is_some_and(Progress::is_silent);
             // The link of a dead host stays open. Without new writes, that replica seems to have everything, too.
             let is_overdue = self.is_overdue(replica.id, now) == Some(true);
-            let is_close = replica.acked >= core.report.committed || self.keeps_up(core, now, replica);
+            let is_close = self.has_committed(core, replica) || self.keeps_up(core, now, replica);
             if !is_member && !is_silent && (is_needed || !is_overdue) && is_close {
                 self.joining.insert(replica.id);
             }
         }
+    }
+
+    /// Whether a replica has all that may be committed. A new leader's own count begins only when all members have acknowledged.
+    fn has_committed(&self, core: &Core, replica: &Replica) -> bool {
+        replica.acked >= core.report.committed
+            && (replica.acked >= self.inherited || core.bugs.has(Planted::JoinsBehind))
     }
 
     /// Whether a replica is behind by no more than its distance. While clients write, it never has all that is committed.

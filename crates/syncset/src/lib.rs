@@ -28,7 +28,7 @@
 //!    the reply may show is committed.
 //! 2. *A member leaves the sync set* only when a membership without it holds. Until then its acknowledgement counts.
 //! 3. *A server joins the sync set* in two steps. First its acknowledgements count. When it has all that is committed, a
-//!    membership with it is proposed.
+//!    membership with it is proposed. All that the leader had at its election counts as committed here.
 //! 4. *A server leads* only if a majority of the voters elects it with a membership that has it in its sync set, and if
 //!    it has lost no data since. A voter refuses if it knows a newer membership. So this one is at least as new as the
 //!    newest that holds, and the server has every committed write.

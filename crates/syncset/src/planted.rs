@@ -13,6 +13,9 @@ pub enum Planted {
     /// Rule 3: a joining member doesn't count before its membership holds. The leader doesn't hear that it holds, and
     /// the new member can be elected.
     JoinsUncounted,
+    /// Rule 3: a new leader lets a replica join that lacks writes of an earlier term. While a member is away, the leader doesn't
+    /// know that they are committed. The leader fails before the replica has caught up.
+    JoinsBehind,
     /// Rule 4: a server outside of the sync set may lead.
     LeadsUnlisted,
     /// Rule 5: a voter goes on accepting the previous leader after its vote.

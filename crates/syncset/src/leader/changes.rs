@@ -139,9 +139,8 @@ impl Leader {
     /// The second step of joining: the replica has everything that is committed. Its acknowledgements have counted since
     /// before the last report, so this remains true.
     fn with_joined(&self, core: &Core, now: Mono) -> Option<Membership> {
-        let is_ready = |replica: &&Replica| {
-            replica.is_online && replica.acked >= core.report.committed && self.is_reached(replica)
-        };
+        let is_ready =
+            |replica: &&Replica| replica.is_online && self.has_committed(core, replica) && self.is_reached(replica);
         let new = self.joining.iter().filter(|id| !self.membership.sync.contains(*id));
         let replica = new.filter_map(|id| core.replica(*id)).find(is_ready)?;
         let mut next = self.successor();
@@ -236,5 +235,53 @@ impl Leader {
                 core.send(to, Request::Ask { shard: *shard });
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::Offset;
+
+    use super::*;
+    use crate::{Config, PROMISE, Position, Reply, Saved, Verdict};
+
+    fn id(name: char) -> ReplId {
+        ReplId::parse(name.to_string().repeat(40).as_bytes()).unwrap()
+    }
+
+    fn addr(name: char) -> Addr {
+        Addr { host: name.to_string(), port: 1 }
+    }
+
+    /// `a` is elected with 100 bytes. Its member `b` is away, so nothing counts as committed. `c` has acknowledged `acked` bytes.
+    fn joins(acked: u64, planted: Option<Planted>) -> bool {
+        let (now, voters) = (Mono(1), "abc".chars().map(|name| (id(name), addr(name))).collect());
+        let base = Membership {
+            shard: id('f'),
+            term: 1,
+            version: 1,
+            leader: id('a'),
+            sync: [id('a'), id('b')].into(),
+            voters,
+        };
+        let core =
+            &mut Core::new(Config { id: id('a'), addr: addr('a'), min_replicas: 0, planted }, Saved::default(), 0, now);
+        core.report.at = Some(Position { history: id('1'), end: Offset(100) });
+        core.report.replicas =
+            vec![Replica { id: id('c'), addr: addr('c'), is_online: true, acked: Offset(acked), is_heard: true }];
+        core.vote(now, &Request::Elect { shard: base.shard, term: 2, candidate: id('a'), knows: base.number() });
+        let mut leader = Leader::elected(core, now, 2, &base, false);
+        assert!(core.on_saved(1));
+        leader.on_saved(core, now);
+        let verdict = Verdict::Accepted { stamp: now, stored: (2, 2), promise: PROMISE };
+        leader.on_replied(core, now, &addr('c'), &Reply { by: id('c'), term: 2, verdict });
+        (0..2).for_each(|_| leader.on_report(core, now));
+        leader.membership().sync.contains(&id('c'))
+    }
+
+    #[test]
+    fn a_replica_joins_a_new_leader_only_with_the_writes_of_earlier_terms() {
+        assert!(joins(100, None) && !joins(99, None));
+        assert!(joins(99, Some(Planted::JoinsBehind)));
     }
 }
