@@ -11,7 +11,6 @@
 //! - `upgrade.rs`: a cluster of the first release that is upgraded node by node;
 //! - `balance.rs`: nodes that get their work from a coordinator;
 //! - `vote_policy.rs`: replicas that vote;
-//! - `year.rs`: a cluster that grows, shrinks, and loses disks and power, without an operator;
 //! - `checks.rs`: the invariants;
 //! - `large.rs`: measurements of a large cluster;
 //! - `swarm.rs`: draws a cluster and its faults from a seed, ends the faults and demands that the nodes agree.
@@ -29,7 +28,6 @@ mod transfers;
 mod upgrade;
 mod voters;
 mod world;
-mod year;
 
 #[cfg(test)]
 mod tests {
@@ -240,34 +238,6 @@ mod tests {
     #[test]
     fn a_claim_with_an_old_epoch_is_caught() {
         is_caught(Planted::BelievesOldClaims, "older epoch");
-    }
-    #[test]
-    fn nothing_breaks_in_a_year_without_an_operator() {
-        assert_all_pass(quorate_stdx::seeds(4), |seed, is_traced| super::year::run(seed, is_traced, None));
-    }
-
-    fn is_caught_in_a_year(bug: Planted, text: &str) {
-        assert_caught(bug, 40, text, |seed, bug| super::year::run(seed, false, bug).0);
-    }
-
-    #[test]
-    fn a_primary_that_leads_with_less_after_a_power_failure_is_caught() {
-        is_caught_in_a_year(Planted::LeadsAfterRestart, "LosePower");
-    }
-
-    #[test]
-    fn a_spare_replica_that_refuses_its_new_primary_is_caught() {
-        is_caught_in_a_year(Planted::MovesWithoutConsent, "a node without work");
-    }
-
-    #[test]
-    fn dead_nodes_that_keep_their_votes_are_caught() {
-        is_caught_in_a_year(Planted::KeepsDeadVoters, "a dead node in a table");
-    }
-
-    #[test]
-    fn seeds_that_found_a_second_cluster_are_caught() {
-        is_caught_in_a_year(Planted::IgnoresSeeds, "has founded two clusters");
     }
 
     #[test]

@@ -116,7 +116,8 @@ impl Leadership {
         let Application { introduction: replica, addr, needs_all, .. } = *application;
         let Some(id) = replica.member else { return Ok(()) };
         let Some(own) = self.member else {
-            return if needs_all && replica.shard.is_some() { Err(KEEP_YOUR_DATA) } else { Ok(()) };
+            let has_shard = replica.shard.is_some() && !Planted::OverwritesMembers.is(self.planted);
+            return if needs_all && has_shard { Err(KEEP_YOUR_DATA) } else { Ok(()) };
         };
         let is_duplicate = id == own || self.applicants.is_duplicate(id, addr, application.other_lag, now);
         if is_duplicate && !Planted::AdmitsDuplicates.is(self.planted) {

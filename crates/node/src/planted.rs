@@ -6,6 +6,8 @@ pub enum Planted {
     StartsWithoutShard,
     /// A server takes its files for intact because of its present settings.
     TrustsSettings,
+    /// A primary without `sync-replication` sends its snapshot to a member of a sync set.
+    OverwritesMembers,
     /// A second server with the id of a member is admitted.
     AdmitsDuplicates,
     /// CLUSTER RESET of a replica counts as a promotion in its shard.

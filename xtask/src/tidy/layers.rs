@@ -56,6 +56,19 @@ pub(super) const LAYERS: &[Layer] = &[
         }),
         ..machine("quorate-redlock", Only(&["quorate-stdx"]))
     },
+    // Its tests are a second driver of the node.
+    layer(
+        "quorate-world",
+        Only(&[
+            "quorate-cluster",
+            "quorate-node",
+            "quorate-replication",
+            "quorate-resp",
+            "quorate-sentinel",
+            "quorate-stdx",
+            "quorate-syncset",
+        ]),
+    ),
     // Scripts call requests and return replies.
     layer("quorate-scripting", Only(&["quorate-resp", "quorate-stdx"])),
     // Patterns of keys and channels are the same globs as in KEYS.

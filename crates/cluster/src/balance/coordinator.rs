@@ -264,6 +264,8 @@ impl CoordinatorState {
         let is_other = |report: &Report| report.measure != wanted;
         let differs = scene.nodes.iter().any(|known| known.is_voter() && report(known.id).is_some_and(is_other));
         let measure = if differs { Measure::Slots } else { wanted };
+        // A node that has died must stop counting before its successor begins to, or they would be enough for another shard.
+        let is_settled = |member: &Member| now.since(member.since) >= STABLE && now.since(member.heard) < STABLE;
         let entry = |known: &Known| {
             let member = self.members.get(&known.id);
             let is_heard = known.id == own.id || member.is_none_or(|member| now.since(member.heard) <= LEASE);
@@ -284,7 +286,7 @@ impl CoordinatorState {
                     false => Presence::Away,
                 },
                 takes_part: report(known.id).is_some(),
-                is_settled: known.id == own.id || member.is_some_and(|member| now.since(member.since) >= STABLE),
+                is_settled: known.id == own.id || member.is_some_and(is_settled),
                 // A replica that does not tell may have returned a moment ago.
                 is_synced: report(known.id).map_or_else(|| has_been(true, LOSS), |report| report.is_synced),
                 is_empty: report(known.id).is_some_and(|report| report.is_empty),

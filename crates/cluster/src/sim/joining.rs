@@ -62,11 +62,7 @@ impl World {
 
     pub(super) fn find_seeds(&mut self, host: usize) {
         let first = self.sites.of(host) * SITE;
-        let hosts = match self.sites {
-            Sites { are_two: false, .. } => 0..super::year::SEEDS,
-            Sites { is_stale: true, .. } => 0..self.processes.len(),
-            Sites { .. } => first..first + SITE,
-        };
+        let hosts = if self.sites.is_stale { 0..self.processes.len() } else { first..first + SITE };
         let address = |host: usize| -> Address { World::address_for_meet(self.number_of(host)) };
         let seeds = hosts.map(|host| Seed { word: 0, address: address(host) }).collect();
         self.hand(host, Input::Seeds(seeds));

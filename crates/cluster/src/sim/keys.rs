@@ -47,7 +47,6 @@ impl World {
         let now = self.now;
         let is_linked = self.sync(host);
         let followers = self.followers(host);
-        let has_saved_keys = self.saved_offsets.is_some() && !self.keys[host].is_empty();
         let process = self.process(host);
         let hangs_since = process.hangs_since;
         if process.following.is_none() && hangs_since.is_none() && process.machine.is_ok() && !process.is_paused {
@@ -64,7 +63,6 @@ impl World {
             has_data: process.has_data,
             rests_for: hangs_since.map_or(Duration::ZERO, |since| now.since(since)),
             has_history: is_linked,
-            has_saved_keys,
             syncs: process.syncs,
             followers,
             ..ReplicaStatus::default()
@@ -99,13 +97,11 @@ impl World {
         true
     }
 
-    /// Whether a primary withholds its snapshot, or its replica refuses it because it is empty.
+    /// Whether a primary withholds its snapshot.
     fn is_refused(&mut self, host: usize, primary: usize) -> bool {
         let is_related = self.histories[host] == self.histories[primary];
         let needs_snapshot = !is_related || self.process(host).offset > self.process(primary).offset;
-        let would_wipe = self.saved_offsets.is_some() && self.keys[primary].is_empty() && !self.keys[host].is_empty();
-        (needs_snapshot && !self.process(primary).machine.may_lead())
-            || (would_wipe && !is_related && !self.process(host).consents)
+        needs_snapshot && !self.process(primary).machine.may_lead()
     }
 
     /// Whether the full sync has ended. Starts one if there is none.

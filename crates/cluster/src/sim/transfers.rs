@@ -177,9 +177,6 @@ impl World {
                     return Some(ExportNews::Refused("it is no more".into()));
                 }
                 self.data[host].extend(keys);
-                if self.saved_offsets.is_some() {
-                    self.import_keys(host, id);
-                }
                 Some(ExportNews::Drained(0))
             }
             Freight::Grant(epoch) => match self.ask(host, Order::Granted { id, epoch })? {

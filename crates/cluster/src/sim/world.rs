@@ -137,8 +137,6 @@ pub(crate) struct Process {
     pub(super) following: Option<usize>,
     /// The ID of the node that must be there. Another one refuses this replica.
     pub(super) leader: Option<NodeId>,
-    /// The machine accepts the data of that node, however few they are.
-    pub(super) consents: bool,
     pub(super) offset: u64,
     pub(super) has_data: bool,
     pub(super) linked_at: Option<Mono>,
@@ -207,8 +205,6 @@ pub(crate) struct World {
     pub(super) sites: Sites,
     /// Hosts with the first release, which knows no ID of a cluster.
     pub(super) old: BTreeSet<usize>,
-    /// The offset of the data on each host's disk. `None` in simulations that don't tell old data from new ones.
-    pub(super) saved_offsets: Option<Vec<u64>>,
 }
 
 impl World {
@@ -244,7 +240,6 @@ impl World {
             ledger: Ledger::default(),
             sites: Sites::default(),
             old: BTreeSet::new(),
-            saved_offsets: None,
         }
     }
 
@@ -305,8 +300,7 @@ impl World {
                 let Some(process) = self.processes[host].as_ref() else { return };
                 if process.incarnation == incarnation {
                     self.replicate(host);
-                    // A count of writes can't follow a failover.
-                    if self.processes[host].is_some() && self.saved_offsets.is_none() {
+                    if self.processes[host].is_some() {
                         self.write(host);
                     }
                     self.hand(host, Input::Timeout);
@@ -367,8 +361,7 @@ impl World {
             links: BTreeMap::new(),
             following: None,
             leader: None,
-            consents: false,
-            offset: if keeps_data { self.saved_offsets.as_ref().map_or(1, |offsets| offsets[host]) } else { 0 },
+            offset: u64::from(keeps_data),
             has_data: keeps_data,
             linked_at: None,
             sync: Sync::None,
@@ -424,9 +417,6 @@ impl World {
 
     fn stop(&mut self, host: usize, closes: bool) {
         let Some(process) = self.processes[host].take() else { return };
-        if let Some(offsets) = &mut self.saved_offsets {
-            offsets[host] = process.offset;
-        }
         self.close_all(process.exports, Duration::from_millis(if closes { 1 } else { 2000 }));
         if !closes {
             self.dark.insert(host);
@@ -604,9 +594,8 @@ impl World {
                 }
             }
             Output::Send { link, packet } => self.send(host, link, packet),
-            Output::Follow { node, ip, consents, .. } => {
-                let process = self.process(host);
-                (process.leader, process.consents) = (Some(node), consents);
+            Output::Follow { node, ip, .. } => {
+                self.process(host).leader = Some(node);
                 self.replicate_from(host, Some(self.host_at(&ip)));
             }
             Output::FindSeeds => self.find_seeds(host),

@@ -1,0 +1,37 @@
+//! One simulated world: whole servers and Sentinels on one network, with disks, clients and an operator. It has only tests.
+//!
+//! The machines and the node that joins them are the real ones. This crate replaces what the server has around them: threads,
+//! sockets, files and the keyspace. A seed determines all events.
+//!
+//! | file | content |
+//! | --- | --- |
+//! | `day.rs` | one shard, with or without Sentinels and durable writes, through maintenance and accidents |
+//! | `year.rs` | a cluster that forms, balances and repairs itself |
+//! | `world.rs` | hosts, their faults, and the loop of events |
+//! | `env.rs` | what a process sees of the world: the time, timers and connections |
+//! | `server.rs`, `server/` | the driver of a node, with a model of its data |
+//! | `sentinel.rs`, `witness.rs` | the drivers of a Sentinel, and of a voter without data |
+//! | `folder.rs` | the settings and the files of a process |
+//! | `keys.rs` | datasets, and the writes that must survive |
+#![cfg(test)]
+
+mod day;
+mod env;
+mod folder;
+mod keys;
+mod sentinel;
+mod server;
+mod tests;
+mod witness;
+mod world;
+mod year;
+
+/// A deliberate bug in one of the real machines, or in the node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Bug {
+    Cluster(quorate_cluster::Planted),
+    Node(quorate_node::Planted),
+    /// Both ends of a replication link guard against the fault, so it takes two bugs.
+    Link(quorate_node::Planted, quorate_replication::Planted),
+    SyncSet(quorate_syncset::Planted),
+}

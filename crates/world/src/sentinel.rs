@@ -1,0 +1,139 @@
+//! The driver of a Sentinel. Requests and replies cross the network in the forms that `quorate_sentinel::wire` reads.
+
+use std::collections::BTreeMap;
+
+use quorate_resp::Reply as Wire;
+use quorate_sentinel::settings::Periods;
+use quorate_sentinel::view::Fields;
+use quorate_sentinel::wire::{self, Tag};
+use quorate_sentinel::{Addr, ConnId, Input, LostReason, Output, Reply, Sentinel, Setup, hello};
+use quorate_sim::End;
+use quorate_stdx::{Machine as _, ReplId};
+
+use crate::env::{Env, Message, PORT, Purpose, Socket, host_at, ip_of};
+use crate::folder::Folder;
+use crate::witness::Witness;
+
+/// The name of the only primary.
+pub(crate) const NAME: &str = "m";
+
+pub(crate) struct Watcher {
+    pub(crate) folder: Folder,
+    pub(crate) machine: Sentinel,
+    witness: Witness,
+    conns: BTreeMap<ConnId, u64>,
+    wakes_at: u64,
+}
+
+impl Watcher {
+    pub(crate) fn start(env: &mut Env, folder: Folder) -> Watcher {
+        let saved = folder.sentinel.clone().expect("the folder is a Sentinel's");
+        let setup = Setup { port: PORT, own_password: None, periods: Periods::default() };
+        let machine = Sentinel::new(saved, setup, env.dice.next_u64(), env.clock());
+        let mut watcher =
+            Watcher { folder, machine, witness: Witness::default(), conns: BTreeMap::new(), wakes_at: u64::MAX };
+        watcher.handle(env, Input::Timeout);
+        watcher
+    }
+
+    /// The host that clients are sent to.
+    pub(crate) fn primary(&self) -> Option<usize> {
+        self.machine.address_of(NAME).ok().flatten().map(|addr| host_at(&addr.host))
+    }
+
+    pub(crate) fn on_wake(&mut self, env: &mut Env) {
+        if self.wakes_at <= env.now {
+            self.wakes_at = u64::MAX;
+            self.handle(env, Input::Timeout);
+        }
+    }
+
+    pub(crate) fn on_message(&mut self, env: &mut Env, socket: Socket, message: Option<Message>) {
+        let input = match (socket.end, socket.purpose, message) {
+            (_, _, Some(Message::Vote(request))) => {
+                return self.witness.answer(env, &mut self.folder, socket.conn, &request);
+            }
+            (_, _, Some(Message::Command(tag, words))) => return self.on_command(env, socket.conn, tag, &words),
+            (End::Client, Purpose::Watch(conn, _), message) => match message {
+                Some(Message::Opened) => Input::Opened { conn, local: ip_of(env.host).parse().ok() },
+                Some(Message::Answer(tag, reply)) => Input::Answered { conn, tag, answer: wire::read(tag, reply) },
+                Some(Message::Hello(text)) => {
+                    Input::Heard { conn: Some(conn), hello: hello::parse(&text).expect("a hello") }
+                }
+                ending => {
+                    self.conns.remove(&conn);
+                    Input::Lost { conn, why: if ending.is_some() { LostReason::Refused } else { LostReason::Closed } }
+                }
+            },
+            (_, Purpose::Votes | Purpose::Watch(..), _) => return,
+            // A server has had this address before.
+            _ => return env.close(socket.conn, socket.end),
+        };
+        self.handle(env, input);
+    }
+
+    fn on_command(&mut self, env: &mut Env, conn: u64, tag: Tag, words: &[Vec<u8>]) {
+        let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        let reply = match words[..] {
+            [b"PING"] => Wire::Simple(b"PONG".to_vec()),
+            [b"PUBLISH", _, text] => {
+                self.handle(env, Input::Heard { conn: None, hello: hello::parse(text).expect("a hello") });
+                Wire::Int(1)
+            }
+            [b"SENTINEL", b"is-master-down-by-addr", host, port, epoch, id] => {
+                let primary = Addr::parse(host, port).expect("an address");
+                let epoch = String::from_utf8_lossy(epoch).parse().expect("an epoch");
+                return self.handle(env, Input::Asked { by: conn, primary, epoch, candidate: ReplId::parse(id) });
+            }
+            [b"SENTINEL", b"MASTER", _] => listed(self.machine.primary(NAME).unwrap_or_default()),
+            [b"SENTINEL", b"SENTINELS", _] => {
+                Wire::Array(self.machine.peers(NAME).into_iter().flatten().map(listed).collect())
+            }
+            _ => Wire::Simple(b"OK".to_vec()),
+        };
+        env.send(conn, End::Server, Message::Answer(tag, reply));
+    }
+
+    pub(crate) fn handle(&mut self, env: &mut Env, input: Input) {
+        self.machine.handle(env.clock(), input);
+        while let Some(output) = self.machine.poll_output() {
+            self.perform(env, output);
+        }
+        env.wake_at(self.machine.poll_timeout().map(|(at, _)| at), &mut self.wakes_at);
+    }
+
+    fn perform(&mut self, env: &mut Env, output: Output) {
+        match output {
+            Output::Persist { number, saved } => {
+                self.folder.sentinel = Some(*saved);
+                self.machine.handle(env.clock(), Input::Persisted { number, error: None });
+            }
+            Output::Connect { conn, to, listens } => {
+                self.conns.insert(conn, env.dial(host_at(&to.ip().to_string()), Purpose::Watch(conn, listens)));
+            }
+            Output::Disconnect { conn } => {
+                self.conns.remove(&conn).into_iter().for_each(|conn| env.close(conn, End::Client))
+            }
+            Output::Send { conn, tag, words } => {
+                if let Some(conn) = self.conns.get(&conn) {
+                    env.send(*conn, End::Client, Message::Command(tag, words));
+                }
+            }
+            Output::Answer { by, reply: Reply::Opinion { is_down, vote } } => {
+                let (leader, epoch) = vote.map_or(("*".to_owned(), 0), |(id, epoch)| (id.to_string(), epoch as i64));
+                let items = vec![Wire::Int(is_down.into()), Wire::Bulk(leader.into_bytes()), Wire::Int(epoch)];
+                env.send(by, End::Server, Message::Answer(Tag::Ask, Wire::Array(items)));
+            }
+            Output::Answer { reply, .. } => env.note(|| format!("answers {reply:?}")),
+            Output::Announce(event) => env.note(|| event.to_string()),
+            Output::Resolve { .. } | Output::Run { .. } | Output::Kill { .. } | Output::Die => {
+                unreachable!("this world has no names, scripts or failpoints")
+            }
+        }
+    }
+}
+
+fn listed(fields: Fields) -> Wire {
+    let words = fields.into_iter().flat_map(|(name, value)| [name.as_bytes().to_vec(), value.into_bytes()]);
+    Wire::Array(words.map(Wire::Bulk).collect())
+}

@@ -1,0 +1,301 @@
+//! The bus of a cluster's node, and the tasks for which its data plane stands still.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_cluster::{
+    Address, Answer, CloseReason, Cluster, Config, Event, Input, LinkId, Map, MemberEvent, MemoryUse, NodeLoad,
+    NodesConf, Order, Output, Seed, Slots,
+};
+use quorate_node::cluster::{ClusterPart, Facts, follow_order, followers, is_turn};
+use quorate_replication::{self as replication, RoleView, primary};
+use quorate_sim::{End, MS};
+use quorate_stdx::Machine as _;
+
+use super::Server;
+use super::data::Entry;
+use super::exports::Export;
+use crate::env::{Env, Message, PORT, Purpose, Socket, Timer, host_at, ip_of, planted};
+use crate::folder::{Folder, Persistence};
+use crate::keys::slot_of;
+use crate::year::SEEDS;
+
+pub(super) struct ClusterNode {
+    pub(super) part: ClusterPart,
+    pub(super) map: Arc<Map>,
+    /// The connections of the links that this node has made.
+    links: BTreeMap<LinkId, u64>,
+    /// The file that is being written, and the number of outputs that it stands for. The bus waits meanwhile.
+    writing: Option<(Box<NodesConf>, u64)>,
+    persisted: u64,
+    wants_occupied: bool,
+    /// The write fence holds writes, because this primary may be cut off.
+    is_isolated: bool,
+    /// Slots whose keys are to be deleted.
+    drops: Option<Slots>,
+    /// By their connections.
+    pub(super) exports: BTreeMap<u64, Export>,
+}
+
+impl ClusterNode {
+    /// `None` outside of a cluster.
+    pub(super) fn open(env: &mut Env, folder: &Folder) -> Option<ClusterNode> {
+        let config = folder.settings.cluster.clone()?;
+        let config = Config { is_durable: folder.settings.is_durable, planted: planted!(env, Cluster), ..config };
+        let mut part = ClusterPart::new(Cluster::new(config, folder.nodes.clone(), env.dice.next_u64(), env.clock()));
+        part.planted = planted!(env, Node);
+        let (map, links, exports) = (part.take_first_map(), BTreeMap::new(), BTreeMap::new());
+        Some(ClusterNode {
+            part,
+            map,
+            links,
+            writing: None,
+            persisted: 0,
+            wants_occupied: false,
+            is_isolated: false,
+            drops: None,
+            exports,
+        })
+    }
+
+    pub(super) fn serves(&self, slot: u16) -> bool {
+        self.map.is_ok && self.map.is_ours(slot) && !self.map.is_held(slot)
+    }
+
+    fn handle(&mut self, env: &Env, input: Input) {
+        self.part.handle(env.clock(), input);
+        self.is_isolated |= self.part.machine().holds_writes();
+    }
+
+    fn end_of(&self, link: LinkId) -> Option<(u64, End)> {
+        match link {
+            LinkId::To(_) => self.links.get(&link).map(|conn| (*conn, End::Client)),
+            LinkId::From(conn) => Some((conn, End::Server)),
+        }
+    }
+}
+
+impl Server {
+    pub(crate) fn cluster(&self) -> Option<&Cluster> {
+        self.cluster.as_ref().map(|node| node.part.machine())
+    }
+
+    pub(super) fn node(&mut self) -> &mut ClusterNode {
+        self.cluster.as_mut().expect("only the nodes of a cluster get here")
+    }
+
+    /// A CLUSTER command. Its tasks don't wait for nodes.conf.
+    pub(crate) fn order_cluster(&mut self, env: &mut Env, order: Order) -> Answer {
+        env.note(|| format!("is told {order:?}"));
+        self.report_to_cluster(env);
+        let (answer, for_sync_set) = self.node().part.order(env.clock(), order);
+        for_sync_set.into_iter().for_each(|input| self.data.tell_sync_set(input));
+        self.perform_tasks(env, u64::MAX);
+        answer
+    }
+
+    pub(super) fn tell_cluster(&mut self, env: &Env, input: Input) {
+        self.node().handle(env, input);
+    }
+
+    pub(super) fn report_to_cluster(&mut self, env: &Env) {
+        let has_all_writes = self.has_all_writes();
+        let (Some(node), data) = (&mut self.cluster, &self.data) else { return };
+        let reports = self.links.online().filter_map(|peer| Some((peer.acked, peer.heard?)));
+        let facts = Facts {
+            state: data.state,
+            streamed_at: self.links.streamed_at,
+            end: data.end(),
+            has_keys: !data.keys.is_empty(),
+            saves: data.folder.settings.persistence != Persistence::None,
+            has_all_writes,
+            lacks_writes: data.commit_point.leadership.lacks_writes(env.mono()),
+            memory: MemoryUse::default(),
+            rests_for: Duration::ZERO,
+            syncs: self.links.syncs,
+            followers: followers(reports, data.written, data.is_idle(env.mono())),
+        };
+        node.part.report(env.clock(), &facts);
+        node.is_isolated |= node.part.machine().holds_writes();
+    }
+
+    pub(super) fn is_isolated(&mut self, env: &Env) -> bool {
+        if self.cluster().and_then(Cluster::writable_until).is_some_and(|until| until <= env.mono()) {
+            self.report_to_cluster(env);
+        }
+        self.cluster.as_ref().is_some_and(|node| node.is_isolated)
+    }
+
+    /// No write runs any more, and no reply waits.
+    pub(super) fn on_writes_paused(&mut self, env: &Env) {
+        match &mut self.cluster {
+            Some(node) if self.data.state.hands_over => {
+                node.handle(env, Input::WritesPaused { offset: self.data.end().0 })
+            }
+            Some(_) => {}
+            None => self.replication.inputs.push_back(replication::Input::WritesPaused),
+        }
+    }
+
+    // ---- the bus ----------------------------------------------------------------------------------------
+
+    pub(super) fn on_bus(&mut self, env: &mut Env, socket: Socket, link: LinkId, message: Option<Message>) {
+        let link = if socket.end == End::Client { link } else { LinkId::From(socket.conn) };
+        let input = match message {
+            Some(Message::Open) => Input::Accepted { link, from: ip_of(socket.peer), local: ip_of(env.host) },
+            Some(Message::Opened) => Input::Connected { link, local: ip_of(env.host) },
+            Some(Message::Packet(packet)) => Input::Received { link, packet: Arc::unwrap_or_clone(packet) },
+            ending => {
+                self.node().links.remove(&link);
+                Input::Closed { link, why: if ending.is_some() { CloseReason::Refused } else { CloseReason::Broken } }
+            }
+        };
+        if matches!(input, Input::Received { .. } | Input::Closed { .. }) {
+            self.report_to_cluster(env);
+        }
+        self.tell_cluster(env, input);
+    }
+
+    pub(super) fn tick_cluster(&mut self, env: &mut Env) {
+        if self.cluster().and_then(|machine| machine.poll_timeout()).is_some_and(|(at, _)| at <= env.mono()) {
+            self.report_to_cluster(env);
+            self.tell_cluster(env, Input::Timeout);
+            self.end_silent_exports(env);
+        }
+    }
+
+    pub(super) fn on_persisted(&mut self) {
+        let (conf, count) = self.node().writing.take().expect("the timer was set with it");
+        self.node().persisted += count;
+        self.data.folder.nodes = Some(*conf);
+    }
+
+    /// Returns whether anything was to do.
+    pub(super) fn run_cluster(&mut self, env: &mut Env) -> bool {
+        let Some(persisted) = self.cluster.as_ref().map(|node| node.persisted) else { return false };
+        let mut has_acted = false;
+        while self.node().writing.is_none()
+            && let Some(output) = self.node().part.next_for_bus()
+        {
+            has_acted |= !matches!(output, Output::Send { .. });
+            self.perform_on_bus(env, output);
+        }
+        self.drain_exports(env);
+        has_acted | self.perform_tasks(env, persisted)
+    }
+
+    fn perform_on_bus(&mut self, env: &mut Env, output: Output) {
+        let node = self.node();
+        match output {
+            Output::Persist(mut conf) => {
+                let count = node.part.merge_persists(&mut conf);
+                node.writing = Some((conf, count));
+                env.within(3 * MS, Timer::Persisted);
+            }
+            Output::Connect { link, ip, .. } => {
+                node.links.insert(link, env.dial(host_at(&ip), Purpose::Bus(link)));
+            }
+            Output::Disconnect { link } => {
+                node.end_of(link).into_iter().for_each(|(conn, end)| env.close(conn, end));
+                node.links.remove(&link);
+            }
+            Output::Send { link, packet } => {
+                if let Some((conn, end)) = node.end_of(link) {
+                    env.send(conn, end, Message::Packet(packet));
+                }
+            }
+            Output::FindSeeds => {
+                let address =
+                    |host| Address { ip: Some(ip_of(host).into()), port: PORT, second_port: 0, bus_port: PORT };
+                node.handle(env, Input::Seeds((0..SEEDS).map(|word| Seed { word, address: address(word) }).collect()));
+            }
+            Output::AskReplicas => {
+                self.replication.inputs.push_back(replication::Input::Primary(primary::Input::AcksWanted))
+            }
+            Output::MeasureLoad(_) => {
+                let (is_syncing, link_error) = match self.replication.machine.view(env.clock()).role {
+                    RoleView::Replica(primary) => (primary.sync.is_some() && !primary.refused, primary.error),
+                    RoleView::Primary => (false, None),
+                };
+                let load =
+                    NodeLoad { is_empty: self.data.keys.is_empty(), is_syncing, link_error, ..NodeLoad::default() };
+                self.tell_cluster(env, Input::Load(load));
+            }
+            Output::Announce(event) => {
+                env.note(|| event.to_string());
+                if let Event::Member(MemberEvent::Founded { cluster, .. }) = event
+                    && *env.founded.get_or_insert(cluster) != cluster
+                {
+                    env.fail("a second cluster is founded".to_owned());
+                }
+            }
+            export => self.perform_export(env, export),
+        }
+    }
+
+    // ---- tasks ------------------------------------------------------------------------------------------
+
+    /// Returns whether any task was due. The control thread performs none while it loads the dataset.
+    fn perform_tasks(&mut self, env: &mut Env, persisted: u64) -> bool {
+        let mut has_acted = false;
+        while self.has_begun
+            && let Some(task) = self.node().part.next_task(persisted)
+        {
+            let is_turn = is_turn(&task);
+            self.perform_task(env, task);
+            if is_turn {
+                self.node().part.end_turn();
+            }
+            has_acted = true;
+        }
+        if !self.data.state.is_loading && std::mem::take(&mut self.node().wants_occupied) {
+            self.tell_cluster(env, Input::Occupied(self.data.keys.iter().map(slot_of).collect()));
+            has_acted = true;
+        }
+        if !self.data.state.hands_over
+            && let Some(slots) = self.node().drops.take()
+        {
+            self.drop_keys(env, &slots);
+        }
+        has_acted
+    }
+
+    fn perform_task(&mut self, env: &mut Env, task: Output) {
+        match task {
+            Output::Publish(map) => self.node().map = map,
+            Output::Follow { node, ip, port, consents } => {
+                self.order(env, follow_order(node, replication::Addr::new(ip, port), consents));
+            }
+            Output::Lead { .. } => drop(self.order(env, replication::Order::Lead)),
+            Output::PauseWrites => (self.data.state.hands_over, self.links.is_draining) = (true, true),
+            Output::ResumeWrites => self.data.state.hands_over = false,
+            Output::ReleaseWrites => {
+                let node = self.node();
+                node.is_isolated = node.part.machine().holds_writes();
+            }
+            Output::HoldSlots { id } => self.tell_cluster(env, Input::SlotsHeld { id, offset: self.data.end().0 }),
+            Output::DropKeys(slots) => {
+                let drops = &mut self.node().drops;
+                *drops = Some(drops.take().map_or(slots.clone(), |earlier| earlier.and(&slots)));
+            }
+            Output::FindOccupied => self.node().wants_occupied = true,
+            Output::ShareSlotStates(states) if self.data.state.leads() => {
+                self.data.apply(env.mono(), Entry::SlotStates(Box::new(states)))
+            }
+            Output::ShareSlotStates(_) => {}
+            Output::DropEverything => self.data.keys = Default::default(),
+            other => unreachable!("{other:?} is for the bus"),
+        }
+    }
+
+    fn drop_keys(&mut self, env: &mut Env, slots: &Slots) {
+        let map = Arc::clone(&self.node().map);
+        for key in self.data.keys.in_slots(slots) {
+            let slot = slot_of(key);
+            if self.data.state.leads() && !map.is_ours(slot) && !map.is_moving(slot) && map.owner(slot).is_some() {
+                self.change(env, Entry::Delete(key));
+            }
+        }
+    }
+}

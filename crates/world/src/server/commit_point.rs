@@ -1,0 +1,135 @@
+//! Holds replies back until their writes are committed, and checks what they show.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use quorate_cluster::ExportNews;
+use quorate_node::Planted;
+use quorate_node::leadership::{Leadership, UNKNOWN_AFTER};
+use quorate_sim::End;
+use quorate_stdx::{Mono, Offset, ReplId};
+use quorate_syncset::Rule;
+
+use super::{Server, Transfer};
+use crate::env::{Env, Message};
+use crate::keys::Key;
+
+#[derive(Debug)]
+pub(super) enum Reply {
+    /// `unseen` is a key that was promised before the request, and that the request has not found.
+    Write { key: Key, unseen: Option<Key> },
+    /// The target of an export confirms the keys up to this offset of the source.
+    Import { conn: u64, upto: u64 },
+}
+
+pub(super) struct CommitPoint {
+    pub(super) leadership: Leadership,
+    is_on: bool,
+    /// The replicas whose acknowledgements count; `None` while this server may not lead.
+    members: Option<BTreeSet<ReplId>>,
+    /// `None` while no replica is needed.
+    pub(super) committed: Option<Offset>,
+    pub(super) lease: Mono,
+    /// Each with the time of its request, and the end of the log that it shows.
+    held: VecDeque<(Mono, Offset, Reply)>,
+}
+
+impl CommitPoint {
+    pub(super) fn new(
+        identity: Option<(ReplId, Option<ReplId>)>,
+        leads: bool,
+        planted: Option<Planted>,
+    ) -> CommitPoint {
+        CommitPoint {
+            leadership: Leadership::new(identity, planted),
+            is_on: identity.is_some(),
+            members: None,
+            committed: Some(Offset(0)),
+            lease: Mono(if leads { 0 } else { u64::MAX }),
+            held: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        self.is_on
+    }
+
+    /// Whether the sync set lets writes begin.
+    pub(super) fn is_open(&self) -> bool {
+        !self.is_on || self.members.is_some()
+    }
+
+    /// Whether replies may be sent that show the log up to `end`.
+    pub(super) fn lets(&self, now: Mono, end: Offset) -> bool {
+        !self.is_on || (self.committed.is_none_or(|committed| committed >= end) && now < self.lease)
+    }
+
+    pub(super) fn hold(&mut self, now: Mono, end: Offset, reply: Reply) {
+        self.held.push_back((now, end, reply));
+    }
+
+    pub(super) fn is_drained(&self) -> bool {
+        self.held.is_empty()
+    }
+
+    pub(super) fn advance(&mut self, upto: Offset) {
+        self.committed = self.committed.map(|committed| committed.max(upto));
+    }
+
+    pub(super) fn on_role(&mut self, leads: bool, has_changed: bool, end: Offset, now: Mono) {
+        if has_changed {
+            self.held.clear();
+        }
+        if let Some(rule) = self.leadership.on_role(leads, has_changed) {
+            self.apply(rule, end, now);
+        }
+    }
+
+    /// `end` is the end of the log.
+    pub(super) fn apply(&mut self, rule: Rule, end: Offset, now: Mono) {
+        self.leadership.on_rule(&rule, now);
+        // While no replica was needed, replies may have shown everything.
+        let shown = self.committed.unwrap_or(end);
+        (self.committed, self.members) = match rule {
+            Rule::Open { replicas, .. } => ((!replicas.is_empty()).then_some(shown), Some(replicas)),
+            Rule::Closed(_) => {
+                self.lease = Mono(if self.leadership.closed().is_some() { 0 } else { u64::MAX });
+                (Some(shown), None)
+            }
+        };
+    }
+}
+
+impl Server {
+    /// Counts the acknowledgements of the members.
+    pub(super) fn count_acks(&mut self) {
+        let has =
+            |id: &ReplId| self.links.online().filter(|peer| peer.member == Some(*id)).map(|peer| peer.acked).max();
+        let commit_point = &mut self.data.commit_point;
+        if let Some(upto) = commit_point.members.iter().flatten().map(|id| has(id).unwrap_or_default()).min() {
+            commit_point.advance(upto);
+        }
+    }
+
+    /// Sends the replies that may leave, and drops those whose outcome is unknown. Returns whether any has ended.
+    pub(super) fn release_replies(&mut self, env: &mut Env) -> bool {
+        let (commit_point, now) = (&mut self.data.commit_point, env.mono());
+        let before = commit_point.held.len();
+        while let Some((since, end, _)) = commit_point.held.front() {
+            let may_leave = commit_point.lets(now, *end);
+            if !may_leave && now.since(*since) < UNKNOWN_AFTER {
+                break;
+            }
+            match commit_point.held.pop_front().filter(|_| may_leave).map(|(.., reply)| reply) {
+                Some(Reply::Write { unseen: Some(key), .. }) if commit_point.is_on => {
+                    env.fail(format!("a reply lacks the acknowledged key {key}"));
+                }
+                Some(Reply::Write { key, .. }) => env.ledger.acknowledge(key, env.now),
+                Some(Reply::Import { conn, upto }) => {
+                    env.send(conn, End::Server, Message::Transfer(Box::new(Transfer::News(ExportNews::Drained(upto)))));
+                }
+                None => {}
+            }
+        }
+        commit_point.held.len() < before
+    }
+}

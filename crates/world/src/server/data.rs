@@ -1,0 +1,240 @@
+//! The state of a server besides its parts: the dataset, the log, the files and the published state.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
+
+use quorate_cluster::SlotStates;
+use quorate_node::replication::Host;
+use quorate_node::{LinkState, Role, State};
+use quorate_replication::lease::{self, Lease};
+use quorate_replication::{Config, History};
+use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId};
+use quorate_syncset as syncset;
+
+use super::commit_point::CommitPoint;
+use crate::env::{Env, PORT, ip_of, planted};
+use crate::folder::{Folder, Image, Persistence, Record};
+use crate::keys::{Key, Keys};
+
+/// Without a change of a key for this time, a server is idle.
+const IDLE: Duration = Duration::from_millis(200);
+/// `appendfsync everysec`
+const SYNC: Duration = Duration::from_secs(1);
+
+/// A command in the replication log. Each advances the offset by one.
+#[derive(Debug, Clone)]
+pub(crate) enum Entry {
+    Set(Key),
+    Delete(Key),
+    Ping,
+    GetAck,
+    SlotStates(Box<SlotStates>),
+}
+
+pub(super) struct Log {
+    pub(super) start: Offset,
+    pub(super) entries: Vec<Entry>,
+}
+
+pub(super) struct Data {
+    pub(super) folder: Folder,
+    pub(super) keys: Keys,
+    pub(super) log: Option<Log>,
+    pub(super) history: History,
+    pub(super) state: State,
+    /// The host of our primary.
+    pub(super) primary: Option<usize>,
+    /// The end of the last write in the log, and its time.
+    pub(super) written: Offset,
+    changed_at: Mono,
+    synced_at: Mono,
+    pub(super) run_id: ReplId,
+    /// `rdb_last_load_keys_loaded`
+    pub(super) loaded_keys: u64,
+    pub(super) commit_point: CommitPoint,
+    /// The inputs for the sync set that must not get lost.
+    pub(super) orders: VecDeque<syncset::Input>,
+    /// This replica acknowledges nothing, because its files don't have its data yet.
+    withholds_acks: bool,
+    pub(super) lease: Lease,
+    /// The leader lease holds writes back.
+    pub(super) is_unconfirmed: bool,
+}
+
+impl Data {
+    pub(super) fn new(env: &mut Env, folder: Folder, identity: Option<(ReplId, Option<ReplId>)>) -> Data {
+        let (primary, is_clustered) = (folder.settings.replica_of, folder.settings.cluster.is_some());
+        let role = if primary.is_none() { Role::Primary } else { Role::Replica(LinkState::default()) };
+        let mut lease = Lease::new(primary.is_none(), true, primary.is_none() && folder.was_confirmed, Mono(0));
+        Data {
+            keys: Keys::default(),
+            log: None,
+            history: History::new(ReplId::NONE),
+            state: State { role, is_loading: true, hands_over: false, is_clustered },
+            primary,
+            written: Offset(0),
+            changed_at: Mono(0),
+            synced_at: Mono(0),
+            run_id: ReplId::random(&mut env.dice),
+            loaded_keys: 0,
+            commit_point: CommitPoint::new(identity, primary.is_none(), planted!(env, Node)),
+            orders: VecDeque::new(),
+            withholds_acks: false,
+            is_unconfirmed: lease.poll_output() == Some(lease::Output::Hold),
+            lease,
+            folder,
+        }
+    }
+
+    pub(super) fn replication_config(&self, env: &Env) -> Config {
+        let member = self.commit_point.leadership.identity();
+        Config {
+            port: PORT,
+            announce_ip: member.map(|_| ip_of(env.host)),
+            member,
+            backlog_ttl: if member.is_some() { Duration::ZERO } else { Config::default().backlog_ttl },
+            append_only: self.folder.settings.persistence.appends(),
+            planted: planted!(env, Link),
+            ..Config::default()
+        }
+    }
+
+    // ---- the log ----------------------------------------------------------------------------------------
+
+    pub(super) fn backlog(&self) -> Option<Range<Offset>> {
+        let log = self.log.as_ref()?;
+        let end = log.start.advance(log.entries.len());
+        Some(log.start.max(Offset(end.0.saturating_sub(self.folder.settings.backlog)))..end)
+    }
+
+    pub(super) fn end(&self) -> Offset {
+        self.log.as_ref().map_or(Offset(0), |log| log.start.advance(log.entries.len()))
+    }
+
+    /// Runs a command, and appends it to the log if that is open.
+    pub(super) fn apply(&mut self, now: Mono, entry: Entry) {
+        if now.since(self.synced_at) >= SYNC {
+            self.write_file(now);
+        }
+        if let Entry::Set(key) | Entry::Delete(key) = entry {
+            self.keys.set(key, matches!(entry, Entry::Set(_)));
+            (self.written, self.changed_at) = (self.end().advance(1), now);
+        }
+        if let Some(log) = &mut self.log {
+            log.entries.push(entry);
+        }
+    }
+
+    pub(super) fn is_idle(&self, now: Mono) -> bool {
+        now.since(self.changed_at) >= IDLE
+    }
+
+    // ---- files ------------------------------------------------------------------------------------------
+
+    pub(super) fn image(&self) -> Image {
+        Image { keys: self.keys.clone(), position: self.log.as_ref().map(|_| (self.history.id(), self.end())) }
+    }
+
+    pub(super) fn waits_for_disk(&self) -> bool {
+        self.folder.settings.persistence == Persistence::Always
+    }
+
+    /// Brings the append-only file up to date. A real one always is, so this must precede each look at it.
+    pub(super) fn write_file(&mut self, now: Mono) {
+        if self.folder.settings.persistence.appends() && self.log.is_some() {
+            self.folder.data.write(Some(self.image()));
+            if self.waits_for_disk() || now.since(self.synced_at) >= SYNC {
+                self.folder.data.sync();
+                self.synced_at = now;
+            }
+        }
+    }
+
+    /// Loads the dataset at the start, and takes the record of the last process.
+    pub(super) fn load(&mut self) {
+        self.keys = self.folder.data.read().clone().unwrap_or_default().keys;
+        (self.loaded_keys, self.state.is_loading) = (self.keys.len(), false);
+        let is_intact = self.folder.is_intact();
+        let stays = is_intact && self.waits_for_disk() && matches!(self.folder.record, Some(Record::Synced(_)));
+        self.folder.record.take_if(|_| !stays);
+        self.withholds_acks = self.waits_for_disk();
+        self.tell_sync_set(syncset::Input::Loaded { is_intact });
+    }
+
+    /// The files no longer follow the dataset.
+    pub(super) fn close_log(&mut self, now: Mono) {
+        self.write_file(now);
+        (self.log, self.folder.record, self.withholds_acks) = (None, None, self.waits_for_disk());
+    }
+
+    /// Writes the record when it has become true.
+    pub(super) fn tend_record(&mut self) {
+        if self.waits_for_disk() && self.log.is_some() && self.folder.record.is_none() {
+            self.folder.record = Some(Record::Synced(self.end()));
+        }
+        self.withholds_acks &= self.waits_for_disk() && self.folder.record.is_none();
+    }
+
+    pub(super) fn acknowledgeable(&self, applied: Offset) -> Offset {
+        if self.withholds_acks && self.commit_point.is_on() { Offset(0) } else { applied }
+    }
+
+    // ---- the other machines -----------------------------------------------------------------------------
+
+    pub(super) fn tell_sync_set(&mut self, input: syncset::Input) {
+        if self.commit_point.is_on() {
+            self.orders.push_back(input);
+        }
+    }
+
+    pub(super) fn submit_to_lease(&mut self, now: Now, input: lease::Input) {
+        self.lease.handle(now, input);
+        while let Some(output) = self.lease.poll_output() {
+            match output {
+                lease::Output::Hold | lease::Output::Release => self.is_unconfirmed = output == lease::Output::Hold,
+                lease::Output::Remember | lease::Output::Forget => {
+                    self.folder.was_confirmed = output == lease::Output::Remember
+                }
+            }
+        }
+    }
+}
+
+/// The server as the replication part sees it.
+pub(super) struct Moment<'a>(pub(super) &'a mut Data, pub(super) Now);
+
+impl Host for Moment<'_> {
+    fn now(&self) -> Now {
+        self.1
+    }
+
+    fn state(&self) -> State {
+        self.0.state
+    }
+
+    fn backlog(&self) -> Option<Range<Offset>> {
+        self.0.backlog()
+    }
+
+    fn is_closed(&self) -> bool {
+        self.0.commit_point.leadership.closed().is_some()
+    }
+
+    fn acknowledgeable(&self, applied: Offset) -> Offset {
+        self.0.acknowledgeable(applied)
+    }
+
+    fn tell_lease(&mut self, input: lease::Input) {
+        self.0.submit_to_lease(self.1, input);
+    }
+
+    fn tell_sync_set(&mut self, input: syncset::Input) {
+        self.0.tell_sync_set(input);
+    }
+
+    fn tell_commit_point(&mut self, leads: bool) {
+        let (has_changed, end) = (self.0.state.leads() != leads, self.0.end());
+        self.0.commit_point.on_role(leads, has_changed, end, self.1.mono);
+    }
+}

@@ -1,0 +1,273 @@
+//! The hosts with their processes and faults, the clients, and the loop of events.
+
+use quorate_sim::{End, MS, Outcome, Paths};
+use quorate_stdx::Rng;
+
+use crate::Bug;
+use crate::env::{Env, Event, Message, Socket};
+use crate::folder::Folder;
+use crate::sentinel::Watcher;
+use crate::server::Server;
+
+const HOSTS: usize = 20;
+
+/// The way in which a process ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Stop {
+    Clean,
+    Kill,
+    /// The host loses its unsynced data, and answers nothing until its next start.
+    Power,
+}
+
+enum Process {
+    /// None runs, so the folder is free.
+    None(Box<Folder>),
+    Server(Box<Server>),
+    Sentinel(Box<Watcher>),
+}
+
+struct Host {
+    process: Process,
+    started: u64,
+    frozen_until: u64,
+    is_dark: bool,
+}
+
+pub(crate) struct World {
+    pub(crate) env: Env,
+    hosts: Vec<Host>,
+    /// The faults of the network, without those of hosts that have no power.
+    partition: Paths,
+    /// The longest time between two writes.
+    pub(crate) pause: u64,
+    /// Hosts that clients don't know.
+    pub(crate) bystanders: Vec<usize>,
+    /// The time until which clients don't write.
+    pub(crate) quiet_until: u64,
+}
+
+impl World {
+    pub(crate) fn new(dice: Rng, pause: u64, bug: Option<Bug>, is_traced: bool) -> World {
+        let mut env = Env::new(dice, bug, is_traced);
+        env.queue.put(0, Event::Clients);
+        let host = |_| Host { process: Process::None(Box::default()), started: 0, frozen_until: 0, is_dark: false };
+        World {
+            env,
+            hosts: (0..HOSTS).map(host).collect(),
+            partition: Paths::default(),
+            pause,
+            bystanders: Vec::new(),
+            quiet_until: 0,
+        }
+    }
+
+    pub(crate) fn end(mut self, result: Result<(), String>) -> Outcome {
+        (result, self.env.trace.take())
+    }
+
+    pub(crate) fn draw(&mut self, count: usize) -> usize {
+        self.env.dice.below(count as u64) as usize
+    }
+
+    pub(crate) fn pick<T: Copy>(&mut self, items: &[T]) -> T {
+        items[self.draw(items.len())]
+    }
+
+    pub(crate) fn narrate(&mut self, line: impl FnOnce() -> String) {
+        self.env.trace.note(self.env.now, || format!("== {}", line()));
+    }
+
+    // ---- hosts ------------------------------------------------------------------------------------------
+
+    pub(crate) fn server(&self, host: usize) -> Option<&Server> {
+        if let Process::Server(server) = &self.hosts[host].process { Some(server) } else { None }
+    }
+
+    pub(crate) fn sentinel(&self, host: usize) -> Option<&Watcher> {
+        if let Process::Sentinel(watcher) = &self.hosts[host].process { Some(watcher) } else { None }
+    }
+
+    /// A host that has no process, and is not among `taken`.
+    pub(crate) fn free_host(&mut self, taken: &[usize]) -> usize {
+        let is_free = |host: &usize| matches!(self.hosts[*host].process, Process::None(_)) && !taken.contains(host);
+        let free: Vec<usize> = (0..HOSTS).filter(is_free).collect();
+        self.pick(&free)
+    }
+
+    pub(crate) fn folder(&mut self, host: usize) -> &mut Folder {
+        match &mut self.hosts[host].process {
+            Process::None(folder) => folder,
+            Process::Server(server) => server.folder(),
+            Process::Sentinel(watcher) => &mut watcher.folder,
+        }
+    }
+
+    /// Deletes all files of a host but its configuration.
+    pub(crate) fn wipe(&mut self, host: usize) {
+        let folder = self.folder(host);
+        *folder = Folder::new(folder.settings.clone());
+    }
+
+    /// Makes the process of a host the running one.
+    fn enter(&mut self, host: usize) -> (&mut Process, &mut Env) {
+        (self.env.host, self.env.started) = (host, self.hosts[host].started);
+        (&mut self.hosts[host].process, &mut self.env)
+    }
+
+    /// Runs a command at a server; `None` if none runs there.
+    pub(crate) fn at_server<R>(&mut self, host: usize, command: impl FnOnce(&mut Server, &mut Env) -> R) -> Option<R> {
+        let (Process::Server(server), env) = self.enter(host) else { return None };
+        let result = command(server, env);
+        server.settle(env);
+        Some(result)
+    }
+
+    pub(crate) fn at_sentinel(&mut self, host: usize, order: quorate_sentinel::Order) {
+        if let (Process::Sentinel(watcher), env) = self.enter(host) {
+            watcher.handle(env, quorate_sentinel::Input::Ordered { by: 0, order });
+        }
+    }
+
+    /// Does nothing if a process runs.
+    pub(crate) fn start(&mut self, host: usize) {
+        let Process::None(folder) = &mut self.hosts[host].process else { return };
+        let folder = std::mem::take(&mut **folder);
+        // Timers tell processes apart by the time of their start.
+        self.hosts[host].started = self.env.now.max(self.hosts[host].started + 1);
+        self.env.now = self.hosts[host].started;
+        self.set_dark(host, false);
+        let (process, env) = self.enter(host);
+        env.note(|| format!("starts with {:?} as a replica of {:?}", folder.data.read(), folder.settings.replica_of));
+        *process = match folder.sentinel {
+            Some(_) => Process::Sentinel(Box::new(Watcher::start(env, folder))),
+            None => Process::Server(Box::new(Server::start(env, folder))),
+        };
+    }
+
+    pub(crate) fn stop(&mut self, host: usize, how: Stop) {
+        let (process, env) = self.enter(host);
+        env.note(|| format!("stops: {how:?}"));
+        let mut folder = match std::mem::replace(process, Process::None(Box::default())) {
+            Process::None(folder) => *folder,
+            Process::Server(server) => server.stop(env, how),
+            Process::Sentinel(watcher) => watcher.folder,
+        };
+        if how == Stop::Power {
+            folder.data.lose_power();
+            self.set_dark(host, true);
+        }
+        folder.data.sync();
+        (self.hosts[host].process, self.hosts[host].frozen_until) = (Process::None(Box::new(folder)), 0);
+        for (conn, end) in self.env.net.ends_at(host) {
+            self.env.close(conn, end);
+        }
+    }
+
+    pub(crate) fn freeze(&mut self, host: usize, time: u64) {
+        self.narrate(|| format!("host {host} freezes for {} ms", time / MS));
+        self.hosts[host].frozen_until = self.env.now + time;
+    }
+
+    fn set_dark(&mut self, host: usize, is_dark: bool) {
+        if std::mem::replace(&mut self.hosts[host].is_dark, is_dark) != is_dark {
+            self.partition(|_| {});
+        }
+    }
+
+    /// Changes the faults of the network.
+    pub(crate) fn partition(&mut self, change: impl FnOnce(&mut Paths)) {
+        change(&mut self.partition);
+        let mut paths = self.partition.clone();
+        (0..HOSTS).filter(|host| self.hosts[*host].is_dark).for_each(|host| paths.isolate(&[host]));
+        for (conn, from) in self.env.net.reroute(paths) {
+            let at = self.env.now + self.env.net.delay.draw(&mut self.env.dice);
+            self.env.queue.put(at, Event::Deliver { conn, from });
+        }
+    }
+
+    // ---- time -------------------------------------------------------------------------------------------
+
+    /// Lets time pass, and stops at the first violation.
+    pub(crate) fn pass(&mut self, time: u64) -> Result<(), String> {
+        let until = self.env.now + time;
+        while self.env.violation.is_none()
+            && let Some((at, event)) = self.env.queue.pop(until)
+        {
+            self.env.now = self.env.now.max(at);
+            self.happen(event);
+        }
+        self.env.now = until;
+        self.env.violation.take().map_or(Ok(()), Err)
+    }
+
+    /// Lets a random time of at most `longest` pass.
+    pub(crate) fn pass_some(&mut self, longest: u64) -> Result<(), String> {
+        let time = self.env.dice.below(longest);
+        self.pass(time)
+    }
+
+    fn happen(&mut self, event: Event) {
+        let (host, socket) = match event {
+            Event::Clients => return self.on_clients(),
+            Event::Timer { host, .. } => (host, None),
+            Event::Deliver { conn, from } => {
+                let Some(known) = self.env.net.conns.get(&conn) else { return };
+                let socket = Socket { conn, end: from.other(), peer: known.host(from), purpose: known.state };
+                (known.host(socket.end), Some(socket))
+            }
+        };
+        if self.hosts[host].frozen_until > self.env.now {
+            return self.env.queue.put(self.hosts[host].frozen_until, event);
+        }
+        let (process, env) = self.enter(host);
+        match (event, socket, process) {
+            (_, Some(socket), process) => deliver(process, env, socket),
+            (Event::Timer { started, .. }, ..) if started != env.started => {}
+            (Event::Timer { timer, .. }, _, Process::Server(server)) => server.on_timer(env, timer),
+            (_, _, Process::Sentinel(watcher)) => watcher.on_wake(env),
+            _ => {}
+        }
+    }
+
+    fn on_clients(&mut self) {
+        let next = self.env.now + 1 + self.env.dice.below(self.pause);
+        self.env.queue.put(next, Event::Clients);
+        if self.env.now >= self.quiet_until {
+            self.write();
+        }
+    }
+
+    /// Offers a new key to all servers. In a cluster, at most the owner of its slot accepts it.
+    pub(crate) fn write(&mut self) {
+        self.env.ledger.attempts += 1;
+        for host in 0..HOSTS {
+            let key = self.env.ledger.attempts;
+            let is_asked =
+                !self.bystanders.contains(&host) && self.server(host).is_some_and(|server| server.serves(key));
+            if is_asked && self.hosts[host].frozen_until <= self.env.now {
+                self.at_server(host, |server, env| server.write(env, key));
+                // A second primary gets another key.
+                self.env.ledger.attempts += 1;
+            }
+        }
+    }
+}
+
+fn deliver(process: &mut Process, env: &mut Env, socket: Socket) {
+    let Some(message) = env.net.deliver(socket.conn, socket.end.other()) else { return };
+    match (&message, &process) {
+        (Some(Message::Open), Process::None(_)) => {
+            env.send(socket.conn, End::Server, Message::Refused);
+            env.close(socket.conn, End::Server);
+        }
+        (Some(Message::Open), _) => env.send(socket.conn, End::Server, Message::Opened),
+        (None | Some(Message::Refused), _) => env.close(socket.conn, socket.end),
+        _ => {}
+    }
+    match process {
+        Process::None(_) => {}
+        Process::Server(server) => server.on_message(env, socket, message),
+        Process::Sentinel(watcher) => watcher.on_message(env, socket, message),
+    }
+}
