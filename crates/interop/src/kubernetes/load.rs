@@ -1,5 +1,5 @@
-//! A client that writes rising numbers to a few keys. Each write returns the previous number, so the client sees whether an
-//! acknowledged write is lost.
+//! A client that adds rising numbers to a few sets. With each write, it asks whether the set still has its last acknowledged number.
+//! A request that got no answer may run at any later time, but it can neither hide a loss nor look like one.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -9,7 +9,7 @@ use quorate_client::Reply;
 
 use super::lock;
 use crate::await_data;
-use crate::router::{Directory, Limits, Router, error_code, text};
+use crate::router::{Directory, Limits, Router, error_code};
 
 const KEYS: usize = 24;
 const INTERVAL: Duration = Duration::from_millis(40);
@@ -18,7 +18,7 @@ const LIMITS: Limits = Limits { connect: Duration::from_secs(1), reply: Duration
 #[derive(Debug, Default)]
 pub struct Report {
     pub acknowledged: usize,
-    /// A line for each key that had less than its last acknowledged number.
+    /// A line for each key that lacked its last acknowledged number.
     pub lost: Vec<String>,
     /// The longest time in which a write found no server that took it.
     pub longest_wait: Duration,
@@ -67,29 +67,29 @@ impl Load {
 
 fn write(shared: &Weak<Shared>, mut directory: Directory) {
     let mut router = Router::with(directory.clone().into(), LIMITS);
-    let (mut acknowledged, mut index, mut number, mut waited) = ([0; KEYS], 0, 0_u64, Duration::ZERO);
+    let (mut acknowledged, mut index, mut number, mut waited) = ([0_u64; KEYS], 0, 0_u64, Duration::ZERO);
     while let Some(shared) = shared.upgrade() {
         std::thread::park_timeout(INTERVAL);
         let (_turn, begun, key) = (lock(&shared.turn), Instant::now(), format!("key:{index}"));
         number += 1;
-        let request = ["SET", &key, &number.to_string(), "GET"].map(str::to_owned).to_vec();
-        let reply = router.follow(key.as_bytes(), &[request]).map(|mut replies| replies.remove(0));
+        let request = |command: &str, number: u64| vec![command.to_owned(), key.clone(), number.to_string()];
+        let requests = [request("SADD", number), request("SISMEMBER", acknowledged[index])];
+        let replies = router.follow(key.as_bytes(), &requests);
         let mut report = lock(&shared.report);
         waited += begun.elapsed() + INTERVAL;
         report.longest_wait = report.longest_wait.max(waited);
-        let error = match reply {
-            Err(unanswered) => format!("{unanswered:?}"),
-            Ok(error @ Reply::Error(_)) => error_code(&error).unwrap_or_default().to_owned(),
-            Ok(previous) => {
-                let previous = text(previous).and_then(|text| text.parse().ok()).unwrap_or(0);
-                if previous < acknowledged[index] {
-                    report.lost.push(format!("{key} has {previous} instead of {}", acknowledged[index]));
+        let error = match replies.as_deref() {
+            Ok([Reply::Int(_), Reply::Int(is_there)]) => {
+                if *is_there == 0 && acknowledged[index] > 0 {
+                    report.lost.push(format!("{key} lacks {}", acknowledged[index]));
                 }
                 report.acknowledged += 1;
                 (acknowledged[index], waited) = (number, Duration::ZERO);
                 index = (index + 1) % KEYS;
                 continue;
             }
+            Ok(replies) => replies.iter().find_map(error_code).unwrap_or("another reply").to_owned(),
+            Err(unanswered) => format!("{unanswered:?}"),
         };
         if error == "NOAUTH" {
             let mut passwords = lock(&shared.passwords);

@@ -8,6 +8,7 @@
 //! | `CHART_STEPS` | only these steps after the installation, such as `Evict,LoseVolume` |
 //! | `CHART_DNS_SECONDS` | the time for which DNS caches an answer, instead of 30 |
 //! | `CHART_AT_ONCE` | the number of runs at the same time, instead of 4 |
+//! | `QUORATE_MEASURE` | also checks that no planned step holds writes back for long; for an idle machine |
 //! | `QUORATE_RELEASE` | the binary of commit 582cc95, for the runs that upgrade from its chart |
 
 mod steps;

@@ -10,7 +10,7 @@ use quorate_interop::kubernetes::Kubernetes;
 use quorate_interop::kubernetes::load::Load;
 use quorate_interop::kubernetes::release::{NAME, Release};
 use quorate_interop::router::{Discovery, error_code, text, texts};
-use quorate_interop::{assert_in_time, chart};
+use quorate_interop::{assert_in_time, chart, is_measurement};
 use serde_json::{Value, json};
 
 /// The default of the chart.
@@ -189,7 +189,7 @@ impl Operator<'_> {
         // The pods of the old chart have its hooks.
         let is_smooth = ![Step::Upgrade, Step::LoseVolume, Step::Hang, Step::PowerFailure].contains(&step);
         assert!(warnings.is_empty() || [Step::Upgrade, Step::Hang].contains(&step), "{name} {step:?}: {warnings:?}");
-        if is_smooth && self.run.mode != Mode::Replication && !self.run.is_small {
+        if is_smooth && self.run.mode != Mode::Replication && is_measurement() {
             assert_in_time!(report.longest_wait < LONGEST_WAIT, "{name} {step:?} has held writes back: {report:?}");
         }
         format!(
