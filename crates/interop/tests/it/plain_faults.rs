@@ -49,6 +49,8 @@ fn requests_follow_a_handover_and_blocked_clients_stay_blocked() {
     far.send("XREAD BLOCK 0 STREAMS far $");
     assert_eq!(watcher.ask("WATCH w"), "OK");
     await_that("both are blocked", || nodes.figure(0, "blocked_clients") == 2);
+    let mut sentinel = Talk(nodes.node(2).connect());
+    assert!(sentinel.ask("CLIENT SETNAME sentinel-01234567-cmd; CLIENT KILL TYPE normal").starts_with("OK; "));
     count_during(nodes.connect(0), &["x"], |_| {
         count_during(nodes.connect(2), &["y", "z"], |_| {
             assert_eq!(ask(nodes.node(0), &format!("FAILOVER TO 127.0.0.1 {}", nodes.node(1).port())), "OK");
@@ -147,7 +149,9 @@ fn a_busy_script_of_the_primary_is_killed_through_a_replica() {
     let [mut runner, mut other] = [(); 2].map(|()| nodes.connect(1));
     runner.0.push(&["EVAL", "while true do end", "0"]);
     runner.0.flush().unwrap();
-    await_that("the script is busy", || other.ask("GET a").starts_with("BUSY"));
+    await_that("the script is busy", || nodes.node(0).log().contains("Slow script detected"));
+    await_that("its node says so", || ask(nodes.node(0), "PING").starts_with("BUSY"));
+    assert!(other.ask("GET a").starts_with("BUSY"));
     assert_eq!(other.ask("SCRIPT KILL"), "OK");
     assert!(runner.hear().contains("killed"));
 }

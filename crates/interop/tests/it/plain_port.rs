@@ -108,28 +108,24 @@ fn scripts(one: &mut Talk, other: &mut Talk) {
 }
 
 fn messages(one: &mut Talk, other: &mut Talk) {
-    assert_eq!(
-        one.ask("SUBSCRIBE news; PSUBSCRIBE __keyspace@0__:*; SSUBSCRIBE a"),
-        "[subscribe news 1]; [psubscribe __keyspace@0__:* 2]; [ssubscribe a 1]"
-    );
-    await_that("each primary counts the subscriber", || {
-        other.ask("PUBSUB NUMSUB news; PUBSUB SHARDNUMSUB a") == "[news 1]; [a 1]"
-    });
-    assert_eq!((other.ask("PUBLISH news 1"), one.hear()), ("1".into(), "[message news 1]".into()));
-    assert_eq!((other.ask("SPUBLISH a 2"), one.hear()), ("1".into(), "[smessage a 2]".into()));
-    assert_eq!(other.ask("CONFIG SET notify-keyspace-events K$"), "OK");
+    // Messages and subscribers of an earlier check may still be on their way.
+    let news = format!("{{a}}{}", one.ask("CLIENT ID"));
+    let confirmed = one.ask(&format!("SUBSCRIBE {news}; PSUBSCRIBE __keyspace@0__:*; SSUBSCRIBE {news}"));
+    assert_eq!(confirmed, format!("[subscribe {news} 1]; [psubscribe __keyspace@0__:* 2]; [ssubscribe {news} 1]"));
+    let mut hears = |request: String, reply: &str, message: String| {
+        assert_eq!((other.ask(&request), one.hear()), (reply.to_owned(), message));
+    };
+    hears(format!("PUBLISH {news} 1"), "1", format!("[message {news} 1]"));
+    hears(format!("SPUBLISH {news} 2"), "1", format!("[smessage {news} 2]"));
     for key in ["a", "b", "c"] {
-        assert_eq!(
-            (other.ask(&format!("SET {key} 1")), one.hear()),
-            ("OK".into(), format!("[pmessage __keyspace@0__:* __keyspace@0__:{key} set]"))
-        );
+        let event = format!("[pmessage __keyspace@0__:* __keyspace@0__:{key} set]");
+        hears(format!("CONFIG SET notify-keyspace-events K$; SET {key} 1"), "OK; OK", event);
     }
     // No message has come twice.
-    assert_eq!((other.ask("PUBLISH news 3"), one.hear()), ("1".into(), "[message news 3]".into()));
+    hears(format!("PUBSUB NUMSUB {news}; PUBLISH {news} 3"), &format!("[{news} 1]; 1"), format!("[message {news} 3]"));
     assert!(one.ask("SET a 1").starts_with("ERR Can't execute 'set'"));
-    assert_eq!(one.ask("UNSUBSCRIBE"), "[unsubscribe news 1]");
-    await_that("no primary counts it", || other.ask("PUBSUB NUMSUB news") == "[news 0]");
-    assert_eq!(other.ask("CONFIG SET notify-keyspace-events "), "OK");
+    assert_eq!(one.ask("UNSUBSCRIBE"), format!("[unsubscribe {news} 1]"));
+    assert_eq!(other.ask(&format!("PUBLISH {news} 4; CONFIG SET notify-keyspace-events ")), "0; OK");
 }
 
 fn tracking(one: &mut Talk, other: &mut Talk) {

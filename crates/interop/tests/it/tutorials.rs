@@ -74,7 +74,7 @@ fn require_success(page: &str, output: &Output) {
 /// The tutorials run one after the other. Otherwise one could take a port that another has just found free.
 #[test]
 fn the_tutorials_work_as_they_are_written() {
-    for page in ["replication.md", "sentinel.md", "cluster.md", "redlock.md", "durable.md"] {
+    for page in ["replication.md", "sentinel.md", "cluster.md", "redlock.md", "durable.md", "plain.md"] {
         let Some(text) = read(&format!("tutorials/{page}")) else { return };
         require_success(page, &follow(&text, ":").1);
     }

@@ -14,12 +14,14 @@ use crate::data::request::call::Cx;
 /// exclusive access.
 fn each(cx: &mut Cx<'_, '_>, filter: &Filter<'_>, mut work: impl FnMut(&Arc<Client>, &mut Session)) {
     let (now, is_plain) = (cx.now, cx.session.plain.is_some());
+    // A Sentinel closes clients so that they look for the new primary. Those of the plain port need not.
+    let sees_fronts = is_plain || !cx.session.observes;
     let clients: Vec<Arc<Client>> = cx.data.clients.lock().values().cloned().collect();
     let mut everyone = cx.everyone();
     for client in clients {
         let mut session = everyone.session(&client);
         // The plain port knows only its own clients. A guest is a part of one of them.
-        let is_known = session.front().is_some() || (!is_plain && session.guest().is_none());
+        let is_known = if session.front().is_some() { sees_fronts } else { !is_plain && session.guest().is_none() };
         if is_known && filter.applies(&client, &session, now) {
             work(&client, &mut session);
         }

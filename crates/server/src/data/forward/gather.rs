@@ -168,6 +168,8 @@ impl Gateway<'_> {
     /// Returns the number of the guest.
     fn send_part(&mut self, gather: &Gather, link: usize) -> u64 {
         let number = self.guest_at(link).number;
+        let guest = self.front.guests.iter_mut().find(|guest| guest.number == number);
+        guest.into_iter().for_each(|guest| guest.has_written |= gather.kind == GatherKind::Write);
         let batch = Batch {
             is_for_any_node: gather.kind == GatherKind::Nodes,
             written: if link == OWN { self.session.written.0 } else { 0 },
