@@ -67,7 +67,8 @@ spec:
       containers:
         - name: haproxy
           {{- include "quorate.container" (dict "root" . "image" .Values.routerImage) | nindent 10 }}
-          command: [haproxy, -db, -f, /etc/quorate/haproxy.cfg]
+          # As the first process of a container, only a master process obeys SIGTERM.
+          command: [haproxy, -W, -db, -f, /etc/quorate/haproxy.cfg]
           env:
             - { name: SERVERS, value: {{ include "quorate.nodes" . }} }
             - { name: POD_IP, valueFrom: { fieldRef: { fieldPath: status.podIP } } }
