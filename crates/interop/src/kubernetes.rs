@@ -1,8 +1,7 @@
 //! Runs the real control plane of Kubernetes, and the pods that it schedules.
 //!
-//! | real | ours |
-//! | --- | --- |
-//! | etcd, the API server, the controller manager and the scheduler (`control_plane`); Helm and kubectl | the kubelet (`kubelet`, `pod`, `container`), the network, a DNS with a cache, and the proxy for Services |
+//! Helm, kubectl, etcd, the API server, the controller manager and the scheduler are real (`control_plane`). The kubelet (`kubelet`,
+//! `pod`, `container`), the `network`, a `dns` with a cache and the `proxy` for Services are ours.
 //!
 //! Everything listens within network namespaces without names, which end with the last thread and process that use them. `release`
 //! operates the chart there, and `load` writes to it meanwhile.
