@@ -189,9 +189,7 @@ fn pfmerge(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         if is_dense {
             hll::make_dense(bytes)?;
         }
-        for (index, value) in registers.iter().enumerate().filter(|(_, value)| **value > 0) {
-            hll::raise(bytes, index, *value, sparse_max)?;
-        }
+        hll::store(bytes, &registers, sparse_max)?;
         hll::forget_count(bytes);
         Ok::<_, Corrupt>(())
     })?;

@@ -23,6 +23,8 @@
 //! Clients can write any bytes (SET, RESTORE). Bytes that contradict themselves are [`Corrupt`] and never cause a
 //! panic.
 
+use crate::vector;
+
 pub const REGISTERS: usize = 1 << INDEX_BITS;
 const INDEX_BITS: u32 = 14;
 /// Bits of a hash that show the run of zeros.
@@ -117,28 +119,36 @@ pub fn merge(registers: &mut Registers, bytes: &[u8]) -> Result<(), Corrupt> {
             registers[at..at + run.len].iter_mut().for_each(|register| *register = run.value.max(*register));
         });
     }
-    for (index, register) in registers.iter_mut().enumerate() {
-        *register = dense_register(&bytes[HEADER..], index).max(*register);
+    vector::raise_to_packed(registers, &bytes[HEADER..]);
+    Ok(())
+}
+
+/// Sets the registers of `bytes`, none of which may be higher than its new value. See [`add`] for `sparse_max`.
+pub fn store(bytes: &mut Vec<u8>, registers: &Registers, sparse_max: usize) -> Result<(), Corrupt> {
+    for (index, value) in registers.iter().enumerate().filter(|(_, value)| **value > 0) {
+        if !is_sparse(bytes) {
+            vector::pack(registers, &mut bytes[HEADER..]);
+            break;
+        }
+        raise(bytes, index, *value, sparse_max)?;
     }
     Ok(())
 }
 
 /// Estimates the number of different elements.
 pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
-    let mut histogram = Histogram::default();
-    if is_sparse(bytes) {
-        for_each_run(bytes, |_, run| histogram.0[usize::from(run.value)] += run.len as u32)?;
-    } else {
-        (0..REGISTERS).for_each(|index| histogram.take(dense_register(&bytes[HEADER..], index)));
+    if !is_sparse(bytes) {
+        let mut registers = [0; REGISTERS];
+        return merge(&mut registers, bytes).map(|()| count_registers(&registers));
     }
+    let mut histogram = Histogram([0; 1 << REGISTER_BITS]);
+    for_each_run(bytes, |_, run| histogram.0[usize::from(run.value)] += run.len as u32)?;
     Ok(histogram.estimate())
 }
 
 /// Like [`count`], but for merged registers.
 pub fn count_registers(registers: &Registers) -> u64 {
-    let mut histogram = Histogram::default();
-    registers.iter().for_each(|register| histogram.take(*register));
-    histogram.estimate()
+    Histogram(vector::histogram(registers)).estimate()
 }
 
 /// Converts a sparse HyperLogLog to the dense form.
@@ -296,17 +306,7 @@ fn join_values(bytes: &mut Vec<u8>, mut at: usize) {
 /// The number of registers for each value.
 struct Histogram([u32; 1 << REGISTER_BITS]);
 
-impl Default for Histogram {
-    fn default() -> Histogram {
-        Histogram([0; 1 << REGISTER_BITS])
-    }
-}
-
 impl Histogram {
-    fn take(&mut self, value: u8) {
-        self.0[usize::from(value)] += 1;
-    }
-
     fn estimate(&self) -> u64 {
         // 1 / (2 ln 2)
         const ALPHA: f64 = 0.721_347_520_444_481_7;

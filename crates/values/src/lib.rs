@@ -17,6 +17,7 @@ mod small_map;
 pub mod stream;
 pub mod thin;
 mod value;
+pub mod vector;
 mod zset;
 
 pub use glob::{Case, glob_is_literal, glob_matches};

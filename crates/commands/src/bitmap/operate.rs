@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use quorate_values::ValueRef;
+use quorate_values::vector::{self, Bitwise};
 
 use super::BITMAP;
 use crate::exec::as_str;
@@ -65,34 +66,32 @@ impl Operation {
 
     /// Combines strings of at most `len` bytes. Missing bytes count as 0.
     fn apply(self, sources: &[Cow<'_, [u8]>], len: usize) -> Vec<u8> {
-        let and = |own: u8, other: u8| own & other;
-        let or = |own: u8, other: u8| own | other;
-        let and_not = |own: u8, other: u8| own & !other;
+        let with_first = |operation| {
+            let mut result = combine(&sources[1..], len, Bitwise::Or);
+            fold(&mut result, &sources[0], operation);
+            result
+        };
         match self {
-            Operation::And => combine(sources, len, and),
-            Operation::Or => combine(sources, len, or),
-            Operation::Xor => combine(sources, len, |own, other| own ^ other),
-            Operation::Not => sources[0].iter().map(|byte| !byte).collect(),
-            Operation::Diff => combine(sources, len, and_not),
-            Operation::Diff1 => {
-                let mut result = combine(&sources[1..], len, or);
-                fold(&mut result, &sources[0], and_not);
+            Operation::And => combine(sources, len, Bitwise::And),
+            Operation::Or => combine(sources, len, Bitwise::Or),
+            Operation::Xor => combine(sources, len, Bitwise::Xor),
+            Operation::Not => {
+                let mut result = vec![0xff; len];
+                fold(&mut result, &sources[0], Bitwise::Xor);
                 result
             }
-            Operation::AndOr => {
-                let mut result = combine(&sources[1..], len, or);
-                fold(&mut result, &sources[0], and);
-                result
-            }
+            Operation::Diff => combine(sources, len, Bitwise::AndNot),
+            Operation::Diff1 => with_first(Bitwise::AndNot),
+            Operation::AndOr => with_first(Bitwise::And),
             Operation::One => {
                 let (mut any, mut several) = (vec![0_u8; len], vec![0_u8; len]);
                 for source in sources {
-                    for ((any, several), byte) in any.iter_mut().zip(&mut several).zip(source.iter()) {
-                        *several |= *any & *byte;
-                        *any |= *byte;
-                    }
+                    let mut again = source.to_vec();
+                    vector::combine(&mut again, &any, Bitwise::And);
+                    vector::combine(&mut several, &again, Bitwise::Or);
+                    vector::combine(&mut any, source, Bitwise::Or);
                 }
-                fold(&mut any, &several, and_not);
+                fold(&mut any, &several, Bitwise::AndNot);
                 any
             }
         }
@@ -100,19 +99,20 @@ impl Operation {
 }
 
 /// Combines all strings in order.
-fn combine(sources: &[Cow<'_, [u8]>], len: usize, step: impl Fn(u8, u8) -> u8) -> Vec<u8> {
+fn combine(sources: &[Cow<'_, [u8]>], len: usize, operation: Bitwise) -> Vec<u8> {
     let mut result = Vec::with_capacity(len);
     result.extend_from_slice(&sources[0]);
     result.resize(len, 0);
-    sources[1..].iter().for_each(|source| fold(&mut result, source, &step));
+    sources[1..].iter().for_each(|source| fold(&mut result, source, operation));
     result
 }
 
 /// Combines `more` into `result`, which must be at least as long.
-fn fold(result: &mut [u8], more: &[u8], step: impl Fn(u8, u8) -> u8) {
-    let (head, tail) = result.split_at_mut(more.len());
-    head.iter_mut().zip(more).for_each(|(own, other)| *own = step(*own, *other));
-    tail.iter_mut().for_each(|own| *own = step(*own, 0));
+fn fold(result: &mut [u8], more: &[u8], operation: Bitwise) {
+    vector::combine(result, more, operation);
+    if operation == Bitwise::And {
+        result[more.len()..].fill(0);
+    }
 }
 
 fn bitop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {

@@ -1,5 +1,7 @@
 //! BITCOUNT and BITPOS: count the bits that are set, and find the first bit that is set or clear.
 
+use quorate_values::vector;
+
 use super::{BITMAP, Range};
 use crate::exec::as_str;
 use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
@@ -44,10 +46,7 @@ fn count(bytes: &[u8], from: usize, to: usize) -> usize {
     if first == last {
         return ones(first);
     }
-    let words = bytes[first + 1..last].chunks_exact(8);
-    let rest: usize = words.remainder().iter().map(|byte| byte.count_ones() as usize).sum();
-    let whole: usize = words.map(|word| word.try_into().map_or(0, u64::from_ne_bytes).count_ones() as usize).sum();
-    ones(first) + whole + rest + ones(last)
+    ones(first) + vector::count_ones(&bytes[first + 1..last]) + ones(last)
 }
 
 fn bitcount(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
@@ -71,7 +70,7 @@ fn find(bytes: &[u8], wanted: bool, from: usize, to: usize) -> Option<usize> {
         }
         byte += 1;
         let rest = &bytes[byte..to.div_ceil(8).max(byte)];
-        byte += rest.chunks_exact(8).take_while(|word| word.iter().all(|byte| *byte == dull)).count() * 8;
+        byte += vector::run_len(rest, dull);
     }
     None
 }

@@ -1,0 +1,154 @@
+//! Loops over long strings of bytes, for bitmaps and HyperLogLogs.
+//!
+//! If the processor has AVX2, `avx2.rs` takes the whole vectors at the start. The portable code here takes the rest, or everything.
+
+#[cfg(target_arch = "x86_64")]
+mod avx2;
+
+/// Calls a function of `avx2.rs` if the processor can run it. Otherwise the result says that no byte was done.
+macro_rules! with_avx2 {
+    ($name:ident($($argument:expr),*)) => {
+        'done: {
+            #[cfg(target_arch = "x86_64")]
+            if std::is_x86_feature_detected!("avx2") {
+                // SAFETY: the processor has the instructions, as was just checked.
+                break 'done unsafe { avx2::$name($($argument),*) };
+            }
+            Default::default()
+        }
+    };
+}
+
+/// A bitwise operation on two bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Bitwise {
+    And,
+    Or,
+    Xor,
+    /// The bits of the first byte that the second lacks.
+    AndNot,
+}
+
+/// The number of bits that are set.
+pub fn count_ones(bytes: &[u8]) -> usize {
+    let (done, ones): (usize, usize) = with_avx2!(count_ones(bytes));
+    let (words, rest) = bytes[done..].as_chunks::<8>();
+    let words = words.iter().map(|word| u64::from_ne_bytes(*word)).chain(rest.iter().map(|byte| u64::from(*byte)));
+    ones + words.map(|word| word.count_ones() as usize).sum::<usize>()
+}
+
+/// The number of bytes at the start that equal `byte`.
+pub fn run_len(bytes: &[u8], byte: u8) -> usize {
+    let mut done: usize = with_avx2!(run_len(bytes, byte));
+    done += 8 * bytes[done..].as_chunks().0.iter().take_while(|word| **word == [byte; 8]).count();
+    done + bytes[done..].iter().take_while(|own| **own == byte).count()
+}
+
+/// Combines each byte of `own` with that of `other`, as far as both reach.
+pub fn combine(own: &mut [u8], other: &[u8], operation: Bitwise) {
+    let done: usize = with_avx2!(combine(own, other, operation));
+    let pairs = own[done..].iter_mut().zip(&other[done..]);
+    match operation {
+        Bitwise::And => pairs.for_each(|(own, other)| *own &= other),
+        Bitwise::Or => pairs.for_each(|(own, other)| *own |= other),
+        Bitwise::Xor => pairs.for_each(|(own, other)| *own ^= other),
+        Bitwise::AndNot => pairs.for_each(|(own, other)| *own &= !other),
+    }
+}
+
+/// Raises each of `values` to its counterpart in `packed`. Three bytes of that hold four values of 6 bits, from the lowest bit on.
+pub(crate) fn raise_to_packed(values: &mut [u8], packed: &[u8]) {
+    let done: usize = with_avx2!(raise_to_packed(values, packed));
+    let fours = values[done..].as_chunks_mut::<4>().0;
+    for (four, [low, middle, high]) in fours.iter_mut().zip(packed[done / 4 * 3..].as_chunks().0) {
+        let bits = u32::from_le_bytes([*low, *middle, *high, 0]);
+        *four = std::array::from_fn(|index| four[index].max((bits >> (6 * index)) as u8 & 0x3f));
+    }
+}
+
+/// Writes values below 64 in the form that [`raise_to_packed`] reads.
+pub(crate) fn pack(values: &[u8], packed: &mut [u8]) {
+    for (four, three) in values.as_chunks().0.iter().zip(packed.as_chunks_mut().0) {
+        let bytes = u32::from_le_bytes(*four);
+        let bits = bytes & 0x3f | bytes >> 2 & 0xfc0 | bytes >> 4 & 0x3_f000 | bytes >> 6 & 0xfc_0000;
+        let [low, middle, high, _] = bits.to_le_bytes();
+        *three = [low, middle, high];
+    }
+}
+
+/// Counts how often each value occurs.
+///
+/// # Panics
+/// If a value is 64 or more.
+pub(crate) fn histogram(values: &[u8]) -> [u32; 64] {
+    let mut counts = [0; 64];
+    let done: usize = with_avx2!(histogram(values, &mut counts));
+    values[done..].iter().for_each(|value| counts[usize::from(*value)] += 1);
+    counts
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::Rng;
+
+    use super::*;
+
+    /// Strings with lengths on both sides of each block size. Those below a vector run the portable code alone.
+    fn drawn(below: u64) -> impl Iterator<Item = Vec<u8>> {
+        let lengths = (0..70).chain([127, 128, 129, 991, 992, 993, 1023, 1024, 1025, 2100, 16384]);
+        lengths.map(move |len| {
+            let mut rng = Rng::new(len);
+            (0..len).map(|_| rng.below(below) as u8).collect()
+        })
+    }
+
+    #[test]
+    fn bits_are_counted_also_if_all_are_set() {
+        for bytes in drawn(256) {
+            assert_eq!(count_ones(&bytes), bytes.iter().map(|byte| byte.count_ones() as usize).sum());
+            assert_eq!(count_ones(&vec![0xff; bytes.len()]), 8 * bytes.len());
+        }
+    }
+
+    #[test]
+    fn a_run_ends_at_the_first_other_byte() {
+        for (byte, end) in [0, 0xff].into_iter().flat_map(|byte| (0..=300).map(move |end| (byte, end))) {
+            let bytes: Vec<u8> = (0..300).map(|at| if at == end { byte ^ 0x10 } else { byte }).collect();
+            assert_eq!(run_len(&bytes, byte), end);
+        }
+    }
+
+    #[test]
+    fn bytes_are_combined_as_far_as_both_strings_reach() {
+        for (own, other) in drawn(256).zip(drawn(256).skip(40).chain(drawn(256))) {
+            for (index, operation) in [Bitwise::And, Bitwise::Or, Bitwise::Xor, Bitwise::AndNot].into_iter().enumerate()
+            {
+                let of = |at: usize| {
+                    other.get(at).map_or(own[at], |b| [own[at] & b, own[at] | b, own[at] ^ b, own[at] & !b][index])
+                };
+                let mut result = own.clone();
+                combine(&mut result, &other, operation);
+                assert_eq!(result, (0..own.len()).map(of).collect::<Vec<_>>(), "{operation:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn packed_values_raise_others() {
+        for values in drawn(64).filter(|values| values.len() % 4 == 0) {
+            let mut packed = vec![0; values.len() / 4 * 3];
+            pack(&values, &mut packed);
+            let mut raised = vec![20; values.len()];
+            raise_to_packed(&mut raised, &packed);
+            assert_eq!(raised, values.iter().map(|value| *value.max(&20)).collect::<Vec<_>>());
+        }
+    }
+
+    #[test]
+    fn each_value_is_counted() {
+        for values in [1, 3, 64].into_iter().flat_map(drawn) {
+            let count = |wanted: usize| values.iter().filter(|value| usize::from(**value) == wanted).count() as u32;
+            assert_eq!(histogram(&values), std::array::from_fn(count));
+        }
+    }
+}

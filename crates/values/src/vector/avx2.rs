@@ -1,0 +1,141 @@
+//! The loops of `vector.rs` for vectors of 32 bytes. Each returns the number of bytes that it has done.
+
+use std::arch::x86_64::{
+    __m256i, _mm256_add_epi8, _mm256_add_epi64, _mm256_and_si256, _mm256_andnot_si256, _mm256_cmpeq_epi8,
+    _mm256_max_epu8, _mm256_min_epu8, _mm256_or_si256, _mm256_permutevar8x32_epi32, _mm256_sad_epu8, _mm256_set1_epi8,
+    _mm256_set1_epi32, _mm256_setr_epi32, _mm256_setzero_si256, _mm256_shuffle_epi8, _mm256_slli_epi32,
+    _mm256_srli_epi16, _mm256_sub_epi8, _mm256_testz_si256, _mm256_xor_si256,
+};
+
+use super::Bitwise;
+
+const LANES: usize = 32;
+
+#[inline(always)]
+fn load(bytes: &[u8; LANES]) -> __m256i {
+    // SAFETY: both types have 32 bytes, and any bits are valid in both.
+    unsafe { std::mem::transmute(*bytes) }
+}
+
+#[inline(always)]
+fn bytes_of(vector: __m256i) -> [u8; LANES] {
+    // SAFETY: as in `load`.
+    unsafe { std::mem::transmute(vector) }
+}
+
+/// The sum of four words.
+#[inline(always)]
+fn sum(words: __m256i) -> u64 {
+    bytes_of(words).as_chunks().0.iter().map(|word| u64::from_ne_bytes(*word)).sum()
+}
+
+/// The same table of 16 bytes in both halves, since a shuffle stays within each half.
+const fn twice(half: [u8; LANES / 2]) -> [u8; LANES] {
+    let mut table = [0; LANES];
+    let (low, high) = table.split_at_mut(LANES / 2);
+    low.copy_from_slice(&half);
+    high.copy_from_slice(&half);
+    table
+}
+
+/// Also returns the number of bits that are set. A table gives it for each half of a byte (Muła's method).
+#[target_feature(enable = "avx2")]
+pub(super) fn count_ones(bytes: &[u8]) -> (usize, usize) {
+    const ONES: [u8; LANES] = twice([0, 1, 1, 2, 1, 2, 2, 3, 1, 2, 2, 3, 2, 3, 3, 4]);
+    // A lane of one byte can sum this many counts.
+    const BLOCK: usize = 255 / 8;
+    let (table, nibble, zero) = (load(&ONES), _mm256_set1_epi8(0xf), _mm256_setzero_si256());
+    let (vectors, mut total) = (bytes.as_chunks::<LANES>().0, zero);
+    for block in vectors.chunks(BLOCK) {
+        let mut counts = zero;
+        for vector in block {
+            let vector = load(vector);
+            let low = _mm256_shuffle_epi8(table, _mm256_and_si256(vector, nibble));
+            let high = _mm256_shuffle_epi8(table, _mm256_and_si256(_mm256_srli_epi16::<4>(vector), nibble));
+            counts = _mm256_add_epi8(counts, _mm256_add_epi8(low, high));
+        }
+        total = _mm256_add_epi64(total, _mm256_sad_epu8(counts, zero));
+    }
+    (vectors.len() * LANES, sum(total) as usize)
+}
+
+/// Stops in front of the four vectors in which the run ends.
+#[target_feature(enable = "avx2")]
+pub(super) fn run_len(bytes: &[u8], byte: u8) -> usize {
+    let (wanted, mut done) = (_mm256_set1_epi8(byte.cast_signed()), 0);
+    for [a, b, c, d] in bytes.as_chunks::<LANES>().0.as_chunks().0 {
+        let first = _mm256_or_si256(_mm256_xor_si256(load(a), wanted), _mm256_xor_si256(load(b), wanted));
+        let second = _mm256_or_si256(_mm256_xor_si256(load(c), wanted), _mm256_xor_si256(load(d), wanted));
+        let differing = _mm256_or_si256(first, second);
+        if _mm256_testz_si256(differing, differing) == 0 {
+            break;
+        }
+        done += 4 * LANES;
+    }
+    done
+}
+
+#[target_feature(enable = "avx2")]
+pub(super) fn combine(own: &mut [u8], other: &[u8], operation: Bitwise) -> usize {
+    let done = own.len().min(other.len()) / LANES * LANES;
+    let pairs = own.as_chunks_mut::<LANES>().0.iter_mut().zip(other.as_chunks::<LANES>().0);
+    // Each arm is a loop without a branch.
+    macro_rules! each {
+        ($instruction:ident) => {
+            for (own, other) in pairs {
+                *own = bytes_of($instruction(load(other), load(own)));
+            }
+        };
+    }
+    match operation {
+        Bitwise::And => each!(_mm256_and_si256),
+        Bitwise::Or => each!(_mm256_or_si256),
+        Bitwise::Xor => each!(_mm256_xor_si256),
+        Bitwise::AndNot => each!(_mm256_andnot_si256),
+    }
+    done
+}
+
+/// Returns the number of values. A step reads 32 packed bytes and uses 24, so the last ones are left.
+#[target_feature(enable = "avx2")]
+pub(super) fn raise_to_packed(values: &mut [u8], mut packed: &[u8]) -> usize {
+    // Each word gets three bytes. Its fourth one is masked out below.
+    const SPREAD: [u8; LANES] = twice([0, 1, 2, 0, 3, 4, 5, 0, 6, 7, 8, 0, 9, 10, 11, 0]);
+    let (halves, spread, mut done) = (_mm256_setr_epi32(0, 1, 2, 0, 3, 4, 5, 0), load(&SPREAD), 0);
+    for values in values.as_chunks_mut::<LANES>().0 {
+        let Some(next) = packed.first_chunk() else { break };
+        let bits = _mm256_shuffle_epi8(_mm256_permutevar8x32_epi32(load(next), halves), spread);
+        let first = _mm256_and_si256(bits, _mm256_set1_epi32(0x3f));
+        let second = _mm256_and_si256(_mm256_slli_epi32::<2>(bits), _mm256_set1_epi32(0x3f00));
+        let third = _mm256_and_si256(_mm256_slli_epi32::<4>(bits), _mm256_set1_epi32(0x3f_0000));
+        let fourth = _mm256_and_si256(_mm256_slli_epi32::<6>(bits), _mm256_set1_epi32(0x3f00_0000));
+        let unpacked = _mm256_or_si256(_mm256_or_si256(first, second), _mm256_or_si256(third, fourth));
+        *values = bytes_of(_mm256_max_epu8(load(values), unpacked));
+        (packed, done) = (&packed[LANES / 4 * 3..], done + LANES);
+    }
+    done
+}
+
+/// The registers of a HyperLogLog span a small range. So a comparison with each value in it is quicker than increments in memory.
+#[target_feature(enable = "avx2")]
+pub(super) fn histogram(values: &[u8], counts: &mut [u32; 64]) -> usize {
+    // The vectors of a block fit into the processor's registers or its first cache.
+    const BLOCK: usize = 32;
+    let (blocks, zero) = (values.as_chunks::<LANES>().0.as_chunks::<BLOCK>().0, _mm256_setzero_si256());
+    for block in blocks {
+        let (mut least, mut most) = (load(&block[0]), zero);
+        for vector in block {
+            (least, most) = (_mm256_min_epu8(least, load(vector)), _mm256_max_epu8(most, load(vector)));
+        }
+        let least = bytes_of(least).into_iter().fold(u8::MAX, u8::min);
+        for value in least..=bytes_of(most).into_iter().fold(0, u8::max) {
+            let (wanted, mut equal) = (_mm256_set1_epi8(value.cast_signed()), zero);
+            for vector in block {
+                // An equal lane is -1.
+                equal = _mm256_sub_epi8(equal, _mm256_cmpeq_epi8(load(vector), wanted));
+            }
+            counts[usize::from(value)] += sum(_mm256_sad_epu8(equal, zero)) as u32;
+        }
+    }
+    blocks.len() * BLOCK * LANES
+}
