@@ -3,6 +3,8 @@
 //! All requests of a case have the same length. So a batch is encoded once. Before each send, only the digits that differ are
 //! overwritten: the number of a key or a member, or a score. The load generator never allocates memory and hardly computes.
 
+mod families;
+
 use std::fmt;
 use std::str::FromStr;
 
@@ -172,7 +174,7 @@ const ZADD: Case = Case {
 /// A plain SET at pipeline 16. Other measurements use it as their write load.
 pub(super) static SET_P16: Case = Case { name: "set-p16", ..SET };
 
-/// Every throughput case, in the order of the report.
+/// The most common requests, in the order of the report.
 pub(super) static CASES: &[Case] = &[
     Case { name: "get", pipeline: 1, ..GET },
     Case { name: "set", pipeline: 1, ..SET },
@@ -320,10 +322,15 @@ pub(super) static CASES: &[Case] = &[
     Case { name: "set-always", pipeline: 1, directives: Append::Always.arguments(), ..SET },
 ];
 
+/// Every throughput case, in the order of the report.
+pub(super) fn all() -> impl Iterator<Item = &'static Case> {
+    CASES.iter().chain(families::FAMILIES)
+}
+
 /// Finds a case by name. The error lists all names.
 pub(super) fn find(name: &str) -> Result<&'static Case> {
-    CASES.iter().find(|case| case.name == name).with_context(|| {
-        let names: Vec<&str> = CASES.iter().map(|case| case.name).collect();
+    all().find(|case| case.name == name).with_context(|| {
+        let names: Vec<&str> = all().map(|case| case.name).collect();
         format!("there is no throughput case {name:?}; choose one of {}", names.join(", "))
     })
 }
@@ -640,7 +647,7 @@ mod tests {
 
     #[test]
     fn case_names_are_unique() {
-        for case in CASES {
+        for case in all() {
             assert!(std::ptr::eq(find(case.name).unwrap(), case), "{}", case.name);
         }
     }

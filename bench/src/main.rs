@@ -51,7 +51,6 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
 
-use self::cases::CASES;
 use self::disturbances::Disturbance;
 use self::options::{Append, Binaries, Effort, Options, ProfileOptions};
 use self::report::Report;
@@ -87,7 +86,7 @@ fn main() -> ExitCode {
 fn compare(args: &[String]) -> Result<()> {
     let options = Options::parse_from(args);
     if options.list {
-        for case in CASES {
+        for case in cases::all() {
             println!("{:<27} CPU time per request, pipeline {}", case.name, case.pipeline);
         }
         for (name, what) in SCENARIOS {
@@ -148,7 +147,7 @@ fn takes_part(kind: Kind, scenario: &str) -> bool {
 fn measure(options: &Options, report: &mut Report) -> Result<()> {
     let (mut kinds, effort) = (options.kinds(), options.effort()?);
     let wanted = |name: &str| options.cases.is_empty() || options.cases.iter().any(|case| case == name);
-    let cases: Vec<_> = CASES.iter().filter(|case| wanted(case.name)).collect();
+    let cases: Vec<_> = cases::all().filter(|case| wanted(case.name)).collect();
     let scenarios: Vec<&str> = SCENARIOS.iter().map(|scenario| scenario.0).filter(|name| wanted(name)).collect();
     kinds.retain(|&kind| {
         cases.iter().any(|case| case.suits(kind)) || scenarios.iter().any(|scenario| takes_part(kind, scenario))

@@ -111,7 +111,27 @@ impl Report {
             let _ = writeln!(text, "\n{LEGEND}\n");
             text.push_str(&table(lines, 1));
         }
+        text.extend(self.summary());
         text
+    }
+
+    /// Our CPU time in all cases, relative to the better one of Valkey and Redis in each. `None` for fewer than two cases.
+    fn summary(&self) -> Option<String> {
+        let against_best = |row: &Row| {
+            let ratios = [Kind::Valkey, Kind::Redis].into_iter().filter_map(|peer| self.ratio(row, peer));
+            Some((ratios.map(|ratio| ratio.median()).reduce(f64::max)?, row.case))
+        };
+        let ratios: Vec<(f64, &str)> =
+            self.rows.iter().filter(|row| row.kind == Kind::Quorate).filter_map(against_best).collect();
+        let (worst, case) =
+            ratios.iter().max_by(|one, other| one.0.total_cmp(&other.0)).filter(|_| ratios.len() > 1)?;
+        let mean = (ratios.iter().map(|(ratio, _)| ratio.ln()).sum::<f64>() / ratios.len() as f64).exp();
+        let slower = ratios.iter().filter(|(ratio, _)| *ratio > 1.0).count();
+        Some(format!(
+            "\nAgainst the better of Valkey and Redis: geometric mean {mean:.2}, slower in {slower} of {} cases, at worst {worst:.2} \
+             ({case})\n",
+            ratios.len()
+        ))
     }
 
     fn throughput(&self) -> Vec<Vec<String>> {
@@ -360,6 +380,17 @@ mod tests {
              | ---- | ----: | ----: | ------: | -----: |\n\
              | get  |  0.15 |  0.45 |         |        |\n"
         );
+    }
+
+    #[test]
+    fn the_summary_compares_each_case_with_the_better_peer() {
+        let case = |case, cpu: [f64; 3]| {
+            let kinds = [Kind::Valkey, Kind::Redis, Kind::Quorate].into_iter().zip(cpu);
+            kinds.map(move |(kind, cpu)| Row { case, ..row(kind, [cpu, cpu]) })
+        };
+        let rows = case("get", [800.0, 900.0, 100.0]).chain(case("info", [300.0, 100.0, 200.0])).collect();
+        let summary = Report { rows, ..Report::default() }.summary().unwrap();
+        assert!(summary.ends_with("geometric mean 0.50, slower in 1 of 2 cases, at worst 2.00 (info)\n"), "{summary}");
     }
 
     #[test]
