@@ -120,6 +120,25 @@ fn values_above_the_limit_of_an_argument_move_while_clients_change_them() {
 }
 
 #[test]
+fn a_script_loses_no_write_to_a_key_that_it_does_not_declare() {
+    let cluster = Joined::form(2, TWO);
+    let (source, target) = source_and_target(&cluster);
+    let mut client = cluster.running[&source].connect();
+    let mut count = move || match client.call(&["EVAL", "return redis.call('INCR', '{t}count')", "0"]).unwrap() {
+        Reply::Int(count) => Some(count),
+        _ => None,
+    };
+    let first = count().unwrap();
+    let acknowledged = std::thread::scope(|scope| {
+        let load = scope.spawn(|| (0..1_000_000).map_while(|_| count()).last());
+        migrate(&cluster, source, target);
+        load.join().unwrap().unwrap_or(first)
+    });
+    await_that("the target serves the slot", || cluster.ask(target, "EXISTS {t}") == "0");
+    assert_eq!(cluster.ask(target, "GET {t}count"), acknowledged.to_string());
+}
+
+#[test]
 fn functions_move_with_the_slots_and_replace_none_of_the_target() {
     let cluster = Joined::form(2, TWO);
     let (source, target) = source_and_target(&cluster);

@@ -124,6 +124,10 @@ pub const ONE_DATABASE: CommandError =
 
 /// Routes a client's request by the slot map. Clears the client's ASKING flag.
 pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Command, args: Args<'_>) -> Verdict {
+    // A script may use keys that it doesn't declare, and can't wait once it has begun.
+    if routing.map.holds_any() && runs_script(session, command) {
+        return Verdict::Held;
+    }
     let spec = command.spec;
     let was_asking = session.asking;
     let asking = was_asking || spec.flags.has(Flags::ASKING);
@@ -180,6 +184,20 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
     // A request that waits is routed again.
     session.asking |= was_asking && matches!(verdict, Verdict::Held);
     verdict
+}
+
+/// Whether a request is a script or a function, or an EXEC with one.
+#[cold]
+fn runs_script(session: &Session, command: &Command) -> bool {
+    let is_script = |command: &Command| {
+        matches!(command.spec.name, "eval" | "evalsha" | "fcall" | "eval_ro" | "evalsha_ro" | "fcall_ro")
+    };
+    match &session.transaction {
+        Some(transaction) => {
+            command.spec.name == "exec" && transaction.queue.iter().any(|queued| is_script(queued.command))
+        }
+        None => is_script(command),
+    }
 }
 
 /// Routes a request of the plain port that the normal port would refuse. It may use several slots, and needs no other shard to work.
