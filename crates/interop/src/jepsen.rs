@@ -31,6 +31,9 @@ pub use crate::faults::Topology;
 use crate::faults::deployment::{Deployment, Layout, Program};
 use crate::router::Discovery;
 
+/// The `plain-port` of each server, which has a host of its own.
+const PLAIN_PORT: u16 = 6380;
+
 #[derive(Debug, Clone)]
 pub struct Plan {
     pub topology: Topology,
@@ -45,6 +48,8 @@ pub struct Plan {
     /// Whether servers have disks that survive a power-off, and an append-only file with `appendfsync always`.
     /// Otherwise a power-off deletes a server's data.
     pub has_disks: bool,
+    /// Whether clients use the plain ports of a cluster, with transactions over all shards.
+    pub spans: bool,
     /// Whether the folder with configuration files and logs remains.
     pub keeps_folder: bool,
 }
@@ -105,12 +110,15 @@ pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
     if plan.faults.contains(&Fault::Migration) && plan.topology != Topology::Cluster {
         return Err("migration needs --topology cluster".to_owned());
     }
+    if plan.spans && (plan.topology != Topology::Cluster || plan.server.is_some()) {
+        return Err("--plain needs --topology cluster, and a server of Quorate".to_owned());
+    }
     let mut rng = Rng::new(seed);
     let mut deployment = Deployment::start(layout(plan))?;
     let operator =
         (plan.topology.discovery() == Discovery::Configured).then(|| Operator::start(&deployment, rng.next_u64()));
     nemesis::await_whole(&deployment)?;
-    let clients = Clients::start(&deployment, plan.rate, rng.next_u64());
+    let clients = Clients::start(&deployment, plan, rng.next_u64());
     let mut faults = Vec::new();
     let played = nemesis::play(&mut deployment, operator.as_ref(), &plan.faults, plan.length, &mut rng, &mut faults);
     let (history, read) = clients.finish(&deployment);
@@ -140,11 +148,12 @@ pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
 
 fn layout(plan: &Plan) -> Layout {
     let disks = if plan.has_disks { "appendonly yes\nappendfsync always\n" } else { "" };
+    let plain = if plan.spans { format!("plain-port {PLAIN_PORT}\n") } else { String::new() };
     let program = plan.server.clone().map_or_else(Program::under_test, Program::Other);
     Layout {
         is_durable: plan.server.is_none(),
         has_disks: plan.has_disks,
-        lines: format!("repl-diskless-sync-delay 0\nrepl-ping-replica-period 1\nrepl-timeout 5\n{disks}"),
+        lines: format!("repl-diskless-sync-delay 0\nrepl-ping-replica-period 1\nrepl-timeout 5\n{disks}{plain}"),
         failover_timeout: Duration::from_secs(3),
         ..Layout::new(plan.topology, program, Duration::from_secs(1))
     }

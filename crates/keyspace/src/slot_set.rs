@@ -32,6 +32,10 @@ impl SlotSet {
         SlotSet::from_unordered(slots)
     }
 
+    pub fn of_slots(slots: impl Iterator<Item = Slot>) -> SlotSet {
+        SlotSet::from_unordered(slots.collect())
+    }
+
     pub fn union(self, other: SlotSet) -> SlotSet {
         let mut slots: SmallVec<[Slot; 8]> = SmallVec::new();
         slots.extend(self.iter());

@@ -28,6 +28,7 @@ use crate::counters::{Counters, Registry};
 use crate::entry::Record;
 use crate::exclusive::{Exclusion, Participant};
 use crate::extras::Extras;
+use crate::intents::Intents;
 use crate::reclaim::Reclaim;
 use crate::slot::{SLOTS, Slot};
 use crate::slot_set::SlotSet;
@@ -62,6 +63,7 @@ pub struct Keyspace {
     registry: Registry,
     reclaim: Reclaim,
     tracking: Tracking,
+    intents: Intents,
     walking: AtomicBool,
     /// Changed only with exclusive access, read only while active.
     walk: UnsafeCell<Option<Arc<Walk>>>,
@@ -133,6 +135,7 @@ impl Keyspace {
             registry: Registry::new(databases),
             reclaim: Reclaim::default(),
             tracking: Tracking::default(),
+            intents: Intents::default(),
             walking: AtomicBool::new(false),
             walk: UnsafeCell::new(None),
         }
@@ -150,6 +153,11 @@ impl Keyspace {
     /// The record of the copies that clients hold of keys.
     pub fn tracking(&self) -> &Tracking {
         &self.tracking
+    }
+
+    #[inline]
+    pub fn intents(&self) -> &Intents {
+        &self.intents
     }
 
     /// Makes the calling thread a member.

@@ -261,8 +261,16 @@ impl<'a> KeyView<'a> {
         self.counters.expired.add(1);
     }
 
+    /// Whether an intent keeps `key` from expiring and from being evicted. The intent's owner tries commands under an undo.
+    fn is_reserved(&self, key: &[u8]) -> bool {
+        self.space.intents().any() && self.space.intents().has(self.slot_of(key)) && self.undo().is_none()
+    }
+
     #[cold]
     fn expire_now(&mut self, db: Db, key: &[u8]) {
+        if self.is_reserved(key) {
+            return;
+        }
         if let Some(entry) = self.take_out(db, key, 0) {
             self.discard(entry, self.scope.lazy.expire);
         }

@@ -28,6 +28,7 @@ pub mod script;
 pub mod slowlog;
 pub mod sync_set;
 pub mod transactions;
+pub mod txn;
 
 use crate::data::request::table::Entry;
 
@@ -57,6 +58,7 @@ pub fn table() -> Vec<Entry> {
     table.extend(script::RUNS);
     table.extend(slowlog::RUNS);
     table.extend(transactions::RUNS);
+    table.extend(txn::RUNS);
     table.extend(replication::RUNS);
     table.extend(lease::RUNS);
     table.extend(sync_set::RUNS);

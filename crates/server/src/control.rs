@@ -12,3 +12,4 @@ pub mod replication;
 pub mod server;
 pub mod shutdown;
 pub mod sync_set;
+pub mod txn;

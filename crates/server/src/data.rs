@@ -14,3 +14,4 @@ pub mod request;
 pub mod scripts;
 pub mod state;
 pub mod stats;
+pub mod txn;

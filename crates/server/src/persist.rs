@@ -213,9 +213,10 @@ impl Storage {
         Storage { persistence: Persistence::default(), aof: Aof::new(Arc::clone(&data.disk)), data }
     }
 
-    /// Takes over the functions and the counters of a snapshot that has become the dataset.
+    /// Takes over the functions, the open transactions and the counters of a snapshot that has become the dataset.
     pub fn took_over(&self, loaded: &Loaded) {
         self.libraries.set(loaded.libraries.clone());
+        self.txn.replace(self, &loaded.records);
         self.persistence.note_loaded(loaded);
     }
 
@@ -226,7 +227,7 @@ impl Storage {
 
     /// Number of all changes to keys since the start.
     pub fn changes(&self) -> i64 {
-        self.sum(|stats| stats.dirty.get())
+        self.sum(|stats| stats.dirty.get()) + self.txn.counters.changes.load(Ordering::Relaxed)
     }
 }
 

@@ -56,7 +56,7 @@ pub(crate) const STEPS: &[Step] = &[
 pub(crate) const OUTSIDE: &str = "binary_id(quorate-interop::it)";
 /// The tests that use no clock and no other process, so that they can wait for the processor as long as it takes.
 const PURE: &str = "(kind(lib) & package(/^quorate-(cluster|commands|formats|node|\
-                    replication|resp|sentinel|syncset|topology|values|world)$/))";
+                    replication|resp|sentinel|syncset|topology|txn|values|world)$/))";
 
 fn checked(name: &str, command: &mut Command) -> Result<Tally> {
     let status = command.current_dir(workspace::root()).status();

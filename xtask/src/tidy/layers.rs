@@ -45,6 +45,7 @@ pub(super) const LAYERS: &[Layer] = &[
     layer("quorate-formats", Only(&["quorate-values", "quorate-resp", "quorate-stdx"])),
     machine("quorate-replication", Only(&["quorate-stdx"])),
     machine("quorate-syncset", Only(&["quorate-stdx"])),
+    machine("quorate-txn", Only(&["quorate-stdx"])),
     machine("quorate-cluster", Only(&["quorate-stdx"])),
     machine("quorate-node", Only(&["quorate-cluster", "quorate-replication", "quorate-syncset", "quorate-stdx"])),
     // It parses replies, so that no malformed reply reaches the machine.

@@ -43,6 +43,9 @@ struct Options {
     /// Program of another server, such as valkey-server. It is tested without durable writes.
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
+    /// Use the plain ports of a cluster, with transactions over all shards.
+    #[arg(long)]
+    plain: bool,
     /// Keep the folder with configuration files and logs.
     #[arg(long)]
     keep: bool,
@@ -57,7 +60,8 @@ fn topologies() -> impl TypedValueParser<Value = Topology> {
 }
 
 fn main() -> ExitCode {
-    let Options { topology, seconds, rate, runs, jobs, seed, mut faults, disks, server, keep } = Options::parse();
+    let Options { topology, seconds, rate, runs, jobs, seed, mut faults, disks, server, plain, keep } =
+        Options::parse();
     if !are_possible() {
         return ExitCode::FAILURE;
     }
@@ -66,7 +70,7 @@ fn main() -> ExitCode {
         faults.retain(|fault| topology == Topology::Cluster || *fault != Fault::Migration);
     }
     let length = Duration::from_secs(seconds);
-    let plan = Plan { topology, length, rate, faults, server, has_disks: disks, keeps_folder: keep };
+    let plan = Plan { topology, length, rate, faults, server, has_disks: disks, spans: plain, keeps_folder: keep };
     let are_good = in_parallel(jobs, (seed..seed.saturating_add(runs)).collect(), |seed| play(&plan, seed));
     if are_good.contains(&false) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }

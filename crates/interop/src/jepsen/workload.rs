@@ -13,10 +13,12 @@ use quorate_stdx::Rng;
 
 use super::history::{Outcome, Step, Transaction};
 use super::link::Link;
+use super::{PLAIN_PORT, Plan};
 use crate::faults::deployment::Deployment;
 use crate::router::SharedDirectory;
 
-/// The hash tags. In a cluster, each belongs to another shard, and a transaction uses only lists with the same tag.
+/// The hash tags. In a cluster, each belongs to another shard, and a transaction uses only lists with the same tag,
+/// unless it goes to a plain port.
 const TAGS: [char; 3] = ['a', 'b', 'c'];
 /// Lists of a tag that are in use at the same time.
 const LISTS: usize = 3;
@@ -110,6 +112,15 @@ impl Player {
     }
 }
 
+/// The plain ports of all servers, beginning with the server of this number.
+fn plain_ports(deployment: &Deployment, first: usize) -> SharedDirectory {
+    let mut directory = deployment.directory.get();
+    let count = directory.seeds.len();
+    directory.seeds.iter_mut().for_each(|seed| seed.set_port(PLAIN_PORT));
+    directory.seeds.rotate_left(first % count);
+    directory.into()
+}
+
 pub(super) struct Clients {
     begun: Instant,
     lists: Arc<Lists>,
@@ -118,14 +129,16 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    pub(super) fn start(deployment: &Deployment, rate: u64, seed: u64) -> Clients {
+    pub(super) fn start(deployment: &Deployment, plan: &Plan, seed: u64) -> Clients {
         let hosts = deployment.servers().into_iter().chain([deployment.client_host(); ELSEWHERE]);
-        let longest_pause = 2_000_000 * hosts.clone().count() as u64 / rate;
+        let longest_pause = 2_000_000 * hosts.clone().count() as u64 / plan.rate;
         let mut clients =
             Clients { begun: Instant::now(), lists: Arc::new(Lists::new()), is_over: Arc::default(), threads: vec![] };
         for (client, host) in (0..).zip(hosts) {
             let enter = deployment.hosts.lan.entrance(host);
-            let mut player = Player::new(client, &deployment.directory, clients.begun);
+            let spans = plan.spans;
+            let directory = if spans { plain_ports(deployment, client as usize) } else { deployment.directory.clone() };
+            let mut player = Player::new(client, &directory, clients.begun);
             let (lists, is_over) = (Arc::clone(&clients.lists), Arc::clone(&clients.is_over));
             let mut rng = Rng::new(seed ^ u64::from(client + 1) << 32);
             clients.threads.push(std::thread::spawn(move || {
@@ -137,7 +150,9 @@ impl Clients {
                     let tag = rng.below(TAGS.len() as u64) as usize;
                     // Half of the transactions are single commands.
                     let count = if rng.below(2) == 0 { 1 } else { 2 + rng.below(3) };
-                    player.perform(tag, (0..count).map(|_| lists.step(tag, &mut rng)).collect());
+                    let step =
+                        |_| lists.step(if spans { rng.below(TAGS.len() as u64) as usize } else { tag }, &mut rng);
+                    player.perform(tag, (0..count).map(step).collect());
                     std::thread::sleep(Duration::from_micros(rng.below(longest_pause)));
                 }
                 player.history

@@ -12,8 +12,16 @@ fn play(topology: Topology, faults: Vec<Fault>, server: Option<PathBuf>) -> Opti
         return None;
     }
     let has_disks = faults.contains(&Fault::PowerOffAll);
-    let plan =
-        Plan { topology, length: Duration::from_secs(1), rate: 1000, faults, server, has_disks, keeps_folder: false };
+    let plan = Plan {
+        topology,
+        length: Duration::from_secs(1),
+        rate: 1000,
+        faults,
+        server,
+        has_disks,
+        spans: false,
+        keeps_folder: false,
+    };
     let run = run(&plan, 1).unwrap_or_else(|why| panic!("{why}"));
     println!("{run}\n{}", run.details());
     Some(run)

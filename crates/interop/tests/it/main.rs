@@ -91,6 +91,7 @@ mod sentinel_libraries;
 mod sessions;
 mod soak;
 mod socket_io;
+mod spanning;
 mod states;
 mod status;
 mod stored_text;

@@ -47,5 +47,5 @@ fn libraries_work_through_the_replicas_of_a_primary() {
 
 #[test]
 fn libraries_work_through_the_nodes_of_a_cluster() {
-    run(&Nodes::cluster(3, 0, &[]), [0, 1], &["huey", "rate-limiter-flexible", "socket.io"], &["socket.io"]);
+    run(&Nodes::cluster(3, 0, &[]), [0, 1], &[&PYTHON[..], &NODE, &["sidekiq"]].concat(), &["socket.io"]);
 }

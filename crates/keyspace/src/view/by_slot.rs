@@ -17,6 +17,11 @@ pub fn place_in_walk(key: &[u8]) -> u64 {
 const BITE: usize = 1024;
 
 impl KeyView<'_> {
+    /// The slots that the view has locked; none with exclusive access.
+    pub fn held_slots(&self) -> crate::SlotSet {
+        if let crate::space::Held::Slots(slots) = &self.held { slots.clone() } else { crate::SlotSet::None }
+    }
+
     /// Number of keys in a slot, including expired ones.
     pub fn count_in(&mut self, db: Db, slot: Slot) -> usize {
         let space = self.space;

@@ -34,7 +34,9 @@ impl KeyView<'_> {
     pub(super) fn expire_fields(&mut self, db: Db, key: &[u8]) -> usize {
         let now = self.scope.now;
         let is_due = |hash: &Hash| hash.soonest_expiry().is_some_and(|at| at <= now);
-        if !matches!(self.peek_raw(db, key).map(|entry| entry.value()), Some(ValueRef::Hash(hash)) if is_due(hash)) {
+        if !matches!(self.peek_raw(db, key).map(|entry| entry.value()), Some(ValueRef::Hash(hash)) if is_due(hash))
+            || self.is_reserved(key)
+        {
             return 0;
         }
         let slot = self.slot_of(key);

@@ -57,7 +57,7 @@ impl KeyView<'_> {
     /// Evicts an entry if it still exists and `still` returns true for it. Its slot must be held.
     pub fn evict(&mut self, db: Db, key: &[u8], lazily: bool, still: impl FnOnce(&Record) -> bool) -> bool {
         debug_assert!(matches!(self.held, Held::Slots(_)), "eviction runs beside other threads");
-        if !self.peek_raw(db, key).is_some_and(still) {
+        if !self.peek_raw(db, key).is_some_and(still) || self.is_reserved(key) {
             return false;
         }
         let Some(entry) = self.take_out(db, key, 0) else { return false };

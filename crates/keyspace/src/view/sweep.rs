@@ -89,7 +89,7 @@ impl KeyView<'_> {
         }
         let mut removed = 0;
         for (db, key) in due {
-            if self.peek_raw(db, &key).is_some_and(|entry| self.is_due(entry)) {
+            if self.peek_raw(db, &key).is_some_and(|entry| self.is_due(entry)) && !self.is_reserved(&key) {
                 self.expire_now(db, &key);
                 removed += 1;
             } else {

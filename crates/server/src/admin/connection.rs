@@ -52,6 +52,10 @@ fn ping(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     {
         node.note_slot_states(cx.server(), states);
     }
+    if let Some(record) = args.get(1).filter(|_| cx.origin == Origin::Replication).and_then(quorate_txn::Record::parse)
+    {
+        cx.data.txn.follow(cx.data, record);
+    }
     // A Sentinel's first PING arrives before its connection is set aside. A PONG would end the failover.
     if cx.session.observes
         && let Some(error) = cx.data.commit_point.complaint(cx.data)

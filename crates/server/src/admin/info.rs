@@ -10,6 +10,7 @@ mod persistence;
 mod replication;
 mod server;
 mod stats;
+mod transactions;
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -175,6 +176,7 @@ fn cluster(lines: &mut Lines, server: &Arc<Server>) {
     lines.flag("cluster_enabled", server.config.load().cluster.enabled);
     if let Some(node) = server.node() {
         super::cluster::health::fields(server, node, |name, value| lines.field(name, value));
+        transactions::fields(lines, server);
     }
 }
 

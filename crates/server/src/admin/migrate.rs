@@ -27,6 +27,7 @@ use crate::data::request::call::{self, After, Cx, Local};
 use crate::data::request::table::Entry;
 use crate::data::state::Data;
 use crate::data::stats::secrets::{FIRST_MIGRATE_OPTION, credentials_len};
+use crate::data::txn::intents;
 use link::{Broken, Link};
 
 /// The longest time for which other writes are held back, so that the earlier ones are committed.
@@ -146,7 +147,10 @@ fn migrate(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let tls = contexts.as_ref().filter(|_| data.config.load().tls.cluster).map(|contexts| contexts.outgoing());
     let mut link = Link::to(&data.migrations, &request, tls).map_err(Broken::into_error)?;
     let mut view = cx.access.view_unless(slots(), cx.scope, gives_up).ok_or_else(|| data.scripts.busy_error())?;
-    let is_committed = is_committed(data, local, &mut cx.session, cx.origin, deadline);
+    let is_locked = intents::postpones(data, &local.published, cx.client, &mut cx.session, || view.held_slots());
+    local.after = if is_locked { After::Again } else { local.after };
+    let is_committed =
+        if is_locked { Ok(false) } else { is_committed(data, local, &mut cx.session, cx.origin, deadline) };
     if !matches!(is_committed, Ok(true)) {
         link.give_back(&data.migrations, false);
         return is_committed.map(drop);

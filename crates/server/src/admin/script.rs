@@ -9,6 +9,7 @@ use quorate_keyspace::SlotSet;
 use quorate_scripting::{Call, Flags as Declared, Outcome as End, ScriptId};
 
 use crate::admin::help::reply_help;
+use crate::data::forward::spanning;
 use crate::data::published::Role;
 use crate::data::request::blocked;
 use crate::data::request::call::{Access, After, Cx, log_total};
@@ -20,6 +21,7 @@ use crate::data::scripts::functions::options;
 use crate::data::scripts::script_host::{Keys, Own, Rules, ScriptHost};
 use crate::data::scripts::{Interpreter, Kill, Kind};
 use crate::data::state::Data;
+use crate::data::txn::intents;
 
 const RUNNING: Flags = Flags::NO_SCRIPT.and(Flags::STALE).and(Flags::SKIP_MONITOR).and(Flags::MOVABLE_KEYS);
 
@@ -179,6 +181,21 @@ fn refused_by(cx: &Cx<'_, '_>, reads_only: bool, flags: Option<Declared>) -> Opt
     None
 }
 
+/// Passes a script on that can't run with the present access: to its gateway, or to a run with exclusive access.
+#[inline]
+fn is_passed_on(cx: &mut Cx<'_, '_>, is_loner: bool) -> bool {
+    let is_exclusive = matches!(cx.access, Access::Exclusive(_));
+    if (is_loner || is_exclusive) && cx.origin == Origin::Client && intents::may_span(&cx.local.published, &cx.session)
+    {
+        spanning::hand_back(&mut cx.session);
+    } else if is_loner && !is_exclusive {
+        cx.local.after = After::Again;
+    } else {
+        return false;
+    }
+    true
+}
+
 /// Runs a script or function that was found, and writes the reply.
 pub(super) fn run(
     cx: &mut Cx<'_, '_>,
@@ -193,10 +210,8 @@ pub(super) fn run(
     if let Some(error) = refused_by(cx, reads_only, flags) {
         return Err(error);
     }
-    let is_exclusive = matches!(cx.access, Access::Exclusive(_));
     let is_loner = interpreter.is_loner(&id);
-    if is_loner && !is_exclusive {
-        cx.local.after = After::Again;
+    if is_passed_on(cx, is_loner) {
         return Ok(());
     }
     let (keys, argv) = args.from(3).split_at(keys);
@@ -220,11 +235,19 @@ pub(super) fn run(
         cx.local.script_reply = reply;
         return Err(cx.data.scripts.busy_error());
     };
+    if host.meets_intent() {
+        own.restore(&mut host.session);
+        drop(host);
+        interpreter.end(&cx.data.memory, &mut cx.local.meter, &cx.data.trackers);
+        (cx.local.script_reply, cx.local.after) = (reply, After::Again);
+        return Ok(());
+    }
     host.show(command, args, origin);
     let end = interpreter.execute(program, &call, &mut host, &mut reply);
     let outcome = finish(host, own, is_loner.then_some(&id), interpreter);
     interpreter.end(&cx.data.memory, &mut cx.local.meter, &cx.data.trackers);
     match outcome {
+        Finished::Again if intents::may_span(&cx.local.published, &cx.session) => spanning::hand_back(&mut cx.session),
         Finished::Again => {
             interpreter.note_loner(id);
             cx.local.after = After::Again;

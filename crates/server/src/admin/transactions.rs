@@ -13,7 +13,9 @@ use crate::data::clients::client::{Client, Queued, Session, Transaction};
 use crate::data::push::monitors;
 use crate::data::push::tracking;
 use crate::data::request::blocked;
-use crate::data::request::call::{After, Cx, End, Job, gather_effects, log_notices, log_total, run_data, write_error};
+use crate::data::request::call::{
+    After, Cx, End, Job, Local, gather_effects, log_notices, log_total, run_data, write_error,
+};
 use crate::data::request::guard;
 use crate::data::request::nested::run_nested;
 use crate::data::request::table::Entry;
@@ -22,6 +24,7 @@ use crate::data::state::Data;
 use crate::data::stats::Verdict;
 use crate::data::stats::slot_load::TransactionLoad;
 use crate::data::stats::slowlog;
+use crate::data::txn::intents;
 use crate::os::ticks::nanos;
 
 const BASE: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST).and(Flags::ALLOW_BUSY);
@@ -209,15 +212,12 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
     let gives_up = || matches!(cx.origin, Origin::Client | Origin::Replication) && data.scripts.is_busy();
     let Some(mut view) = cx.access.view_unless(slots, cx.scope, gives_up) else {
         session.watch = watch;
-        if cx.origin == Origin::Replication {
-            // The transaction comes from our primary, so it has to run here too. It is tried again later.
-            local.after = After::Again;
-            return;
-        }
-        let busy = data.scripts.busy_error();
-        let text = format!("EXECABORT Transaction discarded because of: {busy}");
-        return write_error(cx.out, cx.out.len(), &CommandError::Bytes(text.into_bytes()), &local.stats);
+        return give_way(data, local, cx.origin, cx.out);
     };
+    if intents::postpones(data, &local.published, cx.client, session, || view.held_slots()) {
+        (session.watch, local.after) = (watch, After::Again);
+        return;
+    }
     if let Some(watch) = &watch {
         let changed = has_changed(watch, &view);
         for (db, key, _) in &watch.keys {
@@ -272,6 +272,17 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         blocked::serve_later(data, local, cx.access.reborrow(), cx.scope, later);
         local.effects.clear();
     }
+}
+
+/// Ends an EXEC whose slots a busy script holds.
+fn give_way(data: &Data, local: &mut Local, origin: Origin, out: &mut Vec<u8>) {
+    if origin == Origin::Replication {
+        // The transaction comes from our primary, so it has to run here too. It is tried again later.
+        local.after = After::Again;
+        return;
+    }
+    let text = format!("EXECABORT Transaction discarded because of: {}", data.scripts.busy_error());
+    write_error(out, out.len(), &CommandError::Bytes(text.into_bytes()), &local.stats);
 }
 
 /// The error if the client's user may not run the command any more. Its rights may have changed after the command was

@@ -298,6 +298,9 @@ impl Node {
                 server.mail_all(|| Mail::Resume);
             }
             Output::ReleaseWrites => self.release_writes(server),
+            Output::HoldSlots { id } if server.txn.delays_migration(server) => {
+                server.txn.send(server, crate::data::txn::Event::Hold(id));
+            }
             Output::HoldSlots { id } => self.submit(server, Input::SlotsHeld { id, offset: server.replog.end().0 }),
             Output::DropKeys(slots) => self.drops.add(server, slots),
             Output::FindOccupied => self.wants_occupied.store(true, Ordering::Release),
@@ -310,6 +313,7 @@ impl Node {
                 }
             }
             Output::DropEverything => {
+                server.txn.replace(server, &[]);
                 for number in 0..server.space.databases() {
                     server.space.reclaim().tables(everyone.exclusive().flush(Db(number as u16)));
                 }

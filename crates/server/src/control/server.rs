@@ -179,6 +179,16 @@ impl Drivers for Arc<Server> {
         }
     }
 
+    fn start_transactions(&self) -> crate::data::txn::Inbox {
+        crate::control::txn::start(&self.storage)
+    }
+
+    fn on_slots_unpinned(&self, id: TransferId) {
+        if let Some(node) = self.node() {
+            node.submit(self, quorate_cluster::Input::SlotsHeld { id, offset: self.replog.end().0 });
+        }
+    }
+
     fn on_import_closed(&self, id: TransferId) {
         if let Some(node) = self.node() {
             node.import_closed(self, id);

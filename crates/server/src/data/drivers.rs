@@ -8,6 +8,7 @@ use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::client::ClientId;
 use crate::data::clients::handoff::Batch;
+use crate::data::txn::Inbox;
 
 /// The server implements this. Commands in `admin/` reach the whole server through [`Any`].
 pub trait Drivers: Any + Send + Sync {
@@ -48,6 +49,12 @@ pub trait Drivers: Any + Send + Sync {
 
     /// Sends a Pub/Sub message to the other nodes of the cluster, or of the shard.
     fn publish_to_cluster(&self, is_sharded: bool, channel: &[u8], payload: &[u8]);
+
+    /// Reports that no open transaction pins the slots any more that a migration holds.
+    fn on_slots_unpinned(&self, id: TransferId);
+
+    /// Starts the driver of transactions over shards.
+    fn start_transactions(&self) -> Inbox;
 
     /// Reports that the connection of a slot import has closed.
     fn on_import_closed(&self, id: TransferId);

@@ -41,6 +41,7 @@ use crate::data::scripts::functions::Libraries;
 use crate::data::stats::Statistics;
 use crate::data::stats::latency::Latency;
 use crate::data::stats::slowlog::SlowLog;
+use crate::data::txn::{self, Transactions};
 use crate::os::clock::{Uptime, unix_now};
 use crate::os::socket;
 
@@ -143,6 +144,8 @@ pub struct Data {
     pub own_expiries: OwnExpiries,
     /// The connections of MIGRATE.
     pub migrations: Migrations,
+    /// Transactions over shards.
+    pub txn: Transactions,
 }
 
 impl Data {
@@ -167,6 +170,7 @@ impl Data {
             stream_db: AtomicU16::new(0),
             own_expiries: OwnExpiries::default(),
             migrations: Migrations::default(),
+            txn: Transactions::default(),
             ttl_clock: ttl_clock::Clock::default(),
             lock_quarantine: Quarantine::default(),
             replicas: Replicas::default(),
@@ -260,6 +264,7 @@ impl Data {
     /// Sends mail to a network thread and wakes it.
     pub fn mail(&self, worker: usize, mail: Mail) {
         let handle = match worker {
+            txn::DRIVER => return self.txn.send(self, txn::Event::Wake),
             OBSERVERS => self.observers.get().expect("the observers' thread starts before any client is set aside"),
             worker => &self.workers.get().expect("threads run only after they are all known")[worker],
         };

@@ -52,6 +52,8 @@ pub struct Loaded {
     pub tail: Vec<u8>,
     /// The snapshot's function libraries. The caller decides whether to use them.
     pub libraries: LibrarySet,
+    /// The open records of transactions over shards.
+    pub records: Vec<quorate_txn::Record>,
 }
 
 /// Why a snapshot could not be loaded. Entries that were inserted before the error remain.
@@ -205,7 +207,12 @@ impl<'a, 'b> Loader<'a, 'b> {
             match reader.next()? {
                 Item::Aux { key, value } => self.note(&key, &value),
                 Item::SelectDb(number) => self.db = self.database(number, at)?,
-                Item::Entry(entry) if drop_expired && entry.expire_at.is_some_and(|at| at <= self.scope.now) => {
+                // The writes of an open transaction must meet the keys that it has read.
+                Item::Entry(entry)
+                    if drop_expired
+                        && self.loaded.records.is_empty()
+                        && entry.expire_at.is_some_and(|at| at <= self.scope.now) =>
+                {
                     self.loaded.expired += 1;
                     if self.loaded.replication.is_some() {
                         self.loaded.left_out.push((self.db, entry.key.into()));
@@ -264,6 +271,7 @@ impl<'a, 'b> Loader<'a, 'b> {
                     loaded.replication = Some((id, Offset(offset)));
                 }
             }
+            b"quorate-txn" => loaded.records.extend(quorate_txn::Record::parse(value)),
             b"repl-stream-db" => loaded.stream_db = number().and_then(|n| u16::try_from(n).ok()).unwrap_or(0),
             _ => {}
         }

@@ -427,6 +427,9 @@ fn preamble(storage: &Storage, options: &WriteOptions, aof_base: bool) -> Vec<u8
             aof_base,
         },
     );
+    storage.txn.with_ledger(|ledger| {
+        ledger.records().for_each(|record| rdb::write_aux(&mut head, "quorate-txn", &record.to_text()))
+    });
     for library in storage.libraries.library_set().libraries() {
         rdb::write_function(&mut head, &library.source, options);
     }

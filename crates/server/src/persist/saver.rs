@@ -101,6 +101,11 @@ impl Persistence {
         self.wake.notify_all();
     }
 
+    /// Whether a snapshot is scheduled, and has not begun yet.
+    pub fn is_scheduled(&self) -> bool {
+        self.state.lock().scheduled
+    }
+
     /// Takes back [`Persistence::schedule`]. Returns whether a snapshot was scheduled.
     pub fn unschedule(&self) -> bool {
         std::mem::take(&mut self.state.lock().scheduled)

@@ -490,6 +490,7 @@ fn replace(
     });
     drop(flushed);
     server.libraries.flush();
+    server.txn.replace(server, &[]);
     let result = load(&mut member);
     let flushed = member.exclusively(|exclusive| {
         let flushed = result.is_err().then(|| flush_all(server, exclusive));

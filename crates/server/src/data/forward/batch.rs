@@ -142,7 +142,7 @@ impl Gateway<'_> {
         policy(self.data.is_clustered, command, args) == Policy::Keys
             && !command.spec.flags.has(Flags::BLOCKING)
             && self.is_admitted(command, args)
-            && (!self.data.is_clustered || (is_there() && !spanning::takes(self.data, self.session, command)))
+            && (!self.data.is_clustered || (is_there() && !spanning::takes(self.data, self.session, command, args)))
     }
 
     /// The owner has answered all requests of the batch that it has run.

@@ -129,7 +129,7 @@ impl Gateway<'_> {
             dispatch::queue(self.local, self.session, command, args);
             return Decision::Made(Step::Done);
         }
-        if self.data.is_clustered && spanning::takes(self.data, self.session, command) {
+        if self.data.is_clustered && spanning::takes(self.data, self.session, command, args) {
             return Decision::Spans(command);
         }
         match policy {

@@ -64,7 +64,7 @@ impl Gateway<'_> {
             && !command.spec.flags.has(Flags::BLOCKING)
             && policy(true, command, args) == Policy::Keys
             && self.is_admitted(command, args)
-            && !spanning::takes(self.data, self.session, command);
+            && !spanning::takes(self.data, self.session, command, args);
         match placement::slots(self.session, command, args) {
             SlotSet::One(slot) if is_simple => Some((command, slot)),
             _ => None,

@@ -24,6 +24,8 @@ pub enum Target {
 /// A client on the plain port.
 #[derive(Default)]
 pub struct Front {
+    /// Set while a request of it spans shards. The driver sees from a weak reference whether the client is still there.
+    pub spanning: Option<std::sync::Arc<()>>,
     pub task: Task,
     pub attempt: Attempt,
     /// When a request last got LOADING. The requests that had arrived by then have waited as long.

@@ -23,6 +23,7 @@ mod plain;
 mod relayed;
 mod requests;
 mod ring;
+mod spanned;
 mod sweep;
 mod tracked;
 mod weigh;
@@ -323,6 +324,8 @@ impl Worker {
                 self.release();
                 self.acknowledge_durable();
             }
+            Mail::Turn { client, turn } => self.take_turn(client, turn),
+            Mail::Spanned { client, reply, db } => self.on_spanned(client, reply, db),
             Mail::Resume => self.resume(),
         }
     }

@@ -284,13 +284,18 @@ pub fn end_shard_channels(data: &Data, everyone: &mut Everyone<'_, '_>, is_elsew
 pub fn publish_events(data: &Data, events: &mut Events) {
     let mask = events.mask;
     for event in events.take() {
-        if mask.intersects(Class::KEYSPACE) {
-            let channel = [format!("__keyspace@{}__:", event.db.0).as_bytes(), &event.key].concat();
-            data.pubsub.publish_from(Source::Event, data, &channel, event.name.as_bytes());
-        }
-        if mask.intersects(Class::KEYEVENT) {
-            let channel = format!("__keyevent@{}__:{}", event.db.0, event.name);
-            data.pubsub.publish_from(Source::Event, data, channel.as_bytes(), &event.key);
-        }
+        publish_event(data, mask, event.name, event.db, &event.key);
+    }
+}
+
+/// Publishes one keyspace notification to the kinds of channels that `mask` enables.
+pub fn publish_event(data: &Data, mask: Class, name: &str, db: quorate_keyspace::Db, key: &[u8]) {
+    if mask.intersects(Class::KEYSPACE) {
+        let channel = [format!("__keyspace@{}__:", db.0).as_bytes(), key].concat();
+        data.pubsub.publish_from(Source::Event, data, &channel, name.as_bytes());
+    }
+    if mask.intersects(Class::KEYEVENT) {
+        let channel = format!("__keyevent@{}__:{name}", db.0);
+        data.pubsub.publish_from(Source::Event, data, channel.as_bytes(), key);
     }
 }

@@ -233,8 +233,9 @@ pub enum Matter {
 }
 
 impl Matter {
-    pub fn of(command: &Command) -> Matter {
+    pub fn of(command: &Command, args: Args<'_>) -> Matter {
         match command.spec.name {
+            "ping" if args.get(1).is_some_and(quorate_txn::Record::is_text) => Matter::Data,
             "ping" | "replconf" | "publish" | "spublish" => Matter::Aside,
             "select" => Matter::Select,
             _ => Matter::Data,

@@ -30,6 +30,7 @@ use crate::data::request::table::{Command, Runner};
 use crate::data::state::Data;
 use crate::data::stats::slot_load::Load;
 use crate::data::stats::slowlog;
+use crate::data::txn::{self, intents};
 use crate::os::ticks::nanos;
 
 pub struct Waiter {
@@ -334,7 +335,12 @@ fn serve_queue(
             return None;
         }
         match data.waiters.get(ticket) {
-            None => view.forget(db, &key, ticket),
+            None => {
+                view.forget(db, &key, ticket);
+                if ticket.0 & txn::REMOTE_TICKET != 0 {
+                    data.txn.send(data, txn::Event::Ready(ticket));
+                }
+            }
             Some(waiter) if !waiter.is_served_by(view, &key) => {}
             Some(waiter) if view.covers(&waiter.slots) => try_serve(data, local, view, &waiter, &key),
             Some(_) => return Some(Late { ticket, key: Some((db, key)) }),
@@ -433,6 +439,9 @@ fn turn_away(data: &Data, local: &Local, waiter: &Waiter, user: &Arc<User>, deni
 /// Runs a blocked request again because of `key`. If that serves it, sends the reply to its client.
 fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter: &Arc<Waiter>, key: &[u8]) {
     let Runner::Data(run) = waiter.command.runner else { unreachable!("only data commands wait for keys") };
+    if intents::are_locked(data, &local.published, || waiter.slots.clone()) {
+        return intents::serve_later(data, waiter.db, key, waiter.slots.clone());
+    }
     if !waiter.is_served_by(view, key) || !waiter.claim() {
         return;
     }

@@ -31,6 +31,7 @@ use crate::data::state::Data;
 use crate::data::stats::slot_load::{self, Load};
 use crate::data::stats::slowlog;
 use crate::data::stats::{Statistics, Verdict};
+use crate::data::txn::intents;
 use crate::os::log;
 use crate::os::ticks::{Tick, Ticker};
 
@@ -71,6 +72,19 @@ pub struct Local {
     pub no_room: bool,
     /// The current request may use several slots of a cluster, so its effects are logged slot by slot.
     pub by_slot: bool,
+    /// Set while the commands of a request on several shards run.
+    pub stage: Option<Arc<dyn Stage>>,
+}
+
+/// Runs the commands of a request whose keys are on several shards (`control/txn/stage.rs`).
+pub trait Stage: Send + Sync {
+    fn run(&self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin);
+
+    /// Whether a script must end, because its result will not be used.
+    fn must_stop(&self) -> bool;
+
+    /// The same for each run of the request.
+    fn random_seed(&self) -> u32;
 }
 
 /// The next step after a command of the server has returned without an error.
@@ -147,6 +161,7 @@ impl Local {
             saw_busy: false,
             no_room: false,
             by_slot: false,
+            stage: None,
             appended: Offset(0),
         }
     }
@@ -602,11 +617,17 @@ impl Cx<'_, '_> {
         else {
             return self.answer_busy();
         };
-        if !self.local.published.fast_path
-            && let Some(error) = route::absent_here(self.local, &view, self.origin, self.command, &self.session, args)
-        {
-            write_error(self.out, self.out.len(), &error, &self.local.stats);
-            return End::Failed;
+        if !self.local.published.fast_path {
+            if intents::postpones(self.data, &self.local.published, self.client, &mut self.session, || {
+                view.held_slots()
+            }) {
+                self.local.after = After::Again;
+                return End::Failed;
+            }
+            if let Some(error) = route::absent_here(self.local, &view, self.origin, self.command, &self.session, args) {
+                write_error(self.out, self.out.len(), &error, &self.local.stats);
+                return End::Failed;
+            }
         }
         if let Some(place) = place {
             view.set_known_hash(args.at(1), place);

@@ -20,6 +20,7 @@ use crate::data::request::guard;
 use crate::data::request::route;
 use crate::data::request::table::{Command, Runner, table};
 use crate::data::state::Data;
+use crate::data::txn::intents;
 
 pub use replicated::{apply, replicated};
 
@@ -93,7 +94,7 @@ pub fn request(
         let mut session = thread.presence.session(client);
         refuse(&mut thread.local, &mut session, Some(command), &thread.data.scripts.busy_error());
     }
-    Step::Done
+    if std::mem::take(&mut thread.local.after) == After::Again { Step::Postponed } else { Step::Done }
 }
 
 /// Sends a request through the gates. Returns whether it may run only if its keys are here. A request that may not run
@@ -217,6 +218,12 @@ fn run(
 ) {
     let Parts { data, local, scope, now, net } = parts;
     let Request { command, args, raw, place } = request;
+    if matches!(access, Access::Exclusive(_))
+        && intents::postpones_exclusive(data, &local.published, client, &mut session, (command.spec, args))
+    {
+        local.after = After::Again;
+        return;
+    }
     if !local.published.fast_path
         && let Some(error) = route::absent_exclusively(&local.published, &mut access, scope, &session, command, args)
     {
@@ -311,6 +318,11 @@ fn answered_importer(session: &mut Session, command: &Command, out: &[u8], start
 /// Appends the reply of a client that was blocked, unless CLIENT REPLY forbids it.
 pub fn append_reply(session: &mut Session, reply: &[u8]) {
     session.shows_data |= session.last_command.is_some_and(|command| command.shows_data);
+    append_committed_reply(session, reply);
+}
+
+/// The same for a reply that shows only data which other nodes have committed.
+pub fn append_committed_reply(session: &mut Session, reply: &[u8]) {
     if session.replies == ReplyMode::On {
         session.out.extend_from_slice(reply);
     }

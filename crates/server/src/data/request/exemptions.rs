@@ -47,6 +47,7 @@ const ABOUT_THE_SERVER: &[&str] = &[
     "syncset",
     "tenure",
     "time",
+    "txn",
 ];
 
 /// These only prepare a transaction.

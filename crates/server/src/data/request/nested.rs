@@ -14,6 +14,9 @@ use crate::os::ticks::nanos;
 /// Runs a command within the context of another one, with exclusive access. Its effects are added to those of the
 /// whole.
 pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin, readers: Readers) {
+    if let Some(stage) = cx.local.stage.clone() {
+        return stage.run(cx, command, args, origin);
+    }
     let started = std::time::Instant::now();
     let db = cx.session.db;
     let mut verdict = Verdict::Done;

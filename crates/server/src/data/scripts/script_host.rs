@@ -32,6 +32,7 @@ use crate::data::scripts::{Busy, BusyScript, Kind, MOST_UNDO, Run};
 use crate::data::state::Data;
 use crate::data::stats::Verdict;
 use crate::data::stats::slowlog;
+use crate::data::txn::intents;
 use crate::os::ticks::nanos;
 
 /// Most calls whose statistics are held back. If a script with more calls runs again, some calls count twice.
@@ -168,6 +169,14 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         })
     }
 
+    /// Postpones the script if a transaction over shards has locked one of the slots that it holds. Returns whether it did.
+    pub fn meets_intent(&mut self) -> bool {
+        matches!(self.keys, Keys::Held(_))
+            && intents::postpones(self.data, &self.local.published, self.client, &mut self.session, || {
+                self.declared.clone()
+            })
+    }
+
     /// Whether to take everything back and run the script again with exclusive access.
     pub fn wants_again(&self) -> bool {
         self.state.again
@@ -239,7 +248,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
 
     /// Shows the command that runs the script to MONITOR, before the script's own commands.
     pub fn show(&mut self, command: &'static Command, args: Args<'_>, origin: Origin) {
-        if self.data.monitors.any() {
+        if self.data.monitors.any() && self.local.stage.is_none() {
             let line = monitors::line(&self.session, command, args, origin);
             match self.keys {
                 Keys::Held(_) => self.state.held_back.lines.push(line),
@@ -460,6 +469,7 @@ impl Host for ScriptHost<'_, '_> {
             Err(error) => return write_error(reply, 0, &error, &self.local.stats),
         };
         if !self.local.published.fast_path
+            && !intents::may_span(&self.local.published, &self.session)
             && let Some(error) = self.elsewhere(command, args)
         {
             self.local.stats.rejected(command);
@@ -504,9 +514,17 @@ impl Host for ScriptHost<'_, '_> {
         Some(user.is_none_or(|user| guard::check(user, command, args).is_ok()))
     }
 
+    fn random_seed(&self) -> Option<u32> {
+        self.local.stage.as_ref().map(|stage| stage.random_seed())
+    }
+
     fn should_stop(&mut self) -> Option<Stop> {
         if self.state.again {
             return Some(Stop::Again);
+        }
+        if let Some(stage) = &self.local.stage {
+            // This thread holds no slot, so the script never counts as busy.
+            return stage.must_stop().then_some(Stop::Again).or(self.run.is_killed().then_some(Stop::ScriptKill));
         }
         let elapsed = self.state.started.elapsed();
         if elapsed < progress::SCRIPT_MAX {

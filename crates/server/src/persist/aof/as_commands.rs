@@ -26,6 +26,9 @@ pub(in crate::persist) fn head(storage: &Storage) -> Vec<u8> {
     for library in storage.libraries.library_set().libraries() {
         encode_request(&mut head, &[&b"FUNCTION"[..], b"LOAD", &library.source]);
     }
+    storage.txn.with_ledger(|ledger| {
+        ledger.records().for_each(|record| encode_request(&mut head, &[b"PING", &record.to_text()[..]]))
+    });
     head
 }
 

@@ -53,7 +53,7 @@ pub fn apply(
     let raw = raw.expect("a request of the stream is kept as it came");
     if is_queued(&session, command) {
         queue(local, &mut session, command, args);
-        stream::append(data, &mut session, raw, stream::Matter::of(command));
+        stream::append(data, &mut session, raw, stream::Matter::of(command, args));
         return Step::Done;
     }
     let scope = &Scope { expiry: stream::EXPIRY, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
@@ -73,6 +73,6 @@ pub fn apply(
     if replies.starts_with(b"-") {
         stream::pass_over(&command.full_name, &replies);
     }
-    stream::append(data, &mut session, raw, stream::Matter::of(command));
+    stream::append(data, &mut session, raw, stream::Matter::of(command, args));
     Step::Done
 }

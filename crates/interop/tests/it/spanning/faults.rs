@@ -1,0 +1,192 @@
+//! Transactions over shards stay whole while nodes die and slots move.
+
+use std::io::Write as _;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use quorate_client::{Client, Reply};
+use quorate_interop::cluster::slot;
+use quorate_interop::shards::ask;
+use quorate_interop::{await_data, await_that};
+use quorate_stdx::Rng;
+
+use super::{Shards, field, render, say};
+
+const ACCOUNTS: [&str; 6] = ["1{a}", "2{a}", "1{b}", "2{b}", "1{c}", "2{c}"];
+/// Moves a unit, and counts that in a key which it doesn't declare.
+const TRANSFER: &str = "redis.call('decr', KEYS[1]) redis.call('incr', KEYS[2]) return redis.call('incr', 'count')";
+
+/// The transfers that were acknowledged, and those whose outcome is unknown.
+#[derive(Default)]
+struct Tally {
+    done: AtomicU64,
+    unknown: AtomicU64,
+    is_over: AtomicBool,
+}
+
+fn total(reply: &Reply) -> Option<i64> {
+    let Reply::Array(balances) = reply else { return None };
+    Some(balances.iter().map(|balance| render(balance).parse::<i64>().expect("each account exists")).sum())
+}
+
+/// Makes one transfer, by a script or by WATCH, and checks the total.
+fn transfer(client: &mut Client, rng: &mut Rng, tally: &Tally) -> std::io::Result<()> {
+    let from = rng.below(6) as usize;
+    let (from, to) = (ACCOUNTS[from], ACCOUNTS[(from + 1 + rng.below(5) as usize) % 6]);
+    let all = client.call(&[&["MGET"][..], &ACCOUNTS].concat())?;
+    assert!(total(&all).is_none_or(|total| total == 600), "{}", render(&all));
+    let last = if rng.below(2) == 0 {
+        vec!["EVAL", TRANSFER, "2", from, to]
+    } else {
+        let watched = client.call(&["WATCH", from, to])?;
+        let mut balance = |key| client.call(&["GET", key]).map(|reply| render(&reply).parse::<i64>().ok());
+        let (Reply::Simple(_), Some(source), Some(target)) = (watched, balance(from)?, balance(to)?) else {
+            return client.call(&["UNWATCH"]).map(drop);
+        };
+        let (source, target) = ((source - 1).to_string(), (target + 1).to_string());
+        for words in [&["MULTI"][..], &["SET", from, &source], &["SET", to, &target], &["INCR", "count"]] {
+            client.call(words)?;
+        }
+        vec!["EXEC"]
+    };
+    match client.call(&last).inspect_err(|_| _ = tally.unknown.fetch_add(1, Relaxed))? {
+        Reply::Int(_) | Reply::Array(_) => _ = tally.done.fetch_add(1, Relaxed),
+        Reply::Error(error) if error.starts_with(b"UNCOMMITTED") => _ = tally.unknown.fetch_add(1, Relaxed),
+        _ => {}
+    }
+    Ok(())
+}
+
+fn owner(shards: &Shards, key: &str) -> Option<usize> {
+    shards.nodes.iter().position(|node| render(&node.connect().call(&["EXISTS", key]).unwrap()) == "1")
+}
+
+#[test]
+fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
+    let mut shards = Shards::form(6, "--sync-replication yes --cluster-node-timeout 500 --repl-diskless-sync-delay 0");
+    let opening = format!("mset count 0 {} 100", ACCOUNTS.join(" 100 "));
+    await_that("the shards take writes", || say(&mut shards.client(0), &opening) == "OK");
+    let (tally, plain) = (Tally::default(), shards.plain.clone());
+    let work = |seed: u64| {
+        let mut rng = Rng::new(seed);
+        while !tally.is_over.load(Relaxed) {
+            let Ok(mut client) = Client::connect(plain[rng.below(6) as usize], Duration::from_secs(30)) else {
+                continue;
+            };
+            let _ = (0..10).try_for_each(|_| transfer(&mut client, &mut rng, &tally));
+        }
+    };
+    let go_on = || {
+        let goal = tally.done.load(Relaxed) + 15;
+        await_that("transfers go on", || tally.done.load(Relaxed) >= goal);
+    };
+    std::thread::scope(|scope| {
+        /// Ends the clients, also if the test fails.
+        struct End<'t>(&'t Tally);
+        impl Drop for End<'_> {
+            fn drop(&mut self) {
+                self.0.is_over.store(true, Relaxed);
+            }
+        }
+        let (_end, work) = (End(&tally), &work);
+        (1..=3).for_each(|seed| _ = scope.spawn(move || work(seed)));
+        go_on();
+        let (moving, target) = (slot(b"a"), ask(&shards.nodes[1], "CLUSTER MYID"));
+        await_that("the slot has moved", || {
+            ask(&shards.nodes[2], &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {moving} {moving} NODE {target}"));
+            owner(&shards, "1{a}") == Some(1)
+        });
+        for victim in [0, 1] {
+            go_on();
+            let is_in_sync = || ask(&shards.nodes[victim], "INFO replication").contains("sync_repl_members:2");
+            await_that("the replica has all writes", is_in_sync);
+            shards.restart(victim);
+        }
+        go_on();
+    });
+    let mut client = shards.client(2);
+    await_data("the total is kept", || total(&client.call(&[&["MGET"][..], &ACCOUNTS].concat()).unwrap()) == Some(600));
+    let (done, unknown) = (tally.done.load(Relaxed), tally.unknown.load(Relaxed));
+    await_data("each transfer counts once", || {
+        say(&mut client, "get count").parse().is_ok_and(|count: u64| (done..=done + unknown).contains(&count))
+    });
+    await_that("no record stays open", || shards.sum("txn_open_records") + shards.sum("txn_locked_slots") == 0);
+    println!("{done} transfers, {unknown} with an unknown outcome");
+}
+
+/// Adds a record to a node's append-only file, in its stored form. `rest` follows the id.
+fn plant(shards: &Shards, node: usize, kind: u8, serial: u64, rest: &[u8]) {
+    let text = [&b"quorate-txn-1 "[..], &[kind], &[9; 8], &serial.to_le_bytes(), rest].concat();
+    let files = std::fs::read_dir(shards.nodes[node].directory().join("appendonlydir")).unwrap();
+    let last = files.map(|file| file.unwrap().path()).filter(|path| path.to_string_lossy().ends_with("incr.aof")).max();
+    let request = [format!("*2\r\n$4\r\nPING\r\n${}\r\n", text.len()).as_bytes(), &text, b"\r\n"].concat();
+    std::fs::OpenOptions::new().append(true).open(last.unwrap()).unwrap().write_all(&request).unwrap();
+}
+
+/// A vote for `SET key 1`, which the owner of `{b}` decides.
+fn vote(key: &str) -> Vec<u8> {
+    let sized = |bytes: &[u8]| [&(bytes.len() as u32).to_le_bytes(), bytes].concat();
+    let set = format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n$1\r\n1\r\n", key.len());
+    let write = sized(&[&[1, 0, 0][..], &sized(set.as_bytes())].concat());
+    [&slot(b"b").to_le_bytes()[..], &1u32.to_le_bytes(), &slot(key.as_bytes()).to_le_bytes(), &write].concat()
+}
+
+#[test]
+fn a_vote_survives_restarts_and_rewrites_and_locks_its_slot_until_the_decider_answers() {
+    let mut shards = Shards::form(3, "--appendonly yes --cluster-require-full-coverage no");
+    let (committed, aborted, free) = ("k{a}", "k{d}", "k{e}");
+    assert!([committed, aborted, free].iter().all(|key| slot(key.as_bytes()) > 11000));
+    plant(&shards, 0, 2, 1, &[&slot(b"b").to_le_bytes()[..], &1u32.to_le_bytes(), &slot(b"a").to_le_bytes()].concat());
+    plant(&shards, 2, 1, 1, &vote(committed));
+    plant(&shards, 2, 1, 2, &vote(aborted));
+    // The decider answers nothing until its restart, at which it also reads its record.
+    assert_eq!(ask(&shards.nodes[0], "CLIENT PAUSE 600000 WRITE"), "OK");
+    for preamble in ["yes", "no"] {
+        shards.restart(2);
+        let node = &shards.nodes[2];
+        await_that("the votes are loaded", || field(node, "loading") == 0 && field(node, "txn_locked_slots") == 2);
+        assert!(
+            say(&mut node.connect(), &format!("config set aof-use-rdb-preamble {preamble}; bgrewriteaof"))
+                .contains("started")
+        );
+        await_that("the file is rewritten", || {
+            field(node, "aof_rewrites") == 1 && field(node, "aof_rewrite_in_progress") == 0
+        });
+    }
+    shards.restart(2);
+    await_that("other slots are served", || ask(&shards.nodes[2], &format!("EXISTS {free}")) == "0");
+    let mut readers = [committed, aborted].map(|key| {
+        let mut reader = shards.nodes[2].connect();
+        reader.push(&["GET", key]);
+        reader.flush().unwrap();
+        reader
+    });
+    await_that("both readers wait", || field(&shards.nodes[2], "txn_waiting_requests") >= 2);
+    shards.restart(0);
+    assert_eq!(readers.each_mut().map(|reader| render(&reader.receive().unwrap())), ["1", "nil"]);
+    await_that("no record stays open", || shards.sum("txn_open_records") == 0);
+}
+
+#[test]
+fn bgsave_on_the_plain_port_saves_one_instant_of_all_shards() {
+    let (shards, tally) = (Shards::form(3, ""), Tally::default());
+    let (mut client, mut rng) = (shards.client(0), Rng::new(1));
+    say(&mut client, &format!("mset count 0 {} 100", ACCOUNTS.join(" 100 ")));
+    std::thread::scope(|scope| {
+        let mut saver = shards.client(1);
+        (0..5).for_each(|_| transfer(&mut client, &mut rng, &tally).unwrap());
+        let saving = scope.spawn(move || say(&mut saver, "bgsave"));
+        while !saving.is_finished() {
+            transfer(&mut client, &mut rng, &tally).unwrap();
+        }
+        assert_eq!(saving.join().unwrap(), "Background saving started");
+    });
+    await_that("all shards have saved", || shards.nodes.iter().all(|node| field(node, "rdb_saves") > 0));
+    let balances = shards.nodes.iter().map(|node| {
+        let copy = quorate_interop::Server::start_with(&[], &node.directory().join("dump.rdb"));
+        let read = || ACCOUNTS.map(|account| say(&mut copy.connect(), &format!("get {account}")));
+        await_that("the file is loaded", || field(&copy, "loading") == 0);
+        read().iter().filter_map(|balance| balance.parse::<i64>().ok()).sum::<i64>()
+    });
+    assert_eq!(balances.sum::<i64>(), 600);
+}

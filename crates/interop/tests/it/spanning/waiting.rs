@@ -1,0 +1,61 @@
+//! WATCH and blocking commands over shards.
+
+use quorate_client::Client;
+use quorate_interop::await_that;
+
+use super::{Shards, render, say};
+
+#[test]
+fn exec_fails_if_and_only_if_a_watched_key_of_any_shard_has_changed() {
+    let shards = Shards::form(3, "");
+    let (mut client, mut other) = (shards.client(0), shards.client(1));
+    for (between, expected) in [
+        ("mget k{a} k{c}", "[OK]"),
+        ("mset x{a} 1 x{c} 1", "[OK]"),
+        ("set k{a} 1", "nil"),
+        ("mset k{c} 1 x{a} 1", "nil"),
+    ] {
+        assert_eq!(say(&mut client, "watch k{a}; watch k{c} k{a}"), "OK");
+        say(&mut other, between);
+        assert_eq!(say(&mut client, "watch k{a}; multi; set k{b} 1; exec"), expected, "{between}");
+    }
+    say(&mut client, "watch k{a}; unwatch");
+    say(&mut other, "set k{a} 2");
+    assert_eq!(say(&mut client, "watch k{c}; multi; incr k{a}; exec"), "[3]");
+    say(&mut client, "watch k{a} k{b} k{c}");
+    assert!(shards.sum("total_watched_keys") >= 3);
+    drop(client);
+    await_that("the owners forget the watches", || shards.sum("total_watched_keys") == 0);
+}
+
+fn block(shards: &Shards, node: usize, line: &str) -> Client {
+    let mut client = shards.client(node);
+    let before = shards.sum("txn_committed");
+    client.push(&Vec::from_iter(line.split(' ')));
+    client.flush().unwrap();
+    await_that("the command has found nothing", || shards.sum("txn_committed") > before);
+    client
+}
+
+#[test]
+fn clients_that_block_on_several_shards_get_each_element_once() {
+    let shards = Shards::form(3, "");
+    let mut client = shards.client(0);
+    let reply = |client: &mut Client| render(&client.receive().unwrap());
+    assert_eq!(say(&mut client, "blpop q{a} q{b} 0.01"), "nil");
+    let mut workers = Vec::from_iter((0..3).map(|node| block(&shards, node, "brpop q{a} q{b} q{c} 0")));
+    say(&mut client, "rpush q{c} 1 2; multi; rpush q{a} 3; set other{b} 1; exec");
+    let mut got = Vec::from_iter(workers.iter_mut().map(reply));
+    got.sort();
+    assert_eq!(got, ["[q{a} 3]", "[q{c} 1]", "[q{c} 2]"]);
+    // A client that waits on one shard is served by a transaction too.
+    let (mut mover, mut local) = (block(&shards, 1, "blmove q{a} q{b} left left 0"), shards.nodes[0].connect());
+    local.push(&["blpop", "q{b}", "0"]);
+    local.flush().unwrap();
+    say(&mut client, "rpush q{a} 4");
+    assert_eq!((reply(&mut mover), reply(&mut local)), ("4".to_owned(), "[q{b} 4]".to_owned()));
+    say(&mut client, "xadd s{a} 1-1 f old");
+    let mut readers = [1, 2].map(|node| block(&shards, node, "xread block 0 streams s{a} s{b} $ $"));
+    say(&mut client, "xadd s{a} 2-1 f new");
+    assert_eq!(readers.each_mut().map(reply), ["[[s{a} [[2-1 [f new]]]]]"; 2]);
+}

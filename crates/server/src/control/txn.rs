@@ -1,0 +1,280 @@
+//! Drives the coordinator and the participant of transactions over shards (crate `txn`), on a thread of its own.
+//!
+//! ```text
+//!   requests on the plain port ──► coordinator ◄──► runner.rs: runs the commands over copies, on a second thread
+//!                                       │ links.rs
+//!   other nodes ── TXN ──────────► participant ──► store.rs: reads and writes the keys of this shard
+//! ```
+//!
+//! The node that has the client's connection coordinates, also if it is a replica.
+//!
+//! The thread starts with the first event, so a server without such transactions doesn't have it. It takes a batch of events
+//! while it is active in the keyspace. So the role and the slot map stay the same during a batch. Like a network thread, it hands
+//! the log to the file and the replicas before it sends a response.
+
+mod awaits;
+mod backup;
+mod blocking;
+mod host;
+mod links;
+mod query;
+mod runner;
+mod split;
+mod stage;
+mod store;
+mod watches;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crossbeam_channel::Receiver;
+use mio::{Poll, Token, Waker};
+use quorate_cluster::{Map, TransferId};
+use quorate_stdx::Mono;
+use quorate_txn::codec::Wire as _;
+use quorate_txn::{Call, Coordinator, Host as _, Participant, Ran, RequestId, Response};
+
+use self::awaits::Awaits;
+use self::blocking::Blocked;
+use self::host::{Node, Origin};
+use self::links::{Purpose, Received};
+use self::query::Message;
+use self::runner::Work;
+use self::watches::Watchers;
+use crate::data::txn::{Event, Inbox, Postponed};
+use crate::persist::Storage;
+
+/// The interval of the machines' timeouts.
+const TICK: Duration = Duration::from_millis(5);
+/// The interval at which watches and waits of clients that are gone are ended.
+const SWEEP: Duration = Duration::from_millis(100);
+/// Most events of one batch, after which another thread may have exclusive access.
+const BATCH: usize = 64;
+/// A migration's wait for open records ends after this time, well before the cluster's machine gives up its hold.
+const HOLD: Duration = Duration::from_secs(1);
+
+/// The result of a run.
+type Done = (RequestId, Box<Work>, Ran);
+
+struct Driver {
+    node: Node,
+    coordinator: Coordinator,
+    participant: Participant,
+    awaits: Awaits,
+    blocked: Blocked,
+    watchers: Watchers,
+    /// The changes of role and the replacements of the ledger when this node began to lead; `None` if it doesn't.
+    term: Option<(u64, u64)>,
+    map: Option<Arc<Map>>,
+    /// Migrations that wait for open records, each with the time at which it stops waiting.
+    holds: Vec<(TransferId, Mono)>,
+    pinned: Vec<Postponed>,
+    ticked_at: Mono,
+    swept_at: Mono,
+}
+
+/// Starts the driver's thread, and returns its inbox.
+pub fn start(server: &Arc<Storage>) -> Inbox {
+    const RESERVE: &str = "the limits on open files and threads leave a reserve";
+    let poll = Poll::new().expect(RESERVE);
+    let (inbox, events) = Inbox::new(Waker::new(poll.registry(), Token(usize::MAX)).expect(RESERVE));
+    let (server, own) = (Arc::clone(server), inbox.clone());
+    let run = move || {
+        let (sender, results) = crossbeam_channel::unbounded();
+        let node = Node::new(server, poll, own, sender);
+        let driver = Driver {
+            coordinator: Coordinator::new(node.process),
+            participant: Participant::new(rand::random()),
+            node,
+            awaits: Awaits::default(),
+            blocked: Blocked::default(),
+            watchers: Watchers::default(),
+            term: None,
+            map: None,
+            holds: Vec::new(),
+            pinned: Vec::new(),
+            ticked_at: Mono(0),
+            swept_at: Mono(0),
+        };
+        driver.run(&events, &results);
+    };
+    std::thread::Builder::new().name("txn".to_owned()).spawn(run).expect(RESERVE);
+    inbox
+}
+
+impl Driver {
+    fn run(mut self, events: &Receiver<Event>, results: &Receiver<Done>) {
+        let server = Arc::clone(&self.node.server);
+        while !server.stopping.load(Ordering::Acquire) {
+            self.node.inbox.listen();
+            let has_work = !events.is_empty() || !results.is_empty() || self.node.has_work();
+            let timeout = if has_work { Some(Duration::ZERO) } else { self.timeout() };
+            self.node.links.wait(&server, timeout);
+            self.node.store.enter();
+            self.follow_role();
+            for event in events.try_iter().take(BATCH) {
+                self.on_event(event);
+                self.participant.advance(&mut self.node);
+            }
+            for (request, work, ran) in results.try_iter() {
+                self.node.works.insert(request, work);
+                self.coordinator.on_ran(&mut self.node, request, ran);
+            }
+            for (purpose, received) in std::mem::take(&mut self.node.links.received) {
+                self.on_received(purpose, received);
+            }
+            for (message, purpose) in std::mem::take(&mut self.node.loopback) {
+                self.on_message(message, Origin::Here(purpose));
+            }
+            self.tick();
+            self.publish_counters();
+            self.node.flush();
+        }
+    }
+
+    /// The time until the next look at the timeouts; `None` if there are none.
+    fn timeout(&self) -> Option<Duration> {
+        let txn = &self.node.server.txn;
+        let has_records = || txn.with_ledger(|ledger| !ledger.is_empty());
+        let is_idle = self.coordinator.is_idle()
+            && self.participant.is_idle()
+            && self.holds.is_empty()
+            && self.pinned.is_empty()
+            && self.node.store.is_idle()
+            && !self.awaits.is_waking();
+        if !is_idle || has_records() {
+            return Some(TICK);
+        }
+        let has_clients = !self.awaits.is_empty() || !self.watchers.is_empty() || !self.node.store.watches.is_empty();
+        let sweeps = has_clients || txn.is_polling.load(Ordering::SeqCst);
+        self.blocked.time_left(self.node.store.now.unix).into_iter().chain(sweeps.then_some(SWEEP)).min()
+    }
+
+    fn follow_role(&mut self) {
+        let server = Arc::clone(&self.node.server);
+        let term = self.node.store.leads().then(|| (server.commit_point.roles(), server.txn.replacements()));
+        if std::mem::replace(&mut self.term, term) != term {
+            self.participant.resign(&mut self.node);
+            if term.is_some() {
+                let records = server.txn.with_ledger(|ledger| Vec::from_iter(ledger.records().cloned()));
+                self.participant.lead(&mut self.node, records.into_iter());
+            }
+        }
+        let map = self.node.store.map().cloned();
+        if self.map.as_ref().map(Arc::as_ptr) != map.as_ref().map(Arc::as_ptr) {
+            self.map = map;
+            self.participant.revoke_all(&mut self.node);
+        }
+    }
+
+    fn on_event(&mut self, event: Event) {
+        match event {
+            Event::Job(job) => {
+                let request = RequestId(self.node.next_serial());
+                let watch = job
+                    .watched
+                    .as_ref()
+                    .map(|watched| self.watchers.id_of(&watched.flag, (self.node.process, request.0)));
+                self.node.works.insert(request, Box::new(Work::new(*job, watch)));
+                self.coordinator.begin(&mut self.node, request);
+            }
+            Event::Message(bytes, origin) => match Message::decode(&bytes) {
+                Some(message) => self.on_message(message, Origin::Peer(origin)),
+                None => self.node.server.condemn(origin.client),
+            },
+            Event::Postponed(work, slots) => {
+                let slots = slots.map(|slots| slots.iter().map(query::number_of).collect());
+                let ticket = self.node.ticket(work);
+                self.participant.on_postponed(&mut self.node, ticket, slots);
+            }
+            Event::Pinned(work) => self.pinned.push(work),
+            Event::Resumed(ticket) => self.participant.on_resumed(ticket),
+            Event::Ready(ticket) => self.awaits.on_ready(&mut self.node, ticket),
+            Event::Hold(id) => self.holds.push((id, self.node.store.now.mono + HOLD)),
+            Event::Wake => {}
+        }
+    }
+
+    fn on_message(&mut self, message: Message, origin: Origin) {
+        match message {
+            Message::Request { request } => {
+                let caller = self.node.caller(origin, &request);
+                self.participant.on_request(&mut self.node, caller, request);
+            }
+            Message::Await { wait } => self.awaits.add(&mut self.node, wait, origin),
+            Message::Unwatch { ids } => self.node.store.unwatch(ids),
+        }
+    }
+
+    fn on_received(&mut self, purpose: Purpose, received: Received) {
+        match (purpose, received) {
+            (Purpose::Call(call), received) => {
+                let response = match received {
+                    Received::Response(bytes) => Response::decode(&bytes),
+                    Received::NotSent => Some(Response::Unavailable),
+                    Received::Lost => None,
+                };
+                match call {
+                    Call::Step { .. } => self.coordinator.on_response(&mut self.node, call, response),
+                    _ => self.participant.on_response(&mut self.node, call, response),
+                }
+            }
+            (Purpose::Wait(request, round), Received::Response(bytes)) => {
+                if bool::decode(&bytes) == Some(true) && self.blocked.wake(&self.node, request, round) {
+                    self.coordinator.begin(&mut self.node, request);
+                }
+            }
+            // The next renewal finds the new owner.
+            (Purpose::Wait(..), _) => {}
+        }
+    }
+
+    fn tick(&mut self) {
+        let now = self.node.store.now.mono;
+        if now.since(self.ticked_at) >= TICK {
+            self.ticked_at = now;
+            self.coordinator.tick(&mut self.node);
+            self.participant.tick(&mut self.node);
+            self.awaits.tick(&mut self.node);
+            for work in std::mem::take(&mut self.pinned) {
+                let ticket = self.node.ticket(work);
+                self.node.resume(ticket);
+            }
+        }
+        if now.since(self.swept_at) >= SWEEP {
+            self.swept_at = now;
+            self.sweep();
+        }
+        self.participant.advance(&mut self.node);
+        for (request, outcome) in std::mem::take(&mut self.node.finished) {
+            self.blocked.finish(&mut self.node, request, outcome);
+        }
+        self.blocked.tick(&mut self.node);
+        self.node.store.serve_blocked();
+        self.holds.retain(|(_, until)| now < *until);
+        let server = &self.node.server;
+        if !self.holds.is_empty() && !server.txn.delays_migration(server) {
+            self.holds.drain(..).for_each(|(id, _)| server.drivers().on_slots_unpinned(id));
+        }
+    }
+
+    fn sweep(&mut self) {
+        let server = Arc::clone(&self.node.server);
+        // From here on, a new record wakes this thread. `timeout` looks for earlier ones.
+        server.txn.is_polling.store(false, Ordering::SeqCst);
+        let mut ended = self.watchers.take_ended();
+        for peer in self.node.links.connected().into_iter().filter(|_| !ended.is_empty()) {
+            self.node.links.send(&server, peer, &Message::Unwatch { ids: ended.clone() }, None);
+        }
+        ended.extend(self.node.store.watches.orphans(|link| server.clients.lock().contains_key(&link)));
+        self.node.store.unwatch(ended);
+    }
+
+    fn publish_counters(&self) {
+        let counters = &self.node.server.txn.counters;
+        counters.retries.store(self.coordinator.retries, Ordering::Relaxed);
+        counters.conflicts.store(self.participant.conflicts, Ordering::Relaxed);
+        counters.waiting.store(self.participant.waiting() as u64, Ordering::Relaxed);
+    }
+}

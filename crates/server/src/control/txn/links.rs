@@ -1,0 +1,214 @@
+//! The driver's connections to other nodes. They are apart from the gateway's links, so that no queue of requests delays a vote.
+//!
+//! A message is the command `TXN number bytes`. Its response is an array of the number and other bytes, and may overtake others.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use mio::{Events, Poll, Token};
+use quorate_cluster::NodeId;
+use quorate_resp::{Reply, encode_request, parse_reply};
+use quorate_stdx::Mono;
+use quorate_txn::codec::Wire as _;
+use quorate_txn::{Call, Peer, RequestId};
+
+use super::query::Message;
+use crate::data::forward::login::{self, Login, Next};
+use crate::data::state::Data;
+use crate::os::link::Link;
+use crate::os::{dial, log};
+
+/// A connection that is not logged in after this time is closed.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// So is one that owes responses and is silent for this time. A living node answers each message sooner.
+const SILENCE: Duration = Duration::from_secs(8);
+/// The shortest time between two warnings about refused connections.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+const READ: usize = 64 << 10;
+
+/// Says who gets the response to a message.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Purpose {
+    Call(Call),
+    /// A blocked request. The number tells its waits apart.
+    Wait(RequestId, u64),
+}
+
+pub(super) enum Received {
+    Response(Vec<u8>),
+    /// The message has not left this node.
+    NotSent,
+    /// The message may have arrived.
+    Lost,
+}
+
+struct Connection {
+    link: Link,
+    /// Set until the login is complete, with the messages that wait for that.
+    login: Option<(Login, Vec<u8>)>,
+    input: Vec<u8>,
+    pending: BTreeMap<u64, Purpose>,
+    heard_at: Mono,
+}
+
+pub(super) struct Links {
+    poll: Poll,
+    events: Events,
+    /// The other nodes, by [`Peer`].
+    peers: Vec<(NodeId, SocketAddr)>,
+    connections: BTreeMap<Peer, Connection>,
+    serial: u64,
+    warned_at: Option<Mono>,
+    pub(super) received: Vec<(Purpose, Received)>,
+}
+
+impl Links {
+    pub(super) fn new(poll: Poll) -> Links {
+        let (events, connections) = (Events::with_capacity(64), BTreeMap::new());
+        Links { poll, events, peers: Vec::new(), connections, serial: 0, warned_at: None, received: Vec::new() }
+    }
+
+    pub(super) fn peer(&mut self, id: NodeId, address: SocketAddr) -> Peer {
+        let index = self.peers.iter().position(|peer| *peer == (id, address)).unwrap_or_else(|| {
+            self.peers.push((id, address));
+            self.peers.len() - 1
+        });
+        Peer(index as u32)
+    }
+
+    pub(super) fn connected(&self) -> Vec<Peer> {
+        self.connections.keys().copied().collect()
+    }
+
+    /// Queues a message until the next [`Links::flush`]. Only one with a purpose is answered.
+    pub(super) fn send(&mut self, data: &Data, to: Peer, message: &Message, purpose: Option<Purpose>) {
+        if !self.connections.contains_key(&to) {
+            match self.connect(data, to) {
+                Ok(connection) => _ = self.connections.insert(to, connection),
+                Err(_) => return self.received.extend(purpose.map(|purpose| (purpose, Received::NotSent))),
+            }
+        }
+        let Connection { link, login, pending, heard_at, .. } =
+            self.connections.get_mut(&to).expect("it was just added");
+        self.serial += 1;
+        let number = purpose.map_or(0, |_| self.serial);
+        if pending.is_empty() && login.is_none() {
+            *heard_at = data.mono();
+        }
+        pending.extend(purpose.map(|purpose| (number, purpose)));
+        let output = login.as_mut().map_or(&mut link.output, |(_, queued)| queued);
+        encode_request(output, &[b"TXN", number.to_string().as_bytes(), &message.encode()]);
+    }
+
+    fn connect(&self, data: &Data, to: Peer) -> io::Result<Connection> {
+        let config = data.config.load();
+        let stream = dial::begin_to_connect(self.peers[to.0 as usize].1, config.network.source_address.as_ref())?;
+        let mut link =
+            Link::new(data.outgoing(stream, config.tls.cluster)?, false, self.poll.registry(), Token(to.0 as usize))?;
+        let login = Login::new(&config, login::Purpose::Commands);
+        link.output = login.first().to_vec();
+        Ok(Connection {
+            link,
+            login: Some((login, Vec::new())),
+            input: Vec::new(),
+            pending: BTreeMap::new(),
+            heard_at: data.mono(),
+        })
+    }
+
+    /// Waits for responses, or for the waker of the poll.
+    pub(super) fn wait(&mut self, data: &Data, timeout: Option<Duration>) {
+        if let Err(error) = self.poll.poll(&mut self.events, timeout) {
+            return assert!(error.kind() == ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
+        }
+        for peer in Vec::from_iter(self.events.iter().map(|event| Peer(event.token().0 as u32))) {
+            if let Some(Err(error)) =
+                self.connections.get_mut(&peer).map(|it| it.receive(data.mono(), &mut self.received))
+            {
+                self.close(data, peer, &error);
+            }
+        }
+    }
+
+    /// Writes the queued messages, and closes silent connections.
+    pub(super) fn flush(&mut self, data: &Data) {
+        let now = data.mono();
+        let failed = self.connections.iter_mut().filter_map(|(peer, connection)| {
+            let limit = if connection.login.is_some() { LOGIN_TIMEOUT } else { SILENCE };
+            let is_silent = !connection.pending.is_empty() && now.since(connection.heard_at) >= limit;
+            Some((*peer, if is_silent { ErrorKind::TimedOut.into() } else { connection.link.flush().err()? }))
+        });
+        for (peer, error) in Vec::from_iter(failed) {
+            self.close(data, peer, &error);
+        }
+    }
+
+    fn close(&mut self, data: &Data, peer: Peer, error: &io::Error) {
+        let Some(Connection { login, pending, .. }) = self.connections.remove(&peer) else { return };
+        let received = || if login.is_some() { Received::NotSent } else { Received::Lost };
+        self.received.extend(pending.into_values().map(|purpose| (purpose, received())));
+        let now = data.mono();
+        if error.kind() == ErrorKind::InvalidData && self.warned_at.is_none_or(|at| now.since(at) >= WARNING_INTERVAL) {
+            self.warned_at = Some(now);
+            let address = self.peers[peer.0 as usize].1;
+            log::warning(&format!(
+                "Node {address} refuses transactions over shards: {error}. Give all nodes the same version and cluster-secret"
+            ));
+        }
+    }
+}
+
+impl Connection {
+    fn receive(&mut self, now: Mono, received: &mut Vec<(Purpose, Received)>) -> io::Result<()> {
+        self.link.try_open()?;
+        self.link.flush()?;
+        while self.link.is_open {
+            self.input.reserve(READ);
+            match self.link.socket.read_behind(&mut self.input) {
+                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+                Ok(_) => self.take_replies(received)?,
+                Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+            self.heard_at = now;
+        }
+        if self.input.is_empty() {
+            self.input.shrink_to(2 * READ);
+        }
+        Ok(())
+    }
+
+    fn take_replies(&mut self, received: &mut Vec<(Purpose, Received)>) -> io::Result<()> {
+        let invalid = |text: String| io::Error::new(ErrorKind::InvalidData, text);
+        let mut at = 0;
+        while let Some((reply, len)) = parse_reply(&self.input[at..]).map_err(|error| invalid(error.to_string()))? {
+            at += len;
+            if let Some((login, queued)) = &mut self.login {
+                match login.on_reply(&reply).map_err(invalid)? {
+                    Next::Send(bytes) => self.link.output.extend(bytes),
+                    Next::Wait => {}
+                    Next::Done => {
+                        self.link.output.append(queued);
+                        self.login = None;
+                    }
+                }
+                continue;
+            }
+            let response = match reply {
+                Reply::Array(items) => <[Reply; 2]>::try_from(items).ok(),
+                Reply::Error(text) => return Err(invalid(text.escape_ascii().to_string())),
+                _ => None,
+            };
+            let Some([Reply::Bulk(number), Reply::Bulk(bytes)]) = response else {
+                return Err(invalid("no response".to_owned()));
+            };
+            let purpose = quorate_values::parse_u64(&number).and_then(|number| self.pending.remove(&number));
+            received.extend(purpose.map(|purpose| (purpose, Received::Response(bytes))));
+        }
+        self.input.drain(..at);
+        Ok(())
+    }
+}

@@ -1,0 +1,238 @@
+//! Runs the commands of a spanning request over what its attempt has fetched, and collects their writes.
+//!
+//! A small key is a copy in a keyspace of the runner's own. For a large key, the stage has the replies of the commands that its owner
+//! has tried. They count only if the run sends the same commands in the same order.
+//!
+//! A run that lacks a key or a reply is *dry* from there on. It goes on as if the key did not exist, only to learn what else the
+//! request needs. Its result is never used.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use quorate_commands::{Args, Origin};
+use quorate_formats::dump;
+use quorate_formats::rdb::{Checksums, ReadOptions, Sanitize};
+use quorate_keyspace::{Db, Entry, SlotSet};
+use quorate_resp::Protocol;
+use quorate_stdx::UnixMs;
+use quorate_txn::Piece;
+
+use super::query::{BYTES_MAX, Key, Step, TOO_LARGE, Value, Version};
+use super::{split, store};
+use crate::data::request::call::{self, After, Cx, write_error};
+use crate::data::request::route::named_destination;
+use crate::data::request::table::{Command, Runner};
+
+/// A script may go on for this time after its run has become dry. It may be in a loop that only real data would end.
+const DRY_TIME: Duration = Duration::from_millis(10);
+
+pub(super) type Known = BTreeMap<Key, (Version, Value)>;
+
+/// A message that is published after the commit.
+pub(super) struct Message {
+    pub(super) channel: Vec<u8>,
+    pub(super) payload: Vec<u8>,
+    pub(super) is_sharded: bool,
+}
+
+/// The state of one run.
+#[derive(Default)]
+pub(super) struct Run {
+    pub(super) known: Known,
+    /// The commands so far on each key that is no copy.
+    pub(super) steps: BTreeMap<Key, Vec<Step>>,
+    /// The keys that must be fetched, each with whether it must come as a copy.
+    pub(super) missing: BTreeMap<Key, bool>,
+    /// The keys that may be in the runner's keyspace.
+    pub(super) installed: BTreeSet<Key>,
+    pub(super) writes: Vec<Piece>,
+    written: u64,
+    pub(super) messages: Vec<Message>,
+    /// The request fails with this error, and changes nothing.
+    pub(super) failure: Option<Vec<u8>>,
+    dry_since: Option<Instant>,
+}
+
+pub(super) struct Stage {
+    pub(super) run: Mutex<Run>,
+    pub(super) deadline: Instant,
+    pub(super) seed: u32,
+}
+
+impl call::Stage for Stage {
+    fn run(&self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin) {
+        let name = command.spec.name;
+        match command.runner {
+            Runner::Data(_) if store::is_on_keys(command, args) => self.run.lock().run(cx, command, args),
+            Runner::Server(_) if matches!(name, "publish" | "spublish") => {
+                let (channel, payload, is_sharded) = (args.at(1).to_vec(), args.at(2).to_vec(), name == "spublish");
+                let count = cx.data.pubsub.receivers(&channel, is_sharded);
+                self.run.lock().messages.push(Message { channel, payload, is_sharded });
+                cx.reply().count(count);
+            }
+            // Other commands of the server could not be taken back, or would need exclusive access to the real keyspace.
+            Runner::Server(run)
+                if is_script(command) || matches!(name, "ping" | "echo" | "select" | "time" | "unwatch") =>
+            {
+                if is_script(command) {
+                    let mut state = self.run.lock();
+                    command.spec.keys_of(args).for_each(|key| state.name(Key::new(cx.session.db, key)));
+                }
+                let start = cx.out.len();
+                let outer = (std::mem::replace(&mut cx.command, command), std::mem::replace(&mut cx.origin, origin));
+                if let Err(error) = run(cx, args) {
+                    write_error(cx.out, start, &error, &cx.local.stats);
+                }
+                (cx.command, cx.origin) = outer;
+                cx.local.after = After::Nothing;
+            }
+            _ => {
+                let name = command.full_name.to_uppercase();
+                self.run
+                    .lock()
+                    .fail(format!("ERR {name} can't be part of a request on several shards. Nothing was done"));
+                cx.reply().null();
+            }
+        }
+    }
+
+    fn must_stop(&self) -> bool {
+        let mut run = self.run.lock();
+        if Instant::now() >= self.deadline {
+            run.failure
+                .get_or_insert(b"ERR A script on several shards may run for 4 seconds. Nothing was done".to_vec());
+        }
+        run.failure.is_some() || run.dry_since.is_some_and(|since| since.elapsed() >= DRY_TIME)
+    }
+
+    fn random_seed(&self) -> u32 {
+        self.seed
+    }
+}
+
+fn is_script(command: &Command) -> bool {
+    command.spec.name.starts_with("eval") || command.spec.name.starts_with("fcall")
+}
+
+impl Run {
+    pub(super) fn new(known: Known) -> Run {
+        Run { known, ..Run::default() }
+    }
+
+    /// A failure of a dry run means nothing: real data may lead elsewhere.
+    fn fail(&mut self, error: impl Into<Vec<u8>>) {
+        if self.dry_since.is_none() {
+            self.failure.get_or_insert(error.into());
+        }
+    }
+
+    /// Has a key fetched if it is not known yet.
+    fn name(&mut self, key: Key) {
+        if !self.known.contains_key(&key) {
+            self.lack(key, false);
+        }
+    }
+
+    fn lack(&mut self, key: Key, needs_copy: bool) {
+        *self.missing.entry(key).or_default() |= needs_copy;
+        self.dry_since.get_or_insert_with(Instant::now);
+    }
+
+    fn is_copy(&self, key: &Key) -> bool {
+        matches!(self.known.get(key), Some((_, Value::Absent | Value::Copy { .. })))
+    }
+
+    fn run(&mut self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>) {
+        let mut keys: BTreeSet<Key> = command.spec.keys_of(args).map(|key| Key::new(cx.session.db, key)).collect();
+        let destination = named_destination(command.spec, args).and_then(|(db, key)| {
+            let db = quorate_values::parse_i64(db).and_then(|db| u16::try_from(db).ok())?;
+            (usize::from(db) < cx.data.space.databases()).then(|| Key::new(Db(db), key))
+        });
+        keys.extend(destination);
+        keys.iter().for_each(|key| self.name(key.clone()));
+        let elsewhere: Vec<Key> = keys.iter().filter(|key| !self.is_copy(key)).cloned().collect();
+        match &elsewhere[..] {
+            [] => {}
+            [key] if keys.len() == 1 => {
+                if self.replay(cx, key, args) {
+                    return;
+                }
+            }
+            _ => {
+                let protocol = cx.session.protocol;
+                let step = &mut |words: &[&[u8]]| {
+                    let (args, start) = (Args::new(words), cx.out.len());
+                    let command = crate::data::request::dispatch::resolve(args).expect("a step has the right form");
+                    self.run(cx, command, args);
+                    cx.out.split_off(start)
+                };
+                if let Some(reply) = split::run(command.spec, args, protocol, step) {
+                    return cx.out.extend_from_slice(&reply);
+                }
+                elsewhere.into_iter().for_each(|key| self.lack(key, true));
+            }
+        }
+        self.run_on_copies(cx, command, args, keys);
+    }
+
+    /// Answers a command on a large key with the reply that its owner has got. Returns false if there is none.
+    fn replay(&mut self, cx: &mut Cx<'_, '_>, key: &Key, args: Args<'_>) -> bool {
+        let words = args.words().iter().map(|word| word.to_vec()).collect();
+        let step = Step { words, is_resp3: cx.session.protocol == Protocol::Resp3 };
+        let steps = self.steps.entry(key.clone()).or_default();
+        let tried = match self.known.get(key) {
+            Some((_, Value::Tried { steps: tried })) => tried.get(steps.len()),
+            _ => None,
+        };
+        // A dry run takes the reply to the same command with other arguments for a guess.
+        let tried = tried.filter(|tried| tried.step.words[0] == step.words[0] && tried.step.is_resp3 == step.is_resp3);
+        let writes = tried.filter(|tried| tried.step == step).map(|tried| tried.writes.clone());
+        let has_reply = tried.inspect(|tried| cx.out.extend_from_slice(&tried.reply)).is_some();
+        steps.push(step);
+        match writes {
+            Some(writes) => self.add_writes(writes),
+            None => self.lack(key.clone(), false),
+        }
+        has_reply
+    }
+
+    fn run_on_copies(&mut self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, keys: BTreeSet<Key>) {
+        let mut view = cx.access.view(SlotSet::None, cx.scope);
+        let limits = cx.local.published.settings.limits;
+        let options = ReadOptions { limits, sanitize: Sanitize::No, checksums: Checksums::Ignore };
+        for key in keys {
+            if self.installed.insert(key.clone())
+                && let Some((_, Value::Copy { payload, expiry })) = self.known.get(&key)
+            {
+                let Ok(value) = dump::decode(payload, &options) else {
+                    self.failure = Some(b"ERR This node can't read a key of another shard. Nothing was done".to_vec());
+                    continue;
+                };
+                let mut entry = Entry::new(&key.name, value);
+                entry.set_expiry(expiry.map(UnixMs));
+                view.insert(Db(key.db), entry);
+            }
+        }
+        view.take_notices();
+        match store::run_for_writes(&mut view, cx.local, (command, args), (cx.session.db, cx.session.protocol), cx.out)
+        {
+            Some(writes) => self.add_writes(writes),
+            None => self.fail(format!(
+                "ERR {} can't use keys of several shards. Nothing was done",
+                command.full_name.to_uppercase()
+            )),
+        }
+    }
+
+    fn add_writes(&mut self, writes: Vec<Piece>) {
+        if self.dry_since.is_some() {
+            return;
+        }
+        self.written += writes.iter().map(|write| write.bytes.len() as u64).sum::<u64>();
+        self.writes.extend(writes);
+        if self.written > BYTES_MAX {
+            self.fail(TOO_LARGE);
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! The part of transactions over shards that other threads share with their driver (`control/txn.rs`): the open records, the
+//! driver's inbox, and the counters.
+
+pub mod intents;
+
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use crossbeam_channel::Receiver;
+use mio::Waker;
+use parking_lot::Mutex;
+use quorate_acl::User;
+use quorate_cluster::TransferId;
+use quorate_keyspace::{Db, Slot, SlotSet, Ticket, WatchFlag};
+use quorate_resp::Protocol;
+use quorate_txn::{Ledger, Record};
+
+use crate::data::clients::client::ClientId;
+use crate::data::state::Data;
+
+/// Stands for the driver where a network thread is named that waits for the disk or for replicas.
+pub const DRIVER: usize = usize::MAX - 1;
+/// Set in the tickets with which the driver waits for keys on behalf of other nodes.
+pub const REMOTE_TICKET: u64 = 1 << 63;
+
+/// A client's request that spans shards.
+pub struct Job {
+    pub worker: usize,
+    pub client: ClientId,
+    /// Dead once the client is gone.
+    pub alive: Weak<()>,
+    pub db: Db,
+    pub protocol: Protocol,
+    /// `None` if the client may do everything.
+    pub user: Option<Arc<User>>,
+    /// The words of one command, or of each command of a MULTI. WATCH has none.
+    pub commands: Vec<Vec<Vec<u8>>>,
+    pub is_transaction: bool,
+    pub watched: Option<Watched>,
+}
+
+/// The keys of a WATCH, or all that the client watches when it sends EXEC.
+pub struct Watched {
+    /// Identifies the watch. It ends when the last reference is dropped.
+    pub flag: WatchFlag,
+    pub keys: Vec<(Db, Box<[u8]>)>,
+}
+
+/// The work that an intent has postponed.
+pub enum Postponed {
+    Client {
+        worker: usize,
+        client: ClientId,
+    },
+    /// The service of the clients that are blocked on this key.
+    Key(Db, Box<[u8]>),
+}
+
+/// The connection of another node, and the number of its message; 0 if it wants no response.
+#[derive(Debug, Clone, Copy)]
+pub struct Sender {
+    pub worker: usize,
+    pub client: ClientId,
+    pub number: u64,
+}
+
+pub enum Event {
+    Job(Box<Job>),
+    /// A message from another node.
+    Message(Vec<u8>, Sender),
+    /// Work needs these slots; `None` stands for all.
+    Postponed(Postponed, Option<SlotSet>),
+    /// A request would move a slot that an open record pins. It tries again in a moment.
+    Pinned(Postponed),
+    Resumed(quorate_txn::Ticket),
+    /// A key has changed for which the driver waits.
+    Ready(Ticket),
+    /// A slot migration waits until no open record pins its slots.
+    Hold(TransferId),
+    /// The ledger, the disk or the replicas have advanced.
+    Wake,
+}
+
+#[derive(Clone)]
+pub struct Inbox {
+    events: crossbeam_channel::Sender<Event>,
+    /// The driver's waker, and whether it has been used since the driver last looked for events.
+    waker: Arc<(Waker, AtomicBool)>,
+}
+
+impl Inbox {
+    pub fn new(waker: Waker) -> (Inbox, Receiver<Event>) {
+        let (events, receiver) = crossbeam_channel::unbounded();
+        (Inbox { events, waker: Arc::new((waker, AtomicBool::new(false))) }, receiver)
+    }
+
+    pub fn send(&self, event: Event) {
+        // The driver and its waker end only with the process.
+        let _ = self.events.send(event);
+        if !self.waker.1.swap(true, Ordering::AcqRel) {
+            let _ = self.waker.0.wake();
+        }
+    }
+
+    /// The driver calls this before it looks for events. Later ones wake it.
+    pub fn listen(&self) {
+        self.waker.1.swap(false, Ordering::AcqRel);
+    }
+}
+
+/// While it lives, transactions don't get the slots that a resumed request needs.
+pub struct Turn {
+    pub ticket: quorate_txn::Ticket,
+    pub inbox: Inbox,
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.inbox.send(Event::Resumed(self.ticket));
+    }
+}
+
+/// The counters of INFO. Only the driver writes them.
+#[derive(Default)]
+pub struct Counters {
+    pub committed: AtomicU64,
+    pub refused: AtomicU64,
+    pub timed_out: AtomicU64,
+    pub unknown: AtomicU64,
+    pub retries: AtomicU64,
+    pub conflicts: AtomicU64,
+    pub copied_bytes: AtomicU64,
+    pub tried_commands: AtomicU64,
+    /// Requests that wait for locks now.
+    pub waiting: AtomicU64,
+    /// Changes of keys, for `rdb_changes_since_last_save`.
+    pub changes: AtomicI64,
+}
+
+#[derive(Default)]
+pub struct Transactions {
+    /// It changes together with the log, while the changing thread is active or has exclusive access.
+    ledger: Mutex<Ledger>,
+    /// Number of times that the ledger was replaced.
+    replacements: AtomicU64,
+    /// Set when the driver has started.
+    inbox: OnceLock<Inbox>,
+    /// The driver looks at the ledger regularly, and needs no event for a new record.
+    pub is_polling: AtomicBool,
+    pub counters: Counters,
+}
+
+pub fn slot_of(slot: quorate_txn::Slot) -> Slot {
+    Slot::new(slot.0.into()).expect("the codec refuses other numbers")
+}
+
+impl Transactions {
+    /// The first event starts the driver.
+    pub fn send(&self, data: &Data, event: Event) {
+        self.inbox.get_or_init(|| data.drivers().start_transactions()).send(event);
+    }
+
+    /// Follows a record of the log. An open vote keeps its intents on a replica too, so they hold from the moment of a promotion.
+    pub fn follow(&self, data: &Data, record: Record) {
+        if !data.is_clustered {
+            return;
+        }
+        record.locked().for_each(|slot| data.space.intents().add(slot_of(slot)));
+        let closed = self.ledger.lock().follow(record);
+        closed.iter().flat_map(Record::locked).for_each(|slot| data.space.intents().remove(slot_of(slot)));
+        if !self.is_polling.swap(true, Ordering::SeqCst) {
+            self.send(data, Event::Wake);
+        }
+    }
+
+    /// Takes the open records of a snapshot that has replaced the data.
+    pub fn replace(&self, data: &Data, records: &[Record]) {
+        let old = std::mem::take(&mut *self.ledger.lock());
+        records.iter().for_each(|record| self.follow(data, record.clone()));
+        old.records().flat_map(Record::locked).for_each(|slot| data.space.intents().remove(slot_of(slot)));
+        self.replacements.fetch_add(1, Ordering::AcqRel);
+    }
+
+    pub fn replacements(&self) -> u64 {
+        self.replacements.load(Ordering::Acquire)
+    }
+
+    pub fn with_ledger<R>(&self, look: impl FnOnce(&Ledger) -> R) -> R {
+        look(&self.ledger.lock())
+    }
+
+    /// Whether an open record pins a slot for which `is_wanted` holds.
+    pub fn pins(&self, is_wanted: impl Fn(u16) -> bool) -> bool {
+        self.ledger.lock().pins().any(|slot| is_wanted(slot.0))
+    }
+
+    /// Whether an open record pins a slot that a migration is about to hand over.
+    pub fn delays_migration(&self, data: &Data) -> bool {
+        data.published().cluster.as_ref().is_some_and(|routing| self.pins(|slot| routing.map.is_held(slot)))
+    }
+}

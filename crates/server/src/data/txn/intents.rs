@@ -1,0 +1,105 @@
+//! Keeps ordinary requests out of the slots that a transaction over shards has locked.
+//!
+//! A request looks for intents under the slot locks with which it would run. If it finds one, it does nothing, and joins the queue
+//! of the lock (`txn/locks.rs`). A replica has the intents too, but its clients and its primary's stream ignore them.
+
+use quorate_commands::{Args, Flags, Spec};
+use quorate_keyspace::{Db, SlotSet};
+
+use crate::data::clients::client::{Blocked, Client, Kind, Session};
+use crate::data::published::{Published, Role};
+use crate::data::state::Data;
+use crate::data::txn::{Event, Postponed};
+
+/// Whether a transaction has locked one of `slots`, which the caller holds.
+#[inline]
+pub fn are_locked(data: &Data, published: &Published, slots: impl FnOnce() -> SlotSet) -> bool {
+    let intents = data.space.intents();
+    intents.any() && published.role == Role::Primary && slots().iter().any(|slot| intents.has(slot))
+}
+
+/// Postpones a client's request if a transaction has locked one of its slots, which the caller holds. Returns whether it did.
+#[inline]
+pub fn postpones(
+    data: &Data,
+    published: &Published,
+    client: &Client,
+    session: &mut Session,
+    slots: impl Fn() -> SlotSet,
+) -> bool {
+    let is_locked = are_locked(data, published, &slots) && session.kind != Kind::Primary;
+    if is_locked {
+        postpone(data, client, session, |client| Event::Postponed(client, Some(slots())));
+    }
+    is_locked
+}
+
+/// The same for a request with exclusive access. One that may use keys which it doesn't name waits for all slots.
+pub fn postpones_exclusive(
+    data: &Data,
+    published: &Published,
+    client: &Client,
+    session: &mut Session,
+    (spec, args): (&Spec, Args<'_>),
+) -> bool {
+    if published.role != Role::Primary || session.kind == Kind::Primary {
+        return false;
+    }
+    if spec.name == "setslot" && args.int(2).is_ok_and(|wanted| data.txn.pins(|slot| i64::from(slot) == wanted)) {
+        postpone(data, client, session, Event::Pinned);
+        return true;
+    }
+    if !data.space.intents().any() {
+        return false;
+    }
+    let mut slots = slots_of(spec, args);
+    if let Some(transaction) = session.transaction.as_ref().filter(|_| spec.name == "exec") {
+        let watched = session.watch.iter().flat_map(|watch| &watch.keys).map(|(_, key, _)| &**key);
+        let queued = transaction.queue.iter().map(|queued| {
+            let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+            slots_of(queued.command.spec, Args::new(&words))
+        });
+        slots = queued
+            .collect::<Option<Vec<_>>>()
+            .map(|all| all.into_iter().fold(SlotSet::of_keys(watched), SlotSet::union));
+    }
+    match slots {
+        Some(slots) => postpones(data, published, client, session, || slots.clone()),
+        None => {
+            postpone(data, client, session, |client| Event::Postponed(client, None));
+            true
+        }
+    }
+}
+
+/// The slots that a command uses; `None` if they can be any.
+fn slots_of(spec: &Spec, args: Args<'_>) -> Option<SlotSet> {
+    let is_script = spec.name.starts_with("eval") || spec.name.starts_with("fcall");
+    let is_unbounded = is_script
+        || (spec.flags.has(Flags::WRITE) && spec.keys.is_empty())
+        || spec.reaches.is_some_and(|reaches| reaches(args));
+    (!is_unbounded).then(|| SlotSet::of_keys(spec.keys_of(args)))
+}
+
+#[cold]
+fn postpone(data: &Data, client: &Client, session: &mut Session, event: impl FnOnce(Postponed) -> Event) {
+    session.blocked = Some(Blocked::OnPause);
+    data.txn.send(data, event(Postponed::Client { worker: client.worker, client: client.id }));
+}
+
+/// Has the clients that are blocked on `key` served when `slots` are free.
+#[cold]
+pub fn serve_later(data: &Data, db: Db, key: &[u8], slots: SlotSet) {
+    data.txn.send(data, Event::Postponed(Postponed::Key(db, key.into()), Some(slots)));
+}
+
+/// Whether this node is in a cluster in which it doesn't have all slots.
+pub fn has_other_shards(published: &Published) -> bool {
+    published.cluster.as_ref().is_some_and(|routing| !(0..quorate_cluster::SLOTS).all(|slot| routing.map.is_ours(slot)))
+}
+
+/// Whether a script of this session goes back to its gateway if it needs more than its declared slots.
+#[inline]
+pub fn may_span(published: &Published, session: &Session) -> bool {
+    session.guest().is_some() && has_other_shards(published)
+}

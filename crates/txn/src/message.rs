@@ -1,0 +1,131 @@
+//! The requests to a participant, and its responses. Requests may be lost and may overtake each other, but none arrives twice.
+
+use crate::codec::Wire;
+use crate::wire;
+
+/// A hash slot: the unit of locking, and the address of the shard that owns it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Slot(pub u16);
+
+impl Slot {
+    pub const COUNT: u16 = 16384;
+}
+
+impl Wire for Slot {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Slot> {
+        u16::take(input).filter(|number| *number < Slot::COUNT).map(Slot)
+    }
+}
+
+/// One attempt of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TxnId {
+    /// A random number of the coordinator's process.
+    pub process: u64,
+    pub serial: u64,
+}
+
+/// The priority in a conflict: the lower value is older, and wins. All attempts of a request have the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Age {
+    pub unix_ms: i64,
+    pub tie: TxnId,
+}
+
+/// A query, an answer or a write for one slot. Only the host understands the bytes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Piece {
+    pub slot: Slot,
+    pub bytes: Vec<u8>,
+}
+
+/// A `token` proves that the participant has kept the locks since it first granted some.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Request {
+    /// Locks the slots of the queries, and answers these. `token` is `None` in the attempt's first request.
+    Lock { id: TxnId, age: Age, token: Option<u64>, queries: Vec<Piece> },
+    /// Asks for a vote. Without writes, the participant releases its locks and is done.
+    Prepare { id: TxnId, token: u64, writes: Vec<Piece>, decider: Slot },
+    /// Asks for the decision. `participants` has a slot of each other shard that has prepared writes.
+    Commit { id: TxnId, token: u64, writes: Vec<Piece>, participants: Vec<Slot> },
+    /// The attempt will never commit.
+    Abort { id: TxnId },
+    /// From the decider to the owner of `slot`: the attempt is committed.
+    Apply { id: TxnId, slot: Slot },
+    /// From a participant to the owner of `slot`, the decider: asks for the outcome.
+    Ask { id: TxnId, slot: Slot },
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Response {
+    Granted {
+        token: u64,
+        answers: Vec<Piece>,
+    },
+    /// A vote for the commit; the commit itself; or a confirmation that the writes are applied.
+    Yes,
+    /// The attempt is aborted here. Its locks were revoked, or never existed.
+    Aborted,
+    /// Nothing was done, and a later request may succeed, perhaps at another node.
+    Unavailable,
+    /// Nothing was done, and the client gets this error.
+    Refused {
+        error: Vec<u8>,
+    },
+    /// The participant stopped leading before its replicas had the result.
+    Unknown,
+}
+
+wire!(struct TxnId { process, serial });
+wire!(struct Age { unix_ms, tie });
+wire!(struct Piece { slot, bytes });
+wire!(enum Request {
+    1 => Lock { id, age, token, queries },
+    2 => Prepare { id, token, writes, decider },
+    3 => Commit { id, token, writes, participants },
+    4 => Abort { id },
+    5 => Apply { id, slot },
+    6 => Ask { id, slot },
+});
+wire!(enum Response {
+    1 => Granted { token, answers },
+    2 => Yes {},
+    3 => Aborted {},
+    4 => Unavailable {},
+    5 => Refused { error },
+    6 => Unknown {},
+});
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::Rng;
+
+    use super::*;
+
+    #[test]
+    fn a_request_comes_back_from_its_bytes_and_damage_causes_no_panic() {
+        let id = TxnId { process: 7, serial: 9 };
+        let pieces = vec![Piece { slot: Slot(16383), bytes: b"abc".to_vec() }, Piece { slot: Slot(0), bytes: vec![] }];
+        let requests = [
+            Request::Lock { id, age: Age { unix_ms: -1, tie: id }, token: Some(3), queries: pieces.clone() },
+            Request::Prepare { id, token: 3, writes: pieces.clone(), decider: Slot(5) },
+            Request::Commit { id, token: 3, writes: pieces, participants: vec![Slot(1), Slot(2)] },
+            Request::Ask { id, slot: Slot(5) },
+        ];
+        let mut rng = Rng::new(1);
+        for request in requests {
+            let bytes = request.encode();
+            assert_eq!(Request::decode(&bytes), Some(request));
+            assert!((0..bytes.len()).all(|end| Request::decode(&bytes[..end]).is_none()));
+            for _ in 0..2000 {
+                let mut damaged = bytes.clone();
+                damaged[rng.below(bytes.len() as u64) as usize] = rng.next_u64() as u8;
+                assert!(Request::decode(&damaged).is_none_or(|other| other.encode() == damaged));
+            }
+        }
+    }
+}

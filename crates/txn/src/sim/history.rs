@@ -1,0 +1,127 @@
+//! The simulated clients' requests, and the check of their outcomes against the final lists.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::codec::Wire;
+use crate::{Outcome, Peer, Piece, Ran, RequestId, Slot};
+
+pub(super) struct Operation {
+    peer: Peer,
+    /// The slots that it reads, each with whether it appends there.
+    slots: BTreeMap<Slot, bool>,
+    /// Number of further slots that a run names, as a script that computes its keys.
+    per_run: usize,
+    /// The lists that its last attempt has read.
+    seen: BTreeMap<Slot, Vec<u64>>,
+    began: u64,
+    end: Option<(Outcome, u64)>,
+}
+
+impl Operation {
+    pub(super) fn spanning(peer: Peer, slots: BTreeMap<Slot, bool>, per_run: usize, began: u64) -> Operation {
+        Operation { peer, slots, per_run, seen: BTreeMap::new(), began, end: None }
+    }
+
+    /// A blind append to one slot.
+    pub(super) fn ordinary(peer: Peer, slot: Slot, began: u64) -> Operation {
+        Operation::spanning(peer, [(slot, true)].into(), 0, began)
+    }
+
+    fn written(&self) -> impl Iterator<Item = Slot> {
+        self.slots.iter().filter(|(_, writes)| **writes).map(|(slot, _)| *slot)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct History(Vec<Operation>);
+
+impl History {
+    pub(super) fn add(&mut self, operation: Operation) -> RequestId {
+        self.0.push(operation);
+        RequestId(self.0.len() as u64 - 1)
+    }
+
+    pub(super) fn first_slot(&self, request: RequestId) -> Slot {
+        self.0[request.0 as usize].written().next().unwrap()
+    }
+
+    pub(super) fn run(&mut self, request: RequestId, answers: Option<Vec<Piece>>) -> Ran {
+        let operation = &mut self.0[request.0 as usize];
+        match answers {
+            Some(answers) => operation.seen.extend(answers.iter().map(|it| (it.slot, Vec::decode(&it.bytes).unwrap()))),
+            None => operation.seen.clear(),
+        }
+        let missing = operation.slots.keys().filter(|slot| !operation.seen.contains_key(slot));
+        let queries = Vec::from_iter(missing.take(operation.per_run).map(|&slot| Piece { slot, bytes: Vec::new() }));
+        match queries.is_empty() {
+            true => Ran::Complete(operation.written().map(|slot| Piece { slot, bytes: request.0.encode() }).collect()),
+            false => Ran::Needs(queries),
+        }
+    }
+
+    pub(super) fn finish(&mut self, request: RequestId, outcome: Outcome, now: u64) {
+        self.0[request.0 as usize].end = Some((outcome, now));
+    }
+
+    /// The clients of a dead process learn no outcome.
+    pub(super) fn abandon(&mut self, peer: Peer) {
+        let open = self.0.iter_mut().filter(|operation| operation.peer == peer && operation.end.is_none());
+        open.for_each(|operation| operation.end = Some((Outcome::Unknown, 0)));
+    }
+
+    /// `lists` are the final values by slot. Requests that began at `calm` or later met no fault.
+    pub(super) fn check(&self, lists: &[Vec<u64>], calm: u64) -> Result<(), String> {
+        let mut effective = Vec::new();
+        for (number, operation) in (0..).zip(&self.0) {
+            let Some((outcome, _)) = &operation.end else { return Err(format!("stuck: request {number} never ends")) };
+            let count = |slot: Slot| lists[usize::from(slot.0)].iter().filter(|other| **other == number).count();
+            let counts: BTreeSet<usize> = operation.written().map(count).collect();
+            let allowed = match outcome {
+                Outcome::Committed => 1..=1,
+                Outcome::Unknown => 0..=1,
+                Outcome::Refused(_) | Outcome::TimedOut => 0..=0,
+            };
+            if counts.len() > 1 || counts.iter().any(|count| !allowed.contains(count)) {
+                return Err(format!(
+                    "atomicity: request {number} is {outcome:?}, and its writes occur {counts:?} times"
+                ));
+            }
+            if operation.began >= calm && operation.per_run > 0 && *outcome != Outcome::Committed {
+                return Err(format!("stuck: request {number} is {outcome:?} without a fault"));
+            }
+            if *outcome == Outcome::Committed || counts.contains(&1) {
+                effective.push(number);
+            }
+        }
+        self.check_order(lists, &effective)
+    }
+
+    /// Looks for an order of the effective requests that agrees with the lists, with their reads, and with real time.
+    fn check_order(&self, lists: &[Vec<u64>], effective: &[u64]) -> Result<(), String> {
+        let mut edges: Vec<(u64, u64)> =
+            lists.iter().flat_map(|list| list.windows(2)).map(|pair| (pair[0], pair[1])).collect();
+        for &number in effective {
+            let operation = &self.0[number as usize];
+            for (slot, seen) in &operation.seen {
+                let list = &lists[usize::from(slot.0)];
+                if !list.starts_with(seen) {
+                    return Err(format!("isolation: request {number} has read {seen:?}, which was lost"));
+                }
+                edges.extend(seen.last().map(|writer| (*writer, number)));
+                edges.extend(list.get(seen.len()).filter(|next| **next != number).map(|next| (number, *next)));
+            }
+            if let Some((Outcome::Committed, ended)) = operation.end {
+                let later = effective.iter().filter(|other| self.0[**other as usize].began > ended);
+                edges.extend(later.map(|other| (number, *other)));
+            }
+        }
+        while !edges.is_empty() {
+            let (before, blocked) = (edges.len(), BTreeSet::from_iter(edges.iter().map(|(_, to)| *to)));
+            edges.retain(|(from, _)| blocked.contains(from));
+            if edges.len() == before {
+                return Err(format!("isolation: the requests {blocked:?} have no serial order"));
+            }
+        }
+        Ok(())
+    }
+}
