@@ -8,7 +8,7 @@ use super::imports::Imports;
 const LAYERS: &[&[&str]] = &[&["program", "sentinel"], &["admin"], &["control"], &["persist"], &["data"], &["os"]];
 
 /// Most files in one import cycle of `data/`, where the request path is.
-const DATA_CYCLE_MAX: usize = 47;
+const DATA_CYCLE_MAX: usize = 45;
 
 /// Most files in an import cycle of another layer.
 const CYCLE_MAX: usize = 30;

@@ -50,7 +50,7 @@ pub struct Net {
     pub index: usize,
     owner: Owner,
     pub poll: Poll,
-    pub clients: ClientTable,
+    pub clients: ClientTable<ClientId, Client>,
     /// The links of the plain port.
     pub links: Box<Links>,
     /// Input that was read and not run yet.
@@ -124,7 +124,7 @@ impl Net {
         }
         let client = Client::new(id, self.index, self.owner, session);
         data.clients.lock().insert(id, Arc::clone(&client));
-        self.clients.insert(&client);
+        self.clients.insert(client.id, &client);
         Some(client)
     }
 

@@ -72,7 +72,7 @@ pub fn line(session: &Session, command: &Command, args: Args<'_>, origin: Origin
     let mut line = format!("+{}.{:06} [{db} {source}]", now.as_secs(), now.subsec_micros());
     for (index, word) in args.words().iter().enumerate() {
         line.push(' ');
-        quote(&mut line, if is_secret(command, args, index) { b"(redacted)" } else { word });
+        quote(&mut line, if is_secret(&command.full_name, args, index) { b"(redacted)" } else { word });
     }
     line.push_str("\r\n");
     line.into_bytes()

@@ -3,14 +3,12 @@
 use quorate_commands::Args;
 use quorate_config::directives;
 
-use crate::data::request::table::Command;
-
 /// Index of the first option of MIGRATE.
 pub const FIRST_MIGRATE_OPTION: usize = 6;
 
-/// Whether the argument at `index` is a secret, such as a password.
-pub fn is_secret(command: &Command, args: Args<'_>, index: usize) -> bool {
-    match command.full_name.as_str() {
+/// Whether the argument at `index` is a secret, such as a password. `command` is a full name, such as `config|set`.
+pub fn is_secret(command: &str, args: Args<'_>, index: usize) -> bool {
+    match command {
         "auth" => index > 0,
         "hello" => {
             let credentials = (2..args.len()).find(|&at| args.is(at, "AUTH"));
@@ -63,8 +61,9 @@ mod tests {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         let args = Args::new(&words);
         let command = resolve(args).unwrap_or_else(|error| panic!("{line}: {error}"));
-        let word =
-            |index: usize| if is_secret(command, args, index) { "*" } else { line.split(' ').nth(index).unwrap() };
+        let word = |index: usize| {
+            if is_secret(&command.full_name, args, index) { "*" } else { line.split(' ').nth(index).unwrap() }
+        };
         (0..words.len()).map(word).collect::<Vec<_>>().join(" ")
     }
 

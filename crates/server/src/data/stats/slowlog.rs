@@ -165,7 +165,7 @@ fn cut(command: &Command, args: Args<'_>) -> Vec<Vec<u8>> {
     let mut words: Vec<Vec<u8>> = (0..shown)
         .map(|index| {
             let word = args.at(index);
-            if is_secret(command, args, index) {
+            if is_secret(&command.full_name, args, index) {
                 return b"(redacted)".to_vec();
             }
             let Some(more) = word.len().checked_sub(LONGEST_ARGUMENT).filter(|more| *more > 0) else {
