@@ -47,6 +47,7 @@ pub(crate) fn run(cluster: &ClusterView, place: &Path, options: &Options) -> Res
     let nodes: Vec<BackupNode> = cluster.members.iter().map(BackupNode::of).collect();
     let text = serde_json::to_string_pretty(&nodes)? + "\n";
     write_file(&place.join("nodes.json"), |out| Ok(out.write_all(text.as_bytes())?))?;
+    set_aside_others(place, &shards.iter().map(|(primary, _)| file(primary)).collect::<Vec<_>>())?;
     // This makes the new names durable.
     quorate_stdx::file::sync_folder(place)?;
     println!("[OK] Backup created into: {}", place.display());
@@ -55,6 +56,19 @@ pub(crate) fn run(cluster: &ClusterView, place: &Path, options: &Options) -> Res
 
 fn file(member: &Member) -> String {
     format!("redis-node-{}-{}-{}.rdb", member.address.ip(), member.address.port(), member.id())
+}
+
+/// Renames the snapshots of an earlier backup whose primaries have changed since. A restore would mix their keys with the new ones.
+fn set_aside_others(place: &Path, current: &[String]) -> Result<()> {
+    for entry in fs::read_dir(place).with_context(|| format!("can't read {}", place.display()))? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if name.starts_with("redis-node-") && name.ends_with(".rdb") && !current.contains(&name) {
+            let (path, aside) = (place.join(&name), place.join(format!("{name}.old")));
+            fs::rename(&path, &aside).with_context(|| format!("can't rename {}", path.display()))?;
+            println!("{}: from an earlier backup, and no part of this one", aside.display());
+        }
+    }
+    Ok(())
 }
 
 /// An entry of `nodes.json`. Scripts read it, so its keys and their order must stay.

@@ -254,7 +254,9 @@ fn a_backup_is_a_snapshot_of_each_shard() {
     for maker in [Ours, Real] {
         let Some((_nodes, places)) = form(&[maker; 3], 0) else { return };
         let place = tempfile::tempdir().unwrap();
+        std::fs::write(place.path().join("redis-node-of-a-former-primary.rdb"), "").unwrap();
         succeed(&["backup", &places[0], &place.path().display().to_string()]);
+        assert!(place.path().join("redis-node-of-a-former-primary.rdb.old").exists());
         let files = std::fs::read_dir(place.path()).unwrap().map(|entry| entry.unwrap().path());
         let snapshots: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "rdb")).collect();
         assert_eq!(snapshots.len(), 3);
