@@ -200,13 +200,14 @@ impl NewUser {
                 println!("$ {line}\n{}", reply.trim());
                 let expected = if line.contains(" set ") { "OK" } else { "world" };
                 ensure!(reply.trim() == expected, "'{line}' did not print {expected}");
+                if line.contains(" get ") {
+                    await_page("degraded", NODES - 1, true)?;
+                }
                 continue;
             }
             self.run(line, folder)?;
             if line.contains("--dashboard") {
                 await_page("healthy", NODES, false)?;
-            } else if line.contains("chaos kill") {
-                await_page("degraded", NODES - 1, true)?;
             }
         }
         Ok(())
@@ -252,6 +253,7 @@ mod tests {
             CHECKS,
             "redis-cli -c -p 7000 set hello world",
             "target/release/quorate chaos kill server-1",
+            "sleep 1",
             "redis-cli -c -p 7001 get hello",
             "target/release/quorate down --delete",
         ];
