@@ -53,9 +53,11 @@ fn move_under_load(fill: &[String], draw: impl Fn(&mut Rng, u64) -> String + Syn
     let has_ended = AtomicBool::new(false);
     let longest = std::thread::scope(|scope| {
         let load = scope.spawn(|| {
-            let mut rng = Rng::new(1);
+            let (mut rng, begun) = (Rng::new(1), Instant::now());
             let numbers = (1_000_000..3_000_000).take_while(|_| !has_ended.load(Ordering::Relaxed));
-            numbers.map(|number| compare(&draw(&mut rng, number))).max().unwrap_or_default()
+            let waits: Vec<Duration> = numbers.map(|number| compare(&draw(&mut rng, number))).collect();
+            println!("{:.0} requests a second during the move", waits.len() as f64 / begun.elapsed().as_secs_f64());
+            waits.into_iter().max().unwrap_or_default()
         });
         let end = migrate(&cluster, source, target);
         has_ended.store(true, Ordering::Relaxed);
@@ -86,7 +88,10 @@ fn a_large_queue_is_copied_once_while_clients_use_both_of_its_ends() {
         8 => "RPOPLPUSH {t}queue {t}working".to_owned(),
         _ => "LPOP {t}working 2".to_owned(),
     };
-    let longest = move_under_load(&fill, draw, &["LRANGE {t}queue 0 -1", "LRANGE {t}working 0 -1"]);
+    // The client parses a reply anew after each read, so one of 300 MB would take minutes.
+    let pages = (0..2 * count).step_by(500).map(|first| format!("LRANGE {{t}}queue {first} {}", first + 499));
+    let reads: Vec<String> = pages.chain(["LLEN {t}queue", "LRANGE {t}working 0 -1"].map(str::to_owned)).collect();
+    let longest = move_under_load(&fill, draw, &reads.iter().map(String::as_str).collect::<Vec<_>>());
     println!("the longest wait of a write: {longest:.1?}");
     assert!(!is_measurement() || longest < Duration::from_millis(100));
 }
