@@ -1,4 +1,4 @@
-//! What follows from the rule of the sync set for the rest of a server: which replicas it admits, when it refuses requests, and
+//! Applies the rule of the sync set to the rest of a server: which replicas it admits, when it refuses requests, and
 //! when it tells Sentinels or a cluster to replace it.
 
 mod applicants;

@@ -14,7 +14,7 @@ pub(crate) enum Role {
     ReplicaOf(String),
 }
 
-/// What one Sentinel knows about the primary.
+/// One Sentinel's view of the primary.
 #[derive(Debug, Clone)]
 pub(crate) struct Opinion {
     pub(crate) primary: String,

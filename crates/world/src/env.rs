@@ -1,4 +1,4 @@
-//! What a process sees of the world: the time, timers and connections. Each host has one address and at most one process.
+//! The surroundings of a simulated process: the time, timers and connections. Each host has one address and at most one process.
 
 use quorate_cluster::packet::Packet;
 use quorate_cluster::{self as cluster, TransferId};

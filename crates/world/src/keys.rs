@@ -59,7 +59,7 @@ impl std::fmt::Debug for Keys {
     }
 }
 
-/// What the clients know.
+/// The clients' record of their writes.
 #[derive(Default)]
 pub(crate) struct Ledger {
     /// The number of keys that clients have tried to write.

@@ -12,7 +12,7 @@ use quorate_resp::{Reply, encode_request};
 /// The version of the messages on a link.
 pub const VERSION: &[u8] = b"1";
 
-/// What a connection carries after the login.
+/// The kind of traffic on a connection after the login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
     /// The frames of a link.

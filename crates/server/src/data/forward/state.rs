@@ -104,7 +104,7 @@ pub struct Attempt {
     pub outcome: Option<Outcome>,
 }
 
-/// What other nodes have made of a request.
+/// The results of a request at other nodes.
 pub enum Outcome {
     /// A whole reply.
     Reply(Vec<u8>),

@@ -222,7 +222,7 @@ impl Worker {
             {
                 front.has_unread = true;
                 session.ended_while_held |= ended;
-                // Nobody would get the element for which it waits.
+                // Close a blocked client that has gone, or its pop would lose an element.
                 return if ended && !is_forwarding(&session) { self.close(client) } else { self.queue_write(client) };
             }
             let room = if fresh { READ } else { room_behind(&mut session.input) };
