@@ -1,6 +1,6 @@
 //! The parts of the machine that all roles share: our vote, the state of our data, the current rule, and the outputs.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use quorate_stdx::{Mono, Offset, ReplId, Rng};
@@ -330,10 +330,14 @@ impl Core {
         self.leader == Some(membership.leader)
     }
 
-    /// Passes a proposal of our leader on to our own replicas, which it doesn't know. They follow it from then on.
+    /// Passes a proposal of our leader on to our own replicas, which it doesn't know. They follow it from then on. That
+    /// includes those that we have refused, because only the leader can give them a snapshot.
     pub(crate) fn pass_on(&mut self, request: &Request) {
         let online = self.report.replicas.iter().filter(|replica| replica.is_online);
-        let replicas: Vec<Addr> = online.map(|replica| replica.addr.clone()).collect();
+        // Voters hear the leader itself. They might also pass the proposal back.
+        let is_voter = |id: &ReplId| self.membership().is_some_and(|membership| membership.voters.contains_key(id));
+        let refused = self.report.applicants.iter().filter(|(id, _)| !is_voter(id)).map(|(_, addr)| addr);
+        let replicas: BTreeSet<Addr> = online.map(|replica| &replica.addr).chain(refused).cloned().collect();
         for to in replicas {
             self.send(to, request.clone());
         }

@@ -14,6 +14,9 @@ use crate::{Addr, Closed, Membership, Output, Position, Reply, Request, Verdict}
 
 /// Two servers follow each other for this long before the last leader ends that. A handover passes this state, too.
 const CIRCLE: Duration = Duration::from_secs(1);
+/// A replica follows another voter for this long before it returns to the leader. In a failover, that voter is elected much
+/// sooner.
+const DETOUR: Duration = Duration::from_secs(3);
 
 /// The part of this server in a shard of which it gets a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +65,8 @@ pub(crate) struct Follower {
     survey: Survey,
     /// It gets the leader's data, but perhaps through another replica.
     may_be_chained: bool,
+    /// Since when it has heard this leader and term, while it follows another voter.
+    detour: Option<((ReplId, u64), Mono)>,
 }
 
 impl Follower {
@@ -78,16 +83,28 @@ impl Follower {
 
     /// Our voter has accepted a proposal. A direct link to the leader stays, because the address in the membership may be a
     /// worse one than that of the configuration.
-    pub(crate) fn on_led(&mut self, core: &mut Core, membership: &Membership, committed: &Position) {
+    pub(crate) fn on_led(&mut self, core: &mut Core, now: Mono, membership: &Membership, committed: &Position) {
         let has_stream = core.report.is_linked && core.report.at.is_some_and(|at| at.history == committed.history);
         let listed = membership.voters.iter().find(|(_, addr)| Some(*addr) == core.report.primary.as_ref());
         let primary = listed.map(|(id, _)| *id).or(self.survey.primary(core));
+        if self.is_stranded(now, membership, primary) && !core.bugs.has(Planted::StaysBehindReplica) {
+            core.forget_leader();
+        }
         self.may_be_chained = has_stream && primary.is_none() && !core.knows_leader(membership);
         match (has_stream && primary == Some(membership.leader), self.may_be_chained) {
             (true, _) => core.keep_leader(membership),
             (false, true) => {}
             (false, false) => core.name_leader(membership),
         }
+    }
+
+    /// Whether this replica has followed a voter for too long that doesn't lead. Behind that voter, it can't be a member.
+    fn is_stranded(&mut self, now: Mono, membership: &Membership, primary: Option<ReplId>) -> bool {
+        let is_other_voter = primary.is_some_and(|id| id != membership.leader && membership.voters.contains_key(&id));
+        let heard = (membership.leader, membership.term);
+        let since = self.detour.filter(|(known, _)| *known == heard).map_or(now, |(_, since)| since);
+        self.detour = is_other_voter.then_some((heard, since));
+        self.detour.take_if(|_| now.since(since) >= DETOUR).is_some()
     }
 
     pub(crate) fn has_more_than_primary(&self, core: &Core) -> bool {

@@ -190,7 +190,7 @@ impl SyncSet {
         }
         match &mut self.role {
             Role::Follower(follower) => {
-                follower.on_led(&mut self.core, membership, committed);
+                follower.on_led(&mut self.core, now, membership, committed);
                 self.core.pass_on(request);
             }
             Role::Candidate(candidate) => candidate.on_led(&mut self.core, now, membership),

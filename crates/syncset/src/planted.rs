@@ -66,6 +66,8 @@ pub enum Planted {
     NeedsLeaseToRetire,
     /// The last leader notices only a circle of replicas that have their links.
     MissesCircles,
+    /// A replica that was told to follow another one never returns to its leader.
+    StaysBehindReplica,
 }
 
 #[cfg(test)]

@@ -120,13 +120,20 @@ impl Day {
     }
 
     /// Promotes a server, and tells all others to follow it. The configuration files get the new roles.
-    fn appoint(&mut self, primary: usize) {
+    fn appoint(&mut self, primary: usize) -> Result<(), String> {
         self.primary = primary;
         self.command(primary, Order::Lead);
-        for host in self.replicas() {
-            self.command(host, Order::Follow { to: Addr::new(ip_of(primary), PORT), by: Authority::Operator });
-        }
         self.configure_roles(primary);
+        let follow = Order::Follow { to: Addr::new(ip_of(primary), PORT), by: Authority::Operator };
+        let mut untold = self.replicas();
+        for _ in 0..RECOVERY / LOOK {
+            untold.retain(|host| self.command(*host, follow.clone()) == Some("-LOADING"));
+            if untold.is_empty() {
+                return Ok(());
+            }
+            self.world.pass(LOOK)?;
+        }
+        Err("a server keeps loading".to_owned())
     }
 
     fn configure_roles(&mut self, primary: usize) {
@@ -148,8 +155,7 @@ impl Day {
         let old = self.primary;
         if !self.has_sentinels() {
             self.world.pass_some(300 * MS)?;
-            self.appoint(self.best(Some(old)).expect("a replica runs"));
-            return Ok(());
+            return self.appoint(self.best(Some(old)).expect("a replica runs"));
         }
         self.await_none(|day| day.leader().is_none_or(|leader| leader == old).then_some("no failover"))
     }
@@ -170,7 +176,7 @@ impl Day {
     fn restore_roles(&mut self) -> Result<(), String> {
         if !self.has_sentinels() {
             self.world.pass(1500 * MS)?;
-            self.appoint(self.leader().or(self.best(None)).expect("servers run"));
+            self.appoint(self.leader().or(self.best(None)).expect("servers run"))?;
         }
         Ok(())
     }
@@ -237,8 +243,16 @@ impl Day {
 
     /// Lets the last writes reach the replicas.
     fn calm(&mut self) -> Result<(), String> {
-        self.world.quiet_until = self.world.quiet_until.max(self.world.env.now + 10 * MS);
-        self.world.pass(10 * MS)
+        const TIME: u64 = 10 * MS;
+        for _ in 0..SECOND / TIME {
+            self.world.quiet_until = self.world.quiet_until.max(self.world.env.now + TIME);
+            self.world.pass(TIME)?;
+            let end = self.running().map(|(_, server)| server.offset()).max();
+            if self.running().all(|(_, server)| Some(server.offset()) == end) {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn await_none(&mut self, defect: impl Fn(&Day) -> Option<&'static str>) -> Result<(), String> {

@@ -84,6 +84,11 @@ fn servers_that_follow_each_other_for_ever_are_caught() {
 }
 
 #[test]
+fn a_member_that_stays_behind_another_replica_is_caught() {
+    is_caught_in_a_day(Bug::SyncSet(InSyncSet::StaysBehindReplica), "follows another one");
+}
+
+#[test]
 fn empty_replicas_that_refuse_a_restored_backup_are_caught() {
     is_caught_in_a_day(Bug::SyncSet(InSyncSet::GuardsNothing), "backup");
 }

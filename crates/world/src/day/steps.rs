@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_replication::{Addr, Order};
+use quorate_replication::{Addr, Authority, Order};
 use quorate_sim::{MS, Paths, SECOND};
 
 use super::Day;
@@ -35,7 +35,7 @@ fn syncs(day: &Day) -> bool {
     day.settings.is_durable && day.settings.persistence == Persistence::Always
 }
 
-pub(super) const ALL: [Step; 18] = [
+pub(super) const ALL: [Step; 19] = [
     step("a replica restarts", |_| true, restart_replica),
     step("a replica loses its disk", |_| true, replace_disk),
     step("the primary hands over", |_| true, hand_over),
@@ -55,6 +55,7 @@ pub(super) const ALL: [Step; 18] = [
     step("all start with old roles", |day| by_hand(day) && saves(day), restart_with_old_roles),
     step("all get new addresses", |day| by_hand(day) && saves(day), move_all),
     step("a replica without the directive is promoted", by_hand, promote_plain_replica),
+    step("a replica follows another one", |day| by_hand(day) && day.servers.len() > 2, follow_replica),
     step("a folder is copied", by_hand, copy_folder),
     step("a replica is replaced", by_hand, replace_replica),
     step("a backup is restored", |day| by_hand(day) && saves(day), restore_backup),
@@ -138,8 +139,7 @@ fn hand_over(day: &mut Day) -> Result<(), String> {
     day.command(old, Order::Failover { target, force: false, timeout });
     day.await_none(|day| (day.leader() != Some(new)).then_some("the replica doesn't take over"))?;
     day.calm()?;
-    day.appoint(new);
-    Ok(())
+    day.appoint(new)
 }
 
 fn lose_primary(day: &mut Day) -> Result<(), String> {
@@ -170,8 +170,7 @@ fn isolate_primary(day: &mut Day) -> Result<(), String> {
     if day.settings.is_durable {
         return day.restore_roles();
     }
-    day.appoint(day.primary);
-    Ok(())
+    day.appoint(day.primary)
 }
 
 fn isolate_replica(day: &mut Day) -> Result<(), String> {
@@ -235,7 +234,7 @@ fn fail_during_catch_up(day: &mut Day) -> Result<(), String> {
     day.world.folder(behind).settings.replica_of = Some(new);
     day.world.start(behind);
     day.world.pass(300 * MS)?;
-    day.appoint(new);
+    day.appoint(new)?;
     day.world.pass_some(200 * MS)?;
     day.world.stop(new, Stop::Clean);
     day.command(behind, Order::Lead);
@@ -319,15 +318,26 @@ fn promote_plain_replica(day: &mut Day) -> Result<(), String> {
     day.command(plain, Order::Lead);
     day.world.partition(Paths::heal);
     for host in day.servers.clone() {
-        day.command(
-            host,
-            Order::Follow { to: Addr::new(ip_of(plain), PORT), by: quorate_replication::Authority::Operator },
-        );
+        day.command(host, Order::Follow { to: Addr::new(ip_of(plain), PORT), by: Authority::Operator });
     }
     day.world.pass(500 * MS)?;
     day.world.stop(plain, Stop::Clean);
     day.world.quiet_until = 0;
-    day.appoint(day.best(None).expect("servers run"));
+    day.appoint(day.best(None).expect("servers run"))
+}
+
+/// By mistake, or because a promotion has failed. The replica may have been away for so long that the leader has retired it.
+fn follow_replica(day: &mut Day) -> Result<(), String> {
+    let replicas = day.replicas();
+    let (replica, other) = (replicas[0], replicas[1]);
+    if day.world.draw(2) == 0 {
+        day.command(replica, Order::Follow { to: Addr::new(ip_of(other), PORT), by: Authority::Operator });
+        return Ok(());
+    }
+    day.world.stop(replica, Stop::Clean);
+    day.world.pass(SECOND)?;
+    day.world.folder(replica).settings.replica_of = Some(other);
+    day.world.start(replica);
     Ok(())
 }
 

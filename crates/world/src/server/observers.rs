@@ -94,6 +94,10 @@ impl Server {
                 self.observers.queued.insert(conn, order);
                 "+QUEUED"
             }
+            [b"CONFIG", b"REWRITE"] if !self.observers.queued.contains_key(&conn) => {
+                self.rewrite_config();
+                "+OK"
+            }
             [b"EXEC"] => return self.on_exec(env, conn),
             [b"FAILOVER", b"ABORT"] => self.command(env, Order::AbortFailover),
             [b"FAILOVER", _, host, port, _, timeout] => {
