@@ -282,6 +282,7 @@ fn of_replica(core: &Core, primary: &Primary, server: &Server) -> Fields {
     link_flags(&server.node, &mut flags);
     flags.extend((primary.failover.chosen() == Some(&server.node.addr)).then_some("promoted"));
     flags.extend(match server.reconfiguration {
+        _ if primary.failover.promoted().is_none() => None,
         Reconfiguration::No => None,
         Reconfiguration::Sent(_) => Some("reconf_sent"),
         Reconfiguration::InProgress => Some("reconf_inprog"),
