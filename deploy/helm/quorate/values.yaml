@@ -79,7 +79,9 @@ serviceMonitor:
   # Labels by which your Prometheus chooses its monitors.
   labels: {}
 
-# With `mode: sentinel`, HAProxy leads clients to the primary.
+# With `mode: sentinel`, what leads clients to the primary: the `plain` port of any server, or `haproxy`. If it is empty, a release that
+# has HAProxy keeps it, and so does one with another `routerImage`. All others use the plain port.
+router: ""
 routerImage: haproxy:3.2
 
 clusterDomain: cluster.local

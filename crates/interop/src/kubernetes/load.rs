@@ -2,7 +2,7 @@
 //! A request that got no answer may run at any later time, but it can neither hide a loss nor look like one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
@@ -38,10 +38,11 @@ struct Shared {
 pub struct Load(Arc<Shared>);
 
 impl Load {
-    pub(super) fn start(directory: Directory) -> Load {
+    /// The names of its keys begin with `prefix`.
+    pub(super) fn start(directory: Directory, prefix: String) -> Load {
         let shared = Arc::new(Shared { passwords: directory.login.clone().into(), ..Shared::default() });
         let theirs = Arc::downgrade(&shared);
-        std::thread::spawn(move || write(&theirs, directory));
+        std::thread::spawn(move || write(&theirs, directory, &prefix));
         Load(shared)
     }
 
@@ -50,10 +51,9 @@ impl Load {
         lock(&self.0.passwords).push(password.to_owned());
     }
 
-    /// Sends no write during `work`.
-    pub fn pause(&self, work: impl FnOnce()) {
-        let _turn = lock(&self.0.turn);
-        work();
+    /// Sends no write while the result lives.
+    pub fn pause(&self) -> MutexGuard<'_, ()> {
+        lock(&self.0.turn)
     }
 
     /// Lets the client write each key once more, so that it notices each loss. Then it begins a new report.
@@ -65,12 +65,12 @@ impl Load {
     }
 }
 
-fn write(shared: &Weak<Shared>, mut directory: Directory) {
+fn write(shared: &Weak<Shared>, mut directory: Directory, prefix: &str) {
     let mut router = Router::with(directory.clone().into(), LIMITS);
     let (mut acknowledged, mut index, mut number, mut waited) = ([0_u64; KEYS], 0, 0_u64, Duration::ZERO);
     while let Some(shared) = shared.upgrade() {
         std::thread::park_timeout(INTERVAL);
-        let (_turn, begun, key) = (lock(&shared.turn), Instant::now(), format!("key:{index}"));
+        let (_turn, begun, key) = (lock(&shared.turn), Instant::now(), format!("{prefix}:{index}"));
         number += 1;
         let request = |command: &str, number: u64| vec![command.to_owned(), key.clone(), number.to_string()];
         let requests = [request("SADD", number), request("SISMEMBER", acknowledged[index])];

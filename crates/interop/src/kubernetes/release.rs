@@ -126,15 +126,13 @@ impl<'a> Release<'a> {
     ///
     /// # Panics
     /// If there is no such Service.
-    pub fn load(&self, discovery: Discovery) -> Load {
-        let ip = || text(&self.kubernetes.api.get(SERVICES, &self.namespace, NAME)?["spec"]["clusterIP"]).parse().ok();
+    pub fn load(&self, service: &str, discovery: Discovery) -> Load {
+        let ip =
+            || text(&self.kubernetes.api.get(SERVICES, &self.namespace, service)?["spec"]["clusterIP"]).parse().ok();
         await_that("the Service and the Secret exist", || ip().is_some() && !self.password().is_empty());
         let seeds = ip().map(|ip| SocketAddr::new(ip, 6379)).into_iter().collect();
-        Load::start(Directory {
-            login: vec![self.password()],
-            tls: self.tls.clone(),
-            ..Directory::new(discovery, seeds)
-        })
+        let (login, tls) = (vec![self.password()], self.tls.clone());
+        Load::start(Directory { login, tls, ..Directory::new(discovery, seeds) }, service.to_owned())
     }
 
     /// Takes the kubelet's warnings: crashes, failed probes and hooks, and pods that it had to kill.

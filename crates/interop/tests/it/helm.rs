@@ -87,6 +87,26 @@ fn services_and_policies_also_apply_to_a_second_zone() {
 }
 
 #[test]
+fn clients_of_sentinels_reach_the_plain_port_unless_the_values_ask_for_haproxy() {
+    for (options, has_router) in [
+        ("", false),
+        (",router=haproxy", true),
+        (",routerImage=own:1", true),
+        (",routerImage=own:1,router=plain", false),
+    ] {
+        let Some(documents) = manifests("db", &["--set", &format!("mode=sentinel{options}")]) else { return };
+        let find = |kind: &str, name: &str| {
+            documents.iter().find(|document| document["kind"] == kind && document["metadata"]["name"] == name)
+        };
+        let (service, router) = (&find("Service", "db").unwrap()["spec"], find("Deployment", "db-router"));
+        assert_eq!(router.is_some(), has_router, "{options}");
+        let pod = &router.or(find("StatefulSet", "db")).unwrap()["spec"]["template"];
+        assert!(chooses(&service["selector"], pod), "{options}");
+        assert_eq!(service["ports"][0]["targetPort"], if has_router { json!(6379) } else { json!("plain") });
+    }
+}
+
+#[test]
 fn values_that_can_not_work_are_refused_with_a_reason() {
     for (options, reason) in [
         ("mode=clustre", "'cluster', 'sentinel', 'replication'"),

@@ -54,7 +54,7 @@ fn all_runs() -> Vec<Run> {
             let has_tls = mode == Mode::Sentinel && has_volumes && is_durable;
             let run = Run { name, mode, has_volumes, is_durable, has_tls, is_small: false, steps: Step::ALL.to_vec() };
             if has_volumes || mode == Mode::Cluster {
-                let steps = vec![Step::InstallReleased, Step::Upgrade, Step::Evict];
+                let steps = vec![Step::InstallReleased, Step::Upgrade, Step::Evict, Step::RemoveRouter];
                 upgrades.push(Run { name: format!("{}-upgrade", run.name), steps, ..run.clone() });
             }
             runs.push(run);

@@ -85,6 +85,16 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- end -}}
 {{- end }}
 
+{{/* Not empty if HAProxy leads clients to the primary. It stays while old pods run, because they have no plain port. */}}
+{{- define "quorate.hasRouter" -}}
+{{- if eq .Values.mode "sentinel" -}}
+{{- $runs := lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-router" .Release.Name) -}}
+{{- $isWanted := or $runs (ne .Values.routerImage "haproxy:3.2") -}}
+{{- with .Values.router }}{{ $isWanted = eq . "haproxy" }}{{ end -}}
+{{- if or $isWanted (and $runs (include "quorate.hasOldPods" .)) }}yes{{ end -}}
+{{- end -}}
+{{- end }}
+
 {{/* Refuses values that don't fit together. */}}
 {{- define "quorate.check" -}}
 {{- $nodes := mul .Values.cluster.shards (add1 .Values.cluster.replicas) -}}
@@ -98,7 +108,7 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- end }}
 {{- else if .Values.joins }}
 {{- fail "only nodes of a cluster can join another release; set mode to cluster" }}
-{{- else if and (eq .Values.mode "sentinel") (gt (int .Values.replicas) 16) }}
-{{- fail "HAProxy looks for the primary among at most 16 servers; lower replicas" }}
+{{- else if and (include "quorate.hasRouter" .) (gt (int .Values.replicas) 16) }}
+{{- fail "HAProxy looks for the primary among at most 16 servers; lower replicas, or set router to plain" }}
 {{- end }}
 {{- end }}

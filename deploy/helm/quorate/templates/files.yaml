@@ -7,6 +7,8 @@ data:
   server.conf: | {{- include "quorate.serverConf" . | nindent 4 }}
   {{- if eq .Values.mode "sentinel" }}
   sentinel.conf: | {{- include "quorate.sentinelConf" . | nindent 4 }}
+  {{- end }}
+  {{- if include "quorate.hasRouter" . }}
   haproxy.cfg: | {{- .Files.Get "files/haproxy.cfg" | trim | nindent 4 }}
   {{- end }}
 {{- if include "quorate.hasOldPods" . }}

@@ -1,5 +1,9 @@
 {{- if not .Values.joins }}
-{{- range eq .Values.mode "sentinel" | ternary (list "server" "sentinel" "router") (list "server") }}
+{{- $components := eq .Values.mode "sentinel" | ternary (list "server" "sentinel") (list "server") }}
+{{- if include "quorate.hasRouter" . }}
+{{- $components = append $components "router" }}
+{{- end }}
+{{- range $components }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -26,7 +30,7 @@ spec:
         - podSelector:
             matchLabels: {{- include "quorate.selector" (dict "root" .) | nindent 14 }}
     - from: {{- toYaml .Values.networkPolicy.clients | nindent 8 }}
-      ports: [{ port: 6379 }, { port: 26379 }]
+      ports: [{ port: 6379 }, { port: 6380 }, { port: 26379 }]
     # Metrics and probes contain no data, so Prometheus may read them from any namespace.
     - ports: [{ port: 9121 }]
 {{- end }}

@@ -40,6 +40,7 @@ spec:
             {{- end }}
           ports:
             - { name: redis, containerPort: 6379 }
+            - { name: plain, containerPort: 6380 }
             - { name: metrics, containerPort: 9121 }
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:

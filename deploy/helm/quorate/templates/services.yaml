@@ -1,6 +1,7 @@
 {{- if not .Values.joins }}
 {{- $mode := .Values.mode }}
-# Clients connect here: to any node of a cluster, otherwise to the primary.
+{{- $hasRouter := include "quorate.hasRouter" . | empty | not }}
+# Clients connect here: to any node of a cluster, and otherwise to a port that leads to the primary.
 apiVersion: v1
 kind: Service
 metadata:
@@ -8,12 +9,23 @@ metadata:
   labels: {{- include "quorate.labels" (dict "root" .) | nindent 4 }}
 spec:
   selector:
-    {{- include "quorate.selector" (dict "root" . "component" (ternary "router" "server" (eq $mode "sentinel"))) | nindent 4 }}
+    {{- include "quorate.selector" (dict "root" . "component" (ternary "router" "server" $hasRouter)) | nindent 4 }}
     {{- if eq $mode "replication" }}
     statefulset.kubernetes.io/pod-name: {{ .Release.Name }}-0
     {{- end }}
   ports:
-    - { name: redis, port: 6379 }
+    - { name: redis, port: 6379, targetPort: {{ and (eq $mode "sentinel") (not $hasRouter) | ternary "plain" 6379 }} }
+---
+# Here the whole deployment looks like one standalone server.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-plain
+  labels: {{- include "quorate.labels" (dict "root" .) | nindent 4 }}
+spec:
+  selector: {{- include "quorate.selector" (dict "root" . "component" "server") | nindent 4 }}
+  ports:
+    - { name: redis, port: 6379, targetPort: plain }
 ---
 # Names for all servers, including those that are not ready, because they have to find each other first.
 apiVersion: v1

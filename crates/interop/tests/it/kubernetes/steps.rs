@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 /// The default of the chart.
 pub(super) const IMAGE: &str = "quorate:0.1.0";
 pub(super) const RELEASED_IMAGE: &str = "quorate:582cc95";
+const PLAIN: &str = "db-plain";
 const FIRST_CONFIG: &str = "maxmemory-policy allkeys-lru\nuser intern on >secret ~* +@all\n";
 /// The longest time without writes in a planned step, if another server can take over.
 const LONGEST_WAIT: Duration = Duration::from_secs(8);
@@ -32,6 +33,8 @@ pub(super) enum Step {
     Install,
     InstallReleased,
     Upgrade,
+    /// The plain port takes the place of HAProxy.
+    RemoveRouter,
     /// Of a primary.
     Evict,
     ScaleUp,
@@ -90,7 +93,8 @@ struct Operator<'a> {
     values: Value,
     /// The number of servers that should run.
     servers: usize,
-    load: Option<Load>,
+    /// A client of each Service.
+    loads: Vec<(&'static str, Load)>,
 }
 
 impl Run {
@@ -108,7 +112,7 @@ impl Run {
             "dnsCacheSeconds": dns_seconds,
             "config": FIRST_CONFIG,
         });
-        let mut operator = Operator { run: self, release, values, servers, load: None };
+        let mut operator = Operator { run: self, release, values, servers, loads: Vec::new() };
         for step in self.steps.iter().filter(|step| self.allows(**step)) {
             let begun = Instant::now();
             operator.take(*step);
@@ -132,6 +136,7 @@ impl Run {
         match step {
             Step::AddZone | Step::RemoveZone => self.mode == Mode::Cluster,
             Step::PowerFailure => self.has_volumes,
+            Step::RemoveRouter => self.mode == Mode::Sentinel,
             _ => true,
         }
     }
@@ -143,6 +148,12 @@ impl Operator<'_> {
             Step::Install => self.helm("install", NAME, &chart::folder(), &self.values, &["--wait"]),
             Step::InstallReleased => self.install_released(),
             Step::Upgrade => self.upgrade(),
+            Step::RemoveRouter => {
+                assert_eq!(self.release.names("router").len(), 2, "an upgrade keeps HAProxy");
+                self.values["router"] = json!("plain");
+                self.upgrade();
+                self.release.await_that("HAProxy has ended", || none(&self.release.names("router")));
+            }
             Step::Evict => self.evict(),
             Step::ScaleUp => self.scale(self.servers + 2),
             Step::ScaleDown => self.scale_down(),
@@ -171,7 +182,7 @@ impl Operator<'_> {
                 self.upgrade();
             }
             Step::Uninstall => {
-                self.load = None;
+                self.loads.clear();
                 self.release.helm(&["uninstall", NAME]);
                 self.release.await_that("all pods have ended", || none(&self.release.names("")));
                 assert_eq!(self.release.warnings(), [""; 0]);
@@ -183,17 +194,28 @@ impl Operator<'_> {
     fn check(&mut self, step: Step) -> String {
         self.await_health();
         let discovery = if self.run.mode == Mode::Cluster { Discovery::Nodes } else { Discovery::Pinned };
-        let report = self.load.get_or_insert_with(|| self.release.load(discovery)).report();
+        if self.loads.is_empty() {
+            self.loads.push((NAME, self.release.load(NAME, discovery)));
+        }
+        if self.loads.len() == 1 && step != Step::InstallReleased {
+            self.loads.push((PLAIN, self.release.load(PLAIN, Discovery::Pinned)));
+        }
+        let reports: Vec<String> = self.loads.iter().map(|(service, load)| self.judge(step, service, load)).collect();
         let (name, warnings) = (&self.run.name, self.release.warnings());
-        assert!(report.lost.is_empty(), "{name} {step:?} has lost acknowledged writes: {report:?}");
         // The pods of the old chart have its hooks.
-        let is_smooth = ![Step::Upgrade, Step::LoseVolume, Step::Hang, Step::PowerFailure].contains(&step);
         assert!(warnings.is_empty() || [Step::Upgrade, Step::Hang].contains(&step), "{name} {step:?}: {warnings:?}");
+        reports.join("; ")
+    }
+
+    fn judge(&self, step: Step, service: &str, load: &Load) -> String {
+        let (name, report) = (format!("{} at {service}", self.run.name), load.report());
+        assert!(report.lost.is_empty(), "{name} {step:?} has lost acknowledged writes: {report:?}");
+        let is_smooth = ![Step::Upgrade, Step::LoseVolume, Step::Hang, Step::PowerFailure].contains(&step);
         if is_smooth && self.run.mode != Mode::Replication && is_measurement() {
             assert_in_time!(report.longest_wait < LONGEST_WAIT, "{name} {step:?} has held writes back: {report:?}");
         }
         format!(
-            "{} writes, longest wait {:.1?}, repeated {:?}",
+            "{service}: {} writes, longest wait {:.1?}, repeated {:?}",
             report.acknowledged, report.longest_wait, report.errors
         )
     }
@@ -312,7 +334,7 @@ impl Operator<'_> {
     fn scale_down(&mut self) {
         let (primary, last) = (self.shard().remove(0), format!("db-{}", self.servers - 1));
         if self.run.mode == Mode::Sentinel && primary != last {
-            // Otherwise HAProxy may not know the last pod yet.
+            // Otherwise the others may not find the last pod yet.
             let seconds = self.values["dnsCacheSeconds"].as_u64().unwrap() as usize + 3;
             let is_known = || self.number(&last, &["INFO"], "uptime_in_seconds") > seconds;
             self.release.await_that("DNS has the last pod", || is_known().then_some(()).ok_or_else(String::new));
@@ -342,11 +364,10 @@ impl Operator<'_> {
             let offset = info.lines().find_map(|line| line.strip_prefix("master_repl_offset:")).unwrap_or("?");
             info.lines().any(|line| line.contains("state=") && !line.contains(&format!(",offset={offset},")))
         };
-        self.load.as_ref().unwrap().pause(|| {
-            let behind = || self.release.names("server").into_iter().filter(is_behind).collect::<Vec<_>>();
-            self.release.await_that("the replicas have all writes", || none(&behind()));
-            self.kill(pods);
-        });
+        let _pauses: Vec<_> = self.loads.iter().map(|(_, load)| load.pause()).collect();
+        let behind = || self.release.names("server").into_iter().filter(is_behind).collect::<Vec<_>>();
+        self.release.await_that("the replicas have all writes", || none(&behind()));
+        self.kill(pods);
     }
 
     fn kill(&self, pods: &[String]) {
@@ -364,7 +385,7 @@ impl Operator<'_> {
     }
 
     fn change_setting(&mut self) {
-        let before = [self.uids("sentinel"), self.uids("router")];
+        let before = self.uids("sentinel");
         // Each failover does this.
         for server in self.release.names("server") {
             self.release.ask(&server, &["CONFIG", "REWRITE"]).unwrap();
@@ -377,13 +398,13 @@ impl Operator<'_> {
             assert_eq!([get("maxmemory-policy"), get("maxmemory-samples")], ["noeviction", "7"], "{server}");
             self.assert_refused(&server, &["AUTH", "intern", "secret"]);
         }
-        assert_eq!([self.uids("sentinel"), self.uids("router")], before, "only servers have this setting");
+        assert_eq!(self.uids("sentinel"), before, "only servers have this setting");
     }
 
     fn change_password(&self) {
         // The configuration has to quote these characters.
         let (old, new) = (self.release.password(), "a \"new\" pass\\word");
-        self.load.as_ref().unwrap().add_password(new);
+        self.loads.iter().for_each(|(_, load)| load.add_password(new));
         let patch = json!({ "stringData": { "password": new } }).to_string();
         self.release.kubectl(&["patch", "secret", NAME, "--patch", &patch]);
         let chosen = format!("app.kubernetes.io/part-of={NAME},app.kubernetes.io/component!=router");

@@ -1,0 +1,3 @@
+mode: sentinel
+replicas: 3
+router: haproxy
