@@ -1,7 +1,7 @@
 //! `quorate pod restore`: without Sentinels, the first pod is always the primary. If it has lost its data, it starts as the replica of
 //! another server. This process runs beside it, and turns the roles round when the copy is complete.
 //!
-//! Clients reach only the first pod. So the other server gets no writes meanwhile, and none can be lost.
+//! The other server leads meanwhile, because a replica without a link sends no data. It holds writes back, so none can be lost.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -16,6 +16,13 @@ use crate::roster::Component;
 use crate::volume::Volume;
 
 const POLL: Duration = Duration::from_millis(200);
+
+/// Makes a replica the source of the copy.
+pub(crate) fn prepare(source: &mut Peer) -> Result<()> {
+    // Clients of its plain port could write. The pause must outlast any copy, so it is a day long.
+    source.call(&["CLIENT", "PAUSE", "86400000", "WRITE"])?;
+    source.call(&["REPLICAOF", "NO", "ONE"]).map(drop)
+}
 
 /// Tries until it succeeds, or until the container ends. Then the next start begins anew.
 pub(crate) fn run(pod: &Pod) -> Result<()> {
@@ -56,6 +63,7 @@ fn take_over(pod: &Pod) -> Result<()> {
         // A link to a machine that has died would stay for a minute.
         other.call(&["CLIENT", "KILL", "TYPE", "master"])?;
         other.call(&["REPLICAOF", &primary, &port])?;
+        other.call(&["CLIENT", "UNPAUSE"])?;
     }
     Ok(())
 }

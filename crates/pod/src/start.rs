@@ -13,13 +13,13 @@ use anyhow::{Context as _, Result, ensure};
 use quorate_config::{Source, load};
 use quorate_topology::Info;
 
-use crate::directives;
 use crate::log::Log;
 use crate::peer::{Peer, has_keys, is_primary};
 use crate::pod::{Mode, PRIMARY_NAME, Pod};
 use crate::role::{self, Opinion, Other, Role, Start};
 use crate::roster::{Component, Roster};
 use crate::volume::Volume;
+use crate::{directives, restore};
 
 const POLL: Duration = Duration::from_millis(500);
 /// The time after which a server with data starts without an answer of the Sentinels.
@@ -76,8 +76,7 @@ fn prepare_server(pod: &Pod, volume: &Volume, log: &mut Log, arguments: &[OsStri
             Start::As(role) => return volume.store_role(&role),
             Start::Restore(source) => {
                 log.say(format!("This server lacks the data, so it copies them from {source} before it leads"));
-                // A replica without a link sends no data.
-                pod.access.connect(source, Component::Server)?.call(&["REPLICAOF", "NO", "ONE"])?;
+                restore::prepare(&mut pod.access.connect(source, Component::Server)?)?;
                 volume.store_role(&Role::ReplicaOf(source.to_string()))?;
                 Command::new(std::env::current_exe()?).args(["pod", "restore"]).args(arguments).spawn()?;
                 return Ok(());
