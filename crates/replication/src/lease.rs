@@ -22,7 +22,7 @@
 //!
 //! **Restart.** A primary may be replaced while it is not running. So it records on disk that a majority has confirmed
 //! it. If this record exists at the start, writes wait until a majority confirms the primary, or until it is told to
-//! follow another one. If no Sentinel reports for [`HEARING`], the primary accepts writes again.
+//! follow another one. If no Sentinel reports within the configured time, the primary accepts writes again.
 //!
 //! **Sentinels without terms** (Redis' Sentinels) only publish a hello every two seconds, so their silence proves
 //! nothing. But a primary that has heard hellos and then stood still for [`FREEZE`] or longer holds writes back. It
@@ -39,8 +39,8 @@ use quorate_stdx::{Machine, Mono, Now, ReplId};
 pub const FREEZE: Duration = Duration::from_secs(1);
 /// A hello that arrives sooner after a freeze may be older than the end of the freeze.
 const STALE: Duration = Duration::from_secs(1);
-/// Maximum wait for Sentinels after a freeze or a restart. It starts again with each hello that names another primary,
-/// and with each confirmation that doesn't complete a majority.
+/// Maximum wait for Sentinels after a freeze. So much of any wait remains after each hello that names another primary,
+/// and after each confirmation that doesn't complete a majority.
 pub const HEARING: Duration = Duration::from_secs(10);
 /// The shortest and the longest possible term. Other values are replaced by the nearer limit.
 const TERMS: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(10);
@@ -145,17 +145,17 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// `is_remembered` says whether the record of a majority's confirmation was on disk at the start.
-    pub fn new(leads: bool, enabled: bool, is_remembered: bool, now: Mono) -> Lease {
+    /// `wait` is the longest wait for the first Sentinel; `None` if no record of a majority's confirmation is on disk.
+    pub fn new(leads: bool, enabled: bool, wait: Option<Duration>, now: Mono) -> Lease {
         let mut lease = Lease {
             leads,
             enabled,
             sentinels: BTreeMap::new(),
             named: None,
             hello_at: None,
-            woken: is_remembered.then_some((now, now + HEARING)),
+            woken: wait.map(|wait| (now, now + wait)),
             held: false,
-            is_remembered,
+            is_remembered: wait.is_some(),
             now,
             outputs: VecDeque::new(),
         };
@@ -288,7 +288,7 @@ impl Lease {
             self.remember(true);
         } else if let Some((_, end)) = &mut self.woken {
             // A Sentinel is reachable, so wait for the others.
-            *end = self.now + HEARING;
+            *end = (self.now + HEARING).max(*end);
         }
     }
 
@@ -390,12 +390,16 @@ mod tests {
 
     impl Primary {
         fn new() -> Primary {
-            Primary { lease: Lease::new(true, true, false, Mono(0)), millis: 1, holds: false, is_remembered: false }
+            Primary { lease: Lease::new(true, true, None, Mono(0)), millis: 1, holds: false, is_remembered: false }
         }
 
         /// The same server after a restart at this time.
         fn restarted(&self, millis: u64) -> Primary {
-            let mut lease = Lease::new(true, true, self.is_remembered, Mono(millis * 1000));
+            self.restarted_with(HEARING, millis)
+        }
+
+        fn restarted_with(&self, wait: Duration, millis: u64) -> Primary {
+            let mut lease = Lease::new(true, true, self.is_remembered.then_some(wait), Mono(millis * 1000));
             let holds = lease.poll_output() == Some(Output::Hold);
             Primary { lease, millis, holds, is_remembered: self.is_remembered }
         }
@@ -560,6 +564,10 @@ mod tests {
         let mut alone = primary.restarted(2000);
         assert!(alone.at(11_999, Input::Timeout) && !alone.at(12_000, Input::Timeout) && !alone.is_remembered);
         assert!(!alone.restarted(13_000).holds);
+        // DNS leads the Sentinels to the old address for a while, and one confirmation doesn't shorten that wait.
+        let mut moved = primary.restarted_with(Duration::from_secs(90), 2000);
+        moved.millis = 3000;
+        assert!(moved.confirm(0, 3, 0) && moved.at(91_999, Input::Timeout) && !moved.at(92_000, Input::Timeout));
         // The server is told to follow another one.
         let mut old = primary.restarted(2000);
         assert!(!old.at(2100, Input::Role { leads: false }) && !old.is_remembered);

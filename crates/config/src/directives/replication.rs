@@ -25,6 +25,8 @@ pub struct Replication {
     pub refuse_empty_primary: bool,
     /// `primary-lease`: hold writes back while too many of the Sentinels that have confirmed this primary are silent.
     pub lease: bool,
+    /// `primary-lease-wait`: the longest wait of a restarted primary for the first of its Sentinels.
+    pub lease_wait: Duration,
     /// `max-unreplicated-age`: how long a replica may lack a write before the primary has to show that it is not cut
     /// off. Until it can, writes wait. Zero never holds writes back. Only primaries in a cluster obey it.
     pub unreplicated_max: Duration,
@@ -115,6 +117,7 @@ impl Default for Replication {
             password: None,
             refuse_empty_primary: true,
             lease: true,
+            lease_wait: Duration::from_secs(10),
             unreplicated_max: Duration::from_millis(100),
             relay_time: Duration::from_secs(10),
             sends_moving: false,
@@ -205,6 +208,17 @@ pub(super) static TABLE: &[Spec] = &[
         .means(
             "Hold writes back while so many of Quorate's Sentinels are silent that they could elect another primary.",
         ),
+    number(
+        "primary-lease-wait",
+        decimal(0, INT),
+        |c| seconds(c.replication.lease_wait),
+        |c, n| c.replication.lease_wait = from_seconds(n),
+    )
+    .ours()
+    .takes("seconds")
+    .means(
+        "After a restart, a primary that had Quorate's Sentinels holds writes back this long if none of them reports.",
+    ),
     number(
         "max-unreplicated-age",
         decimal(0, LONG),

@@ -66,7 +66,8 @@ impl Data {
     pub(super) fn new(env: &mut Env, folder: Folder, identity: Option<(ReplId, Option<ReplId>)>) -> Data {
         let (primary, is_clustered) = (folder.settings.replica_of, folder.settings.cluster.is_some());
         let role = if primary.is_none() { Role::Primary } else { Role::Replica(LinkState::default()) };
-        let mut lease = Lease::new(primary.is_none(), true, primary.is_none() && folder.was_confirmed, Mono(0));
+        let wait = (primary.is_none() && folder.was_confirmed).then_some(lease::HEARING);
+        let mut lease = Lease::new(primary.is_none(), true, wait, Mono(0));
         Data {
             keys: Keys::default(),
             log: None,

@@ -64,6 +64,11 @@ securityContext:
 {{ eq .Values.mode "cluster" | ternary 3600 600 }}
 {{- end }}
 
+{{/* `helm upgrade --reuse-values` of a release of the chart 0.1.0 lacks this value. */}}
+{{- define "quorate.dnsCache" -}}
+{{ hasKey .Values "dnsCacheSeconds" | ternary .Values.dnsCacheSeconds 30 }}
+{{- end }}
+
 {{/* The command, the hook and the probes of a server or a Sentinel. Call it with `root` and `component`. */}}
 {{- define "quorate.process" -}}
 {{- $values := .root.Values -}}
@@ -76,7 +81,7 @@ securityContext:
 {{- end -}}
 {{- $options = concat $options (include "quorate.connect" .root | fromJsonArray) -}}
 {{- /* The nodes of a cluster tell each other their addresses. Only its clients with TLS use names. */ -}}
-{{- $cache := hasKey $values "dnsCacheSeconds" | ternary $values.dnsCacheSeconds 30 -}}
+{{- $cache := include "quorate.dnsCache" .root -}}
 {{- $settle := and (eq $values.mode "cluster") (not $values.tls.secret) | ternary 0 $cache | add 5 -}}
 {{- /* The last minute is for the server, which sends the rest of its replication log. */ -}}
 {{- $limits := list "--settle" (toString $settle) "--within" (sub (include "quorate.grace" .root) 60 | toString) -}}
@@ -167,6 +172,10 @@ log-format json
 tls-cluster yes
 # Clients compare the names of nodes with their certificates.
 cluster-preferred-endpoint-type hostname
+{{- end }}
+{{- if eq .Values.mode "sentinel" }}
+# The Sentinels find a new pod only when DNS has its address, and may replace it until then.
+primary-lease-wait {{ include "quorate.dnsCache" . | add 60 }}
 {{- end }}
 dir /data
 {{- if .Values.persistence.enabled }}
