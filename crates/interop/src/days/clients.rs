@@ -274,26 +274,35 @@ impl Player {
         directory.connect(address, LIMITS).ok()
     }
 
-    /// Stores a number through a plain port, and reads it back. After a failure, the client looks for another node.
-    fn use_plain_port(&mut self, tag: usize) -> Option<()> {
+    /// Sends requests to a plain port, and returns the last reply. After a failure, the client looks for another node.
+    fn ask_gateway(&mut self, lines: &[String]) -> Option<Reply> {
         let mut client = self.gateway.take().or_else(|| self.connect_to_gateway())?;
-        let number = self.shared.numbers.fetch_add(1, Relaxed);
-        for command in ["SADD", "SISMEMBER"] {
-            let notice = match client.call(&words(&format!("{command} {} {number}", key(tag, "written")))) {
-                Ok(Reply::Int(0)) => Notice::StaleRead,
-                Ok(Reply::Error(text)) => Notice::Error(String::from_utf8_lossy(&text).into_owned()),
-                Ok(_) if command == "SADD" => {
-                    self.note(number, true);
-                    continue;
+        let notice = match lines.iter().map(|line| client.call(&words(line))).collect::<Result<Vec<_>, _>>() {
+            Ok(mut replies) => match first_error(&replies) {
+                None => {
+                    self.gateway = Some(client);
+                    return replies.pop();
                 }
-                Ok(_) => continue,
-                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => Notice::Timeout,
-                Err(_) => Notice::ClosedConnection,
-            };
-            self.notice(notice);
-            return None;
+                Some(error) => Notice::Error(error),
+            },
+            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => Notice::Timeout,
+            Err(_) => Notice::ClosedConnection,
+        };
+        self.notice(notice);
+        None
+    }
+
+    /// Stores numbers through a plain port, and reads the last one back. Every second turn writes to two shards in a transaction.
+    fn use_plain_port(&mut self, tag: usize) -> Option<()> {
+        let tags = [tag, tag + TAGS.len() / 2].into_iter().take(1 + tag % 2);
+        let parts: Vec<_> = tags.map(|tag| (key(tag, "written"), self.shared.numbers.fetch_add(1, Relaxed))).collect();
+        let writes: Vec<String> = parts.iter().map(|(key, number)| format!("SADD {key} {number}")).collect();
+        self.ask_gateway(&if writes.len() > 1 { transaction(writes) } else { writes })?;
+        parts.iter().for_each(|(_, number)| self.note(*number, true));
+        let (key, number) = parts.last()?;
+        if self.ask_gateway(&[format!("SISMEMBER {key} {number}")])? == Reply::Int(0) {
+            self.notice(Notice::StaleRead);
         }
-        self.gateway = Some(client);
         Some(())
     }
 

@@ -26,6 +26,8 @@ pub(super) struct Process<'a> {
     pub(super) model: &'a Model,
     pub(super) role: Role,
     pub(super) is_quorate: bool,
+    /// Whether it runs the last release, which lacks some directives.
+    pub(super) is_released: bool,
     pub(super) name: &'a str,
     pub(super) password: &'a str,
     /// The folder with the certificates.
@@ -58,8 +60,7 @@ impl Process<'_> {
             Some(match setting {
                 Password => format!("requirepass {password}\nmasterauth {password}"),
                 Users => self.users(is_clustered),
-                // durable.md: servers without a password need that of the Sentinels for their votes.
-                SentinelPassword if model.has_only_this_build() && !model.has(Password) && !model.has(Users) => {
+                SentinelPassword if self.is_quorate && !self.is_released && model.needs_login_at_sentinels() => {
                     format!("sentinel-login-pass {SENTINEL_PASSWORD}")
                 }
                 Names if is_clustered => {

@@ -131,7 +131,7 @@ fn steps(rng: &mut Rng, mut model: Model, restrictions: &Restrictions) -> Option
     swarm.retain(|action| rng.below(100) < if is_rare(*action) { 60 } else { 25 } && restrictions.permit(*action));
     let has_interruptions = rng.below(3) == 0;
     let count = usize::from(restrictions.steps);
-    let upgrade_at = model.has(Setting::AllReleased).then(|| rng.below(count.div_ceil(2) as u64) as usize);
+    let upgrade_at = model.has(Setting::AllReleased).then_some(0);
     if upgrade_at.is_some() {
         swarm.retain(|action| *action != Action::Upgrade);
     }

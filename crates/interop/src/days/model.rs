@@ -98,6 +98,15 @@ impl Model {
         !BUILDS.iter().any(|setting| self.has(*setting))
     }
 
+    fn has_released_servers(&self) -> bool {
+        self.has(SomeReleased) || self.has(AllReleased)
+    }
+
+    /// durable.md: servers without a password need that of the Sentinels for their votes.
+    pub(super) fn needs_login_at_sentinels(&self) -> bool {
+        self.has(SentinelPassword) && !self.has(Password) && !self.has(Users)
+    }
+
     pub(super) fn persistence(&self) -> Option<Setting> {
         PERSISTENCE.iter().copied().find(|setting| self.has(*setting))
     }
@@ -115,7 +124,10 @@ impl Model {
     pub(super) fn conflict(&self) -> Option<&'static str> {
         let is_twice = |group: &&[Setting]| group.iter().filter(|setting| self.has(**setting)).count() > 1;
         let (topology, is_foreign) = (self.topology, self.has_foreign_servers());
+        let is_released_and_durable = self.has_released_servers() && self.has(Durable);
         let rules = [
+            (is_released_and_durable && self.has(LongDelay), "the last release gets no lease at this distance"),
+            (is_released_and_durable && self.needs_login_at_sentinels(), "the last release can't log in at Sentinels"),
             (ALTERNATIVES.iter().any(is_twice), "two settings exclude each other"),
             (is_foreign && self.has(Durable), "durable writes need a directive that Redis and Valkey lack"),
             (is_foreign && topology.forms_itself(), "cluster-join is a directive that Redis and Valkey lack"),
@@ -136,7 +148,11 @@ impl Model {
             (AddNode | RemoveNode | ReplaceNode | AddShard | RemoveShard, Kill | Pause | Partition) => true,
             _ => false,
         };
-        self.allows_action(step.action) && step.accident.is_none_or(may_interrupt)
+        // upgrade.md: other maintenance waits until the upgrade has ended. The last release has faults in most of it.
+        let fits_release = matches!(step.action, Upgrade | Handover | Pause | Partition) && step.accident.is_none();
+        self.allows_action(step.action)
+            && step.accident.is_none_or(may_interrupt)
+            && (fits_release || !self.has_released_servers())
     }
 
     fn allows_action(&self, action: Action) -> bool {
@@ -208,7 +224,8 @@ impl Model {
         Promise {
             loss: self.loss(step).max(step.accident.map_or(Loss::Nothing, |_| self.loss_by_interruption(step))),
             is_durable: self.has(Durable) && action != SwitchDurable,
-            is_unnoticed: is_gentle && !stops_writes && step.accident.is_none(),
+            // upgrade.md: the last release gives errors in a handover.
+            is_unnoticed: is_gentle && !stops_writes && step.accident.is_none() && !self.has_released_servers(),
             // maintenance.md: connections end with their server. Sentinels also close them when a role changes.
             may_close_connections: stops_a_server
                 || action == Handover

@@ -1,7 +1,7 @@
 //! Starts a deployment, restarts it, and changes its configuration, as the manual says.
 
 use super::day::{Setting, Step, Target};
-use super::directives::persistence;
+use super::directives::{SENTINEL_PASSWORD, persistence};
 use super::site::{Done, Site};
 use crate::deployment::NAME;
 use crate::faults::Topology;
@@ -75,11 +75,16 @@ impl Site {
 
     /// maintenance.md: stops a process. SIGTERM is enough for a primary of Quorate in a cluster or under its Sentinels.
     pub(super) fn take_down(&mut self, host: usize) -> Done {
-        let hands_over_itself = self.model.has_our_failover() && self.is_quorate(host);
+        let hands_over_itself = self.model.has_our_failover() && self.is_quorate(host) && !self.is_upgrading(host);
         if !hands_over_itself && self.deployment.role(host) == Role::Server && self.deployment.leads(host) {
             self.hand_over(host)?;
         }
         self.stop(&[host])
+    }
+
+    /// upgrade.md: a primary of the last release hands over by the new tool.
+    fn is_upgrading(&self, host: usize) -> bool {
+        self.is_released(host) && self.builds.release.as_ref() != Some(&self.builds.server)
     }
 
     /// Restarts a process. `change` edits its files while it is stopped.
@@ -95,6 +100,7 @@ impl Site {
             let primaries = self.deployment.primaries();
             let host = hosts.remove(hosts.iter().position(|host| !primaries.contains(host)).unwrap_or(0));
             self.restart(host, change)?;
+            self.help_released_primaries()?;
             // durable.md: while only some servers have the directive, the deployment is not as it should be.
             match self.deployment.layout.is_durable == self.model.has(Setting::Durable) {
                 true => self.settle()?,
@@ -102,6 +108,18 @@ impl Site {
             };
         }
         Ok(())
+    }
+
+    /// upgrade.md: a primary of the last release admits a distant replica to its sync set only in a pause of the writes.
+    fn help_released_primaries(&mut self) -> Done {
+        let is_distant = self.model.has(Setting::Durable) && self.model.has(Setting::Delay);
+        if !is_distant || !self.deployment.servers().into_iter().any(|host| self.is_upgrading(host)) {
+            return Ok(());
+        }
+        self.await_links()?;
+        let primaries: Vec<usize> =
+            self.deployment.primaries().into_iter().filter(|host| self.is_upgrading(*host)).collect();
+        primaries.into_iter().try_for_each(|host| self.order(host, "CLIENT PAUSE 300 WRITE"))
     }
 
     fn heal_without_sync_set(&mut self) -> Done<Shards> {
@@ -120,13 +138,16 @@ impl Site {
         let new = Program::Quorate(self.builds.server.clone());
         self.model.apply(Step { action: super::Action::Upgrade, pick: 0, accident: None });
         let keeps = |role: Role| self.model.topology == Topology::RedisSentinel && role == Role::Sentinel;
-        let hosts =
-            self.deployment.nodes.iter().filter(|(_, (role, _))| !keeps(*role)).map(|(host, _)| *host).collect();
+        // upgrade.md: the Sentinels come first.
+        let (sentinels, others) = self.sentinels_and_others();
+        let hosts = sentinels.into_iter().chain(others).filter(|host| !keeps(self.deployment.role(*host))).collect();
         self.roll(hosts, &|site, host| {
             let was_foreign = !site.is_quorate(host);
             site.deployment.nodes.entry(host).and_modify(|node| node.1 = new.clone());
             if was_foreign {
                 site.adopt(host)?;
+            } else if site.deployment.role(host) == Role::Server && site.model.needs_login_at_sentinels() {
+                site.edit(host, "sentinel-login-pass", SENTINEL_PASSWORD)?;
             }
             Ok(())
         })

@@ -139,6 +139,11 @@ impl Site {
         matches!(self.deployment.nodes.get(&host), Some((_, Program::Quorate(_))))
     }
 
+    pub(super) fn is_released(&self, host: usize) -> bool {
+        let program = self.deployment.nodes.get(&host).map(|(_, program)| program);
+        matches!(program, Some(Program::Quorate(path)) if Some(path) == self.builds.release.as_ref())
+    }
+
     pub(super) fn file(&self, name: &str) -> PathBuf {
         self.deployment.hosts.path().join(name)
     }
@@ -194,10 +199,10 @@ impl Site {
     /// Writes a new configuration file for a process that joins `primary`.
     pub(super) fn configure(&mut self, host: usize, primary: usize) -> Done {
         let (name, folder) = (self.deployment.name(host), self.deployment.hosts.path().to_owned());
-        let (role, is_quorate) = (self.deployment.role(host), self.is_quorate(host));
-        let lines =
-            Process { model: &self.model, role, is_quorate, name: &name, password: &self.password, folder: &folder }
-                .lines();
+        let (role, is_quorate, is_released) =
+            (self.deployment.role(host), self.is_quorate(host), self.is_released(host));
+        let (model, password) = (&self.model, &self.password);
+        let lines = Process { model, role, is_quorate, is_released, name: &name, password, folder: &folder }.lines();
         Ok(self.deployment.configure(host, primary, &lines)?)
     }
 
