@@ -143,6 +143,24 @@ fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
     assert!(other.ask("CONFIG SET maxmemory-samples 7").starts_with("ERR The command succeeded on 2 of 3 nodes"));
 }
 
+/// With a secret, the login takes two round trips.
+#[test]
+fn the_link_to_a_silent_primary_opens_again_when_that_answers() {
+    let nodes =
+        Nodes::cluster(3, 0, &["--cluster-secret", "the-secret-of-this-cluster", "--busy-reply-threshold", "1"]);
+    let mut talk = nodes.connect(0);
+    assert_eq!(talk.ask("SET c 1"), "OK");
+    assert_eq!(ask(nodes.node(0), "CONFIG SET plain-wait-limit 100"), "OK");
+    let broken = nodes.figure(0, "plain_broken_links");
+    nodes.signal(1, "STOP");
+    await_that("the link is closed", || {
+        talk.ask("GET c");
+        nodes.figure(0, "plain_broken_links") > broken
+    });
+    nodes.signal(1, "CONT");
+    await_that("the link works", || talk.ask("GET c") == "1");
+}
+
 #[test]
 fn a_busy_script_of_the_primary_is_killed_through_a_replica() {
     let nodes = Nodes::replicated(1, &["--busy-reply-threshold", "20", "--network-threads", "1"]);

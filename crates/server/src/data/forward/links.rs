@@ -145,7 +145,7 @@ impl Outgoing {
             let write = if why.starts_with("the login") { log::warning } else { log::verbose };
             write(&format!("The link for the plain port to {address} is down: {why}"));
         }
-        (self.wire, self.state, self.since) = (Wire::default(), State::Down, now);
+        (self.wire, self.state, self.since, self.health) = (Wire::default(), State::Down, now, Health::Fine);
         (self.failures, self.failure) = (self.failures.saturating_add(1), why);
     }
 
