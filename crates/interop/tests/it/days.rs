@@ -78,3 +78,8 @@ fn a_server_that_forgets_its_data_is_caught_and_leaves_a_script() {
     assert!(outcome.commands.contains("signal TERM 2\n") && logs.join("host0.log").is_file(), "{outcome:?}");
     assert!(std::process::Command::new("bash").arg("-n").arg(logs.join("day.sh")).status().unwrap().success());
 }
+
+#[test]
+fn files_that_an_operator_has_just_copied_survive_a_power_failure() {
+    ends_well("replication always old-folder:63,power-loss");
+}

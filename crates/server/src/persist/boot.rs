@@ -128,6 +128,8 @@ pub fn finish(storage: &Arc<Storage>, source: Source) -> Result<Standing, String
 
 fn finish_snapshot(storage: &Storage, file: File, bytes: u64, path: &Path) -> Result<Loaded, String> {
     let began = Instant::now();
+    // An operator may have just copied the file here. A pipe, or a file system that is read-only, has nothing to sync.
+    let _ = file.sync_all();
     let mut member = storage.space.join();
     // A cluster node's role is in nodes.conf, and takes effect only after loading.
     let follows = storage.drivers().is_cluster_replica();

@@ -80,9 +80,7 @@ impl Folder {
     /// Creates the directory if it doesn't exist.
     pub fn create(&self) -> io::Result<()> {
         match fs::create_dir(&self.path) {
-            Ok(()) => {
-                sync_folder(self.path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new(".")))
-            }
+            Ok(()) => self.sync_name(),
             Err(error) if error.kind() == ErrorKind::AlreadyExists && self.path.is_dir() => Ok(()),
             Err(error) => Err(error),
         }
@@ -105,6 +103,19 @@ impl Folder {
     /// Syncs the directory, so that the names of its files are durable.
     pub fn sync(&self) -> io::Result<()> {
         sync_folder(&self.path)
+    }
+
+    /// Puts all files on disk. An operator may have just copied them here, and new writes depend on them.
+    pub fn sync_files(&self, manifest: &Manifest) -> io::Result<()> {
+        for path in manifest.parts().map(|part| self.part(part)).chain([self.manifest()]) {
+            File::open(path)?.sync_all()?;
+        }
+        self.sync()?;
+        self.sync_name()
+    }
+
+    fn sync_name(&self) -> io::Result<()> {
+        sync_folder(self.path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new(".")))
     }
 
     /// Creates an empty file to append to. Its name is durable when this returns.

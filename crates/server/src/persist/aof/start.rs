@@ -234,6 +234,7 @@ pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, standing: Option<&
             .and_then(|()| folder.store(&manifest))
             .map_err(|error| failed("write the AOF manifest", error))?;
     }
+    folder.sync_files(&manifest).map_err(|error| failed("sync the append-only files", error))?;
     follow(storage, Writer::new(&storage.replog, file, size, total - size), standing, position_known);
     let base_size = manifest.base.as_ref().map_or(0, length);
     storage.aof.size.store(total, Ordering::Relaxed);
