@@ -175,6 +175,15 @@ impl Candidate {
         }
     }
 
+    /// Asks the silent voters for which an answer has another address than we know.
+    fn ask_moved(&self, core: &mut Core, theirs: &Membership) {
+        for (id, known) in self.answers.voters(false) {
+            if let Some(addr) = theirs.voters.get(&id).filter(|addr| **addr != known) {
+                core.send(addr.clone(), Request::Compare { shard: theirs.shard });
+            }
+        }
+    }
+
     /// Asks servers that may vote without our knowledge. If the leader has added a voter and failed before we heard of
     /// it, this voter knows the membership that holds.
     fn ask_strangers(&self, core: &mut Core) {
@@ -219,6 +228,8 @@ impl Candidate {
                 self.look_for_original(core, ours);
                 if self.answers.add(reply.by, from, reply.term, ours, *data) {
                     self.ask(core, false);
+                } else if let Some(theirs) = ours {
+                    self.ask_moved(core, theirs);
                 }
             }
             Verdict::Granted { after } => {

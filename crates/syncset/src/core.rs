@@ -107,6 +107,14 @@ impl Core {
         self.report.replicas.iter().find(|replica| replica.id == id)
     }
 
+    /// Gives the voters that ask to follow us their present addresses. After all have moved, a candidate has no other way to
+    /// find the other replicas of its former primary.
+    pub(crate) fn locate(&self, membership: &mut Membership) {
+        for (id, addr) in self.report.applicants.iter().filter(|_| !self.bugs.has(Planted::HidesAddresses)) {
+            membership.voters.entry(*id).and_modify(|known| known.clone_from(addr));
+        }
+    }
+
     /// The end of our data.
     pub(crate) fn end(&self) -> Offset {
         self.report.at.map_or(Offset::default(), |at| at.end)

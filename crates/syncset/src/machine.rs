@@ -266,7 +266,12 @@ impl SyncSet {
         for (by, question) in std::mem::take(&mut self.questions) {
             // This server may have changed its shard since the question came.
             let data = data.filter(|_| question.shard() == shard);
-            let (reply, _) = self.core.voter.handle(now, &question, data);
+            let (mut reply, _) = self.core.voter.handle(now, &question, data);
+            if let (Request::Compare { .. }, Verdict::Known { membership: Some(known), .. }) =
+                (question, &mut reply.verdict)
+            {
+                self.core.locate(known);
+            }
             self.core.push(Output::Answer { by, reply });
         }
     }

@@ -68,6 +68,8 @@ pub enum Planted {
     MissesCircles,
     /// A replica that was told to follow another one never returns to its leader.
     StaysBehindReplica,
+    /// A refusing primary doesn't tell a candidate where the other replicas are.
+    HidesAddresses,
 }
 
 #[cfg(test)]

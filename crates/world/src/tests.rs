@@ -89,6 +89,11 @@ fn a_member_that_stays_behind_another_replica_is_caught() {
 }
 
 #[test]
+fn a_candidate_that_never_finds_the_moved_members_is_caught() {
+    is_caught_in_a_day(Bug::SyncSet(InSyncSet::HidesAddresses), "doesn't take over");
+}
+
+#[test]
 fn empty_replicas_that_refuse_a_restored_backup_are_caught() {
     is_caught_in_a_day(Bug::SyncSet(InSyncSet::GuardsNothing), "backup");
 }

@@ -35,7 +35,7 @@ fn syncs(day: &Day) -> bool {
     day.settings.is_durable && day.settings.persistence == Persistence::Always
 }
 
-pub(super) const ALL: [Step; 19] = [
+pub(super) const ALL: [Step; 20] = [
     step("a replica restarts", |_| true, restart_replica),
     step("a replica loses its disk", |_| true, replace_disk),
     step("the primary hands over", |_| true, hand_over),
@@ -54,6 +54,11 @@ pub(super) const ALL: [Step; 19] = [
     step("appendfsync is weakened for a while", syncs, weaken_fsync),
     step("all start with old roles", |day| by_hand(day) && saves(day), restart_with_old_roles),
     step("all get new addresses", |day| by_hand(day) && saves(day), move_all),
+    step(
+        "all move, and only a replica has data",
+        |day| by_hand(day) && saves(day) && day.servers.len() > 2,
+        move_and_lose,
+    ),
     step("a replica without the directive is promoted", by_hand, promote_plain_replica),
     step("a replica follows another one", |day| by_hand(day) && day.servers.len() > 2, follow_replica),
     step("a folder is copied", by_hand, copy_folder),
@@ -295,6 +300,27 @@ fn restart_with_old_roles(day: &mut Day) -> Result<(), String> {
 
 fn move_all(day: &mut Day) -> Result<(), String> {
     day.stop_all(Stop::Clean);
+    renumber(day);
+    day.start_all()
+}
+
+/// The replica may lack acknowledged writes, so it must hear all members. It knows only the new address of the primary.
+fn move_and_lose(day: &mut Day) -> Result<(), String> {
+    day.calm()?;
+    day.stop_all(Stop::Clean);
+    renumber(day);
+    let best = day.any_replica();
+    day.world.folder(best).record = None;
+    day.servers.clone().into_iter().filter(|host| *host != best).for_each(|host| day.world.folder(host).save(None));
+    day.start_all()?;
+    day.world.pass(SECOND)?;
+    day.command(best, Order::Lead);
+    day.await_none(|day| (day.leader() != Some(best)).then_some("the replica doesn't take over"))?;
+    day.appoint(best)
+}
+
+/// Moves the folders of all servers to other hosts.
+fn renumber(day: &mut Day) {
     let before = day.servers.clone();
     for (index, old) in before.iter().enumerate() {
         let new = day.world.free_host(&[&before[..], &day.servers].concat());
@@ -303,7 +329,6 @@ fn move_all(day: &mut Day) -> Result<(), String> {
     }
     day.primary = day.servers[before.iter().position(|host| *host == day.primary).expect("it is a server")];
     day.configure_roles(day.primary);
-    day.start_all()
 }
 
 /// The members are told to follow a server that lacks their last writes. They keep their data until the operator corrects that.
@@ -338,6 +363,7 @@ fn follow_replica(day: &mut Day) -> Result<(), String> {
     day.world.pass(SECOND)?;
     day.world.folder(replica).settings.replica_of = Some(other);
     day.world.start(replica);
+    day.configure_roles(day.primary);
     Ok(())
 }
 
