@@ -56,6 +56,7 @@ pub(super) struct Record {
     latest: [Option<(usize, u64)>; 2],
     /// For each client, the turns that have succeeded since the last failure or [`Clients::begin_round`].
     streaks: Vec<usize>,
+    last_notice: Option<Notice>,
 }
 
 #[derive(Default)]
@@ -119,9 +120,9 @@ impl Clients {
     /// Checks that each client has succeeded with all tags in a row since [`Clients::begin_round`].
     pub(super) fn check_round(&self) -> Result<(), String> {
         let record = self.record();
-        match record.streaks.iter().all(|streak| *streak > TAGS.len()) {
-            true => Ok(()),
-            false => Err(format!("clients fail: {:?}", record.notices.keys().take(3).collect::<Vec<_>>())),
+        match record.streaks.iter().position(|streak| *streak <= TAGS.len()) {
+            None => Ok(()),
+            Some(client) => Err(format!("client {client} fails; the last notice is {:?}", record.last_notice)),
         }
     }
 
@@ -167,7 +168,9 @@ impl Player {
     }
 
     fn notice(&self, notice: Notice) {
-        *self.shared.record().notices.entry(notice).or_default() += 1;
+        let mut record = self.shared.record();
+        record.last_notice = Some(notice.clone());
+        *record.notices.entry(notice).or_default() += 1;
     }
 
     /// Sends requests about a tag, and returns the last reply. Notes anything but success.

@@ -87,6 +87,11 @@ impl Site {
         for sentinel in self.deployment.sentinels() {
             self.outlast_interruption()?;
             self.wait("the Sentinels know the primary", |site| site.deployment.check_roles())?;
+            // migrate.md: in the middle of its failover, a Sentinel of Redis would go back to the old primary for good.
+            self.wait("the failover has ended", |site| {
+                let state = site.deployment.say(sentinel, &format!("SENTINEL MASTER {NAME}"))?;
+                if state.contains("failover_in_progress") { Err("it goes on".to_owned()) } else { Ok(()) }
+            })?;
             self.note("sleep 3");
             self.order(sentinel, &format!("SENTINEL RESET {NAME}"))?;
             self.wait("a Sentinel finds the others again", |site| site.deployment.check_sentinel(sentinel))?;

@@ -218,5 +218,9 @@ fn keep(site: &Site, day: &Day, script: &str, folder: &Path) -> std::io::Result<
             fs::copy(&path, folder.join(name))?;
         }
     }
+    for host in site.deployment.servers() {
+        let reports = ["INFO everything", "SYNCSET INFO", "CLUSTER NODES"].map(|line| site.deployment.say(host, line));
+        fs::write(folder.join(format!("host{host}.info")), Vec::from_iter(reports.into_iter().flatten()).join("\n"))?;
+    }
     fs::write(folder.join("day.sh"), format!("{}\n# {day}\n{script}", include_str!("prelude.sh")))
 }

@@ -23,9 +23,8 @@ impl Site {
     }
 
     fn copy_file(&self, from: &Path, to: &Path) -> Done {
-        self.note(format!("cp {} {}; sync", from.display(), to.display()));
-        let copied = fs::copy(from, to).and_then(|_| fs::File::open(to)?.sync_all());
-        Ok(copied.map_err(|error| format!("{}: {error}", from.display()))?)
+        self.note(format!("cp {} {}", from.display(), to.display()));
+        Ok(fs::copy(from, to).map(drop).map_err(|error| format!("{}: {error}", from.display()))?)
     }
 
     fn restore_primary(&mut self, backup: &Path) -> Done {
@@ -36,6 +35,7 @@ impl Site {
         self.await_persistence(primary)?;
         self.copy_file(&snapshot, &copy)?;
         self.order(primary, "FLUSHALL")?;
+        self.deployment.servers().into_iter().try_for_each(|host| self.order(host, "CONFIG REWRITE"))?;
         let sentinels = self.deployment.sentinels();
         [&sentinels[..], &replicas, &[primary]].into_iter().try_for_each(|hosts| self.stop(hosts))?;
         self.deployment.remove_files(primary, |_| true)?;
