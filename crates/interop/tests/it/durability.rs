@@ -203,6 +203,22 @@ fn real_redis_goes_on_with_our_files_and_we_with_its() {
 }
 
 #[test]
+fn a_file_that_grows_is_rewritten_after_each_start() {
+    // The delay lets all threads begin before the dataset is loaded.
+    let options = ["--appendonly", "yes", "--auto-aof-rewrite-min-size", "10kb", "--key-load-delay", "50000"];
+    let mut server = Server::start(&options);
+    for size in [20_000, 100_000] {
+        ask(&server, &["SET", "key", &"v".repeat(size)]);
+        wait_until("the file is rewritten", || {
+            let [count, is_busy] =
+                ["aof_rewrites", "aof_rewrite_in_progress"].map(|field| info(&server, "persistence", field));
+            count != "0" && is_busy == "0"
+        });
+        server.kill_and_start(&ours(), &options);
+    }
+}
+
+#[test]
 fn after_a_crash_both_sides_go_on_where_they_were() {
     let options = ["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"];
     let mut primary = Server::start(&options);

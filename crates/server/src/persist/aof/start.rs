@@ -248,6 +248,8 @@ pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, standing: Option<&
         state.phase = Phase::On;
     }
     storage.aof.settle(storage);
+    // The rewriting thread has slept while the file was off, and must watch its growth from now on.
+    storage.aof.wake_threads();
     Ok(())
 }
 
