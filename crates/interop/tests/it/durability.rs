@@ -219,6 +219,21 @@ fn a_file_that_grows_is_rewritten_after_each_start() {
 }
 
 #[test]
+fn zeros_that_a_power_failure_has_left_at_the_end_are_cut_off() {
+    let options = ["--appendonly", "yes", "--appendfsync", "always"];
+    let mut server = Server::start(&options);
+    let path = server.directory().join("appendonlydir/appendonly.aof.1.incr.aof");
+    let tails: [&[u8]; 3] = [b"", b"*2\r\n$4\r\nINCR\r\n$1\r\n", b"*1\r\n$5\r\nMULTI\r\n"];
+    for (count, tail) in (1..).zip(tails) {
+        assert_eq!(number(ask(&server, &["INCR", "n"])), count);
+        let mut file = std::fs::OpenOptions::new().append(true).open(&path).unwrap();
+        std::io::Write::write_all(&mut file, &[tail, &[0; 9000]].concat()).unwrap();
+        server.kill_and_start(&ours(), &options);
+        assert_eq!(number(ask(&server, &["GET", "n"])), count);
+    }
+}
+
+#[test]
 fn after_a_crash_both_sides_go_on_where_they_were() {
     let options = ["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"];
     let mut primary = Server::start(&options);

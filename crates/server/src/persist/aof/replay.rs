@@ -5,6 +5,7 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -168,9 +169,15 @@ impl<'a, 'b> Player<'a, 'b> {
         }
         let mut session = self.client.session();
         (session.db, session.transaction) = (quorate_keyspace::Db(0), None);
-        let result = self.play_requests(input, at, is_base);
-        self.standing.read = before + std::fs::metadata(path).map_or(0, |metadata| metadata.len());
-        result
+        let length = input.get_ref().metadata().map_err(Trouble::Io)?.len();
+        let filled = if is_base { length } else { filled_length(input.get_ref(), length).map_err(Trouble::Io)? };
+        let result = self.play_requests(input.take(filled - at), at, is_base);
+        self.standing.read = before + length;
+        result.and(if filled < length {
+            Err(Trouble::Truncated { valid: filled, in_transaction: false })
+        } else {
+            Ok(())
+        })
     }
 
     /// Loads the snapshot at the beginning of a file. Returns its length in bytes.
@@ -367,6 +374,21 @@ impl Standing {
             self.tail.drain(..self.tail.len() - most.min(self.tail.len()));
         }
     }
+}
+
+/// The length of a file without the zeros at its end. After a power failure, they stand for writes that never reached the disk.
+fn filled_length(file: &File, mut length: u64) -> io::Result<u64> {
+    let mut buffer = [0; 4096];
+    while length > 0 {
+        let start = length.saturating_sub(buffer.len() as u64);
+        let piece = &mut buffer[..(length - start) as usize];
+        file.read_exact_at(piece, start)?;
+        if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {
+            return Ok(start + last as u64 + 1);
+        }
+        length = start;
+    }
+    Ok(0)
 }
 
 fn advance(position: &mut Option<(ReplId, Offset)>, bytes: u64) {
