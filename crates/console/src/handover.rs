@@ -226,7 +226,15 @@ impl<'a> Handover<'a> {
 
     /// The current state of the old primary.
     async fn look(&mut self) -> Result<ServerState> {
-        let reply = self.old.ask(&["INFO"]).await?;
+        let reply = loop {
+            match self.old.ask(&["INFO"]).await {
+                // A busy primary may miss one limit.
+                Err(failure) if failure.is_silence() && Instant::now() < self.deadline => {
+                    self.awaited = format!("an answer of {}", self.old);
+                }
+                answer => break answer?,
+            }
+        };
         ServerState::read(&reply).with_context(|| format!("{} is no server with data", self.old))
     }
 

@@ -50,6 +50,10 @@ impl Failure {
         self.says(&of_sentinel) || self.says(&of_server)
     }
 
+    pub(super) fn is_silence(&self) -> bool {
+        matches!(self.cause, Cause::Fault(Fault::Silent))
+    }
+
     /// Whether the peer may have run the command all the same.
     pub(super) fn is_ambiguous(&self) -> bool {
         matches!(self.cause, Cause::Fault(Fault::Closed | Fault::Silent | Fault::Other(_)))
