@@ -392,6 +392,24 @@ fn an_empty_primary_that_restarted_wipes_nobody_unless_an_operator_says_so() {
 }
 
 #[test]
+fn a_primary_that_lost_its_folder_and_took_writes_wipes_no_replica_that_starts_later() {
+    let options = [OPTIONS, &["--appendonly", "yes"]].concat();
+    let (primary, mut replica) = (Server::start(&options), Server::start(OPTIONS));
+    dataset::fill(&mut primary.connect(), 1000, 4).unwrap();
+    follow(&replica, &primary);
+    assert_same(&primary, &[&replica]);
+    replica.connect().call(&["SAVE"]).unwrap();
+    let (held, primary) = (digest(&replica), primary.replace(&options));
+    primary.connect().call(&["SET", "new", "1"]).unwrap();
+
+    let port = primary.port().to_string();
+    let program = [quorate_interop::binary(), "server".into()];
+    replica.kill_and_start(&program, &[OPTIONS, &["--replicaof", "127.0.0.1", &port]].concat());
+    wait_until("the replica refuses the full sync", &true, || replica.log().contains("it has only 1 keys"));
+    assert_eq!(digest(&replica), held);
+}
+
+#[test]
 fn a_replica_that_is_restarted_goes_on_from_its_snapshot() {
     let primary = Server::start(OPTIONS);
     let replica = Server::start(OPTIONS);

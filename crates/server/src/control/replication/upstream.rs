@@ -355,12 +355,12 @@ fn from_file(
     let mut received = Received::create(Path::new("."))?;
     receive(job, input, framing, &mut received.file)?;
     received.file.rewind()?;
-    let theirs = load::peek_keys(BufReader::new(&received.file)).map_err(unreadable)?;
-    if job.server.keys() > 0 {
-        received.file.rewind()?;
+    let theirs = if job.server.keys() > 0 {
         let source = Watched::new(job, BufReader::with_capacity(PIECE, &received.file));
-        dry_run::check(job, source).map_err(unreadable)?;
-    }
+        Some(dry_run::check(job, source).map_err(unreadable)?)
+    } else {
+        load::peek_keys(BufReader::new(&received.file)).map_err(unreadable)?
+    };
     if !is_wanted(job, orders, theirs) {
         return Ok(None);
     }

@@ -11,8 +11,8 @@ use super::{Job, NEWS};
 use crate::data::scripts::functions;
 use crate::persist::load::LoadError;
 
-/// Checks that the snapshot can be loaded. Meanwhile the primary gets keep-alive messages, as during loading.
-pub(super) fn check(job: &Job<'_>, input: impl BufRead) -> Result<(), LoadError> {
+/// Checks that the snapshot can be loaded, and counts its keys. Meanwhile the primary gets keep-alive messages, as during loading.
+pub(super) fn check(job: &Job<'_>, input: impl BufRead) -> Result<u64, LoadError> {
     let databases = job.server.space.databases();
     let options = ReadOptions {
         limits: job.server.published().settings.limits,
@@ -21,7 +21,7 @@ pub(super) fn check(job: &Job<'_>, input: impl BufRead) -> Result<(), LoadError>
     };
     let mut reader = Reader::new(input, options)?;
     let mut libraries = functions::Reader::new(functions::options(&job.server.config.load()));
-    let mut told = Instant::now();
+    let (mut told, mut keys) = (Instant::now(), 0);
     loop {
         let at = reader.position();
         match reader.next()? {
@@ -32,7 +32,8 @@ pub(super) fn check(job: &Job<'_>, input: impl BufRead) -> Result<(), LoadError>
                 let read = libraries.read(&code);
                 read.map_err(|error| LoadError::Function { at, why: error.to_string() })?;
             }
-            Item::End { .. } => return Ok(()),
+            Item::Entry(_) => keys += 1,
+            Item::End { .. } => return Ok(keys),
             _ => {}
         }
         if told.elapsed() >= NEWS {
