@@ -23,6 +23,8 @@ use crate::data::scripts::cache::Retention;
 
 const NOT_IN_MULTI: &str = "ERR This command goes to several nodes, so the plain port refuses it inside a transaction";
 const MIXED: &str = "ERR On the plain port, a transaction can't both use data and change its connection";
+const PASSWORD: &str = "ERR The nodes log in at each other with this password, so it must change in steps. Run ACL SETUSER default \
+                        >NEW, then CONFIG SET masterauth NEW, then ACL SETUSER default <OLD";
 const ONE_DATABASE: &str = "ERR This cluster has one database. Set cluster-databases on all of its nodes";
 
 enum Decision {
@@ -181,7 +183,12 @@ impl Gateway<'_> {
                 Some(CommandError::text(NOT_IN_MULTI))
             }
             Policy::EachNode(_) if command.full_name == "config|set" => {
-                let name = args.from(2).iter().step_by(2).find(|name| is_about_one_node(name))?;
+                let mut names = args.from(2).iter().step_by(2);
+                let sets_password = names.clone().any(|name| name.eq_ignore_ascii_case(b"requirepass"));
+                if sets_password && self.data.config.load().cluster.secret.is_none() {
+                    return Some(CommandError::text(PASSWORD));
+                }
+                let name = names.find(|name| is_about_one_node(name))?;
                 let why = b"' is about one node, so the plain port refuses it. Set it on that node's normal port";
                 Some(CommandError::Bytes([b"ERR The directive '", *name, why].concat()))
             }
