@@ -158,9 +158,18 @@ pub fn forget_watched(cx: &mut Cx<'_, '_>) {
     }
 }
 
+/// Sentinels promote a server with such a transaction. They give it replicas only after the reply, so that can't wait for any.
+fn only_changes_role(queue: &[Queued]) -> bool {
+    queue.iter().all(|queued| !queued.command.shows_data)
+        && queue.iter().any(|queued| matches!(queued.command.spec.name, "replicaof" | "slaveof"))
+}
+
 fn exec(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     // A change of roles must not turn the errors of a refused transaction into an unknown outcome.
-    cx.session.shows_data |= cx.session.transaction.as_ref().is_none_or(|transaction| !transaction.broken);
+    let is_exempt = |transaction: &Transaction| {
+        transaction.broken || (cx.session.watch.is_none() && only_changes_role(&transaction.queue))
+    };
+    cx.session.shows_data |= !cx.session.transaction.as_deref().is_some_and(is_exempt);
     let Some(transaction) = cx.session.transaction.take() else {
         return Err(CommandError::text("ERR EXEC without MULTI"));
     };

@@ -160,7 +160,8 @@ impl Server {
                     primary.addr.host, primary.addr.port
                 ));
                 lines.push(format!("master_link_status:{status}\r\nmaster_link_down_since_seconds:{down_for}"));
-                lines.push(format!("slave_repl_offset:{}", if primary.has_history { data.end().0 } else { 0 }));
+                let is_comparable = primary.has_history || self.has_all_writes();
+                lines.push(format!("slave_repl_offset:{}", if is_comparable { data.end().0 } else { 0 }));
             }
         }
         let replicas = view.replicas.iter().enumerate();

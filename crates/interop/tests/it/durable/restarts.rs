@@ -192,3 +192,16 @@ fn a_server_with_a_copied_folder_neither_follows_nor_leads() {
     await_that("the copy finds the original", || ask(&copy, "GET order").contains("this folder is a copy"));
     assert_eq!(ask(&primary, "GET order"), "paid");
 }
+
+#[test]
+fn a_restarted_member_shows_sentinels_its_offset_although_no_primary_confirms_it() {
+    let [mut primary, mut replica] = shard(ALWAYS);
+    set(&primary, "order", "paid");
+    primary.kill();
+    shut_down(&mut replica);
+    replica.spawn();
+    await_that("it shows its offset", || {
+        let offset = info(&replica, "slave_repl_offset");
+        offset.parse().is_ok_and(|offset: u64| offset > 0) && offset == info(&replica, "master_repl_offset")
+    });
+}

@@ -15,7 +15,14 @@ use crate::data::published::Role;
 
 /// Writes the section with the current state.
 pub(super) fn section(lines: &mut Lines, server: &Arc<Server>) {
-    replication(lines, &server.control.view(server), &server.config.load());
+    let mut view = server.control.view(server);
+    // After a restart, no primary may confirm the history of a member. Redis' Sentinels choose by this offset alone.
+    if let RoleView::Replica(primary) = &mut view.role
+        && server.sync_set.as_ref().is_some_and(SyncSetThread::is_member)
+    {
+        (primary.offset, primary.read) = (view.offset, view.offset.max(primary.read));
+    }
+    replication(lines, &view, &server.config.load());
     let (standing, monitors) = server.lease.standing();
     let word = match standing {
         Standing::Unwatched => "unwatched",

@@ -53,8 +53,8 @@ const ABOUT_THE_SERVER: &[&str] = &[
 /// These only prepare a transaction.
 const BEFORE_EXEC: &[&str] = &["discard", "multi", "unwatch", "watch"];
 
-/// These wait unless their function finds a reason: a refused transaction, the hello of a Sentinel, or a node that is in no
-/// shard yet.
+/// These wait unless their function finds a reason: a refused transaction, one that only changes the role, the hello of a
+/// Sentinel, or a node that is in no shard yet.
 const BY_THEIR_FUNCTION: &[&str] = &["exec", "publish", "cluster|countkeysinslot", "cluster|getkeysinslot"];
 
 /// Subcommands that wait although their container is exempt.
