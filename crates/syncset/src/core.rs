@@ -186,11 +186,8 @@ impl Core {
         saved.left.take_if(|left| *left == shard);
     }
 
-    /// Gives up our shard. The votes stay, because the shard may need them for its next membership.
     pub(crate) fn leave(&mut self) {
-        let saved = self.voter.saved_mut();
-        let Some(shard) = saved.shard.take() else { return };
-        (saved.is_complete, saved.source, saved.left) = (false, None, Some(shard));
+        let Some(shard) = self.voter.leave_shard() else { return };
         (self.leader, self.report.is_linked) = (None, false);
         self.store();
         self.announce(Event::Left { shard });

@@ -56,6 +56,14 @@ impl Voter {
         &mut self.saved
     }
 
+    /// Gives up the shard whose data this server had, and returns it. The votes stay, because the shard may need them for its
+    /// next membership.
+    pub fn leave_shard(&mut self) -> Option<ReplId> {
+        let shard = self.saved.shard.take()?;
+        (self.saved.is_complete, self.saved.source, self.saved.left) = (false, None, Some(shard));
+        Some(shard)
+    }
+
     /// The newest membership of a shard that this voter has stored.
     pub fn membership(&self, shard: ReplId) -> Option<&Membership> {
         self.saved.votes.get(&shard)?.membership.as_ref()

@@ -238,18 +238,18 @@ impl Site {
             self.roll(vec![host], &edit)?;
         }
         self.deployment.layout.is_durable = is_on;
-        for host in self.deployment.servers().into_iter().filter(|_| !is_on) {
-            self.deployment.remove_files(host, |name| name == "sync-set.conf")?;
-        }
         Ok(())
     }
 
     /// Gives one primary a larger share of the slots, or all the same.
     pub(super) fn rebalance(&mut self, step: Step) -> Done {
-        let host = self.primary(step)?;
         let weight = if step.target() == Target::Other { 1 } else { 2 };
-        let (entry, id) = (self.entry(host), self.id(host)?);
-        self.tool(&format!("cluster rebalance {entry} --weight {id}={weight}"))
+        // An accident may replace the primary that the command names.
+        self.repeat_after_accident(|site| {
+            let host = site.primary(step)?;
+            let (entry, id) = (site.entry(host), site.id(host)?);
+            site.tool(&format!("cluster rebalance {entry} --weight {id}={weight}"))
+        })
     }
 
     /// The node ID of a server in a cluster.

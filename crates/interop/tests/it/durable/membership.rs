@@ -187,3 +187,30 @@ fn a_primary_without_masterauth_says_so() {
     assert_eq!(ask(&primary, "CONFIG SET masterauth secret"), "OK");
     set(&primary, "order", "paid");
 }
+
+#[test]
+fn a_server_that_has_followed_without_the_directive_claims_no_shard_later() {
+    let [_primary, mut replica] = shard("");
+    let (file, before) = (folder(&replica).join("sync-set.conf"), sync_set(&replica, "shard"));
+    shut_down(&mut replica);
+    let plain = Process::server(Make::Ours, "repl-diskless-sync-delay 0");
+    configure(&replica, &format!("sync-replication no\n{}", following(&plain)));
+    replica.spawn();
+    await_that("it has left", || std::fs::read_to_string(&file).unwrap().contains(&format!("left {before}")));
+    shut_down(&mut replica);
+    set(&plain, "order", "paid");
+    configure(&replica, "sync-replication yes");
+    replica.spawn();
+    await_that("it takes the snapshot of its primary", || keys(&replica) == 1);
+}
+
+#[test]
+fn the_transaction_of_a_sentinel_promotes_a_server_that_has_no_replica_yet() {
+    let plain = Process::server(Make::Ours, "repl-diskless-sync-delay 0");
+    let replica = durable(&following(&plain));
+    await_that("it follows", || info(&replica, "master_link_status") == "up");
+    let mut sentinel = connect(&replica);
+    let lines = ["MULTI", "SLAVEOF NO ONE", "CLIENT KILL TYPE pubsub", "EXEC"];
+    let replies = lines.map(|line| text(&sentinel.call(&line.split(' ').collect::<Vec<_>>()).unwrap()));
+    assert_eq!(replies, ["OK", "QUEUED", "QUEUED", "OK 0"]);
+}

@@ -272,6 +272,9 @@ impl Inner {
             }
             R::Stream { link, .. } => {
                 note_streaming(server);
+                if server.sync_set.is_none() {
+                    server.witness.leave_shard();
+                }
                 if let Some(upstream) = ours(link) {
                     upstream.go(Go::Stream);
                 }

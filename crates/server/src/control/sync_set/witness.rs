@@ -18,15 +18,19 @@ use crate::os::process::plain;
 
 /// The text of the reply, or the error for the client.
 pub type Answer = Result<String, String>;
-/// A request, and the function that gets the answer.
-type Asked = (Request, Box<dyn FnOnce(Answer) + Send>);
+
+enum Job {
+    /// With the function that gets the answer.
+    Answer(Request, Box<dyn FnOnce(Answer) + Send>),
+    LeaveShard,
+}
 
 /// See the module's text.
 pub struct Witness {
     /// Our id and our votes.
     file: PathBuf,
     /// Leads to the thread; `None` before the first request.
-    requests: Mutex<Option<Sender<Asked>>>,
+    requests: Mutex<Option<Sender<Job>>>,
 }
 
 impl Witness {
@@ -39,23 +43,40 @@ impl Witness {
     /// # Errors
     /// The error for the client, if the thread can't be started or too many requests wait. `reply` is not called then.
     pub fn ask(&self, request: Request, reply: impl FnOnce(Answer) + Send + 'static) -> Result<(), String> {
+        self.submit(Job::Answer(request, Box::new(reply)))
+    }
+
+    /// This server gets the stream of a primary, so it no longer has the only copy of a write. If it was a member of a shard, it
+    /// must not claim that when durable writes are switched on again.
+    pub fn leave_shard(&self) {
+        if self.file.exists() {
+            // The next stream tries again.
+            let _ = self.submit(Job::LeaveShard);
+        }
+    }
+
+    fn submit(&self, job: Job) -> Result<(), String> {
         let mut requests = self.requests.lock();
         if requests.is_none() {
             *requests = Some(start(&self.file)?);
         }
-        let sent = requests.as_ref().is_some_and(|requests| requests.try_send((request, Box::new(reply))).is_ok());
+        let sent = requests.as_ref().is_some_and(|requests| requests.try_send(job).is_ok());
         if sent { Ok(()) } else { Err("ERR Too many requests for votes are waiting. Ask again later".to_owned()) }
     }
 }
 
-fn start(file: &Path) -> Result<Sender<Asked>, String> {
-    let (sender, requests) = bounded::<Asked>(QUEUE_MAX);
+fn start(file: &Path) -> Result<Sender<Job>, String> {
+    let (sender, requests) = bounded(QUEUE_MAX);
     let file = file.to_owned();
     let run = move || {
         let mut ballot = Ballot::open(&file);
-        while let Ok((request, reply)) = requests.recv() {
+        while let Ok(job) = requests.recv() {
             ballot = ballot.or_else(|_| Ballot::open(&file));
-            reply(ballot.as_mut().map_err(|error| format!("ERR {error}")).and_then(|ballot| ballot.answer(&request)));
+            let ballot = ballot.as_mut().map_err(|error| format!("ERR {error}"));
+            match job {
+                Job::Answer(request, reply) => reply(ballot.and_then(|ballot| ballot.answer(&request))),
+                Job::LeaveShard => ballot.into_iter().for_each(Ballot::leave_shard),
+            }
         }
     };
     match std::thread::Builder::new().name("witness".to_owned()).spawn(run) {
@@ -95,8 +116,16 @@ impl Ballot {
         Ok(reply.to_text())
     }
 
+    fn leave_shard(&mut self) {
+        if self.voter.leave_shard().is_some() {
+            self.is_unsaved = true;
+            // A failure is logged, and the next answer tries again.
+            let _ = self.save();
+        }
+    }
+
     fn save(&mut self) -> Result<(), String> {
-        // An operator who switches durable writes off deletes the file. It must not come back with the old shard.
+        // An operator may have deleted the file. It must not come back with the old shard.
         self.has_left |= !self.file.path().exists();
         let saved = self.voter.saved();
         let written = match self.has_left {
