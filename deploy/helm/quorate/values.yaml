@@ -45,9 +45,9 @@ persistence:
   # If it is empty, the default class of Kubernetes.
   storageClass: ""
 
-# For each pod with data. Keys get three quarters of the memory limit.
+# For each pod with data. Keys get three quarters of the memory limit. Kubernetes requests the whole limit, unless you name a request.
 resources:
-  requests: { cpu: 100m, memory: 1Gi }
+  requests: { cpu: 100m }
   limits: { memory: 1Gi }
 
 # Name of a zone in which all pods run. If it is empty, they are spread over all zones.

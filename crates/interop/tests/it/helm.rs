@@ -113,6 +113,9 @@ fn values_that_can_not_work_are_refused_with_a_reason() {
         ("replica=3", "'replica' not allowed"),
         ("replicas=4", "needs 6 pods"),
         ("durable=true,cluster.replicas=0", "a replica for each primary"),
+        ("networkPolicy.clients=null", "everyone could connect"),
+        ("config=Plain-Port 0", "remove it from config"),
+        ("joins=my.db", "use no dots"),
         ("mode=replication,joins=quorate", "set mode to cluster"),
     ] {
         let Some(rendered) = render("quorate", &["--set", options]) else { return };

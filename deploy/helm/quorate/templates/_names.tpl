@@ -100,7 +100,13 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- $nodes := mul .Values.cluster.shards (add1 .Values.cluster.replicas) -}}
 {{- if gt (len .Release.Name) 40 }}
 {{- fail "the name of the release is too long; use at most 40 characters" }}
-{{- else if and .Values.durable (or (lt (int .Values.replicas) 2) (and (eq .Values.mode "cluster") (lt (int .Values.cluster.replicas) 1))) }}
+{{- else if not (regexMatch "^[a-z][-a-z0-9]*$" (include "quorate.cluster" .)) }}
+{{- fail "Services get the name of the release; begin it with a letter, and use no dots" }}
+{{- else if and .Values.networkPolicy.enabled (not .Values.networkPolicy.clients) }}
+{{- fail "without networkPolicy.clients, everyone could connect; name some, or set networkPolicy.enabled to false" }}
+{{- else if regexMatch "(?im)^[ \\t]*plain-(tls-)?port[ \\t]" .Values.config }}
+{{- fail "a Service depends on the plain port; remove it from config" }}
+{{- else if and .Values.durable (or (and (not .Values.joins) (lt (int .Values.replicas) 2)) (and (eq .Values.mode "cluster") (lt (int .Values.cluster.replicas) 1))) }}
 {{- fail "durable needs a replica for each primary: raise replicas, and cluster.replicas in a cluster" }}
 {{- else if eq .Values.mode "cluster" }}
 {{- if and (not .Values.joins) (lt (int .Values.replicas) (int $nodes)) }}

@@ -167,7 +167,7 @@ log-format json
 {{/* The directives of a server. */}}
 {{- define "quorate.serverConf" -}}
 {{ include "quorate.listen" (dict "root" . "port" 6379) }}
-{{ empty .Values.tls.secret | ternary "plain-port" "plain-tls-port" }} 6380
+{{ empty .Values.tls.secret | ternary "plain-port" "plain-tls-port" }} 6400
 {{- if and (eq .Values.mode "cluster") .Values.tls.secret }}
 tls-cluster yes
 # Clients compare the names of nodes with their certificates.

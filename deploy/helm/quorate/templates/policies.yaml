@@ -30,7 +30,7 @@ spec:
         - podSelector:
             matchLabels: {{- include "quorate.selector" (dict "root" .) | nindent 14 }}
     - from: {{- toYaml .Values.networkPolicy.clients | nindent 8 }}
-      ports: [{ port: 6379 }, { port: 6380 }, { port: 26379 }]
+      ports: [{ port: 6379 }, { port: 6400 }, { port: 26379 }]
     # Metrics and probes contain no data, so Prometheus may read them from any namespace.
     - ports: [{ port: 9121 }]
 {{- end }}

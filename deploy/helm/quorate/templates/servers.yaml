@@ -40,7 +40,7 @@ spec:
             {{- end }}
           ports:
             - { name: redis, containerPort: 6379 }
-            - { name: plain, containerPort: 6380 }
+            - { name: plain, containerPort: 6400 }
             - { name: metrics, containerPort: 9121 }
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:

@@ -53,11 +53,12 @@ pub(super) enum Step {
     PowerFailure,
     /// After `kubectl scale`, onto the volume of a pod that has left.
     ScaleWithHelm,
+    SwitchDurable,
     Uninstall,
 }
 
 impl Step {
-    pub(super) const ALL: [Step; 14] = [
+    pub(super) const ALL: [Step; 15] = [
         Step::Install,
         Step::Evict,
         Step::ScaleUp,
@@ -71,6 +72,7 @@ impl Step {
         Step::Hang,
         Step::PowerFailure,
         Step::ScaleWithHelm,
+        Step::SwitchDurable,
         Step::Uninstall,
     ];
 }
@@ -181,6 +183,10 @@ impl Operator<'_> {
                 self.values["replicas"] = json!(self.servers);
                 self.upgrade();
             }
+            Step::SwitchDurable => {
+                self.values["durable"] = json!(!self.run.is_durable);
+                self.upgrade();
+            }
             Step::Uninstall => {
                 self.loads.clear();
                 self.release.helm(&["uninstall", NAME]);
@@ -210,7 +216,8 @@ impl Operator<'_> {
     fn judge(&self, step: Step, service: &str, load: &Load) -> String {
         let (name, report) = (format!("{} at {service}", self.run.name), load.report());
         assert!(report.lost.is_empty(), "{name} {step:?} has lost acknowledged writes: {report:?}");
-        let is_smooth = ![Step::Upgrade, Step::LoseVolume, Step::Hang, Step::PowerFailure].contains(&step);
+        let rough = [Step::Upgrade, Step::LoseVolume, Step::Hang, Step::PowerFailure, Step::SwitchDurable];
+        let is_smooth = !rough.contains(&step);
         if is_smooth && self.run.mode != Mode::Replication && is_measurement() {
             assert_in_time!(report.longest_wait < LONGEST_WAIT, "{name} {step:?} has held writes back: {report:?}");
         }
