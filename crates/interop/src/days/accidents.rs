@@ -88,7 +88,11 @@ impl Site {
         // The old primary of a pair without a coordinator is unknown to its successor.
         if self.deployment.role(host) != Role::Separate && self.model.topology.discovery() != Discovery::Configured {
             let (address, name) = (self.deployment.address(host).to_string(), self.deployment.name(host));
-            let violation = self.await_status(Truth::Lacks([&address, &name]), &self.entry(host))?;
+            // observe.md: only other Sentinels remember a dead one.
+            let only =
+                if self.deployment.sentinels() == [host] { self.deployment.endpoint(host) } else { String::new() };
+            let entries = format!("{} {only}", self.entry(host));
+            let violation = self.await_status(Truth::Lacks([&address, &name]), entries.trim_end())?;
             self.violations.extend(violation);
         }
         // durable.md: a server without its data must start as a replica.
@@ -156,7 +160,7 @@ impl Site {
         Ok(best)
     }
 
-    fn follow(&mut self, host: usize, primary: usize) -> Done {
+    pub(super) fn follow(&mut self, host: usize, primary: usize) -> Done {
         self.order(host, &format!("REPLICAOF {} {SERVER_PORT}", self.deployment.name(primary)))?;
         self.order(host, "CONFIG REWRITE")
     }

@@ -27,6 +27,20 @@ impl Site {
         self.start(&[host])?;
         self.introduce(host, primary)?;
         self.deployment.tell_clients(primary);
+        if self.deployment.sentinels().is_empty() {
+            return Ok(());
+        }
+        // howto/sentinels.md: Sentinels miss a replica that first connects to a primary which they have replaced.
+        self.outlast_interruption()?;
+        if self.was_interrupted {
+            let primary = self.wait("the Sentinels' primary leads", |site| {
+                let named = site.deployment.named_by(site.deployment.sentinels()[0]);
+                named.filter(|host| site.deployment.primaries() == [*host]).ok_or_else(|| "none does".to_owned())
+            })?;
+            if primary != host {
+                self.follow(host, primary)?;
+            }
+        }
         Ok(())
     }
 

@@ -323,7 +323,7 @@ impl Site {
     }
 
     /// Does something. If an accident has made it fail, does it once more after the accident.
-    fn repeat_after_accident(&mut self, work: impl Fn(&mut Site) -> Done) -> Done {
+    pub(super) fn repeat_after_accident(&mut self, work: impl Fn(&mut Site) -> Done) -> Done {
         match work(self) {
             Err(_) if self.was_interrupted => {
                 self.outlast_interruption()?;
