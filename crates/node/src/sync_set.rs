@@ -6,6 +6,7 @@
 mod witnesses;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use quorate_cluster::Cluster;
 use quorate_replication::{self as replication, History};
@@ -19,6 +20,11 @@ use crate::leadership::Leadership;
 use crate::{LinkState, Planted, Role, State};
 use witnesses::Witnesses;
 pub use witnesses::{Candidates, WITNESSES_MAX};
+
+/// An operator has this time to stop a server that was retired.
+const RETIRED_FOR: Duration = Duration::from_secs(60);
+/// The same for a node that the cluster has forgotten. One that has only stood still joins the cluster again within seconds.
+const FORGOTTEN_FOR: Duration = Duration::from_secs(10);
 
 /// The rest of the process.
 pub trait Host {
@@ -222,7 +228,7 @@ impl SyncSetPart {
             self.take(host, Input::Leave { leads: false });
         }
         for voter in self.witnesses.forgotten_voters(&self.machine) {
-            self.take(host, Input::Retire { voter });
+            self.take(host, Input::Retire { voter, stays_out: FORGOTTEN_FOR });
         }
     }
 
@@ -333,5 +339,5 @@ pub fn retirement(
     if view.sync.iter().any(|(id, _)| *id == voter) && view.sync.len() - 1 <= min_replicas {
         return Err("ERR min-sync-replicas needs this member. Add another replica first");
     }
-    Ok(Input::Retire { voter })
+    Ok(Input::Retire { voter, stays_out: RETIRED_FOR })
 }

@@ -96,6 +96,8 @@ pub enum Input {
     /// This voter is not needed any more (rule 10). Only a leader acts on it.
     Retire {
         voter: ReplId,
+        /// The time for which it may not join again, if it keeps running.
+        stays_out: Duration,
     },
     Asked {
         by: RequestId,

@@ -23,8 +23,6 @@ const EXCLUDED: Duration = Duration::from_secs(1);
 const EXCLUDED_MAX: Duration = Duration::from_secs(10);
 /// Removals count for this time.
 const FORGIVEN_AFTER: Duration = Duration::from_secs(60);
-/// A retired server that keeps running stays out for this time.
-const RETIRED_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(crate) struct Leader {
@@ -53,7 +51,7 @@ pub(crate) struct Leader {
     round_trips: BTreeMap<ReplId, RoundTrip>,
     /// For each replica whose acknowledgements don't count, the end of our data at some time.
     goals: BTreeMap<ReplId, (Offset, Mono)>,
-    /// The servers that must go and stay out, with the time of the order.
+    /// The servers that must go, each with the time until which it stays out.
     retired: BTreeMap<ReplId, Mono>,
     /// The time of the last report.
     reported: Mono,
@@ -206,9 +204,9 @@ impl Leader {
     }
 
     /// Removes a voter with one of the next memberships, and keeps it out while it runs.
-    pub(crate) fn retire(&mut self, core: &Core, now: Mono, voter: ReplId) {
+    pub(crate) fn retire(&mut self, core: &Core, voter: ReplId, until: Mono) {
         if voter != core.id() && self.has_voter(voter) {
-            self.retired.insert(voter, now);
+            self.retired.insert(voter, until);
         }
     }
 
@@ -454,7 +452,7 @@ impl Leader {
         };
         self.round_trips.retain(|id, _| is_around(id));
         self.goals.retain(|id, _| core.replica(*id).is_some());
-        self.retired.retain(|id, since| now.since(*since) < RETIRED_FOR && (is_around(id) || is_offered(id)));
+        self.retired.retain(|id, until| now < *until && (is_around(id) || is_offered(id)));
     }
 
     /// Notes how long each member has lacked something.

@@ -92,9 +92,9 @@ impl SyncSet {
         }
     }
 
-    fn on_retire(&mut self, now: Mono, voter: ReplId) {
+    fn on_retire(&mut self, voter: ReplId, until: Mono) {
         if let Role::Leader(leader) = &mut self.role {
-            leader.retire(&self.core, now, voter);
+            leader.retire(&self.core, voter, until);
         }
     }
 
@@ -307,7 +307,7 @@ impl Machine for SyncSet {
             Input::Timeout => self.on_timeout(now),
             Input::Loaded { is_intact } => self.on_loaded(is_intact),
             Input::Leave { leads } => self.on_leave(now, leads),
-            Input::Retire { voter } => self.on_retire(now, voter),
+            Input::Retire { voter, stays_out } => self.on_retire(voter, now + stays_out),
             Input::Lead { takes_over } => self.on_lead(now, takes_over),
             Input::Follow => self.on_follow(now),
             Input::Report(report) => self.on_report(now, report),

@@ -42,7 +42,10 @@ impl World {
     }
 
     pub(crate) fn retire(&mut self, leader: usize, host: usize) {
-        self.handle(leader, Input::Retire { voter: self.hosts[host].id });
+        self.handle(
+            leader,
+            Input::Retire { voter: self.hosts[host].id, stays_out: std::time::Duration::from_secs(60) },
+        );
     }
 
     pub(crate) fn follow(&mut self, host: usize, source: usize) {
