@@ -30,7 +30,7 @@ mod shrink;
 mod site;
 
 pub use day::{Action, Day, Setting, Step};
-pub use draw::{Restrictions, draw, tally};
+pub use draw::{Restrictions, draw, seed_of_commit, tally};
 pub use oracles::{Oracle, Violation};
 pub use play::{Finding, Outcome, play};
 pub use shrink::shrink;

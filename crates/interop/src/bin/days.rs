@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::Instant;
 
 use clap::Parser;
-use quorate_interop::days::{Builds, Day, Outcome, Restrictions, Setting, draw, play, shrink, tally};
+use quorate_interop::days::{Builds, Day, Outcome, Restrictions, Setting, draw, play, seed_of_commit, shrink, tally};
 use quorate_interop::faults::are_possible;
 use quorate_interop::jobs::in_parallel;
 use quorate_interop::peers::{Newer, newer_server};
@@ -115,13 +115,6 @@ fn choose(options: &mut Options, builds: &Builds) -> Result<Vec<(String, Day)>, 
     let first = if options.seed_from_commit { seed_of_commit()? } else { options.seed };
     let seeds = first..first.saturating_add(options.days);
     seeds.map(|seed| Ok((format!("seed {seed}"), draw(seed, &options.restrictions)?))).collect()
-}
-
-fn seed_of_commit() -> Result<u64, String> {
-    let output = Command::new("git").args(["-C", env!("CARGO_MANIFEST_DIR"), "rev-parse", "HEAD"]).output();
-    let hash = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-    let seed = hash.get(..8).and_then(|start| u64::from_str_radix(start, 16).ok());
-    seed.ok_or_else(|| "git does not name the present commit; use --seed".to_owned())
 }
 
 /// Plays a day, and shrinks it if it fails. Returns the report, the part of the day that was played, and whether it has

@@ -4,6 +4,7 @@
 //! need several steps of one kind.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::process::Command;
 
 use clap::ValueEnum;
 use quorate_stdx::Rng;
@@ -74,6 +75,17 @@ pub fn draw(seed: u64, restrictions: &Restrictions) -> Result<Day, String> {
         Some(Day { topology: model.topology, settings: model.settings, steps })
     });
     day.ok_or_else(|| "no day fits these options; allow more topologies, settings or actions".to_owned())
+}
+
+/// A seed that follows from the present commit.
+///
+/// # Errors
+/// git names no commit.
+pub fn seed_of_commit() -> Result<u64, String> {
+    let output = Command::new("git").args(["-C", env!("CARGO_MANIFEST_DIR"), "rev-parse", "HEAD"]).output();
+    let hash = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+    let seed = hash.get(..8).and_then(|start| u64::from_str_radix(start, 16).ok());
+    seed.ok_or_else(|| "git does not name the present commit; use --seed".to_owned())
 }
 
 fn one_of<T: Copy>(rng: &mut Rng, things: &[T]) -> T {

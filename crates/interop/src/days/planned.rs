@@ -167,7 +167,11 @@ impl Site {
         meanwhile(self)?;
         let first = usize::from(step.pick) % hosts.len();
         hosts.rotate_left(first);
-        self.start(&hosts)
+        // howto/sentinels.md: those of Redis start last.
+        let is_late = |host: &usize| self.deployment.role(*host) == Role::Sentinel && !self.is_quorate(*host);
+        let (late, early): (Vec<usize>, Vec<usize>) = hosts.into_iter().partition(is_late);
+        self.start(&early)?;
+        self.start(&late)
     }
 
     /// persistence.md: changes the directives while the servers run, or in their files with a restart of each.

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use quorate_interop::binary;
-use quorate_interop::days::{Builds, Oracle, Outcome, play};
-use quorate_interop::faults::are_possible;
+use quorate_interop::days::{Builds, Oracle, Outcome, Restrictions, Setting, draw, play, seed_of_commit};
+use quorate_interop::faults::{Topology, are_possible};
 
 fn outcome(day: &str, server: &Path, logs: &Path) -> Outcome {
     let builds = Builds { server: server.to_owned(), release: None, redis: None, valkey: None };
@@ -82,4 +82,16 @@ fn a_server_that_forgets_its_data_is_caught_and_leaves_a_script() {
 #[test]
 fn files_that_an_operator_has_just_copied_survive_a_power_failure() {
     ends_well("replication always old-folder:63,power-loss");
+}
+
+/// These days are short, and leave out what is slow or needs another program.
+#[test]
+fn the_days_that_follow_from_the_commit_end_well() {
+    use Setting::{AllReleased, LongDelay, SlowLoad, SomeRedis, SomeReleased, SomeValkey};
+    let topology = vec![Topology::Replication, Topology::Sentinel, Topology::Witness, Topology::Cluster];
+    let without = vec![SomeReleased, AllReleased, SomeRedis, SomeValkey, LongDelay, SlowLoad];
+    let restrictions = Restrictions { topology, without, steps: 1, ..Restrictions::default() };
+    // An unpacked archive has no commit.
+    let first = seed_of_commit().unwrap_or(0);
+    (first..first + 3).for_each(|seed| ends_well(&draw(seed, &restrictions).unwrap().to_string()));
 }
