@@ -15,7 +15,7 @@
 //! But if the primary has run since before we lost it, nothing is refused. Then it only lacks keys that its clients
 //! removed.
 //!
-//! In a cluster, a refused history stays refused until an operator accepts it, however many keys it gains.
+//! A refused history stays refused until an operator accepts it, however many keys it gains.
 //!
 //! The decision is made after the first bytes of the snapshot, and before the first change to our dataset.
 
@@ -49,7 +49,7 @@ pub struct Replacement {
     pub unheard: Option<Duration>,
     /// The `run_id` of the last process at this address whose stream we received, if it is known.
     pub followed: Option<ReplId>,
-    /// In a cluster: why this history was refused before.
+    /// Why this history was refused before.
     pub refused: Option<RefusedOffer>,
 }
 

@@ -182,9 +182,9 @@ impl Upstream {
         self.trouble.error = Some(format!("full resync refused: {refused}"));
     }
 
-    /// Why the offered history was refused before, if the primary is a node of a cluster.
+    /// Why the offered history was refused before.
     pub(super) fn refusal_of(&self, offer: &Offer) -> Option<RefusedOffer> {
-        let (refused, why) = self.refusal.filter(|_| self.node.is_some())?;
+        let (refused, why) = self.refusal?;
         offer.history.is_some_and(|(id, _)| id == refused).then_some(why)
     }
 
