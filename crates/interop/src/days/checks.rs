@@ -63,7 +63,7 @@ impl Site {
     /// Waits until the deployment is whole. After an accident, the operator may have to replace a primary for that.
     pub(super) fn heal(&mut self) -> Done<Shards> {
         self.outlast_interruption()?;
-        if self.has_accident && !self.model.has_our_failover() {
+        if self.has_accident && (!self.model.has_our_failover() || self.have_sentinels_missed_loss) {
             self.wait("the servers have loaded their data", Site::check_reachable)?;
             match self.wait_for(4 * TIMEOUT, "the deployment is whole", Site::check_whole) {
                 Err(violation) if violation.oracle == Oracle::Healing => self.replace_refused_primary()?,

@@ -52,8 +52,7 @@ impl Process<'_> {
         if self.is_quorate {
             lines.push(format!("network-threads {}", if model.has(Threads) { 4 } else { 1 }));
         }
-        // protocols/cluster.md: Redis and Valkey know no secret.
-        if is_clustered && !model.has_foreign_servers() {
+        if is_clustered && model.has_secret {
             lines.push("cluster-secret the-secret-of-this-cluster".to_owned());
         }
         lines.extend(model.settings.iter().filter_map(|setting| {

@@ -38,6 +38,8 @@ pub(super) struct Promise {
     pub(super) may_close_connections: bool,
     /// Whether an old primary may refuse requests, because it does not relay them.
     pub(super) may_refuse: bool,
+    /// Whether a scan may miss elements, because its cursor passes between Quorate and another server.
+    pub(super) may_break_scans: bool,
 }
 
 /// The state of a deployment between two steps.
@@ -48,6 +50,8 @@ pub(super) struct Model {
     /// Single servers that were added.
     extra_servers: usize,
     has_extra_shard: bool,
+    /// protocols/cluster.md: Redis and Valkey know no secret. An upgrade gives the cluster none.
+    pub(super) has_secret: bool,
 }
 
 /// Checks that the manual allows the settings and all steps of a day.
@@ -78,7 +82,8 @@ pub(super) fn spare_hosts(day: &Day) -> usize {
 
 impl Model {
     pub(super) fn new(topology: Topology, settings: BTreeSet<Setting>) -> Model {
-        Model { topology, settings, extra_servers: 0, has_extra_shard: false }
+        let has_secret = !settings.contains(&SomeRedis) && !settings.contains(&SomeValkey);
+        Model { topology, settings, extra_servers: 0, has_extra_shard: false, has_secret }
     }
 
     pub(super) fn has(&self, setting: Setting) -> bool {
@@ -232,6 +237,8 @@ impl Model {
                     && (self.topology.discovery() == Discovery::Sentinels || self.has_foreign_servers()),
             // maintenance.md: only clients with the user of replication are relayed.
             may_refuse: !self.topology.is_cluster() && (self.has(Users) || self.has_foreign_servers()),
+            // differences/commands.md: only Quorate notices the cursor of another process.
+            may_break_scans: self.has_foreign_servers(),
         }
     }
 

@@ -120,7 +120,8 @@ pub(super) fn disturbance(promise: Promise, notices: &BTreeMap<Notice, usize>) -
         _ if !promise.is_unnoticed => true,
         Notice::ClosedConnection => promise.may_close_connections,
         Notice::Error(text) => promise.may_refuse && ["READONLY", "UNBLOCKED"].iter().any(|code| text.contains(code)),
-        Notice::StaleRead | Notice::IncompleteScan | Notice::Timeout => false,
+        Notice::IncompleteScan => promise.may_break_scans,
+        Notice::StaleRead | Notice::Timeout => false,
     };
     let seen = notices.iter().filter(|(notice, _)| !is_allowed(notice));
     let seen: Vec<String> = seen.take(4).map(|(notice, count)| format!("{count} × {notice:?}")).collect();
@@ -215,6 +216,7 @@ mod tests {
         is_unnoticed: true,
         may_close_connections: false,
         may_refuse: false,
+        may_break_scans: false,
     };
 
     fn oracle(violation: Option<Violation>) -> Option<Oracle> {

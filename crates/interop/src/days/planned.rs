@@ -167,8 +167,8 @@ impl Site {
         meanwhile(self)?;
         let first = usize::from(step.pick) % hosts.len();
         hosts.rotate_left(first);
-        // howto/sentinels.md: those of Redis start last.
-        let is_late = |host: &usize| self.deployment.role(*host) == Role::Sentinel && !self.is_quorate(*host);
+        // howto/sentinels.md: they start last.
+        let is_late = |host: &usize| self.deployment.role(*host) == Role::Sentinel;
         let (late, early): (Vec<usize>, Vec<usize>) = hosts.into_iter().partition(is_late);
         self.start(&early)?;
         self.start(&late)

@@ -176,6 +176,7 @@ fn secure(site: &mut Site) -> Done {
 
 fn act(site: &mut Site, step: Step) -> Done {
     let victim = (step.accident == Some(Action::LoseData)).then(|| site.target(step, true)).transpose()?;
+    site.have_sentinels_missed_loss = victim.is_some() && !site.deployment.sentinels().is_empty();
     match step.action {
         Action::Restart => site.restart(site.target(step, false)?, &|_, _| Ok(())),
         Action::RestartEach => site.restart_each(),

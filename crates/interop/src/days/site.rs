@@ -64,6 +64,8 @@ pub(super) struct Site {
     pub(super) has_accident: bool,
     /// Whether that accident came in the middle of the step. Then the operator may repeat a command.
     pub(super) was_interrupted: bool,
+    /// Whether a server has lost its data in the present step, while no Sentinel ran.
+    pub(super) have_sentinels_missed_loss: bool,
     /// Violations that let the day go on.
     pub(super) violations: Vec<Violation>,
     /// The replies to the reads of the dataset.
@@ -97,6 +99,7 @@ impl Site {
             interruption: None,
             has_accident: false,
             was_interrupted: false,
+            have_sentinels_missed_loss: false,
             violations: Vec::new(),
             expected: Vec::new(),
             known_halves: BTreeSet::new(),

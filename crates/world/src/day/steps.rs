@@ -402,6 +402,7 @@ fn replace_replica(day: &mut Day) -> Result<(), String> {
 fn restore_backup(day: &mut Day) -> Result<(), String> {
     let keys = day.world.server(day.primary).expect("the shard is whole").keys().clone();
     day.world.pass(100 * MS)?;
+    day.configure_roles(day.primary);
     day.stop_all(Stop::Clean);
     day.replicas().into_iter().for_each(|host| day.world.folder(host).save(None));
     day.world.wipe(day.primary);
