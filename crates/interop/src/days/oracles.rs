@@ -112,7 +112,9 @@ pub(super) enum Notice {
 
 /// Judges what clients have noticed during a step, and how often.
 pub(super) fn disturbance(promise: Promise, notices: &BTreeMap<Notice, usize>) -> Option<Violation> {
-    if let Some(count) = notices.get(&Notice::StaleRead).filter(|_| promise.loss == Loss::Nothing) {
+    // maintenance.md: an old primary that doesn't relay a client answers its reads as a replica.
+    let may_be_stale = promise.may_refuse && !promise.is_durable;
+    if let Some(count) = notices.get(&Notice::StaleRead).filter(|_| promise.loss == Loss::Nothing && !may_be_stale) {
         return violated(Oracle::Loss, format!("{count} reads lacked a write that was acknowledged before"));
     }
     let is_allowed = |notice: &Notice| match notice {
@@ -121,7 +123,8 @@ pub(super) fn disturbance(promise: Promise, notices: &BTreeMap<Notice, usize>) -
         Notice::ClosedConnection => promise.may_close_connections,
         Notice::Error(text) => promise.may_refuse && ["READONLY", "UNBLOCKED"].iter().any(|code| text.contains(code)),
         Notice::IncompleteScan => promise.may_break_scans,
-        Notice::StaleRead | Notice::Timeout => false,
+        Notice::StaleRead => may_be_stale,
+        Notice::Timeout => false,
     };
     let seen = notices.iter().filter(|(notice, _)| !is_allowed(notice));
     let seen: Vec<String> = seen.take(4).map(|(notice, count)| format!("{count} × {notice:?}")).collect();
