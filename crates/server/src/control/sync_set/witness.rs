@@ -21,7 +21,7 @@ pub type Answer = Result<String, String>;
 
 enum Job {
     /// With the function that gets the answer.
-    Answer(Request, Box<dyn FnOnce(Answer) + Send>),
+    Answer(Box<Request>, Box<dyn FnOnce(Answer) + Send>),
     LeaveShard,
 }
 
@@ -43,7 +43,7 @@ impl Witness {
     /// # Errors
     /// The error for the client, if the thread can't be started or too many requests wait. `reply` is not called then.
     pub fn ask(&self, request: Request, reply: impl FnOnce(Answer) + Send + 'static) -> Result<(), String> {
-        self.submit(Job::Answer(request, Box::new(reply)))
+        self.submit(Job::Answer(Box::new(request), Box::new(reply)))
     }
 
     /// This server gets the stream of a primary, so it no longer has the only copy of a write. If it was a member of a shard, it
