@@ -47,7 +47,7 @@ fn is_caught_in_a_year(bug: Bug, property: &str) {
 
 #[test]
 fn a_member_that_starts_without_its_shard_is_caught() {
-    is_caught_in_a_day(Bug::Node(InNode::StartsWithoutShard), "doesn't follow");
+    is_caught_in_a_day(Bug::Node(InNode::StartsWithoutShard), "no server leads");
 }
 
 #[test]
