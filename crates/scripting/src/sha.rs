@@ -4,8 +4,15 @@ use std::fmt;
 
 use sha1::{Digest, Sha1};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ScriptId([u8; 20]);
+
+/// The first 64 bits of a digest tell scripts apart well enough, and each call of a script looks its id up several times.
+impl std::hash::Hash for ScriptId {
+    fn hash<H: std::hash::Hasher>(&self, state: &mut H) {
+        state.write_u64(u64::from_le_bytes(*self.0.first_chunk().expect("a digest has 20 bytes")));
+    }
+}
 
 impl ScriptId {
     /// Computes the name of the script `source`.
