@@ -26,6 +26,10 @@ pub fn lines(text: &str) -> Cow<'_, str> {
 
 /// `stays` gets the text from a control character on.
 fn escaped(text: &str, stays: impl Fn(&str) -> bool) -> Cow<'_, str> {
+    // Without an early exit, the compiler checks many bytes at once.
+    if text.bytes().fold(true, |is_plain, byte| is_plain & (b' '..=b'~').contains(&byte)) {
+        return Cow::Borrowed(text);
+    }
     let must_go = |&(at, c): &(usize, char)| is_control(c) && !stays(&text[at..]);
     let (mut out, mut copied) = (String::new(), 0);
     for (at, c) in text.char_indices().filter(must_go) {
