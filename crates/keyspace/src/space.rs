@@ -432,22 +432,26 @@ impl Locker {
             let table = unsafe { space.data(place.slot) }.table(place.db)?;
             Some((hold, table, place.hash))
         }));
-        for step in [Dict::prefetch_segment, Dict::prefetch_home] {
-            for (_, table, hash) in &held {
-                step(table.entries(), *hash);
-            }
-        }
-        let mut entries: SmallVec<[&Record; 16]> = SmallVec::new();
-        entries.extend(held.iter().filter_map(|(_, table, hash)| table.entries().prefetch_item(*hash)));
-        for entry in entries {
-            entry.prefetch_value();
-        }
+        prefetch_entries(held.iter().map(|(_, table, hash)| (*table, *hash)));
     }
 
     /// Whether another thread wants exclusive access.
     #[inline]
     pub fn is_in_the_way(&self) -> bool {
         self.participant.is_in_the_way()
+    }
+}
+
+/// Prefetches the entries with these hashes in these tables, one level of all lookups after the other.
+#[inline]
+pub(crate) fn prefetch_entries<'t>(lookups: impl Iterator<Item = (&'t Table, u64)> + Clone) {
+    for step in [Dict::prefetch_segment, Dict::prefetch_home] {
+        lookups.clone().for_each(|(table, hash)| step(table.entries(), hash));
+    }
+    let mut entries: SmallVec<[&Record; 16]> = SmallVec::new();
+    entries.extend(lookups.filter_map(|(table, hash)| table.entries().prefetch_item(hash)));
+    for entry in entries {
+        entry.prefetch_value();
     }
 }
 

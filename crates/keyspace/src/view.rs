@@ -7,6 +7,7 @@
 pub(crate) mod by_slot;
 mod changing;
 mod fields;
+mod prefetching;
 mod relocate;
 mod reverting;
 mod sample;

@@ -67,10 +67,13 @@ pub(crate) static MSETNX: Spec = Spec {
 
 fn mget(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     cx.reply.array(args.len() - 1);
-    for key in args.from(1) {
-        match cx.keys.read(cx.db, key).map(|entry| entry.value()) {
-            Some(ValueRef::Str(text)) => cx.reply.bulk(text.text(&mut itoa::Buffer::new())),
-            _ => cx.reply.null(),
+    for keys in args.from(1).chunks(quorate_keyspace::KeyView::PREFETCHED) {
+        cx.keys.prefetch(cx.db, keys);
+        for key in keys {
+            match cx.keys.read(cx.db, key).map(|entry| entry.value()) {
+                Some(ValueRef::Str(text)) => cx.reply.bulk(text.text(&mut itoa::Buffer::new())),
+                _ => cx.reply.null(),
+            }
         }
     }
     Ok(())
