@@ -42,7 +42,11 @@ fn main() -> ExitCode {
     let arguments: Vec<Vec<u8>> = std::env::args_os().map(std::os::unix::ffi::OsStringExt::into_vec).collect();
     let invocation = command_line::read(&arguments);
     match invocation {
-        Invocation::Server(_) | Invocation::Sentinel(_) => abort_on_panic(),
+        Invocation::Server(_) => {
+            quorate_server::os::allocator::postpone_huge_pages();
+            abort_on_panic();
+        }
+        Invocation::Sentinel(_) => abort_on_panic(),
         _ => ignore_closed_output(),
     }
     match std::panic::catch_unwind(|| run(invocation)) {

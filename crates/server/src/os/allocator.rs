@@ -1,7 +1,9 @@
 //! The memory allocator, jemalloc, with its statistics and controls.
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use tikv_jemalloc_ctl::{arenas, epoch, raw, stats};
 
 /// The allocator of the program.
@@ -69,6 +71,24 @@ impl Allocator {
             active: of(stats::active::read()),
             resident: of(stats::resident::read()),
         }
+    }
+}
+
+/// Whether [`postpone_huge_pages`] is in force.
+static SMALL_PAGES: AtomicBool = AtomicBool::new(false);
+
+/// Keeps the process on small pages while it has little data. Each thread's arena would otherwise take 2 MiB from its first byte on.
+pub fn postpone_huge_pages() {
+    let is_postponed =
+        transparent_huge_pages_are_disabled() == Ok(false) && disable_transparent_huge_pages(true).is_ok();
+    SMALL_PAGES.store(is_postponed, Ordering::Relaxed);
+}
+
+/// Allows huge pages for good once `used` bytes are more than the processor's cache of small pages covers.
+pub fn allow_huge_pages_for(used: u64) {
+    if used >= 16 << 20 && SMALL_PAGES.swap(false, Ordering::Relaxed) {
+        // With small pages the server is only slower.
+        let _ = disable_transparent_huge_pages(false);
     }
 }
 

@@ -150,6 +150,7 @@ impl Upkeep {
             let began = Instant::now();
             self.local.meter.tell(&self.data.memory);
             self.data.memory.sample_regularly(&self.data.trackers);
+            crate::os::allocator::allow_huge_pages_for(self.data.memory.used());
             self.data.migrations.close_idle();
             self.make_room();
             self.end_pause();
