@@ -1,4 +1,4 @@
-//! Finds the commit that `quorate --version` names.
+//! Finds the commit and the profile that `quorate --version` names.
 //!
 //! Cargo recompiles the server after each run of this script. So the script watches the program's sources, and not git's files:
 //! a commit alone, or a change of the manual or the outside tests, rebuilds nothing. The program then keeps the name of the commit
@@ -17,6 +17,12 @@ fn main() {
     for source in &sources {
         println!("cargo::rerun-if-changed={}", source.display());
     }
+    let profile = match std::env::var("OPT_LEVEL").as_deref() {
+        Ok("3") => "dist",
+        Ok("2") => "release",
+        _ => "dev",
+    };
+    println!("cargo::rustc-env=QUORATE_PROFILE={profile}");
     println!("cargo::rerun-if-env-changed={VARIABLE}");
     let given = std::env::var(VARIABLE).ok().and_then(|text| Some(text.split_whitespace().next()?.to_owned()));
     let commit = given.or_else(|| commit(root, &sources));

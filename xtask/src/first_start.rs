@@ -159,7 +159,7 @@ impl NewUser {
         fs::remove_dir_all(cargo.join("git")).context("can't delete cargo's checkout")?;
         let version = output(&mut self.shell("quorate --version", &self.home))?;
         let commit = git(&["rev-parse", "HEAD"])?;
-        let named = version.trim().split_once(" commit=").map(|(_, named)| named);
+        let named = version.split_whitespace().find_map(|field| field.strip_prefix("commit="));
         ensure!(named.is_some_and(|named| commit.starts_with(named)), "'{version}' does not name the commit {commit}");
         Ok(cargo.join("bin/quorate"))
     }

@@ -23,3 +23,6 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The commit from which this program was compiled, with `-modified` if the sources differed from it, or `unknown`. See `build.rs`.
 pub const COMMIT: &str = env!("QUORATE_COMMIT");
+
+/// The profile of the build. Only `dist` is tuned for production.
+pub const PROFILE: &str = env!("QUORATE_PROFILE");

@@ -39,6 +39,12 @@ pub fn greet() {
         usize::BITS,
         std::process::id()
     ));
+    if crate::PROFILE != "dist" {
+        log::notice(&format!(
+            "This build has the profile {}. For production and benchmarks, use one with dist",
+            crate::PROFILE
+        ));
+    }
 }
 
 /// A stream that becomes readable, with this token, when the process receives the signal.

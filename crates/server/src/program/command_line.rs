@@ -211,7 +211,10 @@ fn server(arguments: &[Vec<u8>]) -> Invocation {
 
 /// The text of `--version`. Scripts read `v=`.
 fn version() -> String {
-    format!("Quorate server v={REDIS_VERSION} quorate={VERSION} malloc=jemalloc bits={} commit={COMMIT}", usize::BITS)
+    let (bits, profile) = (usize::BITS, crate::PROFILE);
+    format!(
+        "Quorate server v={REDIS_VERSION} quorate={VERSION} malloc=jemalloc bits={bits} commit={COMMIT} profile={profile}"
+    )
 }
 
 /// The text of `--version` under the name of another server. Programs read the fields of the original by their order,
@@ -315,7 +318,7 @@ mod tests {
             assert_eq!((own, version), (name, REDIS_VERSION));
         }
         let released = format!("Quorate server v={REDIS_VERSION} quorate={VERSION} malloc=jemalloc bits=64");
-        assert_eq!(said("quorate"), format!("{released} commit={COMMIT}"));
+        assert_eq!(said("quorate"), format!("{released} commit={COMMIT} profile={}", crate::PROFILE));
         assert!(!COMMIT.is_empty() && !COMMIT.contains(char::is_whitespace), "{COMMIT:?}");
     }
 
