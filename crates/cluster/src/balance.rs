@@ -12,6 +12,7 @@
 //! - `message`: the messages, which nodes without this feature ignore
 //! - `driver`: carries changes out with the machine's own means: replication orders, failovers and slot migrations
 //! - `choice`: the slots that a primary gives away
+//! - `affinity`: the slots that requests use together
 //!
 //! # One change at a time
 //!
@@ -31,6 +32,7 @@
 //!
 //! Of several candidates, the one with the smallest ID goes first. So the coordinator is usually the primary with the smallest ID.
 
+mod affinity;
 mod balancer;
 mod change;
 mod choice;
@@ -47,6 +49,7 @@ use quorate_stdx::Mono;
 
 use crate::NodeId;
 
+pub use affinity::{Pair, PairCounts};
 pub(crate) use change::SavedBalance;
 pub use change::{ChangeKind, Measure, Steering};
 pub(crate) use driver::Balance;
@@ -95,6 +98,10 @@ pub struct NodeLoad {
     /// The weight of each slot in the wanted measure: keys, microseconds or bytes per second. Empty if all slots weigh the same, or if
     /// this node doesn't measure them.
     pub weights: Vec<u64>,
+    /// The hottest pairs of slots that the clients of its plain port use together.
+    pub pairs: Vec<Pair>,
+    /// The slots whose size was asked for, each with the weight of its heaviest key in bytes.
+    pub sizes: Vec<(u16, u64)>,
 }
 
 /// The facts about this node that the balancer needs at each step.

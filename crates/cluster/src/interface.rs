@@ -261,8 +261,8 @@ pub enum Output {
     FindSeeds,
     /// Ask the replicas to acknowledge the stream.
     AskReplicas,
-    /// Report the load of this node by [`Input::Load`], with the weight of each slot in this measure.
-    MeasureLoad(Measure),
+    /// Report the load of this node by [`Input::Load`], with the weight of each slot in this measure, and the sizes of these slots.
+    MeasureLoad(Measure, Vec<u16>),
     /// Accept writes again, unless [`crate::Cluster::holds_writes`] is true by now.
     ReleaseWrites,
     /// Deliver a message to the subscribers among this node's clients.

@@ -61,7 +61,7 @@ mod state;
 mod text;
 mod view;
 
-pub use balance::{BalanceSettings, BalanceView, ChangeKind, Measure, NodeLoad, Steering};
+pub use balance::{BalanceSettings, BalanceView, ChangeKind, Measure, NodeLoad, Pair, PairCounts, Steering};
 pub use bus::packet;
 pub use cluster::Cluster;
 pub use config::{Announce, Config, Planted};

@@ -159,7 +159,7 @@ impl ClusterPart {
                 | Output::EndExport { .. }
                 | Output::FindSeeds
                 | Output::AskReplicas
-                | Output::MeasureLoad(_)
+                | Output::MeasureLoad(..)
                 | Output::Deliver(_)
                 | Output::Announce(_) => self.bus.push_back(output),
             }

@@ -74,6 +74,8 @@ pub struct Introduction {
     pub shard: Option<ReplId>,
     /// `capa sync-disk`: with `appendfsync always`, it acknowledges only what its disk has.
     pub sync_disk: bool,
+    /// It has asked for our ID in the cluster, as only nodes of ours do.
+    pub names_node: bool,
     /// It wants no stream after the snapshot.
     pub rdb_only: bool,
     /// The parts of the dataset that it wants.
@@ -93,6 +95,7 @@ impl Default for Introduction {
             member: None,
             shard: None,
             sync_disk: false,
+            names_node: false,
             rdb_only: false,
             filter,
         }

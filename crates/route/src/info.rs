@@ -1,7 +1,8 @@
 //! The text of INFO on the plain port: that of a standalone primary without replicas, which has the data of all shards.
 
 /// The sections that describe the gateway. The others describe the primaries.
-const OWN_SECTIONS: [&str; 7] = ["server", "clients", "replication", "cpu", "modules", "cluster", "gateway"];
+const OWN_SECTIONS: [&str; 8] =
+    ["server", "clients", "replication", "cpu", "modules", "cluster", "gateway", "spanning"];
 
 /// Fields that are sums over all primaries.
 const SUMS: [&str; 19] = [

@@ -96,7 +96,8 @@ pub struct Batch<'a> {
     pub watch: u64,
     /// The gateway knows that a change of a watched key may have gone unnoticed.
     pub is_watch_broken: bool,
-    /// For WAIT: the offset behind the last write that the client has run on this node without a guest.
+    /// For WAIT: the offset behind the last write that the client has run on this node without a guest. `u64::MAX` stands for the
+    /// end of the log.
     pub written: u64,
     /// The sources that the gateway has for the scripts that the requests name. `None` until the owner has asked for them.
     pub scripts: Option<Vec<&'a [u8]>>,

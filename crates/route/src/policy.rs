@@ -36,7 +36,11 @@ pub enum Policy {
     Tracking,
 }
 
-const NO_CLUSTER: Policy = Policy::Refused("ERR This instance has cluster support disabled");
+impl Policy {
+    /// A standalone server has this error too, but queues the command in a transaction.
+    pub const NO_CLUSTER: Policy = Policy::Refused("ERR This instance has cluster support disabled");
+}
+
 const NORMAL_PORT: Policy = Policy::Refused(
     "ERR This command is about one node, so the plain port refuses it. Send it to that node's normal port",
 );
@@ -48,17 +52,17 @@ pub fn policy_of(full_name: &str, is_about_keys: bool) -> Policy {
     let listen = |topic, is_on| Policy::Listen { topic, is_on };
     let (name, subcommand) = full_name.split_once('|').unwrap_or((full_name, ""));
     match (name, subcommand) {
-        ("cluster" | "clusterscan" | "asking" | "readonly" | "readwrite", _) => NO_CLUSTER,
+        ("cluster" | "clusterscan" | "asking", _) => Policy::NO_CLUSTER,
         ("trimslots" | "restore-asking", _) | ("client", "maint_notifications" | "import-source") => NORMAL_PORT,
         ("scan", _) => Policy::Scan,
         ("dbsize", _) => Policy::ReadShards(Merge::Sum),
         ("keys", _) => Policy::ReadShards(Merge::Join),
         ("randomkey", _) => Policy::ReadShards(Merge::Random),
         ("lastsave", _) => Policy::ReadShards(Merge::Min),
-        ("flushall" | "flushdb" | "save" | "bgsave" | "bgrewriteaof" | "debug", _)
+        ("save" | "bgsave" | "bgrewriteaof" | "debug", _)
         | ("function", "load" | "delete" | "flush" | "restore")
         | ("client", "pause" | "unpause") => Policy::EachShard(Merge::First),
-        ("swapdb", _) => Policy::AllShards,
+        ("flushall" | "flushdb" | "swapdb", _) => Policy::AllShards,
         ("acl", "setuser" | "deluser" | "save" | "load")
         | ("config", "set" | "rewrite" | "resetstat")
         | ("script", "load" | "flush") => Policy::EachNode(Merge::First),
@@ -76,7 +80,7 @@ pub fn policy_of(full_name: &str, is_about_keys: bool) -> Policy {
         ("monitor", _) => listen(Topic::Commands, true),
         ("acl" | "client" | "command" | "config" | "module" | "script", _) => Policy::Here,
         ("auth" | "discard" | "echo" | "hello" | "lolwut" | "multi" | "ping" | "quit" | "reset", _) => Policy::Here,
-        ("role" | "select" | "time" | "unwatch", _) => Policy::Here,
+        ("readonly" | "readwrite" | "role" | "select" | "time" | "unwatch", _) => Policy::Here,
         ("eval" | "eval_ro" | "evalsha" | "evalsha_ro" | "fcall" | "fcall_ro" | "function", _) => Policy::Keys,
         ("publish" | "spublish" | "pubsub" | "migrate" | "object", _) => Policy::Keys,
         ("commandlog" | "hotkeys" | "latency" | "memory" | "slowlog", _) => Policy::Keys,

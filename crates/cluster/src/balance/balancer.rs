@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate_stdx::{Mono, Now, UnixMs};
 
+use super::affinity::{Group, groups_of};
 use super::change::{Change, Done, Limits, SavedBalance, Steering, Task};
 use super::coordinator::{CoordinatorState, LEASE, PROMISE};
 use super::message::{Heartbeat, Message, StatusReport};
@@ -59,6 +60,8 @@ pub(crate) struct Balancer {
     pub(super) limits: Limits,
     /// This node has announced its departure.
     pub(super) leaves: bool,
+    /// The slots that belong together, as the coordinator has last told.
+    pub(super) groups: Vec<Group>,
     pub(super) coordinating: Option<CoordinatorState>,
     outputs: VecDeque<BalancerOutput>,
 }
@@ -185,6 +188,9 @@ impl Balancer {
             return;
         }
         self.sure_at = self.sure_at.max(heartbeat.echo);
+        if !heartbeat.is_new {
+            self.groups.clone_from(&heartbeat.groups);
+        }
         self.is_released = self.leaves && heartbeat.releases && !own.is_voter;
         let ordered = heartbeat.task.filter(|task| task.by == own.id);
         if let Some(doing) = self.doing {
@@ -302,6 +308,7 @@ impl Balancer {
             releases: coordinating.released.contains(&to),
             task: coordinating.task.as_ref().map(|ordered| ordered.task),
             limits: self.limits,
+            groups: coordinating.groups.clone(),
         }
     }
 
@@ -329,6 +336,8 @@ impl Balancer {
             return;
         }
         coordinating.plan_nodes(at, own, scene, settings.measure);
+        let reports = coordinating.members.values().map(|member| &member.report).chain([&own.report]);
+        coordinating.groups = groups_of(reports.flat_map(|report| report.pairs.iter().copied()));
         let wishes = coordinating.wishes(settings, &self.limits);
         let table = Table::new(&coordinating.planned, &wishes);
         let is_calm = scene.is_whole && table.hindrance().is_none();
@@ -383,6 +392,8 @@ mod tests {
             bytes: 0,
             room: u64::MAX,
             failure: "".into(),
+            pairs: Vec::new(),
+            shares: Vec::new(),
         };
         Own { id: node(1), is_voter: true, report }
     }
@@ -410,6 +421,7 @@ mod tests {
             releases: false,
             task,
             limits: Limits::default(),
+            groups: Vec::new(),
         }
     }
 

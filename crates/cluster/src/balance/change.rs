@@ -47,6 +47,8 @@ pub(crate) enum Change {
     Promote { node: NodeId, of: NodeId },
     /// Slots go from one primary to another.
     Move { from: NodeId, to: NodeId, amount: Amount },
+    /// A primary gives its share of the group with this first slot to another one.
+    Join { from: NodeId, to: NodeId, group: u16 },
     /// All nodes forget `node`, which has left.
     Forget { node: NodeId },
 }
@@ -70,7 +72,7 @@ impl Change {
     pub(crate) fn executor(&self, coordinator: NodeId) -> NodeId {
         match *self {
             Change::Follow { node, .. } | Change::Promote { node, .. } => node,
-            Change::Move { from, .. } => from,
+            Change::Move { from, .. } | Change::Join { from, .. } => from,
             Change::Forget { .. } => coordinator,
         }
     }
@@ -82,6 +84,9 @@ impl std::fmt::Display for Change {
             Change::Follow { node, of } => write!(f, "{node} becomes a replica of {of}"),
             Change::Promote { node, of } => write!(f, "{node} takes over from {of}"),
             Change::Move { from, to, .. } => write!(f, "{from} gives slots to {to}"),
+            Change::Join { from, to, group } => {
+                write!(f, "{from} gives {to} the slots that requests use with slot {group}")
+            }
             Change::Forget { node } => write!(f, "all nodes forget {node}, which has left"),
         }
     }

@@ -6,11 +6,13 @@ use super::change::Amount;
 use crate::Slots;
 
 /// Slots that weigh at most `amount.most` together, and about `amount.enough`. Heavy ones come first, so that few slots move. Slots of
-/// similar weight are taken from the end, so that most ranges stay whole. One slot always stays, unless all must go.
-pub(super) fn choose(slots: &Slots, weigh: impl Fn(u16) -> u64, amount: &Amount) -> Slots {
+/// similar weight are taken from the end, so that most ranges stay whole. One slot and those of `grouped` stay, unless all
+/// must go.
+pub(super) fn choose(slots: &Slots, grouped: &Slots, weigh: impl Fn(u16) -> u64, amount: &Amount) -> Slots {
     // Slots in one class differ by less than a factor of two.
     let class = |weight: u64| Reverse(weight.checked_ilog2());
-    let mut candidates: Vec<(u16, u64)> = slots.iter().map(|slot| (slot, weigh(slot).max(1))).collect();
+    let may_go = |slot: &u16| amount.most == Amount::ALL || !grouped.has(*slot);
+    let mut candidates: Vec<(u16, u64)> = slots.iter().filter(may_go).map(|slot| (slot, weigh(slot).max(1))).collect();
     candidates.sort_unstable_by_key(|(slot, weight)| (class(*weight), Reverse(*slot)));
     let most_slots = if amount.most == Amount::ALL { slots.len() } else { slots.len().saturating_sub(1) };
     let (mut chosen, mut sum) = (Vec::new(), 0_u64);
@@ -38,10 +40,13 @@ mod tests {
     #[test]
     fn equal_slots_go_in_one_range() {
         let slots = Slots::of_range(0, 999);
-        assert_eq!(choose(&slots, |_| 1, &amount(300, 100)), Slots::of_range(900, 999));
-        assert_eq!(choose(&slots, |slot| 90 + u64::from(slot % 7), &amount(10_000, 450)), Slots::of_range(995, 999));
-        assert_eq!(choose(&slots, |_| 1, &amount(Amount::ALL, 5000)), slots);
-        assert_eq!(choose(&slots, |_| 1, &amount(5000, 5000)).len(), 999);
+        assert_eq!(choose(&slots, &Slots::none(), |_| 1, &amount(300, 100)), Slots::of_range(900, 999));
+        assert_eq!(
+            choose(&slots, &Slots::none(), |slot| 90 + u64::from(slot % 7), &amount(10_000, 450)),
+            Slots::of_range(995, 999)
+        );
+        assert_eq!(choose(&slots, &Slots::none(), |_| 1, &amount(Amount::ALL, 5000)), slots);
+        assert_eq!(choose(&slots, &Slots::none(), |_| 1, &amount(5000, 5000)).len(), 999);
     }
 
     #[test]
@@ -52,7 +57,14 @@ mod tests {
             8 => 600,
             _ => 1,
         };
-        assert_eq!(choose(&slots, weigh, &amount(1000, 600)), Slots::of_range(8, 8));
-        assert!(choose(&Slots::of_range(7, 7), weigh, &amount(10_000, 1)).is_empty());
+        assert_eq!(choose(&slots, &Slots::none(), weigh, &amount(1000, 600)), Slots::of_range(8, 8));
+        assert!(choose(&Slots::of_range(7, 7), &Slots::none(), weigh, &amount(10_000, 1)).is_empty());
+    }
+
+    #[test]
+    fn the_slots_of_groups_stay_unless_all_must_go() {
+        let (slots, grouped) = (Slots::of_range(0, 9), Slots::of_range(8, 9));
+        assert_eq!(choose(&slots, &grouped, |_| 1, &amount(3, 3)), Slots::of_range(5, 7));
+        assert_eq!(choose(&slots, &grouped, |_| 1, &amount(Amount::ALL, 10)), slots);
     }
 }

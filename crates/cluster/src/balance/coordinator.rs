@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_stdx::Mono;
 
+use super::affinity::Group;
 use super::change::{Change, Limits, Measure, Task, TaskId};
 use super::message::{Report, StatusReport};
 use super::plan::{PlannedNode, Presence, WHOLE, Wishes};
@@ -97,6 +98,8 @@ pub(super) struct CoordinatorState {
     pub(super) planned: Vec<PlannedNode>,
     /// The measure of their weights.
     pub(super) measure: Measure,
+    /// The slots that belong together.
+    pub(super) groups: Vec<Group>,
     /// Nodes that may stop.
     pub(super) released: BTreeSet<NodeId>,
 }
@@ -119,6 +122,7 @@ impl CoordinatorState {
             pace: FIRST_PACE,
             planned: Vec::new(),
             measure: Measure::Slots,
+            groups: Vec::new(),
             released: BTreeSet::new(),
         }
     }
@@ -293,6 +297,10 @@ impl CoordinatorState {
                 is_busy: report(known.id).is_some_and(|report| report.is_busy),
                 bytes: report(known.id).map_or(0, |report| report.bytes),
                 room: report(known.id).map_or(u64::MAX, |report| report.room),
+                shares: report(known.id)
+                    .filter(|_| known.is_voter())
+                    .map(|report| report.shares.clone())
+                    .unwrap_or_default(),
                 leaves: known.leaves,
                 is_gone: known.has_failed && has_been(false, LEASE),
                 zone: report(known.id).map(|report| report.zone.clone()).unwrap_or_default(),

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_stdx::Mono;
 
+use super::affinity::{LARGE, share_of};
 use super::balancer::{Balancer, BalancerOutput};
 use super::change::{Change, ChangeKind, Measure, SavedBalance, Steering};
 use super::message::{Message, Report};
@@ -113,7 +114,8 @@ impl Cluster {
         let now = self.now;
         if now.mono >= self.balance.next_measurement {
             self.balance.next_measurement = now.mono + MEASUREMENT;
-            self.push(Output::MeasureLoad(settings.measure));
+            let grouped = self.grouped_slots().common(&self.myself().slots);
+            self.push(Output::MeasureLoad(settings.measure, grouped.iter().collect()));
         }
         self.look_at_change();
         let (own, scene) = (self.own_state(&settings), self.scene());
@@ -189,15 +191,20 @@ impl Cluster {
 
     // ---- facts for the balancer -------------------------------------------------------------------------
 
+    fn grouped_slots(&self) -> Slots {
+        self.balance.balancer.groups.iter().flatten().copied().collect()
+    }
+
     fn own_state(&self, settings: &BalanceSettings) -> Own {
         let me = self.myself();
         let Balance { balancer, load, failure, .. } = &self.balance;
         let MemoryUse { used, dataset, limit } = self.status.memory;
         let moves_some = !self.exports.is_empty() || !self.migrating.is_empty() || !self.importing.is_empty();
         let is_measured = settings.measure != Measure::Slots && load.weights.len() == usize::from(SLOTS);
-        let weights = || me.slots.iter().map(|slot| load.weights[usize::from(slot)].max(1));
+        let (weigh, grouped) = (|slot: u16| load.weights[usize::from(slot)].max(1), self.grouped_slots());
+        let lightest = || me.slots.iter().filter(|slot| !grouped.has(*slot)).map(weigh).min().unwrap_or(u64::MAX);
         let (weight, lightest) = match is_measured {
-            true => (weights().sum(), weights().min().unwrap_or_default()),
+            true => (me.slots.iter().map(weigh).sum(), if me.slots.is_empty() { 0 } else { lightest() }),
             false => (me.slots.len() as u64, u64::from(!me.slots.is_empty())),
         };
         let report = Report {
@@ -212,6 +219,8 @@ impl Cluster {
             bytes: dataset,
             room: if limit == 0 { u64::MAX } else { (limit / 100 * FILL).saturating_sub(used) },
             failure: Arc::clone(failure),
+            pairs: load.pairs.clone(),
+            shares: balancer.groups.iter().filter_map(|group| share_of(group, &me.slots, &load.sizes)).collect(),
         };
         Own { id: self.me, is_voter: me.leads_shard(), report }
     }
@@ -259,7 +268,9 @@ impl Cluster {
                     }
                     self.is_conf_dirty |= self.has_news;
                 }
-                BalancerOutput::Cancel(Change::Move { .. }) => self.cancel_exports_of(&self.balance.moving.clone()),
+                BalancerOutput::Cancel(Change::Move { .. } | Change::Join { .. }) => {
+                    self.cancel_exports_of(&self.balance.moving.clone())
+                }
                 // A replica goes on with its copy, and a failover with its election. Neither does harm.
                 BalancerOutput::Cancel(_) => {}
                 BalancerOutput::Log(line) => self.announce(Event::Balance(line)),
@@ -278,12 +289,24 @@ impl Cluster {
                     Measure::Slots => 1,
                     _ => weights.get(usize::from(slot)).copied().unwrap_or(1),
                 };
-                let slots = choice::choose(&self.myself().slots, weigh, &amount);
+                let slots = choice::choose(&self.myself().slots, &self.grouped_slots(), weigh, &amount);
                 if slots.is_empty() {
                     return Err("each slot has too much weight to move".into());
                 }
                 self.balance.moving = slots.clone();
                 Order::ExportSlots(vec![(slots, to)])
+            }
+            Change::Join { to, group, .. } => {
+                let (own, sizes) = (&self.myself().slots, &self.balance.load.sizes);
+                let may_move = |slots: &&Vec<u16>| {
+                    share_of(slots, own, sizes).is_some_and(|share| {
+                        share.group == group && share.size < LARGE && usize::from(share.slots) < own.len()
+                    })
+                };
+                let slots =
+                    self.balance.balancer.groups.iter().find(may_move).ok_or("the slots have changed or grown")?;
+                self.balance.moving = slots.iter().copied().filter(|slot| own.has(*slot)).collect();
+                Order::ExportSlots(vec![(self.balance.moving.clone(), to)])
             }
         };
         match self.on_ordered(order) {
@@ -300,8 +323,8 @@ impl Cluster {
             Change::Follow { of, .. } => self.end_of_sync(of),
             Change::Promote { .. } if self.myself().is_primary() => Some(Ok(())),
             Change::Promote { .. } => (!self.is_by_hand()).then(|| Err("the failover has timed out".to_owned())),
-            Change::Move { to, .. } if self.owns(to, moving) => Some(Ok(())),
-            Change::Move { .. } => {
+            Change::Move { to, .. } | Change::Join { to, .. } if self.owns(to, moving) => Some(Ok(())),
+            Change::Move { .. } | Change::Join { .. } => {
                 let is_over = self.exports.values().all(|export| export.slots.common(moving).is_empty());
                 let ended = self.ended.iter().find(|ended| ended.exports && ended.slots == *moving);
                 is_over.then(|| Err(ended.map(|ended| ended.message.clone()).unwrap_or_default()))

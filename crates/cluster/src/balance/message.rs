@@ -10,8 +10,9 @@ use std::sync::Arc;
 
 use quorate_stdx::{Mono, UnixMs};
 
+use super::affinity::{Group, Pair, Share};
 use super::change::{Amount, Change, Done, Limits, Measure, Task, TaskId};
-use crate::NodeId;
+use crate::{NodeId, SLOTS};
 
 /// Stands for the ID of a module.
 const MODULE: [u8; 8] = *b"quorateB";
@@ -49,6 +50,8 @@ pub(crate) struct Heartbeat {
     /// The change that is under way.
     pub(crate) task: Option<Task>,
     pub(crate) limits: Limits,
+    /// The slots that belong together.
+    pub(crate) groups: Vec<Group>,
 }
 
 /// The answer to a heartbeat.
@@ -90,7 +93,7 @@ pub(crate) struct Report {
     pub(crate) measure: Measure,
     /// The weight of its slots in that measure; each slot adds at least 1.
     pub(crate) weight: u64,
-    /// The weight of its lightest slot; 0 if it has none.
+    /// The weight of its lightest slot outside of groups; 0 if it has no slots, and the greatest number if all are in groups.
     pub(crate) lightest: u64,
     /// Bytes of its dataset.
     pub(crate) bytes: u64,
@@ -98,6 +101,9 @@ pub(crate) struct Report {
     pub(crate) room: u64,
     /// Why its last change has failed; empty if it has not.
     pub(crate) failure: Arc<str>,
+    /// The hot pairs of slots in the requests of its clients.
+    pub(crate) pairs: Vec<Pair>,
+    pub(crate) shares: Vec<Share>,
 }
 
 impl Message {
@@ -145,6 +151,7 @@ impl Heartbeat {
         put_limits(out, &self.limits);
         // Earlier releases expect the length of a list here.
         put(out, [0]);
+        put_list(out, &self.groups, |out, group| put_list(out, group, |out, slot| out.extend(slot.to_be_bytes())));
     }
 
     fn decode(fields: &mut Fields<'_>) -> Option<Heartbeat> {
@@ -154,14 +161,16 @@ impl Heartbeat {
         let limits = fields.limits()?;
         let [_unused] = fields.numbers()?;
         let (sent, echo) = (Mono(sent), Mono(echo));
-        Some(Heartbeat { term, sent, run, echo, leads, is_new, releases, task, limits })
+        let groups = fields.later(|fields| fields.list(|fields| fields.list(Fields::slot)))?;
+        Some(Heartbeat { term, sent, run, echo, leads, is_new, releases, task, limits, groups })
     }
 }
 
 impl StatusReport {
     fn encode(&self, out: &mut Vec<u8>) {
-        let Report { zone, is_empty, is_synced, is_busy, strain, measure, weight, lightest, bytes, room, failure } =
-            &self.report;
+        let Report {
+            zone, is_empty, is_synced, is_busy, strain, measure, weight, lightest, bytes, room, failure, ..
+        } = &self.report;
         put(out, [self.term, self.run, self.sent.0, self.echo.0, *weight, *lightest]);
         out.push(bits([self.backs, self.is_outdated, self.doing.is_some(), self.done.is_some()]));
         out.push(bits([false, *is_empty, *is_synced, *is_busy]));
@@ -176,6 +185,14 @@ impl StatusReport {
         put_text(out, zone, LONGEST_ZONE);
         put(out, [*bytes, *room]);
         put_text(out, failure, LONGEST_FAILURE);
+        put_list(out, &self.report.pairs, |out, pair| {
+            out.extend(pair.slots.map(u16::to_be_bytes).as_flattened());
+            out.extend(pair.requests.to_be_bytes());
+        });
+        put_list(out, &self.report.shares, |out, share| {
+            out.extend([share.group, share.slots, share.of].map(u16::to_be_bytes).as_flattened());
+            put(out, [share.size]);
+        });
     }
 
     fn decode(fields: &mut Fields<'_>) -> Option<StatusReport> {
@@ -199,8 +216,22 @@ impl StatusReport {
             [] => ([0, u64::MAX], Arc::default()),
             _ => (fields.numbers()?, fields.text()?),
         };
-        let report =
-            Report { zone, is_empty, is_synced, is_busy, strain, measure, weight, lightest, bytes, room, failure };
+        let (pairs, shares) = fields.later(|fields| Some((fields.list(Fields::pair)?, fields.list(Fields::share)?)))?;
+        let report = Report {
+            zone,
+            is_empty,
+            is_synced,
+            is_busy,
+            strain,
+            measure,
+            weight,
+            lightest,
+            bytes,
+            room,
+            failure,
+            pairs,
+            shares,
+        };
         let (sent, echo) = (Mono(sent), Mono(echo));
         Some(StatusReport { term, run, sent, echo, backs, is_outdated, doing, done, limits, report })
     }
@@ -217,6 +248,13 @@ fn put_text(out: &mut Vec<u8>, text: &str, longest: usize) {
     out.extend(text.as_bytes());
 }
 
+/// At most 255 items, behind their number.
+fn put_list<T>(out: &mut Vec<u8>, items: &[T], put_item: impl Fn(&mut Vec<u8>, &T)) {
+    let count = u8::try_from(items.len()).unwrap_or(u8::MAX);
+    out.push(count);
+    items.iter().take(count.into()).for_each(|item| put_item(out, item));
+}
+
 /// Four flags in a byte.
 fn bits(flags: [bool; 4]) -> u8 {
     flags.iter().rev().fold(0, |bits, flag| (bits << 1) | u8::from(*flag))
@@ -230,6 +268,7 @@ fn put_task(out: &mut Vec<u8>, task: &Task) {
         Change::Promote { node, of } => (1, node, of, no_amount),
         Change::Move { from, to, amount } => (2, from, to, amount),
         Change::Forget { node } => (3, node, node, no_amount),
+        Change::Join { from, to, group } => (4, from, to, Amount { most: group.into(), ..no_amount }),
     };
     put(out, [task.id.term, task.id.number, amount.most, amount.enough]);
     out.extend([kind, amount.measure as u8]);
@@ -271,6 +310,29 @@ impl Fields<'_> {
         Some(std::str::from_utf8(text).ok()?.into())
     }
 
+    /// Reads fields that the messages of earlier releases lack.
+    fn later<T: Default>(&mut self, read: impl FnOnce(&mut Self) -> Option<T>) -> Option<T> {
+        if self.0.is_empty() { Some(T::default()) } else { read(self) }
+    }
+
+    fn list<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        let [count] = self.take()?;
+        (0..count).map(|_| read(self)).collect()
+    }
+
+    fn slot(&mut self) -> Option<u16> {
+        Some(u16::from_be_bytes(self.take()?)).filter(|slot| *slot < SLOTS)
+    }
+
+    fn pair(&mut self) -> Option<Pair> {
+        Some(Pair { slots: [self.slot()?, self.slot()?], requests: u32::from_be_bytes(self.take()?) })
+    }
+
+    fn share(&mut self) -> Option<Share> {
+        let (group, slots, of) = (self.slot()?, u16::from_be_bytes(self.take()?), u16::from_be_bytes(self.take()?));
+        Some(Share { group, slots, of, size: u64::from_be_bytes(self.take()?) })
+    }
+
     fn node(&mut self) -> Option<NodeId> {
         NodeId::parse(&self.take::<40>()?)
     }
@@ -285,6 +347,7 @@ impl Fields<'_> {
             1 => Change::Promote { node: one, of: other },
             2 => Change::Move { from: one, to: other, amount: Amount { measure, most, enough } },
             3 => Change::Forget { node: one },
+            4 => Change::Join { from: one, to: other, group: u16::try_from(most).ok()? },
             _ => return None,
         };
         Some(Task { id: TaskId { term, number }, by, change })
@@ -316,6 +379,7 @@ mod tests {
             Change::Promote { node: node(1), of: node(2) },
             Change::Move { from: node(1), to: node(2), amount },
             Change::Forget { node: node(3) },
+            Change::Join { from: node(1), to: node(2), group: 7 },
         ];
         let report = Report {
             zone: "eu-1\u{fc}".into(),
@@ -329,6 +393,8 @@ mod tests {
             bytes: 1 << 33,
             room: 5,
             failure: "OOM".into(),
+            pairs: vec![Pair { slots: [7, 16383], requests: 300 }],
+            shares: vec![Share { group: 7, slots: 1, of: 2, size: 64 }],
         };
         let mut samples = Vec::new();
         for change in changes {
@@ -343,6 +409,7 @@ mod tests {
                 releases: true,
                 task: Some(task),
                 limits,
+                groups: vec![vec![7, 16383], vec![1, 2, 3]],
             }));
             samples.push(Message::StatusReport(StatusReport {
                 term: 4,
@@ -378,11 +445,12 @@ mod tests {
             for end in 0..data.len() {
                 match Message::decode(&data[..end]) {
                     Some(Message::StatusReport(StatusReport { report, .. })) => {
-                        assert!(
-                            data[..end].ends_with(report.zone.as_bytes()),
-                            "only earlier releases end with the zone"
-                        );
-                        assert_eq!(report.room, u64::MAX);
+                        // The reports of earlier releases end with one of these texts.
+                        let last = if report.room == u64::MAX { report.zone } else { report.failure };
+                        assert!(data[..end].ends_with(last.as_bytes()) && report.pairs.is_empty());
+                    }
+                    Some(Message::Heartbeat(Heartbeat { groups, .. })) => {
+                        assert!(data[..end].ends_with(&[0; 8]) && groups.is_empty());
                     }
                     other => assert_eq!(other, None, "{message:?} at {end}"),
                 }
@@ -400,7 +468,7 @@ mod tests {
         }
 
         #[test]
-        fn a_changed_byte_is_refused_or_read_and_written_alike(sample in 0usize..8, at: prop::sample::Index, to: u8) {
+        fn a_changed_byte_is_refused_or_read_and_written_alike(sample in 0usize..10, at: prop::sample::Index, to: u8) {
             let mut data = samples()[sample].encode();
             let at = at.index(data.len());
             data[at] = to;

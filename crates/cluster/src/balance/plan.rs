@@ -9,18 +9,20 @@
 //! 4. Found a new shard if there are enough nodes. Its replicas come first, so that its slots never have fewer copies than before.
 //! 5. Make other nodes without work additional replicas.
 //! 6. Give a shard whose replicas are all in its primary's zone one from another zone, if there is one to spare.
-//! 7. Move slots from the primary with the greatest weight to the one with the smallest.
+//! 7. Bring the slots of a group, which requests use together, to the primary with its largest share.
+//! 8. Move slots outside of groups from the primary with the greatest weight to the one with the smallest.
 //!
 //! Slots move only to a primary with room for their keys. A shard is emptied only if the others have room for all of it.
 //!
 //! **It ends.** No rule undoes what an earlier one has done. Rules 2, 4 and 6 only take replicas that no shard misses, and rule 6 none
-//! from the new shard. A new shard gets replicas only once there are enough for it. Rule 7 moves at most the difference from the
-//! average, so the sum of the squared weights falls.
+//! from the new shard. A new shard gets replicas only once there are enough for it. Each change of rule 7 leaves a group with one
+//! share less. Rule 8 moves at most the difference from the average, so the sum of the squared weights falls.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::affinity::{LARGE, Share};
 use super::change::{Amount, Change, Measure};
 use crate::NodeId;
 
@@ -41,7 +43,7 @@ pub(crate) struct PlannedNode {
     pub(crate) slots: u64,
     /// The weight of its slots in the plan's measure; each slot adds at least 1.
     pub(crate) weight: u64,
-    /// The weight of its lightest slot; 0 if it has none.
+    /// The weight of its lightest slot outside of groups; 0 if it has no slots, and the greatest number if all are in groups.
     pub(crate) lightest: u64,
     /// Bytes of its dataset.
     pub(crate) bytes: u64,
@@ -64,6 +66,8 @@ pub(crate) struct PlannedNode {
     pub(crate) is_gone: bool,
     /// `availability-zone`; empty if unknown.
     pub(crate) zone: Arc<str>,
+    /// Its parts of the groups of slots.
+    pub(crate) shares: Vec<Share>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -227,6 +231,7 @@ impl<'s> Table<'s> {
                 None => self.employ(),
             })
             .or_else(|| self.separate(new))
+            .or_else(|| self.join(dissolved))
             .or_else(|| self.level())
     }
 
@@ -448,6 +453,39 @@ impl<'s> Table<'s> {
         self.transfer(from, new, most(from))
     }
 
+    /// The groups that are on several shards, each with its shares, the largest last. One that is not wholly measured is left out.
+    fn divided_groups(&self) -> impl Iterator<Item = Vec<(usize, Share)>> {
+        let mut groups: BTreeMap<u16, Vec<(usize, Share)>> = BTreeMap::new();
+        for lead in self.shards() {
+            self.planned[lead]
+                .shares
+                .iter()
+                .for_each(|share| groups.entry(share.group).or_default().push((lead, *share)));
+        }
+        groups.into_values().filter_map(|mut shares| {
+            shares.sort_by_key(|(lead, share)| (share.size.max(LARGE - 1), share.slots, *lead));
+            let slots: usize = shares.iter().map(|(_, share)| usize::from(share.slots)).sum();
+            (shares.len() > 1 && shares.iter().all(|(_, share)| usize::from(share.of) == slots)).then_some(shares)
+        })
+    }
+
+    /// Moves a small share of a group to the largest one.
+    fn join(&self, dissolved: Option<usize>) -> Option<Change> {
+        self.divided_groups().filter(|_| self.wishes.may_move).find_map(|mut shares| {
+            let (to, _) = shares.pop().filter(|(to, _)| Some(*to) != dissolved && !self.planned[*to].leaves)?;
+            let may_move = |(from, share): &&(usize, Share)| {
+                let giver = &self.planned[*from];
+                let bytes = giver.bytes / giver.slots * u64::from(share.slots) + share.size;
+                share.size < LARGE
+                    && giver.slots > u64::from(share.slots)
+                    && self.is_as_safe(to, *from)
+                    && bytes <= self.planned[to].room
+            };
+            let (from, share) = shares.iter().find(may_move)?;
+            Some(Change::Join { from: self.planned[*from].id, to: self.planned[to].id, group: share.group })
+        })
+    }
+
     /// Moves slots from the heaviest shard to the lightest one. A shard whose slots are all too heavy for that is left out.
     fn level(&self) -> Option<Change> {
         let weight = |lead: usize| self.planned[lead].weight;
@@ -474,7 +512,10 @@ impl<'s> Table<'s> {
     fn transfer(&self, from: usize, to: usize, most: u64) -> Option<Change> {
         let fitting = self.fitting(from, to);
         let most = if most == Amount::ALL { most } else { most.min(fitting) };
-        if most.min(fitting) < self.planned[from].lightest.max(1) || !self.wishes.may_move {
+        // The slots of groups go too if all must.
+        let lightest =
+            Some(self.planned[from].lightest).filter(|lightest| most != Amount::ALL || *lightest != u64::MAX);
+        if most.min(fitting) < lightest.unwrap_or(0).max(1) || !self.wishes.may_move {
             return None;
         }
         let share = self.weight() / self.shards.max(1) as u64;
@@ -526,6 +567,16 @@ impl<'s> Table<'s> {
         for lead in self.close_shards() {
             let PlannedNode { id, zone, .. } = &self.planned[lead];
             lacks.push(format!("{id} has no replica outside of its zone {zone}"));
+        }
+        for shares in self.divided_groups() {
+            if let [.., (_, second), _] = shares[..]
+                && second.size >= LARGE
+            {
+                lacks.push(format!(
+                    "requests use slot {} with those of other shards, but their keys are too large to move",
+                    second.group
+                ));
+            }
         }
         let released: Vec<NodeId> = self.released().collect();
         for entry in self.planned.iter().filter(|entry| entry.leaves && !released.contains(&entry.id)) {
@@ -587,6 +638,21 @@ pub(crate) fn apply(planned: &mut Vec<PlannedNode>, change: &Change) {
                 planned.iter_mut().filter(follows).for_each(|entry| (entry.of, entry.is_empty) = (Some(to), false));
             }
         }
+        Change::Join { from, to, group } => {
+            let (Some(giver), Some(taker)) = (place(planned, from), place(planned, to)) else { return };
+            let Some(at) = planned[giver].shares.iter().position(|share| share.group == group) else { return };
+            let moved = planned[giver].shares.remove(at).slots;
+            planned[taker]
+                .shares
+                .iter_mut()
+                .filter(|share| share.group == group)
+                .for_each(|share| share.slots += moved);
+            let moved = u64::from(moved);
+            (planned[giver].slots, planned[giver].weight) =
+                (planned[giver].slots - moved, planned[giver].weight - moved);
+            (planned[taker].slots, planned[taker].weight) =
+                (planned[taker].slots + moved, planned[taker].weight + moved);
+        }
         Change::Forget { node } => planned.retain(|entry| entry.id != node),
     }
 }
@@ -638,6 +704,7 @@ mod tests {
             leaves: false,
             is_gone: false,
             zone: "".into(),
+            shares: Vec::new(),
         }
     }
 
@@ -834,6 +901,22 @@ mod tests {
         let first = next(&planned);
         assert!(matches!(first, Some(Change::Move { from, to, .. }) if (from, to) == (id(2), id(4))), "{first:?}");
         planned[1].lightest = 6000;
+        assert_eq!(next(&planned), None);
+    }
+
+    #[test]
+    fn small_shares_of_a_group_join_the_largest_one_and_deep_queues_stay() {
+        let with = |number, slots, size| PlannedNode {
+            shares: vec![Share { group: 7, slots, of: 5, size }],
+            ..primary(number, 5000)
+        };
+        let join = |from, to| Some(Change::Join { from: id(from), to: id(to), group: 7 });
+
+        assert_eq!(next(&[with(1, 1, 900), with(2, 3, 0), with(3, 1, 0)]), join(1, 2));
+        assert_eq!(next(&[with(1, 1, 900), with(2, 3, 0), primary(3, 5000)]), None, "one slot is not measured yet");
+        let mut planned = vec![with(1, 1, 9 * LARGE), with(2, 3, 0), with(3, 1, LARGE)];
+        assert_eq!(next(&planned), join(2, 1));
+        apply(&mut planned, &join(2, 1).unwrap());
         assert_eq!(next(&planned), None);
     }
 

@@ -182,6 +182,7 @@ impl World {
             leaves: false,
             is_gone: false,
             zone: zone.into(),
+            shares: Vec::new(),
         };
         let place = self.planned.partition_point(|other| other.id < id);
         self.planned.insert(place, entry);
@@ -380,6 +381,8 @@ impl World {
             bytes: entry.bytes,
             room: entry.room,
             failure: "".into(),
+            pairs: Vec::new(),
+            shares: Vec::new(),
         };
         Own { id, is_voter: known.is_some_and(|known| known.is_voter()), report }
     }
@@ -407,7 +410,7 @@ impl World {
         let takes = match change {
             Change::Forget { .. } => 0,
             Change::Promote { .. } => 200,
-            Change::Move { .. } | Change::Follow { .. } => 100 + self.rng.below(1500),
+            Change::Move { .. } | Change::Join { .. } | Change::Follow { .. } => 100 + self.rng.below(1500),
         };
         let ends_at = self.now + Duration::from_millis(takes);
         self.host(id).running = Some((change, ends_at));
@@ -470,7 +473,7 @@ impl World {
             Change::Follow { .. } if !is_synced => return Ok(()),
             Change::Follow { .. } => true,
             Change::Promote { of: old, .. } => of == Some(old) && self.is_reachable(id) && self.is_reachable(old),
-            Change::Move { to, .. } => {
+            Change::Move { to, .. } | Change::Join { to, .. } => {
                 slots > 0 && of.is_none() && self.leads(to) && self.is_reachable(id) && self.is_reachable(to)
             }
             Change::Forget { node } => self.hosts.contains_key(&node) && self.is_reachable(id),

@@ -616,7 +616,7 @@ impl World {
             Output::Announce(event) => self.witness(host, &event),
             Output::Publish(map) => self.process(host).map = Some(map),
             Output::AskReplicas => self.ask_replicas(host),
-            Output::MeasureLoad(_) => {
+            Output::MeasureLoad(..) => {
                 let load = NodeLoad {
                     is_empty: self.data[host].is_empty() && self.keys[host].is_empty(),
                     ..NodeLoad::default()

@@ -160,6 +160,11 @@ impl Map {
         self.imports.contains_key(&id)
     }
 
+    /// The migrations that import slots to this node.
+    pub fn imports(&self) -> impl Iterator<Item = TransferId> {
+        self.imports.keys().copied()
+    }
+
     /// Whether any slot is migrating or importing.
     pub fn has_moving(&self) -> bool {
         !self.migrating.is_empty() || !self.importing.is_empty()

@@ -223,6 +223,19 @@ fn reaches(args: Args<'_>) -> bool {
         .is_ok_and(|query| matches!(&query.by, By::Pattern(by) if is_key(by)) || query.gets.iter().any(is_key))
 }
 
+/// The keys to which the patterns of a SORT lead for these elements.
+pub fn keys_of_patterns<'e>(args: Args<'_>, elements: impl Iterator<Item = &'e [u8]>) -> Vec<Vec<u8>> {
+    let Ok(query) = Query::parse(args, true) else { return Vec::new() };
+    let by = if let By::Pattern(pattern) = query.by { Some(pattern) } else { None };
+    let key_of = |element: &[u8], pattern: &Pattern<'_>| match *pattern {
+        Pattern::Key { before, behind, .. } => Some([before, element, behind].concat()),
+        Pattern::Element | Pattern::Nothing => None,
+    };
+    elements
+        .flat_map(|element| by.iter().chain(&query.gets).filter_map(move |pattern| key_of(element, pattern)))
+        .collect()
+}
+
 /// The elements. `texts` holds the texts of elements and weights, one after the other.
 #[derive(Default)]
 struct Rows {

@@ -1,6 +1,8 @@
 //! Tests requests whose keys are on several shards, through the plain ports of a cluster.
 
+mod balance;
 mod commands;
+mod databases;
 mod faults;
 mod waiting;
 

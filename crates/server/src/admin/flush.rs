@@ -6,6 +6,7 @@
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
 use quorate_keyspace::{Db, Flushed, SlotSet};
 
+use crate::data::published::Role;
 use crate::data::request::call::{Cx, log_notices};
 use crate::data::request::table::Entry;
 
@@ -53,8 +54,17 @@ fn lazily(cx: &Cx<'_, '_>, args: Args<'_>) -> Result<bool, CommandError> {
     }
 }
 
+/// Ends the migrations of slots to this node. Their sources would hand the slots over although their keys are gone here.
+fn end_imports(cx: &Cx<'_, '_>) {
+    let published = &cx.local.published;
+    if let Some(routing) = published.cluster.as_ref().filter(|_| published.role == Role::Primary) {
+        routing.map.imports().for_each(|id| cx.data.drivers().on_import_closed(id));
+    }
+}
+
 /// Removes all keys of `db`.
 fn flush(cx: &mut Cx<'_, '_>, db: Db, lazily: bool) {
+    end_imports(cx);
     let flushed: Flushed = cx.access.exclusive().flush(db);
     if cx.data.waiters.anybody_minds_loss() {
         let awaited = cx.access.exclusive().awaited_keys();
@@ -111,7 +121,8 @@ fn settle_watched(cx: &mut Cx<'_, '_>, swapped: [Db; 2]) {
 }
 
 fn swapdb(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    if cx.data.is_clustered {
+    // The plain port swaps the databases of all shards in one transaction.
+    if cx.data.is_clustered && cx.origin != Origin::Replication && cx.local.stage.is_none() {
         return Err(CommandError::text("ERR SWAPDB is not allowed in cluster mode"));
     }
     let first = args.int32(1).map_err(|_| CommandError::text("ERR invalid first DB index"))?;
@@ -122,6 +133,7 @@ fn swapdb(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         _ => Err(CommandError::text("ERR DB index is out of range")),
     };
     let (first, second) = (database(first)?, database(second)?);
+    end_imports(cx);
     settle_watched(cx, [first, second]);
     let exclusive = cx.access.exclusive();
     exclusive.swap(first, second);

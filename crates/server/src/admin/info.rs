@@ -48,7 +48,7 @@ pub(super) static RUNS: [Entry; 1] = [(&INFO, &[("", info)])];
 /// A section: its name in lower case, whether it is shown by default, and the function that writes it.
 type Section = (&'static str, bool, fn(&mut Lines, &Arc<Server>));
 
-static SECTIONS: [Section; 14] = [
+static SECTIONS: [Section; 15] = [
     ("server", true, server::server),
     ("clients", true, server::clients),
     ("memory", true, memory::memory),
@@ -62,6 +62,7 @@ static SECTIONS: [Section; 14] = [
     ("latencystats", false, commands::latencystats),
     ("cluster", true, cluster),
     ("gateway", true, gateway::gateway),
+    ("spanning", false, transactions::hot_keys),
     ("keyspace", true, keyspace),
 ];
 
@@ -69,6 +70,8 @@ static SECTIONS: [Section; 14] = [
 #[derive(Default)]
 pub struct Lines {
     text: String,
+    /// The reader may see the names of all keys.
+    shows_keys: bool,
 }
 
 impl Lines {
@@ -128,7 +131,8 @@ fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     // The memory and the CPU time that this thread has not reported yet must be included.
     cx.local.meter.tell(&cx.data.memory);
     cx.local.stats.note_cpu_time();
-    let mut lines = text(cx.server(), args.from(1));
+    let mut lines = Lines { shows_keys: cx.session.unrestricted, ..Lines::default() };
+    write(&mut lines, cx.server(), args.from(1));
     if let (Some(_), Peer::Inet { local, .. }) = (&cx.session.plain, &cx.session.peer) {
         lines.text = quorate_route::info::as_standalone(&lines.text, local.port());
     }
@@ -139,12 +143,16 @@ fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 /// The requested sections.
 pub fn text(server: &Arc<Server>, asked: &[&[u8]]) -> Lines {
     let mut lines = Lines::default();
+    write(&mut lines, server, asked);
+    lines
+}
+
+fn write(lines: &mut Lines, server: &Arc<Server>, asked: &[&[u8]]) {
     for &(name, by_default, write) in &SECTIONS {
         if is_asked_for(name, by_default, asked) {
-            write(&mut lines, server);
+            write(lines, server);
         }
     }
-    lines
 }
 
 fn is_asked_for(name: &str, by_default: bool, asked: &[&[u8]]) -> bool {

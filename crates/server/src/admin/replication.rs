@@ -254,6 +254,7 @@ fn confirm_node(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let id = cx.server().node().map(|node| node.look(|machine| machine.id()).to_string());
     let refusal = match id {
         Some(id) if args.is(2, &id) => {
+            cx.session.introduction.get_or_insert_default().names_node = true;
             cx.reply().ok();
             return Ok(());
         }

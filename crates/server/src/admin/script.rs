@@ -166,7 +166,7 @@ fn refused_by(cx: &Cx<'_, '_>, reads_only: bool, flags: Option<Declared>) -> Opt
     if reads_only && flags.is_some_and(|flags| !flags.no_writes) {
         return Some(CommandError::text("ERR Can not execute a script with write flag using *_ro command."));
     }
-    if flags.is_some_and(|flags| flags.no_cluster) && cx.data.is_clustered {
+    if flags.is_some_and(|flags| flags.no_cluster) && cx.data.is_clustered && !cx.local.by_slot {
         return Some(CommandError::text("ERR Can not run script on cluster, 'no-cluster' flag is set."));
     }
     if let Role::Replica(replica) = &cx.local.published.role

@@ -64,8 +64,9 @@ struct Driver {
     awaits: Awaits,
     blocked: Blocked,
     watchers: Watchers,
-    /// The changes of role and the replacements of the ledger when this node began to lead; `None` if it doesn't.
-    term: Option<(u64, u64)>,
+    /// The changes of role, the replacements of the ledger and the interrupted batches when this node began to lead; `None` if it
+    /// doesn't.
+    term: Option<(u64, u64, u64)>,
     map: Option<Arc<Map>>,
     /// Migrations that wait for open records, each with the time at which it stops waiting.
     holds: Vec<(TransferId, Mono)>,
@@ -153,7 +154,8 @@ impl Driver {
 
     fn follow_role(&mut self) {
         let server = Arc::clone(&self.node.server);
-        let term = self.node.store.leads().then(|| (server.commit_point.roles(), server.txn.replacements()));
+        let store = &self.node.store;
+        let term = store.leads().then(|| (server.commit_point.roles(), server.txn.replacements(), store.interruptions));
         if std::mem::replace(&mut self.term, term) != term {
             self.participant.resign(&mut self.node);
             if term.is_some() {

@@ -20,7 +20,7 @@ mod gather;
 mod guest;
 pub mod links;
 pub mod login;
-mod placement;
+pub mod placement;
 mod replies;
 mod scatter;
 pub mod spanning;

@@ -1,6 +1,7 @@
 //! The part of transactions over shards that other threads share with their driver (`control/txn.rs`): the open records, the
 //! driver's inbox, and the counters.
 
+pub mod hot_keys;
 pub mod intents;
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
@@ -10,12 +11,14 @@ use crossbeam_channel::Receiver;
 use mio::Waker;
 use parking_lot::Mutex;
 use quorate_acl::User;
-use quorate_cluster::TransferId;
+use quorate_cluster::{PairCounts, TransferId};
 use quorate_keyspace::{Db, Slot, SlotSet, Ticket, WatchFlag};
 use quorate_resp::Protocol;
 use quorate_txn::{Ledger, Record};
 
+use self::hot_keys::HotKeys;
 use crate::data::clients::client::ClientId;
+use crate::data::published::Published;
 use crate::data::state::Data;
 
 /// Stands for the driver where a network thread is named that waits for the disk or for replicas.
@@ -148,6 +151,9 @@ pub struct Transactions {
     /// The driver looks at the ledger regularly, and needs no event for a new record.
     pub is_polling: AtomicBool,
     pub counters: Counters,
+    /// The slots that requests on the plain port use together, for the balance.
+    pub pairs: Mutex<PairCounts>,
+    pub hot_keys: Mutex<HotKeys>,
 }
 
 pub fn slot_of(slot: quorate_txn::Slot) -> Slot {
@@ -192,6 +198,28 @@ impl Transactions {
     /// Whether an open record pins a slot for which `is_wanted` holds.
     pub fn pins(&self, is_wanted: impl Fn(u16) -> bool) -> bool {
         self.ledger.lock().pins().any(|slot| is_wanted(slot.0))
+    }
+
+    /// Whether this shard has voted for a write on whole databases, and has not applied it yet.
+    pub fn awaits_flush(&self, data: &Data) -> bool {
+        // Only such a vote has pieces that do nothing but lock their slot.
+        let is_one = |record: &Record| matches!(record, Record::Prepare { writes, .. } if writes.iter().any(|write| write.bytes.is_empty()));
+        data.space.intents().any() && self.ledger.lock().records().any(is_one)
+    }
+
+    /// Counts a request that uses these slots. A sample is enough, so no thread waits for another one.
+    pub fn note_together(&self, published: &Published, slots: &SlotSet) {
+        let is_wanted =
+            published.cluster.as_ref().is_some_and(|routing| routing.is_balanced) && slots.iter().nth(1).is_some();
+        if is_wanted && let Some(mut pairs) = self.pairs.try_lock() {
+            pairs.count(slots.iter().map(|slot| slot.index() as u16));
+        }
+    }
+
+    /// Counts a request on several shards that has used these keys.
+    pub fn note_spanning<'k>(&self, data: &Data, keys: impl Iterator<Item = &'k [u8]> + Clone) {
+        self.note_together(&data.published(), &SlotSet::of_keys(keys.clone()));
+        self.hot_keys.lock().count(data.mono(), keys);
     }
 
     /// Whether an open record pins a slot that a migration is about to hand over.

@@ -213,7 +213,7 @@ impl Server {
             Output::AskReplicas => {
                 self.replication.inputs.push_back(replication::Input::Primary(primary::Input::AcksWanted))
             }
-            Output::MeasureLoad(_) => {
+            Output::MeasureLoad(..) => {
                 let (is_syncing, link_error) = match self.replication.machine.view(env.clock()).role {
                     RoleView::Replica(primary) => (primary.sync.is_some() && !primary.refused, primary.error),
                     RoleView::Primary => (false, None),

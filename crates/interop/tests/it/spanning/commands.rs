@@ -13,7 +13,8 @@ const COMMANDS: &str = "mget K K K; mset s{a} N s{b} N s{c} N; msetnx n{a} N n{c
     zrangestore n{a} Z 0 N; xadd X maxlen 400 1-* f N; xread count 1 streams X X 1-N 1-N; xlen X; rename s{a} s{c}; \
     xreadgroup group g c count 1 streams X X > >; xreadgroup group g c count 1 streams X K > >; copy L n{c} replace; \
     bitop or s{a} s{b} s{c}; pfmerge p{a} p{b}; pfadd p{b} N; incr s{b}; append s{c} N; expire s{a} 1000; persist s{c}; \
-    sort L limit 0 2 store n{a}; lcs s{a} s{b}; type K; hincrby h{c} N 1; hget h{c} N";
+    sort L limit 0 2 store n{a}; lcs s{a} s{b}; type K; hincrby h{c} N 1; hget h{c} N; dbsize; \
+    sort L by s* get h*->N get # limit 0 3; sort S by nosort get s* limit 0 2 store n{c}";
 
 fn draw(rng: &mut Rng) -> String {
     let templates: Vec<&str> = COMMANDS.split("; ").collect();
@@ -75,6 +76,17 @@ fn random_commands_transactions_and_scripts_agree_with_one_server() {
 }
 
 #[test]
+fn a_pop_that_lacks_arguments_gets_the_error_of_one_server_and_scripts_see_no_cluster() {
+    let (shards, single) = (Shards::form(3, ""), Server::start(&[]));
+    for line in ["blmpop 0 2 k{a} k{b}", "zmpop 2 k{a} k{b}", "multi; cluster info; mget k{a} k{b}; exec"] {
+        assert_eq!(say(&mut shards.client(0), line), say(&mut single.connect(), line), "{line}");
+    }
+    assert!(
+        eval(&mut shards.client(0), "return redis.pcall('cluster', 'myid')", "0").contains("cluster support disabled")
+    );
+}
+
+#[test]
 fn a_deep_queue_stays_with_its_owner() {
     const STEP: &str = "local id = redis.call('rpoplpush', KEYS[1], KEYS[2]) redis.call('hset', 'job:' .. id, 'state', 'active') \
         redis.call('xadd', KEYS[3], 'maxlen', '~', 5000, '*', 'id', id) return id";
@@ -98,8 +110,8 @@ fn a_request_that_one_shard_refuses_changes_none_and_publishes_nothing() {
     let shards = Shards::form(3, "--cluster-databases 2 --notify-keyspace-events K$");
     let (mut client, mut listener) = (shards.client(0), shards.nodes[0].connect());
     say(&mut listener, "psubscribe *");
-    let unsupported = say(&mut client, "multi; set k{a} 1; set k{b} 1; publish news 1; config get port; exec");
-    assert!(unsupported.starts_with("ERR CONFIG|GET can't be part of a request on several shards"), "{unsupported}");
+    let unsupported = say(&mut client, "multi; set k{a} 1; set k{b} 1; publish news 1; slowlog reset; exec");
+    assert!(unsupported.starts_with("ERR SLOWLOG|RESET can't be part of a request on several shards"), "{unsupported}");
     assert_eq!(say(&mut shards.nodes[2].connect(), "config set maxmemory 1"), "OK");
     assert!(say(&mut client, "multi; set k{b} 1; set k{a} 1; publish news 2; exec").starts_with("OOM"));
     assert_eq!(say(&mut client, "mget k{a} k{b}"), "[nil nil]");

@@ -1,9 +1,14 @@
 //! The INFO fields about transactions over shards.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Lines;
+use crate::control::server::Server;
 use crate::data::state::Data;
+
+/// The number of keys in the section Spanning.
+const SHOWN: usize = 10;
 
 pub(super) fn fields(lines: &mut Lines, data: &Data) {
     let counters = &data.txn.counters;
@@ -22,4 +27,27 @@ pub(super) fn fields(lines: &mut Lines, data: &Data) {
     }
     lines.field("txn_locked_slots", data.space.intents().slots());
     lines.field("txn_open_records", data.txn.with_ledger(|ledger| ledger.records().len()));
+}
+
+/// The section Spanning. Only a cluster node with a plain port has it.
+pub(super) fn hot_keys(lines: &mut Lines, server: &Arc<Server>) {
+    if !server.is_clustered || !server.config.load().plain.is_on() {
+        return;
+    }
+    lines.section("Spanning");
+    let hottest = server.txn.hot_keys.lock().hottest(server.mono());
+    for (index, key) in hottest.iter().take(SHOWN).enumerate() {
+        let name = if lines.shows_keys { format!(",key={}", escaped(&key.name)) } else { String::new() };
+        let value = format_args!("slot={},requests={}{name}", key.slot.index(), key.requests);
+        lines.field(format_args!("spanning_key{index}"), value);
+    }
+}
+
+/// A name without the characters that separate the parts of a field.
+fn escaped(name: &[u8]) -> String {
+    let shown = |byte: &u8| match byte.is_ascii_graphic() && !b",=\\".contains(byte) {
+        true => char::from(*byte).to_string(),
+        false => format!("\\x{byte:02x}"),
+    };
+    name.iter().map(shown).collect()
 }

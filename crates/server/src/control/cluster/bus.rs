@@ -206,7 +206,7 @@ impl Bus {
             Output::Grant { id, epoch } => self.with_export(id, |export| export.grant(epoch)),
             Output::FindSeeds => seeds::find(&self.server),
             Output::AskReplicas => isolation::ask_replicas(&self.server),
-            Output::MeasureLoad(measure) => load::report(&self.server, measure),
+            Output::MeasureLoad(measure, grouped) => load::report(&self.server, measure, grouped),
             Output::EndExport { id } => drop(Bus::node(&self.server).exports.lock().remove(&id)),
             Output::Announce(event) => match event.level() {
                 Level::Verbose => log::verbose(&event.to_string()),

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use quorate_cluster::{Input, Measure, NodeLoad, SLOTS};
-use quorate_keyspace::{Scope, Slot, SlotSet};
+use quorate_keyspace::{Member, Scope, Slot, SlotSet};
 use quorate_replication::RoleView;
 use quorate_stdx::{Mono, Rng};
 
@@ -16,6 +16,8 @@ use crate::os::process;
 
 /// Slots to count before other threads may have exclusive access.
 const BITE: usize = 256;
+/// Keys of a slot and a database to weigh.
+const WEIGHED: usize = 16_384;
 
 /// The loads of the slots at the last measurement, from which the rates follow.
 #[derive(Default)]
@@ -46,17 +48,29 @@ impl Rates {
     }
 }
 
-/// Reports the load to the machine. This may take a moment, and must not delay the bus.
-pub(super) fn report(server: &Arc<Server>, measure: Measure) {
+/// Reports the load to the machine, with the sizes of the slots in `grouped`. This may take a moment, and must not delay the bus.
+pub(super) fn report(server: &Arc<Server>, measure: Measure, grouped: Vec<u16>) {
     let load = match (measure, &server.published().slot_load) {
-        (Measure::Slots, _) => NodeLoad::default(),
-        (Measure::Keys, _) => return report_keys(server),
         // Without `cluster-slot-stats-enabled`, all slots weigh the same.
-        (Measure::Load | Measure::Traffic, None) => NodeLoad::default(),
+        (Measure::Slots | Measure::Keys, _) | (Measure::Load | Measure::Traffic, None) => NodeLoad::default(),
         (Measure::Load, Some(loads)) => of_slots(server, loads, |load| load.nanos / 1000),
         (Measure::Traffic, Some(loads)) => of_slots(server, loads, |load| load.bytes_in + load.bytes_out),
     };
-    tell(server, load);
+    if measure != Measure::Keys && grouped.is_empty() {
+        return tell(server, load);
+    }
+    // The rest takes the locks of slots, so it gets a thread of its own.
+    let server = Arc::clone(server);
+    let weigh = move || {
+        process::step_back();
+        let mut member = server.space.join();
+        let weights = if measure == Measure::Keys { count_keys(&server, &mut member) } else { load.weights };
+        let sizes = grouped.into_iter().map(|slot| (slot, size_of(&server, &mut member, slot))).collect();
+        tell(&server, NodeLoad { weights, sizes, ..NodeLoad::default() });
+    };
+    if let Err(error) = std::thread::Builder::new().name("weigh".to_owned()).spawn(weigh) {
+        log::warning(&format!("Can't start a thread that weighs the keys of each slot: {error}"));
+    }
 }
 
 fn tell(server: &Server, load: NodeLoad) {
@@ -69,7 +83,8 @@ fn tell(server: &Server, load: NodeLoad) {
         RoleView::Primary => (false, None),
     };
     let is_empty = server.space.is_empty();
-    node.submit(server, Input::Load(NodeLoad { is_empty, strain, is_syncing, link_error, ..load }));
+    let pairs = server.txn.pairs.lock().take_hot();
+    node.submit(server, Input::Load(NodeLoad { pairs, is_empty, strain, is_syncing, link_error, ..load }));
 }
 
 fn of_slots(server: &Server, loads: &SlotLoad, total: impl Fn(Load) -> u64) -> NodeLoad {
@@ -79,27 +94,33 @@ fn of_slots(server: &Server, loads: &SlotLoad, total: impl Fn(Load) -> u64) -> N
     NodeLoad { weights, ..NodeLoad::default() }
 }
 
-/// Counts the keys of each slot on a thread of its own, because that takes the locks of all slots, one after the other.
-fn report_keys(server: &Arc<Server>) {
-    let counting = Arc::clone(server);
-    let count = move || {
-        process::step_back();
-        let mut member = counting.space.join();
-        let mut weights = Vec::with_capacity(usize::from(SLOTS));
-        while weights.len() < usize::from(SLOTS) {
-            let scope: Scope = counting.published().scope(unix_now(), Rng::new(0));
-            member.enter();
-            let mut view = member.view(SlotSet::None, &scope);
-            let slots = (weights.len()..usize::from(SLOTS)).filter_map(Slot::new).take(BITE);
-            weights.extend(slots.map(|slot| view.count_in_all(slot) as u64));
-            drop(view);
-            member.leave();
-        }
-        tell(&counting, NodeLoad { weights, ..NodeLoad::default() });
-    };
-    if let Err(error) = std::thread::Builder::new().name("weigh".to_owned()).spawn(count) {
-        log::warning(&format!("Can't start a thread that counts the keys of each slot: {error}"));
+fn count_keys(server: &Server, member: &mut Member) -> Vec<u64> {
+    let mut weights = Vec::with_capacity(usize::from(SLOTS));
+    while weights.len() < usize::from(SLOTS) {
+        let scope: Scope = server.published().scope(unix_now(), Rng::new(0));
+        member.enter();
+        let mut view = member.view(SlotSet::None, &scope);
+        let slots = (weights.len()..usize::from(SLOTS)).filter_map(Slot::new).take(BITE);
+        weights.extend(slots.map(|slot| view.count_in_all(slot) as u64));
+        drop(view);
+        member.leave();
     }
+    weights
+}
+
+/// The weight of a slot's heaviest key, in bytes. Of many keys, only the first ones are looked at.
+fn size_of(server: &Server, member: &mut Member, slot: u16) -> u64 {
+    let Some(slot) = Slot::new(slot.into()) else { return 0 };
+    let scope: Scope = server.published().scope(unix_now(), Rng::new(0));
+    member.enter();
+    let (mut view, mut heaviest, mut from) = (member.view(SlotSet::One(slot), &scope), 0, 0);
+    while let Some(db) = view.next_database(slot, from) {
+        view.scan_slot(db, slot, 0, WEIGHED, |entry| heaviest = heaviest.max(entry.weight()));
+        from = db.index() + 1;
+    }
+    drop(view);
+    member.leave();
+    heaviest as u64
 }
 
 #[cfg(test)]

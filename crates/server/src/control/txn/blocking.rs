@@ -63,6 +63,7 @@ impl Blocked {
             ReplyWriter::new(&mut work.reply, work.job.protocol).error(error);
         }
         if outcome == Outcome::Committed {
+            server.txn.note_spanning(server, work.known.keys().map(|key| &key.name[..]));
             for message in work.messages.drain(..) {
                 match message.is_sharded {
                     true => server.pubsub.publish_to_shard(server, &message.channel, &message.payload),
@@ -127,8 +128,9 @@ impl Blocked {
 
 /// Sends the reply to the client. If the outcome is not known, its connection is closed instead.
 fn answer(node: &mut Node, request: RequestId, is_known: bool) {
-    let Work { job, reply, db, .. } = *node.works.remove(&request).expect("a request is answered once");
-    node.server.mail(job.worker, Mail::Spanned { client: job.client, reply: is_known.then_some(reply), db });
+    let Work { job, reply, db, has_written, .. } = *node.works.remove(&request).expect("a request is answered once");
+    node.server
+        .mail(job.worker, Mail::Spanned { client: job.client, reply: is_known.then_some(reply), db, has_written });
 }
 
 /// The wait of a blocking command that has got nothing. Replaces each `$` of an XREAD by the id that it stands for.

@@ -15,7 +15,7 @@ use quorate_txn::{Call, Caller, Host, Mark, Outcome, Peer, Piece, Record, Reques
 use super::Done;
 use super::links::{Links, Purpose, Received};
 use super::query::Message;
-use super::runner::{self, Task, Work};
+use super::runner::{self, Runner, Task, Work};
 use super::store::Store;
 use crate::data::clients::client::ClientId;
 use crate::data::clients::mail::Mail;
@@ -44,6 +44,8 @@ pub(super) struct Node {
     pub(super) inbox: Inbox,
     /// The queue of the runner, which starts with the first request.
     runner: Option<Sender<Task>>,
+    /// Runs brief requests on this thread.
+    own_runner: Option<Box<Runner>>,
     results: Sender<Done>,
     /// The spanning requests of our clients, except those that the runner has.
     pub(super) works: BTreeMap<RequestId, Box<Work>>,
@@ -69,6 +71,7 @@ impl Node {
             loopback: Vec::new(),
             inbox,
             runner: None,
+            own_runner: None,
             results,
             works: BTreeMap::new(),
             finished: Vec::new(),
@@ -204,6 +207,9 @@ impl Host for Node {
     }
 
     fn is_replicated(&mut self, mark: Mark) -> bool {
+        if self.store.is_outdated {
+            return false;
+        }
         let server = &self.server;
         let on_disk = mark.offset.0.wrapping_add(server.disk.shift.load(std::sync::atomic::Ordering::Relaxed));
         let awaits_disk = !server.disk.has(on_disk) && server.disk.await_durable(DRIVER, on_disk);
@@ -229,7 +235,13 @@ impl Host for Node {
     }
 
     fn run(&mut self, request: RequestId, answers: Option<Vec<Piece>>) {
-        let work = self.works.remove(&request).expect("a request runs once at a time");
+        let mut work = self.works.remove(&request).expect("a request runs once at a time");
+        if work.is_brief(answers.as_deref()) {
+            let runner = self.own_runner.get_or_insert_with(|| Box::new(Runner::new(Arc::clone(&self.server.data))));
+            let ran = runner.run(&mut work, answers);
+            let _ = self.results.send((request, work, ran));
+            return;
+        }
         let runner = self
             .runner
             .get_or_insert_with(|| runner::start(&self.server.data, self.results.clone(), self.inbox.clone()));

@@ -72,6 +72,31 @@ pub(super) enum Query {
     Save {
         step: SaveStep,
     },
+    /// Only locks its slot. The answer for one slot stands for all of a shard.
+    Shard {},
+    /// Asks for the keys of a shard whose slots are all locked.
+    Names {
+        search: Search,
+    },
+}
+
+/// The keys that KEYS, SCAN, DBSIZE or RANDOMKEY needs.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Search {
+    pub(super) db: u16,
+    pub(super) first_slot: u16,
+    pub(super) pattern: Vec<u8>,
+    /// The type of their values; `None` for any.
+    pub(super) kind: Option<Vec<u8>>,
+    /// This number of random keys is enough; `None` asks for all.
+    pub(super) sample: Option<u64>,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Found {
+    /// The number of all keys in the database.
+    pub(super) count: u64,
+    pub(super) names: Vec<Vec<u8>>,
 }
 
 /// The steps of a primary in a BGSAVE over all shards.
@@ -86,6 +111,8 @@ pub(super) enum Answer {
     Key { key: Key, version: Version, value: Value },
     Watch { has_changed: bool },
     Save { next: SaveStep },
+    Shard {},
+    Names { search: Search, found: Found },
 }
 
 pub(super) enum Value {
@@ -106,24 +133,43 @@ pub(super) struct Tried {
     pub(super) writes: Vec<Piece>,
 }
 
-/// Votes keep these in the log, so their form must not change.
+/// Votes keep these in the log, so their form must not change. A piece without bytes only keeps its slot locked.
 pub(super) enum Write {
     /// A request as a replica would get it. All its keys are in the piece's slot.
     Effect { db: u16, request: Vec<u8> },
     /// A keyspace notification.
     Event { key: Key, class: u32, name: Vec<u8> },
+    /// FLUSHDB, FLUSHALL or SWAPDB. Each shard gets it once, and has all of its slots locked.
+    Databases { db: u16, request: Vec<u8> },
 }
+
+/// The key, the class and the name of a keyspace notification.
+pub(super) type Event = (Key, u32, Vec<u8>);
 
 wire!(enum Message { 1 => Request { request }, 2 => Await { wait }, 3 => Unwatch { ids } });
 wire!(struct Wait { waiter, kind, keys });
 wire!(struct Key { db, name });
 wire!(struct Step { words, is_resp3 });
-wire!(enum Query { 1 => Key { key, copy_up_to, steps, now, seed }, 2 => Watch { key, id, begins }, 3 => Save { step } });
-wire!(enum Answer { 1 => Key { key, version, value }, 2 => Watch { has_changed }, 3 => Save { next } });
+wire!(struct Search { db, first_slot, pattern, kind, sample });
+wire!(struct Found { count, names });
+wire!(enum Query {
+    1 => Key { key, copy_up_to, steps, now, seed },
+    2 => Watch { key, id, begins },
+    3 => Save { step },
+    4 => Shard {},
+    5 => Names { search },
+});
+wire!(enum Answer {
+    1 => Key { key, version, value },
+    2 => Watch { has_changed },
+    3 => Save { next },
+    4 => Shard {},
+    5 => Names { search, found },
+});
 wire!(enum SaveStep { 1 => Lock {}, 2 => Begin {}, 3 => Check {} });
 wire!(enum Value { 1 => Absent {}, 2 => Copy { payload, expiry }, 3 => Tried { steps } });
 wire!(struct Tried { step, reply, writes });
-wire!(enum Write { 1 => Effect { db, request }, 2 => Event { key, class, name } });
+wire!(enum Write { 1 => Effect { db, request }, 2 => Event { key, class, name }, 3 => Databases { db, request } });
 
 pub(super) fn number_of(slot: Slot) -> quorate_txn::Slot {
     quorate_txn::Slot(slot.index() as u16)

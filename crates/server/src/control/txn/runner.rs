@@ -1,4 +1,4 @@
-//! Runs spanning requests on a thread of its own, so that a slow script delays no vote.
+//! Runs spanning requests on a thread of its own, so that a slow script delays no vote. The driver runs brief ones itself.
 //!
 //! Each run starts afresh, over all that its attempt has fetched so far (`stage.rs`). The time and the random seed stay the same
 //! during an attempt, so a run repeats the last one as far as that was not dry.
@@ -8,10 +8,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use crossbeam_channel::Sender;
-use mio::net::UnixStream;
 use parking_lot::Mutex;
 use quorate_acl::Context;
-use quorate_commands::{Args, Origin};
+use quorate_commands::{Args, Flags, Origin, Readers};
 use quorate_keyspace::{Db, Expiry, Keyspace, Member, Scope};
 use quorate_resp::ReplyWriter;
 use quorate_stdx::{Now, Rng};
@@ -20,19 +19,27 @@ use quorate_txn::{Piece, Ran, RequestId, TIMEOUT};
 
 use super::Done;
 use super::query::{Answer, BYTES_MAX, COPY_UP_TO, Key, Query, TOO_LARGE, WatchId, borrowed};
-use super::stage::{Known, Message, Run, Stage};
+use super::stage::{Catalog, Known, Message, Run, Stage};
 use super::store;
 use crate::data::clients::client::{Peer, Session, Socket};
 use crate::data::clients::sessions::Private;
-use crate::data::request::call::{Access, Cx, Local, Stage as _, write_error};
+use crate::data::request::call::{Access, Cx, Local, write_error};
+use crate::data::request::nested::run_nested;
+use crate::data::request::table::{self, Command};
 use crate::data::request::{dispatch, guard};
 use crate::data::state::Data;
 use crate::data::txn::{DRIVER, Event, Inbox, Job};
+
+/// Most bytes of a brief request, with its copies.
+const BRIEF_BYTES: usize = 4 << 10;
+/// Commands without the flag FAST that take no longer than their arguments and keys are large.
+const BRIEF: [&str; 4] = ["del", "lmove", "mset", "set"];
 
 /// A spanning request with the state of its attempt.
 pub(super) struct Work {
     pub(super) job: Job,
     pub(super) known: Known,
+    catalog: Catalog,
     /// The weight up to which the next query for a key asks for a copy. Later attempts keep it.
     copy_up_to: BTreeMap<Key, u64>,
     fetched: u64,
@@ -46,12 +53,15 @@ pub(super) struct Work {
     pub(super) reply: Vec<u8>,
     pub(super) db: Db,
     pub(super) messages: Vec<Message>,
+    /// Whether the last run has written.
+    pub(super) has_written: bool,
 }
 
 impl Work {
     pub(super) fn new(job: Job, watch: Option<WatchId>) -> Work {
         Work {
             known: Known::new(),
+            catalog: Catalog::default(),
             copy_up_to: BTreeMap::new(),
             fetched: 0,
             watch,
@@ -62,8 +72,23 @@ impl Work {
             reply: Vec::new(),
             db: job.db,
             messages: Vec::new(),
+            has_written: false,
             job,
         }
+    }
+
+    /// Whether the next run takes less time than its way to the runner's thread and back: it has a few fast commands on small data.
+    pub(super) fn is_brief(&self, answers: Option<&[Piece]>) -> bool {
+        let is_fast = |words: &Vec<Vec<u8>>| {
+            let command = dispatch::resolve(Args::new(&borrowed(words)));
+            command.is_ok_and(|Command { spec, runner, .. }| {
+                matches!(runner, table::Runner::Data(_))
+                    && (spec.flags.any(Flags::FAST.and(Flags::BLOCKING)) || BRIEF.contains(&spec.name))
+            })
+        };
+        let sent: usize = self.job.commands.iter().flatten().take(BRIEF_BYTES).map(|word| word.len() + 1).sum();
+        let fetched: usize = answers.into_iter().flatten().map(|answer| answer.bytes.len()).sum();
+        self.fetched as usize + fetched + sent < BRIEF_BYTES && self.job.commands.iter().all(is_fast)
     }
 
     fn learn(&mut self, answers: Vec<Piece>) -> Result<(), &'static [u8]> {
@@ -72,6 +97,8 @@ impl Work {
             match Answer::decode(&piece.bytes).ok_or(store::MALFORMED)? {
                 Answer::Key { key, version, value } => _ = self.known.insert(key, (version, value)),
                 Answer::Watch { has_changed } => *self.has_changed.get_or_insert_default() |= has_changed,
+                Answer::Shard {} => self.catalog.add_shard(piece.slot),
+                Answer::Names { search, found } => self.catalog.add_found(search, found),
                 Answer::Save { .. } => return Err(store::MALFORMED),
             }
         }
@@ -80,7 +107,8 @@ impl Work {
 
     /// The queries for all that a run has lacked.
     fn queries(&mut self, run: &mut Run) -> Vec<Piece> {
-        let mut queries = Vec::new();
+        let mut queries = run.database_queries();
+        (self.known, self.catalog) = (std::mem::take(&mut run.known), std::mem::take(&mut run.catalog));
         for (key, needs_copy) in std::mem::take(&mut run.missing) {
             let limit = self.copy_up_to.entry(key.clone()).or_insert(COPY_UP_TO);
             if self.known.contains_key(&key) {
@@ -114,7 +142,7 @@ pub(super) struct Task {
     pub(super) answers: Option<Vec<Piece>>,
 }
 
-struct Runner {
+pub(super) struct Runner {
     data: Arc<Data>,
     /// The keyspace for copies, which is empty between two runs.
     copies: Member,
@@ -124,16 +152,16 @@ struct Runner {
     generation: u64,
 }
 
+/// A client for commands that no connection has sent.
+pub(super) fn private_client(data: &Data) -> Private {
+    let socket = Socket::absent().expect("the limit on open files leaves a reserve");
+    Private::new(Session::new(socket, Peer::Unix(String::new()), data.mono()))
+}
+
 pub(super) fn start(data: &Arc<Data>, results: Sender<Done>, inbox: Inbox) -> Sender<Task> {
     let (data, (sender, tasks)) = (Arc::clone(data), crossbeam_channel::unbounded::<Task>());
     let run = move || {
-        // A session needs a socket, though nothing is ever sent on this one.
-        let (socket, _other_end) = UnixStream::pair().expect("the limit on open files leaves a reserve");
-        let client = Private::new(Session::new(Socket::Unix(socket), Peer::Unix(String::new()), data.mono()));
-        let mut local = Local::new(data.published(), Arc::default(), DRIVER);
-        local.by_slot = true;
-        let copies = Arc::new(Keyspace::new(data.space.databases())).join();
-        let mut runner = Runner { data, copies, client, local, generation: 0 };
+        let mut runner = Runner::new(data);
         for Task { request, mut work, answers } in tasks {
             let ran = runner.run(&mut work, answers);
             let _ = results.send((request, work, ran));
@@ -145,7 +173,14 @@ pub(super) fn start(data: &Arc<Data>, results: Sender<Done>, inbox: Inbox) -> Se
 }
 
 impl Runner {
-    fn run(&mut self, work: &mut Work, answers: Option<Vec<Piece>>) -> Ran {
+    pub(super) fn new(data: Arc<Data>) -> Runner {
+        let mut local = Local::new(data.published(), Arc::default(), DRIVER);
+        local.by_slot = true;
+        let copies = Arc::new(Keyspace::new(data.space.databases())).join();
+        Runner { client: private_client(&data), data, copies, local, generation: 0 }
+    }
+
+    pub(super) fn run(&mut self, work: &mut Work, answers: Option<Vec<Piece>>) -> Ran {
         if !work.job.is_transaction
             && work.job.commands.first().is_some_and(|words| words[0].eq_ignore_ascii_case(b"bgsave"))
         {
@@ -154,7 +189,7 @@ impl Runner {
         }
         match answers.map(|answers| work.learn(answers)) {
             None => {
-                work.known.clear();
+                (work.known, work.catalog) = Default::default();
                 (work.fetched, work.has_changed, work.now, work.began) = (0, None, self.data.now(), Instant::now());
             }
             Some(Err(error)) => return Ran::Failed(error.to_vec()),
@@ -162,16 +197,17 @@ impl Runner {
         }
         work.reply.clear();
         work.messages.clear();
-        work.db = work.job.db;
+        (work.db, work.has_written) = (work.job.db, false);
         if work.has_changed == Some(true) {
             ReplyWriter::new(&mut work.reply, work.job.protocol).null_array();
             return Ran::Complete(Vec::new());
         }
-        let run = Mutex::new(Run::new(std::mem::take(&mut work.known)));
-        let stage = Arc::new(Stage { run, deadline: work.began + TIMEOUT, seed: work.seed as u32 });
+        let seed = work.seed as u32;
+        let run = Mutex::new(Run::new(std::mem::take(&mut work.known), std::mem::take(&mut work.catalog), seed));
+        let stage = Arc::new(Stage { run, deadline: work.began + TIMEOUT, seed });
         self.run_commands(work, &stage);
         let mut run = std::mem::take(&mut *stage.run.lock());
-        (work.known, work.messages) = (std::mem::take(&mut run.known), std::mem::take(&mut run.messages));
+        (work.messages, work.has_written) = (std::mem::take(&mut run.messages), !run.writes.is_empty());
         let queries = work.queries(&mut run);
         match run.failure {
             Some(error) => Ran::Failed(error),
@@ -210,10 +246,9 @@ impl Runner {
                 }
                 let (session, access, local) = (session.reborrow(), Access::Exclusive(exclusive), &mut *local);
                 let mut cx = Cx { data, client, session, access, scope, local, net: None, out, now, origin, command };
-                stage.run(&mut cx, command, args, origin);
+                run_nested(&mut cx, command, args, origin, Readers::All);
             }
-            let mut view = exclusive.view(scope);
-            stage.run.lock().installed.iter().for_each(|key| drop(view.remove_raw(Db(key.db), &key.name)));
+            stage.run.lock().filled_databases().into_iter().for_each(|db| drop(exclusive.flush(Db(db))));
         });
         local.stage = None;
         work.db = session.db;

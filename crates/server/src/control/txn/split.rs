@@ -30,6 +30,9 @@ pub(super) fn run(spec: &Spec, args: Args<'_>, protocol: Protocol, step: Step<'_
             }
             for key in keys {
                 reply = step(&[&head, &[key][..], &words[end..]].concat());
+                if reply.starts_with(b"-ERR") {
+                    return None;
+                }
                 if !is_null(&reply) {
                     break;
                 }

@@ -6,20 +6,25 @@
 //! A run that lacks a key or a reply is *dry* from there on. It goes on as if the key did not exist, only to learn what else the
 //! request needs. Its result is never used.
 
+mod databases;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorate_commands::{Args, Origin};
+use quorate_commands::{Args, Origin, keys_of_patterns};
 use quorate_formats::dump;
 use quorate_formats::rdb::{Checksums, ReadOptions, Sanitize};
 use quorate_keyspace::{Db, Entry, SlotSet};
-use quorate_resp::Protocol;
+use quorate_resp::{Protocol, Reply, parse_reply};
 use quorate_stdx::UnixMs;
 use quorate_txn::Piece;
 
+pub(super) use self::databases::Catalog;
+use self::databases::Databases;
 use super::query::{BYTES_MAX, Key, Step, TOO_LARGE, Value, Version};
 use super::{split, store};
+use crate::data::forward::spanning;
 use crate::data::request::call::{self, After, Cx, write_error};
 use crate::data::request::route::named_destination;
 use crate::data::request::table::{Command, Runner};
@@ -40,12 +45,15 @@ pub(super) struct Message {
 #[derive(Default)]
 pub(super) struct Run {
     pub(super) known: Known,
+    pub(super) catalog: Catalog,
+    databases: Databases,
+    seed: u32,
     /// The commands so far on each key that is no copy.
     pub(super) steps: BTreeMap<Key, Vec<Step>>,
     /// The keys that must be fetched, each with whether it must come as a copy.
     pub(super) missing: BTreeMap<Key, bool>,
     /// The keys that may be in the runner's keyspace.
-    pub(super) installed: BTreeSet<Key>,
+    installed: BTreeSet<Key>,
     pub(super) writes: Vec<Piece>,
     written: u64,
     pub(super) messages: Vec<Message>,
@@ -64,17 +72,15 @@ impl call::Stage for Stage {
     fn run(&self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin) {
         let name = command.spec.name;
         match command.runner {
-            Runner::Data(_) if store::is_on_keys(command, args) => self.run.lock().run(cx, command, args),
+            _ if databases::takes(command) => self.run.lock().run_on_databases(cx, command, args),
+            Runner::Data(_) if !command.spec.keys.is_empty() => self.run.lock().run(cx, command, args),
             Runner::Server(_) if matches!(name, "publish" | "spublish") => {
                 let (channel, payload, is_sharded) = (args.at(1).to_vec(), args.at(2).to_vec(), name == "spublish");
                 let count = cx.data.pubsub.receivers(&channel, is_sharded);
                 self.run.lock().messages.push(Message { channel, payload, is_sharded });
                 cx.reply().count(count);
             }
-            // Other commands of the server could not be taken back, or would need exclusive access to the real keyspace.
-            Runner::Server(run)
-                if is_script(command) || matches!(name, "ping" | "echo" | "select" | "time" | "unwatch") =>
-            {
+            Runner::Server(run) if is_script(command) || is_repeatable(command, args) => {
                 if is_script(command) {
                     let mut state = self.run.lock();
                     command.spec.keys_of(args).for_each(|key| state.name(Key::new(cx.session.db, key)));
@@ -83,6 +89,10 @@ impl call::Stage for Stage {
                 let outer = (std::mem::replace(&mut cx.command, command), std::mem::replace(&mut cx.origin, origin));
                 if let Err(error) = run(cx, args) {
                     write_error(cx.out, start, &error, &cx.local.stats);
+                } else if name.starts_with("wait") {
+                    // No replica and no file has the writes of a transaction before its end.
+                    cx.out.truncate(start);
+                    cx.out.extend_from_slice(if name == "wait" { b":0\r\n" } else { b"*2\r\n:0\r\n:0\r\n" });
                 }
                 (cx.command, cx.origin) = outer;
                 cx.local.after = After::Nothing;
@@ -111,13 +121,35 @@ impl call::Stage for Stage {
     }
 }
 
+/// Whether a command of the server may run any number of times, and needs neither real keys nor the client's own session.
+fn is_repeatable(command: &Command, args: Args<'_>) -> bool {
+    let only_reports = match command.full_name.split_once('|').unwrap_or((&command.full_name, "")) {
+        ("debug", _) => return args.is(1, "PROTOCOL") || args.is(1, "SLEEP"),
+        ("ping" | "echo" | "select" | "time" | "unwatch" | "readonly" | "readwrite" | "wait" | "waitaof", _) => {
+            return true;
+        }
+        (_, "reset" | "purge") => false,
+        ("command" | "lastsave" | "latency" | "lolwut" | "memory" | "pubsub" | "slowlog", _) | (_, "help") => true,
+        ("script", "load" | "exists") | ("function", "list" | "stats" | "dump") | ("config", "get") => true,
+        ("acl", "cat" | "genpass" | "getuser" | "list" | "users") => true,
+        _ => false,
+    };
+    // The runner has exclusive access only to its copies.
+    only_reports && !command.spec.needs_exclusive(args)
+}
+
 fn is_script(command: &Command) -> bool {
     command.spec.name.starts_with("eval") || command.spec.name.starts_with("fcall")
 }
 
 impl Run {
-    pub(super) fn new(known: Known) -> Run {
-        Run { known, ..Run::default() }
+    pub(super) fn new(known: Known, catalog: Catalog, seed: u32) -> Run {
+        Run { known, catalog, seed, ..Run::default() }
+    }
+
+    /// The databases of the runner's keyspace that may have keys.
+    pub(super) fn filled_databases(&self) -> BTreeSet<u16> {
+        self.installed.iter().map(|key| key.db).chain(self.databases.swapped.iter().copied()).collect()
     }
 
     /// A failure of a dry run means nothing: real data may lead elsewhere.
@@ -129,18 +161,43 @@ impl Run {
 
     /// Has a key fetched if it is not known yet.
     fn name(&mut self, key: Key) {
-        if !self.known.contains_key(&key) {
+        if !self.known.contains_key(&key) && !self.is_copy(&key) {
             self.lack(key, false);
         }
     }
 
     fn lack(&mut self, key: Key, needs_copy: bool) {
         *self.missing.entry(key).or_default() |= needs_copy;
+        self.become_dry();
+    }
+
+    fn become_dry(&mut self) {
         self.dry_since.get_or_insert_with(Instant::now);
     }
 
     fn is_copy(&self, key: &Key) -> bool {
-        matches!(self.known.get(key), Some((_, Value::Absent | Value::Copy { .. })))
+        self.databases.flushed.contains(&key.db)
+            || matches!(self.known.get(key), Some((_, Value::Absent | Value::Copy { .. })))
+    }
+
+    /// Runs a command on one key as a part of another one, and returns its reply.
+    fn step(&mut self, cx: &mut Cx<'_, '_>, words: &[&[u8]]) -> Vec<u8> {
+        let (args, start) = (Args::new(words), cx.out.len());
+        // A step has some of the client's arguments, which may be too few.
+        match crate::data::request::dispatch::resolve(args) {
+            Ok(command) => self.run(cx, command, args),
+            Err(error) => write_error(cx.out, start, &error, &cx.local.stats),
+        }
+        cx.out.split_off(start)
+    }
+
+    /// The keys to which the patterns of a SORT lead.
+    fn reached_keys(&mut self, cx: &mut Cx<'_, '_>, args: Args<'_>) -> Vec<Key> {
+        let reply = self.step(cx, &[b"SORT_RO", args.at(1), b"BY", b"nosort"]);
+        let Ok(Some((Reply::Array(elements), _))) = parse_reply(&reply) else { return Vec::new() };
+        let texts =
+            elements.iter().filter_map(|element| if let Reply::Bulk(text) = element { Some(&**text) } else { None });
+        keys_of_patterns(args, texts).into_iter().map(|name| Key { db: cx.session.db.0, name }).collect()
     }
 
     fn run(&mut self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>) {
@@ -150,23 +207,25 @@ impl Run {
             (usize::from(db) < cx.data.space.databases()).then(|| Key::new(Db(db), key))
         });
         keys.extend(destination);
-        keys.iter().for_each(|key| self.name(key.clone()));
+        let reaches = spanning::has_patterns(command, args);
+        if reaches {
+            keys.extend(self.reached_keys(cx, args));
+        }
+        for key in &keys {
+            self.refuse_if_swapped(key.db);
+            self.name(key.clone());
+        }
         let elsewhere: Vec<Key> = keys.iter().filter(|key| !self.is_copy(key)).cloned().collect();
         match &elsewhere[..] {
             [] => {}
-            [key] if keys.len() == 1 => {
+            [key] if keys.len() == 1 && !reaches => {
                 if self.replay(cx, key, args) {
                     return;
                 }
             }
             _ => {
                 let protocol = cx.session.protocol;
-                let step = &mut |words: &[&[u8]]| {
-                    let (args, start) = (Args::new(words), cx.out.len());
-                    let command = crate::data::request::dispatch::resolve(args).expect("a step has the right form");
-                    self.run(cx, command, args);
-                    cx.out.split_off(start)
-                };
+                let step = &mut |words: &[&[u8]]| self.step(cx, words);
                 if let Some(reply) = split::run(command.spec, args, protocol, step) {
                     return cx.out.extend_from_slice(&reply);
                 }
@@ -203,6 +262,7 @@ impl Run {
         let options = ReadOptions { limits, sanitize: Sanitize::No, checksums: Checksums::Ignore };
         for key in keys {
             if self.installed.insert(key.clone())
+                && !self.databases.flushed.contains(&key.db)
                 && let Some((_, Value::Copy { payload, expiry })) = self.known.get(&key)
             {
                 let Ok(value) = dump::decode(payload, &options) else {
@@ -215,8 +275,13 @@ impl Run {
             }
         }
         view.take_notices();
-        match store::run_for_writes(&mut view, cx.local, (command, args), (cx.session.db, cx.session.protocol), cx.out)
-        {
+        match store::run_for_writes(
+            &mut view,
+            cx.local,
+            (command, args),
+            (cx.session.db, cx.session.protocol, cx.origin),
+            cx.out,
+        ) {
             Some(writes) => self.add_writes(writes),
             None => self.fail(format!(
                 "ERR {} can't use keys of several shards. Nothing was done",

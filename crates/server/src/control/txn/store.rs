@@ -1,5 +1,7 @@
 //! The keys of this shard as a participant uses them: it copies them, tries commands on them, and applies writes.
 
+mod databases;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +18,7 @@ use quorate_txn::{Piece, Record};
 use quorate_values::ValueRef;
 
 use super::query::{
-    Answer, BYTES_MAX, Key, Query, Step, TOO_LARGE, Tried, Value, Version, WatchId, Write, borrowed, number_of,
+    Answer, BYTES_MAX, Event, Key, Query, Step, TOO_LARGE, Tried, Value, Version, WatchId, Write, borrowed, number_of,
 };
 use super::watches::Watches;
 use crate::data::clients::client::ClientId;
@@ -43,6 +45,10 @@ pub(super) struct Store {
     pub(super) now: Now,
     /// Whether the write fence holds writes back.
     is_fenced: bool,
+    /// The published state may have changed during this batch, so the node doesn't act as a primary until the next one.
+    pub(super) is_outdated: bool,
+    /// The number of batches that have ended so.
+    pub(super) interruptions: u64,
     /// Keys that may serve blocked clients, once their slots have no intent.
     ready: Vec<(Db, Box<[u8]>)>,
     pub(super) watches: Watches,
@@ -62,6 +68,8 @@ impl Store {
             scope,
             now,
             is_fenced: false,
+            is_outdated: false,
+            interruptions: 0,
             ready: Vec::new(),
             watches: Watches::default(),
             data,
@@ -71,6 +79,7 @@ impl Store {
     /// Begins a batch: becomes active, and adopts the time and the published state.
     pub(super) fn enter(&mut self) {
         self.member.enter();
+        self.is_outdated = false;
         let data = &self.data;
         self.now = data.now();
         self.is_fenced = data.fence.holds(self.now.mono, || data.drivers().renew_fence(self.now.mono));
@@ -104,7 +113,7 @@ impl Store {
     }
 
     pub(super) fn leads(&self) -> bool {
-        self.local.published.role == Role::Primary && self.local.published.loading == Loading::No
+        !self.is_outdated && self.local.published.role == Role::Primary && self.local.published.loading == Loading::No
     }
 
     pub(super) fn owns(&self, slot: u16) -> bool {
@@ -140,7 +149,7 @@ impl Store {
         queries: Vec<Piece>,
         gateways: &BTreeMap<u64, ClientId>,
     ) -> Result<Vec<Piece>, Vec<u8>> {
-        let (mut answers, mut bytes) = (Vec::with_capacity(queries.len()), 0);
+        let (mut answers, mut bytes, mut is_shard_named) = (Vec::new(), 0, false);
         for Piece { slot, bytes: query } in queries {
             let is_wrong =
                 |key: &Key| number_of(key.slot()) != slot || usize::from(key.db) >= self.data.space.databases();
@@ -152,6 +161,12 @@ impl Store {
                     Some(answer) => answer,
                     None => continue,
                 },
+                Query::Shard {} if std::mem::replace(&mut is_shard_named, true) => continue,
+                Query::Shard {} => Answer::Shard {},
+                Query::Names { search } if usize::from(search.db) >= self.data.space.databases() => {
+                    return Err(MALFORMED.to_vec());
+                }
+                Query::Names { search } => Answer::Names { found: self.search(&search)?, search },
                 Query::Watch { key, id, begins } => {
                     let mut view = self.member.view(SlotSet::One(key.slot()), &self.scope);
                     if begins {
@@ -214,11 +229,22 @@ impl Store {
         let data = &self.data;
         let no_room = evict::make_room(data, &mut self.member, &mut self.local, &self.scope) == Room::None;
         pubsub::publish_events(data, &mut self.local.events);
-        for piece in writes {
-            let Write::Effect { db, request } = Write::decode(&piece.bytes).ok_or(MALFORMED)? else { continue };
+        for piece in writes.iter().filter(|piece| !piece.bytes.is_empty()) {
+            let (db, request, is_on_keys) = match Write::decode(&piece.bytes).ok_or(MALFORMED)? {
+                Write::Effect { db, request } => (db, request, true),
+                Write::Databases { db, request } => (db, request, false),
+                Write::Event { .. } => continue,
+            };
             let words = words_of(&request).filter(|_| usize::from(db) < data.space.databases()).ok_or(MALFORMED)?;
-            let command =
-                resolve(Args::new(&borrowed(&words)), |key| number_of(Slot::of(key)) == piece.slot).ok_or(MALFORMED)?;
+            let words = borrowed(&words);
+            let command = match is_on_keys {
+                true => resolve(Args::new(&words), |key| number_of(Slot::of(key)) == piece.slot),
+                false => databases::resolve(Args::new(&words)),
+            };
+            let command = command.ok_or(MALFORMED)?;
+            if command.spec.name == "swapdb" && data.replicas.all().iter().any(|link| !link.names_node) {
+                return Err(databases::FOREIGN_REPLICA.to_vec());
+            }
             if no_room && command.spec.flags.has(Flags::DENY_OOM) {
                 return Err(b"OOM command not allowed when used memory > 'maxmemory'.".to_vec());
             }
@@ -231,30 +257,19 @@ impl Store {
 
     /// Applies writes as a replica would, and logs them with the record in one MULTI.
     pub(super) fn log(&mut self, writes: &[Piece], record: Option<Record>) {
-        let (data, local) = (&self.data, &mut self.local);
-        let scope = Scope { expiry: Expiry::Ignore, ..local.published.scope(self.now.unix, Rng::new(0)) };
-        let mut view = self.member.view(SlotSet::of_slots(writes.iter().map(|write| slot_of(write.slot))), &scope);
-        let mut events = Vec::new();
-        for piece in writes {
-            match Write::decode(&piece.bytes) {
-                Some(Write::Event { key, class, name }) => events.push((key, class, name)),
-                Some(Write::Effect { db, request }) if apply(&mut view, local, piece, Db(db), &request).is_some() => {}
-                _ => log::warning(&format!("A write of a transaction over shards has failed in slot {}", piece.slot.0)),
-            }
-        }
-        // The events of the run count, not those of its effects.
-        local.events.take();
-        view.take_notices();
-        if let Some(record) = record {
-            let mut ping = Vec::new();
-            encode_request(&mut ping, &[b"PING", &record.to_text()[..]]);
-            let db = local.total.recorded().last().map(|(db, _)| db).or(data.replog.selected());
-            local.total.record_wire(db.unwrap_or_default(), &ping);
-            data.txn.follow(data, record);
-        }
-        log_total(data, local);
-        self.ready.extend(view.take_ready());
-        drop(view);
+        let scope = Scope { expiry: Expiry::Ignore, ..self.local.published.scope(self.now.unix, Rng::new(0)) };
+        let events = if self.is_outdated {
+            Vec::new()
+        } else if writes.iter().any(|write| write.bytes.is_empty()) {
+            self.log_exclusively(writes, record, &scope)
+        } else {
+            let mut view = self.member.view(SlotSet::of_slots(writes.iter().map(|write| slot_of(write.slot))), &scope);
+            let events = apply_to_keys(&mut view, &mut self.local, writes);
+            append(&self.data, &mut self.local, record);
+            self.ready.extend(view.take_ready());
+            events
+        };
+        let (data, local) = (&self.data, &self.local);
         for (key, _, name) in events.iter().filter(|(_, class, _)| local.events.mask.intersects(Class(*class))) {
             pubsub::publish_event(data, local.events.mask, &String::from_utf8_lossy(name), Db(key.db), &key.name);
         }
@@ -307,6 +322,34 @@ fn job<'j>(command: &'static Command, args: Args<'j>, db: Db, protocol: Protocol
     Job { spec: command.spec, run, args, db, protocol, origin }
 }
 
+/// Applies writes on keys that `view` covers, and returns their events.
+fn apply_to_keys(view: &mut KeyView<'_>, local: &mut Local, writes: &[Piece]) -> Vec<Event> {
+    let mut events = Vec::new();
+    for piece in writes {
+        match Write::decode(&piece.bytes) {
+            Some(Write::Event { key, class, name }) => events.push((key, class, name)),
+            Some(Write::Effect { db, request }) if apply(view, local, piece, Db(db), &request).is_some() => {}
+            _ => log::warning(&format!("A write of a transaction over shards has failed in slot {}", piece.slot.0)),
+        }
+    }
+    // The events of the run count, not those of its effects.
+    local.events.take();
+    view.take_notices();
+    events
+}
+
+/// Logs the applied writes and the record in one MULTI.
+fn append(data: &Data, local: &mut Local, record: Option<Record>) {
+    if let Some(record) = record {
+        let mut ping = Vec::new();
+        encode_request(&mut ping, &[b"PING", &record.to_text()[..]]);
+        let db = local.total.recorded().last().map(|(db, _)| db).or(data.replog.selected());
+        local.total.record_wire(db.unwrap_or_default(), &ping);
+        data.txn.follow(data, record);
+    }
+    log_total(data, local);
+}
+
 /// Runs an effect, and adds it to the effects of the whole. `None` if it fails.
 fn apply(view: &mut KeyView<'_>, local: &mut Local, piece: &Piece, db: Db, request: &[u8]) -> Option<()> {
     let words = words_of(request).filter(|_| db.index() < view.space().databases())?;
@@ -325,7 +368,7 @@ fn try_step(view: &mut KeyView<'_>, local: &mut Local, key: &Key, step: Step) ->
     let protocol = if step.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
     add_inverses(view, db, command.spec, args, &local.published.settings.limits);
     let mut reply = Vec::new();
-    let writes = run_for_writes(view, local, (command, args), (db, protocol), &mut reply);
+    let writes = run_for_writes(view, local, (command, args), (db, protocol, Origin::Transaction), &mut reply);
     view.end_inverses();
     Some(Tried { step, reply, writes: writes? })
 }
@@ -336,10 +379,10 @@ pub(super) fn run_for_writes(
     view: &mut KeyView<'_>,
     local: &mut Local,
     (command, args): (&'static Command, Args<'_>),
-    (db, protocol): (Db, Protocol),
+    (db, protocol, origin): (Db, Protocol, Origin),
     reply: &mut Vec<u8>,
 ) -> Option<Vec<Piece>> {
-    run_data(view, local, &job(command, args, db, protocol, Origin::Transaction), reply);
+    run_data(view, local, &job(command, args, db, protocol, origin), reply);
     gather_effects(view, local, db, args);
     let effect = |(db, request): (Db, &[u8])| {
         let words = words_of(request)?;
@@ -362,5 +405,7 @@ pub(super) fn run_for_writes(
 
 /// The published state for commands on copies: no gate and no slot map applies there.
 pub(super) fn for_copies(published: &Published) -> Published {
-    Published { role: Role::Primary, cluster: None, fast_path: true, measures_load: false, ..published.clone() }
+    let mut copy = published.clone();
+    copy.settings.is_cluster_node = false;
+    Published { role: Role::Primary, cluster: None, fast_path: true, measures_load: false, ..copy }
 }

@@ -40,7 +40,11 @@ impl Watches {
 
     pub(super) fn has_changed(&self, view: &KeyView<'_>, id: WatchId, key: &Key) -> bool {
         let known = self.0.get(&id).and_then(|watch| Some((&watch.flag, *watch.keys.get(key)?)));
-        known.is_none_or(|(flag, was_expired)| flag.load(Ordering::Acquire) || (!was_expired && is_expired(view, key)))
+        known.is_none_or(|(flag, was_expired)| match was_expired {
+            // The removal of an expired key raises the flag, but no client can see it.
+            true => view.peek(Db(key.db), &key.name).is_some(),
+            false => flag.load(Ordering::Acquire) || is_expired(view, key),
+        })
     }
 
     /// Forgets a watch. The caller ends it for each key that this returns.

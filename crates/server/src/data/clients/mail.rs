@@ -107,6 +107,7 @@ pub enum Mail {
         reply: Option<Vec<u8>>,
         /// The database that the request has left selected.
         db: Db,
+        has_written: bool,
     },
     /// The next request of one of its clients is for the new primary.
     Relay(ClientId),

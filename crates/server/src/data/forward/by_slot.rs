@@ -14,7 +14,7 @@ use quorate_values::list::End;
 #[cold]
 pub fn rewrite(view: &KeyView<'_>, effects: &mut Effects, spec: &Spec, db: Db, args: Args<'_>) {
     let needs_it = match effects.is_verbatim() {
-        true => names_several_slots(spec, args),
+        true => names_several_slots(spec, args) || spec.reaches.is_some_and(|reaches| reaches(args)),
         false => {
             effects.recorded().len() > 0
                 && names_several_slots(spec, args)

@@ -14,11 +14,12 @@ use crate::data::forward::links::Reach;
 use crate::data::forward::placement::{self, Placement, policy};
 use crate::data::forward::spanning;
 use crate::data::forward::state::{Outcome, Target, Task};
+use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::request::dispatch::{self, Step};
 use crate::data::request::gates;
 use crate::data::request::guard::{self, Refusal};
-use crate::data::request::table::Command;
+use crate::data::request::table::{Command, table};
 use crate::data::scripts::cache::Retention;
 
 const NOT_IN_MULTI: &str = "ERR This command goes to several nodes, so the plain port refuses it inside a transaction";
@@ -49,6 +50,9 @@ impl Worker {
         place: Option<Place>,
     ) -> Step {
         let args = Args::new(words);
+        if place.is_some_and(|place| self.is_simply_here(client, args, place)) {
+            return dispatch::request(&mut self.thread, client, words, raw, place);
+        }
         match gateway::with(&mut self.thread, client, |gateway| gateway.decide(args, place)) {
             None => self.request_of_guest(client, words, raw, place),
             Some(Decision::Made(step)) => step,
@@ -68,6 +72,25 @@ impl Worker {
                 spanning::on_request(&mut self.thread, client, command, args)
             }
         }
+    }
+
+    /// Whether it is the most common request of a front, for which [`Gateway::decide`] would only say `Run`: a command on one key of
+    /// this node.
+    #[inline]
+    fn is_simply_here(&mut self, client: &Client, args: Args<'_>, place: Place) -> bool {
+        let Thread { data, presence, local, .. } = &mut self.thread;
+        let mut session = presence.session(client);
+        let is_simple =
+            |command: &Command| command.plain.is_some() && policy(data.is_clustered, command, args) == Policy::Keys;
+        let is_here = placement::is_settled_here(&local.published, [place.slot].into_iter())
+            && session.front().is_some_and(|front| front.attempt.outcome.is_none() && front.attempt.asks.is_none())
+            && session.transaction.is_none()
+            && session.tracking.is_none()
+            && table().find(args.at(0)).is_some_and(is_simple);
+        if is_here {
+            session.outlast_role(data.commit_point.roles());
+        }
+        is_here
     }
 
     /// Runs a request in the client's own session.
@@ -178,6 +201,7 @@ impl Gateway<'_> {
     fn refusal(&self, command: &Command, policy: Policy, args: Args<'_>) -> Option<CommandError> {
         let is_queued = self.session.transaction.is_some();
         match policy {
+            _ if is_queued && policy == Policy::NO_CLUSTER => None,
             Policy::Refused(text) => Some(CommandError::text(text)),
             Policy::EachNode(_) if is_queued && command.full_name != "script|load" => {
                 Some(CommandError::text(NOT_IN_MULTI))
@@ -239,16 +263,19 @@ impl Gateway<'_> {
             transaction.queue.clear();
             return Decision::Run;
         }
-        let (mut uses_data, mut needs_all, mut changes_session) = (self.session.watch.is_some(), false, false);
+        let (mut uses_data, mut spans, mut changes_session) = (self.session.watch.is_some(), false, false);
         for Queued { command, words } in &transaction.queue {
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
             match policy(self.data.is_clustered, command, Args::new(&words)) {
                 Policy::Here | Policy::Info | Policy::Listen { .. } | Policy::Tracking => {
-                    changes_session |= command.changes_session && command.spec.name != "select";
+                    changes_session |=
+                        command.changes_session && !matches!(command.spec.name, "select" | "readonly" | "readwrite");
                 }
-                Policy::Scan | Policy::ReadShards(_) | Policy::EachShard(_) | Policy::AllShards => {
-                    (uses_data, needs_all) = (true, true);
+                Policy::Scan | Policy::ReadShards(_) | Policy::EachShard(_) => {
+                    uses_data = true;
+                    spans |= self.links.topology.primaries.len() > 1;
                 }
+                Policy::AllShards => (uses_data, spans) = (true, true),
                 // Only SCRIPT LOAD is queued. Other nodes get the source when they need it.
                 Policy::EachNode(_) => {
                     _ = self.data.scripts.cache.add(ScriptId::of(words[2]), words[2], Retention::Pinned)
@@ -260,7 +287,7 @@ impl Gateway<'_> {
             (false, false) => Decision::Run,
             (false, true) => Decision::RunAndStartOver,
             (true, true) => self.refuse(command, CommandError::text(MIXED)),
-            _ if needs_all && self.links.topology.primaries.len() > 1 => Decision::Spans(command),
+            _ if spans => Decision::Spans(command),
             _ => {
                 let watched = self.session.watch.iter().flat_map(|watch| &watch.keys).map(|(_, key, _)| &**key);
                 let slots = placement::slots(self.session, command, args).union(SlotSet::of_keys(watched));
@@ -272,7 +299,12 @@ impl Gateway<'_> {
     /// Sends a request to the owner of its slots.
     fn route(&mut self, command: &'static Command, slots: &SlotSet) -> Decision {
         let asked = self.front.attempt.asks.clone().map(|address| Placement::At(Target::At(address)));
-        let link = match asked.unwrap_or_else(|| self.place(slots)) {
+        let placement = asked.unwrap_or_else(|| self.place(slots));
+        if !matches!(slots, SlotSet::One(_)) && placement != Placement::Spans {
+            // The balance must keep these slots together.
+            self.data.txn.note_together(&self.local.published, slots);
+        }
+        let link = match placement {
             Placement::At(Target::Own) if self.may_run_here(command, slots) => return Decision::Run,
             Placement::At(target) => self.reach(&target),
             Placement::Spans => return Decision::Spans(command),

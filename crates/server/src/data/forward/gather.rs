@@ -86,6 +86,9 @@ impl Gateway<'_> {
         let writers = self.front.guests.iter().filter(|guest| guest.has_written);
         gather.add(writers.map(|guest| self.links.outgoing[guest.link].target.clone()));
         gather.add((self.session.written > Offset(0)).then_some(Target::Own));
+        if self.front.has_written_anywhere {
+            gather.add(self.links.topology.primaries.clone());
+        }
         if gather.parts.is_empty() {
             let Placement::At(target) = self.place(&quorate_keyspace::SlotSet::None) else {
                 return None;
@@ -168,11 +171,13 @@ impl Gateway<'_> {
     /// Returns the number of the guest.
     fn send_part(&mut self, gather: &Gather, link: usize) -> u64 {
         let number = self.guest_at(link).number;
+        let covers_all = gather.kind == GatherKind::Wait && self.front.has_written_anywhere;
         let guest = self.front.guests.iter_mut().find(|guest| guest.number == number);
-        guest.into_iter().for_each(|guest| guest.has_written |= gather.kind == GatherKind::Write);
+        guest.into_iter().for_each(|guest| guest.has_written |= gather.kind == GatherKind::Write || covers_all);
+        let own = if link == OWN { self.session.written.0 } else { 0 };
         let batch = Batch {
             is_for_any_node: gather.kind == GatherKind::Nodes,
-            written: if link == OWN { self.session.written.0 } else { 0 },
+            written: if covers_all { u64::MAX } else { own },
             requests: &gather.request,
             ..self.header()
         };
@@ -231,6 +236,8 @@ impl Gateway<'_> {
             behind.into_iter().for_each(|guest| self.dismiss(guest.number));
         }
         if gather.kind == GatherKind::Wait {
+            // From here on, the guests remember the offsets.
+            self.front.has_written_anywhere &= !failed.is_empty();
             if failed.contains(&&Target::Own) {
                 self.session.written = Offset(0);
             }

@@ -316,7 +316,8 @@ fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), 
     session.db = Db(batch.db);
     session.protocol = if batch.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
     (session.no_touch, session.asking, session.active_at) = (batch.no_touch, batch.is_asking, now.mono);
-    session.written = session.written.max(Offset(batch.written));
+    let written = if batch.written == u64::MAX { data.replog.end() } else { Offset(batch.written) };
+    session.written = session.written.max(written);
     if session.waits != batch.waits {
         session.choose_waits(batch.waits, data.commit_point.is_on());
         // The next sweep counts exactly.

@@ -2,7 +2,8 @@
 
 use std::sync::OnceLock;
 
-use quorate_commands::{Args, Flags, Group};
+use quorate_cluster::Map;
+use quorate_commands::{Args, CommandError, Flags, Group};
 use quorate_keyspace::{Slot, SlotSet};
 use quorate_route::{Policy, policy_of, slot_of_cursor};
 use quorate_values::parse_u64_leniently;
@@ -33,6 +34,19 @@ pub(super) fn leads(published: &Published) -> bool {
         && published.cluster.as_ref().is_none_or(|routing| routing.map.may_serve)
 }
 
+/// Whether this node leads these slots, and neither its role nor one of them is changing.
+#[inline]
+pub(super) fn is_settled_here(published: &Published, mut slots: impl Iterator<Item = Slot>) -> bool {
+    let is_settled = |map: &Map, slot: u16| map.is_ours(slot) && !map.is_moving(slot) && !map.is_held(slot);
+    leads(published)
+        && !published.held
+        && !published.handover
+        && published
+            .cluster
+            .as_ref()
+            .is_none_or(|routing| slots.all(|slot| is_settled(&routing.map, slot.index() as u16)))
+}
+
 #[inline]
 pub(super) fn basis(published: &Published) -> Basis<'_> {
     (published.cluster.as_ref().map(|routing| &routing.map), published.role == Role::Primary)
@@ -54,6 +68,11 @@ pub(super) fn policy(is_clustered: bool, command: &Command, args: Args<'_>) -> P
         Policy::EachShard(_) if debugged_key(command, args).is_some() => Policy::Keys,
         policy => policy,
     }
+}
+
+/// The error if the plain port of a cluster refuses a command within a transaction or a script.
+pub fn refusal(command: &Command, args: Args<'_>) -> Option<CommandError> {
+    if let Policy::Refused(text) = policy(true, command, args) { Some(CommandError::text(text)) } else { None }
 }
 
 fn debugged_key<'a>(command: &Command, args: Args<'a>) -> Option<&'a [u8]> {
@@ -104,12 +123,6 @@ impl Gateway<'_> {
     /// Whether the front itself may run a request for this node. It may if the request can't end up at another node, and needs
     /// no state that guests keep.
     pub(super) fn may_run_here(&self, command: &Command, slots: &SlotSet) -> bool {
-        let published = &*self.local.published;
-        let is_settled = |routing: &route::Routing| {
-            let is_moving =
-                |slot: Slot| routing.map.is_moving(slot.index() as u16) || routing.map.is_held(slot.index() as u16);
-            !slots.iter().any(is_moving)
-        };
         let may_span =
             |command: &Command| command.spec.group == Group::Scripting && self.links.topology.primaries.len() > 1;
         let needs_guest = match command.runner {
@@ -120,11 +133,6 @@ impl Gateway<'_> {
             }
             _ => may_span(command) || matches!(command.spec.name, "watch" | "migrate"),
         };
-        !needs_guest
-            && self.session.tracking.is_none()
-            && leads(published)
-            && !published.held
-            && !published.handover
-            && published.cluster.as_deref().is_none_or(is_settled)
+        !needs_guest && self.session.tracking.is_none() && is_settled_here(&self.local.published, slots.iter())
     }
 }

@@ -4,16 +4,17 @@ use std::sync::Arc;
 
 use quorate_commands::{Args, Group};
 
-use crate::data::clients::client::{Blocked, Client, Session};
+use crate::data::clients::client::{Blocked, Client, Queued, Session};
 use crate::data::network::thread::Thread;
 use crate::data::request::dispatch::{self, Step};
-use crate::data::request::table::Command;
+use crate::data::request::table::{Command, Runner};
 use crate::data::state::Data;
 use crate::data::txn::intents::has_other_shards;
 use crate::data::txn::{Event, Job, Watched};
 
 /// Whether [`on_request`] gets a request in a cluster wherever its keys are. The owners of watched keys keep their flags for the
-/// driver. A script within a transaction may turn to another shard when earlier commands have written.
+/// driver. A script within a transaction may turn to another shard when earlier commands have written. The patterns of SORT
+/// may lead to any shard.
 pub fn takes(data: &Data, session: &Session, command: &Command, args: Args<'_>) -> bool {
     match (command.spec.name, &session.transaction) {
         ("watch", None) => true,
@@ -21,10 +22,21 @@ pub fn takes(data: &Data, session: &Session, command: &Command, args: Args<'_>) 
         ("exec", Some(transaction)) if !transaction.broken => {
             let mut specs = transaction.queue.iter().map(|queued| queued.command.spec);
             let has_script = specs.any(|spec| spec.group == Group::Scripting && !spec.keys.is_empty());
-            session.watch.is_some() || (has_script && has_other_shards(&data.published()))
+            let reaches = |queued: &Queued| {
+                queued.command.spec.reaches.is_some()
+                    && has_patterns(queued.command, Args::new(&Vec::from_iter(queued.words.iter().map(Vec::as_slice))))
+            };
+            session.watch.is_some()
+                || (has_script && has_other_shards(&data.published()))
+                || transaction.queue.iter().any(reaches)
         }
-        _ => false,
+        (_, transaction) => transaction.is_none() && has_patterns(command, args),
     }
+}
+
+/// Whether a command on keys also uses keys that it doesn't name.
+pub fn has_patterns(command: &Command, args: Args<'_>) -> bool {
+    command.spec.reaches.is_some_and(|reaches| matches!(command.runner, Runner::Data(_)) && reaches(args))
 }
 
 /// Returns a script that has done nothing to its gateway, which then calls [`on_request`].

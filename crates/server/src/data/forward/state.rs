@@ -43,6 +43,8 @@ pub struct Front {
     pub watcher: u64,
     /// A guest that has written is gone, so the next WAIT can confirm nothing.
     pub has_lost_writer: bool,
+    /// A request on several shards has written, so WAIT asks each primary about its whole log.
+    pub has_written_anywhere: bool,
     /// The current request has closed its own connection, which ends behind the reply.
     pub closes: bool,
     /// Its socket may hold input that was not read.

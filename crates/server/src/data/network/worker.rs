@@ -325,7 +325,7 @@ impl Worker {
                 self.acknowledge_durable();
             }
             Mail::Turn { client, turn } => self.take_turn(client, turn),
-            Mail::Spanned { client, reply, db } => self.on_spanned(client, reply, db),
+            Mail::Spanned { client, reply, db, has_written } => self.on_spanned(client, reply, db, has_written),
             Mail::Resume => self.resume(),
         }
     }

@@ -34,6 +34,8 @@ pub struct Link {
     pub member: Option<ReplId>,
     /// With `appendfsync always`, it acknowledges only what its disk has.
     sync_disk: bool,
+    /// It is a cluster node of ours.
+    pub names_node: bool,
     /// A copy of the client's socket.
     socket: Socket,
     /// Position in the log up to which it was written to the socket; set once it is known where the stream starts.
@@ -75,6 +77,7 @@ impl Link {
             worker: client.worker,
             member: introduction.member,
             sync_disk: introduction.sync_disk,
+            names_node: introduction.names_node,
             socket,
             position: OnceLock::new(),
             has_lines: AtomicBool::new(!pending.is_empty()),

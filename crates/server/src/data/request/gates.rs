@@ -201,7 +201,10 @@ fn pass_import(
 ) -> Gate {
     match route::refuse_import(routing, session, command, asked.args) {
         Some(error) => Gate::Refused(error),
-        None if routing.spares_memory && command.spec.flags.has(Flags::DENY_OOM) && is_nearly_full(data, published) => {
+        None if data.txn.awaits_flush(data) => Gate::Refused(CommandError::text(
+            "ERR The node is about to flush or swap a database, and takes no slots now",
+        )),
+        None if routing.is_balanced && command.spec.flags.has(Flags::DENY_OOM) && is_nearly_full(data, published) => {
             Gate::Refused(CommandError::text("OOM The node uses 90 % of its maxmemory, and takes no more slots"))
         }
         None => pass_slowly(data, published, session, command, asked),

@@ -3,6 +3,7 @@
 use quorate_commands::{Args, Origin, Readers};
 use quorate_keyspace::SlotSet;
 
+use crate::data::forward::placement;
 use crate::data::push::monitors;
 use crate::data::push::tracking;
 use crate::data::request::call::{After, Cx, End, Job, gather, gather_effects, run_data, write_error};
@@ -14,6 +15,11 @@ use crate::os::ticks::nanos;
 /// Runs a command within the context of another one, with exclusive access. Its effects are added to those of the
 /// whole.
 pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin, readers: Readers) {
+    if cx.local.by_slot
+        && let Some(error) = placement::refusal(command, args)
+    {
+        return write_error(cx.out, cx.out.len(), &error, &cx.local.stats);
+    }
     if let Some(stage) = cx.local.stage.clone() {
         return stage.run(cx, command, args, origin);
     }

@@ -30,8 +30,8 @@ pub struct Routing {
     reads_when_down: bool,
     pubsub_when_down: bool,
     endpoint: EndpointKind,
-    /// Imports end before they fill the memory, because the balance may have ordered them.
-    pub spares_memory: bool,
+    /// `cluster-balance`. Imports then end before they fill the memory, because no operator may be watching.
+    pub is_balanced: bool,
     /// Nodes use TLS among themselves. The first port in each address is then the one for TLS.
     encrypted: bool,
     /// After CLUSTER RESET: the last map of the cluster that this node has left, and until when it redirects by this map.
@@ -46,7 +46,7 @@ impl Routing {
         Routing {
             map,
             reads_when_down: config.cluster.reads_when_down,
-            spares_memory: config.cluster.balance,
+            is_balanced: config.cluster.balance,
             pubsub_when_down: config.cluster.pubsub_when_down,
             endpoint: config.cluster.endpoint,
             encrypted: config.tls.cluster,

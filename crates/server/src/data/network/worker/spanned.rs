@@ -29,12 +29,12 @@ impl Worker {
 
     /// Answers a request that has spanned shards. Without a reply its outcome is unknown, as when a server dies.
     #[cold]
-    pub(super) fn on_spanned(&mut self, client: ClientId, reply: Option<Vec<u8>>, db: Db) {
+    pub(super) fn on_spanned(&mut self, client: ClientId, reply: Option<Vec<u8>>, db: Db, has_written: bool) {
         let Some(client) = self.thread.client(client) else { return };
         let mut session = self.thread.presence.session(&client);
-        if session.front_mut().and_then(|front| front.spanning.take()).is_none() {
-            return;
-        }
+        let Some(front) = session.front_mut().filter(|front| front.spanning.is_some()) else { return };
+        front.spanning = None;
+        front.has_written_anywhere |= has_written;
         (session.blocked, session.db) = (None, db);
         self.thread.local.stats.gauges.blocked.add(-1);
         match reply {

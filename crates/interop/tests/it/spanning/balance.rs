@@ -1,0 +1,29 @@
+//! The keys that requests use together are visible, and the balance brings them onto one shard.
+
+use quorate_interop::await_that;
+use quorate_interop::shards::ask;
+
+use super::{Shards, eval, say};
+
+#[test]
+fn small_keys_move_to_the_deep_queue_that_requests_use_them_with() {
+    let shards = Shards::form(3, "--cluster-balance yes");
+    let mut client = shards.client(0);
+    eval(&mut client, "for n = 1, 40000 do redis.call('rpush', KEYS[1], n) end", "1 queue{a}");
+    let mut step =
+        || say(&mut client, "multi; lmove queue{a} queue{a} left right; incr taken{b}; incr c,=\u{e4}{c}; exec");
+
+    step();
+    let hottest = ask(&shards.nodes[0], "INFO spanning");
+    assert!(hottest.contains("slot=7365,requests=1,key=c\\x2c\\x3d\\xc3\\xa4{c}\r\n"), "{hottest}");
+    let mut limited = shards.nodes[0].connect();
+    let hidden = say(&mut limited, "acl setuser watcher on nopass +info; auth watcher -; info spanning");
+    assert!(hidden.contains("slot=7365,requests=1\r\n") && !hidden.contains("key="), "{hidden}");
+
+    let mut steps = 1;
+    await_that("all three keys are on the shard of the queue", || {
+        assert!(step().ends_with(&format!(" {0} {0}]", steps + 1)));
+        steps += 1;
+        ask(&shards.nodes[2], "DBSIZE") == "3"
+    });
+}

@@ -1,0 +1,96 @@
+//! Commands on whole databases are part of a transaction over all shards.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use quorate_interop::shards::ask;
+use quorate_interop::{await_data, await_that};
+
+use super::{Shards, eval, say};
+
+#[test]
+fn transactions_and_scripts_see_the_keys_of_all_shards_and_their_own_changes() {
+    let shards = Shards::form(3, "--cluster-databases 2");
+    let mut client = shards.client(0);
+    say(&mut client, "mset k{a} 1 k{b} 2 k{c} 3 other 4");
+    eval(&mut client, "for n = 1, 600 do redis.call('rpush', KEYS[1], n) end", "1 deep{a}");
+
+    let changes = "multi; del k{b} deep{a}; sadd k{d} x; keys k*; dbsize; scan 0 type set; scan 0 count 0; exec";
+    assert_eq!(say(&mut client, changes), "[2 1 [k{a} k{c} k{d}] 4 [0 [k{d}]] ERR syntax error]");
+    let delete = "for _, key in ipairs(redis.call('keys', ARGV[1])) do redis.call('del', key) end return redis.call('randomkey')";
+    assert_eq!(eval(&mut client, delete, "0 k*"), "other");
+
+    let flush = "multi; set gone{b} 1; flushdb; get other; set new{c} 5; keys *; flushall now; exec";
+    assert_eq!(say(&mut client, flush), "[OK OK nil OK [new{c}] ERR syntax error]");
+    assert_eq!(say(&mut client, "keys *"), "[new{c}]");
+    assert!(say(&mut client, "multi; swapdb 0 1; get new{c}; exec").contains("Nothing was done"));
+    assert_eq!(say(&mut client, "swapdb 0 2"), "ERR DB index is out of range");
+    assert_eq!(say(&mut client, "mset k{a} 1 k{b} 2; swapdb 0 1; select 1; mget k{a} k{b} new{c}"), "[1 2 5]");
+    assert_eq!(say(&mut shards.nodes[0].connect(), "swapdb 0 1"), "ERR SWAPDB is not allowed in cluster mode");
+}
+
+#[test]
+fn flushall_and_swapdb_take_effect_on_all_shards_at_one_instant_and_reach_the_replicas() {
+    let shards = Shards::form(6, "--cluster-databases 2 --repl-diskless-sync-delay 0");
+    let is_over = AtomicBool::new(false);
+    let seen = std::thread::scope(|scope| {
+        let reader = scope.spawn(|| {
+            let mut client = shards.client(1);
+            let reads = std::iter::repeat_with(|| say(&mut client, "mget k{a} k{b} k{c}"));
+            reads
+                .take_while(|_| !is_over.load(Relaxed))
+                .take(1_000_000)
+                .filter(|read| read.contains("nil") && read.contains('1'))
+                .count()
+        });
+        let mut client = shards.client(0);
+        for order in ["flushall", "swapdb 0 1"].repeat(10) {
+            say(&mut client, &format!("mset k{{a}} 1 k{{b}} 1 k{{c}} 1; {order}"));
+        }
+        is_over.store(true, Relaxed);
+        reader.join().unwrap()
+    });
+    assert_eq!(seen, 0, "no read sees a part of the keys");
+    for replica in &shards.nodes[3..] {
+        await_data("the replica has swapped too", || {
+            let databases = ask(replica, "INFO keyspace");
+            databases.contains("db1:keys=1") && !databases.contains("db0")
+        });
+    }
+}
+
+#[test]
+fn wait_counts_the_writes_of_a_request_on_several_shards() {
+    let shards = Shards::form(6, "--repl-diskless-sync-delay 0");
+    let mut client = shards.client(0);
+    await_that("the replicas acknowledge", || say(&mut client, "mset k{b} 1 k{a} 1; wait 1 100") == "1");
+    let signal = |name: &str| {
+        let pid = shards.nodes[5].pid().to_string();
+        assert!(std::process::Command::new("kill").args([name, &pid]).status().unwrap().success());
+    };
+    signal("-STOP");
+    await_that("the stopped replica doesn't count", || say(&mut client, "mset k{b} 2 k{a} 2; wait 1 100") == "0");
+    signal("-CONT");
+}
+
+#[test]
+fn a_flush_of_the_target_ends_a_migration_instead_of_losing_its_keys() {
+    let shards = Shards::form(3, "");
+    let (source, target) = (&shards.nodes[2], &shards.nodes[0]);
+    let mut client = shards.client(2);
+    say(&mut client, "set kept{a} 1");
+    // The test plays the source, so that the migration stays open.
+    let (id, mut importer) = ("a".repeat(40), target.connect());
+    let slot = quorate_interop::cluster::slot(b"a");
+    let establish = format!(
+        "CLUSTER SYNCSLOTS ESTABLISH SOURCE {} NAME {id} SLOTSRANGE {slot} {slot}",
+        ask(source, "CLUSTER MYID")
+    );
+    assert_eq!(say(&mut importer, &establish), "OK");
+    importer.push(&["SET", "kept{a}", "1"]);
+    importer.flush().unwrap();
+    await_that("the key is imported", || ask(target, &format!("CLUSTER COUNTKEYSINSLOT {slot}")) == "1");
+
+    assert_eq!(ask(target, "FLUSHALL"), "OK");
+    assert!(say(&mut target.connect(), "cluster getslotmigrations").contains("failed"));
+    assert_eq!(say(&mut client, "get kept{a}"), "1");
+}

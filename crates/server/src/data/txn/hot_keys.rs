@@ -1,0 +1,89 @@
+//! The keys that requests on several shards use most often, by the summary of Misra and Gries.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_keyspace::Slot;
+use quorate_stdx::Mono;
+
+/// Most keys that are counted. A key that has at least one in this many uses is among them.
+const COUNTED: usize = 128;
+/// Most keys of one request that count.
+const KEYS_OF_REQUEST: usize = 32;
+/// Bytes of a name that are kept.
+const NAME_MAX: usize = 100;
+/// The counts are those of the last whole interval.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HotKey {
+    pub slot: Slot,
+    /// The beginning of its name.
+    pub name: Vec<u8>,
+    /// A lower bound.
+    pub requests: u64,
+}
+
+#[derive(Default)]
+pub struct HotKeys {
+    /// By slot and name.
+    counts: BTreeMap<(usize, Vec<u8>), u64>,
+    since: Mono,
+    last: Vec<HotKey>,
+}
+
+impl HotKeys {
+    pub fn count<'k>(&mut self, now: Mono, keys: impl Iterator<Item = &'k [u8]>) {
+        self.turn(now);
+        for key in keys.take(KEYS_OF_REQUEST) {
+            *self.counts.entry((Slot::of(key).index(), key[..key.len().min(NAME_MAX)].to_vec())).or_default() += 1;
+            if self.counts.len() > COUNTED {
+                self.counts.retain(|_, count| {
+                    *count -= 1;
+                    *count > 0
+                });
+            }
+        }
+    }
+
+    /// The keys of the last whole interval, or of the present one if that had none. The hottest comes first.
+    pub fn hottest(&mut self, now: Mono) -> Vec<HotKey> {
+        self.turn(now);
+        if self.last.is_empty() { self.ranking() } else { self.last.clone() }
+    }
+
+    fn turn(&mut self, now: Mono) {
+        let age = now.since(self.since);
+        if age >= INTERVAL {
+            self.last = if age < 2 * INTERVAL { self.ranking() } else { Vec::new() };
+            self.counts.clear();
+            self.since = now;
+        }
+    }
+
+    fn ranking(&self) -> Vec<HotKey> {
+        let hot = |((slot, name), requests): (&(usize, Vec<u8>), &u64)| {
+            Some(HotKey { slot: Slot::new(*slot)?, name: name.clone(), requests: *requests })
+        };
+        let mut keys = Vec::from_iter(self.counts.iter().filter_map(hot));
+        keys.sort_by_key(|key| std::cmp::Reverse(key.requests));
+        keys
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hot_key_stands_out_among_many_cold_ones_until_its_requests_end() {
+        let (mut keys, start) = (HotKeys::default(), Mono(0));
+        for job in 0..10_000 {
+            keys.count(start, [&b"queue"[..], format!("job:{job}").as_bytes()].into_iter());
+        }
+
+        let hottest = keys.hottest(start + INTERVAL);
+        assert!(hottest.len() <= COUNTED && hottest[0].name == b"queue" && hottest[0].requests > 9800, "{hottest:?}");
+        assert_eq!(keys.hottest(start + 2 * INTERVAL), []);
+    }
+}
