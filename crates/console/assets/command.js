@@ -1,6 +1,6 @@
 // The command line. The dashboard runs each command on a connection of its own, and says which ones need a confirmation.
 
-import { by, duration, h, offer } from "./dom.js";
+import { by, duration, h, offer, wholeCluster } from "./dom.js";
 import { close, dialog, end, title } from "./dialog.js";
 import { post } from "./api.js";
 
@@ -30,7 +30,7 @@ export function begin() {
 }
 
 export function draw(state) {
-  offer(by("command-node"), state.nodes.filter((node) => node.state === "up"));
+  offer(by("command-node"), state.nodes.filter((node) => node.state === "up"), wholeCluster(state.nodes));
 }
 
 async function run(line) {
@@ -61,7 +61,7 @@ function confirmed(body, consequence) {
       resolve(true);
       close();
     } }, "Run it");
-    const element = dialog(title(`Run this command on ${body.node}?`), h("pre", { class: "code" }, body.line), h("p", { class: "caution" }, consequence), end("Cancel", run));
+    const element = dialog(title(`Run this command on ${body.node || "the whole cluster"}?`), h("pre", { class: "code" }, body.line), h("p", { class: "caution" }, consequence), end("Cancel", run));
     element.addEventListener("close", () => resolve(false), { once: true });
   });
 }

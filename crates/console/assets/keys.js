@@ -1,6 +1,6 @@
 // The key browser: keys in small pages, and values in pieces.
 
-import { by, bytes, counted, h, isServer, offer, show, span } from "./dom.js";
+import { by, bytes, counted, h, isServer, offer, show, span, wholeCluster } from "./dom.js";
 import { post } from "./api.js";
 
 const TYPES = ["string", "list", "set", "zset", "hash", "stream"];
@@ -33,8 +33,8 @@ export function begin() {
 }
 
 export function draw(state) {
-  offer(by("keys-node"), state.nodes.filter(isServer));
-  if (isLoaded || !by("keys-node").value) return;
+  offer(by("keys-node"), state.nodes.filter(isServer), wholeCluster(state.nodes));
+  if (isLoaded || !by("keys-node").options.length) return;
   isLoaded = true;
   load(true);
 }
@@ -43,7 +43,7 @@ const place = () => ({ node: by("keys-node").value, db: Number(by("keys-db").val
 
 // Fetches the first page of a search, or the next one.
 async function load(isNew) {
-  if (!by("keys-node").value) return;
+  if (!by("keys-node").options.length) return;
   const own = ++search;
   if (isNew) {
     cursor = "0";

@@ -6,7 +6,7 @@ import { get, hasToken, post } from "./api.js";
 // Fetches a list, and shows it or the reason why there is none. Only a request with the token returns keys.
 async function load(subject, fields, draw) {
   const parent = by(`${subject}-list`);
-  const note = by(`${subject}-note`);
+  const note = by(`${subject}-note`) ?? {};
   note.textContent = "loading";
   const answer = hasToken() && subject !== "clients" ? await post(subject, fields) : await get(subject, fields);
   if (!answer) return;
@@ -89,15 +89,38 @@ export const slowlog = {
   },
 };
 
+// The work of the plain ports, and the keys that make requests span shards.
+function loadGateways(state) {
+  return load("gateways", {}, ({ nodes, keys }) => [
+    table("Plain ports", [
+      ["Plain port of", (one) => h("span", { class: "name" }, one.node)],
+      ["Clients", (one) => number(one.clients), "number"],
+      ["Forwarded", (one) => number(one.forwarded), "number"],
+      ["On several shards", (one) => number(one.spanning), "number"],
+      ["Conflicts", (one) => number(one.conflicts), "number optional"],
+      ["Waiting for locks", (one) => number(one.waiting), "number optional"],
+    ], nodes),
+    keys.length ? reveal(state, "The names of keys", () => unlock("gateways", {}, () => loadGateways(state))) : null,
+    keys.length ? table("Keys of requests on several shards", [
+      ["Hottest key on several shards", (one) => h("code", { class: "long" }, one.key ?? "–")],
+      ["Slot", (one) => one.slot, "number"],
+      ["Requests in 10 s", (one) => number(one.requests), "number"],
+    ], keys) : null,
+  ].filter(Boolean));
+}
+
 export const clients = {
   begin() {
     prepare(this, "clients-node", "clients-again");
   },
   draw(state) {
+    this.state = state;
+    by("gateways-list").hidden = !state.nodes.some((node) => node.has_plain_port);
     offer(by("clients-node"), state.nodes.filter((node) => node.state === "up"));
     loadOnce(this, state);
   },
   load() {
+    if (!by("gateways-list").hidden) loadGateways(this.state);
     return load("clients", { node: by("clients-node").value }, ({ clients, count }) => [
       count > clients.length ? empty(`${number(count)} clients are connected. These have the most memory.`) : null,
       table("Clients", [

@@ -88,6 +88,7 @@ fn said(topology: &Topology, node: &Node, facts: &Facts) -> Value {
         "sync_members": facts.sync_members,
         "sync_lagging": facts.sync_lagging,
         "complaints": facts.complaints,
+        "has_plain_port": facts.plain_ports != [0, 0],
         "load": {
             "ops": load.ops,
             "input": load.input,

@@ -54,6 +54,7 @@ pub fn page(said: &Said, format: Format) -> String {
     replicas(info, &mut page);
     commands(info, &mut page);
     errors(info, &mut page);
+    spanning_slots(info, &mut page);
     latencies(info, &mut page);
     if let Some(cluster) = &said.cluster {
         self::cluster(cluster, &mut page);
@@ -201,6 +202,19 @@ fn errors(info: &Info, page: &mut Encoder) {
             family.sample(&[("err", word)], value);
         }
     }
+}
+
+/// The port of the metrics needs no password, so it names slots and no keys.
+fn spanning_slots(info: &Info, page: &mut Encoder) {
+    let mut slots: std::collections::BTreeMap<&str, f64> = std::collections::BTreeMap::new();
+    for (_, value) in named(info, "spanning_key") {
+        if let (Some(slot), Some(requests)) = (part_of(value, "slot"), decimal(part_of(value, "requests"))) {
+            *slots.entry(slot).or_default() += requests;
+        }
+    }
+    let help = "Requests on several shards that have used the hottest keys of this slot, within 10 seconds.";
+    let mut family = page.family("quorate_txn_hot_slot_requests", Kind::Gauge, help);
+    slots.into_iter().for_each(|(slot, requests)| family.sample(&[("slot", slot)], requests));
 }
 
 fn latencies(info: &Info, page: &mut Encoder) {

@@ -128,6 +128,8 @@ pub struct Facts {
     /// The connected replicas.
     pub replicas: Vec<Attached>,
     pub load: Load,
+    /// Its plain port without TLS, and with TLS. 0 means that there is none.
+    pub plain_ports: [u16; 2],
     pub planned: Planned,
     pub totals: Totals,
     /// The work of the last one or two seconds. None in the first second.
@@ -179,6 +181,7 @@ impl Facts {
             offset: info.number(if follows { "slave_repl_offset" } else { "master_repl_offset" }),
             replicas: info.numbered("slave").filter_map(|(_, value)| attached(value)).take(LONGEST_LIST).collect(),
             load: load(&info),
+            plain_ports: ["plain_port", "plain_tls_port"].map(|field| u16::try_from(info.number(field)).unwrap_or(0)),
             planned: planned(&info),
             totals: Totals::read(&info, answers.get(&Question::Durations)),
             recent: None,

@@ -11,6 +11,8 @@ pub(super) struct Known {
     pub(super) is_primary: bool,
     /// The number of connected clients.
     pub(super) clients: u64,
+    /// As in [`Facts::plain_ports`].
+    pub(super) plain_ports: [u16; 2],
 }
 
 #[derive(Debug, Default)]
@@ -22,8 +24,12 @@ pub(super) struct Directory {
 
 impl Directory {
     pub(super) fn of(topology: &Topology, groups: &[Group]) -> Directory {
-        let known =
-            |facts: &Facts| Known { part: facts.part, is_primary: facts.is_primary(), clients: facts.load.clients };
+        let known = |facts: &Facts| Known {
+            part: facts.part,
+            is_primary: facts.is_primary(),
+            clients: facts.load.clients,
+            plain_ports: facts.plain_ports,
+        };
         let servers = |group: &Group| match group {
             Group::Independent { nodes } => Some(nodes.clone()),
             Group::Tree { branches, .. } => branches.first().map(|top| vec![top.address.clone()]),
@@ -33,6 +39,19 @@ impl Directory {
             nodes: topology.live().map(|(node, facts)| (node.address.clone(), known(facts))).collect(),
             lock_servers: groups.iter().filter_map(servers).collect(),
         }
+    }
+
+    /// The address of a plain port, at which the whole deployment looks like one server.
+    ///
+    /// # Errors
+    /// No node that answers has one.
+    pub(super) fn plain_port(&self, uses_tls: bool) -> Result<Address, String> {
+        let open = |(address, known): (&Address, &Known)| {
+            let port = known.plain_ports[usize::from(uses_tls)];
+            (port != 0).then(|| Address { port, ..address.clone() })
+        };
+        let directive = if uses_tls { "plain-tls-port" } else { "plain-port" };
+        self.nodes.iter().find_map(open).ok_or_else(|| format!("no node with a {directive} answers; choose a node"))
     }
 
     /// The node with this address.

@@ -7,8 +7,8 @@
 //! | `GET /api/stream` | each new state, as server-sent events |
 //! | `GET /api/history` | throughput and lag of the last minutes |
 //! | `GET /api/figures?range=1h&node=...` | all figures of a range, of one node or of all together |
-//! | `GET /api/clients?node=...`, `/api/slowlog`, `/api/locks` | answers of nodes, without keys |
-//! | `POST /api/slowlog`, `/api/locks`, `/api/keys`, `/api/value`, `/api/command`, `/api/hotkeys` | answers of nodes |
+//! | `GET /api/clients?node=...`, `/api/slowlog`, `/api/locks`, `/api/gateways` | answers of nodes, without keys |
+//! | `POST /api/slowlog`, `/api/locks`, `/api/keys`, `/api/value`, `/api/command`, `/api/hotkeys`, `/api/gateways` | answers of nodes |
 //! | `POST /api/plan` | `{"action": "failover", "name": ...}`: makes a plan |
 //! | `POST /api/perform` | `{"plan": number}`: carries it out |
 
@@ -47,7 +47,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
                       form-action 'none'; frame-ancestors 'none'";
 
 /// The subjects about which a page may ask nodes without the token.
-const OPEN: [&str; 3] = ["slowlog", "clients", "locks"];
+const OPEN: [&str; 4] = ["slowlog", "clients", "locks", "gateways"];
 
 /// The parts of the dashboard that answer requests.
 pub(super) struct Service {

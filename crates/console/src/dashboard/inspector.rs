@@ -2,7 +2,7 @@
 //!
 //! | subject | without the token | with the token |
 //! | --- | --- | --- |
-//! | `slowlog`, `locks` | without arguments and names of keys | all |
+//! | `slowlog`, `locks`, `gateways` | without arguments and names of keys | all |
 //! | `clients` | all | all |
 //! | `keys`, `value`, `command`, `hotkeys` | refused | all |
 //!
@@ -11,6 +11,7 @@
 mod clients;
 mod command_line;
 mod escaped;
+mod gateways;
 mod hot_keys;
 mod keys;
 mod locks;
@@ -74,6 +75,7 @@ impl Inspector {
         match (subject, is_trusted) {
             ("slowlog", _) => slow_log::answer(self, inquiry).await,
             ("clients", _) => clients::answer(self, inquiry).await,
+            ("gateways", _) => gateways::answer(self, inquiry).await,
             ("locks", _) => locks::answer(self, inquiry).await,
             ("keys", true) => keys::answer(self, inquiry).await,
             ("hotkeys", true) => hot_keys::answer(self, inquiry).await,
@@ -94,12 +96,15 @@ impl Inspector {
         Ok(connection)
     }
 
-    /// Connects to the node that the request names, and selects the database that it names.
+    /// Connects to the node that the request names, and selects the database that it names. An empty name stands for a plain port.
     async fn open(&self, inquiry: Inquiry<'_>) -> Result<(Address, NodeConnection), String> {
-        let (address, known) = inquiry.node()?;
+        let (address, known) = match inquiry.text("node") {
+            Some("") => (inquiry.directory.plain_port(self.connect_options.tls.is_some())?, None),
+            _ => inquiry.node().map(|(address, known)| (address, Some(known)))?,
+        };
         let mut connection = self.connect(&address).await?;
         let mut requests = Vec::new();
-        if known.part == Part::ClusterNode && !known.is_primary {
+        if known.is_some_and(|known| known.part == Part::ClusterNode && !known.is_primary) {
             // Otherwise a replica sends readers to its primary.
             requests.push(words([b"READONLY"]));
         }

@@ -111,6 +111,38 @@ fn the_slow_log_finds_hot_keys_for_a_user_with_the_token() {
 }
 
 #[test]
+fn with_a_plain_port_the_views_show_the_whole_cluster_and_its_spanning_keys() {
+    let Some(browser) = Browser::start(1280, 900) else { return };
+    let nodes = quorate_interop::plain::Nodes::cluster(3, 0, &[]);
+    let dashboard = Dashboard::watch(&[nodes.node(0).address()], &["--actions"]);
+    let mut client = nodes.connect(1);
+    await_that("the dashboard counts the slot, and hides the key", || {
+        assert_eq!(client.ask("MSET first{a} 1 second{b} 2 third{c} 3"), "OK");
+        let Some(answer) = dashboard.json("/api/gateways") else { return false };
+        assert!(!answer.to_string().contains("first"), "{answer}");
+        answer["keys"].as_array().is_some_and(|keys| keys.iter().any(|key| key["slot"] == slot(b"a")))
+    });
+    let text = |id: &str| format!("document.querySelector('#{id}').textContent");
+
+    open_view(&browser, &dashboard, "keys");
+    enter_token(&browser);
+    browser
+        .await_that(&format!("return ['first', 'second', 'third'].every((key) => {}.includes(key))", text("key-list")));
+    browser.run("location.hash = 'command'");
+    browser.await_that("return document.querySelector('#command-node').options.length");
+    browser.run("const line = document.querySelector('#command-text'); line.value = 'EXISTS first{a} second{b}'; line.form.requestSubmit()");
+    browser.await_that(&format!("return {}.includes('(integer) 2')", text("replies")));
+    await_that("the page shows the key", || {
+        client.ask("MGET first{a} second{b}");
+        browser.run("location.hash = 'clients'; document.querySelector('#clients-again').click()");
+        browser.run(&format!("return {}.includes('first{{a}}')", text("gateways-list"))) == true
+    });
+    browser.save_screenshot(&picture("gateways.png"));
+    expect_no_barriers(&browser);
+    assert_eq!(browser.console_errors(), Vec::<String>::new());
+}
+
+#[test]
 fn a_request_leads_the_dashboard_to_no_foreign_address() {
     let server = Server::start(&[]);
     let dashboard = Dashboard::watch(&[server.address()], &["--actions"]);
