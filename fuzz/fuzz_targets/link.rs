@@ -1,0 +1,39 @@
+//! Tests the decoders between the nodes of a plain port: frames, their messages, and the requests and records of transactions.
+
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+use quorate_route::{Inbox, Message};
+use quorate_txn::codec::Wire;
+use quorate_txn::{Record, Request, Response};
+
+fn is_written_as_read<T: Wire>(input: &[u8]) {
+    if let Some(value) = T::decode(input) {
+        assert_eq!(value.encode(), input);
+    }
+}
+
+fuzz_target!(|input: &[u8]| {
+    is_written_as_read::<Request>(input);
+    is_written_as_read::<Response>(input);
+    is_written_as_read::<Record>(input);
+
+    if let Ok(message) = Message::decode(input) {
+        let mut again = Vec::new();
+        message.encode(&mut again);
+        assert_eq!(Message::decode(&again), Ok(message));
+    }
+
+    let messages = |size: usize| {
+        let (mut inbox, mut found) = (Inbox::default(), Vec::new());
+        let _ = input.chunks(size).try_for_each(|piece| {
+            inbox.bytes.extend_from_slice(piece);
+            inbox.drain(|stream, message| {
+                found.push((stream, message.to_vec()));
+                Ok(())
+            })
+        });
+        found
+    };
+    assert_eq!(messages(1), messages(usize::MAX), "the messages don't depend on the pieces");
+});
