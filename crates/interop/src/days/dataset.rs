@@ -43,6 +43,20 @@ fn item(tag: usize, name: &str, count: usize, call: &str, read: &str) -> Item {
     Item { write: vec!["EVAL".to_owned(), script, "1".to_owned(), key.clone()], read: read.collect(), key }
 }
 
+/// SELECT holds only within its script, so the connection stays in database 0.
+fn in_other_database(tag: usize) -> Item {
+    let key = key(tag, "elsewhere");
+    let script = |call: &str| {
+        vec![
+            "EVAL".to_owned(),
+            format!("redis.call('SELECT', 3) return redis.call({call})"),
+            "1".to_owned(),
+            key.clone(),
+        ]
+    };
+    Item { write: script("'SET', KEYS[1], KEYS[1]"), read: script("'GET', KEYS[1]"), key }
+}
+
 pub(super) fn items(model: &Model) -> Vec<Item> {
     let each_tag =
         |name, count, call: &str, read: &str| (0..TAGS.len()).map(|tag| item(tag, name, count, call, read)).collect();
@@ -70,6 +84,7 @@ pub(super) fn items(model: &Model) -> Vec<Item> {
             ],
             Setting::BusyList => vec![item(0, "busy", 3000, "'RPUSH', K, string.rep('x', 300) .. i", "LLEN K")],
             Setting::Scans => vec![item(0, "scanned", SCANNED, "'SADD', K, 'm' .. i", "SCARD K")],
+            Setting::Databases => (0..TAGS.len()).map(in_other_database).collect(),
             _ => continue,
         });
     }

@@ -79,6 +79,8 @@ pub enum Setting {
     Subscribers,
     /// Each server has a plain port, and a client writes and reads through that of a replica.
     PlainClient,
+    /// Some keys are in database 3. A cluster has `cluster-databases`.
+    Databases,
 }
 
 /// What the operator does, or what happens to the deployment.

@@ -138,6 +138,10 @@ impl Model {
             (is_foreign && topology.forms_itself(), "cluster-join is a directive that Redis and Valkey lack"),
             (is_foreign && self.has(VotingReplicas), "replicas don't vote beside Redis and Valkey"),
             (self.has(PlainClient) && !self.has_only_this_build(), "the plain port needs this build on all servers"),
+            (
+                self.has(Databases) && topology.is_cluster() && !self.has_only_this_build(),
+                "the last release and Redis have one database in a cluster",
+            ),
             (topology == Topology::Witness && !self.has(Durable), "a witness serves durable writes"),
             (self.has(VotingReplicas) && !topology.is_cluster(), "only a cluster has voting replicas"),
             (self.has(SentinelPassword) && topology.discovery() != Discovery::Sentinels, "there are no Sentinels"),
