@@ -47,6 +47,9 @@ pub(crate) struct Options {
     /// Run only the cluster tests, which are not in the default because they take long
     #[arg(long, conflicts_with_all = ["files", "quick"])]
     cluster: bool,
+    /// Run the tests of commands as against an external server: through the plain port of three shards
+    #[arg(long, conflicts_with_all = ["files", "quick", "cluster", "write_docs"])]
+    plain: bool,
     /// Record the tests that passed as the new baseline of the files that ran
     #[arg(long, requires = "real")]
     record: bool,
@@ -76,6 +79,7 @@ impl Options {
             real: false,
             quick: true,
             cluster: false,
+            plain: false,
             record: false,
             write_docs: false,
             json: None,
@@ -127,6 +131,7 @@ fn measure(options: &Options) -> Result<Tally> {
     let files = match (options.quick, options.cluster) {
         (true, _) => expected.quick.clone(),
         (_, true) => files::of_cluster(),
+        _ if options.plain => files::external(),
         _ => files::choose(&options.files, &tree)?,
     };
     let exemptions = record::exemptions(&baseline)?;
@@ -224,7 +229,7 @@ fn run_files(
 fn judge(file: &str, run: &Run, baseline: &Baseline, exemptions: &[Exemption], server: &Server) -> Row {
     let expected = baseline.get(file).map(Vec::as_slice).unwrap_or_default();
     // Exemptions only concern our server: Redis passes all of these tests.
-    let applies = |group: &&Exemption| group.file == file && matches!(server, Server::Ours(_));
+    let applies = |group: &&Exemption| group.file == files::in_suite(file) && matches!(server, Server::Ours(_));
     let exempt: Vec<&Exemption> = exemptions.iter().filter(applies).collect();
     let score = score::score(&run.transcript, expected, &exempt);
     Row { file: file.to_owned(), seconds: run.took.as_secs_f64(), score }

@@ -15,6 +15,9 @@ pub(crate) struct Options {
     /// Seed of all random numbers
     #[arg(long, default_value_t = 1)]
     seed: u64,
+    /// Compare the plain port of three shards with one server of Quorate instead
+    #[arg(long)]
+    plain: bool,
 }
 
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
@@ -22,6 +25,7 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     ensure!(built.context("can't build the server")?.success(), "the build of the server failed");
     let mut compare = interop::tool("differential");
     compare.args(["--replies", &options.replies.to_string(), "--seed", &options.seed.to_string()]);
+    compare.args(options.plain.then_some("--plain"));
     if std::env::var_os("QUORATE_BINARY").is_none() {
         compare.env("QUORATE_BINARY", workspace::built(&workspace::metadata()?)?.join("debug/quorate"));
     }

@@ -22,6 +22,7 @@ mod requests;
 mod syntax;
 mod values;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_client::{Client, Reply};
@@ -30,6 +31,7 @@ use self::comparison::Rule;
 use self::grammar::Grammar;
 use self::requests::{Request, Requests};
 use crate::peers::Newer;
+use crate::plain::Nodes;
 use crate::server::Server;
 
 pub use self::lacking::lacking;
@@ -45,6 +47,8 @@ pub enum Source {
     Cases,
     /// The commands and options for data that this reference has and the other one lacks.
     Only(Newer),
+    /// As `Syntax`, but the references are two standalone servers of Quorate. They are compared with the plain port of a cluster.
+    Plain,
 }
 
 /// Options of all servers for requests from the syntax. The limit for strings keeps large offsets from taking much memory. With
@@ -74,6 +78,10 @@ pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
         Source::Syntax | Source::Cases => {
             (syntax::common(&mut valkey.connect(), &mut redis.connect()), [valkey, redis, ours])
         }
+        Source::Plain => (
+            syntax::common(&mut valkey.connect(), &mut redis.connect()),
+            [Server::start(options), Server::start(options), ours],
+        ),
         Source::Only(version) => {
             let (own, other) = if version == Newer::Valkey9 { (valkey, redis) } else { (redis, valkey) };
             let syntaxes = syntax::of_data(&mut own.connect(), &mut other.connect(), &mut ours.connect());
@@ -81,13 +89,17 @@ pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
         }
     };
     let mut requests = Requests::new(seed, syntaxes);
-    let mut report = Report::default();
+    let mut report = Report { is_of_plain_port: source == Source::Plain, ..Report::default() };
+    let mut addresses = servers.each_ref().map(Server::address);
+    let cluster =
+        (source == Source::Plain).then(|| Nodes::cluster(3, 0, &[options, &["--cluster-databases", "4"]].concat()));
+    cluster.iter().for_each(|cluster| addresses[2].set_port(cluster.plain_ports[0]));
     let mut grammar = (source == Source::Cases).then(|| Grammar::new(seed));
     let names = grammar.iter().flat_map(|grammar| &grammar.lines).filter_map(|line| line.split(' ').next());
     report.unreached = names.map(str::to_owned).collect();
     while report.replies < replies {
         // Each session chooses the version of the protocol anew. Values grow beyond their compact encodings only in a long one.
-        let mut session = Session::begin(&servers, requests.begin());
+        let mut session = Session::begin(addresses, requests.begin());
         session.ignores_wording = source == Source::Only(Newer::Valkey9);
         let last = replies.min(report.replies + if grammar.is_some() { 5000 } else { 300 });
         while report.replies < last {
@@ -119,9 +131,9 @@ struct Session {
 }
 
 impl Session {
-    fn begin(servers: &[Server; 3], protocol: &str) -> Session {
-        let clients = servers.each_ref().map(|server| {
-            let mut client = Client::connect(server.address(), TIMEOUT).expect("the server accepts connections");
+    fn begin(servers: [SocketAddr; 3], protocol: &str) -> Session {
+        let clients = servers.map(|server| {
+            let mut client = Client::connect(server, TIMEOUT).expect("the server accepts connections");
             CLEAN.iter().for_each(|words| expect_success(&mut client, words));
             expect_success(&mut client, &["HELLO", protocol]);
             client

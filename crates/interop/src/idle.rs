@@ -93,7 +93,7 @@ fn form(make: Make, count: usize) -> Option<Vec<Server>> {
 }
 
 /// CPU time of all threads of a process.
-fn cpu(pid: u32) -> Duration {
+pub fn cpu(pid: u32) -> Duration {
     let mut nanos = 0;
     for task in fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
         let text = fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();

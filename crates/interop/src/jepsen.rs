@@ -3,7 +3,8 @@
 //!
 //! Each server has a host of its own, which is a network namespace (`faults/deployment.rs`).
 //! `operator.rs` promotes servers where no Sentinel does. `workload.rs` has the clients,
-//! which reach the primary through `link.rs`. `nemesis.rs` causes the faults. `history.rs` stores the results of all
+//! which reach the primary through `link.rs`, and move units between accounts in `transfer.rs`.
+//! `nemesis.rs` causes the faults. `history.rs` stores the results of all
 //! requests. `serializable.rs` and `second_opinion.rs` judge them, and know nothing about the servers.
 //! docs/jepsen.md is the manual.
 
@@ -13,6 +14,7 @@ mod nemesis;
 mod operator;
 mod second_opinion;
 mod serializable;
+mod transfer;
 mod workload;
 
 use std::fmt;
@@ -23,6 +25,7 @@ use quorate_stdx::Rng;
 
 pub use nemesis::Fault;
 pub use serializable::{Anomaly, Report};
+pub use transfer::Mistake;
 
 use self::history::{Outcome, Step};
 use self::operator::Operator;
@@ -50,6 +53,8 @@ pub struct Plan {
     pub has_disks: bool,
     /// Whether clients use the plain ports of a cluster, with transactions over all shards.
     pub spans: bool,
+    /// A mistake of the clients, which shows that the checks can fail.
+    pub planted: Option<Mistake>,
     /// Whether the folder with configuration files and logs remains.
     pub keeps_folder: bool,
 }
@@ -59,6 +64,7 @@ pub struct Plan {
 pub struct Run {
     /// Transactions that took effect, that did not, and that have an unknown outcome.
     pub counts: [usize; 3],
+    pub audits: transfer::Audits,
     /// A line for each fault.
     pub faults: Vec<String>,
     pub report: Report,
@@ -74,7 +80,7 @@ pub struct Run {
 
 impl Run {
     pub fn is_good(&self) -> bool {
-        self.report.is_clean() && self.second_opinion.is_empty() && self.trouble.is_none()
+        self.report.is_clean() && self.second_opinion.is_empty() && self.audits.wrong == 0 && self.trouble.is_none()
     }
 
     /// Explains the anomalies, and lists the faults.
@@ -95,6 +101,9 @@ impl fmt::Display for Run {
             true => f.write_str("; adya: valid")?,
             false => write!(f, "; adya: {}", self.second_opinion.join(", "))?,
         }
+        if self.audits.count > 0 {
+            write!(f, "; {}", self.audits)?;
+        }
         f.write_str(if self.trouble.is_some() { "; NOT RECOVERED" } else { "" })
     }
 }
@@ -113,6 +122,9 @@ pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
     if plan.spans && (plan.topology != Topology::Cluster || plan.server.is_some()) {
         return Err("--plain needs --topology cluster, and a server of Quorate".to_owned());
     }
+    if plan.planted.is_some() && !plan.spans {
+        return Err("--plant needs --plain".to_owned());
+    }
     let mut rng = Rng::new(seed);
     let mut deployment = Deployment::start(layout(plan))?;
     let operator =
@@ -121,7 +133,7 @@ pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
     let clients = Clients::start(&deployment, plan, rng.next_u64());
     let mut faults = Vec::new();
     let played = nemesis::play(&mut deployment, operator.as_ref(), &plan.faults, plan.length, &mut rng, &mut faults);
-    let (history, read) = clients.finish(&deployment);
+    let (history, audits, read) = clients.finish(&deployment);
     let file = file(&format!("{}-{seed}.json", plan.topology.name()))?;
     history::write(&history, &file).map_err(|error| format!("{}: {error}", file.display()))?;
     let count = |outcome| history.iter().filter(|one| one.outcome == outcome).count();
@@ -137,6 +149,7 @@ pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
     let stored = std::fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
     Ok(Run {
         counts: [Outcome::Ok, Outcome::Fail, Outcome::Info].map(count),
+        audits,
         faults,
         report: serializable::check(&history),
         second_opinion: second_opinion::anomalies(&stored)?,

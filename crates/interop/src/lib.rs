@@ -26,6 +26,7 @@ pub mod jepsen;
 pub mod jobs;
 pub mod joined;
 pub mod kubernetes;
+pub mod libraries;
 pub mod local;
 pub mod peers;
 pub mod plain;

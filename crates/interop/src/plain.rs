@@ -15,17 +15,22 @@ pub struct Nodes {
     /// `None` if the node was killed.
     servers: Vec<Option<Server>>,
     pub plain_ports: Vec<u16>,
+    /// The options of each node of a cluster.
+    options: Vec<Vec<String>>,
+}
+
+fn with_plain_port(port: u16, options: &[&str]) -> Vec<String> {
+    // No slow machine makes a request give up.
+    let own = ["--plain-port", &port.to_string(), "--plain-wait-limit", "50000", "--repl-diskless-sync-delay", "0"];
+    own.iter().chain(options).map(|word| (*word).to_owned()).collect()
+}
+
+fn borrowed(words: &[String]) -> Vec<&str> {
+    words.iter().map(String::as_str).collect()
 }
 
 fn start(port: u16, options: &[&str]) -> Server {
-    // No slow machine makes a request give up.
-    Server::start(
-        &[
-            &["--plain-port", &port.to_string(), "--plain-wait-limit", "50000", "--repl-diskless-sync-delay", "0"],
-            options,
-        ]
-        .concat(),
-    )
+    Server::start(&borrowed(&with_plain_port(port, options)))
 }
 
 impl Nodes {
@@ -37,7 +42,7 @@ impl Nodes {
         for port in &plain_ports[1..] {
             servers.push(start(*port, &[options, &["--replicaof", "localhost", &primary]].concat()));
         }
-        let nodes = Nodes { servers: servers.into_iter().map(Some).collect(), plain_ports };
+        let nodes = Nodes { servers: servers.into_iter().map(Some).collect(), plain_ports, options: Vec::new() };
 
         await_that("the replicas follow", || {
             ask(nodes.node(0), "INFO replication").matches("state=online").count() == replicas
@@ -51,10 +56,20 @@ impl Nodes {
         let node = |port: &u16| {
             let bus = free_port();
             let own = ["--cluster-enabled", "yes", "--cluster-port", &bus.to_string(), "--cluster-databases", "16"];
-            (start(*port, &[&own, options].concat()), bus)
+            let options = with_plain_port(*port, &[&own, options].concat());
+            ((Server::start(&borrowed(&options)), bus), options)
         };
-        let servers = join(plain_ports.iter().map(node).collect(), &shares(primaries));
-        Nodes { servers: servers.into_iter().map(Some).collect(), plain_ports }
+        let (started, options) = plain_ports.iter().map(node).unzip();
+        Nodes { servers: join(started, &shares(primaries)).into_iter().map(Some).collect(), plain_ports, options }
+    }
+
+    /// Kills a node of a cluster, and starts it with its files.
+    ///
+    /// # Panics
+    /// If the node was killed for good.
+    pub fn restart(&mut self, index: usize) {
+        let server = self.servers[index].as_mut().expect("the process runs");
+        server.kill_and_start(&[crate::binary(), "server".into()], &borrowed(&self.options[index]));
     }
 
     /// # Panics

@@ -1,25 +1,42 @@
 // Runs jobs of a Node.js library, with its ordinary settings for one server.
-// Usage: plain_libraries.js LIBRARY PRODUCER_PORT WORKER_PORT [JOBS]
+// The arguments and the environment are those of plain_libraries.py.
 
 const assert = require("node:assert");
 const { once } = require("node:events");
+const fs = require("node:fs");
 const http = require("node:http");
+const { setTimeout: pause } = require("node:timers/promises");
 
 const [library, ...numbers] = process.argv.slice(2);
-const [producer, worker, jobs = 20] = numbers.map(Number);
-const all = Array.from({ length: jobs }, (_, number) => number);
+const [producer, worker, jobs] = numbers.map(Number);
+const expectsFaults = Boolean(process.env.EXPECTS_FAULTS);
 const at = (port) => ({ host: "127.0.0.1", port });
+
+// Calls `round` with the numbers of each round's jobs, and prints the time that it took.
+async function rounds(round) {
+  for (let first = 0; first === 0 || !fs.existsSync(process.env.STOP_FILE); first += jobs) {
+    // BullMQ takes a job from a worker that has lost a reply only after a minute.
+    const limit = setTimeout(() => assert.fail("the jobs take too long"), expectsFaults ? 100_000 : 50_000);
+    const began = performance.now();
+    await round(Array.from({ length: jobs }, (_, number) => first + number));
+    console.log("round", (performance.now() - began) / 1000);
+    clearTimeout(limit);
+  }
+}
 
 async function bullmq() {
   const { Queue, QueueEvents, Worker } = require("bullmq");
   const queue = new Queue("squares", { connection: at(producer) });
   const events = new QueueEvents("squares", { connection: at(producer), lastEventId: "0" });
   const squarer = new Worker("squares", async (job) => job.data.number ** 2, { connection: at(worker), concurrency: 2 });
+  for (const part of expectsFaults ? [queue, events, squarer] : []) part.on("error", (error) => console.error(error.message));
   await Promise.all([events.waitUntilReady(), squarer.waitUntilReady()]);
-  const added = await Promise.all(all.map((number) => queue.add("square", { number }, { delay: number % 2 })));
-  const results = await Promise.all(added.map((job) => job.waitUntilFinished(events)));
-  assert.deepStrictEqual(results, all.map((number) => number ** 2));
-  assert.strictEqual((await queue.getWorkers()).length, 1);
+  await rounds(async (all) => {
+    const added = await Promise.all(all.map((number) => queue.add("square", { number }, { delay: number % 2 })));
+    const results = await Promise.all(added.map((job) => job.waitUntilFinished(events)));
+    assert.deepStrictEqual(results, all.map((number) => number ** 2));
+  });
+  assert(expectsFaults || (await queue.getWorkers()).length === 1);
 }
 
 async function rateLimiter() {
@@ -27,10 +44,13 @@ async function rateLimiter() {
   const { RateLimiterRedis, RateLimiterRes } = require("rate-limiter-flexible");
   const limiter = (port) => new RateLimiterRedis({ storeClient: new Redis(at(port)), points: 3, duration: 3600 });
   const limiters = [limiter(producer), limiter(worker)];
-  const tries = all.flatMap((user) => [0, 1, 0, 1, 0].map((which) => limiters[which].consume(`user${user}`)));
-  const refused = (await Promise.allSettled(tries)).filter((outcome) => outcome.status === "rejected");
-  assert(refused.every((outcome) => outcome.reason instanceof RateLimiterRes));
-  assert.strictEqual(refused.length, 2 * jobs);
+  await rounds(async (all) => {
+    const tries = all.flatMap((user) => [0, 1, 0, 1, 0].map((which) => limiters[which].consume(`user${user}`)));
+    const refused = (await Promise.allSettled(tries)).filter((outcome) => outcome.status === "rejected");
+    assert.deepStrictEqual(refused.filter((outcome) => !(outcome.reason instanceof RateLimiterRes)), []);
+    // ioredis sends a command again whose connection has broken, so a try may count twice.
+    assert(expectsFaults ? refused.length >= 2 * jobs : refused.length === 2 * jobs, `${refused.length} refused`);
+  });
 }
 
 async function socketIo() {
@@ -47,14 +67,20 @@ async function socketIo() {
   const [[near], [, far]] = await Promise.all([start(producer), start(worker)]);
   const client = io(`ws://127.0.0.1:${far}`, { transports: ["websocket"] });
   await once(client, "connect");
-  const heard = [];
-  const done = new Promise((resolve) => client.on("news", (number) => heard.push(number) === jobs && resolve()));
-  all.forEach((number) => near.emit("news", number));
-  await done;
-  assert.deepStrictEqual(heard, all);
+  let heard = [];
+  client.on("news", (number) => heard.push(number));
+  await rounds(async (all) => {
+    heard = [];
+    const missing = () => all.filter((number) => !heard.includes(number));
+    for (let turn = 0; missing().length; turn++) {
+      // A failover can lose messages, so their sender repeats them after a second.
+      if (turn === 0 || (expectsFaults && turn % 100 === 0)) missing().forEach((number) => near.emit("news", number));
+      await pause(10);
+    }
+    if (!expectsFaults) assert.deepStrictEqual(heard, all);
+  });
   // The adapter waits for as many servers as PUBSUB NUMSUB counts.
   assert.strictEqual((await near.fetchSockets()).length, 1);
 }
 
-setTimeout(() => assert.fail("the jobs take too long"), 50000);
 ({ bullmq, "rate-limiter-flexible": rateLimiter, "socket.io": socketIo })[library]().then(() => process.exit());

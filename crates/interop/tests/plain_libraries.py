@@ -1,11 +1,14 @@
 """Runs jobs of a Python library, with its ordinary settings for one server.
 
-Usage: plain_libraries.py LIBRARY PRODUCER_PORT WORKER_PORT [JOBS]
+Usage: plain_libraries.py LIBRARY PRODUCER_PORT WORKER_PORT JOBS
+
+It makes rounds of JOBS jobs until STOP_FILE exists. With EXPECTS_FAULTS, it repeats calls whose connection has broken.
 
 The workers are processes of the library's own program. They import this file, and find their port in the environment.
 """
 
 import contextlib
+import itertools
 import os
 import signal
 import subprocess
@@ -18,15 +21,27 @@ if __name__ == "__main__":
     os.environ.update(LIBRARY=sys.argv[1], PLAIN_PORT=sys.argv[2])
     import plain_libraries
 
-    getattr(plain_libraries, "run_" + sys.argv[1])(sys.argv[3], int(sys.argv[4]) if len(sys.argv) > 4 else 20)
+    getattr(plain_libraries, "run_" + sys.argv[1])(sys.argv[3], int(sys.argv[4]))
     sys.exit()
 
 LIBRARY, PORT = os.environ["LIBRARY"], int(os.environ["PLAIN_PORT"])
 URL = f"redis://127.0.0.1:{PORT}/0"
+EXPECTS_FAULTS = bool(os.environ["EXPECTS_FAULTS"])
+RECORD = redis.Redis(port=PORT)
+
+
+def patiently(call, *arguments):
+    deadline = time.monotonic() + 50
+    while True:
+        try:
+            return call(*arguments)
+        except (redis.ConnectionError, redis.TimeoutError):
+            if not EXPECTS_FAULTS or time.monotonic() > deadline:
+                raise
 
 
 def square(number):
-    redis.Redis(port=PORT).sadd("done:" + LIBRARY, number)
+    patiently(RECORD.sadd, "done", number)
     return number * number
 
 
@@ -55,7 +70,7 @@ elif LIBRARY == "huey":
 def worker(port, *words):
     here = os.path.dirname(os.path.abspath(__file__))
     environment = dict(os.environ, PLAIN_PORT=port, PYTHONPATH=here, PYTHONDONTWRITEBYTECODE="1")
-    process = subprocess.Popen([sys.executable, "-m", *words], env=environment, start_new_session=True)
+    process = subprocess.Popen([sys.executable, "-m", *words], env=environment, stdout=sys.stderr, start_new_session=True)
     try:
         yield
     finally:
@@ -65,19 +80,33 @@ def worker(port, *words):
 
 def await_that(what, holds):
     deadline = time.monotonic() + 50
-    while not holds():
+    while not patiently(holds):
         assert time.monotonic() < deadline, f"waited in vain until {what}"
         time.sleep(0.02)
 
 
-def squares(jobs):
-    return [number * number for number in range(jobs)]
+def rounds(jobs):
+    """Yields the numbers of each round's jobs, and prints the time that it took."""
+    for first in itertools.count(0, jobs):
+        began = time.monotonic()
+        yield range(first, first + jobs)
+        print("round", time.monotonic() - began, flush=True)
+        if os.path.exists(os.environ["STOP_FILE"]):
+            return
+
+
+def run_queue(jobs, enqueue, result_of=None):
+    for numbers in rounds(jobs):
+        queued = [patiently(enqueue, number) for number in numbers]
+        await_that("all jobs are done", lambda numbers=numbers: RECORD.scard("done") == numbers.stop)
+        for number, job in zip(numbers, queued if result_of else [], strict=False):
+            await_that(f"job {number} has its result", lambda job=job, number=number: result_of(job) == number * number)
 
 
 def run_celery(port, jobs):
     with worker(port, "celery", "-A", "plain_libraries.app", "worker", "--concurrency", "2"):
-        results = [task.delay(number) for number in range(jobs)]
-        assert [result.get(timeout=50) for result in results] == squares(jobs)
+        # get() waits for a message, which a failover can lose.
+        run_queue(jobs, task.delay, lambda job: job.result if EXPECTS_FAULTS else job.get(timeout=50))
 
 
 def run_rq(port, jobs):
@@ -85,22 +114,18 @@ def run_rq(port, jobs):
 
     queue = rq.Queue(connection=redis.Redis(port=PORT))
     with worker(port, "rq.cli", "worker", "--url", f"redis://127.0.0.1:{port}/0"):
-        queued = [queue.enqueue(square, number) for number in range(jobs)]
-        await_that("all jobs are finished", lambda: all(job.get_status() == "finished" for job in queued))
-        assert [job.return_value() for job in queued] == squares(jobs)
+        run_queue(jobs, lambda number: queue.enqueue(square, number), lambda job: job.return_value())
 
 
 def run_dramatiq(port, jobs):
     with worker(port, "dramatiq", "plain_libraries", "--processes", "1", "--threads", "2"):
-        for number in range(jobs):
-            task.send(number)
-        await_that("all jobs are done", lambda: redis.Redis(port=PORT).scard("done:dramatiq") == jobs)
+        run_queue(jobs, task.send)
 
 
 def run_huey(port, jobs):
     with worker(port, "huey.bin.huey_consumer", "plain_libraries.app", "--workers", "2"):
-        results = [task(number) for number in range(jobs)]
-        assert [result.get(blocking=True, timeout=50) for result in results] == squares(jobs)
+        # The worker doesn't store a result again if its connection breaks.
+        run_queue(jobs, task, None if EXPECTS_FAULTS else lambda job: job.get(preserve=True))
 
 
 def run_django_redis(port, jobs):
@@ -112,22 +137,34 @@ def run_django_redis(port, jobs):
 
     settings.configure(CACHES={"default": at(PORT), "other": at(port)})
     one, other = caches["default"], caches["other"]
-    values = {f"page:{number}": number for number in range(jobs)}
-    one.set_many(values, timeout=600)
-    assert other.get_many(values) == values and other.incr("page:1") == 2 and other.ttl("page:1") > 0
-    assert sorted(other.iter_keys("page:*")) == sorted(other.keys("page:*")) == sorted(values)
-    with one.lock("lock"):
-        assert not other.lock("lock").acquire(blocking=False)
-    assert other.delete_pattern("page:1*") > 0 and one.get("page:1") is None
-    other.clear()
-    assert one.get_many(values) == {}
+
+    def use_cache():
+        values = {f"page:{number}": number for number in range(jobs)}
+        other.clear()
+        assert one.get_many(values) == {}
+        one.set_many(values, timeout=600)
+        assert other.get_many(values) == values and other.incr("page:1") == 2 and other.ttl("page:1") > 0
+        assert set(other.iter_keys("page:*")) == set(other.keys("page:*")) == set(values)
+        with one.lock("lock"):
+            assert not other.lock("lock").acquire(blocking=False)
+        assert other.delete_pattern("page:1*") > 0 and one.get("page:1") is None
+
+    for _ in rounds(jobs):
+        patiently(use_cache)
 
 
 def run_limits(port, jobs):
     import limits
 
     storages = [limits.storage.storage_from_string(url) for url in (URL, f"redis://127.0.0.1:{port}/0")]
-    for strategy in limits.strategies.STRATEGIES.values():
+    users = itertools.count()
+
+    def exhaust(strategy):
         limit, limiters = limits.RateLimitItemPerYear(jobs // 2), [strategy(storage) for storage in storages]
-        allowed = [limiters[number % 2].hit(limit, strategy.__name__) for number in range(jobs)]
+        user = str(next(users))
+        allowed = [limiters[number % 2].hit(limit, user) for number in range(jobs)]
         assert allowed.count(True) == jobs // 2, (strategy, allowed)
+
+    for _ in rounds(jobs):
+        for strategy in limits.strategies.STRATEGIES.values():
+            patiently(exhaust, strategy)

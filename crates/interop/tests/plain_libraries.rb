@@ -1,27 +1,45 @@
 # Runs jobs of Sidekiq, with its ordinary settings for one server. The worker loads this file too.
-# Usage: plain_libraries.rb PRODUCER_PORT WORKER_PORT [JOBS]
+# The arguments and the environment are those of plain_libraries.py.
 
 require "sidekiq"
+
+def patiently
+  deadline = Time.now + 50
+  begin
+    yield
+  rescue Redis::BaseError
+    raise if ENV["EXPECTS_FAULTS"].empty? || Time.now > deadline
+    retry
+  end
+end
 
 class Square
   include Sidekiq::Worker
 
   def perform(number)
-    Sidekiq.redis { |redis| redis.hset("done:sidekiq", number, number * number) }
+    patiently { Sidekiq.redis { |redis| redis.hset("done", number, number * number) } }
   end
 end
 
 if $PROGRAM_NAME == __FILE__
   url = ->(port) { "redis://127.0.0.1:#{port}/0" }
-  jobs = Integer(ARGV[2] || 20)
-  ENV["REDIS_URL"] = url.(ARGV[0])
-  worker = spawn({ "REDIS_URL" => url.(ARGV[1]) }, "sidekiq", "-r", File.expand_path(__FILE__), "-c", "2", "-q", "high", "-q", "default")
+  jobs = Integer(ARGV[3])
+  ENV["REDIS_URL"] = url.(ARGV[1])
+  options = ["-r", File.expand_path(__FILE__), "-c", "2", "-q", "high", "-q", "default"]
+  worker = spawn({ "REDIS_URL" => url.(ARGV[2]) }, "sidekiq", *options, out: :err)
+  $stdout.sync = true
   begin
-    jobs.times { |number| Square.set(queue: number.even? ? "high" : "default").perform_async(number) }
-    deadline = Time.now + 50
-    until Sidekiq.redis { |redis| redis.hlen("done:sidekiq") } == jobs
-      abort "the jobs take too long" if Time.now > deadline
-      sleep 0.02
+    0.step(by: jobs) do |first|
+      began = Time.now
+      (first...first + jobs).each do |number|
+        patiently { Square.set(queue: number.even? ? "high" : "default").perform_async(number) }
+      end
+      until patiently { Sidekiq.redis { |redis| redis.hlen("done") } } == first + jobs
+        abort "the jobs take too long" if Time.now > began + 50
+        sleep 0.02
+      end
+      puts "round #{Time.now - began}"
+      break if File.exist?(ENV["STOP_FILE"])
     end
   ensure
     Process.kill("KILL", worker)

@@ -142,6 +142,22 @@ const CLUSTER: &[&str] = &[
     "cluster/tests/29-slot-migration-response",
 ];
 
+/// A name with this prefix stands for the run of a file against an external server.
+const EXTERNAL: &str = "external/";
+
+/// The files for `--plain`.
+pub(super) fn external() -> Vec<String> {
+    let subjects = ["keyspace", "multi", "scripting", "functions", "expire", "scan", "sort", "pubsub"];
+    let is_wanted = |name: &str| name.starts_with("type/") || subjects.contains(&name);
+    let wanted = DEFAULT.iter().filter(|file| file.strip_prefix("unit/").is_some_and(is_wanted));
+    wanted.map(|file| format!("{EXTERNAL}{file}")).collect()
+}
+
+/// The suite's own name of a file.
+pub(super) fn in_suite(file: &str) -> &str {
+    file.strip_prefix(EXTERNAL).unwrap_or(file)
+}
+
 /// The files for `--cluster`.
 pub(super) fn of_cluster() -> Vec<String> {
     CLUSTER.iter().map(|&file| file.to_owned()).collect()
@@ -169,7 +185,7 @@ pub(super) fn choose(wanted: &[String], tree: &Path) -> Result<Vec<String>> {
 }
 
 fn exists(file: &str, tree: &Path) -> bool {
-    tree.join("tests").join(format!("{file}.tcl")).is_file()
+    tree.join("tests").join(format!("{}.tcl", in_suite(file))).is_file()
 }
 
 #[cfg(test)]

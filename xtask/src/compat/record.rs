@@ -35,7 +35,8 @@ struct Exemptions {
 
 impl Exemption {
     pub(super) fn covers(&self, file: &str, test: &str) -> bool {
-        self.file == file && self.tests.iter().any(|pattern| matches(pattern, test))
+        (self.file == file || self.file == super::files::in_suite(file))
+            && self.tests.iter().any(|pattern| matches(pattern, test))
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
+use super::files::in_suite;
 use super::transcript::{End, Transcript, read_instances, read_units};
 use super::verdict::LATE;
 use crate::process::{Ended, end_strays, run_group};
@@ -122,6 +123,12 @@ pub(super) const CHANGES: &[Change] = &[
                dynamically enabled\" {\n",
         instead: "if 0 {\n",
         why: CHILDLESS,
+    },
+    Change {
+        file: "tests/unit/multi.tcl",
+        text: "        assert_match {OOM*} $e\n        r discard\n        $rd config set maxmemory 0\n",
+        instead: "        r discard\n        $rd config set maxmemory 0\n        assert_match {OOM*} $e\n",
+        why: "On the plain port, this error comes only at EXEC. The test must not leave its transaction open for the later ones.",
     },
     Change {
         file: "tests/unit/tracking.tcl",
@@ -253,7 +260,7 @@ impl<'a> Sandbox<'a> {
         let took = start.elapsed();
         self.end_strays()?;
         let text = String::from_utf8_lossy(&fs::read(&log)?).into_owned();
-        let mut transcript = if is_instances(file) { read_instances(&text) } else { read_units(&text, file) };
+        let mut transcript = if is_instances(file) { read_instances(&text) } else { read_units(&text, in_suite(file)) };
         if matches!(ended?, Ended::TimedOut) {
             transcript.end = End::Aborted(format!("not finished after {} s", limit.as_secs()));
         }
@@ -351,9 +358,16 @@ impl<'a> Sandbox<'a> {
         Ok(fs::write(&path, fs::read_to_string(&path)? + &wrapper)?)
     }
 
+    /// Writes the script that starts the external server and then the suite. Returns its name.
+    fn write_external_runner(&self) -> Result<String> {
+        write_program(&self.tree.join("runtest-external"), include_str!("external.sh"))?;
+        Ok("./runtest-external".to_owned())
+    }
+
     fn command(&self, file: &str, limit: Duration) -> Result<Command> {
         let (program, unit) = match file.split_once("/tests/") {
             Some((framework, unit)) => (format!("./runtest-{framework}"), unit),
+            None if in_suite(file) != file => (self.write_external_runner()?, in_suite(file)),
             None => ("./runtest".to_owned(), file),
         };
         let mut command = Command::new(program);
@@ -369,7 +383,10 @@ impl<'a> Sandbox<'a> {
             command.args(["--clients", "1", "--durable"]);
             command.args(["--baseport", &first.to_string(), "--portcount", &(RANGE - CONTROL_PORTS).to_string()]);
             command.args(["--timeout", &limit.as_secs().to_string()]);
-            if let Server::Ours(_) = self.server {
+            command.env("FIRST_PORT", (self.ports.local_addr()?.port() + 1).to_string()).env_remove("QUORATE");
+            if let Server::Ours(binary) = self.server {
+                let directives = DIRECTIVES.iter().map(|one| format!("--{} {} ", one.name, one.value));
+                command.env("QUORATE", binary).env("DIRECTIVES", directives.collect::<String>());
                 command.args(DIRECTIVES.iter().flat_map(|one| ["--config", one.name, one.value]));
             }
         }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, ValueEnum as _};
 use quorate_interop::faults::are_possible;
-use quorate_interop::jepsen::{Fault, Plan, Topology, run};
+use quorate_interop::jepsen::{Fault, Mistake, Plan, Topology, run};
 use quorate_interop::jobs::in_parallel;
 
 /// Append to lists and read them while servers fail, and check that the history is strictly serializable. Each server
@@ -43,9 +43,12 @@ struct Options {
     /// Program of another server, such as valkey-server. It is tested without durable writes.
     #[arg(long, value_name = "PATH")]
     server: Option<PathBuf>,
-    /// Use the plain ports of a cluster, with transactions over all shards.
+    /// Use the plain ports of a cluster, with transactions and transfers over all shards.
     #[arg(long)]
     plain: bool,
+    /// Let the clients of --plain make this mistake, to see that the run fails.
+    #[arg(long, value_name = "MISTAKE")]
+    plant: Option<Mistake>,
     /// Keep the folder with configuration files and logs.
     #[arg(long)]
     keep: bool,
@@ -60,7 +63,7 @@ fn topologies() -> impl TypedValueParser<Value = Topology> {
 }
 
 fn main() -> ExitCode {
-    let Options { topology, seconds, rate, runs, jobs, seed, mut faults, disks, server, plain, keep } =
+    let Options { topology, seconds, rate, runs, jobs, seed, mut faults, disks, server, plain, plant, keep } =
         Options::parse();
     if !are_possible() {
         return ExitCode::FAILURE;
@@ -70,7 +73,17 @@ fn main() -> ExitCode {
         faults.retain(|fault| topology == Topology::Cluster || *fault != Fault::Migration);
     }
     let length = Duration::from_secs(seconds);
-    let plan = Plan { topology, length, rate, faults, server, has_disks: disks, spans: plain, keeps_folder: keep };
+    let plan = Plan {
+        topology,
+        length,
+        rate,
+        faults,
+        server,
+        has_disks: disks,
+        spans: plain,
+        planted: plant,
+        keeps_folder: keep,
+    };
     let are_good = in_parallel(jobs, (seed..seed.saturating_add(runs)).collect(), |seed| play(&plan, seed));
     if are_good.contains(&false) { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }

@@ -2,6 +2,7 @@
 
 /// A kind of difference.
 struct Known {
+    /// Empty for all commands.
     commands: &'static [&'static str],
     /// A part of the request, in capitals.
     request: &'static str,
@@ -70,15 +71,38 @@ const DIFFERENCES: &[Known] = &[
     Known { commands: &["zscan"], request: "", given: "", expected: "99999999", why: SHORTEST },
 ];
 
+/// The differences of the plain port from one server. `docs/plain-port.md` describes them.
+const ON_PLAIN_PORT: &[Known] = &[
+    on_plain_port("can't be part of a request on several shards", "most commands of the server can't be taken back"),
+    on_plain_port("after its SWAPDB", "a request on several shards uses no database that it has swapped"),
+    on_plain_port(
+        "both use data and change its connection",
+        "the gateway has the connection, and other nodes have the data",
+    ),
+    on_plain_port("refuses it inside a transaction", "a command for several nodes is not atomic"),
+    on_plain_port("This command is about one node", "the plain port stands for all nodes"),
+    on_plain_port("embstr", "the copy of a short string doesn't show that it has been changed in place"),
+];
+
+const fn on_plain_port(given: &'static str, why: &'static str) -> Known {
+    Known { commands: &[], request: "", given, expected: "", why }
+}
+
 /// Why Quorate gives this reply; `None` if the difference is not deliberate.
-pub(super) fn reason(command: &str, request: &str, expected: &str, given: &str) -> Option<&'static str> {
+pub(super) fn reason(
+    is_plain: bool,
+    command: &str,
+    request: &str,
+    expected: &str,
+    given: &str,
+) -> Option<&'static str> {
     let is_it = |known: &&Known| {
-        known.commands.contains(&command)
+        (known.commands.is_empty() || known.commands.contains(&command))
             && request.to_uppercase().contains(known.request)
             && given.contains(known.given)
             && expected.contains(known.expected)
     };
-    DIFFERENCES.iter().find(is_it).map(|known| known.why)
+    if is_plain { ON_PLAIN_PORT } else { DIFFERENCES }.iter().find(is_it).map(|known| known.why)
 }
 
 /// Whether a request may leave other data than at the references, although the replies are equal. They lose a value that is

@@ -26,6 +26,8 @@ pub struct Report {
     pub differences: Vec<Difference>,
     /// Commands that never got an equal reply other than an error. Only the cases are counted.
     pub unreached: BTreeSet<String>,
+    /// The plain port of a cluster was compared with one server.
+    pub is_of_plain_port: bool,
 }
 
 /// An example of a difference between Quorate and both references.
@@ -52,9 +54,11 @@ impl Report {
         self.equal as f64 / self.agreed.max(1) as f64
     }
 
-    /// Whether every difference is deliberate, and at most one reply in 10,000 has one. A smaller sample may have one too.
+    /// Whether every difference is deliberate, and at most one reply in 10,000 has one; on the plain port, one in 1,000. A smaller
+    /// sample may have one too.
     pub fn is_good(&self) -> bool {
-        let is_rare = self.agreed - self.equal <= self.agreed.div_ceil(10_000);
+        let is_rare =
+            self.agreed - self.equal <= self.agreed.div_ceil(if self.is_of_plain_port { 1000 } else { 10_000 });
         is_rare && self.differences.iter().all(|difference| difference.reason.is_some())
     }
 
@@ -76,7 +80,7 @@ impl Report {
         requests.extend(subjects().map(line));
         let given = given.map_or_else(|| "no reply".to_owned(), shown);
         let (command, expected) = (request.command.clone(), shown(expected));
-        let reason = known::reason(&command, &line(request), &expected, &given);
+        let reason = known::reason(self.is_of_plain_port, &command, &line(request), &expected, &given);
         self.differences.push(Difference { count: 1, command, reason, requests, expected, given, outlines });
     }
 }

@@ -1,49 +1,113 @@
 //! Runs a client's transactions on the primary, and judges their outcome.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_client::Reply;
 
 use super::history::{Outcome, Step};
+use super::transfer::{ACCOUNTS, Audits, Mistake, Transfer, put_reads_first};
 use super::workload::name_of;
-use crate::router::{Limits, Router, SharedDirectory, Unanswered, text};
+use crate::router::{Limits, Router, SharedDirectory, Unanswered, error_code, text};
 
 const LIMITS: Limits = Limits { connect: Duration::from_millis(300), reply: Duration::from_secs(1) };
 /// Errors that a server sends only if it has not run the command and never will.
 const REFUSALS: [&str; 9] =
     ["ASK", "CLUSTERDOWN", "EXECABORT", "LOADING", "MASTERDOWN", "MOVED", "NOREPLICAS", "READONLY", "TRYAGAIN"];
 
-pub(super) struct Link(Router);
+pub(super) struct Link {
+    router: Router,
+    planted: Option<Mistake>,
+}
 
 impl Link {
-    pub(super) fn new(directory: SharedDirectory) -> Link {
+    pub(super) fn new(directory: SharedDirectory, planted: Option<Mistake>) -> Link {
         let mut router = Router::with(directory, LIMITS);
         // A client that stays with a replaced primary would see its old data.
         router.is_patient = true;
-        Link(router)
+        Link { router, planted }
     }
 
-    /// Runs the steps, in MULTI and EXEC if there are several. Fills in the lists that are read.
-    pub(super) fn perform(&mut self, steps: &mut [Step]) -> Outcome {
-        let mut requests: Vec<Vec<String>> = steps.iter().map(words).collect();
-        let key = requests[0][1].clone();
-        if steps.len() > 1 {
-            requests.insert(0, vec!["MULTI".to_owned()]);
-            requests.push(vec!["EXEC".to_owned()]);
-        }
-        let taken = match self.0.send(key.as_bytes(), &requests).map(|(_, mut replies)| replies.pop()) {
-            Ok(Some(Reply::Array(replies))) if steps.len() > 1 && replies.len() == steps.len() => {
-                steps.iter_mut().zip(replies).try_for_each(|(step, reply)| take(step, reply))
-            }
-            Ok(Some(reply)) if steps.len() == 1 || matches!(reply, Reply::Error(_)) => take(&mut steps[0], reply),
-            Err(Unanswered::NotSent(_)) => return Outcome::Fail,
-            Ok(_) | Err(Unanswered::Broken(_)) => return Outcome::Info,
+    /// Runs the steps, together with the transfer if there is one. Fills in the lists that are read.
+    pub(super) fn perform(&mut self, steps: &mut [Step], transfer: Option<Transfer>) -> Outcome {
+        let requests: Vec<Vec<String>> = steps.iter().map(words).collect();
+        let Some(to) = self.router.route(requests[0][1].as_bytes()) else { return Outcome::Fail };
+        let replies = match transfer {
+            Some(transfer) if transfer.is_script => self.send(to, vec![transfer.script(&requests)]).and_then(items),
+            Some(transfer) => self.watch(to, steps, transfer),
+            None if steps.len() == 1 => self.send(to, requests).map(|reply| vec![reply]),
+            None => self.exec(to, requests),
         };
-        match taken {
-            Ok(()) => Outcome::Ok,
-            Err(error) if error.split(' ').next().is_some_and(|code| REFUSALS.contains(&code)) => Outcome::Fail,
-            Err(_) => Outcome::Info,
+        match replies {
+            Ok(replies) if replies.len() >= steps.len() => {
+                let taken = steps.iter_mut().zip(replies).try_for_each(|(step, reply)| take(step, reply));
+                taken.map_or(Outcome::Info, |()| Outcome::Ok)
+            }
+            Ok(_) => Outcome::Info,
+            Err(outcome) => outcome,
         }
+    }
+
+    /// Reads all balances.
+    pub(super) fn audit(&mut self, audits: &mut Audits) {
+        if let Ok((_, replies)) = self.router.send(ACCOUNTS[0].as_bytes(), &[[&["MGET"][..], &ACCOUNTS].concat()]) {
+            audits.check(&replies[0]);
+        }
+    }
+
+    /// Returns the last reply, unless it is an error.
+    fn send(&mut self, to: SocketAddr, requests: Vec<Vec<String>>) -> Result<Reply, Outcome> {
+        match self.router.exchange(to, &requests).map(|mut replies| replies.pop()) {
+            Ok(Some(reply)) => match error_code(&reply) {
+                Some(code) if REFUSALS.contains(&code) => Err(Outcome::Fail),
+                Some(_) => Err(Outcome::Info),
+                None => Ok(reply),
+            },
+            Err(Unanswered::NotSent(_)) => Err(Outcome::Fail),
+            Ok(None) | Err(Unanswered::Broken(_)) => Err(Outcome::Info),
+        }
+    }
+
+    /// Runs requests in MULTI and EXEC, and returns their replies.
+    fn exec(&mut self, to: SocketAddr, requests: Vec<Vec<String>>) -> Result<Vec<Reply>, Outcome> {
+        if self.planted == Some(Mistake::NoMulti) {
+            let one_by_one = requests.into_iter().chain([vec!["UNWATCH".to_owned()]]);
+            return one_by_one.map(|request| self.send(to, vec![request]).map_err(|_| Outcome::Info)).collect();
+        }
+        let [multi, exec] = ["MULTI", "EXEC"].map(|word| vec![vec![word.to_owned()]]);
+        self.send(to, [multi, requests, exec].concat()).and_then(items)
+    }
+
+    /// Reads under WATCH, and then writes. Returns the replies in the new order of the steps.
+    fn watch(&mut self, to: SocketAddr, steps: &mut [Step], transfer: Transfer) -> Result<Vec<Reply>, Outcome> {
+        let count = put_reads_first(steps);
+        let mut reads: Vec<Vec<String>> = steps.iter().map(words).collect();
+        let appends = reads.split_off(count);
+        reads.extend(transfer.accounts.map(|account| vec!["GET".to_owned(), account.to_owned()]));
+        let first = match self.planted {
+            Some(Mistake::NoWatch) => vec!["PING".to_owned()],
+            _ => ["WATCH".to_owned()].into_iter().chain(reads.iter().map(|read| read[1].clone())).collect(),
+        };
+
+        let mut replies = self.router.exchange(to, &[vec![first], reads].concat()).map_err(|_| Outcome::Fail)?;
+        // After an error the router may have closed the connection, and the watch would be gone.
+        let writes =
+            transfer.writes(&replies[1 + count..]).filter(|_| replies.iter().all(|reply| error_code(reply).is_none()));
+        let Some(writes) = writes else {
+            let _ = self.router.exchange(to, &[["UNWATCH"]]);
+            return Err(Outcome::Fail);
+        };
+        let written = self.exec(to, [appends, writes.into()].concat())?;
+        Ok(replies.drain(1..=count).chain(written).collect())
+    }
+}
+
+/// The replies of a transaction or a script. A null means that a watched key has changed.
+fn items(reply: Reply) -> Result<Vec<Reply>, Outcome> {
+    match reply {
+        Reply::Array(items) => Ok(items),
+        Reply::Null => Err(Outcome::Fail),
+        _ => Err(Outcome::Info),
     }
 }
 
@@ -54,18 +118,17 @@ fn words(step: &Step) -> Vec<String> {
     }
 }
 
-/// Takes the result of a step from its reply.
-fn take(step: &mut Step, reply: Reply) -> Result<(), String> {
+/// Takes the result of a step from its reply; `None` if that has the wrong form.
+fn take(step: &mut Step, reply: Reply) -> Option<()> {
     match (step, reply) {
-        (Step::Append { .. }, Reply::Int(_)) => Ok(()),
+        (Step::Append { .. }, Reply::Int(_)) => Some(()),
         (Step::Read { list, .. }, Reply::Array(items)) => {
             // Elements count from 1, so the checker reports a 0 as unknown.
             let element = |item| text(item).and_then(|text| text.parse().ok()).unwrap_or(0);
             *list = items.into_iter().map(element).collect();
-            Ok(())
+            Some(())
         }
-        (_, Reply::Error(error)) => Err(String::from_utf8_lossy(&error).into_owned()),
-        (_, other) => Err(format!("unexpected reply: {other:?}")),
+        _ => None,
     }
 }
 

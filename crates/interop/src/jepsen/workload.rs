@@ -13,6 +13,7 @@ use quorate_stdx::Rng;
 
 use super::history::{Outcome, Step, Transaction};
 use super::link::Link;
+use super::transfer::{Audits, Mistake, Transfer};
 use super::{PLAIN_PORT, Plan};
 use crate::faults::deployment::Deployment;
 use crate::router::SharedDirectory;
@@ -74,12 +75,13 @@ struct Player {
     /// The last time that was recorded, in nanoseconds.
     last: u64,
     history: Vec<Transaction>,
+    audits: Audits,
 }
 
 impl Player {
-    fn new(client: u32, directory: &SharedDirectory, begun: Instant) -> Player {
-        let links = TAGS.iter().map(|_| Link::new(directory.clone())).collect();
-        Player { client, links, begun, last: 0, history: Vec::new() }
+    fn new(client: u32, directory: &SharedDirectory, begun: Instant, planted: Option<Mistake>) -> Player {
+        let links = TAGS.iter().map(|_| Link::new(directory.clone(), planted)).collect();
+        Player { client, links, begun, last: 0, history: Vec::new(), audits: Audits::default() }
     }
 
     /// Nanoseconds since the start of the run. Each call returns a later time.
@@ -88,10 +90,14 @@ impl Player {
         self.last
     }
 
-    fn perform(&mut self, tag: usize, mut steps: Vec<Step>) -> Outcome {
+    fn perform(&mut self, tag: usize, mut steps: Vec<Step>, transfer: Option<Transfer>) -> Outcome {
         let called = self.now();
-        let outcome = self.links[tag].perform(&mut steps);
+        let outcome = self.links[tag].perform(&mut steps, transfer);
         let returned = self.now();
+        if let Some(transfer) = transfer {
+            self.audits.transfers[usize::from(transfer.is_script)] += usize::from(outcome == Outcome::Ok);
+            self.links[tag].audit(&mut self.audits);
+        }
         self.history.push(Transaction { client: self.client, called, returned, outcome, steps });
         outcome
     }
@@ -102,7 +108,7 @@ impl Player {
                 if attempt > 0 {
                     std::thread::sleep(Duration::from_millis(20));
                 }
-                self.perform(key as usize % TAGS.len(), vec![Step::Read { key, list: Vec::new() }]) == Outcome::Ok
+                self.perform(key as usize % TAGS.len(), vec![Step::Read { key, list: Vec::new() }], None) == Outcome::Ok
             });
             if !is_read {
                 return Err(format!("no server returns the list {} after the run", name_of(key)));
@@ -125,7 +131,7 @@ pub(super) struct Clients {
     begun: Instant,
     lists: Arc<Lists>,
     is_over: Arc<AtomicBool>,
-    threads: Vec<JoinHandle<Vec<Transaction>>>,
+    threads: Vec<JoinHandle<(Vec<Transaction>, Audits)>>,
 }
 
 impl Clients {
@@ -138,39 +144,43 @@ impl Clients {
             let enter = deployment.hosts.lan.entrance(host);
             let spans = plan.spans;
             let directory = if spans { plain_ports(deployment, client as usize) } else { deployment.directory.clone() };
-            let mut player = Player::new(client, &directory, clients.begun);
+            let mut player = Player::new(client, &directory, clients.begun, plan.planted);
             let (lists, is_over) = (Arc::clone(&clients.lists), Arc::clone(&clients.is_over));
             let mut rng = Rng::new(seed ^ u64::from(client + 1) << 32);
             clients.threads.push(std::thread::spawn(move || {
                 if let Err(why) = enter() {
                     eprintln!("a client can't start: {why}");
-                    return Vec::new();
+                    return Default::default();
                 }
                 while !is_over.load(Ordering::Relaxed) {
                     let tag = rng.below(TAGS.len() as u64) as usize;
                     // Half of the transactions are single commands.
                     let count = if rng.below(2) == 0 { 1 } else { 2 + rng.below(3) };
+                    let transfer = (spans && count > 1 && rng.below(2) == 0).then(|| Transfer::draw(&mut rng));
                     let step =
                         |_| lists.step(if spans { rng.below(TAGS.len() as u64) as usize } else { tag }, &mut rng);
-                    player.perform(tag, (0..count).map(step).collect());
+                    player.perform(tag, (0..count).map(step).collect(), transfer);
                     std::thread::sleep(Duration::from_micros(rng.below(longest_pause)));
                 }
-                player.history
+                (player.history, player.audits)
             }));
         }
         clients
     }
 
-    /// Stops the clients, and reads every list once more. Returns the history, and an error if a list can't be read.
-    pub(super) fn finish(self, deployment: &Deployment) -> (Vec<Transaction>, Result<(), String>) {
+    /// Stops the clients, and reads every list once more. Returns the history, the audits, and an error if a list can't be read.
+    pub(super) fn finish(self, deployment: &Deployment) -> (Vec<Transaction>, Audits, Result<(), String>) {
         self.is_over.store(true, Ordering::Relaxed);
-        let mut reader = Player::new(self.threads.len() as u32, &deployment.directory, self.begun);
-        let histories = self.threads.into_iter().map(|thread| thread.join().unwrap_or_default());
-        let mut history: Vec<Transaction> = histories.flatten().collect();
+        let mut reader = Player::new(self.threads.len() as u32, &deployment.directory, self.begun, None);
+        let (mut history, mut audits) = (Vec::new(), Audits::default());
+        for (more, audited) in self.threads.into_iter().map(|thread| thread.join().unwrap_or_default()) {
+            history.extend(more);
+            audits.add(audited);
+        }
         let keys = self.lists.keys();
         let read = deployment.hosts.lan.within(deployment.client_host(), || reader.read_all(keys));
         history.append(&mut reader.history);
-        (history, read.and_then(|read| read))
+        (history, audits, read.and_then(|read| read))
     }
 }
 

@@ -79,3 +79,13 @@ fn everything_that_a_reference_has_and_we_lack_is_listed_with_a_reason() {
     let [new, gone] = [&found - &listed, &listed - &found].map(|lines| Vec::from_iter(lines).join("\n"));
     assert!(new.is_empty() && gone.is_empty(), "missing in lacking.txt:\n{new}\n\nno longer lacking:\n{gone}");
 }
+
+#[test]
+fn the_plain_port_of_three_shards_replies_as_one_server_does() {
+    let Some(report) = run(Source::Plain, 3000, seed()) else { return };
+    // The sample is too small for the share of 99.9 %, which `cargo xtask differential --plain` checks.
+    assert!(
+        report.share() > 0.997 && report.differences.iter().all(|difference| difference.reason.is_some()),
+        "{report}"
+    );
+}

@@ -72,6 +72,7 @@ mod newer_losses;
 mod newer_migration;
 mod newer_server;
 mod packaging;
+mod plain_cost;
 mod plain_faults;
 mod plain_libraries;
 mod plain_port;

@@ -2,50 +2,72 @@
 //!
 //! `QUORATE_LIBRARIES` names the libraries, or is `all`. Without it, three of them run.
 
-use std::process::Command;
-
-use quorate_interop::peers::{has_program, node_in, python_in};
+use quorate_interop::await_that;
+use quorate_interop::libraries::{ALL, Rounds};
 use quorate_interop::plain::Nodes;
+use quorate_interop::shards::ask;
 
-const PYTHON: [&str; 6] = ["celery", "django_redis", "dramatiq", "huey", "limits", "rq"];
-const NODE: [&str; 3] = ["bullmq", "rate-limiter-flexible", "socket.io"];
+const JOBS: usize = 20;
 
-fn program(library: &str) -> Option<Command> {
-    if library == "sidekiq" {
-        let mut ruby = Command::new("ruby");
-        ruby.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/plain_libraries.rb"));
-        return has_program("sidekiq").then_some(ruby);
-    }
-    let mut program = match NODE.contains(&library) {
-        true => node_in("node-jobs", library, "plain_libraries.js")?,
-        false => python_in("py-jobs", "huey", "plain_libraries.py")?,
-    };
-    program.env("PYTHONDONTWRITEBYTECODE", "1").arg(library);
-    Some(program)
-}
-
-/// Runs the chosen ones of `all`, or `usual` if none are chosen.
-fn run(nodes: &Nodes, [producer, worker]: [usize; 2], all: &[&str], usual: &[&str]) {
+/// Calls `run` for the chosen libraries, or for `usual` if none are chosen. It returns the number of rounds.
+fn for_each(usual: &[&str], mut run: impl FnMut(&str) -> Option<Result<usize, String>>) {
     let chosen = std::env::var("QUORATE_LIBRARIES").unwrap_or_else(|_| usual.join(","));
     let mut failures = String::new();
-    for library in all.iter().filter(|library| chosen == "all" || chosen.split(',').any(|name| name == **library)) {
-        let Some(mut program) = program(library) else { continue };
-        assert_eq!(nodes.connect(producer).ask("FLUSHALL"), "OK");
-        let ended = program.args([producer, worker].map(|node| nodes.plain_ports[node].to_string())).output().unwrap();
-        println!("{library}: {}", ended.status);
-        if !ended.status.success() {
-            failures += &format!("{library}:\n{}\n", String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()));
+    for library in ALL.into_iter().filter(|library| chosen == "all" || chosen.split(',').any(|name| name == *library)) {
+        match run(library) {
+            Some(Ok(rounds)) => println!("{library}: {} jobs done", rounds * JOBS),
+            Some(Err(errors)) => failures += &errors,
+            None => {}
         }
     }
     assert!(failures.is_empty(), "{failures}");
 }
 
+fn run_once(nodes: &Nodes, gateways: [usize; 2], library: &str) -> Option<Result<usize, String>> {
+    assert_eq!(nodes.connect(gateways[0]).ask("FLUSHALL"), "OK");
+    Some(Rounds::start(library, gateways.map(|node| nodes.plain_ports[node]), JOBS, false)?.finish())
+}
+
 #[test]
 fn libraries_work_through_the_replicas_of_a_primary() {
-    run(&Nodes::replicated(2, &[]), [1, 2], &[&PYTHON[..], &NODE, &["sidekiq"]].concat(), &["bullmq", "huey"]);
+    let nodes = Nodes::replicated(2, &[]);
+    for_each(&["huey"], |library| run_once(&nodes, [1, 2], library));
 }
 
 #[test]
 fn libraries_work_through_the_nodes_of_a_cluster() {
-    run(&Nodes::cluster(3, 0, &[]), [0, 1], &[&PYTHON[..], &NODE, &["sidekiq"]].concat(), &["socket.io"]);
+    let nodes = Nodes::cluster(3, 0, &[]);
+    for_each(&["bullmq", "huey", "socket.io"], |library| run_once(&nodes, [0, 1], library));
+}
+
+/// Moves half of each shard's slots to the next shard, and then kills each primary. Returns the number of rounds that it has awaited.
+fn disturb(nodes: &mut Nodes, rounds: &mut Rounds) -> Result<usize, String> {
+    rounds.next_round()?;
+    for (source, first) in [(0, 0), (1, 5461), (2, 10922)] {
+        let (target, last) = (nodes.node((source + 1) % 3), first + 2730);
+        let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", ask(target, "CLUSTER MYID"));
+        await_that("the slots have moved", || {
+            ask(nodes.node(source), &order);
+            let is_left = |line: &str| line.contains("myself") && line.contains(&format!(" {}-", last + 1));
+            ask(nodes.node(source), "CLUSTER NODES").lines().any(is_left)
+        });
+        rounds.next_round()?;
+    }
+    for victim in 0..3 {
+        await_that("the replica has all writes", || nodes.figure(victim, "sync_repl_members") == 2);
+        nodes.restart(victim);
+        await_that("its replica leads", || ask(nodes.node(3 + victim), "INFO replication").contains("role:master"));
+        rounds.next_round()?;
+    }
+    Ok(7)
+}
+
+/// A queue that pops a job before it records it loses the job if the reply is lost, as on one server. So CI runs a queue that can't.
+#[test]
+fn with_durable_writes_libraries_finish_every_job_while_slots_move_and_primaries_are_killed() {
+    for_each(&["bullmq"], |library| {
+        let mut nodes = Nodes::cluster(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "1000"]);
+        let mut rounds = Rounds::start(library, [nodes.plain_ports[3], nodes.plain_ports[4]], JOBS, true)?;
+        Some(disturb(&mut nodes, &mut rounds).and_then(|awaited| Ok(awaited + rounds.finish()?)))
+    });
 }

@@ -1,0 +1,151 @@
+//! Measures the cost of the plain port. Only the test of memory runs without `QUORATE_MEASURE`, and then with fewer clients.
+
+use std::io::Write as _;
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+use quorate_interop::idle::cpu;
+use quorate_interop::libraries::Rounds;
+use quorate_interop::plain::Nodes;
+use quorate_interop::shards::ask;
+use quorate_interop::{Server, await_that, is_measurement};
+
+const ONE_THREAD: [&str; 2] = ["--network-threads", "1"];
+
+fn median(mut figures: Vec<f64>) -> f64 {
+    figures.sort_by(f64::total_cmp);
+    figures[figures.len() / 2]
+}
+
+/// The processor time of all nodes for a GET of `key`, in µs. The load runs on another core than they do.
+fn cost_of_get(nodes: &Nodes, port: u16, key: &str, pipeline: usize) -> f64 {
+    let requests = if pipeline == 1 { 40_000 } else { 320_000 };
+    let used = || (0..3).map(|node| cpu(nodes.node(node).pid()).as_secs_f64()).sum::<f64>();
+    let (before, options) =
+        (used(), format!("-c 1 redis-benchmark -p {port} -c 50 -P {pipeline} -n {requests} -r 100000 GET {key}"));
+    assert!(Command::new("taskset").args(options.split(' ')).stdout(Stdio::null()).status().unwrap().success());
+    (used() - before) * 1e6 / f64::from(requests)
+}
+
+#[test]
+fn a_get_costs_little_more_on_its_own_node_and_about_twice_as_much_from_another_one() {
+    if !is_measurement() {
+        return;
+    }
+    let nodes = Nodes::cluster(3, 0, &[&ONE_THREAD[..], &["--plain-pipeline-order", "key"]].concat());
+    for node in 0..3 {
+        let pinned =
+            Command::new("taskset").args(["-a", "-p", "-c", "0", &nodes.node(node).pid().to_string()]).output();
+        assert!(pinned.unwrap().status.success());
+    }
+    let (normal, plain) = (nodes.node(0).port(), nodes.plain_ports[0]);
+    let [own, other, any] = ["{b}:__rand_int__", "{a}:__rand_int__", "key:__rand_int__"];
+    for key in [own, other, any] {
+        let options = format!("-p {plain} -P 64 -n 300000 -r 100000 SET {key} value");
+        assert!(Command::new("redis-benchmark").args(options.split(' ')).output().unwrap().status.success());
+    }
+
+    let mut missed = Vec::new();
+    for (case, key, pipeline, most) in [
+        ("own key", own, 1, 1.03),
+        ("own key", own, 16, 1.03),
+        ("forwarded", other, 1, 2.2),
+        ("all shards", any, 16, 3.0),
+    ] {
+        let pair = |_| (cost_of_get(&nodes, normal, own, pipeline), cost_of_get(&nodes, plain, key, pipeline));
+        let pairs = Vec::from_iter((0..11).map(pair));
+        let ratio = median(pairs.iter().map(|(normal, plain)| plain / normal).collect());
+        let base = median(pairs.iter().map(|(normal, _)| *normal).collect());
+        println!("{case}, pipeline {pipeline}: {ratio:.2} times the {base:.2} µs of the normal port");
+        missed.extend((ratio > most).then_some((case, pipeline)));
+    }
+    assert_eq!(missed, []);
+}
+
+#[test]
+fn a_transaction_on_two_shards_takes_less_than_a_millisecond() {
+    if !is_measurement() {
+        return;
+    }
+    let measure = |replicas, durable: &str| {
+        let nodes = Nodes::cluster(3, replicas, &[&ONE_THREAD[..], &["--sync-replication", durable]].concat());
+        let mut client = nodes.connect(0);
+        await_that("the shards take writes", || client.ask("MSET k{b} 0 k{a} 0") == "OK");
+        let time = |_| {
+            let began = Instant::now();
+            assert!(client.ask("MULTI; INCR k{b}; DECR k{a}; EXEC").ends_with(']'));
+            began.elapsed().as_secs_f64() * 1000.0
+        };
+        let p50 = median((0..3000).map(time).collect());
+        println!("{replicas} replica, sync-replication {durable}: p50 {p50:.2} ms");
+        p50
+    };
+    let times = [measure(0, "no"), measure(1, "no"), measure(1, "yes")];
+    assert!(times[0].max(times[1]) <= 0.5 && times[2] <= 0.8);
+}
+
+#[test]
+fn after_the_balance_job_queues_reach_half_of_their_rate_on_one_server() {
+    const JOBS: usize = 200;
+    if !is_measurement() {
+        return;
+    }
+    let rate = |rounds: &mut Rounds| JOBS as f64 / median((0..9).map(|_| rounds.next_round().unwrap()).collect());
+    let share = |library: &str| {
+        let server = Server::start(&ONE_THREAD);
+        let alone = rate(&mut Rounds::start(library, [server.port(); 2], JOBS, false)?);
+
+        let nodes = Nodes::cluster(3, 0, &[&ONE_THREAD[..], &["--cluster-balance", "yes"]].concat());
+        assert_eq!(ask(nodes.node(0), "CLUSTER SETBALANCE PAUSE"), "OK");
+        let mut rounds = Rounds::start(library, [nodes.plain_ports[0], nodes.plain_ports[1]], JOBS, false)?;
+        let before = rate(&mut rounds);
+        assert_eq!(ask(nodes.node(0), "CLUSTER SETBALANCE RESUME"), "OK");
+        let spanning = || (0..2).map(|node| nodes.figure(node, "plain_spanning_requests")).sum::<u64>();
+        await_that("hardly any request spans shards", || {
+            let earlier = spanning();
+            (0..2).for_each(|_| _ = rounds.next_round().unwrap());
+            spanning() - earlier < JOBS as u64 / 20
+        });
+        let after = rate(&mut rounds);
+        println!("{library}: {alone:.0} jobs/s on one server, {before:.0} before the balance, {after:.0} after it");
+        Some(after / alone)
+    };
+    assert!(["celery", "sidekiq"].map(share).into_iter().flatten().all(|share| share >= 0.5));
+}
+
+fn resident_kib(server: &Server) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+    status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok()).unwrap()
+}
+
+#[test]
+fn clients_of_a_shard_that_hangs_take_a_bounded_part_of_the_memory() {
+    let count: u64 = if is_measurement() { 10_000 } else { 400 };
+    let nodes = Nodes::cluster(3, 0, &[&ONE_THREAD[..], &["--maxclients", "6000"]].concat());
+    assert_eq!(nodes.connect(0).ask("MSET k{a} 1 k{b} 2 k{c} 3"), "OK");
+    let resident = || resident_kib(nodes.node(0)) + resident_kib(nodes.node(1));
+    let before = resident();
+    nodes.signal(2, "STOP");
+
+    // Each client sends more than its gateway may keep. The kernel has the rest.
+    let value = "v".repeat(1000);
+    let pipeline = format!("*3\r\n$3\r\nSET\r\n$4\r\nk{{a}}\r\n$1000\r\n{value}\r\n").repeat(200);
+    let connect = |number: u64| {
+        let mut stream = TcpStream::connect(("127.0.0.1", nodes.plain_ports[number as usize % 2])).unwrap();
+        stream.set_nonblocking(true).unwrap();
+        let sent = stream.write(pipeline.as_bytes()).unwrap_or(0);
+        (stream, sent)
+    };
+    let (_clients, sent): (Vec<_>, Vec<_>) = (0..count).map(connect).unzip();
+    let read = || (0..2).map(|node| nodes.figure(node, "total_net_input_bytes")).sum::<u64>();
+    await_that("the gateways have read all that they may", || {
+        read() >= sent.iter().map(|sent| (*sent as u64).min(100 << 10)).sum()
+    });
+    assert_eq!(nodes.connect(0).ask("MGET k{b} k{c}"), "[2 3]");
+
+    let grown = resident() - before;
+    println!("{count} clients have sent {} MiB, and take {} MiB", sent.iter().sum::<usize>() >> 20, grown >> 10);
+    // Each of the two gateways also fills its link.
+    assert!(grown <= count * 140 + 2 * (40 << 10), "{grown} KiB");
+}

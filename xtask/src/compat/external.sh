@@ -1,0 +1,29 @@
+#!/bin/sh
+# Starts an external server at FIRST_PORT, and runs the suite against it. If QUORATE names a binary, the server is the plain port of
+# a cluster with three shards and these DIRECTIVES. The caller ends the process group.
+set -eu
+
+start() {
+    port=$1
+    shift
+    mkdir -p "tests/tmp/$port"
+    src/redis-server --port "$port" --dir "tests/tmp/$port" --save '' --enable-debug-command yes \
+        --enable-protected-configs yes "$@" > "tests/tmp/$port/stdout" 2>&1 &
+    until src/redis-cli -p "$port" ping > /dev/null 2>&1; do
+        kill -0 $!
+        sleep 0.05
+    done
+}
+
+if [ -z "${QUORATE:-}" ]; then
+    start "$FIRST_PORT"
+else
+    for node in 0 1 2; do
+        # shellcheck disable=SC2086 # The directives are several words.
+        start $((FIRST_PORT + 3 + node)) --plain-port $((FIRST_PORT + node)) --cluster-enabled yes --cluster-databases 16 $DIRECTIVES
+    done
+    "$QUORATE" cluster create --yes 127.0.0.1:$((FIRST_PORT + 3)) 127.0.0.1:$((FIRST_PORT + 4)) 127.0.0.1:$((FIRST_PORT + 5))
+fi
+
+# Tests with this tag read the replication stream of the server. Each shard has its own, so the plain port refuses SYNC.
+exec ./runtest --host 127.0.0.1 --port "$FIRST_PORT" --tags -needs:repl "$@"
