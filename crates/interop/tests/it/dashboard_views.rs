@@ -130,7 +130,10 @@ fn with_a_plain_port_the_views_show_the_whole_cluster_and_its_spanning_keys() {
         .await_that(&format!("return ['first', 'second', 'third'].every((key) => {}.includes(key))", text("key-list")));
     browser.run("location.hash = 'command'");
     browser.await_that("return document.querySelector('#command-node').options.length");
-    browser.run("const line = document.querySelector('#command-text'); line.value = 'EXISTS first{a} second{b}'; line.form.requestSubmit()");
+    browser.run(
+        "const line = document.querySelector('#command-text'); \
+         line.value = 'EXISTS first{a} second{b}'; line.form.requestSubmit()",
+    );
     browser.await_that(&format!("return {}.includes('(integer) 2')", text("replies")));
     await_that("the page shows the key", || {
         client.ask("MGET first{a} second{b}");

@@ -203,7 +203,10 @@ impl Transactions {
     /// Whether this shard has voted for a write on whole databases, and has not applied it yet.
     pub fn awaits_flush(&self, data: &Data) -> bool {
         // Only such a vote has pieces that do nothing but lock their slot.
-        let is_one = |record: &Record| matches!(record, Record::Prepare { writes, .. } if writes.iter().any(|write| write.bytes.is_empty()));
+        let is_one = |record: &Record| match record {
+            Record::Prepare { writes, .. } => writes.iter().any(|write| write.bytes.is_empty()),
+            _ => false,
+        };
         data.space.intents().any() && self.ledger.lock().records().any(is_one)
     }
 
