@@ -103,8 +103,10 @@ impl Site {
             self.wait("the Sentinels know the primary", |site| site.deployment.check_roles())?;
             // migrate.md: in the middle of its failover, a Sentinel of Redis would go back to the old primary for good.
             self.wait("the failover has ended", |site| {
-                let state = site.deployment.say(sentinel, &format!("SENTINEL MASTER {NAME}"))?;
-                if state.contains("failover_in_progress") { Err("it goes on".to_owned()) } else { Ok(()) }
+                let fields =
+                    site.deployment.ask(sentinel, &["SENTINEL", "MASTER", NAME]).ok_or("it does not answer")?;
+                let goes_on = crate::router::texts(fields).iter().any(|field| field.contains("failover_in_progress"));
+                if goes_on { Err("it goes on".to_owned()) } else { Ok(()) }
             })?;
             self.note("sleep 3");
             self.order(sentinel, &format!("SENTINEL RESET {NAME}"))?;
