@@ -55,7 +55,7 @@ pub struct Profile<'a> {
     /// Its IP address and port.
     pub address: &'a [u8],
     pub name: &'a [u8],
-    /// The name and the rules of its user; `None` if that user may do everything.
+    /// The name and the rules of its user; `None` for a connection of the server itself.
     pub user: Option<(&'a [u8], &'a [u8])>,
     pub tracking: Option<Tracking<'a>>,
 }

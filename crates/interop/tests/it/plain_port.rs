@@ -147,6 +147,9 @@ fn users(one: &mut Talk, other: &mut Talk) {
     assert!(other.ask("EVAL return(redis.call('incr',KEYS[1])) 1 a").contains("no permissions to run the 'incr'"));
     assert_eq!(one.ask("ACL SETUSER app +incr"), "OK");
     assert_eq!(other.ask("EVAL return(redis.call('incr',KEYS[1])) 1 a"), "2");
+    for key in ["a", "b"] {
+        assert_eq!(one.ask(&format!("MULTI; EXISTS {key}; ACL WHOAMI; EXEC")), "OK; QUEUED; QUEUED; [1 default]");
+    }
     assert_eq!(
         (one.ask("CONFIG SET maxmemory-samples 7"), other.ask("CONFIG GET maxmemory-samples")),
         ("OK".into(), "[maxmemory-samples 7]".into())

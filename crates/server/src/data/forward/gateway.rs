@@ -179,8 +179,7 @@ impl Gateway<'_> {
             return;
         }
         (front.is_described, front.user) = (true, session.user.clone());
-        let limited = session.user.as_deref().filter(|user| !user.is_unrestricted());
-        let rules = limited.map(|user| {
+        let rules = session.user.as_deref().map(|user| {
             let mut user = user.clone();
             user.set_password(None);
             user.rules()

@@ -100,7 +100,7 @@ impl Worker {
                 self.close(client);
                 return Ok(());
             };
-            (session.user, session.unrestricted) = (Some(Arc::new(user)), false);
+            (session.unrestricted, session.user) = (user.is_unrestricted(), Some(Arc::new(user)));
         }
         session.name = profile.name.to_vec();
         if let Some(before) = session.tracking.take() {
