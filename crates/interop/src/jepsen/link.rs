@@ -149,11 +149,11 @@ mod tests {
             assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
             stream.write_all(replies.as_bytes()).unwrap();
         });
-        let mut link = Link::new(Directory::new(Discovery::Nodes, vec![server]).into());
+        let mut link = Link::new(Directory::new(Discovery::Nodes, vec![server]).into(), None);
         let mut steps = vec![Step::Append { key: 0, element: 1 }; count];
-        let outcome = link.perform(&mut steps);
+        let outcome = link.perform(&mut steps, None);
         thread.join().unwrap();
-        (outcome, link.0.route(name_of(0).as_bytes()).filter(|next| *next != server))
+        (outcome, link.router.route(name_of(0).as_bytes()).filter(|next| *next != server))
     }
 
     #[test]

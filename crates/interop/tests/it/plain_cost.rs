@@ -137,15 +137,19 @@ fn clients_of_a_shard_that_hangs_take_a_bounded_part_of_the_memory() {
         let sent = stream.write(pipeline.as_bytes()).unwrap_or(0);
         (stream, sent)
     };
-    let (_clients, sent): (Vec<_>, Vec<_>) = (0..count).map(connect).unzip();
+    let (clients, sent): (Vec<_>, Vec<_>) = (0..count).map(connect).unzip();
     let read = || (0..2).map(|node| nodes.figure(node, "total_net_input_bytes")).sum::<u64>();
     await_that("the gateways have read all that they may", || {
-        read() >= sent.iter().map(|sent| (*sent as u64).min(100 << 10)).sum()
+        read() >= sent.iter().map(|sent| (*sent as u64).min(64 << 10)).sum()
     });
     assert_eq!(nodes.connect(0).ask("MGET k{b} k{c}"), "[2 3]");
+    if is_measurement() {
+        // When requests give up, the gateways read further ones, and open their links again.
+        await_that("each client has an error", || clients.iter().all(|client| client.peek(&mut [0]).is_ok()));
+    }
 
     let grown = resident() - before;
     println!("{count} clients have sent {} MiB, and take {} MiB", sent.iter().sum::<usize>() >> 20, grown >> 10);
     // Each of the two gateways also fills its link.
-    assert!(grown <= count * 140 + 2 * (40 << 10), "{grown} KiB");
+    assert!(grown <= count * 140 + 2 * (64 << 10), "{grown} KiB");
 }
