@@ -48,7 +48,7 @@ pub fn await_data(what: &str, holds: impl FnMut() -> bool) {
     assert!(comes_true(holds), "the data are wrong after 60 s of waiting until {what}");
 }
 
-fn comes_true(mut holds: impl FnMut() -> bool) -> bool {
+pub(crate) fn comes_true(mut holds: impl FnMut() -> bool) -> bool {
     let start = Instant::now();
     while !holds() {
         if start.elapsed() > 2 * TIMEOUT {

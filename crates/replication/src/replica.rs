@@ -257,6 +257,8 @@ pub(crate) struct Replica {
     /// Whether a stream or snapshot could not be applied, and no stream has begun since. An order to follow a primary
     /// doesn't change this, because the writes are still missing.
     is_stuck: bool,
+    /// Whether the last stream came from a primary without `sync-replication`.
+    pub(crate) has_plain_primary: bool,
 }
 
 /// Delay before the next attempt, after this number of consecutive failures.
@@ -270,7 +272,8 @@ fn retry_delay(failures: u32) -> Duration {
 
 impl Replica {
     pub(crate) fn new(resumable: bool) -> Replica {
-        Replica { upstream: None, link: PrimaryLink::Idle, links: 0, stream: None, resumable, is_stuck: false }
+        let link = PrimaryLink::Idle;
+        Replica { upstream: None, link, links: 0, stream: None, resumable, is_stuck: false, has_plain_primary: false }
     }
 
     pub(crate) fn handle(&mut self, cx: &mut Cx<'_>, input: Input) -> Turn {
@@ -678,7 +681,7 @@ impl Replica {
         };
         *heard = cx.now;
         *stage = Stage::Streaming { ack_due: acks.then(|| cx.now + ACK_PERIOD), unsure: 0 };
-        (self.stream, self.is_stuck) = (Some(link), false);
+        (self.stream, self.is_stuck, self.has_plain_primary) = (Some(link), false, origin.is_plain);
         if let Some(upstream) = &mut self.upstream {
             (upstream.heard, upstream.down_since, upstream.consent) = (Some(cx.now), None, Consent::None);
             (upstream.failures, upstream.refused, upstream.has_history) = (0, false, true);

@@ -276,6 +276,11 @@ impl Replication {
         self.replica.is_stuck()
     }
 
+    /// Whether the last stream came from a primary without `sync-replication`. Only a member of a sync set finds this out.
+    pub fn has_plain_primary(&self) -> bool {
+        self.replica.has_plain_primary
+    }
+
     fn standing(&self) -> Standing {
         match self.replica.following() {
             None => Standing::Primary,

@@ -81,6 +81,8 @@ pub enum Setting {
     PlainClient,
     /// Some keys are in database 3. A cluster has `cluster-databases`.
     Databases,
+    /// `primary-lease-wait 90`, as in the chart.
+    LongLeaseWait,
 }
 
 /// What the operator does, or what happens to the deployment.

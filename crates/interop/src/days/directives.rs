@@ -69,6 +69,7 @@ impl Process<'_> {
                 PlainClient if model.has_tls() => format!("plain-tls-port {PLAIN_PORT}"),
                 PlainClient => format!("plain-port {PLAIN_PORT}"),
                 Databases if is_clustered => "cluster-databases 16".to_owned(),
+                LongLeaseWait => "primary-lease-wait 90".to_owned(),
                 Maxmemory => "maxmemory 100mb\nmaxmemory-policy allkeys-lru".to_owned(),
                 VotingReplicas if self.role == Role::Server => "cluster-vote always".to_owned(),
                 // With these limits, some MiB and some hundred keys behave like a large dataset.

@@ -145,6 +145,11 @@ impl Model {
             (topology == Topology::Witness && !self.has(Durable), "a witness serves durable writes"),
             (self.has(VotingReplicas) && !topology.is_cluster(), "only a cluster has voting replicas"),
             (self.has(SentinelPassword) && topology.discovery() != Discovery::Sentinels, "there are no Sentinels"),
+            (self.has(LongLeaseWait) && !self.has_only_this_build(), "only this build has primary-lease-wait"),
+            (
+                self.has(LongLeaseWait) && !matches!(topology, Topology::Sentinel | Topology::TwoNodes),
+                "only our Sentinels give a lease",
+            ),
         ];
         rules.into_iter().find(|rule| rule.0).map(|rule| rule.1)
     }

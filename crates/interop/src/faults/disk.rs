@@ -9,6 +9,8 @@ use std::process::Command;
 use rustix::fs::{FallocateFlags, fallocate};
 use rustix::ioctl::{Setter, ioctl, opcode};
 
+use crate::deadline::comes_true;
+
 /// In bytes. The file takes only the space that is used.
 const SIZE: u64 = 256 << 20;
 /// Ends all input and output of a file system at once, and writes nothing more (`EXT4_IOC_SHUTDOWN`).
@@ -90,8 +92,14 @@ impl Drop for Disk {
     }
 }
 
+/// Waits while the disk is busy. A process that another thread is starting holds this one's descriptors for a moment.
 fn unmount(path: &Path) -> Result<(), String> {
-    run(Command::new("umount").arg(path))
+    let mut done = Ok(());
+    comes_true(|| {
+        done = run(Command::new("umount").arg(path));
+        !done.as_ref().is_err_and(|why| why.contains("busy"))
+    });
+    done
 }
 
 /// Removes the disks of processes that were killed.
@@ -104,7 +112,7 @@ fn remove_stale_disks() {
             owner.is_some_and(|pid| !Path::new("/proc").join(pid.to_string()).exists())
         });
         if let Some(folder) = folder
-            && unmount(path).is_ok()
+            && run(Command::new("umount").arg(path)).is_ok()
         {
             // Another process may be removing it, too.
             let _ = std::fs::remove_dir_all(folder);

@@ -214,3 +214,47 @@ fn the_transaction_of_a_sentinel_promotes_a_server_that_has_no_replica_yet() {
     let replies = lines.map(|line| text(&sentinel.call(&line.split(' ').collect::<Vec<_>>()).unwrap()));
     assert_eq!(replies, ["OK", "QUEUED", "QUEUED", "OK 0"]);
 }
+
+#[test]
+fn clients_of_the_old_primary_are_served_after_a_handover_to_a_server_without_the_directive() {
+    let [old, mut new, _voter] = shard("");
+    shut_down(&mut new);
+    configure(&new, "sync-replication no");
+    new.spawn();
+    set(&old, "order", "open");
+    await_members(&old, 2);
+    await_value(&new, "order", "open");
+    let mut client = connect(&old);
+    let mut say = |line: &str| text(&client.call(&line.split(' ').collect::<Vec<_>>()).unwrap());
+    assert_eq!(say("SADD paid 1"), "1");
+    assert_eq!(ask(&old, &format!("FAILOVER TO {} {}", new.address().ip(), new.port())), "OK");
+    await_that("the old primary follows", || info(&old, "master_link_status") == "up");
+
+    // The new primary never reports this write as committed.
+    set(&new, "receipt", "sent");
+    await_that("the old primary has the write", || keys(&old) == 3);
+    assert_eq!(say("SADD paid 2"), "1");
+    assert_eq!(say("SSCAN paid 0"), "0 1 2");
+}
+
+#[test]
+fn a_replica_answers_reads_at_once_only_while_its_primary_lacks_the_directive() {
+    let mut primary = Process::server(Make::Ours, "repl-diskless-sync-delay 0\nappendonly yes");
+    let replica = durable(&following(&primary));
+    set(&primary, "order", "open");
+    await_that("the replica has the write", || keys(&replica) == 1);
+    assert_eq!(ask(&replica, "GET order"), "open");
+
+    shut_down(&mut primary);
+    // A frozen replica stays in the sync set, so nothing is committed.
+    configure(&primary, &format!("{DURABLE}\nmin-sync-replicas 9"));
+    primary.spawn();
+    let slow = durable(&following(&primary));
+    await_members(&primary, 3);
+    let mut writer = connect(&primary);
+    freeze(&slow);
+    writer.push(&["SET", "receipt", "sent"]);
+    writer.flush().unwrap();
+    await_that("the replica has the write", || keys(&replica) == 2);
+    assert!(ask(&replica, "GET receipt").starts_with("UNCOMMITTED"));
+}

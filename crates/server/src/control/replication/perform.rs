@@ -122,6 +122,7 @@ impl Inner {
         let LinkState { up, has_history, is_stuck } = self.link_state();
         if up != self.told_link.up {
             note_streaming(server);
+            server.commit_point.on_stream(server, up && self.part.machine.has_plain_primary());
         }
         self.told_link = LinkState { up, has_history, is_stuck };
         server.publish(|next| {

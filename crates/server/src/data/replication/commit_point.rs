@@ -8,7 +8,8 @@
 //! The replicas change only with exclusive access. So each reply is judged by the replicas that counted when it was
 //! sent, and everything that earlier replies have shown is committed.
 //!
-//! A replica's answers wait too: until its primary reports that the shown writes are committed.
+//! A replica's answers wait too: until its primary reports that the shown writes are committed. A primary without
+//! the directive reports nothing, and shows all its writes at once. So do its replicas.
 //!
 //! With CLIENT SYNC-REPLICATION, a client chooses otherwise for its own replies. Without the directive, they can wait
 //! until any replica has everything that they show.
@@ -46,6 +47,8 @@ pub struct CommitPoint {
     withholds_acks: AtomicBool,
     /// This server is a primary.
     leads: AtomicBool,
+    /// This replica receives the stream of a primary without the directive.
+    follows_plain: AtomicBool,
     /// Number of changes of our role.
     roles: AtomicU64,
     /// A postponed request waits for the next commit.
@@ -134,7 +137,9 @@ impl CommitPoint {
             // The primary of a replica has the same data.
             return !self.leads.load(Ordering::Acquire) || data.replicas.count_acked(end) > 0;
         }
-        self.committed.load(Ordering::Acquire) >= end.0 && data.mono().0 < self.lease.load(Ordering::Acquire)
+        let is_committed =
+            self.committed.load(Ordering::Acquire) >= end.0 || self.follows_plain.load(Ordering::Acquire);
+        is_committed && data.mono().0 < self.lease.load(Ordering::Acquire)
     }
 
     /// Number of changes of our role so far.
@@ -281,8 +286,17 @@ impl CommitPoint {
         }
     }
 
+    /// The stream of our primary has begun or ended. `is_plain` says that it flows, and that the primary lacks the directive.
+    pub fn on_stream(&self, data: &Data, is_plain: bool) {
+        self.follows_plain.store(is_plain, Ordering::Release);
+        if is_plain {
+            self.wake(data);
+        }
+    }
+
     /// Our role has changed. The calling thread has exclusive access.
     pub fn on_role(&self, data: &Data, leads: bool) {
+        self.follows_plain.store(false, Ordering::Release);
         let has_changed = self.leads.swap(leads, Ordering::AcqRel) != leads;
         self.roles.fetch_add(u64::from(has_changed), Ordering::AcqRel);
         let rule = self.leadership().on_role(leads, has_changed);

@@ -41,7 +41,8 @@ impl Worker {
     pub(super) fn take_relayed(&mut self, id: ClientId, replies: &[u8], end: Option<BatchEnd>) {
         let Some(client) = self.thread.client(id) else { return };
         let mut session = self.thread.presence.session(&client);
-        dispatch::append_reply(&mut session, replies);
+        // The new primary has held them as long as the client needs.
+        dispatch::append_committed_reply(&mut session, replies);
         if let Some(end) = end {
             end_batch(&mut session, replies, end);
             session.blocked = None;
