@@ -187,6 +187,12 @@ impl<'a> KeyView<'a> {
         matches!(self.held, Held::All)
     }
 
+    /// The slot of a view that covers exactly one.
+    #[inline]
+    pub fn only_slot(&self) -> Option<Slot> {
+        if let Held::Slots(SlotSet::One(slot)) = self.held { Some(slot) } else { None }
+    }
+
     /// Whether the view covers all of `slots`.
     pub fn covers(&self, slots: &SlotSet) -> bool {
         match &self.held {

@@ -18,6 +18,7 @@ use quorate_stdx::Offset;
 use crate::control::server::Server;
 use crate::data::clients::client::{Blocked, Kind, Peer};
 use crate::data::published::Role;
+use crate::data::replication::appender::BUFFERED;
 use crate::data::replication::replicas::Link;
 use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;
@@ -305,11 +306,8 @@ fn replconf(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 /// The offset that a client's WAIT waits for. The client may have written to our former primary through the same
 /// connection, if that relays it. So the offset is at least that of our promotion.
 fn written(cx: &Cx<'_, '_>) -> Offset {
-    cx.server()
-        .history
-        .load()
-        .previous()
-        .map_or(cx.session.written, |(_, promoted_at)| promoted_at.max(cx.session.written))
+    let own = if cx.session.written == BUFFERED { cx.data.replog.end() } else { cx.session.written };
+    cx.server().history.load().previous().map_or(own, |(_, promoted_at)| promoted_at.max(own))
 }
 
 fn wait(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {

@@ -1,5 +1,6 @@
 //! The replication stream as network threads use it: sent to our replicas, and applied from our primary.
 
+pub mod appender;
 pub mod apply_buffer;
 pub mod commit_point;
 pub mod disk_marks;

@@ -13,6 +13,7 @@ use crate::data::clients::client::{Client, ClientId};
 use crate::data::clients::sessions::{Everyone, Presence};
 use crate::data::network::net::Net;
 use crate::data::published::Published;
+use crate::data::replication::appender::Appender;
 use crate::data::request::call::{Local, Parts};
 use crate::data::state::Data;
 
@@ -46,10 +47,14 @@ impl Thread {
         let now = data.now();
         let stats = Arc::clone(&data.workers.get().expect("all threads are known")[index].stats);
         let presence = Presence::new(data.space.join());
+        let mut local = Local::new(Arc::clone(&published), stats, index);
+        if data.workers.get().is_some_and(|workers| workers.len() > 1) {
+            local.appender = Appender::buffering(index);
+        }
         Thread {
             net: Net::new(index, presence.owner(), poll),
             presence,
-            local: Local::new(Arc::clone(&published), stats, index),
+            local,
             scope: published.scope(now.unix, Rng::new(seed)),
             now,
             generation,

@@ -46,6 +46,7 @@ use crate::data::forward::state::Plain;
 use crate::data::network::thread::Thread;
 use crate::data::published::Role;
 use crate::data::push::tracking::{self, Note};
+use crate::data::replication::appender::BUFFERED;
 use crate::data::request::blocked;
 use crate::data::request::dispatch;
 use crate::data::request::route;
@@ -228,11 +229,8 @@ impl Worker {
         }
         self.give_up();
         self.sweep();
+        self.hand_log_on();
         let data = &self.thread.data;
-        if data.disk.follows() {
-            data.drivers().write_log();
-        }
-        data.replicas.flush(&data.replog);
         tracking::pass_on(data);
         let may_hold = data.disk.holds() || self.may_await_replicas();
         self.put_off_early_notes();
@@ -251,6 +249,22 @@ impl Worker {
         let changes = self.thread.local.stats.dirty.get();
         if std::mem::replace(&mut self.changes, changes) != changes {
             self.thread.data.on_change();
+        }
+    }
+
+    /// Gives the log to the append-only file and the replicas, with all writes that the replies of this turn may show.
+    #[inline]
+    fn hand_log_on(&mut self) {
+        let Thread { data, presence, local, .. } = &mut self.thread;
+        if data.disk.follows() {
+            data.drivers().write_log();
+        }
+        let end = data.replicas.flush(&data.replog);
+        if local.appender.take_buffered() {
+            for client in &self.writes {
+                let mut session = presence.session(client);
+                session.written = if session.written == BUFFERED { end } else { session.written };
+            }
         }
     }
 

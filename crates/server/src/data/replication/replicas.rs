@@ -221,15 +221,20 @@ impl Link {
     }
 
     /// Writes the log to the socket until that is full.
-    #[inline]
     pub fn flush(&self, replog: &ReplicationLog) {
-        let behind = self.is_online() && self.position.get().is_some_and(|position| position.get() != replog.end());
+        self.flush_to(replog, replog.end());
+    }
+
+    #[inline]
+    fn flush_to(&self, replog: &ReplicationLog, end: Offset) {
+        let behind = self.is_online() && self.position.get().is_some_and(|position| position.get() < end);
         if (behind || self.has_lines.load(Ordering::Relaxed)) && !self.is_broken() {
-            self.write_stream(replog);
+            self.write_stream(replog, end);
         }
     }
 
-    fn write_stream(&self, replog: &ReplicationLog) {
+    /// Whoever appends behind `end` sends that, too.
+    fn write_stream(&self, replog: &ReplicationLog, end: Offset) {
         let mut lines = self.lines.lock();
         self.write_lines(&mut lines);
         let Some(position) = self.position.get() else { return };
@@ -237,8 +242,8 @@ impl Link {
             return;
         }
         let mut written = 0;
-        while written < TURN && !self.is_broken() {
-            let stretch = replog.stretch(position, TURN);
+        while written < TURN && position.get() < end && !self.is_broken() {
+            let stretch = replog.collected_stretch(position, TURN);
             if stretch.is_empty() {
                 return;
             }
@@ -325,13 +330,14 @@ impl Replicas {
         }
     }
 
-    /// Writes the log to the sockets of all replicas that are online.
+    /// Writes the log to the sockets of all replicas that are online. Returns its end.
     #[inline]
-    pub fn flush(&self, replog: &ReplicationLog) {
-        let links = self.links.load();
-        for link in links.iter() {
-            link.flush(replog);
+    pub fn flush(&self, replog: &ReplicationLog) -> Offset {
+        let end = replog.end();
+        for link in self.links.load().iter() {
+            link.flush_to(replog, end);
         }
+        end
     }
 
     /// Continues to write after a replica's socket was full.

@@ -12,7 +12,7 @@ use quorate_commands::{
 };
 use quorate_keyspace::{Db, Exclusive, Expired, Flushed, KeyView, Locker, Notice, Place, Scope, SlotSet};
 use quorate_resp::{Protocol, ReplyWriter};
-use quorate_stdx::{Now, Offset};
+use quorate_stdx::Now;
 
 use crate::data::clients::client::{Client, Session};
 use crate::data::clients::sessions::{Everyone, SessionMut};
@@ -22,6 +22,7 @@ use crate::data::network::net::Net;
 use crate::data::published::Published;
 use crate::data::push::monitors;
 use crate::data::push::tracking;
+use crate::data::replication::appender::Appender;
 use crate::data::request::blocked;
 use crate::data::request::route;
 use crate::data::request::shortcut::Shortcut;
@@ -56,8 +57,7 @@ pub struct Local {
     pub stats: Arc<Statistics>,
     /// The thread's index among the network threads.
     pub worker: usize,
-    /// Offset in the replication log behind this thread's last append.
-    pub appended: Offset,
+    pub appender: Appender,
     /// Runs scripts; made for the first one.
     pub interpreter: Option<Box<Interpreter>>,
     /// Reply of the current script.
@@ -162,7 +162,7 @@ impl Local {
             no_room: false,
             by_slot: false,
             stage: None,
-            appended: Offset(0),
+            appender: Appender::default(),
         }
     }
 }
@@ -396,15 +396,15 @@ pub fn log_effects(data: &Data, view: &mut KeyView<'_>, local: &mut Local, db: D
     }
     if local.effects.is_verbatim() {
         match raw {
-            Some(raw) => local.appended = data.replog.append(db, raw),
+            Some(raw) => local.appender.append(&data.replog, view, db, raw),
             None => {
                 let mut wire = Vec::new();
                 quorate_resp::encode_request(&mut wire, args.words());
-                local.appended = data.replog.append(db, &wire);
+                local.appender.append(&data.replog, view, db, &wire);
             }
         }
     } else if local.effects.recorded().len() > 0 {
-        local.appended = data.replog.append_all(local.effects.recorded());
+        local.appender.append_all(&data.replog, view, local.effects.recorded());
     } else if local.effects.is_told() {
         tell(data, local, args, raw);
     }
@@ -413,7 +413,7 @@ pub fn log_effects(data: &Data, view: &mut KeyView<'_>, local: &mut Local, db: D
 /// Appends a command that changes no data to the replication log.
 #[cold]
 fn tell(data: &Data, local: &mut Local, args: Args<'_>, raw: Option<&[u8]>) {
-    local.appended = match raw {
+    let end = match raw {
         Some(raw) => data.replog.append_aside(raw),
         None => {
             let mut wire = Vec::new();
@@ -421,6 +421,7 @@ fn tell(data: &Data, local: &mut Local, args: Args<'_>, raw: Option<&[u8]>) {
             data.replog.append_aside(&wire)
         }
     };
+    local.appender.note(end);
 }
 
 /// Propagates the removal of expired keys, and reports their events and those of new keys.
@@ -507,7 +508,7 @@ pub fn gather(local: &mut Local, db: Db, args: Args<'_>) {
 /// Appends the effects of a transaction or script to the replication log, as a whole.
 pub fn log_total(data: &Data, local: &mut Local) {
     if data.replog.is_on() && local.total.recorded().len() > 0 {
-        local.appended = data.replog.append_all(local.total.recorded());
+        local.appender.note(data.replog.append_all(local.total.recorded()));
     }
     local.total.clear();
 }
@@ -515,7 +516,7 @@ pub fn log_total(data: &Data, local: &mut Local) {
 /// The state when a command began.
 struct Began {
     started: Tick,
-    appended: Offset,
+    appends: u64,
 }
 
 /// Updates the statistics, MONITOR, the slow log and keyspace events after a command. Returns its duration in
@@ -533,8 +534,8 @@ fn account(
     local.ended = Some(ended);
     let nanos = local.ticker.between(began.started, ended);
     local.called(command, nanos, verdict);
-    if local.appended != began.appended {
-        session.written = local.appended;
+    if local.appender.appends != began.appends {
+        session.written = local.appender.last;
     }
     monitors::show(data, session, command, args, origin);
     slowlog::note(data, session, local, command, args, nanos);
@@ -557,7 +558,7 @@ pub fn call_plain(
     let Parts { data, local, scope, .. } = parts;
     let Request { command, args, raw, .. } = request;
     let started = local.ended.take().unwrap_or_else(|| local.ticker.now());
-    let began = Began { started, appended: local.appended };
+    let began = Began { started, appends: local.appender.appends };
     let Some(mut view) = locker.view_of(place.slot, scope, || data.scripts.is_busy()) else { return false };
     view.set_known_hash(args.at(1), place);
     let (spec, db, protocol, origin) = (command.spec, session.db, session.protocol, Origin::Client);
@@ -691,7 +692,7 @@ impl Cx<'_, '_> {
         // If two requests came together, the end of the first is the start of the second.
         let ticker = self.local.ticker;
         let started = self.local.ended.take().unwrap_or_else(|| ticker.now());
-        let appended = self.local.appended;
+        let appends = self.local.appender.appends;
         let start = self.out.len();
         self.session.shows_data |= self.command.shows_data;
         let verdict = match self.command.runner {
@@ -706,7 +707,7 @@ impl Cx<'_, '_> {
         if verdict == Verdict::Again {
             return;
         }
-        let (began, called) = (Began { started, appended }, (self.command, args, self.origin));
+        let (began, called) = (Began { started, appends }, (self.command, args, self.origin));
         let nanos = account(self.data, &mut self.session, self.local, called, began, verdict);
         // The commands of a transaction have counted one by one.
         if self.local.published.measures_load && self.command.spec.name != "exec" {

@@ -1,0 +1,64 @@
+//! Appends the effects of one thread's commands to the replication log.
+
+use quorate_keyspace::{Db, KeyView};
+use quorate_replog::ReplicationLog;
+use quorate_stdx::Offset;
+
+/// Stands for the offset of a write that is still in its thread's buffer. The present end of the log can take its place.
+pub const BUFFERED: Offset = Offset(u64::MAX);
+
+#[derive(Default)]
+pub struct Appender {
+    /// The index of the thread, if it buffers its writes.
+    buffer: Option<usize>,
+    /// Number of appends so far.
+    pub appends: u64,
+    /// The offset behind the last one, or [`BUFFERED`].
+    pub last: Offset,
+    has_buffered: bool,
+}
+
+impl Appender {
+    /// For one of several network threads. A single one has nobody to wait for, and would only copy its writes twice.
+    pub fn buffering(thread: usize) -> Appender {
+        Appender { buffer: Some(thread), ..Appender::default() }
+    }
+
+    /// `view` covers the slots that the request changes.
+    #[inline]
+    pub fn append(&mut self, log: &ReplicationLog, view: &KeyView<'_>, db: Db, request: &[u8]) {
+        let end = match self.buffer.and_then(|thread| Some((thread, view.only_slot()?))) {
+            Some((thread, slot)) => log.append_buffered(thread, slot, db, request),
+            None => Some(log.append(db, request)),
+        };
+        self.has_buffered |= end.is_none();
+        self.note(end.unwrap_or(BUFFERED));
+    }
+
+    /// Appends the effects of one command as a whole.
+    pub fn append_all<'r>(
+        &mut self,
+        log: &ReplicationLog,
+        view: &KeyView<'_>,
+        mut requests: impl ExactSizeIterator<Item = (Db, &'r [u8])>,
+    ) {
+        if requests.len() == 1
+            && let Some((db, request)) = requests.next()
+        {
+            return self.append(log, view, db, request);
+        }
+        self.note(log.append_all(requests));
+    }
+
+    /// Records an append that has ended at this offset.
+    #[inline]
+    pub fn note(&mut self, end: Offset) {
+        self.appends += 1;
+        self.last = end;
+    }
+
+    /// Whether a write was buffered since the last call.
+    pub fn take_buffered(&mut self) -> bool {
+        std::mem::take(&mut self.has_buffered)
+    }
+}
