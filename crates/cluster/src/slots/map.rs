@@ -175,6 +175,13 @@ impl Map {
         self.migrating.contains_key(&slot) || self.importing.contains_key(&slot)
     }
 
+    /// Whether this node's keys of `slot` are a copy that nobody needs. Ask before each deletion: an order to drop them may be
+    /// older than an import of the slot.
+    pub fn may_drop(&self, slot: u16) -> bool {
+        let is_imported = self.imports.values().any(|slots| slots.has(slot));
+        !self.is_ours(slot) && !self.is_moving(slot) && !is_imported && self.owner(slot).is_some()
+    }
+
     /// Where a request for keys of `slot` belongs, before its keys are looked up.
     #[inline]
     pub fn route(&self, slot: u16, asked: Asked) -> Route<'_> {

@@ -292,8 +292,7 @@ impl Server {
     fn drop_keys(&mut self, env: &mut Env, slots: &Slots) {
         let map = Arc::clone(&self.node().map);
         for key in self.data.keys.in_slots(slots) {
-            let slot = slot_of(key);
-            if self.data.state.leads() && !map.is_ours(slot) && !map.is_moving(slot) && map.owner(slot).is_some() {
+            if self.data.state.leads() && map.may_drop(slot_of(key)) {
                 self.change(env, Entry::Delete(key));
             }
         }

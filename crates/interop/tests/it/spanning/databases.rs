@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
+use quorate_client::Client;
 use quorate_interop::shards::ask;
 use quorate_interop::{await_data, await_that};
 
@@ -16,6 +17,7 @@ fn transactions_and_scripts_see_the_keys_of_all_shards_and_their_own_changes() {
 
     let changes = "multi; del k{b} deep{a}; sadd k{d} x; keys k*; dbsize; scan 0 type set; scan 0 count 0; exec";
     assert_eq!(say(&mut client, changes), "[2 1 [k{a} k{c} k{d}] 4 [0 [k{d}]] ERR syntax error]");
+    assert_eq!(eval(&mut client, "return redis.call('dbsize')", "0"), "4");
     let delete = "for _, key in ipairs(redis.call('keys', ARGV[1])) do redis.call('del', key) end return redis.call('randomkey')";
     assert_eq!(eval(&mut client, delete, "0 k*"), "other");
 
@@ -72,25 +74,49 @@ fn wait_counts_the_writes_of_a_request_on_several_shards() {
     signal("-CONT");
 }
 
+/// Plays the last shard as the source of a migration to the first one, so that the migration stays open.
+fn import(shards: &Shards, name: char, tag: &str, keys: usize) -> Client {
+    let (target, slot) = (&shards.nodes[0], quorate_interop::cluster::slot(tag.as_bytes()));
+    let (source, id) = (ask(&shards.nodes[2], "CLUSTER MYID"), name.to_string().repeat(40));
+    let mut importer = target.connect();
+    let establish = format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {source} NAME {id} SLOTSRANGE {slot} {slot}");
+    await_that("the target accepts the slot", || say(&mut importer, &establish) == "OK");
+    (0..keys).for_each(|number| importer.push(&["SET", &format!("{number}{{{tag}}}"), "1"]));
+    assert_eq!(say(&mut importer, "CLUSTER SYNCSLOTS MARK"), "OK");
+    importer
+}
+
 #[test]
 fn a_flush_of_the_target_ends_a_migration_instead_of_losing_its_keys() {
     let shards = Shards::form(3, "");
-    let (source, target) = (&shards.nodes[2], &shards.nodes[0]);
-    let mut client = shards.client(2);
-    say(&mut client, "set kept{a} 1");
-    // The test plays the source, so that the migration stays open.
-    let (id, mut importer) = ("a".repeat(40), target.connect());
-    let slot = quorate_interop::cluster::slot(b"a");
-    let establish = format!(
-        "CLUSTER SYNCSLOTS ESTABLISH SOURCE {} NAME {id} SLOTSRANGE {slot} {slot}",
-        ask(source, "CLUSTER MYID")
-    );
-    assert_eq!(say(&mut importer, &establish), "OK");
-    importer.push(&["SET", "kept{a}", "1"]);
-    importer.flush().unwrap();
-    await_that("the key is imported", || ask(target, &format!("CLUSTER COUNTKEYSINSLOT {slot}")) == "1");
+    let (target, mut client) = (&shards.nodes[0], shards.client(2));
+    say(&mut client, "set 0{a} 1");
+    let flushes = [('a', "FLUSHALL"), ('b', "CLUSTER FLUSHSLOT 15495"), ('c', "TRIMSLOTS RANGES 1 15495 15495")];
+    for (count, (name, flush)) in (1..).zip(flushes) {
+        let _importer = import(&shards, name, "a", 1);
+        assert_eq!(ask(target, flush), "OK");
+        assert_eq!(say(&mut target.connect(), "cluster getslotmigrations").matches("failed").count(), count, "{flush}");
+    }
+    assert_eq!(say(&mut client, "get 0{a}"), "1");
+}
 
-    assert_eq!(ask(target, "FLUSHALL"), "OK");
-    assert!(say(&mut target.connect(), "cluster getslotmigrations").contains("failed"));
-    assert_eq!(say(&mut client, "get kept{a}"), "1");
+#[test]
+fn the_cleanup_after_a_failed_migration_spares_the_keys_of_the_next_attempt() {
+    let shards = Shards::form(3, "");
+    let target = &shards.nodes[0];
+    let count = |tag: &[u8]| ask(target, &format!("CLUSTER COUNTKEYSINSLOT {}", quorate_interop::cluster::slot(tag)));
+    let fail = |importer: Client, failed: usize| {
+        drop(importer);
+        await_that("the migration fails", || {
+            say(&mut target.connect(), "cluster getslotmigrations").matches("failed").count() == failed
+        });
+    };
+    // The cleanups run in turn. The first one keeps the second back, and the third shows that both are done.
+    let last = import(&shards, 'a', "e", 1);
+    fail(import(&shards, 'b', "d", 300_000), 1);
+    fail(import(&shards, 'c', "a", 0), 2);
+    let _again = import(&shards, 'd', "a", 1);
+    fail(last, 3);
+    await_that("all cleanups are done", || count(b"e") == "0");
+    assert_eq!(count(b"a"), "1");
 }

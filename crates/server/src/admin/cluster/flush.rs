@@ -78,6 +78,11 @@ pub(super) fn flush_slot(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Removes the keys of a slot from all databases.
 fn remove_keys(cx: &mut Cx<'_, '_>, slot: Slot, lazily: bool) {
+    // The source of an import would hand the slot over although its keys are gone here.
+    if let Some(routing) = &cx.local.published.cluster {
+        let imports = routing.map.imports().filter(|id| routing.map.may_import(*id, slot.index() as u16));
+        imports.for_each(|id| cx.data.drivers().on_import_closed(id));
+    }
     let mut view = cx.access.exclusive().view(cx.scope);
     for number in 0..cx.data.space.databases() {
         let db = Db(number as u16);

@@ -84,10 +84,7 @@ fn drop_some(server: &Arc<Server>, member: &mut Member, slot: Slot) -> bool {
     member.enter();
     // Read while active, so the map can't change until this member leaves.
     let published = server.published();
-    let is_elsewhere = published.cluster.as_ref().is_some_and(|routing| {
-        let number = slot.index() as u16;
-        !routing.map.is_ours(number) && !routing.map.is_moving(number) && routing.map.owner(number).is_some()
-    });
+    let is_elsewhere = published.cluster.as_ref().is_some_and(|routing| routing.map.may_drop(slot.index() as u16));
     if published.handover {
         // A replica takes over once it has exactly what we have, so the log must stand still.
         member.leave();

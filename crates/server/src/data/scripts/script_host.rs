@@ -335,7 +335,8 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         let db = self.session.db;
         match command.runner {
             Runner::Data(_) => {
-                let reaches_far = spec.flags.has(Flags::WALKS) || spec.needs_exclusive(args);
+                let counts_shards = || spec.keys.is_empty() && intents::may_span(&self.local.published, &self.session);
+                let reaches_far = spec.flags.has(Flags::WALKS) || spec.needs_exclusive(args) || counts_shards();
                 if reaches_far || !self.declared.covers(&SlotSet::of_keys(spec.keys_of(args))) {
                     return false;
                 }
