@@ -65,8 +65,9 @@ pub fn policy_of(full_name: &str, is_about_keys: bool) -> Policy {
         ("flushall" | "flushdb" | "swapdb", _) => Policy::AllShards,
         ("acl", "setuser" | "deluser" | "save" | "load")
         | ("config", "set" | "rewrite" | "resetstat")
-        | ("script", "load" | "flush") => Policy::EachNode(Merge::First),
-        ("script" | "function", "kill") => Policy::EachNode(Merge::Any),
+        | ("script", "flush") => Policy::EachNode(Merge::First),
+        // A primary that lacks a script gets it from the gateway.
+        ("script", "load") | ("script" | "function", "kill") => Policy::EachNode(Merge::Any),
         ("client", "list") => Policy::EachNode(Merge::Lines),
         ("client", "kill" | "unblock") => Policy::EachNode(Merge::Kills),
         ("client", "tracking") => Policy::Tracking,

@@ -82,11 +82,7 @@ const ON_PLAIN_PORT: &[Known] = &[
     on_plain_port("refuses it inside a transaction", "a command for several nodes is not atomic"),
     on_plain_port("This command is about one node", "the plain port stands for all nodes"),
     on_plain_port("embstr", "the copy of a short string doesn't show that it has been changed in place"),
-    Known { commands: &["evalsha", "evalsha_ro"], request: "", given: "", expected: "NOSCRIPT", why: KEPT_EARLY },
-    Known { commands: &["script exists"], request: "", given: "1", expected: "0", why: KEPT_EARLY },
 ];
-
-const KEPT_EARLY: &str = "the gateway keeps the script of an EVAL that is refused later";
 
 const fn on_plain_port(given: &'static str, why: &'static str) -> Known {
     Known { commands: &[], request: "", given, expected: "", why }

@@ -181,3 +181,31 @@ fn a_busy_script_of_the_primary_is_killed_through_a_replica() {
     assert_eq!(other.ask("SCRIPT KILL"), "OK");
     assert!(runner.hear().contains("killed"));
 }
+
+#[test]
+fn a_blocked_client_that_loses_its_right_is_closed_and_takes_no_element() {
+    let nodes = Nodes::cluster(3, 0, &[]);
+    let mut admin = nodes.connect(1);
+    for keys in ["list{a}", "list{a} list{c}"] {
+        assert_eq!(admin.ask("ACL SETUSER app on nopass ~* +@all; DEL list{a} list{b}"), "OK; 0");
+        let [mut denied, mut allowed] = [keys, "list{b}"].map(|keys| {
+            let mut talk = nodes.connect(0);
+            // The reply to PING shows that the gateway has the whole pipeline.
+            talk.send(&format!("AUTH app any; PING; BLPOP {keys} 0"));
+            assert_eq!([talk.hear(), talk.hear()], ["OK", "PONG"]);
+            talk
+        });
+        assert_eq!(admin.ask("ACL SETUSER app resetkeys ~list{b}; RPUSH list{b} job"), "OK; 1");
+        assert_eq!(allowed.hear(), "[list{b} job]");
+        let last = denied.hear_within(Duration::from_secs(5)).unwrap_or_default();
+        assert!(last == "closed" || last.starts_with("NOPERM"), "{keys}: {last}");
+    }
+}
+
+#[test]
+fn a_script_is_loaded_while_a_replica_is_down() {
+    let mut nodes = Nodes::cluster(3, 1, &[]);
+    nodes.kill(5);
+    let name = nodes.connect(0).ask("SCRIPT LOAD return(KEYS[1])");
+    assert_eq!(nodes.connect(1).ask(&format!("EVALSHA {name} 1 a")), "a");
+}

@@ -126,6 +126,7 @@ pub fn save(config: &Config, users: &Users) -> std::io::Result<()> {
 /// Puts changed users in force. `own` is the client whose command does it.
 ///
 /// This closes all clients whose user no longer exists, and those with a subscription that their user may no longer have.
+/// On the plain port, the same holds for a blocked request.
 pub fn put_in_force(data: &Data, everyone: &mut Everyone<'_, '_>, own: ClientId, users: Users) {
     let users = Arc::new(users);
     data.publish(|published| published.users = Arc::clone(&users));
@@ -145,7 +146,9 @@ pub fn bring_up_to_date(data: &Data, everyone: &mut Everyone<'_, '_>, own: Clien
             *client.limits.lock() = guard::limits_of(session);
             return false;
         }
-        if user.is_none_or(|user| listens_to_more(session, user)) {
+        if user.is_none_or(|user| {
+            listens_to_more(session, user) || session.front().is_some_and(|front| front.awaits_more(user))
+        }) {
             return true;
         }
         session.user = user.cloned();

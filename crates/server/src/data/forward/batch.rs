@@ -99,6 +99,7 @@ impl Gateway<'_> {
             (sent.len, sent.count, self.session.last_command) = (sent.len + len, sent.count + 1, Some(command));
             sent.is_repeatable &= is_repeatable(command);
             sent.is_blocking = command.spec.flags.has(Flags::BLOCKING);
+            self.front.note_sent(command, args);
             if self.front.attempt.sends_scripts {
                 sources = scripts_of(self.session, command, args)
                     .iter()
@@ -107,7 +108,7 @@ impl Gateway<'_> {
             }
             match command.spec.name {
                 // The client may use the script's name for keys of another node.
-                "eval" | "eval_ro" => self.data.scripts.remember(args.at(1)),
+                "eval" | "eval_ro" if counts_keys(args) => self.data.scripts.remember(args.at(1)),
                 "watch" => {
                     sent.sequel =
                         Sequel::Watch(args.from(1).iter().map(|key| (self.session.db, (*key).into())).collect())
@@ -209,4 +210,9 @@ impl Gateway<'_> {
         self.session.closing = Some(Closing::AfterReplies);
         self.resume();
     }
+}
+
+/// Whether EVAL has a valid number of keys. Otherwise a server would not keep its script.
+fn counts_keys(args: Args<'_>) -> bool {
+    args.int(2).is_ok_and(|count| (0..=args.len() as i64 - 3).contains(&count))
 }
