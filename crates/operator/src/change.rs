@@ -389,7 +389,10 @@ pub(crate) fn remove(
 
 /// `del-node` of a node that is lost for good.
 fn remove_dead(cluster: &mut ClusterView, id: NodeId, options: &Options) -> Result<()> {
-    cluster.ensure_down(id)?;
+    let lacks_link = |member: &Member| member.unlinked.contains(&id) || member.suspected.contains(&id);
+    if !cluster.members.iter().filter(|member| member.known.contains(&id)).all(lacks_link) {
+        cluster.ensure_down(id)?;
+    }
     if cluster.lost().contains_key(&id) {
         bail!("node {id} is down and still has slots; wait until a replica takes over, or run quorate cluster recover");
     }

@@ -30,6 +30,8 @@ pub(crate) struct Member {
     pub(crate) known: BTreeSet<NodeId>,
     /// The nodes that it can't reach.
     pub(crate) suspected: BTreeSet<NodeId>,
+    /// The nodes to which it has no connection. Redis and Valkey suspect a dead one only after `cluster-node-timeout`.
+    pub(crate) unlinked: BTreeSet<NodeId>,
     /// Whether it supports atomic slot migration.
     pub(crate) is_atomic: bool,
     /// It only votes, and refuses slots.
@@ -72,10 +74,11 @@ impl Member {
         let known = lines.iter().filter(|line| !line.flags.any(NodeFlags::HANDSHAKE)).map(|line| line.id).collect();
         let is_down = |line: &&SavedNode| line.flags.any(NodeFlags::SUSPECTED.and(NodeFlags::FAILED));
         let suspected = lines.iter().filter(is_down).map(|line| line.id).collect();
+        let unlinked = lines.iter().filter(|line| !line.is_linked).map(|line| line.id).collect();
         let is_atomic = node.say("CLUSTER GETSLOTMIGRATIONS").is_ok();
         let is_witness =
             reported.slots.is_empty() && node.say("CLUSTER INFO").is_ok_and(|info| info.contains("cluster_witness:1"));
-        Ok((Member { reported, address, node, view, known, suspected, is_atomic, is_witness }, lines))
+        Ok((Member { reported, address, node, view, known, suspected, unlinked, is_atomic, is_witness }, lines))
     }
 
     /// Connects to a node that another one describes.

@@ -317,3 +317,16 @@ fn the_server_that_gives_its_keys_does_not_get_the_password_of_the_cluster() {
     assert_eq!(call(&mut source.connect(), "CONFIG SET requirepass other"), "OK");
     assert!(!imports(None) && imports(Some("other")));
 }
+
+#[test]
+fn a_dead_replica_is_deleted_before_redis_suspects_it() {
+    let Some((mut nodes, places)) = form(&[Real; 6], 1) else { return };
+    let say = |node: &Server, line| call(&mut node.connect(), line);
+    let replica = nodes.iter().rposition(|node| say(node, "INFO replication").contains("role:slave")).unwrap();
+    for node in &nodes {
+        assert_eq!(say(node, "CONFIG SET cluster-node-timeout 600000"), "OK");
+    }
+    let id = say(&nodes.remove(replica), "CLUSTER MYID");
+    await_that("the node can be deleted", || run(&["del-node", &places[0], &id, "--yes"]).status.success());
+    assert!(nodes.iter().all(|node| !say(node, "CLUSTER NODES").contains(&id)));
+}
