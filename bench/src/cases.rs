@@ -52,6 +52,8 @@ pub(super) struct Case {
     pub(super) encrypted: bool,
     /// Directives for the servers, in addition to those of the run.
     pub(super) directives: &'static [&'static str],
+    /// Each connection sends this request first. Its reply is OK.
+    pub(super) greeting: &'static [Part],
     /// Another case makes the server execute the same code. Only the data, the clients or the threads differ.
     pub(super) repeats_code: bool,
 }
@@ -87,8 +89,10 @@ pub(super) enum Part {
     NewElement,
     /// A whole number of eight digits.
     Score,
+    /// No argument: the next command of a transaction begins.
+    Next,
 }
-use Part::{AnyElement, Bytes, Element, Key, NewElement, Numbered, Score, Value, Word};
+use Part::{AnyElement, Bytes, Element, Key, NewElement, Next, Numbered, Score, Value, Word};
 
 /// The expected reply.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -102,6 +106,8 @@ pub(super) enum Reply {
     AnyBulk(usize),
     /// An array of any depth. The floor sends this many elements of 16 bytes.
     Array(usize),
+    /// The replies to MULTI, this many commands, and EXEC.
+    Transaction(usize),
 }
 
 /// One element stays in each key. Otherwise a server that pops faster would delete more keys in its round.
@@ -144,6 +150,7 @@ const BLANK: Case = Case {
     threads: None,
     encrypted: false,
     directives: &[],
+    greeting: &[],
     repeats_code: false,
 };
 
@@ -349,9 +356,9 @@ impl Case {
     /// Whether this kind of server can run the case.
     pub(super) fn suits(&self, kind: Kind) -> bool {
         match kind {
-            Kind::Floor => !self.encrypted,
-            // It has other settings for its append-only file.
-            Kind::Kevy => !self.encrypted && !self.directives.contains(&"--appendonly"),
+            Kind::Floor => !self.encrypted && self.greeting.is_empty() && !matches!(self.reply, Reply::Transaction(_)),
+            // It has other settings than Redis.
+            Kind::Kevy => !self.encrypted && self.directives.is_empty() && self.greeting.is_empty(),
             Kind::Valkey | Kind::Redis | Kind::Quorate => true,
         }
     }
@@ -372,6 +379,10 @@ impl Reply {
             Reply::Ok => b"+OK\r\n".to_vec(),
             Reply::Integer(value) => format!(":{value}\r\n").into_bytes(),
             Reply::Bulk(len) | Reply::AnyBulk(len) => format!("${len}\r\n{}\r\n", "x".repeat(len)).into_bytes(),
+            Reply::Transaction(commands) => {
+                format!("+OK\r\n{}*{commands}\r\n{}", "+QUEUED\r\n".repeat(commands), ":1\r\n".repeat(commands))
+                    .into_bytes()
+            }
             Reply::Array(elements) => {
                 format!("*{elements}\r\n{}", format!("$16\r\n{}\r\n", "x".repeat(16)).repeat(elements)).into_bytes()
             }
@@ -387,6 +398,7 @@ impl fmt::Display for Reply {
             Reply::Bulk(len) => write!(f, "bulk:{len}"),
             Reply::AnyBulk(len) => write!(f, "any-bulk:{len}"),
             Reply::Array(elements) => write!(f, "array:{elements}"),
+            Reply::Transaction(commands) => write!(f, "transaction:{commands}"),
         }
     }
 }
@@ -401,6 +413,7 @@ impl FromStr for Reply {
             Some(("bulk", len)) => Reply::Bulk(len.parse()?),
             Some(("any-bulk", len)) => Reply::AnyBulk(len.parse()?),
             Some(("array", elements)) => Reply::Array(elements.parse()?),
+            Some(("transaction", commands)) => Reply::Transaction(commands.parse()?),
             _ => bail!("{text:?} names no kind of reply"),
         })
     }
@@ -457,10 +470,14 @@ impl Batch {
 }
 
 fn encode(request: &[Part]) -> (Vec<u8>, Vec<(usize, Variable)>) {
-    let mut bytes = format!("*{}\r\n", request.len()).into_bytes();
-    let mut variables = Vec::new();
-    for part in request {
+    let mut lengths = request.split(|part| matches!(part, Next)).map(<[Part]>::len);
+    let (mut bytes, mut variables) = (Vec::new(), Vec::new());
+    for part in [Next].iter().chain(request) {
         let (text, variable) = match part {
+            Next => {
+                bytes.extend_from_slice(format!("*{}\r\n", lengths.next().unwrap_or(0)).as_bytes());
+                continue;
+            }
             Word(word) => (word.to_string(), None),
             Key => (key_name(0), Some(Variable::Key)),
             Numbered(prefix) => (format!("{prefix}{}", "0".repeat(DIGITS)), Some(Variable::Key)),

@@ -118,7 +118,7 @@ fn prepare(launcher: &Launcher, case: &Case, kind: Kind, under: &[&str]) -> Resu
     };
     let server = launcher.start(&launch)?;
     throughput::fill(&server, kind, case, KEYS)?;
-    let mut load = Load::connect(&server.endpoint, CLIENTS, case.pipeline, case.batch(KEYS), case.reply)?;
+    let mut load = Load::of(case, &server.endpoint, CLIENTS, KEYS)?;
     load.exactly(UNCOUNTED)?;
     Ok((server, load))
 }

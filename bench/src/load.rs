@@ -21,7 +21,7 @@ use rustix::buffer::spare_capacity;
 use rustix::event::Timespec;
 use rustix::event::epoll;
 
-use super::cases::{Batch, Reply};
+use super::cases::{Batch, Case, Reply, Walk};
 use super::interrupt;
 use super::transport::{Endpoint, Transport};
 
@@ -125,6 +125,22 @@ impl Load {
             last_progress: Instant::now(),
             idle: Duration::ZERO,
         })
+    }
+
+    /// The load of a case with this many clients, in a run with `keys` keys.
+    pub(super) fn of(case: &Case, endpoint: &Endpoint, clients: usize, keys: u64) -> Result<Load> {
+        let greeting = Batch::new(case.greeting, 1, Walk::ascending(1));
+        let mut load = Load::connect(endpoint, clients, 1, greeting, Reply::Ok)?;
+        if !case.greeting.is_empty() {
+            // The first batch of each connection uses the whole budget.
+            load.exactly(clients as u64)?;
+        }
+        Ok(Load { batch: case.batch(keys), pipeline: case.pipeline, reply: case.reply, ..load })
+    }
+
+    /// Number of replies so far.
+    pub(super) fn answered(&self) -> u64 {
+        self.answered
     }
 
     /// Sends exactly `requests` requests and waits for their replies.
@@ -293,15 +309,16 @@ pub(super) fn reply_len(bytes: &[u8], expected: Reply) -> Result<Option<usize>> 
             Some(len) => line_len + len + 2,
             None => line_len,
         },
-        Reply::Array(_) if bytes[0] == b'*' || bytes[0] == b'_' => return Ok(nested_len(bytes)),
+        Reply::Array(_) if bytes[0] == b'*' || bytes[0] == b'_' => return Ok(nested_len(bytes, 1)),
+        Reply::Transaction(commands) if bytes.starts_with(b"+OK\r") => return Ok(nested_len(bytes, commands + 2)),
         _ => bail!("{expected} was expected, not {:?}", bytes[..line_len].escape_ascii().to_string()),
     };
     Ok((whole <= bytes.len()).then_some(whole))
 }
 
-/// The length of a reply of any kind and depth; `None` if it is incomplete.
-fn nested_len(bytes: &[u8]) -> Option<usize> {
-    let (mut at, mut open) = (0, 1_usize);
+/// The length of `count` replies of any kind and depth; `None` if they are incomplete.
+fn nested_len(bytes: &[u8], count: usize) -> Option<usize> {
+    let (mut at, mut open) = (0, count);
     while open > 0 {
         let rest = bytes.get(at..)?;
         let feed = rest.iter().position(|&byte| byte == b'\n')?;

@@ -6,13 +6,14 @@
 //! another one (`throughput.rs`, `load.rs`).
 //!
 //! Other figures show what throughput does not: memory (`memory.rs`), stalls (`stalls.rs`), the cost of a replica (`replica.rs`),
-//! and the cost of a message to many subscribers (`fanout.rs`). The report compares all servers in one table (`report.rs`).
+//! of new connections and starts (`beginnings.rs`), and of a message to many subscribers (`fanout.rs`). The report compares all servers in one table (`report.rs`).
 //!
 //! CI can't measure time. It compares the number of instructions per request (`counts.rs`).
 //!
 //! The benchmark does not test correctness: it only checks replies as far as needed to know that the work was done.
 
 mod atomics;
+mod beginnings;
 mod cases;
 mod client;
 mod counts;
@@ -66,7 +67,9 @@ const SCENARIOS: &[(&str, &str)] = &[
     ("expiry", "latency while as many other keys expire"),
     ("migration", "latency while the slots move to another node"),
     ("snapshot-memory", "extra memory of BGSAVE under full write load"),
-    ("replica", "CPU time that an attached replica adds to a write"),
+    ("replica", "CPU time that an attached replica adds to a write, and that it takes itself"),
+    ("connect", "CPU time of a connection with one PING"),
+    ("start", "CPU time of a start from a snapshot and from an append-only file"),
     ("fanout", "CPU time per message to one of 100 subscribers"),
 ];
 
@@ -181,6 +184,8 @@ fn measure(options: &Options, report: &mut Report) -> Result<()> {
             "migration" => latencies(Disturbance::Migration)?,
             "snapshot-memory" => memory::during_snapshot(&launcher, &kinds, keys, repeats)?,
             "replica" => replica::cost(&launcher, &kinds, &effort)?,
+            "connect" => beginnings::connections(&launcher, &kinds, &effort)?,
+            "start" => beginnings::starts(&launcher, &kinds, &effort)?,
             "fanout" => fanout::cost(&launcher, &kinds, &effort)?,
             other => unreachable!("SCENARIOS lists {other}"),
         });

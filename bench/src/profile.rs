@@ -69,7 +69,7 @@ fn sample(launcher: &Launcher, case: &Case, options: &ProfileOptions, scratch: &
     };
     let server = launcher.start(&launch)?;
     throughput::fill(&server, options.on, case, options.keys)?;
-    let mut load = Load::connect(&server.endpoint, CLIENTS, case.pipeline, case.batch(options.keys), case.reply)?;
+    let mut load = Load::of(case, &server.endpoint, CLIENTS, options.keys)?;
     let data = options.keep.clone().unwrap_or_else(|| scratch.join("data"));
     if case.supply != Supply::Steady {
         take_memory_back()?;

@@ -1,4 +1,4 @@
-//! Measures the CPU time that an attached replica adds to each write at its primary.
+//! Measures the CPU time that an attached replica adds to each write at its primary, and the time that it takes itself.
 //!
 //! Two servers of each kind serve the same SETs in turn. One is alone, and the other has a replica on the load generator's core.
 //! The next round only begins when the replica has caught up.
@@ -28,12 +28,14 @@ struct Primary {
     replica: Option<Server>,
     load: Load,
     cpu: Vec<f64>,
+    replica_cpu: Vec<f64>,
 }
 
 pub(super) fn cost(launcher: &Launcher, kinds: &[Kind], effort: &Effort) -> Result<Vec<Figure>> {
     let mut alone = Figure::new("CPU per SET at pipeline 16, alone".to_owned(), Unit::Nanos);
     let mut attached = Figure::new("CPU per SET at pipeline 16, with a replica".to_owned(), Unit::Nanos);
     let mut ratio = Figure::new("with a replica / alone".to_owned(), Unit::Times);
+    let mut applied = Figure::new("CPU of the replica per SET".to_owned(), Unit::Nanos);
     let mut pairs = Vec::new();
     for &kind in kinds {
         pairs.push((
@@ -54,12 +56,13 @@ pub(super) fn cost(launcher: &Launcher, kinds: &[Kind], effort: &Effort) -> Resu
     }
     progress::clear();
     for (kind, pair) in pairs {
+        applied.push(kind, pair[1].replica_cpu.iter().copied().collect());
         let [without, with] = pair.map(|primary| primary.cpu.into_iter().collect::<Samples>());
         ratio.push(kind, with.over(&without));
         alone.push(kind, without);
         attached.push(kind, with);
     }
-    Ok(vec![alone, attached, ratio])
+    Ok(vec![alone, attached, ratio, applied])
 }
 
 impl Primary {
@@ -76,7 +79,7 @@ impl Primary {
         };
         let load =
             Load::connect(&server.endpoint, CLIENTS, SET_P16.pipeline, SET_P16.batch(effort.keys), SET_P16.reply)?;
-        let primary = Primary { server, replica, load, cpu: Vec::new() };
+        let primary = Primary { server, replica, load, cpu: Vec::new(), replica_cpu: Vec::new() };
         primary.each(Server::pause)?;
         Ok(primary)
     }
@@ -85,10 +88,13 @@ impl Primary {
         self.each(Server::resume)?;
         take_memory_back()?;
         let bounds = Bounds { warmup: effort.warmup, window: effort.window, requests: u64::MAX };
-        let pid = self.server.pid();
+        let (pid, answered) = (self.server.pid(), self.load.answered());
+        let before = self.replica.as_ref().map(|replica| proc::cpu(replica.pid())).transpose()?.unwrap_or_default();
         self.cpu.push(self.load.measure(bounds, || proc::cpu(pid))?.cpu_nanos_per_request());
         if let Some(replica) = &self.replica {
             caught_up(&self.server, replica)?;
+            let used = proc::cpu(replica.pid())?.saturating_sub(before);
+            self.replica_cpu.push(used.as_nanos() as f64 / (self.load.answered() - answered) as f64);
         }
         self.each(Server::pause)
     }

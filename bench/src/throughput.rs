@@ -195,7 +195,7 @@ impl Subject {
         };
         let server = launcher.start(&launch)?;
         fill(&server, kind, case, effort.keys).context("can't fill it")?;
-        let load = Load::connect(&server.endpoint, case.clients, case.pipeline, case.batch(effort.keys), case.reply)?;
+        let load = Load::of(case, &server.endpoint, case.clients, effort.keys)?;
         server.pause()?;
         Ok(Subject { kind, server, load, windows: Vec::new() })
     }

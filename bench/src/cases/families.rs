@@ -1,6 +1,6 @@
 //! Cases for the other families of commands. They make the benchmark a sweep; CI does not count their instructions.
 
-use super::Part::{AnyElement, Bytes, Key, NewElement, Score, Value, Word};
+use super::Part::{AnyElement, Bytes, Key, NewElement, Next, Score, Value, Word};
 use super::{ADDED_ALL, VALUE_LEN, ZADD};
 use super::{BLANK, Case, ELEMENTS, FILL_LISTS, FILL_SETS, FILL_STREAMS, GET, HSET, INCR, LARGE, Part, Reply, SET};
 
@@ -176,6 +176,24 @@ pub(super) static FAMILIES: &[Case] = &[
         fill: &[],
         most_keys: 10_000,
         ..BLANK
+    },
+    Case {
+        name: "transaction-p16",
+        request: &[Word("MULTI"), Next, Word("INCR"), Key, Next, Word("EXPIRE"), Key, Word("3600"), Next, Word("EXEC")],
+        reply: Reply::Transaction(2),
+        ..INCR
+    },
+    Case {
+        name: "get-tracked-p16",
+        greeting: &[Word("CLIENT"), Word("TRACKING"), Word("ON")],
+        most_keys: 10_000,
+        ..GET
+    },
+    Case {
+        name: "get-restricted-p16",
+        directives: &["--user", "app", "on", ">secret", "~other:*", "~key:*", "+@read", "-@dangerous"],
+        greeting: &[Word("AUTH"), Word("app"), Word("secret")],
+        ..GET
     },
     Case { name: "publish-p16", request: &[Word("PUBLISH"), Key, Value], reply: NUMBER, fill: &[], ..BLANK },
     Case { name: "info", request: &[Word("INFO")], reply: Reply::AnyBulk(5000), pipeline: 1, most_keys: 1000, ..BLANK },
