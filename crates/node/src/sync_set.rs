@@ -12,8 +12,8 @@ use quorate_cluster::Cluster;
 use quorate_replication::{self as replication, History};
 use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId};
 use quorate_syncset::{
-    Addr, BEAT, Event, Input, Output, Position, Replica, Reply, Report, Request, RequestId, Rule, Saved, SyncSet,
-    Verdict, View,
+    Addr, BEAT, Event, IDLE_BEAT, Input, Output, Position, Replica, Reply, Report, Request, RequestId, Rule, Saved,
+    SyncSet, Verdict, View,
 };
 
 use crate::leadership::Leadership;
@@ -25,6 +25,8 @@ pub use witnesses::{Candidates, WITNESSES_MAX};
 const RETIRED_FOR: Duration = Duration::from_secs(60);
 /// The same for a node that the cluster has forgotten. One that has only stood still joins the cluster again within seconds.
 const FORGOTTEN_FOR: Duration = Duration::from_secs(10);
+/// The lease counts as unused after this time.
+const UNUSED_AFTER: Duration = Duration::from_millis(500);
 
 /// The rest of the process.
 pub trait Host {
@@ -55,6 +57,8 @@ pub struct Data {
     /// `None` if no replica is needed.
     pub committed: Option<Offset>,
     pub replicas: Vec<Replica>,
+    /// Something has needed the lease since the last report.
+    pub is_used: bool,
 }
 
 /// An action that has taken effect when [`Host::perform`] returns.
@@ -95,6 +99,8 @@ pub struct SyncSetPart {
     committed: BTreeMap<RequestId, Position>,
     witnesses: Witnesses,
     reported_at: Mono,
+    /// When something has last needed the lease.
+    used_at: Mono,
     /// The machine waits for a report.
     owes_report: bool,
     /// The machine has got [`Input::Loaded`].
@@ -116,6 +122,7 @@ impl SyncSetPart {
             committed: BTreeMap::new(),
             witnesses: Witnesses::default(),
             reported_at: Mono(0),
+            used_at: Mono(0),
             owes_report: true,
             is_loaded: false,
             has_refused: false,
@@ -140,9 +147,23 @@ impl SyncSetPart {
 
     /// When [`SyncSetPart::tick`] and perhaps [`SyncSetPart::beat`] are due, if no input comes.
     pub fn wakes_at(&self, now: Mono) -> Mono {
-        let next_report = if self.owes_report { now } else { self.reported_at + BEAT };
+        let next_report = if self.owes_report { now } else { self.reported_at + self.pace() };
         let due = if self.blocked.is_empty() { next_report } else { now + BEAT };
         self.machine.poll_timeout().map_or(due, |(at, _)| at.min(due))
+    }
+
+    fn pace(&self) -> Duration {
+        if self.machine.is_idle() { IDLE_BEAT } else { BEAT }
+    }
+
+    /// Whether this leader lets its lease lapse. Then call [`SyncSetPart::wake`] when something needs it, or when more is committed.
+    pub fn is_idle_leader(&self) -> bool {
+        self.machine.is_idle() && self.machine.poll_timeout().is_some()
+    }
+
+    /// Makes the next beat due.
+    pub fn wake(&mut self) {
+        self.owes_report = true;
     }
 
     /// Takes an input of another part or of an operator. These come before all messages.
@@ -171,7 +192,7 @@ impl SyncSetPart {
 
     pub fn is_beat_due(&self, now: Mono) -> bool {
         // A report must not seem to be about a rule that waits for the file.
-        (self.owes_report || now.since(self.reported_at) >= BEAT) && self.blocked.is_empty()
+        (self.owes_report || now.since(self.reported_at) >= self.pace()) && self.blocked.is_empty()
     }
 
     pub fn beat(&mut self, host: &mut impl Host, now: Mono) {
@@ -191,8 +212,11 @@ impl SyncSetPart {
 
     fn report(&mut self, host: &mut impl Host) {
         self.owes_report = false;
-        let Data { history, offset, has_log, committed, mut replicas } = host.data();
+        let Data { history, offset, has_log, committed, mut replicas, is_used } = host.data();
         let now = host.now().mono;
+        if is_used {
+            self.used_at = now;
+        }
         let (applicants, outdated) =
             host.leadership(|own| (own.applicants.recent(now), own.applicants.take_outdated()));
         for (id, addr) in outdated {
@@ -216,6 +240,7 @@ impl SyncSetPart {
             primary: self.primary.clone(),
             is_linked: state.link().up,
             hands_over: state.hands_over,
+            is_unused: now.since(self.used_at) >= UNUSED_AFTER,
         };
         self.take(host, Input::Report(report));
     }
@@ -237,9 +262,18 @@ impl SyncSetPart {
         match &input {
             Input::Asked { by, request: Request::Propose { committed, .. } } => {
                 self.committed.insert(*by, *committed);
+                // A replica looks at its data as often as its leader does.
+                let is_behind = host.now().mono.since(self.reported_at) >= BEAT && !host.state().leads();
+                self.owes_report |= is_behind && committed.history == host.history();
             }
             // The answer waits for a report, and the next requests of that server wait for the answer.
-            Input::Asked { request, .. } if request.is_question() => self.owes_report = true,
+            Input::Asked { request, .. } if request.is_question() => {
+                self.owes_report = true;
+                // Only a leader with a lease says how much it has.
+                if host.leadership(|own| own.identity()).is_some_and(|(_, shard)| shard == Some(request.shard())) {
+                    self.used_at = host.now().mono;
+                }
+            }
             _ => {}
         }
         self.machine.handle(host.now(), input);

@@ -82,7 +82,8 @@ pub enum Input {
     },
     /// This server follows another one.
     Follow,
-    /// The state of the data. Hand it in every [`BEAT`](crate::BEAT), and after each new [`Rule`].
+    /// The state of the data. Hand it in every [`BEAT`](crate::BEAT), and after each new [`Rule`]. While the machine
+    /// [is idle](crate::SyncSet::is_idle), every [`IDLE_BEAT`](crate::IDLE_BEAT) is enough.
     Report(Report),
     /// Our data are about to be replaced. So they don't count until the next leader's report.
     Replaced,
@@ -135,6 +136,8 @@ pub struct Report {
     pub is_linked: bool,
     /// This primary holds writes, because a replica is about to take over.
     pub hands_over: bool,
+    /// Nothing has needed the lease for a while. The driver reports at once when that ends, or when more is committed.
+    pub is_unused: bool,
 }
 
 /// A replica that is connected to us.

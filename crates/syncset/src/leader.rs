@@ -4,6 +4,7 @@
 //! which of them the next leader knows. `changes.rs` decides what the next membership is.
 
 mod changes;
+mod idle;
 mod round_trip;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,7 +14,9 @@ use quorate_stdx::{Mono, Offset, ReplId};
 
 use crate::core::Core;
 use crate::planted::Planted;
-use crate::{Addr, BEAT, Closed, DRIFT, Event, Membership, PROMISE, Replica, Reply, Request, Rule, Timer, Verdict};
+use crate::{
+    Addr, BEAT, Closed, DRIFT, Event, IDLE_BEAT, Membership, PROMISE, Replica, Reply, Request, Rule, Timer, Verdict,
+};
 use round_trip::RoundTrip;
 
 /// A server counts as reachable for this time after an answer.
@@ -57,6 +60,10 @@ pub(crate) struct Leader {
     reported: Mono,
     /// The next renewal.
     beat: Mono,
+    /// The last one, and the end of the committed data that it has named.
+    renewed: (Mono, Offset),
+    /// See `idle.rs`.
+    pub(crate) is_idle: bool,
     /// The end of the promises of a majority.
     lease: Mono,
     /// The time at which the rule is closed if no majority answers.
@@ -138,6 +145,8 @@ impl Leader {
             retired: BTreeMap::new(),
             reported: now,
             beat: now,
+            renewed: (now, Offset(0)),
+            is_idle: false,
             lease: Mono::default(),
             expiry: Some(now + PROMISE),
         });
@@ -236,8 +245,9 @@ impl Leader {
     // ---- promises ---------------------------------------------------------------------------------------
 
     fn renew(&mut self, core: &mut Core, now: Mono) {
-        self.beat = now + BEAT;
+        self.excuse_idle_voters(now);
         let committed = core.committed();
+        (self.beat, self.renewed) = (now + if self.is_idle { IDLE_BEAT } else { BEAT }, (now, committed.end));
         core.note_source(self.term, committed);
         let request = |membership: &Membership, promise| Request::Propose {
             membership: membership.clone(),
@@ -332,7 +342,7 @@ impl Leader {
         self.lease = self.lease_end().map_or(self.lease, |end| end.max(self.lease));
         if self.answers(now) {
             // A thread that was delayed for a moment renews the lease soon. Until then, replies wait in any case.
-            self.expiry = Some(self.lease + PROMISE);
+            self.expiry = Some(self.lease + if self.is_idle { IDLE_BEAT + PROMISE } else { PROMISE });
             core.open(Rule::Open { term: self.term, replicas: self.replicas(core) });
             core.extend(self.lease);
         }
@@ -421,6 +431,7 @@ impl Leader {
         // A report that comes late, after a pause of this server, says little about the silence of others.
         let passed = now.since(self.reported).min(2 * BEAT);
         self.reported = now;
+        self.excuse_idle_voters(now);
         self.answered.retain(|_, (_, heard)| now.since(*heard) < REACHABLE);
         self.removed.retain(|_, (_, last)| now.since(*last) < FORGIVEN_AFTER);
         self.forget_absent(core, now);
@@ -431,7 +442,7 @@ impl Leader {
             false if self.is_founder && !self.is_open => self.with_other_partner(core),
             false if self.holds => self.without_lost(core, now),
             false if is_early => self.with_other_voters(core, now),
-            false => self.without_departed_newcomer(),
+            false => self.without_departed_newcomer(core),
         };
         if let Some(next) = next {
             self.propose(core, now, next);
@@ -440,6 +451,7 @@ impl Leader {
             self.admit(core, now);
             self.look_for_witnesses(core, now);
         }
+        self.choose_pace(core, now);
         self.update(core, now);
     }
 

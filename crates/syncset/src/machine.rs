@@ -70,6 +70,15 @@ impl SyncSet {
         }
     }
 
+    /// Whether this server has nothing to do but to keep in touch.
+    pub fn is_idle(&self) -> bool {
+        match &self.role {
+            Role::Leader(leader) => leader.is_idle,
+            Role::Follower(_) => self.core.is_complete() && self.core.report.is_linked,
+            Role::Founder(_) | Role::Candidate(_) => false,
+        }
+    }
+
     // ---- orders -----------------------------------------------------------------------------------------
 
     fn on_loaded(&mut self, is_intact: bool) {

@@ -207,7 +207,7 @@ impl Server {
     pub(crate) fn settle(&mut self, env: &mut Env) {
         loop {
             self.run_replication(env);
-            let has_acted = self.run_cluster(env) | self.run_sync_set(env) | self.release_replies(env);
+            let has_acted = self.run_cluster(env) | self.release_replies(env) | self.run_sync_set(env);
             if !has_acted && (self.replication.inputs.is_empty() || !self.has_begun) {
                 break;
             }

@@ -3,7 +3,9 @@
 use std::fs;
 use std::time::Duration;
 
-use quorate_interop::{Server, await_that};
+use quorate_interop::idle::cpu;
+use quorate_interop::plain::Nodes;
+use quorate_interop::{Server, await_that, is_measurement};
 
 fn sleeps(pid: u32) -> u64 {
     let of_thread = |status: String| {
@@ -24,4 +26,27 @@ fn a_server_of_which_nobody_wants_anything_is_seldom_awake() {
         std::thread::park_timeout(SECOND);
         sleeps(server.pid()) - before < 25
     });
+}
+
+#[test]
+fn an_idle_server_is_small_and_an_idle_durable_node_takes_little_of_a_core() {
+    const TIME: Duration = Duration::from_secs(20);
+    if !is_measurement() {
+        return;
+    }
+    let (server, nodes) = (Server::start(&[]), Nodes::cluster(3, 1, &["--sync-replication", "yes"]));
+    await_that("the shards take writes", || nodes.connect(0).ask("MSET k{a} 1 k{b} 1 k{c} 1") == "OK");
+    let used = || Vec::from_iter((0..6).map(|node| nodes.node(node).pid()).map(|pid| (cpu(pid), sleeps(pid))));
+    std::thread::park_timeout(TIME / 2);
+    let before = used();
+    std::thread::park_timeout(TIME);
+    let grown = Vec::from_iter(used().iter().zip(before).map(|(now, then)| (now.0 - then.0, now.1 - then.1)));
+    let (time, woken) = grown.into_iter().max().unwrap();
+    let percent = 100.0 * time.div_duration_f64(TIME);
+    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse().ok());
+    let megabytes = kib.map(|kib: f64| kib * 1024e-6).unwrap();
+    println!("the busiest durable node: {percent:.2} % of a core, {} wake-ups a second", woken / TIME.as_secs());
+    println!("a server: {megabytes:.1} MB resident");
+    assert!(percent <= 0.7 && megabytes <= 16.0);
 }

@@ -68,7 +68,7 @@ pub(super) fn admit(server: &Server, replica: &Introduction, ip: &str, needs_all
         needs_all,
         other_lag,
         view: view.as_deref(),
-        lease: server.commit_point.lease(),
+        lease: server.commit_point.lease(server),
         is_clustered: server.is_clustered,
     };
     server.commit_point.leadership().admit(&application, server.mono()).map_err(CommandError::text)?;

@@ -179,6 +179,10 @@ impl Drivers for Arc<Server> {
         }
     }
 
+    fn wake_sync_set(&self) {
+        self.sync_set.iter().for_each(SyncSetThread::wake);
+    }
+
     fn start_transactions(&self) -> crate::data::txn::Inbox {
         crate::control::txn::start(&self.storage)
     }

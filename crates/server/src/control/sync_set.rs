@@ -131,7 +131,11 @@ impl SyncSetThread {
     /// Hands in an input that must not get lost.
     pub fn order(&self, input: Input) {
         self.orders.lock().push(input);
-        // This only wakes the thread. With a full queue, it is awake.
+        self.wake();
+    }
+
+    pub fn wake(&self) {
+        // With a full queue, the thread is awake.
         let _ = self.sender.try_send(Input::Timeout);
     }
 

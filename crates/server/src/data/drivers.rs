@@ -50,6 +50,9 @@ pub trait Drivers: Any + Send + Sync {
     /// Sends a Pub/Sub message to the other nodes of the cluster, or of the shard.
     fn publish_to_cluster(&self, is_sharded: bool, channel: &[u8], payload: &[u8]);
 
+    /// Wakes the thread of the sync set.
+    fn wake_sync_set(&self);
+
     /// Reports that no open transaction pins the slots any more that a migration holds.
     fn on_slots_unpinned(&self, id: TransferId);
 

@@ -65,13 +65,16 @@ impl Leader {
 
     /// Withdraws the proposal of a new voter that has departed before it accepted. The voters are those of the previous
     /// membership again, so it doesn't matter whether the proposal holds.
-    pub(super) fn without_departed_newcomer(&self) -> Option<Membership> {
+    pub(super) fn without_departed_newcomer(&self, core: &Core) -> Option<Membership> {
         let previous = self.previous.as_ref()?;
         let newcomer = self.membership.voters.keys().find(|id| !previous.voters.contains_key(*id))?;
         let mut next = self.successor();
         next.voters.remove(newcomer);
         next.sync.remove(newcomer);
-        self.has_departed(newcomer).then_some(next)
+        // A replica that has just loaded our data refuses until its next report. The old voters may have no majority without it.
+        let accepts_soon =
+            core.replica(*newcomer).is_some_and(|new| new.is_online) && !self.retired.contains_key(newcomer);
+        (self.has_departed(newcomer) && !accepts_soon).then_some(next)
     }
 
     /// Without this voter, unless `min-sync-replicas` needs it.

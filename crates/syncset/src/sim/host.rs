@@ -182,6 +182,7 @@ impl Server {
             replicas: self.replicas.values().map(replica).collect(),
             previous: self.previous,
             hands_over: self.hands_over,
+            is_unused: self.waiting.is_empty(),
             ..Report::default()
         }
     }

@@ -265,7 +265,8 @@ impl World {
             self.hosts[*host].is_up
                 && self.hosts[*host].server().follows.is_none()
                 && term(*host).is_some()
-                && self.clock(*host).mono < self.hosts[*host].server().lease
+                && (self.clock(*host).mono < self.hosts[*host].server().lease
+                    || self.hosts[*host].server().machine.is_idle())
         };
         self.servers().filter(is_live).max_by_key(|host| term(*host))
     }

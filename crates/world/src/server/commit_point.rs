@@ -1,5 +1,6 @@
 //! Holds replies back until their writes are committed, and checks what they show.
 
+use std::cell::Cell;
 use std::collections::{BTreeSet, VecDeque};
 
 use quorate_cluster::ExportNews;
@@ -29,6 +30,8 @@ pub(super) struct CommitPoint {
     /// `None` while no replica is needed.
     pub(super) committed: Option<Offset>,
     pub(super) lease: Mono,
+    /// Something has needed the lease since the last report.
+    pub(super) is_used: Cell<bool>,
     /// Each with the time of its request, and the end of the log that it shows.
     held: VecDeque<(Mono, Offset, Reply)>,
 }
@@ -45,6 +48,7 @@ impl CommitPoint {
             members: None,
             committed: Some(Offset(0)),
             lease: Mono(if leads { 0 } else { u64::MAX }),
+            is_used: Cell::new(false),
             held: VecDeque::new(),
         }
     }
@@ -60,6 +64,7 @@ impl CommitPoint {
 
     /// Whether replies may be sent that show the log up to `end`.
     pub(super) fn lets(&self, now: Mono, end: Offset) -> bool {
+        self.is_used.set(true);
         !self.is_on || (self.committed.is_none_or(|committed| committed >= end) && now < self.lease)
     }
 

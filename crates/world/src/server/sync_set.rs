@@ -100,7 +100,11 @@ impl Server {
     /// Runs one turn of the thread's loop, if it has a reason to wake up.
     pub(super) fn run_sync_set(&mut self, env: &mut Env) -> bool {
         let (now, has_orders) = (env.mono(), !self.data.orders.is_empty());
+        let is_used = self.data.commit_point.is_used.get();
         let wakes = |thread: &mut Box<Thread>| {
+            if is_used && thread.part.is_idle_leader() {
+                thread.part.wake();
+            }
             now >= thread.runs_from && (has_orders || !thread.inputs.is_empty() || thread.part.wakes_at(now) <= now)
         };
         let Some(mut thread) = self.sync_set.take_if(wakes) else { return false };
@@ -173,7 +177,8 @@ impl Host for Turn<'_> {
             })
         });
         let (offset, has_log, committed) = (data.end(), data.log.is_some(), data.commit_point.committed);
-        Data { history: data.history.clone(), offset, has_log, committed, replicas: replicas.collect() }
+        let is_used = data.commit_point.is_used.take();
+        Data { history: data.history.clone(), offset, has_log, committed, replicas: replicas.collect(), is_used }
     }
 
     fn history(&self) -> ReplId {

@@ -105,3 +105,31 @@ fn the_time_in_which_the_machine_is_suspended_counts() {
     child.wait().unwrap();
     assert!(uptime >= 3600, "{uptime} s");
 }
+
+#[test]
+fn an_idle_shard_renews_its_lease_seldom_and_answers_its_next_client_at_once() {
+    let [primary, replica, _other] = shard("");
+    set(&primary, "order", "open");
+    let votes = || info(&replica, "cmdstat_syncset|vote").split(['=', ',']).nth(1).unwrap().parse::<u32>().unwrap();
+    let await_idleness = || {
+        let mut last = (Instant::now(), votes());
+        await_that("a renewal comes after a long pause", || {
+            let seen = (Instant::now(), votes());
+            let is_seldom = seen.0 - last.0 > Duration::from_millis(120) && seen.1 == last.1;
+            last = if seen.1 == last.1 { last } else { (Instant::now(), seen.1) };
+            is_seldom
+        });
+    };
+    let (term, mut client) = (sync_set(&primary, "term"), connect(&primary));
+    // The lease has lapsed, and the next regular renewal is up to 80 ms away.
+    await_that("a read is answered sooner", || {
+        await_idleness();
+        let began = Instant::now();
+        assert_eq!(text(&client.call(&["GET", "order"]).unwrap()), "open");
+        began.elapsed() < Duration::from_millis(5)
+    });
+    await_idleness();
+    assert_eq!(ask(&primary, "SET order paid"), "OK");
+    await_value(&replica, "order", "paid");
+    assert_eq!((sync_set(&primary, "term"), info(&primary, "sync_repl_members")), (term, "3".to_owned()));
+}

@@ -25,6 +25,9 @@ pub(super) fn run(server: &Arc<Server>, thread: &SyncSetThread, seed: u64) {
             part.take(host, input);
         }
         part.tick(host);
+        if part.is_idle_leader() && !server.commit_point.is_idle() {
+            part.wake();
+        }
         let now = server.mono();
         if part.is_beat_due(now) {
             if part.is_loaded() {
@@ -32,6 +35,11 @@ pub(super) fn run(server: &Arc<Server>, thread: &SyncSetThread, seed: u64) {
             }
             part.beat(host, now);
             thread.view.store(Some(Arc::new(part.view())));
+            server.commit_point.set_idle(part.is_idle_leader());
+            // A use since the report has woken nobody.
+            if part.is_idle_leader() && !server.commit_point.is_idle() {
+                part.wake();
+            }
         }
     }
     thread.is_stored.store(part.is_stored(), Ordering::Release);

@@ -81,7 +81,8 @@ impl Host for ServerHost<'_> {
         let replicas = server.replicas.all().iter().filter_map(replica).collect();
         self.steps = steps;
         let committed = server.commit_point.committed();
-        Data { history: view.history, offset: view.offset, has_log: view.backlog.is_some(), committed, replicas }
+        let (has_log, is_used) = (view.backlog.is_some(), server.commit_point.take_use());
+        Data { history: view.history, offset: view.offset, has_log, committed, replicas, is_used }
     }
 
     fn history(&self) -> ReplId {

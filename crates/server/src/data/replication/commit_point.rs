@@ -51,6 +51,10 @@ pub struct CommitPoint {
     follows_plain: AtomicBool,
     /// Number of changes of our role.
     roles: AtomicU64,
+    /// Something has needed the lease since the sync set's last report.
+    is_used: AtomicBool,
+    /// The sync set lets the lease lapse, and its thread has not been woken yet.
+    is_idle: AtomicBool,
     /// A postponed request waits for the next commit.
     has_postponed: AtomicBool,
     /// Network threads that keep replies.
@@ -106,8 +110,33 @@ impl CommitPoint {
     }
 
     /// Replies may be sent until then.
-    pub fn lease(&self) -> Mono {
+    pub fn lease(&self, data: &Data) -> Mono {
+        if !self.is_used.load(Ordering::SeqCst) {
+            self.is_used.store(true, Ordering::SeqCst);
+            self.end_idleness(data);
+        }
         Mono(self.lease.load(Ordering::Acquire))
+    }
+
+    /// Whether something has needed the lease since the last call.
+    pub fn take_use(&self) -> bool {
+        self.is_used.swap(false, Ordering::SeqCst)
+    }
+
+    /// Records whether the sync set's thread must be woken for the next use or commit.
+    pub fn set_idle(&self, is_idle: bool) {
+        self.is_idle.store(is_idle, Ordering::SeqCst);
+    }
+
+    /// Whether that has not happened yet.
+    pub fn is_idle(&self) -> bool {
+        self.is_idle.load(Ordering::SeqCst) && !self.is_used.load(Ordering::SeqCst)
+    }
+
+    fn end_idleness(&self, data: &Data) {
+        if self.is_idle.load(Ordering::SeqCst) && self.is_idle.swap(false, Ordering::SeqCst) {
+            data.drivers().wake_sync_set();
+        }
     }
 
     /// The part of the stream up to `applied` that this replica may acknowledge. With `appendfsync always`, its disk must have
@@ -139,7 +168,9 @@ impl CommitPoint {
         }
         let is_committed =
             self.committed.load(Ordering::Acquire) >= end.0 || self.follows_plain.load(Ordering::Acquire);
-        is_committed && data.mono().0 < self.lease.load(Ordering::Acquire)
+        // The lease comes first, so that its renewal and the acknowledgements take the same round trip.
+        let lease = self.lease(data);
+        is_committed && data.mono() < lease
     }
 
     /// Number of changes of our role so far.
@@ -242,6 +273,7 @@ impl CommitPoint {
         let upto = needed.iter().map(has).min().unwrap_or_default().0;
         if self.committed.fetch_max(upto, Ordering::AcqRel) < upto {
             self.wake(data);
+            self.end_idleness(data);
         }
     }
 

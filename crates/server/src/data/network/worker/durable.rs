@@ -11,6 +11,7 @@
 //! A client that waits is not served meanwhile, and its next requests stay in its buffer. So its replies keep their
 //! order, and a client that sends without pause is answered once per fsync or acknowledgement.
 
+use std::cell::LazyCell;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -55,7 +56,8 @@ impl Worker {
         }
         let mark = data.disk.holds().then(|| data.disk.mark(&data.replog)).filter(|mark| !data.disk.has(*mark));
         let (by_default, may_wait) = (data.commit_point.is_on(), self.may_await_replicas());
-        let end = may_wait.then(|| data.replog.end()).filter(|end| !data.commit_point.lets(&data, *end));
+        // A turn without such replies must not count as a use of the lease.
+        let end = LazyCell::new(|| Some(data.replog.end()).filter(|end| !data.commit_point.lets(&data, *end)));
         if self.writes.is_empty() || (mark.is_none() && !may_wait) {
             return;
         }
@@ -74,7 +76,7 @@ impl Worker {
                 session.closing.get_or_insert(Closing::AfterReplies);
             }
             // A reply without data may be part of what the replicas need to come back.
-            let end = end.filter(|_| session.awaits_replicas(by_default));
+            let end = if may_wait && session.awaits_replicas(by_default) { *end } else { None };
             // So may a vote. It must not wait for a slow disk, or the primary's lease would expire.
             let mark = mark.filter(|_| !by_default || session.shows_data || session.waits.is_some());
             let must_wait = mark.is_some() || end.is_some();
