@@ -357,8 +357,10 @@ impl Case {
     pub(super) fn suits(&self, kind: Kind) -> bool {
         match kind {
             Kind::Floor => !self.encrypted && self.greeting.is_empty() && !matches!(self.reply, Reply::Transaction(_)),
-            // It has other settings than Redis.
-            Kind::Kevy => !self.encrypted && self.directives.is_empty() && self.greeting.is_empty(),
+            // It has other settings than Redis, but takes any number of clients.
+            Kind::Kevy => {
+                !self.encrypted && self.greeting.is_empty() && matches!(self.directives, [] | ["--maxclients", _])
+            }
             Kind::Valkey | Kind::Redis | Kind::Quorate => true,
         }
     }

@@ -6,7 +6,8 @@
 //! another one (`throughput.rs`, `load.rs`).
 //!
 //! Other figures show what throughput does not: memory (`memory.rs`), stalls (`stalls.rs`), the cost of a replica (`replica.rs`),
-//! of new connections and starts (`beginnings.rs`), and of a message to many subscribers (`fanout.rs`). The report compares all servers in one table (`report.rs`).
+//! of new connections and starts (`beginnings.rs`), and of a message to many subscribers (`fanout.rs`). The report
+//! compares all servers in one table (`report.rs`).
 //!
 //! CI can't measure time. It compares the number of instructions per request (`counts.rs`).
 //!
