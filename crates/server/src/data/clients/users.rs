@@ -8,11 +8,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_acl::{Terms, User, Users};
+use quorate_commands::Args;
 use quorate_config::{Config, DefaultChannels, Kept, ParseError, UserLines, replace};
 
 use crate::data::clients::client::{Client, ClientId, Closing, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
+use crate::data::forward::state::Front;
 use crate::data::request::guard;
 use crate::data::request::table::table;
 use crate::data::state::Data;
@@ -146,9 +148,7 @@ pub fn bring_up_to_date(data: &Data, everyone: &mut Everyone<'_, '_>, own: Clien
             *client.limits.lock() = guard::limits_of(session);
             return false;
         }
-        if user.is_none_or(|user| {
-            listens_to_more(session, user) || session.front().is_some_and(|front| front.awaits_more(user))
-        }) {
+        if user.is_none_or(|user| listens_to_more(session, user) || awaits_more(session, user)) {
             return true;
         }
         session.user = user.cloned();
@@ -182,6 +182,13 @@ pub fn dismiss(data: &Data, victims: Vec<ClientId>) {
         let Some(client) = data.clients.lock().remove(&id) else { continue };
         data.mail(client.worker, Mail::Look(id));
     }
+}
+
+/// Whether a client of the plain port waits elsewhere with a request that this user may not send.
+fn awaits_more(session: &Session, user: &User) -> bool {
+    let words: Vec<&[u8]> = session.front().into_iter().flat_map(Front::awaited).map(Vec::as_slice).collect();
+    let command = words.first().and_then(|name| table().find(name));
+    command.is_some_and(|command| guard::check(user, command, Args::new(&words)).is_err())
 }
 
 /// Whether a client has a subscription that this user may not have.

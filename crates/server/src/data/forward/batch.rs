@@ -99,7 +99,7 @@ impl Gateway<'_> {
             (sent.len, sent.count, self.session.last_command) = (sent.len + len, sent.count + 1, Some(command));
             sent.is_repeatable &= is_repeatable(command);
             sent.is_blocking = command.spec.flags.has(Flags::BLOCKING);
-            self.front.note_sent(command, args);
+            self.front.note_sent(command.spec.flags, args);
             if self.front.attempt.sends_scripts {
                 sources = scripts_of(self.session, command, args)
                     .iter()

@@ -48,7 +48,7 @@ pub fn hand_back(session: &mut Session) {
 pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static Command, args: Args<'_>) -> Step {
     let mut session = thread.presence.session(client);
     (session.commands, session.last_command) = (session.commands + 1, Some(command));
-    session.front_mut().into_iter().for_each(|front| front.note_sent(command, args));
+    session.front_mut().into_iter().for_each(|front| front.note_sent(command.spec.flags, args));
     submit(&thread.data, client, &mut session, command, args);
     Step::Done
 }

@@ -10,10 +10,7 @@ use quorate_keyspace::{Db, Slot};
 use quorate_route::{Address, Answer, Merge, Stop, Topic};
 use quorate_stdx::Mono;
 
-use crate::data::clients::client::Queued;
-use crate::data::request::guard;
-use crate::data::request::table::Command;
-
+#[expect(clippy::large_enum_variant, reason = "a session has it in a box")]
 pub enum Plain {
     Front(Front),
     Guest(Guest),
@@ -32,8 +29,8 @@ pub struct Front {
     /// Set while a request of it spans shards. The driver sees from a weak reference whether the client is still there.
     pub spanning: Option<std::sync::Arc<()>>,
     pub task: Task,
-    /// Its last request that has left for another node or the driver, if that may block.
-    pub blocking: Option<Box<Queued>>,
+    /// The words of its last request that has left for another node or the driver. Empty unless that may block.
+    blocking: Box<[Vec<u8>]>,
     pub attempt: Attempt,
     /// When a request last got LOADING. The requests that had arrived by then have waited as long.
     pub gave_up_at: Option<Mono>,
@@ -60,17 +57,14 @@ pub struct Front {
 
 impl Front {
     /// Records a request that leaves this thread.
-    pub fn note_sent(&mut self, command: &'static Command, args: Args<'_>) {
-        let copy = || Box::new(Queued { command, words: args.words().iter().map(|word| word.to_vec()).collect() });
-        self.blocking = command.spec.flags.has(Flags::BLOCKING).then(copy);
+    pub fn note_sent(&mut self, flags: Flags, args: Args<'_>) {
+        let words = if flags.has(Flags::BLOCKING) { args.words() } else { &[] };
+        self.blocking = words.iter().map(|word| word.to_vec()).collect();
     }
 
-    /// Whether it waits elsewhere with a request that `user` may not send.
-    pub fn awaits_more(&self, user: &User) -> bool {
-        let waiting = self.blocking.as_deref().filter(|_| self.is_blocked() || self.spanning.is_some());
-        waiting.is_some_and(|Queued { command, words }| {
-            guard::check(user, command, Args::new(&Vec::from_iter(words.iter().map(Vec::as_slice)))).is_err()
-        })
+    /// The words of the blocking request with which it waits elsewhere; none if it doesn't.
+    pub fn awaited(&self) -> &[Vec<u8>] {
+        if self.is_blocked() || self.spanning.is_some() { &self.blocking } else { &[] }
     }
 
     /// Whether it waits for keys or replicas at an owner.
