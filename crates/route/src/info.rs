@@ -147,11 +147,13 @@ fn add_row<'t>(mut rows: Vec<(&'t str, String)>, (name, row): &(&'t str, String)
 
 /// Formats a number of bytes with two decimals and the largest unit that fits.
 pub fn human(bytes: u64) -> String {
+    in_largest_unit(bytes).map_or_else(|| format!("{bytes}B"), |(count, unit)| format!("{count:.2}{unit}"))
+}
+
+/// A number of bytes in the largest unit that fits, with the letter of that unit; `None` below 1024.
+pub fn in_largest_unit(bytes: u64) -> Option<(f64, &'static str)> {
     let units = [(1u64 << 50, "P"), (1 << 40, "T"), (1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K")];
-    match units.into_iter().find(|(unit, _)| bytes >= *unit) {
-        Some((unit, name)) => format!("{:.2}{name}", bytes as f64 / unit as f64),
-        None => format!("{bytes}B"),
-    }
+    units.into_iter().find(|(unit, _)| bytes >= *unit).map(|(unit, name)| (bytes as f64 / unit as f64, name))
 }
 
 #[cfg(test)]

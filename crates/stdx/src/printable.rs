@@ -15,8 +15,9 @@ pub fn is_control(c: char) -> bool {
 }
 
 /// The text as a single line. Tabs stay.
+#[inline]
 pub fn line(text: &str) -> Cow<'_, str> {
-    escaped(text, |rest| rest.starts_with('\t'))
+    if is_plain(text) { Cow::Borrowed(text) } else { escaped(text, |rest| rest.starts_with('\t')) }
 }
 
 /// Like [`line`], but LF and CRLF stay.
@@ -24,12 +25,23 @@ pub fn lines(text: &str) -> Cow<'_, str> {
     escaped(text, |rest| rest.starts_with(['\t', '\n']) || rest.starts_with("\r\n"))
 }
 
+/// Whether the text is all printable ASCII. It checks eight bytes at once, because most texts are too short for a vector loop.
+#[inline]
+fn is_plain(text: &str) -> bool {
+    const ONES: u64 = u64::MAX / 0xff;
+    let bytes = text.as_bytes();
+    let Some(last) = bytes.last_chunk() else { return bytes.iter().all(|byte| (b' '..=b'~').contains(byte)) };
+    // The high bit comes up in a byte below the space or above the tilde. Only such a byte carries into its neighbour.
+    let flaws = |word: &[u8; 8]| {
+        let word = u64::from_ne_bytes(*word);
+        word | word.wrapping_sub(ONES * 0x20) | word.wrapping_add(ONES)
+    };
+    bytes.as_chunks().0.iter().fold(flaws(last), |found, word| found | flaws(word)) & (ONES * 0x80) == 0
+}
+
 /// `stays` gets the text from a control character on.
+#[inline(never)]
 fn escaped(text: &str, stays: impl Fn(&str) -> bool) -> Cow<'_, str> {
-    // Without an early exit, the compiler checks many bytes at once.
-    if text.bytes().fold(true, |is_plain, byte| is_plain & (b' '..=b'~').contains(&byte)) {
-        return Cow::Borrowed(text);
-    }
     let must_go = |&(at, c): &(usize, char)| is_control(c) && !stays(&text[at..]);
     let (mut out, mut copied) = (String::new(), 0);
     for (at, c) in text.char_indices().filter(must_go) {
@@ -95,5 +107,15 @@ mod tests {
         assert_eq!(line(text), "\\u001b[2J\u{fc}\t\\r\\nb\\rc\\u009b\\u007f\\u202e\\n");
         assert_eq!(lines(text), "\\u001b[2J\u{fc}\t\r\nb\\rc\\u009b\\u007f\\u202e\n");
         assert!(matches!(line("plain \u{fc}"), Cow::Borrowed(_)));
+    }
+
+    #[test]
+    fn each_character_is_judged_at_each_place() {
+        for (len, c) in (1..26).flat_map(|len| ('\0'..'\u{100}').map(move |c| (len, c))) {
+            for at in 0..len {
+                let text: String = (0..len).map(|place| if place == at { c } else { [' ', '~'][place % 2] }).collect();
+                assert_eq!(is_plain(&text), (' '..='~').contains(&c), "{text:?}");
+            }
+        }
     }
 }

@@ -5,6 +5,7 @@
 
 mod commands;
 mod gateway;
+mod lines;
 mod memory;
 mod persistence;
 mod replication;
@@ -12,14 +13,12 @@ mod server;
 mod stats;
 mod transactions;
 
-use std::fmt::Display;
 use std::sync::Arc;
 
 use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec};
 use quorate_keyspace::Db;
-use quorate_route::info::human;
-use quorate_stdx::printable;
 
+pub use lines::Lines;
 pub use replication::replication;
 pub(crate) use server::{Identity, identity, listeners};
 pub(crate) use stats::{denials, kilobytes};
@@ -45,6 +44,9 @@ pub static INFO: Spec = Spec {
 
 pub(super) static RUNS: [Entry; 1] = [(&INFO, &[("", info)])];
 
+/// Bytes that the default sections fit into.
+const USUAL_LEN: usize = 8 << 10;
+
 /// A section: its name in lower case, whether it is shown by default, and the function that writes it.
 type Section = (&'static str, bool, fn(&mut Lines, &Arc<Server>));
 
@@ -66,58 +68,6 @@ static SECTIONS: [Section; 15] = [
     ("keyspace", true, keyspace),
 ];
 
-/// The text of a reply.
-#[derive(Default)]
-pub struct Lines {
-    text: String,
-    /// The reader may see the names of all keys.
-    shows_keys: bool,
-}
-
-impl Lines {
-    /// Begins a section.
-    pub fn section(&mut self, name: &str) {
-        if !self.text.is_empty() {
-            self.text.push_str("\r\n");
-        }
-        self.text.push_str("# ");
-        self.text.push_str(name);
-        self.text.push_str("\r\n");
-    }
-
-    /// Adds a field. Control characters are escaped, because names and values may come from clients.
-    pub fn field(&mut self, name: impl Display, value: impl Display) {
-        use std::fmt::Write as _;
-        let start = self.text.len();
-        // Writing to a string can't fail.
-        let _ = write!(self.text, "{name}:{value}");
-        if let std::borrow::Cow::Owned(escaped) = printable::line(&self.text[start..]) {
-            self.text.replace_range(start.., &escaped);
-        }
-        self.text.push_str("\r\n");
-    }
-
-    /// Adds a field with the value 1 or 0.
-    pub fn flag(&mut self, name: &str, value: bool) {
-        self.field(name, u8::from(value));
-    }
-
-    /// Adds a number of bytes, and a second field with the same number in readable form.
-    pub fn bytes(&mut self, name: &str, bytes: u64) {
-        self.field(name, bytes);
-        self.field(format_args!("{name}_human"), human(bytes));
-    }
-
-    /// Bytes that are allocated for the text.
-    pub fn heap_bytes(&self) -> usize {
-        self.text.capacity()
-    }
-
-    pub fn as_bytes(&self) -> &[u8] {
-        self.text.as_bytes()
-    }
-}
-
 /// All sections, for a thread that serves no clients.
 pub fn everything(server: &Arc<Server>) -> String {
     let mut lines = Lines::default();
@@ -128,10 +78,10 @@ pub fn everything(server: &Arc<Server>) -> String {
 }
 
 fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    let mut lines = Lines { text: String::with_capacity(USUAL_LEN), shows_keys: cx.session.unrestricted };
     // The memory and the CPU time that this thread has not reported yet must be included.
     cx.local.meter.tell(&cx.data.memory);
     cx.local.stats.note_cpu_time();
-    let mut lines = Lines { shows_keys: cx.session.unrestricted, ..Lines::default() };
     write(&mut lines, cx.server(), args.from(1));
     if let (Some(_), Peer::Inet { local, .. }) = (&cx.session.plain, &cx.session.peer) {
         lines.text = quorate_route::info::as_standalone(&lines.text, local.port());
@@ -170,7 +120,7 @@ fn is_asked_for(name: &str, by_default: bool, asked: &[&[u8]]) -> bool {
 pub(crate) fn cpu(lines: &mut Lines) {
     lines.section("CPU");
     let (own, children) = (process::cpu_time(false), process::cpu_time(true));
-    let seconds = |duration: std::time::Duration| format!("{:.6}", duration.as_secs_f64());
+    let seconds = |duration: std::time::Duration| format!("{}.{:06}", duration.as_secs(), duration.subsec_micros());
     lines.field("used_cpu_sys", seconds(own.system));
     lines.field("used_cpu_user", seconds(own.user));
     lines.field("used_cpu_sys_children", seconds(children.system));
@@ -210,26 +160,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sections_are_separated_by_an_empty_line() {
-        let mut lines = Lines::default();
-        lines.section("Server");
-        lines.field("a", 1);
-        lines.section("CPU");
-        lines.bytes("b", 1536);
-        assert_eq!(lines.as_bytes(), b"# Server\r\na:1\r\n\r\n# CPU\r\nb:1536\r\nb_human:1.50K\r\n");
-    }
-
-    #[test]
     fn a_section_is_asked_for_by_name_by_group_or_by_default() {
         assert!(is_asked_for("cpu", true, &[]) && !is_asked_for("commandstats", false, &[]));
         assert!(is_asked_for("commandstats", false, &[b"ALL"]) && !is_asked_for("commandstats", false, &[b"default"]));
         assert!(is_asked_for("cpu", true, &[b"server", b"CPU"]) && !is_asked_for("cpu", true, &[b"server"]));
-    }
-
-    #[test]
-    fn bytes_are_shown_with_the_largest_unit_that_fits() {
-        for (bytes, text) in [(0, "0B"), (1023, "1023B"), (1024, "1.00K"), (25_276_510_208, "23.54G")] {
-            assert_eq!(human(bytes), text);
-        }
     }
 }

@@ -89,6 +89,7 @@ fn usage(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn purge(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     allocator::purge();
+    cx.data.memory.forget_survey();
     cx.reply().ok();
     Ok(())
 }

@@ -12,12 +12,15 @@ pub mod ttl_clock;
 pub mod upkeep;
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use tikv_jemalloc_ctl::thread;
 use tikv_jemalloc_ctl::thread::ThreadLocal;
 
 use crate::data::push::tracking::Trackers;
-use crate::os::allocator::Allocator;
+use crate::os::allocator::{self, Allocator};
+use crate::os::process;
 
 /// Change in a thread's memory after which it reports, bytes.
 const STEP: i64 = 1024;
@@ -26,6 +29,18 @@ const STEP: i64 = 1024;
 const DOUBT: i64 = 16 * STEP;
 /// Tries for one sample. On a busy server some thread always reports meanwhile.
 const ATTEMPTS: usize = 4;
+
+/// How long a [`Survey`] stays valid. It takes longer than the whole rest of INFO.
+const SURVEY_LASTS: Duration = Duration::from_millis(10);
+
+/// The figures that only the allocator and the kernel know, bytes.
+#[derive(Clone, Copy)]
+pub struct Survey {
+    pub allocator: Allocator,
+    /// Free pages that the system may take back.
+    pub muzzy: i64,
+    pub resident: u64,
+}
 
 /// The memory in use, as all threads together know it.
 #[derive(Default)]
@@ -40,6 +55,7 @@ pub struct Memory {
     waited: [AtomicU64; 2],
     /// `used_memory_peak`: the most that any sample has found, bytes.
     peak: AtomicU64,
+    surveyed: Mutex<Option<(Instant, Survey)>>,
 }
 
 impl Memory {
@@ -61,17 +77,34 @@ impl Memory {
         self.waited.iter().map(|waited| waited.load(Ordering::Relaxed)).max().unwrap_or(0)
     }
 
-    /// Asks the allocator how much memory is in use. That takes a few microseconds.
-    pub fn sample(&self, trackers: &Trackers) {
-        let besides = self.besides_now(trackers);
+    /// Asks the allocator how much memory is in use. That takes some tens of microseconds.
+    pub fn sample(&self, trackers: &Trackers) -> Allocator {
+        let (besides, allocator) = self.besides_now(trackers);
         self.sampled.store(besides, Ordering::Relaxed);
         self.besides.store(besides, Ordering::Relaxed);
+        allocator
+    }
+
+    /// Takes a sample and asks the kernel, unless that was done just now.
+    pub fn survey(&self, trackers: &Trackers) -> Survey {
+        let mut surveyed = self.surveyed.lock();
+        surveyed.take_if(|(at, _)| at.elapsed() >= SURVEY_LASTS);
+        let new = || {
+            let allocator = self.sample(trackers);
+            (Instant::now(), Survey { allocator, muzzy: allocator::muzzy_bytes(), resident: process::resident_bytes() })
+        };
+        surveyed.get_or_insert_with(new).1
+    }
+
+    /// Makes the next survey a new one, after MEMORY PURGE.
+    pub fn forget_survey(&self) {
+        *self.surveyed.lock() = None;
     }
 
     /// As [`Memory::sample`], at regular intervals. A sample counts memory twice if a thread has allocated it but not
     /// reported it yet. So the smaller one of two successive samples counts.
     pub fn sample_regularly(&self, trackers: &Trackers) {
-        self.settle(self.besides_now(trackers));
+        self.settle(self.besides_now(trackers).0);
     }
 
     fn settle(&self, besides: i64) {
@@ -79,20 +112,20 @@ impl Memory {
         self.besides.store(besides.min(before), Ordering::Relaxed);
     }
 
-    fn besides_now(&self, trackers: &Trackers) -> i64 {
+    fn besides_now(&self, trackers: &Trackers) -> (i64, Allocator) {
         let waited = trackers.unsent();
-        let mut least_doubtful = (i64::MAX, 0);
+        let mut least_doubtful = (i64::MAX, (0, Allocator::default()));
         for _ in 0..ATTEMPTS {
             let before = self.told.load(Ordering::Relaxed);
             // Without jemalloc (tests of the library) the allocator reports zero, and no memory counts as in use.
-            let Allocator { allocated, cached, .. } = Allocator::sample();
-            let allocated = allocated.saturating_sub(cached);
+            let allocator = Allocator::sample();
+            let allocated = allocator.allocated.saturating_sub(allocator.cached);
             self.peak.fetch_max(allocated, Ordering::Relaxed);
             let told = self.told.load(Ordering::Relaxed);
             // The allocator's answer may or may not include this.
             let doubt = (told - before).abs();
             if doubt < least_doubtful.0 {
-                least_doubtful = (doubt, allocated as i64 - told);
+                least_doubtful = (doubt, (allocated as i64 - told, allocator));
             }
             if doubt < DOUBT {
                 break;
@@ -125,7 +158,7 @@ impl Meter {
     pub fn new() -> Meter {
         let counters = thread::allocatedp::read().and_then(|taken| Ok((taken, thread::deallocatedp::read()?))).ok();
         let mut meter = Meter { counters, told: 0 };
-        meter.restart();
+        meter.told = meter.net();
         meter
     }
 
@@ -133,12 +166,6 @@ impl Meter {
     #[inline]
     fn net(&self) -> i64 {
         self.counters.map_or(0, |(taken, given)| taken.get().wrapping_sub(given.get()) as i64)
-    }
-
-    /// Reports nothing of the changes up to now. The next sample finds them, and may have found them already if the
-    /// meter was not used for long.
-    pub fn restart(&mut self) {
-        self.told = self.net();
     }
 
     /// Reports all changes, however small. Otherwise a sample taken now would count them twice.

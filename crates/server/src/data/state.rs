@@ -225,7 +225,7 @@ impl Data {
         change(&mut next);
         next.settle();
         if next.memory.max > 0 {
-            // Threads report their memory from now on. The initial value comes from the allocator.
+            // Eviction must not begin with the figure of an old sample.
             self.memory.sample(&self.trackers);
         }
         self.published.store(Arc::new(next));

@@ -74,6 +74,12 @@ impl Allocator {
     }
 }
 
+/// Free pages that the system may take back at the last sample, bytes. 4096 stands for all arenas.
+pub fn muzzy_bytes() -> i64 {
+    let number = |name: &[u8]| control(name, None).unwrap_or(0);
+    number(b"stats.arenas.4096.pmuzzy") * number(b"arenas.page")
+}
+
 /// Whether [`postpone_huge_pages`] is in force.
 static SMALL_PAGES: AtomicBool = AtomicBool::new(false);
 

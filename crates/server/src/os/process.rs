@@ -250,8 +250,11 @@ pub fn resident_bytes() -> u64 {
 
 /// Total memory of the machine in bytes.
 pub fn system_memory() -> u64 {
-    let info = rustix::system::sysinfo();
-    info.totalram as u64 * u64::from(info.mem_unit)
+    static TOTAL: OnceLock<u64> = OnceLock::new();
+    *TOTAL.get_or_init(|| {
+        let info = rustix::system::sysinfo();
+        info.totalram as u64 * u64::from(info.mem_unit)
+    })
 }
 
 /// The program that started this process and waits for its notifications.

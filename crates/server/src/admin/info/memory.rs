@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::{Lines, human};
+use super::Lines;
+use super::lines::{Decimal, Human};
 use crate::control::cluster::Node;
 use crate::control::server::Server;
-use crate::os::allocator::{Allocator, control};
+use crate::data::memory::Survey;
+use crate::os::allocator::Allocator;
 use crate::os::process;
 
 pub(super) fn memory(lines: &mut Lines, server: &Arc<Server>) {
     let config = server.config.load();
-    let allocator = Allocator::sample();
-    server.memory.sample(&server.trackers);
+    let Survey { allocator, muzzy, resident } = server.memory.survey(&server.trackers);
     // The text of this reply will soon be freed, so it is not counted.
     let used = server.memory.used().saturating_sub(lines.heap_bytes() as u64);
     let peak = server.memory.peak().max(used);
-    let resident = process::resident_bytes();
     let clients = server.sum(|stats| stats.gauges.client_bytes.get()).max(0) as u64;
     let replog = server.replog.heap_bytes() as u64;
     let startup = server.memory_at_start.load(Ordering::Relaxed);
@@ -25,16 +25,16 @@ pub(super) fn memory(lines: &mut Lines, server: &Arc<Server>) {
     lines.bytes("used_memory", used);
     lines.bytes("used_memory_rss", resident);
     lines.bytes("used_memory_peak", peak);
-    lines.field("used_memory_peak_perc", format_args!("{:.2}%", percent(used, peak)));
+    lines.field("used_memory_peak_perc", Decimal(percent(used, peak), "%"));
     lines.field("used_memory_overhead", overhead);
     lines.field("used_memory_startup", startup);
     lines.field("used_memory_dataset", used - overhead);
     let dataset = percent(used - overhead, used.saturating_sub(startup)).min(100.0);
-    lines.field("used_memory_dataset_perc", format_args!("{dataset:.2}%"));
+    lines.field("used_memory_dataset_perc", Decimal(dataset, "%"));
     lines.field("allocator_allocated", allocator.allocated);
     lines.field("allocator_active", allocator.active);
     lines.field("allocator_resident", allocator.resident);
-    lines.field("allocator_muzzy", muzzy_bytes());
+    lines.field("allocator_muzzy", muzzy);
     lines.bytes("total_system_memory", process::system_memory());
     scripts(lines, server);
     lines.bytes("maxmemory", config.memory.max);
@@ -58,18 +58,12 @@ pub(super) fn memory(lines: &mut Lines, server: &Arc<Server>) {
     lines.field("lazyfreed_objects", server.space.reclaim().freed());
 }
 
-/// Free pages that the system may take back, bytes. 4096 stands for all arenas.
-fn muzzy_bytes() -> i64 {
-    let number = |name: &[u8]| control(name, None).unwrap_or(0);
-    number(b"stats.arenas.4096.pmuzzy") * number(b"arenas.page")
-}
-
 fn scripts(lines: &mut Lines, server: &Arc<Server>) {
     let (sources, machines) = (server.scripts.cache.bytes(), server.scripts.vm_bytes());
     let (library_set, function_machines) = (server.libraries.library_set(), server.scripts.function_vm_bytes());
     lines.field("used_memory_lua", machines);
     lines.field("used_memory_vm_eval", machines);
-    lines.field("used_memory_lua_human", human(machines));
+    lines.field("used_memory_lua_human", Human(machines));
     lines.field("used_memory_scripts_eval", sources);
     lines.field("number_of_cached_scripts", server.scripts.cache.count());
     lines.field("number_of_functions", library_set.functions());
@@ -84,13 +78,13 @@ fn fragmentation(lines: &mut Lines, allocator: &Allocator, used: u64, resident: 
     let ratio = |of: u64, to: u64| if to == 0 { 0.0 } else { of as f64 / to as f64 };
     let apart = |of: u64, to: u64| of as i64 - to as i64;
     let Allocator { allocated, active, resident: mapped, .. } = *allocator;
-    lines.field("allocator_frag_ratio", format_args!("{:.2}", ratio(active, allocated)));
+    lines.field("allocator_frag_ratio", Decimal(ratio(active, allocated), ""));
     lines.field("allocator_frag_bytes", apart(active, allocated));
-    lines.field("allocator_rss_ratio", format_args!("{:.2}", ratio(mapped, active)));
+    lines.field("allocator_rss_ratio", Decimal(ratio(mapped, active), ""));
     lines.field("allocator_rss_bytes", apart(mapped, active));
-    lines.field("rss_overhead_ratio", format_args!("{:.2}", ratio(resident, mapped)));
+    lines.field("rss_overhead_ratio", Decimal(ratio(resident, mapped), ""));
     lines.field("rss_overhead_bytes", apart(resident, mapped));
-    lines.field("mem_fragmentation_ratio", format_args!("{:.2}", ratio(resident, used)));
+    lines.field("mem_fragmentation_ratio", Decimal(ratio(resident, used), ""));
     lines.field("mem_fragmentation_bytes", apart(resident, used));
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::Lines;
+use super::lines::Decimal;
 use crate::control::server::Server;
 use crate::data::published::Loading;
 use crate::os::clock::unix_now;
@@ -18,7 +19,7 @@ pub(super) fn persistence(lines: &mut Lines, server: &Arc<Server>) {
     lines.field("current_cow_peak", figures.current_cow_size);
     lines.field("current_cow_size", figures.current_cow_size);
     lines.field("current_cow_size_age", 0);
-    lines.field("current_fork_perc", format_args!("{:.2}", figures.current_fork_perc));
+    lines.field("current_fork_perc", Decimal(figures.current_fork_perc, ""));
     lines.field("current_save_keys_processed", figures.current_save_keys_processed);
     lines.field("current_save_keys_total", figures.current_save_keys_total);
     lines.field("rdb_changes_since_last_save", figures.rdb_changes_since_last_save);
@@ -61,7 +62,7 @@ pub(super) fn persistence(lines: &mut Lines, server: &Arc<Server>) {
         lines.field("loading_rdb_used_mem", 0);
         lines.field("loading_loaded_bytes", loaded);
         let percent = if total == 0 { 0.0 } else { loaded as f64 * 100.0 / total as f64 };
-        lines.field("loading_loaded_perc", format_args!("{percent:.2}"));
+        lines.field("loading_loaded_perc", Decimal(percent, ""));
         lines.field("loading_eta_seconds", left);
     }
 }

@@ -1,7 +1,7 @@
 //! INFO server and clients.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use quorate_config::Config;
 use quorate_stdx::UnixMs;
@@ -26,7 +26,13 @@ pub(crate) struct Identity<'a> {
 
 /// Writes the fields that a server and a Sentinel have in common.
 pub(crate) fn identity(lines: &mut Lines, config: &Config, process: &Identity<'_>) {
-    let (system, uptime, now) = (uname(), process.started.elapsed().as_secs(), unix_now());
+    static SYSTEM: LazyLock<String> = LazyLock::new(|| {
+        let system = uname();
+        [system.sysname(), system.release(), system.machine()].map(|word| word.to_string_lossy()).join(" ")
+    });
+    static PROGRAM: LazyLock<String> =
+        LazyLock::new(|| std::env::current_exe().unwrap_or_default().display().to_string());
+    let (uptime, now) = (process.started.elapsed().as_secs(), unix_now());
     lines.field("redis_version", crate::REDIS_VERSION);
     lines.field("redis_git_sha1", "00000000");
     lines.flag("redis_git_dirty", false);
@@ -35,8 +41,7 @@ pub(crate) fn identity(lines: &mut Lines, config: &Config, process: &Identity<'_
     lines.field("quorate_version", crate::VERSION);
     lines.field("quorate_commit", crate::COMMIT);
     lines.field("redis_mode", process.mode);
-    let words = [system.sysname(), system.release(), system.machine()];
-    lines.field("os", words.map(|word| word.to_string_lossy().into_owned()).join(" "));
+    lines.field("os", &*SYSTEM);
     lines.field("arch_bits", usize::BITS);
     lines.field("monotonic_clock", "POSIX clock_gettime");
     lines.field("multiplexing_api", "epoll");
@@ -53,8 +58,8 @@ pub(crate) fn identity(lines: &mut Lines, config: &Config, process: &Identity<'_
     lines.field("hz", config.general.timer_frequency);
     lines.field("configured_hz", config.general.timer_frequency);
     lines.field("lru_clock", now.seconds() & 0xff_ffff);
-    lines.field("executable", std::env::current_exe().unwrap_or_default().display());
-    lines.field("config_file", process.config_file.display());
+    lines.field("executable", &*PROGRAM);
+    lines.field("config_file", &*process.config_file.to_string_lossy());
 }
 
 pub(super) fn server(lines: &mut Lines, server: &Arc<Server>) {
@@ -72,7 +77,7 @@ pub(super) fn server(lines: &mut Lines, server: &Arc<Server>) {
     lines.field("data_plane_rests_ms", progress.rests_for(moment).as_millis());
     drop(progress);
     if !config.general.availability_zone.is_empty() {
-        lines.field("availability_zone", &config.general.availability_zone);
+        lines.field("availability_zone", config.general.availability_zone.to_string());
     }
     lines.flag("io_threads_active", server.workers.get().is_some_and(|workers| workers.len() > 1));
     if let Some(shutdown) = &*server.acceptor.shutdown.lock() {

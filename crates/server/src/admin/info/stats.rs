@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Lines;
+use super::lines::Decimal;
 use crate::control::server::Server;
 use crate::data::push::pubsub::Kind;
 use crate::data::stats::Statistics;
@@ -80,8 +81,8 @@ fn network(lines: &mut Lines, server: &Arc<Server>) {
 }
 
 /// Formats a number of bytes in units of 1024.
-pub(crate) fn kilobytes(bytes: i64) -> String {
-    format!("{:.2}", bytes as f64 / 1024.0)
+pub(crate) fn kilobytes(bytes: i64) -> Decimal {
+    Decimal(bytes as f64 / 1024.0, "")
 }
 
 /// Writes the counts of expired, evicted and requested keys.
@@ -90,7 +91,7 @@ fn keys(lines: &mut Lines, server: &Arc<Server>) {
     let (exceeded, exceeded_now) = server.evictor.exceeded();
     lines.field("expired_keys", space.sum(|counters| counters.expired.get()));
     lines.field("expired_subkeys", space.sum(|counters| counters.expired_fields.get()));
-    lines.field("expired_stale_perc", format_args!("{:.2}", server.expiry.stale_percent()));
+    lines.field("expired_stale_perc", Decimal(server.expiry.stale_percent(), ""));
     lines.field("expired_time_cap_reached_count", server.expiry.cut_short.load(Ordering::Relaxed));
     lines.field("expire_cycle_cpu_milliseconds", server.expiry.nanos.load(Ordering::Relaxed) / 1_000_000);
     lines.field("evicted_keys", space.sum(|counters| counters.evicted.get()));

@@ -237,6 +237,7 @@ impl Worker {
         if may_hold {
             self.hold_replies(roles);
         }
+        self.report_memory();
         self.write_all();
         if self.thread.net.links.is_used {
             self.flush_links();
@@ -268,12 +269,11 @@ impl Worker {
         }
     }
 
-    /// Reports the memory of incomplete requests. It would be in the next sample, and be counted twice if reported later.
+    /// Reports the memory of this turn. A client that has its reply must find it in INFO, whichever thread answers that.
+    /// Also, the next sample would find it, and it would count twice if reported later.
     #[inline]
     fn report_memory(&mut self) {
-        if self.thread.local.published.memory.max > 0 {
-            self.thread.local.meter.used(&self.thread.data.memory);
-        }
+        self.thread.local.meter.used(&self.thread.data.memory);
     }
 
     fn deliver(&mut self, mail: Mail) {

@@ -120,9 +120,6 @@ impl Local {
 
     /// Replaces the thread's copy of the published state.
     pub fn adopt(&mut self, published: Arc<Published>) {
-        if self.published.memory.max == 0 {
-            self.meter.restart();
-        }
         self.events.mask = published.notify;
         self.published = published;
     }
