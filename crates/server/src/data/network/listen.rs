@@ -53,6 +53,14 @@ enum Listener {
     },
 }
 
+struct Open {
+    /// It is never reused.
+    token: Token,
+    listener: Listener,
+    /// The `tcp-keepalive` that its connections inherit.
+    keepalive: Option<Duration>,
+}
+
 /// The device and the inode of a file.
 type FileId = (u64, u64);
 
@@ -80,8 +88,7 @@ impl Which {
 /// All listeners. The accepting thread and CONFIG SET share them.
 pub struct Listeners {
     registry: Registry,
-    /// Each listener has a token, which is never reused.
-    open: Vec<(Token, Listener)>,
+    open: Vec<Open>,
     next_token: usize,
     taken: Arc<AtomicUsize>,
     next_worker: usize,
@@ -120,7 +127,7 @@ impl Listeners {
             }
         }
         if let Some(path) = &config.network.unix_socket
-            && !self.open.iter().any(|(_, listener)| matches!(listener, Listener::Unix { .. }))
+            && !self.open.iter().any(|open| matches!(open.listener, Listener::Unix { .. }))
         {
             let listener = bind_unix(path, config)
                 .inspect_err(|error| log::warning(&format!("Failed opening Unix socket: bind: {}", plain(error))))
@@ -132,19 +139,19 @@ impl Listeners {
             self.next_token += 1;
             let registered = listener.source().register(&self.registry, token, Interest::READABLE);
             registered.map_err(|error| (error, config.network.port))?;
-            self.open.push((token, listener));
+            self.open.push(Open { token, listener, keepalive: config.network.keepalive });
         }
         Ok(())
     }
 
     /// Closes the listeners in `which`. Their connections stay open.
     pub fn close_some(&mut self, which: Which) {
-        self.open.retain(|(_, listener)| !which.covers(listener));
+        self.open.retain(|open| !which.covers(&open.listener));
     }
 
     /// Closes all listeners, and removes the file of the Unix socket unless another server has replaced it.
     pub fn close(&mut self) {
-        for (_, listener) in self.open.drain(..) {
+        for Open { listener, .. } in self.open.drain(..) {
             // The socket is still open, so no newer file can have its inode.
             if let Listener::Unix { path, file, .. } = &listener
                 && file_id(path.as_path()).is_ok_and(|found| found == *file)
@@ -161,7 +168,7 @@ impl Listeners {
     pub fn accept(&mut self, data: &Data, only: Option<Token>) -> bool {
         let mut left = false;
         for index in 0..self.open.len() {
-            if only.is_none_or(|token| token == self.open[index].0) {
+            if only.is_none_or(|token| token == self.open[index].token) {
                 left |= self.accept_all(data, index);
             }
         }
@@ -174,7 +181,7 @@ impl Listeners {
             (Socket::Tcp(stream), Peer::Inet { remote, local })
         };
         loop {
-            let accepted = match &self.open[index].1 {
+            let accepted = match &self.open[index].listener {
                 Listener::Tcp(listener) | Listener::Gateway { listener, is_encrypted: false } => {
                     listener.accept().map(inet)
                 }
@@ -194,9 +201,8 @@ impl Listeners {
                     listener.accept().map(|(stream, _)| (Socket::Unix(stream), Peer::Unix(path.to_string())))
                 }
             };
-            let is_plain = matches!(self.open[index].1, Listener::Gateway { .. });
             match accepted {
-                Ok((socket, peer)) => self.admit(data, socket, peer, is_plain),
+                Ok((socket, peer)) => self.admit(data, socket, peer, index),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // This client has already disconnected, but the next one may be waiting.
@@ -209,8 +215,8 @@ impl Listeners {
         }
     }
 
-    /// Passes a connection to a network thread, or refuses it.
-    fn admit(&mut self, data: &Data, socket: Socket, peer: Peer, is_plain: bool) {
+    /// Passes a connection of the listener with this index to a network thread, or refuses it.
+    fn admit(&mut self, data: &Data, socket: Socket, peer: Peer, index: usize) {
         let config = data.config.load();
         data.connections.fetch_add(1, Ordering::Relaxed);
         let permit = ConnectionPermit::take(&self.taken, config.clients.max as usize);
@@ -226,9 +232,12 @@ impl Listeners {
                 return refuse(&socket, DENIED);
             }
         }
-        if let Some(stream) = socket.tcp() {
-            tune(stream, config.network.keepalive);
+        let Open { listener, keepalive, .. } = &self.open[index];
+        if let Some(stream) = socket.tcp().filter(|_| *keepalive != config.network.keepalive) {
+            // If the connection is already closed, the first read shows it.
+            let _ = keep_alive(&SockRef::from(stream), config.network.keepalive);
         }
+        let is_plain = matches!(listener, Listener::Gateway { .. });
         let workers = data.workers.get().map_or(1, Vec::len);
         self.next_worker = data.progress().next_thread(self.next_worker, workers, data.mono());
         data.mail(
@@ -259,14 +268,10 @@ fn refuse(mut socket: &Socket, text: &str) {
     let _ = socket.write_all(text.as_bytes());
 }
 
-fn tune(stream: &TcpStream, keepalive: Option<Duration>) {
-    // If the connection is already closed, the first read shows it.
-    let _ = stream.set_nodelay(true);
-    if let Some(interval) = keepalive {
-        let probes = (interval / 3).max(Duration::from_secs(1));
-        let keepalive = TcpKeepalive::new().with_time(interval).with_interval(probes).with_retries(3);
-        let _ = SockRef::from(stream).set_tcp_keepalive(&keepalive);
-    }
+fn keep_alive(socket: &RawSocket, interval: Option<Duration>) -> io::Result<()> {
+    let Some(interval) = interval else { return socket.set_keepalive(false) };
+    let probes = (interval / 3).max(Duration::from_secs(1));
+    socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(interval).with_interval(probes).with_retries(3))
 }
 
 /// Binds a port at all addresses of `bind`; at none if the port is 0. The error contains the port.
@@ -335,6 +340,10 @@ fn bind_tcp(address: SocketAddr, config: &Config) -> io::Result<TcpListener> {
     if config.network.mark != 0 {
         socket.set_mark(config.network.mark)?;
     }
+    // Connections inherit both options, which spares each of them five system calls.
+    socket.set_tcp_nodelay(true)?;
+    // The kernel refuses intervals of many hours, and then keeps its own.
+    let _ = keep_alive(&socket, config.network.keepalive);
     socket.bind(&address.into())?;
     socket.listen(config.network.tcp_backlog as i32)?;
     socket.set_nonblocking(true)?;
@@ -479,5 +488,17 @@ mod tests {
         // As ACL SETUSER does, without requirepass.
         crate::data::clients::users::set_password(&mut users, Some(b"secret"));
         assert!(!is_denied(&config, &users, &peer([192, 0, 2, 1])));
+    }
+
+    #[test]
+    fn connections_inherit_their_options() {
+        let listener = bind_tcp((Ipv4Addr::LOCALHOST, 0).into(), &config("tcp-keepalive 90")).unwrap();
+        let listener = std::net::TcpListener::from(std::os::fd::OwnedFd::from(listener));
+        listener.set_nonblocking(false).unwrap();
+        let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let socket = RawSocket::from(listener.accept().unwrap().0);
+        assert!(socket.tcp_nodelay().unwrap() && socket.keepalive().unwrap());
+        let times = [socket.tcp_keepalive_time().unwrap(), socket.tcp_keepalive_interval().unwrap()];
+        assert_eq!(times, [90, 30].map(Duration::from_secs));
     }
 }
