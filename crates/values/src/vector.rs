@@ -68,7 +68,8 @@ pub(crate) fn raise_to_packed(values: &mut [u8], packed: &[u8]) {
 
 /// Writes values below 64 in the form that [`raise_to_packed`] reads.
 pub(crate) fn pack(values: &[u8], packed: &mut [u8]) {
-    for (four, three) in values.as_chunks().0.iter().zip(packed.as_chunks_mut().0) {
+    let done: usize = with_avx2!(pack(values, packed));
+    for (four, three) in values[done..].as_chunks().0.iter().zip(packed[done / 4 * 3..].as_chunks_mut().0) {
         let bytes = u32::from_le_bytes(*four);
         let bits = bytes & 0x3f | bytes >> 2 & 0xfc0 | bytes >> 4 & 0x3_f000 | bytes >> 6 & 0xfc_0000;
         let [low, middle, high, _] = bits.to_le_bytes();

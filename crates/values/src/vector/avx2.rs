@@ -2,9 +2,10 @@
 
 use std::arch::x86_64::{
     __m256i, _mm256_add_epi8, _mm256_add_epi64, _mm256_and_si256, _mm256_andnot_si256, _mm256_cmpeq_epi8,
-    _mm256_max_epu8, _mm256_min_epu8, _mm256_or_si256, _mm256_permutevar8x32_epi32, _mm256_sad_epu8, _mm256_set1_epi8,
-    _mm256_set1_epi32, _mm256_setr_epi32, _mm256_setzero_si256, _mm256_shuffle_epi8, _mm256_slli_epi32,
-    _mm256_srli_epi16, _mm256_sub_epi8, _mm256_testz_si256, _mm256_xor_si256,
+    _mm256_madd_epi16, _mm256_maddubs_epi16, _mm256_max_epu8, _mm256_min_epu8, _mm256_mullo_epi16, _mm256_or_si256,
+    _mm256_permutevar8x32_epi32, _mm256_sad_epu8, _mm256_set1_epi8, _mm256_set1_epi16, _mm256_set1_epi32,
+    _mm256_setr_epi32, _mm256_setzero_si256, _mm256_shuffle_epi8, _mm256_srli_epi16, _mm256_sub_epi8,
+    _mm256_testz_si256, _mm256_xor_si256,
 };
 
 use super::Bitwise;
@@ -99,19 +100,36 @@ pub(super) fn combine(own: &mut [u8], other: &[u8], operation: Bitwise) -> usize
 /// Returns the number of values. A step reads 32 packed bytes and uses 24, so the last ones are left.
 #[target_feature(enable = "avx2")]
 pub(super) fn raise_to_packed(values: &mut [u8], mut packed: &[u8]) -> usize {
-    // Each word gets three bytes. Its fourth one is masked out below.
-    const SPREAD: [u8; LANES] = twice([0, 1, 2, 0, 3, 4, 5, 0, 6, 7, 8, 0, 9, 10, 11, 0]);
+    // Each half of a word gets the two bytes that hold two values.
+    const SPREAD: [u8; LANES] = twice([0, 1, 1, 2, 3, 4, 4, 5, 6, 7, 7, 8, 9, 10, 10, 11]);
     let (halves, spread, mut done) = (_mm256_setr_epi32(0, 1, 2, 0, 3, 4, 5, 0), load(&SPREAD), 0);
     for values in values.as_chunks_mut::<LANES>().0 {
         let Some(next) = packed.first_chunk() else { break };
         let bits = _mm256_shuffle_epi8(_mm256_permutevar8x32_epi32(load(next), halves), spread);
-        let first = _mm256_and_si256(bits, _mm256_set1_epi32(0x3f));
-        let second = _mm256_and_si256(_mm256_slli_epi32::<2>(bits), _mm256_set1_epi32(0x3f00));
-        let third = _mm256_and_si256(_mm256_slli_epi32::<4>(bits), _mm256_set1_epi32(0x3f_0000));
-        let fourth = _mm256_and_si256(_mm256_slli_epi32::<6>(bits), _mm256_set1_epi32(0x3f00_0000));
-        let unpacked = _mm256_or_si256(_mm256_or_si256(first, second), _mm256_or_si256(third, fourth));
+        // Afterwards both halves have their values in their upper 12 bits.
+        let pairs = _mm256_mullo_epi16(bits, _mm256_set1_epi32(1 << 4 | 1 << 16));
+        let first = _mm256_and_si256(_mm256_srli_epi16::<4>(pairs), _mm256_set1_epi16(0x3f));
+        let second = _mm256_and_si256(_mm256_srli_epi16::<2>(pairs), _mm256_set1_epi16(0x3f00));
+        let unpacked = _mm256_or_si256(first, second);
         *values = bytes_of(_mm256_max_epu8(load(values), unpacked));
         (packed, done) = (&packed[LANES / 4 * 3..], done + LANES);
+    }
+    done
+}
+
+/// Returns the number of values. A step writes 32 packed bytes, of which the next one overwrites 8. So the last ones are left.
+#[target_feature(enable = "avx2")]
+pub(super) fn pack(values: &[u8], packed: &mut [u8]) -> usize {
+    const GATHER: [u8; LANES] = twice([0, 1, 2, 4, 5, 6, 8, 9, 10, 12, 13, 14, 0, 0, 0, 0]);
+    let (halves, gather, mut done) = (_mm256_setr_epi32(0, 1, 2, 4, 5, 6, 0, 0), load(&GATHER), 0);
+    let room = packed.len().min(values.len() / 4 * 3);
+    for values in values.as_chunks::<LANES>().0 {
+        let Some(next) = packed[done / 4 * 3..room].first_chunk_mut() else { break };
+        // Multiplications shift each second lane, and add it to its neighbour.
+        let pairs = _mm256_maddubs_epi16(load(values), _mm256_set1_epi16(1 | 1 << 6 << 8));
+        let fours = _mm256_madd_epi16(pairs, _mm256_set1_epi32(1 | 1 << 12 << 16));
+        *next = bytes_of(_mm256_permutevar8x32_epi32(_mm256_shuffle_epi8(fours, gather), halves));
+        done += LANES;
     }
     done
 }
