@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use crossbeam_utils::CachePadded;
 use parking_lot::Mutex;
+use smallvec::{SmallVec, smallvec};
 
 /// A number with one writing thread and any number of readers.
 #[derive(Default)]
@@ -89,6 +90,15 @@ impl Registry {
 
     pub(crate) fn sum(&self, pick: impl Fn(&Counters) -> i64) -> i64 {
         self.all.lock().iter().map(|counters| pick(counters)).sum()
+    }
+
+    /// The indices below `len` at which the sum of a list of counts is positive.
+    pub(crate) fn positive(&self, len: usize, pick: impl Fn(&Counters) -> &[Tally]) -> SmallVec<[usize; 4]> {
+        let mut sums: SmallVec<[i64; 16]> = smallvec![0; len];
+        for counters in &*self.all.lock() {
+            sums.iter_mut().zip(pick(counters)).for_each(|(sum, tally)| *sum += tally.get());
+        }
+        (0..len).filter(|index| sums[*index] > 0).collect()
     }
 
     /// Resets the counts of events, but not those of existing keys. Only while every thread is quiet.

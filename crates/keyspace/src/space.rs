@@ -187,6 +187,14 @@ impl Keyspace {
         (0..self.databases).all(|db| self.len(Db(db as u16)) == 0)
     }
 
+    /// The databases that have keys; with `volatile`, keys with an expiry.
+    pub fn databases_in_use(&self, volatile: bool) -> impl Iterator<Item = Db> + use<> {
+        let used = self
+            .registry
+            .positive(self.databases, |counters| if volatile { &counters.expires } else { &counters.keys });
+        used.into_iter().map(|index| Db(index as u16))
+    }
+
     /// Number of keys in a database that have an expiry.
     pub fn volatile(&self, db: Db) -> usize {
         usize::try_from(self.sum(|counters| counters.expires[db.index()].get())).unwrap_or(0)

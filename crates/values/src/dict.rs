@@ -524,7 +524,9 @@ impl<T: Item> Dict<T> {
             let first = tag_of(at, depth);
             let is_aligned = at << depth << 16 == 0;
             let mut previous = None;
-            for cell in occupied(&cells[home(first, cells.len())..]).filter(|&cell| tag_in(cell) >= first) {
+            let following = || occupied(&cells[home(first, cells.len())..]).filter(|&cell| tag_in(cell) >= first);
+            following().take(left.min(16)).for_each(|cell| prefetch(pointer_in(cell).as_ptr()));
+            for cell in following() {
                 let tag = tag_in(cell);
                 if left == 0 && previous != Some(tag) {
                     let prefix = if depth == 0 { 0 } else { at >> (64 - depth) << (64 - depth) };

@@ -122,9 +122,9 @@ impl Evictor {
         drop(self.state.lock());
     }
 
-    fn note(&self, state: &mut State, exceeded: bool) {
+    fn note(&self, state: &mut State, exceeded: bool, began: Instant) {
         if exceeded {
-            state.exceeded_since.get_or_insert_with(Instant::now);
+            state.exceeded_since.get_or_insert(began);
         } else if let Some(since) = state.exceeded_since.take() {
             self.exceeded_micros.fetch_add(since.elapsed().as_micros() as u64, Ordering::Relaxed);
         }
@@ -163,7 +163,7 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
         if published.memory.policy == Policy::NoEviction || published.imports {
             break Room::None;
         }
-        data.evictor.note(&mut state, true);
+        data.evictor.note(&mut state, true, began);
         let mut evicted = false;
         for _ in 0..BATCH {
             let Some(bytes) = evict_one(data, locker, local, scope, &published, &mut state.pool) else { break };
@@ -177,11 +177,11 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
             // Memory that the freeing thread is about to free also counts as room.
             break if data.space.reclaim().pending() > 0 { Room::Soon } else { Room::None };
         }
-        if time_limit.is_some_and(|time_limit| began.elapsed() >= time_limit) && left > 0 {
+        if left > 0 && time_limit.is_some_and(|time_limit| began.elapsed() >= time_limit) {
             break Room::Soon;
         }
     };
-    data.evictor.note(&mut state, room != Room::Enough);
+    data.evictor.note(&mut state, room != Room::Enough, began);
     // Events hold keys' names. If this thread kept them, the next one would evict keys to make up for that memory.
     if !local.events.is_empty() {
         pubsub::publish_events(data, &mut local.events);
@@ -235,7 +235,7 @@ fn evict_one(
                 return Some(bytes);
             }
         }
-        if is_empty(data, among) {
+        if databases(data, among).next().is_none() {
             return None;
         }
     }
@@ -253,19 +253,9 @@ fn pass_on(data: &Data, local: &mut Local, published: &Published, db: Db, key: &
     local.events.note(Class::EVICTED, "evicted", db, key);
 }
 
-fn databases(data: &Data) -> impl Iterator<Item = Db> + '_ {
-    (0..data.space.databases()).map(|number| Db(number as u16))
-}
-
-fn is_empty(data: &Data, among: Among) -> bool {
-    databases(data).all(|db| count(data, db, among) == 0)
-}
-
-fn count(data: &Data, db: Db, among: Among) -> usize {
-    match among {
-        Among::AllKeys => data.space.len(db),
-        Among::Volatile => data.space.volatile(db),
-    }
+/// The databases with keys that the policy covers.
+fn databases(data: &Data, among: Among) -> impl Iterator<Item = Db> {
+    data.space.databases_in_use(among == Among::Volatile)
 }
 
 /// Rates an entry as a victim; the highest score goes first. `None` if the policy does not cover it.
@@ -289,10 +279,7 @@ fn draw(
 ) {
     // For a random choice, one entry is as good as the best of many.
     let samples = if by == By::Random { 1 } else { samples.max(1) };
-    for db in databases(data) {
-        if count(data, db, among) == 0 {
-            continue;
-        }
+    for db in databases(data, among) {
         let mut view = locker.view(SlotSet::None, scope);
         view.sample(
             db,
