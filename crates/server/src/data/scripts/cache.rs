@@ -48,7 +48,7 @@ pub struct Cache {
 
 #[derive(Default)]
 struct Entries {
-    all: HashMap<ScriptId, (Arc<[u8]>, Arc<Usage>)>,
+    all: HashMap<ScriptId, (Arc<[u8]>, Arc<Usage>), foldhash::fast::RandomState>,
     evictable: Vec<(ScriptId, Arc<Usage>)>,
     source_bytes: usize,
 }
