@@ -16,6 +16,7 @@ use crate::data::forward::spanning;
 use crate::data::forward::state::{Outcome, Target, Task};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
+use crate::data::request::call::Request;
 use crate::data::request::dispatch::{self, Step};
 use crate::data::request::gates;
 use crate::data::request::guard::{self, Refusal};
@@ -50,8 +51,8 @@ impl Worker {
         place: Option<Place>,
     ) -> Step {
         let args = Args::new(words);
-        if place.is_some_and(|place| self.is_simply_here(client, args, place)) {
-            return dispatch::request(&mut self.thread, client, words, raw, place);
+        if let Some(command) = place.and_then(|place| self.simply_here(client, args, place)) {
+            return dispatch::resolved(&mut self.thread, client, Request { command, args, raw, place });
         }
         match gateway::with(&mut self.thread, client, |gateway| gateway.decide(args, place)) {
             None => self.request_of_guest(client, words, raw, place),
@@ -74,23 +75,26 @@ impl Worker {
         }
     }
 
-    /// Whether it is the most common request of a front, for which [`Gateway::decide`] would only say `Run`: a command on one key of
-    /// this node.
+    /// The command, if it is the most common request of a front: one on a single key of this node. [`Gateway::decide`] would only
+    /// say `Run`.
     #[inline]
-    fn is_simply_here(&mut self, client: &Client, args: Args<'_>, place: Place) -> bool {
+    fn simply_here(&mut self, client: &Client, args: Args<'_>, place: Place) -> Option<&'static Command> {
         let Thread { data, presence, local, .. } = &mut self.thread;
         let mut session = presence.session(client);
-        let is_simple =
-            |command: &Command| command.plain.is_some() && policy(data.is_clustered, command, args) == Policy::Keys;
         let is_here = placement::is_settled_here(&local.published, [place.slot].into_iter())
             && session.front().is_some_and(|front| front.attempt.outcome.is_none() && front.attempt.asks.is_none())
             && session.transaction.is_none()
-            && session.tracking.is_none()
-            && table().find(args.at(0)).is_some_and(is_simple);
-        if is_here {
-            session.outlast_role(data.commit_point.roles());
+            && session.tracking.is_none();
+        if !is_here {
+            return None;
         }
-        is_here
+        let command = table().find(args.at(0)).filter(|command| {
+            command.plain.is_some()
+                && command.spec.arity.accepts(args.len())
+                && policy(data.is_clustered, command, args) == Policy::Keys
+        })?;
+        session.outlast_role(data.commit_point.roles());
+        Some(command)
     }
 
     /// Runs a request in the client's own session.

@@ -43,19 +43,26 @@ pub fn request(
     raw: Option<&[u8]>,
     place: Option<Place>,
 ) -> Step {
+    let args = Args::new(words);
+    match resolve(args) {
+        Ok(command) => resolved(thread, client, Request { command, args, raw, place }),
+        Err(error) => {
+            let (mut session, locker) = thread.presence.split(client);
+            let step = refuse_unresolved(&mut thread.local, &mut session, args, &error);
+            if named(args).is_some_and(|command| command.spec.name == "exec") {
+                forget_watched(&mut session, &mut Access::Active(locker), &thread.scope);
+            }
+            step
+        }
+    }
+}
+
+/// As [`request`], if the command is known and takes this number of arguments.
+#[inline(always)]
+pub fn resolved(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>) -> Step {
     let Thread { data, presence, local, scope, now, net, .. } = thread;
     let (mut session, locker) = presence.split(client);
-    let args = Args::new(words);
-    let command = match resolve(args) {
-        Ok(command) => command,
-        Err(error) => {
-            let step = refuse_unresolved(local, &mut session, args, &error);
-            if named(args).is_some_and(|command| command.spec.name == "exec") {
-                forget_watched(&mut session, &mut Access::Active(locker), scope);
-            }
-            return step;
-        }
-    };
+    let Request { command, args, .. } = request;
     session.commands += 1;
     session.last_command = Some(command);
     if local.saw_busy
@@ -78,7 +85,6 @@ pub fn request(
         queue(local, &mut session, command, args);
         return Step::Done;
     }
-    let request = Request { command, args, raw, place };
     if !needs_exclusive(&session, command, args) && !if_present {
         let parts = Parts { data, local, scope, now: *now, net: Some(net) };
         run(parts, client, session, Access::Active(locker), request);
