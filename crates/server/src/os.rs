@@ -6,6 +6,7 @@ pub mod descriptors;
 pub mod dial;
 pub mod link;
 pub mod log;
+pub mod mappings;
 pub mod partition;
 pub mod process;
 pub mod socket;

@@ -112,7 +112,7 @@ pub use voter::{SHARDS_MAX, Voter};
 /// How often a leader renews its promises, and how often the server reports the state of its data.
 pub const BEAT: Duration = Duration::from_millis(20);
 /// The same while no reply needs the lease, which then lapses between two renewals.
-pub const IDLE_BEAT: Duration = Duration::from_millis(200);
+pub const IDLE_BEAT: Duration = Duration::from_millis(400);
 /// For this time after a request, the voter elects no other leader.
 pub const PROMISE: Duration = Duration::from_millis(100);
 /// The longest promise of a distant voter.

@@ -292,6 +292,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
             }
         }
         persist::boot::open_doors(&server);
+        crate::os::mappings::shed_clean_pages();
         say_ready(&server);
         server.control.run(&server);
     })

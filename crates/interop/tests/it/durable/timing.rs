@@ -121,7 +121,7 @@ fn an_idle_shard_renews_its_lease_seldom_and_answers_its_next_client_at_once() {
         });
     };
     let (term, mut client) = (sync_set(&primary, "term"), connect(&primary));
-    // The lease has lapsed, and the next regular renewal is up to 80 ms away.
+    // The lease has lapsed, and the next regular renewal is up to 280 ms away.
     await_that("a read is answered sooner", || {
         await_idleness();
         let began = Instant::now();
