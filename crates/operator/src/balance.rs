@@ -183,7 +183,12 @@ pub(crate) fn run(entry: SocketAddr, how: &LimitOptions, credentials: &Credentia
             false => _ = node.say(&request)?,
         }
     }
-    let (balance, known) = ask_coordinator(&mut node, credentials)?;
+    let (mut balance, known) = ask_coordinator(&mut node, credentials)?;
+    if !how.requests().is_empty() {
+        // The coordinator may not have heard of the new limits yet.
+        let Balance { paused_until, forbidden, .. } = Balance::ask(&mut node)?;
+        balance = Balance { paused_until, forbidden, ..balance };
+    }
     match options.json {
         true => println!("{}", serde_json::to_string(&balance)?),
         false => println!("{}", balance.describe(&known)),

@@ -56,6 +56,16 @@ fn a_password_without_a_secret_gets_a_warning() {
 }
 
 #[test]
+fn each_node_shows_a_pause_of_the_balance_as_soon_as_it_is_ordered() {
+    let cluster = Joined::form(3, "--cluster-shards 3 --cluster-replicas 0 --cluster-balance yes");
+    for host in 0..3 {
+        await_text(&cluster, host, "cluster balance @", "coordinates the balance");
+        assert!(cluster.run(host, "cluster balance @ --pause").1.contains("It is paused"));
+        assert!(!cluster.run(host, "cluster balance @ --resume").1.contains("It is paused"));
+    }
+}
+
+#[test]
 fn the_balance_tells_why_its_change_fails_and_why_a_node_cannot_leave() {
     let mut cluster = Joined::form(1, &format!("{ALONE} --cluster-balance yes"));
     cluster.start(1);
