@@ -96,7 +96,7 @@ impl Memory {
         surveyed.get_or_insert_with(new).1
     }
 
-    /// Makes the next survey a new one, after MEMORY PURGE.
+    /// Makes the next survey a new one.
     pub fn forget_survey(&self) {
         *self.surveyed.lock() = None;
     }
@@ -105,6 +105,8 @@ impl Memory {
     /// reported it yet. So the smaller one of two successive samples counts.
     pub fn sample_regularly(&self, trackers: &Trackers) {
         self.settle(self.besides_now(trackers).0);
+        // This sample is less exact than that of a survey.
+        self.forget_survey();
     }
 
     fn settle(&self, besides: i64) {

@@ -224,6 +224,7 @@ impl Data {
         let mut next = Published::clone(&self.published.load());
         change(&mut next);
         next.settle();
+        self.memory.forget_survey();
         if next.memory.max > 0 {
             // Eviction must not begin with the figure of an old sample.
             self.memory.sample(&self.trackers);

@@ -235,9 +235,8 @@ fn evict_one(
                 return Some(bytes);
             }
         }
-        if databases(data, among).next().is_none() {
-            return None;
-        }
+        // Another draw makes sense only while there are keys.
+        databases(data, among).next()?;
     }
     None
 }

@@ -3,11 +3,11 @@
 //! Some clients write their values into each script, and so never send the same one twice. So only the
 //! [`EVALUATED_MAX`] scripts of EVAL that were used last are kept. Scripts of SCRIPT LOAD stay until SCRIPT FLUSH.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use quorate_scripting::ScriptId;
 
@@ -48,7 +48,7 @@ pub struct Cache {
 
 #[derive(Default)]
 struct Entries {
-    all: HashMap<ScriptId, (Arc<[u8]>, Arc<Usage>), foldhash::fast::RandomState>,
+    all: HashMap<ScriptId, (Arc<[u8]>, Arc<Usage>)>,
     evictable: Vec<(ScriptId, Arc<Usage>)>,
     source_bytes: usize,
 }
