@@ -19,6 +19,8 @@ pub const UNKNOWN_AFTER: Duration = Duration::from_secs(5);
 /// Requests wait for this time while no write can be accepted. Later ones are refused. Pauses of the process don't count, up to
 /// [`UNKNOWN_AFTER`].
 const REFUSED_AFTER: Duration = Duration::from_secs(1);
+/// The same for the election after a promotion. Over new connections with TLS and a login, it takes about ten round trips.
+const ELECTION: Duration = Duration::from_secs(3);
 /// The time in which Redis' Sentinels notice a promotion, and send the other replicas to the new primary.
 const REDIRECTION: Duration = Duration::from_secs(15);
 /// A refused replica asks again within this time.
@@ -37,6 +39,8 @@ pub struct Leadership {
     obstacle: Option<String>,
     /// The role has changed since the start.
     has_turned: bool,
+    /// This server has been promoted, and has not led since.
+    is_promoted: bool,
     /// A server of our shard has asked to follow this one in its present role.
     has_shard_replica: bool,
     /// When a replica of another shard was last refused.
@@ -90,6 +94,7 @@ impl Leadership {
     /// Replication has announced our role. Returns the rule that holds until the sync set has decided, if there is a sync set.
     pub fn on_role(&mut self, leads: bool, has_changed: bool) -> Option<Rule> {
         self.has_turned |= has_changed;
+        self.is_promoted = leads && (self.is_promoted || has_changed);
         self.has_shard_replica &= !has_changed;
         self.applicants.forget_requests();
         self.member.map(|_| Rule::Closed(if leads { Closed::NoMajority } else { Closed::Follows }))
@@ -102,6 +107,7 @@ impl Leadership {
             Rule::Closed(Closed::Follows) => (None, None),
             Rule::Closed(why) => (None, Some(Closure { why: *why, since, waited })),
         };
+        self.is_promoted &= self.replicas.is_none();
         if self.closure.is_none() {
             self.obstacle = None;
         }
@@ -192,7 +198,9 @@ impl Leadership {
     pub fn refuses(&self, now: Mono) -> bool {
         let Some(Closure { why, since, waited }) = self.closure else { return false };
         let expects_replicas = why == Closed::NeedsReplica && self.has_turned && waited < REDIRECTION;
-        !expects_replicas && (waited >= REFUSED_AFTER || now.since(since) >= UNKNOWN_AFTER)
+        let stands_for_election = self.is_promoted && matches!(why, Closed::NoMajority | Closed::AwaitsPromises);
+        let limit = if stands_for_election { ELECTION } else { REFUSED_AFTER };
+        !expects_replicas && (waited >= limit || now.since(since) >= UNKNOWN_AFTER)
     }
 
     /// The error for requests about data, if this primary refuses them.
@@ -286,5 +294,21 @@ mod tests {
             primary.refuses(Mono(0) + time)
         };
         assert!(refuses_after(false, SECOND) && !refuses_after(true, 14 * SECOND) && refuses_after(true, REDIRECTION));
+    }
+
+    #[test]
+    fn requests_wait_longer_for_the_election_after_a_promotion_than_for_a_lost_majority() {
+        let refuses_after = |leadership: &mut Leadership| {
+            leadership.on_rule(&Rule::Closed(Closed::NoMajority), Mono(0));
+            (1..5).find(|_| {
+                leadership.count_wait(SECOND);
+                leadership.refuses(Mono(0))
+            })
+        };
+        let mut leadership = under(&Rule::Closed(Closed::Follows));
+        leadership.on_role(true, true);
+        assert_eq!(refuses_after(&mut leadership), Some(3));
+        leadership.on_rule(&Rule::Open { term: 1, replicas: [id(2)].into() }, Mono(0));
+        assert_eq!(refuses_after(&mut leadership), Some(1));
     }
 }
