@@ -30,7 +30,7 @@ const DOUBT: i64 = 16 * STEP;
 /// Tries for one sample. On a busy server some thread always reports meanwhile.
 const ATTEMPTS: usize = 4;
 
-/// How long a [`Survey`] stays valid. It takes longer than the whole rest of INFO.
+/// How long a [`Survey`] stays valid while memory is at rest. It takes longer than the whole rest of INFO.
 const SURVEY_LASTS: Duration = Duration::from_millis(10);
 
 /// The figures that only the allocator and the kernel know, bytes.
@@ -55,7 +55,14 @@ pub struct Memory {
     waited: [AtomicU64; 2],
     /// `used_memory_peak`: the most that any sample has found, bytes.
     peak: AtomicU64,
-    surveyed: Mutex<Option<(Instant, Survey)>>,
+    surveyed: Mutex<Option<Surveyed>>,
+}
+
+struct Surveyed {
+    at: Instant,
+    /// [`Memory::told`] at that time.
+    told: i64,
+    survey: Survey,
 }
 
 impl Memory {
@@ -85,18 +92,20 @@ impl Memory {
         allocator
     }
 
-    /// Takes a sample and asks the kernel, unless that was done just now.
+    /// Takes a sample and asks the kernel, unless that was done just now and the threads have reported little since.
     pub fn survey(&self, trackers: &Trackers) -> Survey {
         let mut surveyed = self.surveyed.lock();
-        surveyed.take_if(|(at, _)| at.elapsed() >= SURVEY_LASTS);
+        let told = self.told.load(Ordering::Relaxed);
+        surveyed.take_if(|last| last.at.elapsed() >= SURVEY_LASTS || (told - last.told).abs() >= DOUBT);
         let new = || {
             let allocator = self.sample(trackers);
-            (Instant::now(), Survey { allocator, muzzy: allocator::muzzy_bytes(), resident: process::resident_bytes() })
+            let survey = Survey { allocator, muzzy: allocator::muzzy_bytes(), resident: process::resident_bytes() };
+            Surveyed { at: Instant::now(), told, survey }
         };
-        surveyed.get_or_insert_with(new).1
+        surveyed.get_or_insert_with(new).survey
     }
 
-    /// Makes the next survey a new one.
+    /// Makes the next survey a new one. For changes that no thread reports, as when memory only moves.
     pub fn forget_survey(&self) {
         *self.surveyed.lock() = None;
     }

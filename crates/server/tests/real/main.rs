@@ -3,6 +3,7 @@
 mod blocking;
 mod defrag;
 mod eviction;
+mod memory;
 mod scripts;
 mod server;
 mod strangers;

@@ -194,6 +194,7 @@ impl Mover {
             while !self.bite(&mut relocation, &scope, &mut cycle).finished && goes_on() {}
         }
         data.scripts.cache.relocate(|took| cycle.add(took));
+        data.memory.forget_survey();
         goes_on()
     }
 
