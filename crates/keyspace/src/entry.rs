@@ -300,7 +300,7 @@ impl Entry {
             && self.bytes_mut(|own| {
                 let fits = (bytes.len()..=size_class(bytes.len())).contains(&own.capacity());
                 if fits {
-                    bytes.clone_into(own);
+                    quorate_values::vector::overwrite(own, bytes);
                 }
                 fits
             })
@@ -486,6 +486,10 @@ impl Record {
     #[inline]
     pub(crate) fn prefetch_value(&self) {
         match self.value() {
+            ValueRef::Str(StrRef::Bytes(bytes)) if bytes.len() > EMBED_MAX => {
+                // The processor follows by itself from there.
+                bytes.chunks(64).take(8).for_each(|line| prefetch(line.as_ptr()));
+            }
             ValueRef::Str(_) => {}
             ValueRef::List(list) => list.prefetch(),
             ValueRef::Set(set) => set.prefetch(),

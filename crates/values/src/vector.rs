@@ -1,4 +1,4 @@
-//! Loops over long strings of bytes, for bitmaps and HyperLogLogs.
+//! Loops over long strings of bytes, for bitmaps, HyperLogLogs and large values.
 //!
 //! If the processor has AVX2, `avx2.rs` takes the whole vectors at the start. The portable code here takes the rest, or everything.
 
@@ -31,10 +31,16 @@ pub enum Bitwise {
 
 /// The number of bits that are set.
 pub fn count_ones(bytes: &[u8]) -> usize {
+    // Otherwise each second vector would lie in two cache lines.
+    let (head, bytes) = bytes.split_at(bytes.as_ptr().align_offset(32).min(bytes.len()));
     let (done, ones): (usize, usize) = with_avx2!(count_ones(bytes));
-    let (words, rest) = bytes[done..].as_chunks::<8>();
+    count_ones_of_words(head) + ones + count_ones_of_words(&bytes[done..])
+}
+
+fn count_ones_of_words(bytes: &[u8]) -> usize {
+    let (words, rest) = bytes.as_chunks::<8>();
     let words = words.iter().map(|word| u64::from_ne_bytes(*word)).chain(rest.iter().map(|byte| u64::from(*byte)));
-    ones + words.map(|word| word.count_ones() as usize).sum::<usize>()
+    words.map(|word| word.count_ones() as usize).sum()
 }
 
 /// The number of bytes at the start that equal `byte`.
@@ -54,6 +60,33 @@ pub fn combine(own: &mut [u8], other: &[u8], operation: Bitwise) {
         Bitwise::Xor => pairs.for_each(|(own, other)| *own ^= other),
         Bitwise::AndNot => pairs.for_each(|(own, other)| *own &= !other),
     }
+}
+
+/// Appends the combinations of the bytes of `first` and `second`, as far as both reach. Memory limits its speed, so it needs no
+/// wide vectors.
+pub fn append_combined(result: &mut Vec<u8>, first: &[u8], second: &[u8], operation: Bitwise) {
+    let pairs = first.iter().zip(second);
+    match operation {
+        Bitwise::And => result.extend(pairs.map(|(first, second)| first & second)),
+        Bitwise::Or => result.extend(pairs.map(|(first, second)| first | second)),
+        Bitwise::Xor => result.extend(pairs.map(|(first, second)| first ^ second)),
+        Bitwise::AndNot => result.extend(pairs.map(|(first, second)| first & !second)),
+    }
+}
+
+/// Makes `own` a copy of `bytes`. A long string goes past the caches: otherwise each line of its old value is read first.
+pub fn overwrite(own: &mut Vec<u8>, bytes: &[u8]) {
+    const LONG: usize = 32 << 10;
+    own.truncate(bytes.len());
+    let mut done = 0;
+    if own.len() >= LONG && !cfg!(miri) {
+        done = own.as_ptr().align_offset(64);
+        own[..done].copy_from_slice(&bytes[..done]);
+        let streamed: usize = with_avx2!(copy_past_caches(&mut own[done..], &bytes[done..]));
+        done += streamed;
+    }
+    own.truncate(done);
+    own.extend_from_slice(&bytes[done..]);
 }
 
 /// Raises each of `values` to its counterpart in `packed`. Three bytes of that hold four values of 6 bits, from the lowest bit on.
@@ -96,7 +129,7 @@ mod tests {
 
     /// Strings with lengths on both sides of each block size. Those below a vector run the portable code alone.
     fn drawn(below: u64) -> impl Iterator<Item = Vec<u8>> {
-        let lengths = (0..70).chain([127, 128, 129, 991, 992, 993, 1023, 1024, 1025, 2100, 16384]);
+        let lengths = (0..70).chain([127, 128, 129, 255, 256, 290, 991, 992, 993, 1023, 1024, 1025, 2100, 16384]);
         lengths.map(move |len| {
             let mut rng = Rng::new(len);
             (0..len).map(|_| rng.below(below) as u8).collect()
@@ -130,6 +163,9 @@ mod tests {
                 let mut result = own.clone();
                 combine(&mut result, &other, operation);
                 assert_eq!(result, (0..own.len()).map(of).collect::<Vec<_>>(), "{operation:?}");
+                let mut appended = vec![7];
+                append_combined(&mut appended, &own, &other, operation);
+                assert_eq!(appended[1..], result[..own.len().min(other.len())], "{operation:?}");
             }
         }
     }
@@ -150,6 +186,16 @@ mod tests {
         for values in [1, 3, 64].into_iter().flat_map(drawn) {
             let count = |wanted: usize| values.iter().filter(|value| usize::from(**value) == wanted).count() as u32;
             assert_eq!(histogram(&values), std::array::from_fn(count));
+        }
+    }
+
+    #[test]
+    fn a_string_is_overwritten_by_a_shorter_or_a_longer_one() {
+        let lengths = [0, 5, 32_767, 32_768, 32_800, 40_001];
+        for (old, new) in lengths.into_iter().flat_map(|old| lengths.map(|new| (old, new))) {
+            let (mut own, bytes) = (vec![0xff; old], Vec::from_iter((0..new).map(|at| (at % 251) as u8)));
+            overwrite(&mut own, &bytes);
+            assert!(own == bytes, "{old} bytes by {new}");
         }
     }
 }

@@ -101,9 +101,16 @@ impl Operation {
 /// Combines all strings in order.
 fn combine(sources: &[Cow<'_, [u8]>], len: usize, operation: Bitwise) -> Vec<u8> {
     let mut result = Vec::with_capacity(len);
-    result.extend_from_slice(&sources[0]);
+    if let [first, second, ..] = sources {
+        vector::append_combined(&mut result, first, second, operation);
+    }
+    let done = result.len();
+    result.extend_from_slice(&sources[0][done..]);
     result.resize(len, 0);
-    sources[1..].iter().for_each(|source| fold(&mut result, source, operation));
+    if let [_, second, others @ ..] = sources {
+        fold(&mut result[done..], &second[done..], operation);
+        others.iter().for_each(|source| fold(&mut result, source, operation));
+    }
     result
 }
 
