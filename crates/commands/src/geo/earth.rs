@@ -214,6 +214,8 @@ impl Shape {
     /// Distance in meters from `middle` to `point`; `None` if `point` lies outside.
     pub(crate) fn distance(&self, middle: Point, point: Point) -> Option<f64> {
         match self {
+            // This spares many points the trigonometry. The margin is far above its rounding errors.
+            Shape::Circle { radius } if middle.latitude_distance(point) > radius + 1.0 => None,
             Shape::Circle { radius } => Some(middle.distance(point)).filter(|distance| distance <= radius),
             Shape::Box { width, height } => {
                 let abreast = Point { longitude: middle.longitude, ..point };

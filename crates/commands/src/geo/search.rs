@@ -1,6 +1,7 @@
 //! GEOSEARCH, GEOSEARCHSTORE and the GEORADIUS family: return or store the members around a position.
 
-use quorate_values::{ScoreBound, ScoreRange, Value, ZSet};
+use quorate_values::listpack::Item;
+use quorate_values::{ScoreBound, ScoreRange, Value, ZSet, ZSetView};
 
 use super::GEO;
 use super::earth::{Point, Shape};
@@ -132,6 +133,13 @@ fn search(cx: &mut Exec<'_, '_>, args: Args<'_>, kind: Kind, spec: &Spec) -> Out
 
 fn find(zset: &ZSet, query: &Query) -> Vec<Hit> {
     let enough = if query.any { query.count } else { usize::MAX };
+    // A listpack has no index, so it is decoded once for all cells.
+    let decoded = matches!(zset.view(), ZSetView::Listpack(_)).then(|| Vec::from_iter(zset.iter()));
+    let hit = |(member, score): (Item<'_>, f64)| {
+        let point = Point::of_cell(score as u64);
+        let distance = query.shape.distance(query.middle, point)? / query.unit;
+        Some(Hit { member: member.to_vec(), score, point, distance })
+    };
     let mut hits = Vec::new();
     let mut before = None;
     for cell in query.shape.cells(query.middle) {
@@ -140,14 +148,15 @@ fn find(zset: &ZSet, query: &Query) -> Vec<Hit> {
             continue;
         }
         let (first, behind) = cell.scores();
-        let range = ScoreRange { min: ScoreBound::Included(first), max: ScoreBound::Excluded(behind) };
-        for (member, score) in zset.range(zset.ranks_by_score(&range)) {
-            if hits.len() >= enough {
-                break;
+        let room = enough - hits.len();
+        match &decoded {
+            Some(members) => {
+                let [start, end] = [first, behind].map(|bound| members.partition_point(|(_, score)| *score < bound));
+                hits.extend(members[start..end].iter().copied().filter_map(hit).take(room));
             }
-            let point = Point::of_cell(score as u64);
-            if let Some(distance) = query.shape.distance(query.middle, point) {
-                hits.push(Hit { member: member.to_vec(), score, point, distance: distance / query.unit });
+            None => {
+                let range = ScoreRange { min: ScoreBound::Included(first), max: ScoreBound::Excluded(behind) };
+                hits.extend(zset.range(zset.ranks_by_score(&range)).filter_map(hit).take(room));
             }
         }
     }
