@@ -62,7 +62,8 @@ fn hash_tag(key: &[u8]) -> &[u8] {
 #[cfg(target_arch = "x86_64")]
 mod carryless {
     use std::arch::x86_64::{
-        _mm_clmulepi64_si128, _mm_cvtsi64_si128, _mm_cvtsi128_si64, _mm_set_epi64x, _mm_srli_si128,
+        __m128i, _mm_clmulepi64_si128, _mm_cvtsi64_si128, _mm_cvtsi128_si64, _mm_set_epi64x, _mm_setzero_si128,
+        _mm_slli_epi64, _mm_srli_si128, _mm_xor_si128,
     };
 
     /// P without its highest term.
@@ -94,32 +95,32 @@ mod carryless {
     fn checksum(key: &[u8]) -> Option<u16> {
         // Leading zeros don't change the checksum, so the bytes that don't fill a piece of eight come first.
         let (over, pieces) = key.split_at(key.len() % 8);
-        let (mut may_have_tag, mut rest) = (false, 0);
+        let (mut may_have_tag, mut rest) = (false, _mm_setzero_si128());
         if !over.is_empty() {
             let first = match key.first_chunk::<8>() {
                 Some(first) => u64::from_be_bytes(*first) >> (64 - 8 * over.len()),
                 None => over.iter().fold(0, |first, &byte| first << 8 | u64::from(byte)),
             };
             may_have_tag = has_brace(first);
-            rest = reduced(first);
+            rest = reduced(rest, first);
         }
         for piece in pieces.as_chunks::<8>().0 {
             let piece = u64::from_be_bytes(*piece);
             may_have_tag |= has_brace(piece);
-            rest = reduced(piece ^ rest << 48);
+            rest = reduced(rest, piece);
         }
-        (!may_have_tag).then_some(rest as u16)
+        (!may_have_tag).then_some(_mm_cvtsi128_si64(rest) as u16)
     }
 
-    /// The remainder of B * x^16 divided by P.
+    /// The remainder after one more piece, in the lowest 16 bits. It stays in a vector register, because each move
+    /// takes as long as a multiplication.
     #[inline]
     #[target_feature(enable = "pclmulqdq")]
-    fn reduced(b: u64) -> u64 {
+    fn reduced(rest: __m128i, piece: u64) -> __m128i {
         let constants = _mm_set_epi64x(P as i64, MU as i64);
-        let product = _mm_clmulepi64_si128::<0x00>(_mm_cvtsi64_si128(b as i64), constants);
-        let quotient = _mm_cvtsi128_si64(_mm_srli_si128::<8>(product)) as u64 ^ b;
-        let product = _mm_clmulepi64_si128::<0x10>(_mm_cvtsi64_si128(quotient as i64), constants);
-        _mm_cvtsi128_si64(product) as u64 & 0xffff
+        let b = _mm_xor_si128(_mm_cvtsi64_si128(piece as i64), _mm_slli_epi64::<48>(rest));
+        let quotient = _mm_xor_si128(_mm_srli_si128::<8>(_mm_clmulepi64_si128::<0x00>(b, constants)), b);
+        _mm_clmulepi64_si128::<0x10>(quotient, constants)
     }
 
     /// Whether one of the eight bytes is `{`.
