@@ -7,6 +7,7 @@ extern crate quorate_stdx;
 use std::any::Any;
 use std::process::ExitCode;
 
+use quorate_server::os::allocator;
 use quorate_server::os::allocator::Jemalloc;
 use quorate_server::os::clock::unix_now;
 use quorate_server::os::log;
@@ -38,15 +39,17 @@ static ALLOCATOR_SETTINGS: &[u8; 135] = b"thp:always,metadata_thp:auto,dirty_dec
 const OUTPUT_CLOSED: u8 = 141;
 
 fn main() -> ExitCode {
+    // The first allocation would take a huge page already.
+    allocator::postpone_huge_pages();
     quorate_server::data::request::table::set_server_commands(quorate_server::admin::table());
     let arguments: Vec<Vec<u8>> = std::env::args_os().map(std::os::unix::ffi::OsStringExt::into_vec).collect();
     let invocation = command_line::read(&arguments);
+    if !matches!(invocation, Invocation::Server(_)) {
+        // The processes that it starts would inherit the setting.
+        allocator::allow_huge_pages();
+    }
     match invocation {
-        Invocation::Server(_) => {
-            quorate_server::os::allocator::postpone_huge_pages();
-            abort_on_panic();
-        }
-        Invocation::Sentinel(_) => abort_on_panic(),
+        Invocation::Server(_) | Invocation::Sentinel(_) => abort_on_panic(),
         _ => ignore_closed_output(),
     }
     match std::panic::catch_unwind(|| run(invocation)) {

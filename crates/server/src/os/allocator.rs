@@ -92,7 +92,14 @@ pub fn postpone_huge_pages() {
 
 /// Allows huge pages for good once `used` bytes are more than the processor's cache of small pages covers.
 pub fn allow_huge_pages_for(used: u64) {
-    if used >= 16 << 20 && SMALL_PAGES.swap(false, Ordering::Relaxed) {
+    if used >= 16 << 20 {
+        allow_huge_pages();
+    }
+}
+
+/// Undoes [`postpone_huge_pages`].
+pub fn allow_huge_pages() {
+    if SMALL_PAGES.swap(false, Ordering::Relaxed) {
         // With small pages the server is only slower.
         let _ = disable_transparent_huge_pages(false);
     }
