@@ -146,9 +146,7 @@ impl Clients {
     /// The connection is already closed.
     pub(super) fn admit(&mut self, mut stream: Socket, remote: SocketAddr, default: &Arc<User>) -> io::Result<()> {
         let id = self.next;
-        // If the connection is already closed, the first read shows it.
         let tcp = stream.tcp().ok_or(io::ErrorKind::Unsupported)?;
-        let _ = tcp.set_nodelay(true);
         let (now, local) = (Instant::now(), tcp.local_addr()?);
         self.registry.register(stream.source(), token_of_client(id), Interest::READABLE | Interest::WRITABLE)?;
         let client = Client {
