@@ -10,6 +10,8 @@
 //! So a thread sees a slot's data only under the slot's lock, or while all other threads are quiet. The few values that
 //! are read without either are atomics and only hints.
 
+pub(crate) mod prefetching;
+
 use std::cell::UnsafeCell;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -20,12 +22,10 @@ use crossbeam_utils::CachePadded;
 use parking_lot::RawMutex;
 use parking_lot::lock_api::{RawMutex as _, RawMutexTimed as _};
 use quorate_stdx::UnixMs;
-use quorate_values::dict::{Dict, hash_bytes, prefetch};
-use smallvec::SmallVec;
+use quorate_values::dict::{hash_bytes, prefetch};
 
 use crate::bitmap::Bitmap;
 use crate::counters::{Counters, Registry};
-use crate::entry::Record;
 use crate::exclusive::{Exclusion, Participant};
 use crate::extras::Extras;
 use crate::intents::Intents;
@@ -397,6 +397,10 @@ impl Locker {
         scope: &'a Scope,
         gives_up: impl Fn() -> bool,
     ) -> Option<KeyView<'a>> {
+        if let SlotSet::Many(slots) = &slots {
+            // A lock orders memory, so each would wait for its line alone.
+            slots.iter().for_each(|slot| prefetch(&raw const self.space.cells[slot.index()]));
+        }
         for (locked, slot) in slots.iter().enumerate() {
             if !self.space.lock_unless(slot, &gives_up) {
                 for slot in slots.iter().take(locked) {
@@ -416,50 +420,10 @@ impl Locker {
         self.space.lock_unless(slot, &gives_up).then(|| KeyView::new(&self.space, held, &self.counters, scope))
     }
 
-    /// Prefetches the slot of a key that will be passed to [`Locker::prefetch_keys`].
-    #[inline]
-    pub fn prefetch_slot(&self, place: Place) {
-        prefetch(&raw const self.space.cells[place.slot.index()]);
-    }
-
-    /// Prefetches the memory that a lookup of these keys reads, for all of them at the same time. A lookup of an
-    /// uncached key waits for memory several times in a row, because each read tells the next address.
-    ///
-    /// All slots are locked together for the few hundred nanoseconds that this takes. A lock orders memory, so none may
-    /// stand between the reads. Slots that other threads hold are skipped, not waited for.
-    ///
-    /// # Panics
-    /// If the thread is quiet.
-    pub fn prefetch_keys(&self, places: impl Iterator<Item = Place>) {
-        assert!(self.participant.is_active(), "a quiet thread touches no keys");
-        let space = &*self.space;
-        let mut held: SmallVec<[(Hold<'_>, &Table, u64); 16]> = SmallVec::new();
-        held.extend(places.filter_map(|place| {
-            let hold = Hold::try_on(space, place.slot)?;
-            // SAFETY: the slot is held for as long as the reference lives, so nothing changes its data.
-            let table = unsafe { space.data(place.slot) }.table(place.db)?;
-            Some((hold, table, place.hash))
-        }));
-        prefetch_entries(held.iter().map(|(_, table, hash)| (*table, *hash)));
-    }
-
     /// Whether another thread wants exclusive access.
     #[inline]
     pub fn is_in_the_way(&self) -> bool {
         self.participant.is_in_the_way()
-    }
-}
-
-/// Prefetches the entries with these hashes in these tables, one level of all lookups after the other.
-#[inline]
-pub(crate) fn prefetch_entries<'t>(lookups: impl Iterator<Item = (&'t Table, u64)> + Clone) {
-    for step in [Dict::prefetch_segment, Dict::prefetch_home] {
-        lookups.clone().for_each(|(table, hash)| step(table.entries(), hash));
-    }
-    let mut entries: SmallVec<[&Record; 16]> = SmallVec::new();
-    entries.extend(lookups.filter_map(|(table, hash)| table.entries().prefetch_item(hash)));
-    for entry in entries {
-        entry.prefetch_value();
     }
 }
 
@@ -840,7 +804,7 @@ mod tests {
         let (held, free) = (Slot::of(b"a"), Slot::of(b"b"));
         space.lock(held);
         for db in 0..3 {
-            member.prefetch_keys([&b"a"[..], b"b", b"absent"].into_iter().map(|key| Place::of(Db(db), key)));
+            member.prefetch_keys(&[&b"a"[..], b"b", b"absent"].map(|key| Place::of(Db(db), key)));
         }
         assert!(!space.cells[held.index()].lock.try_lock());
         assert!(space.cells[free.index()].lock.try_lock());

@@ -14,5 +14,5 @@ pub use framing::{Frame, Framer};
 pub use inline::split_words;
 pub use reader::ReplyReader;
 pub use reply::{Reply, ReplyError, parse_reply};
-pub use request::{Limits, Parsed, ProtocolError, RequestParser, Span, encode_request, find_whole};
+pub use request::{FEW_WORDS, Limits, Parsed, ProtocolError, RequestParser, Span, encode_request, find_whole};
 pub use writer::{Deferred, Protocol, ReplyWriter, push_bulk, push_int, push_multibulk};

@@ -333,7 +333,7 @@ pub type Span = (u32, u32);
 
 /// The most arguments that [`find_whole`] looks for. A longer request may arrive in many pieces, and should not be
 /// searched again for each of them.
-const FEW: usize = 64;
+pub const FEW_WORDS: usize = 64;
 
 /// Finds a whole request at the start of `input`, if it has the usual form: an array of 1 to 64 bulk strings, whose
 /// lengths have at most six digits. Appends the spans of its arguments, and returns its length.
@@ -345,7 +345,7 @@ pub fn find_whole(input: &[u8], spans: &mut Vec<Span>) -> Option<usize> {
     // A span can't hold larger offsets.
     let input = &input[..input.len().min(u32::MAX as usize)];
     let (count, mut at) = header(input, b'*')?;
-    if count == 0 || count > FEW {
+    if count == 0 || count > FEW_WORDS {
         return None;
     }
     let before = spans.len();

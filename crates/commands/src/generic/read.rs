@@ -38,7 +38,6 @@ pub(crate) static TYPE: Spec = Spec {
 };
 
 fn exists(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    cx.keys.prefetch(cx.db, args.from(1).iter());
     let found = args.from(1).iter().filter(|key| cx.keys.inspect(cx.db, key).is_some()).count();
     cx.reply.count(found);
     Ok(())

@@ -40,7 +40,6 @@ const DEL_LIKE: Spec = Spec {
 
 fn remove(cx: &mut Exec<'_, '_>, args: Args<'_>, lazily: bool) -> Outcome {
     let mut removed = 0;
-    cx.keys.prefetch(cx.db, args.from(1).iter());
     for key in args.from(1) {
         if cx.remove(key, lazily) {
             cx.notify(Class::GENERIC, "del", key);

@@ -67,13 +67,10 @@ pub(crate) static MSETNX: Spec = Spec {
 
 fn mget(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     cx.reply.array(args.len() - 1);
-    for keys in args.from(1).chunks(quorate_keyspace::KeyView::PREFETCHED) {
-        cx.keys.prefetch(cx.db, keys.iter());
-        for key in keys {
-            match cx.keys.read(cx.db, key).map(|entry| entry.value()) {
-                Some(ValueRef::Str(text)) => cx.reply.bulk(text.text(&mut itoa::Buffer::new())),
-                _ => cx.reply.null(),
-            }
+    for key in args.from(1) {
+        match cx.keys.read(cx.db, key).map(|entry| entry.value()) {
+            Some(ValueRef::Str(text)) => cx.reply.bulk(text.text(&mut itoa::Buffer::new())),
+            _ => cx.reply.null(),
         }
     }
     Ok(())
@@ -81,7 +78,6 @@ fn mget(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn mset(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     pairs(args, "mset")?;
-    cx.keys.prefetch(cx.db, args.from(1).iter().step_by(2));
     store(cx, args);
     cx.reply.ok();
     Ok(())

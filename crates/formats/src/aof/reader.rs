@@ -3,6 +3,8 @@
 use std::io::{self, BufRead, Read};
 use std::ops::Range;
 
+use quorate_resp::{Span, find_whole};
+
 use super::{Annotation, Request};
 
 /// Longest line in bytes, including its end: a count, a length or an annotation.
@@ -64,12 +66,19 @@ pub struct Reader<R> {
     at: u64,
     bytes: Vec<u8>,
     words: Vec<Range<usize>>,
+    /// Empty between two calls.
+    spans: Vec<Span>,
 }
 
 impl<R: BufRead> Reader<R> {
     /// Reads `input`, which continues at byte `at` of the file.
     pub fn new(input: R, at: u64) -> Reader<R> {
-        Reader { input, at, bytes: Vec::new(), words: Vec::new() }
+        Reader { input, at, bytes: Vec::new(), words: Vec::new(), spans: Vec::new() }
+    }
+
+    /// The input, which stands behind the last item.
+    pub fn input(&self) -> &R {
+        &self.input
     }
 
     /// Offset in bytes behind the last item.
@@ -104,8 +113,15 @@ impl<R: BufRead> Reader<R> {
 
     /// Reads an item into the buffers and returns whether it is an annotation; `None` at the file's end.
     fn read_item(&mut self) -> Result<Option<bool>, Flaw> {
-        if self.input.fill_buf()?.is_empty() {
+        let buffered = self.input.fill_buf()?;
+        if buffered.is_empty() {
             return Ok(None);
+        }
+        if let Some(len) = find_whole(buffered, &mut self.spans) {
+            self.bytes.extend_from_slice(&buffered[..len]);
+            self.words.extend(self.spans.drain(..).map(|(start, len)| start as usize..start as usize + len as usize));
+            self.input.consume(len);
+            return Ok(Some(false));
         }
         let line = self.line()?;
         if self.bytes[line.start] == b'#' {

@@ -8,8 +8,10 @@ use quorate_commands::{
     Access as KeyAccess, Args, Arity, CommandError, Flags, Group, Keys, Origin, Outcome, Run, Spec,
 };
 use quorate_keyspace::SlotSet;
+use smallvec::SmallVec;
 
-use crate::data::clients::client::{Client, Queued, Session, Transaction};
+use crate::data::clients::client::{Client, Session};
+use crate::data::clients::transaction::{Queued, Transaction};
 use crate::data::push::monitors;
 use crate::data::push::tracking;
 use crate::data::request::blocked;
@@ -25,7 +27,6 @@ use crate::data::stats::Verdict;
 use crate::data::stats::slot_load::TransactionLoad;
 use crate::data::stats::slowlog;
 use crate::data::txn::intents;
-use crate::os::ticks::nanos;
 
 const BASE: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST).and(Flags::ALLOW_BUSY);
 
@@ -193,11 +194,11 @@ fn exec(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 
 /// The slots of all queued commands and of the watched keys.
 fn slots_of(cx: &Cx<'_, '_>, queue: &[Queued]) -> SlotSet {
-    let mut keys: Vec<&[u8]> = Vec::new();
+    let mut keys: SmallVec<[&[u8]; 8]> = SmallVec::new();
     for queued in queue {
-        let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+        let words = queued.words();
         for index in queued.command.spec.key_indices(Args::new(&words)) {
-            keys.push(&queued.words[index]);
+            keys.push(words[index]);
         }
     }
     if let Some(watch) = &cx.session.watch {
@@ -239,10 +240,12 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         }
     }
     local.total.clear();
+    // A new log reader gets these changes from its snapshot, which needs the locks of the slots first.
+    local.set_heard(data.replog.is_on() || local.by_slot);
     let mut load = TransactionLoad::new(cx.out.len());
     quorate_resp::push_multibulk(cx.out, queue.len());
     for queued in queue {
-        let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+        let words = queued.words();
         let args = Args::new(&words);
         let Runner::Data(run) = queued.command.runner else { unreachable!("only plain commands come here") };
         if let Some(error) = denied(data, cx.client, session, queued.command, args) {
@@ -257,13 +260,13 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
             protocol: session.protocol,
             origin: nested(cx.origin),
         };
-        let started = std::time::Instant::now();
+        let started = local.ticker.now();
         let end = run_data(&mut view, local, &job, cx.out);
         if session.tracking.is_some() {
             tracking::remember(&mut view, cx.client, session, queued.command, args);
         }
         let verdict = if matches!(end, End::Failed) { Verdict::Failed } else { Verdict::Done };
-        let elapsed = nanos(started.elapsed());
+        let elapsed = local.ticker.since(started);
         local.called(queued.command, elapsed, verdict);
         if local.published.measures_load {
             local.published.note_load(job.spec, args, load.next(job.spec, args, elapsed, cx.out.len()));
@@ -273,6 +276,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         local.stats.dirty.add(local.effects.dirty() as i64);
         gather_effects(&mut view, local, session.db, args);
     }
+    local.set_heard(true);
     log_total(data, local);
     let later = blocked::serve(data, local, &mut view);
     drop(view);
@@ -330,15 +334,19 @@ fn exec_exclusively(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
     let mut load = TransactionLoad::new(cx.out.len());
     quorate_resp::push_multibulk(cx.out, queue.len());
     for queued in queue {
-        let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+        let words = queued.words();
         let (origin, args) = (nested(cx.origin), Args::new(&words));
-        let (spec, started) = (queued.command.spec, std::time::Instant::now());
+        let (spec, started) = (queued.command.spec, cx.local.ticker.now());
         match denied(cx.data, cx.client, &cx.session, queued.command, args) {
             Some(error) => write_error(cx.out, cx.out.len(), &error, &cx.local.stats),
             None => run_nested(cx, queued.command, args, origin, quorate_commands::Readers::All),
         }
         if cx.local.published.measures_load {
-            cx.local.published.note_load(spec, args, load.next(spec, args, nanos(started.elapsed()), cx.out.len()));
+            cx.local.published.note_load(
+                spec,
+                args,
+                load.next(spec, args, cx.local.ticker.since(started), cx.out.len()),
+            );
         }
     }
     log_total(cx.data, cx.local);

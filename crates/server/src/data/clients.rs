@@ -9,4 +9,5 @@ pub mod mail;
 pub mod permit;
 pub mod relay_state;
 pub mod sessions;
+pub mod transaction;
 pub mod users;

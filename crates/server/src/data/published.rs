@@ -82,7 +82,7 @@ pub struct Published {
     pub output_limits: [OutputLimit; 3],
     /// Maximum memory of all clients together in bytes (`maxmemory-clients`).
     pub client_memory: Option<u64>,
-    /// Whether none of the above can refuse a command of an authenticated client.
+    /// Whether none of the above can refuse a command of an authenticated client, as long as memory has room.
     pub gates_open: bool,
     /// The slot map; `None` outside a cluster.
     pub cluster: Option<Arc<Routing>>,
@@ -284,7 +284,6 @@ impl Published {
         self.needs_auth = !self.users.default_user().needs_no_login();
         self.gates_open = self.role == Role::Primary
             && self.loading == Loading::No
-            && self.memory.max == 0
             && self.min_replicas == 0
             && self.pause.is_none()
             && !self.handover

@@ -1,5 +1,6 @@
 //! The path of one request: from its name through the gates to its function.
 
+pub mod ahead;
 pub mod blocked;
 pub mod call;
 pub mod dispatch;

@@ -41,6 +41,12 @@ impl Ticker {
         if self.scale == 0 { Tick(self.since.elapsed().as_nanos() as u64) } else { Tick(count()) }
     }
 
+    /// Nanoseconds from `from` until now.
+    #[inline]
+    pub fn since(&self, from: Tick) -> u64 {
+        self.between(from, self.now())
+    }
+
     /// Nanoseconds from `from` to `to`; 0 if `to` is earlier.
     #[inline]
     pub fn between(&self, from: Tick, to: Tick) -> u64 {

@@ -2,7 +2,7 @@
 
 use quorate_client::Client;
 
-use crate::server::{Server, info, run};
+use crate::server::{Server, info, run, show};
 
 #[test]
 fn news_of_evicted_keys_is_no_reason_to_evict_more() {
@@ -97,4 +97,35 @@ fn who_holds_a_copy_of_a_key_evicted_meanwhile_hears_so_before_the_next_reply() 
         }
     });
     assert_eq!(late, 0);
+}
+
+/// Evictions that follow each other quickly share their samples.
+#[test]
+fn a_pipeline_evicts_the_keys_that_expire_first_and_fails_when_none_is_left() {
+    const KEYS: usize = 10_000;
+    let server = Server::start(&["--network-threads", "1", "--maxmemory-policy", "volatile-ttl"]);
+    let (mut client, value) = (server.connect(), "x".repeat(500));
+    let fill = format!("for i = 1, {KEYS} do redis.call('SETEX', 'old:' .. i, 10000 + i, ARGV[1]) end");
+    run(&mut client, &["EVAL", &fill, "0", &value]);
+    let used: u64 = info(&mut client, "used_memory");
+    run(&mut client, &["CONFIG", "SET", "maxmemory", &used.to_string()]);
+    let mut add = |numbers: std::ops::Range<usize>| {
+        let mut last = String::new();
+        for numbers in Vec::from_iter(numbers).chunks(50) {
+            numbers.iter().for_each(|number| client.push(&["SET", &format!("new:{number}"), &value]));
+            client.flush().expect("the server reads");
+            numbers.iter().for_each(|_| last = show(&client.receive().expect("a reply")));
+        }
+        last
+    };
+    assert_eq!(add(0..KEYS / 4), "OK");
+    let count = "local n = 0 for i = ARGV[1], ARGV[2] do n = n + redis.call('EXISTS', 'old:' .. i) end return n";
+    let [early, late] = [1, KEYS / 2 + 1].map(|first| {
+        let left =
+            run(&mut server.connect(), &["EVAL", count, "0", &first.to_string(), &(first + KEYS / 2 - 1).to_string()]);
+        KEYS / 2 - left.parse::<usize>().expect("a number")
+    });
+    // A random choice would take as many of each half.
+    assert!(early > KEYS / 5 && late < early / 10, "evicted: {early} of the early half, {late} of the late one");
+    assert!(add(KEYS..3 * KEYS).contains("OOM command not allowed"));
 }

@@ -18,6 +18,7 @@ use quorate_stdx::{Mono, Offset};
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::clients::relay_state::RelayState;
 use crate::data::clients::sessions::{Owner, SessionCell};
+use crate::data::clients::transaction::Transaction;
 use crate::data::forward::state::{Front, Guest, Plain};
 use crate::data::published::Published;
 use crate::data::push::maintenance::Endpoint;
@@ -142,23 +143,6 @@ pub enum ReplyMode {
     Off,
     /// Drops the next reply only.
     Skip,
-}
-
-/// A command that waits for EXEC.
-pub struct Queued {
-    pub command: &'static Command,
-    /// Its arguments, beginning with its name.
-    pub words: Vec<Vec<u8>>,
-}
-
-/// A transaction between MULTI and EXEC or DISCARD.
-#[derive(Default)]
-pub struct Transaction {
-    pub queue: Vec<Queued>,
-    /// A command could not be queued, so EXEC will refuse.
-    pub broken: bool,
-    /// Bytes of the queue and of all arguments.
-    pub bytes: usize,
 }
 
 /// The keys that a client watches (WATCH).

@@ -27,7 +27,7 @@ pub(super) fn scripts_of(session: &Session, command: &Command, args: Args<'_>) -
     let names_one = |command: &Command| matches!(command.spec.name, "evalsha" | "evalsha_ro");
     let queue =
         session.transaction.iter().filter(|_| command.spec.name == "exec").flat_map(|transaction| &transaction.queue);
-    let queued = queue.filter(|queued| names_one(queued.command)).map(|queued| &*queued.words[1]);
+    let queued = queue.filter(|queued| names_one(queued.command)).map(|queued| queued.words()[1]);
     queued.chain(args.get(1).filter(|_| names_one(command))).filter_map(ScriptId::parse).collect()
 }
 
@@ -49,7 +49,7 @@ impl Gateway<'_> {
         }
         let queue = self.session.transaction.as_ref().map(|transaction| {
             let mut queue = Vec::new();
-            transaction.queue.iter().for_each(|queued| encode_request(&mut queue, &queued.words));
+            transaction.queue.iter().for_each(|queued| encode_request(&mut queue, &queued.words()));
             queue
         });
         let is_raised = self.session.watch.as_ref().is_some_and(|watch| watch.flag.load(Ordering::Acquire));

@@ -8,7 +8,7 @@ use quorate_resp::Protocol;
 use quorate_route::{Policy, is_about_one_node};
 use quorate_scripting::ScriptId;
 
-use crate::data::clients::client::{Client, Kind, Queued, ReplyMode};
+use crate::data::clients::client::{Client, Kind, ReplyMode};
 use crate::data::forward::gateway::{self, Gateway};
 use crate::data::forward::links::Reach;
 use crate::data::forward::placement::{self, Placement, policy};
@@ -268,8 +268,8 @@ impl Gateway<'_> {
             return Decision::Run;
         }
         let (mut uses_data, mut spans, mut changes_session) = (self.session.watch.is_some(), false, false);
-        for Queued { command, words } in &transaction.queue {
-            let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+        for queued in &transaction.queue {
+            let (command, words) = (queued.command, queued.words());
             match policy(self.data.is_clustered, command, Args::new(&words)) {
                 Policy::Here | Policy::Info | Policy::Listen { .. } | Policy::Tracking => {
                     changes_session |=

@@ -15,7 +15,8 @@ use quorate_resp::{Limits, Parsed, Protocol, RequestParser};
 use quorate_route::{Batch, End, Malformed, Message, Profile, Stop, Topic};
 use quorate_stdx::Offset;
 
-use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Peer, Queued, Session, Socket, Transaction};
+use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Peer, Session, Socket};
+use crate::data::clients::transaction::Transaction;
 use crate::data::clients::users;
 use crate::data::forward::batch::scripts_of;
 use crate::data::forward::placement::leads;
@@ -338,12 +339,12 @@ fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), 
 
 /// The transaction with these requests. It is broken if this node doesn't know one of their commands.
 fn transaction(mut requests: &[u8]) -> Transaction {
-    let mut transaction = Transaction { bytes: requests.len(), ..Transaction::default() };
+    let mut transaction = Transaction::default();
     let mut parser = RequestParser::default();
     while let Parsed::Request(len) = parser.parse(requests, &Limits::authenticated(usize::MAX)) {
         let words: Vec<&[u8]> = parser.arguments(requests).collect();
         let Some(Ok(command)) = words.first().map(|_| dispatch::resolve(Args::new(&words))) else { break };
-        transaction.queue.push(Queued { command, words: words.into_iter().map(<[u8]>::to_vec).collect() });
+        transaction.push(command, &words);
         requests = &requests[len..];
         parser.clear();
     }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use quorate_commands::{Args, Group};
 
-use crate::data::clients::client::{Blocked, Client, Queued, Session};
+use crate::data::clients::client::{Blocked, Client, Session};
+use crate::data::clients::transaction::Queued;
 use crate::data::network::thread::Thread;
 use crate::data::request::dispatch::{self, Step};
 use crate::data::request::table::{Command, Runner};
@@ -23,8 +24,7 @@ pub fn takes(data: &Data, session: &Session, command: &Command, args: Args<'_>) 
             let mut specs = transaction.queue.iter().map(|queued| queued.command.spec);
             let has_script = specs.any(|spec| spec.group == Group::Scripting && !spec.keys.is_empty());
             let reaches = |queued: &Queued| {
-                queued.command.spec.reaches.is_some()
-                    && has_patterns(queued.command, Args::new(&Vec::from_iter(queued.words.iter().map(Vec::as_slice))))
+                queued.command.spec.reaches.is_some() && has_patterns(queued.command, Args::new(&queued.words()))
             };
             session.watch.is_some()
                 || (has_script && has_other_shards(&data.published()))
@@ -65,9 +65,9 @@ fn submit(data: &Data, client: &Client, session: &mut Session, command: &Command
                 flag: watch.flag,
                 keys: watch.keys.into_iter().map(|(db, key, _)| (db, key)).collect(),
             });
-            (queue.into_iter().map(|queued| queued.words).collect(), watched)
+            (queue.iter().map(|queued| owned(&queued.words())).collect(), watched)
         }
-        _ => (vec![args.words().iter().map(|word| word.to_vec()).collect()], None),
+        _ => (vec![owned(args.words())], None),
     };
     let job = Job {
         worker: client.worker,
@@ -95,4 +95,8 @@ fn watch(session: &mut Session, args: Args<'_>) -> Watched {
     watch.bytes += keys.iter().map(|(_, key)| key.len()).sum::<usize>();
     watch.keys.extend(keys.iter().map(|(db, key)| (*db, key.clone(), false)));
     Watched { flag: Arc::clone(&watch.flag), keys }
+}
+
+fn owned(words: &[&[u8]]) -> Vec<Vec<u8>> {
+    words.iter().map(|word| word.to_vec()).collect()
 }

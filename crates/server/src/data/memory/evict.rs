@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quorate_commands::Class;
 use quorate_config::Policy;
-use quorate_keyspace::{Db, Locker, Record, Scope, Slot, SlotSet};
+use quorate_keyspace::{Db, Locker, Place, Record, Scope, SlotSet};
 use quorate_stdx::UnixMs;
 
 use crate::data::published::{Published, Role};
@@ -29,6 +29,9 @@ use crate::data::state::Data;
 const POOL: usize = 16;
 /// Keys to evict between two checks of the time.
 const BATCH: usize = 16;
+/// Evictions for which one draw takes samples, while they follow each other quickly. A draw waits for memory three times,
+/// however many entries it takes.
+const SHARED_BY: usize = 4;
 /// Draws without a victim before giving up.
 const DRAWS_MAX: usize = 64;
 
@@ -94,6 +97,8 @@ pub struct Evictor {
 struct State {
     /// Sorted: the best candidate is the last.
     pool: Vec<Candidate>,
+    /// The time of the last draw, and the number of evictions at that time that need no other.
+    drawn: Option<(UnixMs, usize)>,
     /// Since when memory has been over the limit.
     exceeded_since: Option<Instant>,
 }
@@ -102,6 +107,8 @@ struct Candidate {
     score: u64,
     db: Db,
     key: Box<[u8]>,
+    /// Where the entry was. That tells candidates apart more quickly than their keys, which often begin alike.
+    address: usize,
 }
 
 impl Evictor {
@@ -154,7 +161,7 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
     let mut state = data.evictor.state.lock();
     let began = Instant::now();
     let time_limit = time_limit(published.memory.eviction_tenacity);
-    let mut left = excess(data, local, &published);
+    let mut left = u64::MAX;
     let room = loop {
         left = left.min(excess(data, local, &published));
         if left == 0 {
@@ -166,7 +173,7 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
         data.evictor.note(&mut state, true, began);
         let mut evicted = false;
         for _ in 0..BATCH {
-            let Some(bytes) = evict_one(data, locker, local, scope, &published, &mut state.pool) else { break };
+            let Some(bytes) = evict_one(data, locker, local, scope, &published, &mut state) else { break };
             evicted = true;
             left = left.saturating_sub(bytes as u64).min(excess(data, local, &published));
             if left == 0 {
@@ -210,16 +217,26 @@ fn evict_one(
     local: &mut Local,
     scope: &Scope,
     published: &Published,
-    pool: &mut Vec<Candidate>,
+    State { pool, drawn, .. }: &mut State,
 ) -> Option<usize> {
     let (among, by) = meaning(published.memory.policy)?;
+    // For a random choice, one entry is as good as the best of many.
+    let samples = if by == By::Random { 1 } else { published.memory.samples.max(1) as usize };
     for _ in 0..DRAWS_MAX {
-        draw(data, locker, scope, published.memory.samples as usize, among, by, pool);
+        match drawn.as_mut().filter(|(at, _)| *at == scope.now) {
+            Some((_, left @ 1..)) if !pool.is_empty() => *left -= 1,
+            recent => {
+                let evictions = if recent.is_some() { SHARED_BY } else { 1 };
+                draw(data, locker, scope, samples * evictions, among, by, pool);
+                *drawn = Some((scope.now, evictions - 1));
+            }
+        }
         while let Some(candidate) = pool.pop() {
             // Skip a slot that a busy script holds. All clients that need room wait for this thread, perhaps also the
             // one that wants to kill the script.
-            let slot = Slot::of(&candidate.key);
-            let Some(mut view) = locker.view_of(slot, scope, || data.scripts.is_busy()) else { continue };
+            let place = Place::of(candidate.db, &candidate.key);
+            let Some(mut view) = locker.view_of(place.slot, scope, || data.scripts.is_busy()) else { continue };
+            view.set_known_hash(&candidate.key, place);
             let still = |entry: &Record| {
                 let score = score(entry, by, scope);
                 score.is_some_and(|score| score >= candidate.score)
@@ -276,8 +293,6 @@ fn draw(
     by: By,
     pool: &mut Vec<Candidate>,
 ) {
-    // For a random choice, one entry is as good as the best of many.
-    let samples = if by == By::Random { 1 } else { samples.max(1) };
     for db in databases(data, among) {
         let mut view = locker.view(SlotSet::None, scope);
         view.sample(
@@ -287,7 +302,7 @@ fn draw(
             || data.scripts.is_busy(),
             |entry| {
                 if let Some(score) = score(entry, by, scope) {
-                    enter(pool, score, db, entry.key());
+                    enter(pool, score, db, entry.key(), std::ptr::from_ref(entry).addr());
                 }
             },
         );
@@ -295,18 +310,18 @@ fn draw(
 }
 
 /// Adds a candidate to the pool, unless it is there already or worse than all others of a full pool.
-fn enter(pool: &mut Vec<Candidate>, score: u64, db: Db, key: &[u8]) {
+fn enter(pool: &mut Vec<Candidate>, score: u64, db: Db, key: &[u8], address: usize) {
     if pool.len() == POOL && score <= pool[0].score {
         return;
     }
-    if pool.iter().any(|other| other.db == db && *other.key == *key) {
+    if pool.iter().any(|other| other.address == address && other.db == db && *other.key == *key) {
         return;
     }
     if pool.len() == POOL {
         pool.remove(0);
     }
     let at = pool.partition_point(|other| other.score <= score);
-    pool.insert(at, Candidate { score, db, key: key.into() });
+    pool.insert(at, Candidate { score, db, key: key.into(), address });
 }
 
 #[cfg(test)]
@@ -317,15 +332,15 @@ mod tests {
     fn the_pool_keeps_the_best_in_order_and_none_twice() {
         let mut pool = Vec::new();
         for score in [5, 3, 9, 9, 1] {
-            enter(&mut pool, score, Db(0), &score.to_le_bytes());
+            enter(&mut pool, score, Db(0), &score.to_le_bytes(), 0);
         }
         let scores = |pool: &Vec<Candidate>| pool.iter().map(|candidate| candidate.score).collect::<Vec<_>>();
         assert_eq!(scores(&pool), [1, 3, 5, 9]);
         for score in 10..30 {
-            enter(&mut pool, score, Db(0), &score.to_le_bytes());
+            enter(&mut pool, score, Db(0), &score.to_le_bytes(), 0);
         }
         assert_eq!(scores(&pool), (14..30).collect::<Vec<_>>());
-        enter(&mut pool, 2, Db(0), b"worse");
+        enter(&mut pool, 2, Db(0), b"worse", 0);
         assert_eq!(pool.len(), POOL);
     }
 

@@ -31,7 +31,7 @@ use crate::data::clients::sessions::{Neighbours, Owner, SessionMut};
 
 use crate::data::forward::links::Links;
 use crate::data::forward::state::Plain;
-use crate::data::network::worker::inbox::Inbox;
+use crate::data::network::inbox::Inbox;
 use crate::data::published::Role;
 use crate::data::push::tracking::{self, Note};
 use crate::data::replication::commit_point::{Fate, Held};

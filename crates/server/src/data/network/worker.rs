@@ -9,7 +9,6 @@
 //! So a write is on its way to the replicas before its client gets the reply. It also survives a `kill -9`, unless an fsync has delayed
 //! the write to the append-only file (`persist/aof.rs`). The file comes first, so that after a crash no replica needs a snapshot.
 
-mod ahead;
 mod aside;
 mod deadline;
 mod denied;
@@ -47,13 +46,13 @@ use crate::data::network::thread::Thread;
 use crate::data::published::Role;
 use crate::data::push::tracking::{self, Note};
 use crate::data::replication::appender::BUFFERED;
+use crate::data::request::ahead::Ahead;
 use crate::data::request::blocked;
 use crate::data::request::dispatch;
 use crate::data::request::route;
 use crate::data::state::Data;
 use crate::data::stats::Rate;
 use crate::os::log;
-use ahead::Ahead;
 
 use ring::Ring;
 

@@ -11,7 +11,7 @@ use quorate_commands::{
     Args, Block, Class, CommandError, Effects, Event, Events, Exec, Flags, Origin, Outcome, Outlet, Spec,
 };
 use quorate_keyspace::{Db, Exclusive, Expired, Flushed, KeyView, Locker, Notice, Place, Scope, SlotSet};
-use quorate_resp::{Protocol, ReplyWriter};
+use quorate_resp::{FEW_WORDS, Protocol, ReplyWriter};
 use quorate_stdx::Now;
 
 use crate::data::clients::client::{Client, Session};
@@ -116,6 +116,12 @@ impl Local {
         } else {
             data.drivers().publish_to_cluster(sharded, channel, message);
         }
+    }
+
+    /// Sets whether the effects of a transaction and of its commands are written down.
+    pub fn set_heard(&mut self, heard: bool) {
+        self.effects.set_heard(heard);
+        self.total.set_heard(heard);
     }
 
     /// Replaces the thread's copy of the published state.
@@ -629,6 +635,9 @@ impl Cx<'_, '_> {
         }
         if let Some(place) = place {
             view.set_known_hash(args.at(1), place);
+        } else if args.len() > FEW_WORDS && !spec.flags.has(Flags::WALKS) {
+            // `ahead.rs` has done this for shorter requests.
+            view.prefetch(db, spec.keys_of(args));
         }
         let end = run_data(&mut view, self.local, &job, self.out);
         if self.session.tracking.is_some() {

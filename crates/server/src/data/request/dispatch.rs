@@ -7,9 +7,10 @@ use std::sync::Arc;
 use quorate_commands::{Args, CommandError, Flags, Origin};
 use quorate_keyspace::{Place, Scope, SlotSet};
 
-use crate::data::clients::client::{Blocked, Client, Closing, Kind, Queued, ReplyMode, Session, Watch};
+use crate::data::clients::client::{Blocked, Client, Closing, Kind, ReplyMode, Session, Watch};
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::SessionMut;
+use crate::data::clients::transaction::Queued;
 use crate::data::memory::evict::{self, Room};
 use crate::data::network::thread::Thread;
 use crate::data::push::tracking;
@@ -479,10 +480,7 @@ pub(crate) fn queue(local: &mut Local, session: &mut Session, command: &'static 
         reject(local, session, command, &error);
         return;
     }
-    let transaction = session.transaction.as_mut().expect("the caller has checked");
-    let words: Vec<Vec<u8>> = args.words().iter().map(|word| word.to_vec()).collect();
-    transaction.bytes += size_of::<Queued>() + words.iter().map(|word| word.len() + size_of_val(word)).sum::<usize>();
-    transaction.queue.push(Queued { command, words });
+    session.transaction.as_mut().expect("the caller has checked").push(command, args.words());
     if wants_reply(session) {
         session.reply().simple("QUEUED");
     }
@@ -496,10 +494,7 @@ pub(crate) fn needs_exclusive(session: &Session, command: &Command, args: Args<'
     }
     let plain = |queued: &Queued| {
         let spec = queued.command.spec;
-        let reaches = || {
-            let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
-            spec.needs_exclusive(Args::new(&words))
-        };
+        let reaches = || spec.needs_exclusive(Args::new(&queued.words()));
         let is_data = matches!(queued.command.runner, Runner::Data(_));
         is_data && !spec.flags.any(Flags::EXCLUSIVE.and(Flags::WALKS)) && !(spec.reaches.is_some() && reaches())
     };

@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quorate_commands::{Args, CommandError, Flags};
 
-use crate::data::clients::client::{Closing, Kind, Queued, Session};
+use crate::data::clients::client::{Closing, Kind, Session};
+use crate::data::clients::transaction::Queued;
 use crate::data::published::{Loading, Published, Role};
 use crate::data::request::guard::{self, Refusal};
 use crate::data::request::route::relay;
@@ -82,7 +83,7 @@ pub fn pass(data: &Data, published: &Published, session: &mut Session, command: 
         return refused;
     }
     // On a healthy primary there is usually nothing else to check.
-    if published.fast_path && !session.is_subscriber() && session.kind == Kind::Normal {
+    if published.fast_path && !asked.no_room && !session.is_subscriber() && session.kind == Kind::Normal {
         return Gate::Open;
     }
     if let Some(routing) = &published.cluster
@@ -177,7 +178,7 @@ fn pass_in_cluster(
         Verdict::Held => return Gate::Wait,
         Verdict::Refused(error) => return Gate::Elsewhere(error),
     };
-    if published.gates_open && !session.is_subscriber() && session.kind == Kind::Normal {
+    if published.gates_open && !asked.no_room && !session.is_subscriber() && session.kind == Kind::Normal {
         return open;
     }
     match pass_slowly(data, published, session, command, asked) {
@@ -319,7 +320,7 @@ pub fn holds_stream(data: &Data, published: &Published, session: &Session, comma
 /// Whether EXEC would run a command with this flag. Scripts may declare that they don't write.
 fn sets_off(data: &Data, session: &Session, command: &Command, flag: Flags) -> bool {
     let has = |queued: &Queued| {
-        let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+        let words = queued.words();
         let declared = flags_of(data, queued.command, Args::new(&words));
         declared.unwrap_or(queued.command.spec.flags).has(flag)
     };

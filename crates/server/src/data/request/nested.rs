@@ -10,7 +10,6 @@ use crate::data::request::call::{After, Cx, End, Job, gather, gather_effects, ru
 use crate::data::request::table::{Command, Runner};
 use crate::data::stats::Verdict;
 use crate::data::stats::slowlog;
-use crate::os::ticks::nanos;
 
 /// Runs a command within the context of another one, with exclusive access. Its effects are added to those of the
 /// whole.
@@ -23,7 +22,7 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
     if let Some(stage) = cx.local.stage.clone() {
         return stage.run(cx, command, args, origin);
     }
-    let started = std::time::Instant::now();
+    let started = cx.local.ticker.now();
     let db = cx.session.db;
     let mut verdict = Verdict::Done;
     match command.runner {
@@ -62,7 +61,7 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
         }
         Runner::Container => unreachable!("a container is resolved to its subcommand before it is queued"),
     }
-    let elapsed = nanos(started.elapsed());
+    let elapsed = cx.local.ticker.since(started);
     cx.local.called(command, elapsed, verdict);
     slowlog::note(cx.data, &cx.session, cx.local, command, args, elapsed);
     monitors::show(cx.data, &cx.session, command, args, origin);

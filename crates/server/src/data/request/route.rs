@@ -151,7 +151,7 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
         let queue = || session.transaction.iter().flat_map(|transaction| &transaction.queue);
         asked.readonly |= queue().all(|queued| queued.command.spec.flags.has(Flags::PUBSUB));
         for queued in queue() {
-            let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+            let words = queued.words();
             asked.writes |= writes(data, queued.command, Args::new(&words));
             changes_database |= uses_other_database(queued.command, Args::new(&words));
             routed_keys(queued.command, Args::new(&words)).into_iter().for_each(|index| note(words[index]));
@@ -224,8 +224,8 @@ pub fn slots_of(session: &Session, command: &Command, args: Args<'_>) -> SlotSet
     }
     let queue = session.transaction.iter().flat_map(|transaction| &transaction.queue);
     SlotSet::of_keys(queue.flat_map(|queued| {
-        let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
-        routed_keys(queued.command, Args::new(&words)).into_iter().map(|index| &*queued.words[index])
+        let words = queued.words();
+        routed_keys(queued.command, Args::new(&words)).into_iter().map(move |index| words[index])
     }))
 }
 
@@ -260,7 +260,7 @@ pub fn judge_on_replica(
     };
     let is_for_primary = match &session.transaction {
         Some(transaction) if command.spec.name == "exec" => transaction.queue.iter().any(|queued| {
-            let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+            let words = queued.words();
             belongs_there(queued.command, Args::new(&words))
         }),
         _ => belongs_there(command, args),
@@ -432,9 +432,9 @@ fn absent_of_any(
     let queue = session.transaction.iter().flat_map(|transaction| &transaction.queue);
     let keys: Vec<&[u8]> = queue
         .flat_map(|queued| {
-            let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+            let words = queued.words();
             let indices = queued.command.spec.key_indices(Args::new(&words));
-            indices.into_iter().map(|index| &*queued.words[index]).collect::<Vec<_>>()
+            indices.into_iter().map(move |index| words[index])
         })
         .collect();
     absent(routing, view, session, keys.into_iter())

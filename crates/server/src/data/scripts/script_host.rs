@@ -12,6 +12,7 @@ use quorate_keyspace::{Db, Exclusive, KeyView, Scope, Slot, SlotSet};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_scripting::{Host, LogLevel, Replicate, Stop};
 use quorate_stdx::Now;
+use smallvec::SmallVec;
 
 use crate::data::clients::client::{Client, Session};
 use crate::data::clients::sessions::SessionMut;
@@ -33,7 +34,6 @@ use crate::data::state::Data;
 use crate::data::stats::Verdict;
 use crate::data::stats::slowlog;
 use crate::data::txn::intents;
-use crate::os::ticks::nanos;
 
 /// Most calls whose statistics are held back. If a script with more calls runs again, some calls count twice.
 const MOST_HELD_BACK: usize = 4096;
@@ -105,7 +105,7 @@ struct State {
 struct HeldBack {
     dirty: u64,
     /// Commands that have run: each with its duration in nanoseconds and its outcome.
-    calls: Vec<(&'static Command, u64, Verdict)>,
+    calls: SmallVec<[(&'static Command, u64, Verdict); 8]>,
     messages: Vec<Message>,
     lines: Vec<Vec<u8>>,
 }
@@ -199,15 +199,15 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
 
     /// Publishes everything that was held back.
     pub fn reveal(&mut self) {
-        let held_back = std::mem::take(&mut self.state.held_back);
-        self.local.stats.dirty.add(held_back.dirty as i64);
-        for (command, elapsed, verdict) in held_back.calls {
+        let held_back = &mut self.state.held_back;
+        self.local.stats.dirty.add(std::mem::take(&mut held_back.dirty) as i64);
+        for (command, elapsed, verdict) in held_back.calls.drain(..) {
             self.local.called(command, elapsed, verdict);
         }
-        for line in held_back.lines {
+        for line in std::mem::take(&mut held_back.lines) {
             self.data.monitors.send(self.data, &line);
         }
-        for message in held_back.messages {
+        for message in std::mem::take(&mut held_back.messages) {
             let Message { channel, payload, shard } = &message;
             if *shard {
                 self.data.pubsub.publish_to_shard(self.data, channel, payload);
@@ -294,7 +294,9 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         }
         let published = &self.local.published;
         // Commands from our primary or an append-only file have already passed these checks.
-        if published.fast_path || self.session.kind == crate::data::clients::client::Kind::Primary {
+        if (published.fast_path && !self.state.short_of_memory)
+            || self.session.kind == crate::data::clients::client::Kind::Primary
+        {
             return None;
         }
         // A script that has begun to write may continue.
@@ -442,13 +444,13 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             run_nested(&mut cx, command, args, Origin::Script, readers);
             return;
         }
-        let started = Instant::now();
+        let started = self.local.ticker.now();
         let verdict = match command.runner {
             Runner::Data(_) => self.run_held(command, args, reply),
             Runner::Server(_) | Runner::Container => self.run_without_data(command, args, reply),
         };
+        let elapsed = self.local.ticker.since(started);
         let calls = &mut self.state.held_back.calls;
-        let elapsed = nanos(started.elapsed());
         calls.push((command, elapsed, verdict));
         if calls.len() >= MOST_HELD_BACK {
             for (command, elapsed, verdict) in calls.drain(..) {

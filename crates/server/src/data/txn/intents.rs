@@ -56,7 +56,7 @@ pub fn postpones_exclusive(
     if let Some(transaction) = session.transaction.as_ref().filter(|_| spec.name == "exec") {
         let watched = session.watch.iter().flat_map(|watch| &watch.keys).map(|(_, key, _)| &**key);
         let queued = transaction.queue.iter().map(|queued| {
-            let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+            let words = queued.words();
             slots_of(queued.command.spec, Args::new(&words))
         });
         slots = queued

@@ -16,11 +16,12 @@ use quorate_commands::{Args, Origin};
 use quorate_formats::aof::{Annotation, Error, Item, Reader, Request, SELECT};
 use quorate_formats::rdb;
 use quorate_keyspace::{Exclusive, Member, Scope};
-use quorate_stdx::{Offset, ReplId, Rng};
+use quorate_stdx::{Now, Offset, ReplId, Rng};
 
 use crate::data::clients::client::{Kind, Peer, ReplyMode, Session, Socket};
 use crate::data::clients::sessions::Private;
 use crate::data::replication::stream;
+use crate::data::request::ahead::{Ahead, TOGETHER, Words};
 use crate::data::request::call::{Access, After, Cx, Local};
 use crate::data::request::dispatch;
 use crate::data::stats::Statistics;
@@ -106,6 +107,11 @@ pub struct Player<'a, 'b> {
     client: Private,
     local: Local,
     scope: Scope,
+    /// The time at the last check for other work.
+    now: Now,
+    ahead: Ahead,
+    /// The reply to the last request, which nobody reads.
+    reply: Vec<u8>,
     pause: Duration,
     /// Bytes of the history's end to keep, from `repl-backlog-size`.
     backlog: usize,
@@ -131,6 +137,9 @@ impl<'a, 'b> Player<'a, 'b> {
             // These commands were counted when clients ran them, so their statistics go to a throwaway copy.
             local: Local::new(storage.published(), Arc::new(Statistics::default()), 0),
             scope,
+            now: storage.now(),
+            ahead: Ahead::default(),
+            reply: Vec::new(),
             pause: storage.config.load().testing.key_load_delay,
             backlog: usize::try_from(storage.config.load().replication.backlog_size).unwrap_or(usize::MAX),
             _other_end: other_end,
@@ -211,6 +220,9 @@ impl<'a, 'b> Player<'a, 'b> {
         let mut fresh: Vec<u8> = Vec::new();
         self.enter();
         let result = loop {
+            if count.is_multiple_of(TOGETHER as u64) {
+                self.prefetch(reader.input().buffer());
+            }
             let item = match reader.next() {
                 Ok(Some(item)) => item,
                 Ok(None) if self.is_in_transaction() => break Err(Trouble::Truncated { valid, in_transaction: true }),
@@ -262,6 +274,14 @@ impl<'a, 'b> Player<'a, 'b> {
         result
     }
 
+    /// Prefetches the keys of the next requests.
+    fn prefetch(&mut self, input: &[u8]) {
+        let Place::Member(member) = &self.place else { return };
+        self.ahead.clear();
+        self.ahead.find(self.client.session().db, input, 0, |place| member.prefetch_slot(place));
+        member.prefetch_keys(self.ahead.places());
+    }
+
     fn is_in_transaction(&mut self) -> bool {
         self.client.session().transaction.is_some()
     }
@@ -290,11 +310,12 @@ impl<'a, 'b> Player<'a, 'b> {
             delay(self.pause, stops);
             self.enter();
         }
+        self.now = self.storage.now();
         if stops() { Err(Trouble::Stopping) } else { Ok(()) }
     }
 
     fn run(&mut self, request: Request<'_>) -> Result<(), Trouble> {
-        let words: Vec<&[u8]> = request.words().collect();
+        let words: Words<'_> = request.words().collect();
         if let Some(wrapped) = quorate_commands::file_only_request(&words) {
             return match Reader::new(wrapped, 0).next() {
                 Ok(Some(Item::Request(inner))) => self.run_words(&inner.words().collect::<Vec<_>>()),
@@ -322,10 +343,10 @@ impl<'a, 'b> Player<'a, 'b> {
         }
         let needs_exclusive = dispatch::needs_exclusive(&session, command, args);
         let (storage, scope, own, local) = (self.storage, &self.scope, &mut self.client, &mut self.local);
+        let (now, origin, reply) = (self.now, Origin::Replication, &mut self.reply);
         let mut call = |access: Access<'_, '_>| {
-            let mut replies = Vec::new();
+            reply.clear();
             let (client, session) = own.split();
-            let (now, origin) = (storage.now(), Origin::Replication);
             Cx {
                 data: &storage.data,
                 client,
@@ -334,7 +355,7 @@ impl<'a, 'b> Player<'a, 'b> {
                 scope,
                 local: &mut *local,
                 net: None,
-                out: &mut replies,
+                out: &mut *reply,
                 now,
                 origin,
                 command,

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use crate::data::clients::client::Client;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
-use crate::data::network::worker::ahead::Ahead;
 use crate::data::network::worker::inbox::is_condemned;
 use crate::data::replication::stream;
+use crate::data::request::ahead::Ahead;
 
 /// Bytes of the stream to apply before the thread reads from the socket again.
 const PIECE: usize = 64 << 10;

@@ -4,7 +4,6 @@
 //! same time (`ahead.rs`), which helps clients that send one request and wait for the reply. It also keeps code in the
 //! CPU's caches: up to sixteen reads run in a row, and then the commands.
 
-use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -13,66 +12,20 @@ use std::sync::atomic::Ordering;
 use quorate_stdx::Now;
 
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session};
-use crate::data::clients::sessions::Neighbours;
+use crate::data::network::inbox::{Arrival, INBOX, Inbox};
 use crate::data::network::thread::Thread;
-use crate::data::network::worker::ahead::{Ahead, TOGETHER};
 use crate::data::network::worker::ring::BATCH;
 use crate::data::network::worker::{READ, Worker};
+use crate::data::request::ahead::{Ahead, TOGETHER};
 use crate::data::stats::Statistics;
 use crate::os::log;
 
 /// Bytes of the inbox for each client that the ring reads. With a power of two, all requests would compete for the same
 /// lines of the CPU's cache.
 const SHARE: usize = 16_000;
-const _: () = assert!(BATCH * SHARE <= INBOX);
+const _: () = assert!(BATCH * SHARE <= INBOX && 4 * READ <= INBOX);
 /// A client of the plain port whose request is at another node is not read while its input has this many bytes.
 const FORWARDED_MAX: usize = READ;
-/// Size of the inbox, bytes.
-const INBOX: usize = 4 * READ;
-
-/// Input of a group of clients that was not run yet.
-pub(crate) struct Inbox {
-    /// Shared only while a group is run, so that the group stays reachable meanwhile.
-    buffer: Arc<[u8]>,
-    filled: usize,
-    arrivals: VecDeque<Arrival>,
-}
-
-/// The input of one client.
-struct Arrival {
-    client: Arc<Client>,
-    /// Its range in the buffer.
-    from: usize,
-    to: usize,
-    /// Number of requests found ahead in the group, up to and including this client's.
-    foreseen: usize,
-    /// Whether the socket may hold more, and whether the client has closed its side.
-    more: bool,
-    ended: bool,
-}
-
-impl Inbox {
-    pub(crate) fn new() -> Inbox {
-        Inbox { buffer: vec![0; INBOX].into(), filled: 0, arrivals: VecDeque::with_capacity(TOGETHER) }
-    }
-
-    /// Whether the group must be run before another client is read.
-    fn is_full(&self) -> bool {
-        self.arrivals.len() == TOGETHER || self.buffer.len() - self.filled < READ
-    }
-
-    /// Moves input that was not run to the clients' own buffers. They are served from there while a busy script blocks
-    /// the thread.
-    #[cold]
-    pub(crate) fn put_back(&mut self, clients: &mut Neighbours<'_>) {
-        for arrival in &self.arrivals {
-            let Some(mut session) = clients.session(&arrival.client) else { continue };
-            if std::mem::take(&mut session.arrived) {
-                session.input.extend_from_slice(&self.buffer[arrival.from..arrival.to]);
-            }
-        }
-    }
-}
 
 impl Worker {
     /// Whether the ring can read a client's input. It needs the whole inbox, so earlier input runs first.
@@ -140,7 +93,7 @@ impl Worker {
         let buffer = Arc::get_mut(&mut inbox.buffer).expect("a group is run to its end before the next is read");
         let result = (&session.socket).read(&mut buffer[from..from + READ]);
         self.note_arrival(Arc::clone(client), result, from, READ, ended);
-        if self.thread.net.inbox.is_full() {
+        if is_full(&self.thread.net.inbox) {
             self.run_arrivals();
         }
     }
@@ -270,6 +223,11 @@ impl Worker {
         }
         None
     }
+}
+
+/// Whether the group must be run before another client is read.
+fn is_full(inbox: &Inbox) -> bool {
+    inbox.arrivals.len() == TOGETHER || INBOX - inbox.filled < READ
 }
 
 /// Whether the next bytes of a client's socket begin a request and may go to the inbox as they are, and nothing waits

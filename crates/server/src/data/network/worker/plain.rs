@@ -11,17 +11,18 @@ use quorate_commands::Args;
 use quorate_keyspace::Locker;
 
 use crate::data::clients::client::Session;
-use crate::data::network::worker::ahead::Next;
+use crate::data::memory::evict::{self, Room};
+use crate::data::request::ahead::Next;
 use crate::data::request::call::{self, Parts, Request};
-use crate::data::request::table::table;
 
 /// Requests of more words take the long path. Its checks cost little compared with running them.
 const MOST_WORDS: usize = 8;
 
-/// Runs a request on the short path. Returns false, with nothing done, if it must take the long one.
+/// Runs a request on the short path. Returns false, without running it, if it must take the long one.
 #[inline(always)]
 pub(super) fn run_plain(parts: Parts<'_>, session: &mut Session, locker: &mut Locker, next: &Next<'_>) -> bool {
-    let Some(place) = next.place.filter(|place| place.db == session.db) else { return false };
+    let Some((command, place)) = next.keyed.filter(|(_, place)| place.db == session.db) else { return false };
+    let Some(run) = command.plain else { return false };
     if !parts.local.published.fast_path || parts.local.saw_busy || !session.is_plain() {
         return false;
     }
@@ -29,8 +30,9 @@ pub(super) fn run_plain(parts: Parts<'_>, session: &mut Session, locker: &mut Lo
     let Some(words) = words.get_mut(..next.len()) else { return false };
     next.write_to(words);
     let args = Args::new(words);
-    let Some(command) = table().find(args.at(0)) else { return false };
-    let Some(run) = command.plain.filter(|_| command.spec.arity.accepts(args.len())) else { return false };
+    if evict::make_room(parts.data, locker, parts.local, parts.scope) == Room::None {
+        return false;
+    }
     let request = Request { command, args, raw: Some(next.raw), place: Some(place) };
     if !call::call_plain(parts, session, locker, run, (request, place)) {
         return false;

@@ -12,11 +12,11 @@ use quorate_resp::{Limits, Parsed, RequestParser};
 
 use crate::data::clients::client::{Client, Closing, Kind, Session};
 use crate::data::network::thread::Thread;
-use crate::data::network::worker::ahead::{Ahead, Next, Words};
 use crate::data::network::worker::deadline::Deadline;
 use crate::data::network::worker::plain::run_plain;
 use crate::data::network::worker::{READ, Worker};
 use crate::data::replication::stream;
+use crate::data::request::ahead::{Ahead, Next, Words};
 use crate::data::request::call::Parts;
 use crate::data::request::dispatch::{self, Step};
 
@@ -134,7 +134,7 @@ impl Worker {
     fn run_any(&mut self, client: &Arc<Client>, input: &[u8], next: Option<Next<'_>>) -> Ran {
         let ran = match next {
             Some(next) => {
-                let step = self.request(client, &next.words(), next.raw, true, next.place);
+                let step = self.request(client, &next.words(), next.raw, true, next.keyed.map(|(_, place)| place));
                 Some((step, next.raw.len()))
             }
             None => {

@@ -25,7 +25,8 @@ use quorate_config::Config;
 use quorate_resp::Protocol;
 use quorate_stdx::Mono;
 
-use crate::data::clients::client::{Kind, Session, Transaction};
+use crate::data::clients::client::{Kind, Session};
+use crate::data::clients::transaction::Transaction;
 use crate::data::published::{Following, Published, Role};
 use crate::data::request::gates::Gate;
 use crate::data::request::table::Command;
@@ -128,7 +129,7 @@ pub fn destination(session: &Session, command: &Command, args: Args<'_>) -> Dest
 fn of_exec(session: &Session, transaction: &Transaction) -> Destination {
     let mut concerns_data = session.watch.is_some();
     for queued in &transaction.queue {
-        let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+        let words = queued.words();
         let spec = queued.command.spec;
         match destination(session, queued.command, Args::new(&words)) {
             Destination::Primary | Destination::Both => concerns_data = true,

@@ -110,7 +110,7 @@ fn add(data: &Data, batch: &mut Batch, command: &Command, words: &[&[u8]], reply
 fn add_transaction(data: &Data, session: &Session, batch: &mut Batch, done: &mut UnderWay) {
     batch.push(&[b"MULTI"], ReplyUse::Drop);
     for queued in session.transaction.iter().flat_map(|transaction| &transaction.queue) {
-        let words: Vec<&[u8]> = queued.words.iter().map(Vec::as_slice).collect();
+        let words = queued.words();
         add(data, batch, queued.command, &words, ReplyUse::Drop);
         if queued.command.spec.name == "select" {
             let db = std::str::from_utf8(words[1]).ok().and_then(|db| db.parse().ok()).map(Db);

@@ -1,0 +1,59 @@
+//! Hides the latency of memory from the lookups of requests that have not run yet.
+
+use quorate_values::dict::prefetch;
+
+use super::{Hold, Locker, Place};
+use crate::table::Table;
+
+impl Locker {
+    /// Prefetches the slot of a key that will be passed to [`Locker::prefetch_keys`].
+    #[inline]
+    pub fn prefetch_slot(&self, place: Place) {
+        prefetch(&raw const self.space.cells[place.slot.index()]);
+    }
+
+    /// Prefetches the memory that a lookup of these keys reads, for all of them at the same time. A lookup of an
+    /// uncached key waits for memory several times in a row, because each read tells the next address.
+    ///
+    /// All slots are locked together for the few hundred nanoseconds that this takes. A lock orders memory, so none may
+    /// stand between the reads. Slots that other threads hold are skipped, not waited for.
+    ///
+    /// # Panics
+    /// If the thread is quiet.
+    pub fn prefetch_keys(&self, places: &[Place]) {
+        assert!(self.participant.is_active(), "a quiet thread touches no keys");
+        let space = &*self.space;
+        for places in places.chunks(PREFETCHED) {
+            let (mut holds, mut lookups) = ([const { None }; PREFETCHED], [None; PREFETCHED]);
+            for ((place, hold), lookup) in places.iter().zip(&mut holds).zip(&mut lookups) {
+                *hold = Hold::try_on(space, place.slot);
+                if hold.is_some() {
+                    // SAFETY: the slot is held for as long as the reference is used, so nothing changes its data.
+                    *lookup = unsafe { space.data(place.slot) }.table(place.db).map(|table| (table, place.hash));
+                }
+            }
+            prefetch_entries(&lookups[..places.len()]);
+        }
+    }
+}
+
+/// Lookups to prefetch at a time. A processor has about as many reads under way.
+pub(crate) const PREFETCHED: usize = 16;
+
+/// Prefetches the entries with these hashes in these tables, one level of all lookups after the other.
+#[inline]
+pub(crate) fn prefetch_entries(lookups: &[Option<(&Table, u64)>]) {
+    for (table, hash) in lookups.iter().flatten() {
+        table.entries().prefetch_segment(*hash);
+    }
+    for (table, hash) in lookups.iter().flatten() {
+        table.entries().prefetch_home(*hash);
+    }
+    let mut entries = [None; PREFETCHED];
+    for (lookup, entry) in lookups.iter().zip(&mut entries) {
+        *entry = lookup.and_then(|(table, hash)| table.entries().prefetch_item(hash));
+    }
+    for entry in entries[..lookups.len()].iter().flatten() {
+        entry.prefetch_value();
+    }
+}
