@@ -9,20 +9,20 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use mio::net::UnixStream;
-use mio::{Events, Poll, Token, Waker};
+use mio::{Events, Poll, Registry, Token, Waker};
 use parking_lot::Mutex;
 use quorate_config::{ChangeError, Config};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::control::server::Server;
 use crate::control::shutdown::{self, Shutdown};
-use crate::data::network::listen::{Listeners, Which};
+use crate::data::network::listen::{By, Listeners, Which};
+use crate::data::state::Data;
 use crate::os::log;
 
 const WAKE: Token = Token(0);
 const TERM: Token = Token(1);
 const INT: Token = Token(2);
-const FIRST_LISTENER: usize = 3;
 
 /// Delay before it accepts again after an error, such as a lack of file descriptors.
 const RETRY: Duration = Duration::from_millis(100);
@@ -44,6 +44,16 @@ impl AcceptorHandle {
         if let Some(waker) = self.waker.get() {
             // Waking fails only if the descriptor is closed, and it stays open as long as the server runs.
             let _ = waker.wake();
+        }
+    }
+
+    /// Accepts at this listener for the only network thread. After an error, the main thread tries again.
+    pub fn accept_for_network_thread(&self, data: &Data, listener: Token) {
+        let Some(mut listeners) = self.listeners.get().map(Mutex::lock) else { return };
+        let was_behind = listeners.is_behind();
+        listeners.accept(data, Some(listener), By::NetworkThread);
+        if listeners.is_behind() && !was_behind {
+            self.wake();
         }
     }
 
@@ -96,7 +106,7 @@ impl Acceptor {
         // The end of the terminal must not end the server.
         signal_hook::flag::register(SIGHUP, Arc::default()).context("can't handle signals")?;
         let registry = poll.registry().try_clone().context("can't duplicate the epoll instance")?;
-        let mut listeners = Listeners::new(registry, FIRST_LISTENER);
+        let mut listeners = Listeners::new(registry);
         let config = server.config.load();
         if let Err((error, port)) = listeners.open(&config, Which::All) {
             let kind = if port == config.tls.port && port != config.network.port { "tls" } else { "tcp" };
@@ -111,6 +121,12 @@ impl Acceptor {
             server.acceptor.listeners.set(Mutex::new(listeners)).is_ok() && server.acceptor.waker.set(waker).is_ok();
         assert!(is_first, "a server has one acceptor");
         Ok(Acceptor { poll, signals, server: Arc::clone(server) })
+    }
+
+    /// Lets the only network thread, whose poll this is, accept from now on.
+    pub fn share_with(&self, poll: Registry) -> anyhow::Result<()> {
+        let listeners = self.server.acceptor.listeners.get().expect("it was set when the acceptor was opened");
+        listeners.lock().share_with(poll).context("can't watch the listeners")
     }
 
     /// Serves until the server must end.
@@ -129,16 +145,17 @@ impl Acceptor {
             let server = Arc::clone(&self.server);
             let listeners = server.acceptor.listeners.get().expect("it was set when the acceptor was opened");
             if left_waiting {
-                left_waiting = listeners.lock().accept(&server, None);
+                listeners.lock().accept(&server, None, By::Acceptor);
             }
             for event in &events {
                 match event.token() {
                     WAKE => {}
                     TERM => self.signal(0, "SIGTERM"),
                     INT => self.signal(1, "SIGINT"),
-                    token => left_waiting |= listeners.lock().accept(&server, Some(token)),
+                    token => listeners.lock().accept(&server, Some(token), By::Acceptor),
                 }
             }
+            left_waiting = listeners.lock().is_behind();
             if shutdown::step(&server) == shutdown::Step::End {
                 listeners.lock().close();
                 server.relay.see_off();

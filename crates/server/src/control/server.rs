@@ -121,6 +121,10 @@ impl Drivers for Arc<Server> {
             .collect()
     }
 
+    fn accept(&self, listener: mio::Token) {
+        self.acceptor.accept_for_network_thread(self, listener);
+    }
+
     fn abandon_wait(&self, client: ClientId) {
         self.control.abandon_wait(self, client);
     }

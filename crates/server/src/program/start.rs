@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 
 use anyhow::Context as _;
+use mio::Registry;
 use quorate_acl::{Terms, Users};
 use quorate_config::{Config, Kept, Mode, ParseError, Rename};
 
@@ -181,7 +182,7 @@ fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> any
     let bus = crate::control::cluster::open(&server, seed)?;
     let mut acceptor = Acceptor::open(&server)?;
     process::write_pid_file(&server.config.load());
-    let mut threads = start_workers(&server.data, threads, seed)?;
+    let (mut threads, only_poll) = start_workers(&server.data, threads, seed)?;
     threads.push(crate::data::memory::upkeep::start(&server.data, !seed).context("can't start the upkeep thread")?);
     threads
         .push(crate::data::memory::upkeep::start_reclaiming(&server.data).context("can't start the freeing thread")?);
@@ -206,6 +207,7 @@ fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> any
         threads.push(thread.context("can't start the thread of the sync set")?);
     }
     threads.push(lead_on(&server, source, seed).context("can't start the control thread")?);
+    only_poll.map_or(Ok(()), |poll| acceptor.share_with(poll))?;
     acceptor.run();
     process::notify("STOPPING=1");
     wake_to_stop(&server);
@@ -346,7 +348,8 @@ fn say_ready(server: &Server) {
     process::notify(status);
 }
 
-fn start_workers(data: &Arc<Data>, count: usize, seed: u64) -> anyhow::Result<Vec<JoinHandle<()>>> {
+/// Also returns the poll of the thread, if there is only one.
+fn start_workers(data: &Arc<Data>, count: usize, seed: u64) -> anyhow::Result<(Vec<JoinHandle<()>>, Option<Registry>)> {
     let mut polls = Vec::new();
     let mut handles = Vec::new();
     for _ in 0..count {
@@ -355,7 +358,11 @@ fn start_workers(data: &Arc<Data>, count: usize, seed: u64) -> anyhow::Result<Ve
         handles.push(WorkerHandle { mailbox, stats: Arc::new(Statistics::default()) });
     }
     assert!(data.workers.set(handles).is_ok(), "threads are started once");
-    polls
+    let only_poll = match &polls[..] {
+        [poll] => Some(poll.registry().try_clone().context("can't duplicate the epoll instance")?),
+        _ => None,
+    };
+    let threads = polls
         .into_iter()
         .enumerate()
         .map(|(index, poll)| {
@@ -367,5 +374,6 @@ fn start_workers(data: &Arc<Data>, count: usize, seed: u64) -> anyhow::Result<Ve
             };
             std::thread::Builder::new().name(name).spawn(run).context("can't start a network thread")
         })
-        .collect()
+        .collect::<anyhow::Result<_>>()?;
+    Ok((threads, only_poll))
 }

@@ -1,5 +1,6 @@
 //! Tests of the server as a separate process, over real connections.
 
+mod accepting;
 mod blocking;
 mod defrag;
 mod eviction;

@@ -164,6 +164,11 @@ impl Mailbox {
         }
     }
 
+    /// Delivers `mail` from the thread itself, which is about to take its mail.
+    pub fn leave(&self, mail: Mail) {
+        self.queue.push(mail);
+    }
+
     /// Takes the next mail. The thread must take mail until there is none: only then does new mail wake it again.
     pub fn take(&self) -> Option<Mail> {
         self.queue.pop().or_else(|| {

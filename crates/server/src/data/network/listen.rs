@@ -2,20 +2,23 @@
 //!
 //! One thread accepts connections for all network threads and passes each to the next of them. Neither an error of one
 //! connection nor a lack of file descriptors ends the listening.
+//!
+//! If there is only one network thread and it is idle, the kernel wakes that one instead, which saves a switch of threads.
 
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use mio::event::Source;
 use mio::net::{TcpListener, TcpStream, UnixListener};
-use mio::{Interest, Registry, Token};
+use mio::{Registry, Token};
 use quorate_acl::Users;
 use quorate_config::{Config, Text};
+use rustix::event::{PollFd, PollFlags, Timespec, epoll};
 use socket2::{Domain, Protocol, SockRef, Socket as RawSocket, TcpKeepalive, Type};
 
 use crate::data::clients::client::{Peer, Socket};
@@ -36,6 +39,17 @@ setting the protected mode option to 'no', and then restarting the server. 3) If
 testing, restart it with the '--protected-mode no' option. 4) Setup a an authentication password for the default user. \
 NOTE: You only need to do one of the above things in order for the server to start accepting connections from the outside.\
 \r\n";
+
+/// The token of the first listener. It is above all others of the polls that watch listeners, except that of a mailbox.
+pub const FIRST_LISTENER: Token = Token(1 << 63);
+
+/// The thread that accepts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum By {
+    Acceptor,
+    /// The only network thread. It takes its mail afterwards.
+    NetworkThread,
+}
 
 enum Listener {
     Tcp(TcpListener),
@@ -87,17 +101,46 @@ impl Which {
 
 /// All listeners. The accepting thread and CONFIG SET share them.
 pub struct Listeners {
-    registry: Registry,
+    /// The polls that watch them. The kernel wakes the first one whose thread waits, and the last is the acceptor's.
+    polls: Vec<Registry>,
     open: Vec<Open>,
     next_token: usize,
     taken: Arc<AtomicUsize>,
     next_worker: usize,
+    is_behind: bool,
 }
 
 impl Listeners {
-    /// Creates an empty list. The tokens start at `first_token`.
-    pub fn new(registry: Registry, first_token: usize) -> Listeners {
-        Listeners { registry, open: Vec::new(), next_token: first_token, taken: Arc::default(), next_worker: 0 }
+    /// Creates an empty list for the acceptor's poll.
+    pub fn new(registry: Registry) -> Listeners {
+        Listeners {
+            polls: vec![registry],
+            open: Vec::new(),
+            next_token: FIRST_LISTENER.0,
+            taken: Arc::default(),
+            next_worker: 0,
+            is_behind: false,
+        }
+    }
+
+    /// Lets the only network thread accept while it is idle.
+    pub fn share_with(&mut self, poll: Registry) -> io::Result<()> {
+        for open in &self.open {
+            self.polls.iter().try_for_each(|poll| epoll::delete(poll, &open.listener))?;
+        }
+        self.polls.insert(0, poll);
+        self.open.iter().try_for_each(|open| self.watch(open))
+    }
+
+    fn watch(&self, open: &Open) -> io::Result<()> {
+        let flags = epoll::EventFlags::IN | epoll::EventFlags::ET | epoll::EventFlags::EXCLUSIVE;
+        let token = epoll::EventData::new_u64(open.token.0 as u64);
+        Ok(self.polls.iter().try_for_each(|poll| epoll::add(poll, &open.listener, token, flags))?)
+    }
+
+    /// Whether connections may be left waiting because of an error, such as a lack of file descriptors.
+    pub fn is_behind(&self) -> bool {
+        self.is_behind
     }
 
     pub fn is_empty(&self) -> bool {
@@ -134,12 +177,11 @@ impl Listeners {
                 .map_err(|error| (error, 0))?;
             opened.push(listener);
         }
-        for mut listener in opened {
-            let token = Token(self.next_token);
+        for listener in opened {
+            let open = Open { token: Token(self.next_token), listener, keepalive: config.network.keepalive };
             self.next_token += 1;
-            let registered = listener.source().register(&self.registry, token, Interest::READABLE);
-            registered.map_err(|error| (error, config.network.port))?;
-            self.open.push(Open { token, listener, keepalive: config.network.keepalive });
+            self.watch(&open).map_err(|error| (error, config.network.port))?;
+            self.open.push(open);
         }
         Ok(())
     }
@@ -163,19 +205,18 @@ impl Listeners {
         }
     }
 
-    /// Accepts all connections that wait at one listener, or at all listeners if `only` is `None`. Returns true if some
-    /// may be left because of an error, such as a lack of file descriptors.
-    pub fn accept(&mut self, data: &Data, only: Option<Token>) -> bool {
-        let mut left = false;
+    /// Accepts all connections that wait at one listener, or at all listeners if `only` is `None`.
+    pub fn accept(&mut self, data: &Data, only: Option<Token>, by: By) {
+        self.is_behind &= only.is_some();
         for index in 0..self.open.len() {
             if only.is_none_or(|token| token == self.open[index].token) {
-                left |= self.accept_all(data, index);
+                self.is_behind |= self.accept_all(data, index, by);
             }
         }
-        left
     }
 
-    fn accept_all(&mut self, data: &Data, index: usize) -> bool {
+    /// Returns true after an error.
+    fn accept_all(&mut self, data: &Data, index: usize, by: By) -> bool {
         let inet = |(stream, remote): (TcpStream, SocketAddr)| {
             let local = stream.local_addr().unwrap_or(remote);
             (Socket::Tcp(stream), Peer::Inet { remote, local })
@@ -202,7 +243,12 @@ impl Listeners {
                 }
             };
             match accepted {
-                Ok((socket, peer)) => self.admit(data, socket, peer, index),
+                Ok((socket, peer)) => {
+                    self.admit(data, (socket, peer), index, by);
+                    if self.open[index].listener.is_drained() {
+                        return false;
+                    }
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return false,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 // This client has already disconnected, but the next one may be waiting.
@@ -216,7 +262,7 @@ impl Listeners {
     }
 
     /// Passes a connection of the listener with this index to a network thread, or refuses it.
-    fn admit(&mut self, data: &Data, socket: Socket, peer: Peer, index: usize) {
+    fn admit(&mut self, data: &Data, (socket, peer): (Socket, Peer), index: usize, by: By) {
         let config = data.config.load();
         data.connections.fetch_add(1, Ordering::Relaxed);
         let permit = ConnectionPermit::take(&self.taken, config.clients.max as usize);
@@ -238,20 +284,28 @@ impl Listeners {
             let _ = keep_alive(&SockRef::from(stream), config.network.keepalive);
         }
         let is_plain = matches!(listener, Listener::Gateway { .. });
-        let workers = data.workers.get().map_or(1, Vec::len);
-        self.next_worker = data.progress().next_thread(self.next_worker, workers, data.mono());
-        data.mail(
-            self.next_worker,
-            Mail::Adopt { socket, peer, permit: Some(permit), refusal: is_denied.then_some(DENIED), is_plain },
-        );
+        let mail = Mail::Adopt { socket, peer, permit: Some(permit), refusal: is_denied.then_some(DENIED), is_plain };
+        let workers = data.workers.get().expect("all threads are known");
+        if by == By::NetworkThread {
+            return workers[0].mailbox.leave(mail);
+        }
+        self.next_worker = data.progress().next_thread(self.next_worker, workers.len(), data.mono());
+        data.mail(self.next_worker, mail);
     }
 }
 
 impl Listener {
-    fn source(&mut self) -> &mut dyn Source {
+    /// Whether no connection waits. An `accept` that finds none costs several times as much: it makes a socket first.
+    fn is_drained(&self) -> bool {
+        rustix::event::poll(&mut [PollFd::new(self, PollFlags::IN)], Some(&Timespec::default())) == Ok(0)
+    }
+}
+
+impl AsFd for Listener {
+    fn as_fd(&self) -> BorrowedFd<'_> {
         match self {
-            Listener::Tcp(listener) | Listener::Tls(listener) | Listener::Gateway { listener, .. } => listener,
-            Listener::Unix { listener, .. } => listener,
+            Listener::Tcp(listener) | Listener::Tls(listener) | Listener::Gateway { listener, .. } => listener.as_fd(),
+            Listener::Unix { listener, .. } => listener.as_fd(),
         }
     }
 }
@@ -405,7 +459,7 @@ mod tests {
     fn listeners() -> (mio::Poll, Listeners) {
         let poll = mio::Poll::new().unwrap();
         let registry = poll.registry().try_clone().unwrap();
-        (poll, Listeners::new(registry, 10))
+        (poll, Listeners::new(registry))
     }
 
     fn free_port() -> u16 {

@@ -42,6 +42,7 @@ use crate::data::clients::client::{Blocked, Client, ClientId, Kind, Peer, Sessio
 use crate::data::clients::mail::{Mail, Mailbox};
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::forward::state::Plain;
+use crate::data::network::listen::FIRST_LISTENER;
 use crate::data::network::thread::Thread;
 use crate::data::published::Role;
 use crate::data::push::tracking::{self, Note};
@@ -163,6 +164,10 @@ impl Worker {
                 assert!(error.kind() == ErrorKind::Interrupted, "epoll fails for no other reason: {error}");
                 continue;
             }
+            // The acceptor has not been woken for these, so they must not wait until this thread may become active.
+            for event in events.iter().filter(|event| (FIRST_LISTENER..MAIL).contains(&event.token())) {
+                self.thread.data.drivers().accept(event.token());
+            }
             self.turn(&events);
         }
     }
@@ -195,7 +200,7 @@ impl Worker {
             self.deliver(mail);
         }
         for event in events.iter() {
-            if event.token() == MAIL {
+            if event.token() >= FIRST_LISTENER {
                 continue;
             }
             let Some(client) = self.thread.client(ClientId(event.token().0 as u64)) else {
