@@ -11,8 +11,8 @@
 //! times, hits, invalidation messages) may stay changed: they are allowed to be wrong in that direction.
 
 use std::cell::RefCell;
-use std::collections::HashMap;
 
+use foldhash::HashMap;
 use smallvec::SmallVec;
 
 use crate::entry::{Entry, Record};

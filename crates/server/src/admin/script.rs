@@ -196,6 +196,15 @@ fn is_passed_on(cx: &mut Cx<'_, '_>, is_loner: bool) -> bool {
     true
 }
 
+fn rules_of(flags: Option<Declared>, reads_only: bool) -> Rules {
+    Rules {
+        read_only: reads_only || flags.is_some_and(|flags| flags.no_writes),
+        allow_oom: flags.is_some_and(|flags| flags.allow_oom),
+        // Scripts without flags may use keys of several slots, as they always could.
+        single_slot: flags.is_some_and(|flags| !flags.allow_cross_slot_keys),
+    }
+}
+
 /// Runs a script or function that was found, and writes the reply.
 pub(super) fn run(
     cx: &mut Cx<'_, '_>,
@@ -216,12 +225,7 @@ pub(super) fn run(
     }
     let (keys, argv) = args.from(3).split_at(keys);
     let declared = SlotSet::of_keys(keys.iter().copied());
-    let rules = Rules {
-        read_only: reads_only || flags.is_some_and(|flags| flags.no_writes),
-        allow_oom: flags.is_some_and(|flags| flags.allow_oom),
-        // Scripts without flags may use keys of several slots, as they always could.
-        single_slot: flags.is_some_and(|flags| !flags.allow_cross_slot_keys),
-    };
+    let rules = rules_of(flags, reads_only);
     let own = Own::of(&cx.session);
     let call = Call { keys, argv, protocol: own.protocol() };
     if cx.origin == Origin::Client {
@@ -243,7 +247,11 @@ pub(super) fn run(
         return Ok(());
     }
     host.show(command, args, origin);
+    if matches!(host.keys, Keys::Held(_)) {
+        host.local.mute_without_log(host.data);
+    }
     let end = interpreter.execute(program, &call, &mut host, &mut reply);
+    host.local.unmute();
     let outcome = finish(host, own, is_loner.then_some(&id), interpreter);
     interpreter.end(&cx.data.memory, &mut cx.local.meter, &cx.data.trackers);
     match outcome {

@@ -240,8 +240,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         }
     }
     local.total.clear();
-    // A new log reader gets these changes from its snapshot, which needs the locks of the slots first.
-    local.set_heard(data.replog.is_on() || local.by_slot);
+    local.mute_without_log(data);
     let mut load = TransactionLoad::new(cx.out.len());
     quorate_resp::push_multibulk(cx.out, queue.len());
     for queued in queue {
@@ -276,7 +275,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
         local.stats.dirty.add(local.effects.dirty() as i64);
         gather_effects(&mut view, local, session.db, args);
     }
-    local.set_heard(true);
+    local.unmute();
     log_total(data, local);
     let later = blocked::serve(data, local, &mut view);
     drop(view);

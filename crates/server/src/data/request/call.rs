@@ -118,8 +118,17 @@ impl Local {
         }
     }
 
-    /// Sets whether the effects of a transaction and of its commands are written down.
-    pub fn set_heard(&mut self, heard: bool) {
+    /// Writes no effects down until [`Local::unmute`], if nothing reads the log. The caller must hold its slots meanwhile: a new
+    /// reader gets the changes from its snapshot, which needs those locks first.
+    pub fn mute_without_log(&mut self, data: &Data) {
+        self.set_heard(data.replog.is_on() || self.by_slot || self.stage.is_some());
+    }
+
+    pub fn unmute(&mut self) {
+        self.set_heard(true);
+    }
+
+    fn set_heard(&mut self, heard: bool) {
         self.effects.set_heard(heard);
         self.total.set_heard(heard);
     }
