@@ -98,7 +98,8 @@ fn a_sentinel_replaces_a_primary_that_dies_in_its_handover() {
     assert_eq!(ask(&sentinel, "SENTINEL FAILOVER mymaster COORDINATED"), "OK");
     await_hold(&primary);
     primary.kill();
-    assert_eq!(ask(&replica, "CLIENT UNPAUSE"), "OK");
+    // The promotion closes the connections of clients, and may come within milliseconds.
+    await_that("the pause ends", || connect(&replica).call(&["CLIENT", "UNPAUSE"]).is_ok_and(|reply| reply == ok()));
     await_that("the replica is promoted", || sentinel.named_primary() == Some(replica.port()));
 }
 
