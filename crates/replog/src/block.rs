@@ -24,10 +24,13 @@ unsafe impl Send for Block {}
 
 impl Block {
     pub(crate) fn new(base: u64, capacity: usize) -> Block {
+        // A conversion byte by byte is a loop in some builds, and took longer than all appends to the block.
+        let bytes = Box::into_raw(vec![0u8; capacity].into_boxed_slice()) as *mut [UnsafeCell<u8>];
         Block {
             base,
             len: AtomicUsize::new(0),
-            bytes: vec![0u8; capacity].into_iter().map(UnsafeCell::new).collect(),
+            // SAFETY: a cell has the layout of its content, and nothing else owns the memory.
+            bytes: unsafe { Box::from_raw(bytes) },
             #[cfg(loom)]
             witnesses: (0..capacity).map(|_| loom::cell::UnsafeCell::new(())).collect(),
         }
