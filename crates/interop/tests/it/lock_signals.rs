@@ -81,8 +81,9 @@ fn the_command_has_ended_when_the_next_holder_begins() {
 #[test]
 fn signals_reach_the_command_and_leave_it_the_lock() {
     let server = Server::start(&[]);
-    let script =
-        "for s in USR1 USR2 ALRM; do trap \"echo $s\" $s; done; echo $$; for i in $(seq 600); do sleep .1; done 2>&-";
+    // The shell counts by itself. The signals go to its whole group, and would end `seq`.
+    let script = "for s in USR1 USR2 ALRM; do trap \"echo $s\" $s; done; i=0; echo $$; \
+                  while [ $((i += 1)) -le 600 ]; do sleep .1; done 2>&-";
     let (mut holder, pid) = Holder::start(&server, "r --ttl 10m", script);
     holder.signal("TSTP");
     let wrapper = holder.wrapper.id().to_string();
