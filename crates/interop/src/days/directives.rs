@@ -51,6 +51,9 @@ impl Process<'_> {
         }
         if self.is_quorate {
             lines.push(format!("network-threads {}", if model.has(Threads) { 4 } else { 1 }));
+        } else {
+            // By default, a replica of Redis or Valkey aborts when its disk is full.
+            lines.push("replica-ignore-disk-write-errors yes".to_owned());
         }
         if is_clustered && model.has_secret {
             lines.push("cluster-secret the-secret-of-this-cluster".to_owned());
