@@ -123,7 +123,7 @@ impl Acceptor {
         Ok(Acceptor { poll, signals, server: Arc::clone(server) })
     }
 
-    /// Lets the only network thread, whose poll this is, accept from now on.
+    /// Lets the only network thread accept connections from now on. `poll` belongs to that thread.
     pub fn share_with(&self, poll: Registry) -> anyhow::Result<()> {
         let listeners = self.server.acceptor.listeners.get().expect("it was set when the acceptor was opened");
         listeners.lock().share_with(poll).context("can't watch the listeners")
