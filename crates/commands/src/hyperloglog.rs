@@ -1,7 +1,7 @@
 //! PFADD, PFCOUNT, PFMERGE and their debugging commands. `quorate_values::hll` has the representation.
 
 use quorate_keyspace::Expiry;
-use quorate_values::hll::{self, Corrupt, REGISTERS, Registers};
+use quorate_values::hll::{self, Corrupt, REGISTERS, Union};
 
 use crate::exec::as_str;
 use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
@@ -133,18 +133,12 @@ fn pfadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// The merged registers of the HyperLogLogs at `keys`, and whether one of them is dense.
-fn merged(cx: &Exec<'_, '_>, keys: &[&[u8]]) -> Result<(Box<Registers>, bool), CommandError> {
-    let mut registers = Box::new([0; REGISTERS]);
-    let mut is_dense = false;
+fn union_of(cx: &Exec<'_, '_>, keys: &[&[u8]]) -> Result<Union, CommandError> {
+    let mut union = Union::default();
     for key in keys {
-        let outcome = look(cx, key, |bytes| {
-            is_dense |= !hll::is_sparse(bytes);
-            hll::merge(&mut registers, bytes)
-        })?;
-        outcome.unwrap_or(Ok(()))?;
+        look(cx, key, |bytes| union.add(bytes))?.transpose()?;
     }
-    Ok((registers, is_dense))
+    Ok(union)
 }
 
 fn pfcount(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
@@ -152,8 +146,8 @@ fn pfcount(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         cx.keys.read(cx.db, key);
     }
     if args.len() > 2 {
-        let (registers, _) = merged(cx, args.from(1))?;
-        cx.reply.int(hll::count_registers(&registers) as i64);
+        let count = union_of(cx, args.from(1))?.count();
+        cx.reply.int(count as i64);
         return Ok(());
     }
     let key = args.at(1);
@@ -182,17 +176,10 @@ fn pfmerge(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         cx.keys.read(cx.db, source);
     }
     cx.keys.settle(cx.db, key);
-    let (registers, is_dense) = merged(cx, args.from(1))?;
+    let union = union_of(cx, args.from(1))?;
     let sparse_max = cx.settings.limits.hll_sparse_max_bytes;
     make(cx, key)?;
-    change(cx, key, |bytes| {
-        if is_dense {
-            hll::make_dense(bytes)?;
-        }
-        hll::store(bytes, &registers, sparse_max)?;
-        hll::forget_count(bytes);
-        Ok::<_, Corrupt>(())
-    })?;
+    change(cx, key, |bytes| union.store(bytes, sparse_max))?;
     cx.modified(key, 1);
     cx.notify(Class::STRING, "pfadd", key);
     cx.reply.ok();
@@ -206,8 +193,7 @@ fn pfdebug(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::text("ERR The specified key does not exist"));
     };
     if args.is(1, "GETREG") {
-        let mut registers = Box::new([0; REGISTERS]);
-        look(cx, key, |bytes| hll::merge(&mut registers, bytes))?.unwrap_or(Ok(()))?;
+        let registers = union_of(cx, &[key])?.registers();
         densify(cx, key, is_sparse)?;
         cx.reply.array(REGISTERS);
         registers.iter().for_each(|register| cx.reply.int((*register).into()));

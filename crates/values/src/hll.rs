@@ -105,50 +105,66 @@ pub fn raise(bytes: &mut Vec<u8>, register: usize, value: u8, sparse_max: usize)
         }
         make_dense(bytes)?;
     }
-    let old = dense_register(&bytes[HEADER..], register);
-    if value > old {
-        set_dense_register(&mut bytes[HEADER..], register, value);
-    }
-    Ok(value > old)
+    Ok(raise_dense(&mut bytes[HEADER..], register, value))
 }
 
-/// Raises each of `registers` to its value in `bytes`.
-pub fn merge(registers: &mut Registers, bytes: &[u8]) -> Result<(), Corrupt> {
-    if is_sparse(bytes) {
-        return for_each_run(bytes, |at, run| {
-            registers[at..at + run.len].iter_mut().for_each(|register| *register = run.value.max(*register));
-        });
-    }
-    vector::raise_to_packed(registers, &bytes[HEADER..]);
-    Ok(())
+/// The highest value of each register in several HyperLogLogs.
+#[derive(Default)]
+pub struct Union {
+    /// As in the dense form. It is empty until the first HyperLogLog is added.
+    packed: Vec<u8>,
+    has_dense: bool,
 }
 
-/// Sets the registers of `bytes`, none of which may be higher than its new value. See [`add`] for `sparse_max`.
-pub fn store(bytes: &mut Vec<u8>, registers: &Registers, sparse_max: usize) -> Result<(), Corrupt> {
-    for (index, value) in registers.iter().enumerate().filter(|(_, value)| **value > 0) {
-        if !is_sparse(bytes) {
-            vector::pack(registers, &mut bytes[HEADER..]);
-            break;
+impl Union {
+    /// [`is_hll`] must be true for `bytes`.
+    pub fn add(&mut self, bytes: &[u8]) -> Result<(), Corrupt> {
+        if is_sparse(bytes) {
+            self.packed.resize(DENSE_BYTES - HEADER, 0);
+            return raise_to_runs(&mut self.packed, bytes);
         }
-        raise(bytes, index, *value, sparse_max)?;
+        self.has_dense = true;
+        if self.packed.is_empty() {
+            self.packed = bytes[HEADER..].to_vec();
+        } else {
+            vector::raise_packed(&mut self.packed, &bytes[HEADER..]);
+        }
+        Ok(())
     }
-    Ok(())
+
+    pub fn registers(&self) -> Registers {
+        unpacked(&self.packed)
+    }
+
+    /// Estimates the number of different elements.
+    pub fn count(&self) -> u64 {
+        count_packed(&self.packed)
+    }
+
+    /// Sets the registers of `bytes`, which must be empty or part of the union. It becomes dense if any part is. See [`add`] for
+    /// `sparse_max`.
+    pub fn store(&self, bytes: &mut Vec<u8>, sparse_max: usize) -> Result<(), Corrupt> {
+        if self.has_dense {
+            make_dense(bytes)?;
+            bytes[HEADER..].copy_from_slice(&self.packed);
+        } else {
+            for (index, value) in self.registers().iter().enumerate().filter(|(_, value)| **value > 0) {
+                raise(bytes, index, *value, sparse_max)?;
+            }
+        }
+        forget_count(bytes);
+        Ok(())
+    }
 }
 
 /// Estimates the number of different elements.
 pub fn count(bytes: &[u8]) -> Result<u64, Corrupt> {
     if !is_sparse(bytes) {
-        let mut registers = [0; REGISTERS];
-        return merge(&mut registers, bytes).map(|()| count_registers(&registers));
+        return Ok(count_packed(&bytes[HEADER..]));
     }
     let mut histogram = Histogram([0; 1 << REGISTER_BITS]);
     for_each_run(bytes, |_, run| histogram.0[usize::from(run.value)] += run.len as u32)?;
     Ok(histogram.estimate())
-}
-
-/// Like [`count`], but for merged registers.
-pub fn count_registers(registers: &Registers) -> u64 {
-    Histogram(vector::histogram(registers)).estimate()
 }
 
 /// Converts a sparse HyperLogLog to the dense form.
@@ -159,11 +175,7 @@ pub fn make_dense(bytes: &mut Vec<u8>) -> Result<(), Corrupt> {
     let mut dense = vec![0; DENSE_BYTES];
     dense[..HEADER].copy_from_slice(&bytes[..HEADER]);
     dense[MAGIC.len()] = DENSE;
-    for_each_run(bytes, |at, run| {
-        if run.value > 0 {
-            (at..at + run.len).for_each(|index| set_dense_register(&mut dense[HEADER..], index, run.value));
-        }
-    })?;
+    raise_to_runs(&mut dense[HEADER..], bytes)?;
     *bytes = dense;
     Ok(())
 }
@@ -185,21 +197,41 @@ pub fn describe_sparse(bytes: &[u8]) -> String {
 
 // ---- Dense ---------------------------------------------------------------------------------------
 
-fn dense_register(registers: &[u8], index: usize) -> u8 {
+/// Raises a register to `value`, and returns whether it was lower.
+fn raise_dense(packed: &mut [u8], index: usize, value: u8) -> bool {
     let (byte, bit) = (index * REGISTER_BITS / 8, index * REGISTER_BITS % 8);
-    let next = registers.get(byte + 1).copied().unwrap_or(0);
-    (u16::from_le_bytes([registers[byte], next]) >> bit) as u8 & 0x3f
-}
-
-fn set_dense_register(registers: &mut [u8], index: usize, value: u8) {
-    let (byte, bit) = (index * REGISTER_BITS / 8, index * REGISTER_BITS % 8);
-    let next = registers.get(byte + 1).copied().unwrap_or(0);
-    let word = u16::from_le_bytes([registers[byte], next]) & !(0x3f << bit) | u16::from(value) << bit;
-    let [low, high] = word.to_le_bytes();
-    registers[byte] = low;
-    if let Some(next) = registers.get_mut(byte + 1) {
+    let word = u16::from_le_bytes([packed[byte], packed.get(byte + 1).copied().unwrap_or(0)]);
+    if value <= (word >> bit) as u8 & 0x3f {
+        return false;
+    }
+    let [low, high] = (word & !(0x3f << bit) | u16::from(value) << bit).to_le_bytes();
+    packed[byte] = low;
+    if let Some(next) = packed.get_mut(byte + 1) {
         *next = high;
     }
+    true
+}
+
+/// Raises each register to its value in a sparse HyperLogLog.
+fn raise_to_runs(packed: &mut [u8], sparse: &[u8]) -> Result<(), Corrupt> {
+    for_each_run(sparse, |at, run| {
+        if run.value > 0 {
+            for index in at..at + run.len {
+                raise_dense(packed, index, run.value);
+            }
+        }
+    })
+}
+
+#[inline(always)]
+fn unpacked(packed: &[u8]) -> Registers {
+    let mut registers = [0; REGISTERS];
+    vector::unpack(packed, &mut registers);
+    registers
+}
+
+fn count_packed(packed: &[u8]) -> u64 {
+    Histogram(vector::histogram(&unpacked(packed))).estimate()
 }
 
 // ---- Sparse --------------------------------------------------------------------------------------
@@ -387,6 +419,29 @@ mod tests {
         bytes
     }
 
+    fn union_of(parts: &[&[u8]]) -> Union {
+        let mut union = Union::default();
+        parts.iter().for_each(|part| union.add(part).unwrap());
+        union
+    }
+
+    #[test]
+    fn a_union_of_any_forms_has_the_registers_of_all_elements() {
+        let expected = union_of(&[&filled(900, 3000)]).registers();
+        for forms in 0..8 {
+            let mut parts = [empty(), empty(), empty()];
+            for element in 0..900_u32 {
+                let index = element as usize % 3;
+                add(&mut parts[index], &element.to_le_bytes(), 3000 * (forms >> index & 1)).unwrap();
+            }
+            let union = union_of(&[&parts[0], &parts[1], &parts[2]]);
+            union.store(&mut parts[0], 3000).unwrap();
+            assert!(union_of(&[&parts[0]]).registers() == expected, "forms {forms:03b}");
+            assert_eq!(is_sparse(&parts[0]), forms == 0b111);
+        }
+        assert_eq!(Union::default().count(), 0);
+    }
+
     #[test]
     fn estimates_are_near_the_truth_and_the_same_in_both_forms() {
         for elements in [0, 1, 2, 100, 1000, 20_000, 200_000] {
@@ -395,9 +450,7 @@ mod tests {
             assert!((estimate - f64::from(elements)).abs() <= f64::from(elements) * 0.03, "{elements}: {estimate}");
             let dense = filled(elements, 0);
             assert_eq!((count(&dense), is_sparse(&dense)), (count(&bytes), elements == 0));
-            let mut registers = [0; REGISTERS];
-            merge(&mut registers, &bytes).unwrap();
-            assert_eq!(Ok(count_registers(&registers)), count(&bytes));
+            assert_eq!(Ok(union_of(&[&bytes]).count()), count(&bytes));
             let mut converted = bytes.clone();
             make_dense(&mut converted).unwrap();
             let mut expected = dense;
@@ -418,9 +471,7 @@ mod tests {
                 let changed = raise(&mut bytes, register, value, 3000).unwrap();
                 assert_eq!(changed, table[register] < value);
                 table[register] = value.max(table[register]);
-                let mut read = [0; REGISTERS];
-                merge(&mut read, &bytes).unwrap();
-                assert!(read == table, "after register {register} became {value}");
+                assert!(union_of(&[&bytes]).registers() == table, "after register {register} became {value}");
             }
         }
     }
@@ -448,9 +499,8 @@ mod tests {
             bytes.truncate(HEADER);
             bytes.extend((0..rng.below(40)).map(|_| rng.below(256) as u8));
             assert!(is_hll(&bytes));
-            let mut registers = [0; REGISTERS];
             let sound = count(&bytes).is_ok();
-            assert_eq!(merge(&mut registers, &bytes).is_ok(), sound);
+            assert_eq!(Union::default().add(&bytes).is_ok(), sound);
             describe_sparse(&bytes);
             let mut copy = bytes.clone();
             assert_eq!(make_dense(&mut copy).is_ok(), sound);

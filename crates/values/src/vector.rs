@@ -89,24 +89,24 @@ pub fn overwrite(own: &mut Vec<u8>, bytes: &[u8]) {
     own.extend_from_slice(&bytes[done..]);
 }
 
-/// Raises each of `values` to its counterpart in `packed`. Three bytes of that hold four values of 6 bits, from the lowest bit on.
-pub(crate) fn raise_to_packed(values: &mut [u8], packed: &[u8]) {
-    let done: usize = with_avx2!(raise_to_packed(values, packed));
+/// Unpacks values of 6 bits. Three bytes of `packed` hold four of them, from the lowest bit on.
+pub(crate) fn unpack(packed: &[u8], values: &mut [u8]) {
+    let done: usize = with_avx2!(unpack(packed, values));
     let fours = values[done..].as_chunks_mut::<4>().0;
     for (four, [low, middle, high]) in fours.iter_mut().zip(packed[done / 4 * 3..].as_chunks().0) {
         let bits = u32::from_le_bytes([*low, *middle, *high, 0]);
-        *four = std::array::from_fn(|index| four[index].max((bits >> (6 * index)) as u8 & 0x3f));
+        *four = std::array::from_fn(|index| (bits >> (6 * index)) as u8 & 0x3f);
     }
 }
 
-/// Writes values below 64 in the form that [`raise_to_packed`] reads.
-pub(crate) fn pack(values: &[u8], packed: &mut [u8]) {
-    let done: usize = with_avx2!(pack(values, packed));
-    for (four, three) in values[done..].as_chunks().0.iter().zip(packed[done / 4 * 3..].as_chunks_mut().0) {
-        let bytes = u32::from_le_bytes(*four);
-        let bits = bytes & 0x3f | bytes >> 2 & 0xfc0 | bytes >> 4 & 0x3_f000 | bytes >> 6 & 0xfc_0000;
+/// Raises each packed value of `own` to its counterpart in `other`, as far as both reach.
+pub(crate) fn raise_packed(own: &mut [u8], other: &[u8]) {
+    let done: usize = with_avx2!(raise_packed(own, other));
+    for (own, other) in own[done..].as_chunks_mut().0.iter_mut().zip(other[done..].as_chunks().0) {
+        let [a, b] = [*own, *other].map(|[low, middle, high]| u32::from_le_bytes([low, middle, high, 0]));
+        let bits: u32 = [0x3f, 0x3f << 6, 0x3f << 12, 0x3f << 18].map(|mask| (a & mask).max(b & mask)).iter().sum();
         let [low, middle, high, _] = bits.to_le_bytes();
-        *three = [low, middle, high];
+        *own = [low, middle, high];
     }
 }
 
@@ -170,14 +170,23 @@ mod tests {
         }
     }
 
+    /// Packs the values bit by bit.
+    fn packed(values: &[u8]) -> Vec<u8> {
+        let bit = |at: usize| (values[at / 6] >> (at % 6) & 1) << (at % 8);
+        (0..values.len() / 4 * 3).map(|byte| (8 * byte..8 * byte + 8).map(bit).sum()).collect()
+    }
+
     #[test]
-    fn packed_values_raise_others() {
+    fn packed_values_are_unpacked_and_raised() {
         for values in drawn(64).filter(|values| values.len() % 4 == 0) {
-            let mut packed = vec![0; values.len() / 4 * 3];
-            pack(&values, &mut packed);
-            let mut raised = vec![20; values.len()];
-            raise_to_packed(&mut raised, &packed);
-            assert_eq!(raised, values.iter().map(|value| *value.max(&20)).collect::<Vec<_>>());
+            let mut unpacked = vec![20; values.len()];
+            unpack(&packed(&values), &mut unpacked);
+            assert_eq!(unpacked, values);
+            let others: Vec<u8> = values.iter().rev().copied().collect();
+            let higher: Vec<u8> = values.iter().zip(&others).map(|(own, other)| *own.max(other)).collect();
+            let mut raised = packed(&values);
+            raise_packed(&mut raised, &packed(&others));
+            assert_eq!(raised, packed(&higher));
         }
     }
 

@@ -1,10 +1,10 @@
 //! The loops of `vector.rs` for vectors of 32 bytes. Each returns the number of bytes that it has done.
 
 use std::arch::x86_64::{
-    __m256i, _mm_sfence, _mm256_add_epi8, _mm256_add_epi64, _mm256_and_si256, _mm256_andnot_si256, _mm256_cmpeq_epi8,
-    _mm256_loadu2_m128i, _mm256_madd_epi16, _mm256_maddubs_epi16, _mm256_max_epu8, _mm256_min_epu8, _mm256_mullo_epi16,
-    _mm256_or_si256, _mm256_sad_epu8, _mm256_set1_epi8, _mm256_set1_epi16, _mm256_set1_epi32, _mm256_setzero_si256,
-    _mm256_shuffle_epi8, _mm256_srli_epi16, _mm256_stream_si256, _mm256_sub_epi8, _mm256_testz_si256, _mm256_xor_si256,
+    __m256i, _mm_sfence, _mm256_add_epi8, _mm256_add_epi16, _mm256_add_epi64, _mm256_and_si256, _mm256_andnot_si256,
+    _mm256_cmpeq_epi8, _mm256_loadu2_m128i, _mm256_max_epu8, _mm256_min_epu8, _mm256_mullo_epi16, _mm256_or_si256,
+    _mm256_sad_epu8, _mm256_set1_epi8, _mm256_set1_epi16, _mm256_set1_epi32, _mm256_setzero_si256, _mm256_shuffle_epi8,
+    _mm256_srli_epi16, _mm256_stream_si256, _mm256_sub_epi8, _mm256_subs_epu16, _mm256_testz_si256, _mm256_xor_si256,
 };
 
 use super::Bitwise;
@@ -114,7 +114,7 @@ pub(super) fn combine(own: &mut [u8], other: &[u8], operation: Bitwise) -> usize
 
 /// Returns the number of values. A step reads 28 packed bytes and uses 24, so the last ones are left.
 #[target_feature(enable = "avx2")]
-pub(super) fn raise_to_packed(values: &mut [u8], mut packed: &[u8]) -> usize {
+pub(super) fn unpack(mut packed: &[u8], values: &mut [u8]) -> usize {
     // Each half of a word gets the two bytes that hold two values.
     const SPREAD: [u8; LANES] = twice([0, 1, 1, 2, 3, 4, 4, 5, 6, 7, 7, 8, 9, 10, 10, 11]);
     let (spread, mut done) = (load(&SPREAD), 0);
@@ -127,30 +127,52 @@ pub(super) fn raise_to_packed(values: &mut [u8], mut packed: &[u8]) -> usize {
         let pairs = _mm256_mullo_epi16(bits, _mm256_set1_epi32(1 << 4 | 1 << 16));
         let first = _mm256_and_si256(_mm256_srli_epi16::<4>(pairs), _mm256_set1_epi16(0x3f));
         let second = _mm256_and_si256(_mm256_srli_epi16::<2>(pairs), _mm256_set1_epi16(0x3f00));
-        let unpacked = _mm256_or_si256(first, second);
-        *values = bytes_of(_mm256_max_epu8(load(values), unpacked));
+        *values = bytes_of(_mm256_or_si256(first, second));
         (packed, done) = (&packed[LANES / 4 * 3..], done + LANES);
     }
     done
 }
 
-/// Returns the number of values. A step writes 28 packed bytes, of which the next one overwrites 4. So the last ones are left.
+/// The values stay packed. Six bytes hold eight of them. Six lie within a pair of bytes that begins at an even offset, and two
+/// within a pair at an odd one. So there is a pass for each kind of pair, and masks choose the values.
 #[target_feature(enable = "avx2")]
-pub(super) fn pack(values: &[u8], packed: &mut [u8]) -> usize {
-    const GATHER: [u8; LANES] = twice([0, 1, 2, 4, 5, 6, 8, 9, 10, 12, 13, 14, 0, 0, 0, 0]);
-    let (gather, mut done) = (load(&GATHER), 0);
-    let room = packed.len().min(values.len() / 4 * 3);
-    for values in values.as_chunks::<LANES>().0 {
-        let Some(next) = packed[done / 4 * 3..room].first_chunk_mut::<28>() else { break };
-        // Multiplications shift each second lane, and add it to its neighbour.
-        let pairs = _mm256_maddubs_epi16(load(values), _mm256_set1_epi16(1 | 1 << 6 << 8));
-        let fours = _mm256_madd_epi16(pairs, _mm256_set1_epi32(1 | 1 << 12 << 16));
-        let halves = bytes_of(_mm256_shuffle_epi8(fours, gather));
-        next[..16].copy_from_slice(&halves[..16]);
-        next[12..].copy_from_slice(&halves[16..]);
-        done += LANES;
+pub(super) fn raise_packed(own: &mut [u8], other: &[u8]) -> usize {
+    let done = own.len().min(other.len()).saturating_sub(1) / (3 * LANES) * (3 * LANES);
+    if done > 0 {
+        let even = const { [repeated([0x003f, 0x00fc, 0x03f0]), repeated([0x0fc0, 0x3f00, 0xfc00])] };
+        raise_masked(&mut own[..done], &other[..done], &even);
+        raise_masked(&mut own[1..=done], &other[1..=done], const { &[repeated([0x03f0, 0x0fc0, 0])] });
     }
     done
+}
+
+/// Three vectors that repeat the masks of three pairs of bytes.
+const fn repeated(masks: [u16; 3]) -> [[u8; LANES]; 3] {
+    let (mut vectors, mut at) = ([[0; LANES]; 3], 0);
+    while at < 3 * LANES {
+        vectors[at / LANES][at % LANES] = masks[at / 2 % 3].to_le_bytes()[at % 2];
+        at += 1;
+    }
+    vectors
+}
+
+/// Raises the bits under each mask in each pair of bytes, as one number.
+#[inline]
+#[target_feature(enable = "avx2")]
+fn raise_masked<const N: usize>(own: &mut [u8], other: &[u8], masks: &[[[u8; LANES]; 3]; N]) {
+    let own = own.as_chunks_mut::<LANES>().0.as_chunks_mut::<3>().0;
+    for (own, other) in own.iter_mut().zip(other.as_chunks::<LANES>().0.as_chunks::<3>().0) {
+        for index in 0..3 {
+            let (mut raised, other) = (load(&own[index]), load(&other[index]));
+            for mask in masks {
+                let mask = load(&mask[index]);
+                // The subtraction stops at 0.
+                let lacking = _mm256_subs_epu16(_mm256_and_si256(other, mask), _mm256_and_si256(raised, mask));
+                raised = _mm256_add_epi16(raised, lacking);
+            }
+            own[index] = bytes_of(raised);
+        }
+    }
 }
 
 /// The registers of a HyperLogLog span a small range. So a comparison with each value in it is quicker than increments in memory.
