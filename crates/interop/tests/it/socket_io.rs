@@ -1,5 +1,5 @@
-//! Tests the two shorter ways between sockets and commands: one system call for several clients (`io-uring`), and long
-//! strings that go from the keyspace straight to a socket.
+//! Tests the shorter ways between sockets and commands: one system call for several clients (`io-uring`), one read for a long
+//! request, and long strings that go from the keyspace straight to a socket.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -80,6 +80,22 @@ fn clients_that_send_at_the_same_time_get_their_own_replies() {
             assert_eq!(count(&server, "stats", "io_uring_batches") > 0, uses_ring);
         }
     }
+}
+
+#[test]
+fn a_long_request_takes_one_read_if_the_one_before_was_long() {
+    let server = server("");
+    let mut clients = [connect(&server), connect(&server)];
+    let mut reads_for = |len: usize| {
+        let before = count(&server, "stats", "total_reads_processed");
+        server.signal("-STOP");
+        clients.iter_mut().for_each(|stream| stream.write_all(&request(&[b"ECHO", &text(0, len)])).unwrap());
+        server.signal("-CONT");
+        clients.iter_mut().for_each(|stream| expect(stream, &bulk(&text(0, len))));
+        count(&server, "stats", "total_reads_processed") - before
+    };
+    let [short, _, long, short_again] = [10, 20_000, 20_000, 10].map(&mut reads_for);
+    assert_eq!([long, short_again], [short; 2]);
 }
 
 #[test]

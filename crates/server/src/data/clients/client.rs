@@ -222,6 +222,8 @@ pub struct Session {
     pub input: Vec<u8>,
     /// More input is in the inbox of the owning thread, and none of it was run.
     pub arrived: bool,
+    /// The last input ended within a long argument, or was long itself. So the next one is read at once, not in pieces.
+    pub sends_long: bool,
     pub parser: RequestParser,
     /// Output; the first `sent` bytes have been sent.
     pub out: Vec<u8>,
@@ -351,6 +353,7 @@ impl Session {
             active_at: now,
             input: Vec::new(),
             arrived: false,
+            sends_long: false,
             parser: RequestParser::default(),
             out: Vec::new(),
             sent: 0,

@@ -61,6 +61,8 @@ use ring::Ring;
 const MAIL: Token = Token(usize::MAX);
 /// Bytes to read from a socket at once.
 const READ: usize = 64 << 10;
+/// The same for a client that sends long requests. One that fits needs no second read, and no buffer of its own.
+const LONG_READ: usize = 4 * READ;
 /// Interval between two sweeps over the thread's clients.
 const SWEEP: Duration = Duration::from_millis(100);
 /// The same on a thread that is almost idle.
@@ -137,7 +139,7 @@ impl Worker {
             primary: None,
             early_notes: Vec::new(),
             deadlines: BTreeSet::new(),
-            scratch: vec![0; READ].into_boxed_slice(),
+            scratch: vec![0; LONG_READ].into_boxed_slice(),
             ahead: None,
             group_ahead: Ahead::default(),
             swept_at: thread.now.mono,

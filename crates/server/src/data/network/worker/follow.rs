@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use crate::data::clients::client::Client;
 use crate::data::network::thread::Thread;
-use crate::data::network::worker::Worker;
 use crate::data::network::worker::inbox::is_condemned;
+use crate::data::network::worker::{READ, Worker};
 use crate::data::replication::stream;
 use crate::data::request::ahead::Ahead;
 
@@ -25,7 +25,7 @@ impl Worker {
             if is_condemned(client, &session) {
                 return self.close(client);
             }
-            stream::read_ahead(data, &mut session, &local.stats, *now, &mut self.scratch, ended);
+            stream::read_ahead(data, &mut session, &local.stats, *now, &mut self.scratch[..READ], ended);
             if session.blocked.is_some() {
                 return;
             }

@@ -15,14 +15,14 @@ use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session};
 use crate::data::network::inbox::{Arrival, INBOX, Inbox};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::ring::BATCH;
-use crate::data::network::worker::{READ, Worker};
+use crate::data::network::worker::{LONG_READ, READ, Worker};
 use crate::data::request::ahead::{Ahead, TOGETHER};
 use crate::data::stats::Statistics;
 use crate::os::log;
 
 /// Bytes of the inbox for each client that the ring reads. With a power of two, all requests would compete for the same
 /// lines of the CPU's cache.
-const SHARE: usize = 16_000;
+pub(super) const SHARE: usize = 16_000;
 const _: () = assert!(BATCH * SHARE <= INBOX && 4 * READ <= INBOX);
 /// A client of the plain port whose request is at another node is not read while its input has this many bytes.
 const FORWARDED_MAX: usize = READ;
@@ -77,7 +77,7 @@ impl Worker {
     }
 
     /// Reads a client's input into the inbox; `ended` is true if the client has closed its side. A client with an
-    /// incomplete request is served at once. The stream of our primary goes to its own buffer, where other threads
+    /// incomplete or a long request is served at once. The stream of our primary goes to its own buffer, where other threads
     /// find it.
     pub(super) fn receive(&mut self, client: &Arc<Client>, ended: bool) {
         let Thread { presence, net, .. } = &mut self.thread;
@@ -85,7 +85,7 @@ impl Worker {
         if session.kind == Kind::Primary {
             return self.follow_on(client, ended);
         }
-        if !session.input.is_empty() || is_condemned(client, &session) {
+        if !session.input.is_empty() || session.sends_long || is_condemned(client, &session) {
             return self.read(client, ended);
         }
         let inbox = &mut net.inbox;
@@ -178,9 +178,15 @@ impl Worker {
                 // Close a blocked client that has gone, or its pop would lose an element.
                 return if ended && !is_forwarding(&session) { self.close(client) } else { self.queue_write(client) };
             }
-            let room = if fresh { READ } else { room_behind(&mut session.input) };
+            let room = match fresh {
+                true if session.sends_long => LONG_READ,
+                true => READ,
+                false => room_behind(&mut session.input),
+            };
             let result = if fresh {
-                (&session.socket).read(&mut self.scratch)
+                let result = (&session.socket).read(&mut self.scratch[..room]);
+                session.sends_long &= !result.as_ref().is_ok_and(|count| *count < SHARE);
+                result
             } else {
                 let Session { socket, input, .. } = &mut *session;
                 socket.read_behind(input)
@@ -234,7 +240,7 @@ fn is_full(inbox: &Inbox) -> bool {
 /// for the socket to become writable.
 #[inline]
 fn suits_ring(client: &Client, session: &Session) -> bool {
-    let is_ordinary = session.kind == Kind::Normal && !session.socket.is_encrypted();
+    let is_ordinary = session.kind == Kind::Normal && !session.socket.is_encrypted() && !session.sends_long;
     is_ordinary && !session.write_blocked && session.input.is_empty() && !is_condemned(client, session)
 }
 

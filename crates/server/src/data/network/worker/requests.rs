@@ -13,6 +13,7 @@ use quorate_resp::{Limits, Parsed, RequestParser};
 use crate::data::clients::client::{Client, Closing, Kind, Session};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::deadline::Deadline;
+use crate::data::network::worker::inbox::SHARE;
 use crate::data::network::worker::plain::run_plain;
 use crate::data::network::worker::{READ, Worker};
 use crate::data::replication::stream;
@@ -179,6 +180,7 @@ impl Worker {
                 return Some((step, len));
             }
             Parsed::Incomplete(missing) => {
+                session.sends_long |= missing > 0 && input.len() + missing > SHARE;
                 if input.len() + missing > local.published.query_limit && session.kind != Kind::Primary {
                     crate::os::log::warning("Closing client that reached max query buffer length");
                     local.stats.input_overflows.add(1);
