@@ -23,6 +23,7 @@ impl Tally {
         self.0.store(value, Ordering::Relaxed);
     }
 
+    #[inline]
     pub fn get(&self) -> i64 {
         self.0.load(Ordering::Relaxed)
     }

@@ -7,18 +7,20 @@ mod commands;
 mod gateway;
 mod lines;
 mod memory;
+mod parts;
 mod persistence;
 mod replication;
 mod server;
 mod stats;
 mod transactions;
 
-use std::sync::Arc;
+use std::cell::RefCell;
+use std::sync::{Arc, LazyLock};
 
 use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec};
-use quorate_keyspace::Db;
 
 pub use lines::Lines;
+use parts::Part;
 pub use replication::replication;
 pub(crate) use server::{Identity, identity, listeners};
 pub(crate) use stats::{denials, kilobytes};
@@ -27,7 +29,7 @@ use crate::control::server::Server;
 use crate::data::clients::client::Peer;
 use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;
-use crate::os::process;
+use crate::os::process::{self, CpuTime};
 
 /// INFO [section ...]
 pub static INFO: Spec = Spec {
@@ -44,8 +46,13 @@ pub static INFO: Spec = Spec {
 
 pub(super) static RUNS: [Entry; 1] = [(&INFO, &[("", info)])];
 
-/// Bytes that the default sections fit into.
-const USUAL_LEN: usize = 8 << 10;
+thread_local! {
+    /// The thread's last reply, most of which the next one can keep.
+    static LAST: RefCell<Lines> = RefCell::default();
+}
+
+/// A server starts no processes, so their CPU time never changes.
+static CHILDREN: LazyLock<CpuTime> = LazyLock::new(|| process::cpu_time(true));
 
 /// A section: its name in lower case, whether it is shown by default, and the function that writes it.
 type Section = (&'static str, bool, fn(&mut Lines, &Arc<Server>));
@@ -57,7 +64,7 @@ static SECTIONS: [Section; 15] = [
     ("persistence", true, persistence::persistence),
     ("stats", true, stats::stats),
     ("replication", true, replication::section),
-    ("cpu", true, |lines, _| cpu(lines)),
+    ("cpu", true, |lines, _| cpu(lines, *CHILDREN)),
     ("modules", true, |lines, _| lines.section("Modules")),
     ("commandstats", false, commands::commandstats),
     ("errorstats", true, commands::errorstats),
@@ -74,19 +81,24 @@ pub fn everything(server: &Arc<Server>) -> String {
     for (_, _, write) in &SECTIONS {
         write(&mut lines, server);
     }
-    lines.text
+    lines.to_text().into_owned()
 }
 
 fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let mut lines = Lines { text: String::with_capacity(USUAL_LEN), shows_keys: cx.session.unrestricted };
-    // The memory and the CPU time that this thread has not reported yet must be included.
-    cx.local.meter.tell(&cx.data.memory);
-    cx.local.stats.note_cpu_time();
-    write(&mut lines, cx.server(), args.from(1));
-    if let (Some(_), Peer::Inet { local, .. }) = (&cx.session.plain, &cx.session.peer) {
-        lines.text = quorate_route::info::as_standalone(&lines.text, local.port());
-    }
-    cx.reply().verbatim(b"txt", lines.as_bytes());
+    LAST.with_borrow_mut(|lines| {
+        lines.restart();
+        lines.shows_keys = cx.session.unrestricted;
+        // The memory and the CPU time that this thread has not reported yet must be included.
+        cx.local.meter.tell(&cx.data.memory);
+        cx.local.stats.note_recent_cpu_time(cx.data.mono());
+        write(lines, cx.server(), args.from(1));
+        if let (Some(_), Peer::Inet { local, .. }) = (&cx.session.plain, &cx.session.peer) {
+            let text = quorate_route::info::as_standalone(&lines.to_text(), local.port());
+            cx.reply().verbatim(b"txt", text.as_bytes());
+        } else {
+            cx.reply().verbatim(b"txt", lines.as_bytes());
+        }
+    });
     Ok(())
 }
 
@@ -117,40 +129,38 @@ fn is_asked_for(name: &str, by_default: bool, asked: &[&[u8]]) -> bool {
 }
 
 /// CPU time of the process. No main thread runs all commands here, so its fields show the whole process.
-pub(crate) fn cpu(lines: &mut Lines) {
+pub(crate) fn cpu(lines: &mut Lines, children: CpuTime) {
     lines.section("CPU");
-    let (own, children) = (process::cpu_time(false), process::cpu_time(true));
-    let seconds = |duration: std::time::Duration| format!("{}.{:06}", duration.as_secs(), duration.subsec_micros());
-    lines.field("used_cpu_sys", seconds(own.system));
-    lines.field("used_cpu_user", seconds(own.user));
-    lines.field("used_cpu_sys_children", seconds(children.system));
-    lines.field("used_cpu_user_children", seconds(children.user));
-    lines.field("used_cpu_sys_main_thread", seconds(own.system));
-    lines.field("used_cpu_user_main_thread", seconds(own.user));
+    let own = process::recent_cpu_time();
+    lines.field("used_cpu_sys", own.system);
+    lines.field("used_cpu_user", own.user);
+    lines.field("used_cpu_sys_children", children.system);
+    lines.field("used_cpu_user_children", children.user);
+    lines.field("used_cpu_sys_main_thread", own.system);
+    lines.field("used_cpu_user_main_thread", own.user);
 }
 
 fn cluster(lines: &mut Lines, server: &Arc<Server>) {
     lines.section("Cluster");
     lines.flag("cluster_enabled", server.config.load().cluster.enabled);
     if let Some(node) = server.node() {
-        super::cluster::health::fields(server, node, |name, value| lines.field(name, value));
+        super::cluster::health::fields(server, node, |name, value| lines.named(name, value));
         transactions::fields(lines, server);
     }
 }
 
 fn keyspace(lines: &mut Lines, server: &Arc<Server>) {
     lines.section("Keyspace");
-    for index in 0..server.space.databases() {
-        let db = Db(index as u16);
-        let keys = server.space.len(db);
+    for db in server.space.databases_in_use(false) {
+        let (keys, volatile, ttl) = (server.space.len(db), server.space.volatile(db), server.expiry.average_ttl(db));
+        // This is the form of Redis 7.4.
+        let fields = match server.space.fielded(db) {
+            0 => String::new(),
+            fielded => format!(",subexpiry={fielded}"),
+        };
         if keys > 0 {
-            let (volatile, ttl) = (server.space.volatile(db), server.expiry.average_ttl(db));
-            let text = match server.space.fielded(db) {
-                0 => format!("keys={keys},expires={volatile},avg_ttl={ttl}"),
-                // This is the form of Redis 7.4.
-                fielded => format!("keys={keys},expires={volatile},avg_ttl={ttl},subexpiry={fielded}"),
-            };
-            lines.field(format_args!("db{index}"), text);
+            let value: [&dyn Part; _] = [&"keys=", &keys, &",expires=", &volatile, &",avg_ttl=", &ttl, &fields];
+            lines.named([&"db" as &dyn Part, &db.0], value);
         }
     }
 }

@@ -14,9 +14,11 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_keyspace::Tally;
+use quorate_stdx::Mono;
 
 use crate::data::request::table::{Command, table};
 use crate::data::stats::histogram::Histogram;
+use crate::os::process::CPU_TIME_LASTS;
 
 /// The outcome of a command, for the statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,10 +74,14 @@ pub struct Statistics {
     pub replica_wait_micros: Tally,
     /// Number of turns of the thread's loop.
     pub turns: Tally,
+    /// Duration of all commands, nanoseconds. Commands within a transaction or script count twice.
+    pub command_nanos: Tally,
     /// CPU time of the thread, nanoseconds; see [`Statistics::note_cpu_time`].
     pub cpu_nanos: Tally,
     /// The thread's CPU clock when it was last read, nanoseconds.
     cpu_clock: Tally,
+    /// When INFO has last read it, microseconds since the start.
+    cpu_clock_read: Tally,
     pub gauges: Gauges,
     pub gateway: GatewayStats,
 }
@@ -193,6 +199,7 @@ impl Default for Statistics {
             idles: Tally::default(),
             error_replies: Tally::default(),
             processed: Tally::default(),
+            command_nanos: Tally::default(),
             dirty: Tally::default(),
             bytes_in: Tally::default(),
             bytes_out: Tally::default(),
@@ -205,6 +212,7 @@ impl Default for Statistics {
             replica_wait_micros: Tally::default(),
             turns: Tally::default(),
             cpu_nanos: Tally::default(),
+            cpu_clock_read: Tally::default(),
             cpu_clock: Tally::default(),
             gauges: Gauges::default(),
             gateway: GatewayStats::default(),
@@ -228,6 +236,7 @@ impl Statistics {
         let stats = &self.commands[command.index];
         stats.calls.add(1);
         stats.nanos.add(nanos as i64);
+        self.command_nanos.add(nanos as i64);
         if verdict == Verdict::Failed {
             stats.failed.add(1);
         }
@@ -260,6 +269,14 @@ impl Statistics {
         self.cpu_clock.set(now);
     }
 
+    /// The same, unless it was done within [`CPU_TIME_LASTS`].
+    pub fn note_recent_cpu_time(&self, now: Mono) {
+        if now.since(Mono(self.cpu_clock_read.get().cast_unsigned())) >= CPU_TIME_LASTS {
+            self.cpu_clock_read.set(now.0.cast_signed());
+            self.note_cpu_time();
+        }
+    }
+
     /// Updates the figures per second, `elapsed` after the last update. Only the owning thread may call this. `rates`
     /// are those of commands, bytes read and bytes written.
     pub fn sample(&self, rates: &mut [Rate; 3], elapsed: Duration) {
@@ -271,11 +288,6 @@ impl Statistics {
         let [turns, cpu_micros] = &mut *self.gauges.loop_rates.lock();
         self.gauges.turns_a_second.set(turns.sample(self.turns.get(), elapsed));
         self.gauges.cpu_micros_a_second.set(cpu_micros.sample(self.cpu_nanos.get() / 1000, elapsed));
-    }
-
-    /// Duration of all commands, nanoseconds. Commands within a transaction or script count twice.
-    pub fn command_nanos(&self) -> i64 {
-        self.commands.iter().map(|stats| stats.nanos.get()).sum()
     }
 
     /// Counts an error reply. `text` starts with the error code.
@@ -314,7 +326,8 @@ impl Statistics {
         }
         let of_clients = [&self.error_replies, &self.processed, &self.input_overflows, &self.output_overflows];
         let of_sockets = [&self.bytes_in, &self.bytes_out, &self.reads, &self.writes, &self.batches];
-        let of_loop = [&self.replica_waits, &self.replica_wait_micros, &self.turns, &self.cpu_nanos];
+        let of_loop =
+            [&self.replica_waits, &self.replica_wait_micros, &self.turns, &self.cpu_nanos, &self.command_nanos];
         let GatewayStats { broken_links, forwarded, spanning, waits, timeouts, unknown, .. } = &self.gateway;
         let of_gateway = [broken_links, forwarded, spanning, waits, timeouts, unknown];
         for tally in of_clients.into_iter().chain(of_sockets).chain(of_loop).chain(of_gateway) {

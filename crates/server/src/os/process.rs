@@ -241,6 +241,17 @@ pub fn cpu_time(children: bool) -> CpuTime {
     CpuTime { system: duration(usage.ru_stime), user: duration(usage.ru_utime) }
 }
 
+/// How long a reading of CPU time may be reused. Each is a system call, and the kernel's own figures lag by up to a tick.
+pub const CPU_TIME_LASTS: Duration = Duration::from_millis(1);
+
+/// The CPU time of this process, read at most [`CPU_TIME_LASTS`] ago.
+pub fn recent_cpu_time() -> CpuTime {
+    static LAST: Mutex<Option<(Instant, CpuTime)>> = Mutex::new(None);
+    let mut last = LAST.lock();
+    last.take_if(|(at, _)| at.elapsed() >= CPU_TIME_LASTS);
+    last.get_or_insert_with(|| (Instant::now(), cpu_time(false))).1
+}
+
 /// Resident set size of this process in bytes.
 pub fn resident_bytes() -> u64 {
     let text = fs::read_to_string("/proc/self/statm").unwrap_or_default();

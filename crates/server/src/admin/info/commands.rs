@@ -25,7 +25,7 @@ pub(super) fn commandstats(lines: &mut Lines, server: &Arc<Server>) {
         }
         let micros = nanos / 1000;
         let per_call = if calls == 0 { 0.0 } else { micros as f64 / calls as f64 };
-        lines.field(
+        lines.named(
             format_args!("cmdstat_{}", command.full_name),
             format_args!(
                 "calls={calls},usec={micros},usec_per_call={per_call:.2},rejected_calls={rejected},failed_calls={failed}"
@@ -43,7 +43,7 @@ pub(super) fn errorstats(lines: &mut Lines, server: &Arc<Server>) {
     for (code, count) in errors {
         // A script can choose an error code that would break the line.
         let code: String = code.chars().map(|c| if c.is_control() || c == ':' { '_' } else { c }).collect();
-        lines.field(format_args!("errorstat_{code}"), format_args!("count={count}"));
+        lines.named(format_args!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
 
@@ -67,6 +67,6 @@ pub(super) fn latencystats(lines: &mut Lines, server: &Arc<Server>) {
             .iter()
             .map(|&percent| format!("p{percent}={:.3}", durations.percentile(percent) as f64 / 1000.0));
         let shown: Vec<String> = shown.collect();
-        lines.field(format_args!("latency_percentiles_usec_{}", command.full_name), shown.join(","));
+        lines.named(format_args!("latency_percentiles_usec_{}", command.full_name), shown.join(","));
     }
 }

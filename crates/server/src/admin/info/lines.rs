@@ -1,146 +1,140 @@
-//! The text of INFO. A reply has hundreds of fields, so the common kinds of values bypass `std::fmt`.
+//! The text of INFO.
+//!
+//! Most fields have the same value as in the previous reply. So a text can be written again from its start. Each line that would
+//! come out the same then stays as it is, and one of the same length is overwritten. Any other change ends the old text there.
 
 use std::borrow::Cow;
-use std::fmt::{Arguments, Write as _};
 
-use quorate_route::info::in_largest_unit;
-use quorate_stdx::printable;
+use super::parts::{Human, Key, Part};
+
+/// Bytes and entries that the default sections fit into.
+const USUAL_LEN: usize = 8 << 10;
+const USUAL_ENTRIES: usize = 256;
 
 /// The text of a reply.
 #[derive(Default)]
 pub struct Lines {
-    pub(super) text: String,
+    /// Valid UTF-8.
+    text: Vec<u8>,
+    entries: Vec<Entry>,
+    /// Number of entries that belong to the present reply. The others are left from the previous one.
+    written: usize,
     /// The reader may see the names of all keys.
     pub(super) shows_keys: bool,
 }
 
+/// The lines that one call has added.
+struct Entry {
+    /// It is empty if the name was made at run time. Each name has one type of value.
+    name: &'static str,
+    number: Option<u64>,
+    /// Its end in the text. The next entry begins there.
+    end: usize,
+}
+
 impl Lines {
-    /// Begins a section.
-    pub fn section(&mut self, name: &str) {
-        if !self.text.is_empty() {
-            self.text.push_str("\r\n");
+    /// Begins another reply. The memory of an unusually long one is freed.
+    pub(super) fn restart(&mut self) {
+        if self.text.capacity() != USUAL_LEN || self.entries.capacity() != USUAL_ENTRIES {
+            (self.text, self.entries) = (Vec::with_capacity(USUAL_LEN), Vec::with_capacity(USUAL_ENTRIES));
         }
-        self.text.push_str("# ");
-        self.text.push_str(name);
-        self.text.push_str("\r\n");
+        self.written = 0;
     }
 
-    /// Adds a field. Control characters are escaped, because names and values may come from clients.
-    pub fn field(&mut self, name: impl Part, value: impl Part) {
-        name.append_to(&mut self.text);
-        self.text.push(':');
-        value.append_to(&mut self.text);
-        self.text.push_str("\r\n");
+    /// Begins a section.
+    pub fn section(&mut self, name: &'static str) {
+        let gap = if self.written == 0 { "" } else { "\r\n" };
+        self.add(name, Key::Number(0), &|text| text.extend([gap, "# ", name, "\r\n"].into_iter().flat_map(str::bytes)));
+    }
+
+    /// Adds a field. Control characters in the value are escaped, because it may come from a client.
+    #[inline]
+    pub fn field(&mut self, name: &'static str, value: impl Part) {
+        self.add(name, value.key(), &|text| append_line(text, name, &value));
+    }
+
+    /// The same for a name that is made at run time. It is escaped, too.
+    pub fn named(&mut self, name: impl Part, value: impl Part) {
+        self.write("", None, &|text| {
+            name.append_to(text);
+            append_line(text, "", &value);
+        });
     }
 
     /// Adds a field with the value 1 or 0.
-    pub fn flag(&mut self, name: &str, value: bool) {
-        self.field(name, u8::from(value));
+    #[inline]
+    pub fn flag(&mut self, name: &'static str, value: bool) {
+        self.field(name, u64::from(value));
     }
 
     /// Adds a number of bytes, and a second field with the same number in readable form.
-    pub fn bytes(&mut self, name: &str, bytes: u64) {
-        self.field(name, bytes);
-        name.append_to(&mut self.text);
-        self.field("_human", Human(bytes));
-    }
-
-    /// Bytes that are allocated for the text.
-    pub fn heap_bytes(&self) -> usize {
-        self.text.capacity()
+    pub fn bytes(&mut self, name: &'static str, bytes: u64) {
+        self.add(name, Key::Number(bytes), &|text| {
+            append_line(text, name, &bytes);
+            text.extend_from_slice(name.as_bytes());
+            append_line(text, "_human", &Human(bytes));
+        });
     }
 
     pub fn as_bytes(&self) -> &[u8] {
-        self.text.as_bytes()
+        &self.text[..self.len()]
     }
-}
 
-/// The name or the value of a field. It never appends a control character.
-pub trait Part {
-    fn append_to(&self, text: &mut String);
-}
-
-impl<T: Part + ?Sized> Part for &T {
-    fn append_to(&self, text: &mut String) {
-        (**self).append_to(text);
+    pub fn to_text(&self) -> Cow<'_, str> {
+        String::from_utf8_lossy(self.as_bytes())
     }
-}
 
-impl Part for str {
-    fn append_to(&self, text: &mut String) {
-        text.push_str(&printable::line(self));
+    fn len(&self) -> usize {
+        self.entries[..self.written].last().map_or(0, |entry| entry.end)
     }
-}
 
-impl Part for String {
-    fn append_to(&self, text: &mut String) {
-        self.as_str().append_to(text);
-    }
-}
-
-impl Part for Arguments<'_> {
-    fn append_to(&self, text: &mut String) {
-        let start = text.len();
-        // Writing to a string can't fail.
-        let _ = text.write_fmt(*self);
-        if let Cow::Owned(escaped) = printable::line(&text[start..]) {
-            text.replace_range(start.., &escaped);
-        }
-    }
-}
-
-macro_rules! integers {
-    ($($type:ty),*) => {$(
-        impl Part for $type {
-            fn append_to(&self, text: &mut String) {
-                text.push_str(itoa::Buffer::new().format(*self));
+    #[inline(always)]
+    fn add(&mut self, name: &'static str, key: Key<'_>, append: &dyn Fn(&mut Vec<u8>)) {
+        let old = self.entries.get(self.written).filter(|old| std::ptr::eq(old.name, name));
+        match (old, key) {
+            (Some(old), Key::Number(number)) if old.number == Some(number) => self.written += 1,
+            (Some(old), Key::Text(text)) if self.text[self.len() + name.len() + 1..old.end - 2] == *text.as_bytes() => {
+                self.written += 1;
             }
+            (_, Key::Number(number)) => self.write(name, Some(number), append),
+            _ => self.write(name, None, append),
         }
-    )*};
-}
-
-integers!(u8, u16, u32, u64, u128, usize, i32, i64);
-
-/// A number with two decimals, and its unit.
-pub(crate) struct Decimal(pub f64, pub &'static str);
-
-impl Part for Decimal {
-    fn append_to(&self, text: &mut String) {
-        let hundredths = (self.0.abs() * 100.0).round_ties_even() as u64;
-        if self.0 < 0.0 {
-            text.push('-');
-        }
-        (hundredths / 100).append_to(text);
-        text.push_str(if hundredths % 100 < 10 { ".0" } else { "." });
-        (hundredths % 100).append_to(text);
-        text.push_str(self.1);
     }
-}
 
-/// A number of bytes in the largest unit that fits.
-pub(super) struct Human(pub u64);
-
-impl Part for Human {
-    fn append_to(&self, text: &mut String) {
-        match in_largest_unit(self.0) {
-            Some((count, unit)) => Decimal(count, unit).append_to(text),
+    #[inline(never)]
+    fn write(&mut self, name: &'static str, number: Option<u64>, append: &dyn Fn(&mut Vec<u8>)) {
+        let (start, tail) = (self.len(), self.text.len());
+        append(&mut self.text);
+        let entry = Entry { name, number, end: start + self.text.len() - tail };
+        self.text.copy_within(tail.., start);
+        match self.entries.get_mut(self.written).filter(|old| old.end == entry.end) {
+            Some(old) => {
+                *old = entry;
+                self.text.truncate(tail);
+            }
             None => {
-                self.0.append_to(text);
-                text.push('B');
+                self.text.truncate(entry.end);
+                self.entries.truncate(self.written);
+                self.entries.push(entry);
             }
         }
+        self.written += 1;
     }
+}
+
+fn append_line(text: &mut Vec<u8>, name: &str, value: &impl Part) {
+    text.extend_from_slice(name.as_bytes());
+    text.push(b':');
+    value.append_to(text);
+    text.extend_from_slice(b"\r\n");
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use quorate_stdx::Rng;
 
-    fn shown(part: impl Part) -> String {
-        let mut text = String::new();
-        part.append_to(&mut text);
-        text
-    }
+    use super::super::parts::Decimal;
+    use super::*;
 
     #[test]
     fn sections_are_separated_by_an_empty_line() {
@@ -149,26 +143,37 @@ mod tests {
         lines.field("a", 1);
         lines.section("CPU");
         lines.bytes("b", 1536);
-        assert_eq!(lines.as_bytes(), b"# Server\r\na:1\r\n\r\n# CPU\r\nb:1536\r\nb_human:1.50K\r\n");
+        lines.named("c\nd", -1);
+        assert_eq!(lines.to_text(), "# Server\r\na:1\r\n\r\n# CPU\r\nb:1536\r\nb_human:1.50K\r\nc\\nd:-1\r\n");
     }
 
     #[test]
-    fn no_text_can_begin_another_line() {
-        let text = "a\r\nb";
-        assert_eq!([shown(text), shown(text.to_owned()), shown(format_args!("{text}"))], ["a\\r\\nb"; 3]);
-    }
-
-    #[test]
-    fn decimals_are_those_of_the_standard_library() {
-        for number in (-3000..30_000).map(|count| f64::from(count) / 1024.0) {
-            assert_eq!(shown(Decimal(number, "%")), format!("{number:.2}%"));
-        }
-    }
-
-    #[test]
-    fn bytes_are_shown_with_the_largest_unit_that_fits() {
-        for (bytes, text) in [(0, "0B"), (1023, "1023B"), (1024, "1.00K"), (25_276_510_208, "23.54G")] {
-            assert_eq!([shown(Human(bytes)), quorate_route::info::human(bytes)], [text; 2]);
+    fn a_text_that_is_written_again_is_the_same_as_a_new_one() {
+        let add = |lines: &mut Lines, (kind, value): (u64, u64)| match kind {
+            0 => lines.section("One"),
+            1 => lines.field("count", value * value),
+            2 => lines.field("other", value * value),
+            3 => lines.field("word", ["", "ok", "no", "a\nb", "a\\nb"][value as usize]),
+            4 => lines.field("ratio", Decimal(value as f64 * 2.6, "%")),
+            5 => lines.bytes("size", value << 9),
+            _ => lines.named(value, "x"),
+        };
+        let (mut rng, mut again, mut fields) = (Rng::new(1), Lines::default(), Vec::new());
+        for _ in 0..20_000 {
+            let (at, drawn) = (rng.below(fields.len() as u64 + 1) as usize, (rng.below(7), rng.below(5)));
+            match (rng.below(8), fields.get_mut(at)) {
+                (0, _) => fields.truncate(at),
+                (1, Some(field)) => *field = drawn,
+                (2..5, Some((_, value))) => *value = drawn.1,
+                _ => fields.insert(at, drawn),
+            }
+            let mut new = Lines::default();
+            again.restart();
+            for field in &fields {
+                add(&mut new, *field);
+                add(&mut again, *field);
+            }
+            assert_eq!(again.to_text(), new.to_text());
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Lines;
-use super::lines::{Decimal, Human};
+use super::parts::{Decimal, Human};
 use crate::control::cluster::Node;
 use crate::control::server::Server;
 use crate::data::memory::Survey;
@@ -14,8 +14,7 @@ use crate::os::process;
 pub(super) fn memory(lines: &mut Lines, server: &Arc<Server>) {
     let config = server.config.load();
     let Survey { allocator, muzzy, resident } = server.memory.survey(&server.trackers);
-    // The text of this reply will soon be freed, so it is not counted.
-    let used = server.memory.used().saturating_sub(lines.heap_bytes() as u64);
+    let used = server.memory.used();
     let peak = server.memory.peak().max(used);
     let clients = server.sum(|stats| stats.gauges.client_bytes.get()).max(0) as u64;
     let replog = server.replog.heap_bytes() as u64;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Lines;
-use super::lines::Decimal;
+use super::parts::Decimal;
 use crate::control::server::Server;
 use crate::data::published::Loading;
 use crate::os::clock::unix_now;

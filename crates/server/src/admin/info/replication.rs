@@ -94,7 +94,7 @@ pub fn replication(lines: &mut Lines, view: &View, config: &Config) {
         lines.field("min_slaves_good_slaves", view.good_replicas);
     }
     for (index, replica) in view.replicas.iter().enumerate() {
-        lines.field(
+        lines.named(
             format_args!("slave{index}"),
             format_args!(
                 "ip={},port={},state={},offset={},lag={}",
@@ -111,9 +111,9 @@ pub fn replication(lines: &mut Lines, view: &View, config: &Config) {
     let waiting = states.filter(|state| matches!(state, PeerState::WaitBgsave | PeerState::SendBulk));
     lines.field("replicas_waiting_psync", waiting.count());
     lines.field("master_failover_state", view.failover);
-    lines.field("master_replid", format_args!("{}", view.history.id()));
+    lines.field("master_replid", view.history.id().as_str());
     let previous = view.history.previous();
-    lines.field("master_replid2", format_args!("{}", previous.map_or(ReplId::NONE, |(id, _)| id)));
+    lines.field("master_replid2", previous.map_or(ReplId::NONE, |(id, _)| id).as_str());
     lines.field("master_repl_offset", view.offset.0);
     lines.field("second_repl_offset", previous.map_or(-1, |(_, Offset(limit))| limit as i64 + 1));
     lines.flag("repl_backlog_active", view.backlog.is_some());

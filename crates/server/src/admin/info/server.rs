@@ -7,7 +7,7 @@ use quorate_config::Config;
 use quorate_stdx::UnixMs;
 use rustix::system::uname;
 
-use super::Lines;
+use super::{Lines, Part};
 use crate::control::cluster::Node;
 use crate::control::server::Server;
 use crate::data::published::Published;
@@ -32,6 +32,7 @@ pub(crate) fn identity(lines: &mut Lines, config: &Config, process: &Identity<'_
     });
     static PROGRAM: LazyLock<String> =
         LazyLock::new(|| std::env::current_exe().unwrap_or_default().display().to_string());
+    static PID: LazyLock<u32> = LazyLock::new(std::process::id);
     let (uptime, now) = (process.started.elapsed().as_secs(), unix_now());
     lines.field("redis_version", crate::REDIS_VERSION);
     lines.field("redis_git_sha1", "00000000");
@@ -47,7 +48,7 @@ pub(crate) fn identity(lines: &mut Lines, config: &Config, process: &Identity<'_
     lines.field("multiplexing_api", "epoll");
     lines.field("atomicvar_api", "rust");
     lines.field("gcc_version", "0.0.0");
-    lines.field("process_id", std::process::id());
+    lines.field("process_id", *PID);
     lines.field("process_supervised", Supervisor::current().word());
     lines.field("run_id", process.run_id);
     lines.field("tcp_port", if config.network.port > 0 { config.network.port } else { config.tls.port });
@@ -87,10 +88,13 @@ pub(super) fn server(lines: &mut Lines, server: &Arc<Server>) {
 }
 
 pub(crate) fn listeners(lines: &mut Lines, config: &Config) {
-    let binds: String = config.network.bind.iter().map(|name| format!("bind={name},")).collect();
+    let mut binds = String::with_capacity(64);
+    for name in &config.network.bind {
+        binds.extend(["bind=", &String::from_utf8_lossy(name.as_bytes()), ","]);
+    }
     // Redis numbers the types of listeners, not the listeners that exist.
     if config.network.port > 0 {
-        lines.field("listener0", format_args!("name=tcp,{binds}port={}", config.network.port));
+        lines.field("listener0", [&"name=tcp," as &dyn Part, &binds, &"port=", &config.network.port]);
     }
     if let Some(path) = &config.network.unix_socket {
         lines.field("listener1", format_args!("name=unix,bind={path}"));

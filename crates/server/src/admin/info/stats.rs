@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Lines;
-use super::lines::Decimal;
+use super::parts::Decimal;
 use crate::control::server::Server;
 use crate::data::push::pubsub::Kind;
 use crate::data::stats::Statistics;
@@ -27,11 +27,12 @@ pub(super) fn stats(lines: &mut Lines, server: &Arc<Server>) {
     lines.field("total_forks", 0);
     lines.field("migrate_cached_sockets", server.migrations.count());
     lines.field("slave_expires_tracked_keys", server.own_expiries.len());
-    let (moved, left) = (&server.defrag.moved, &server.defrag.left);
+    let [moved, left] = [&server.defrag.moved, &server.defrag.left].map(|count| count.load(Ordering::Relaxed));
+    lines.field("active_defrag_hits", moved);
+    lines.field("active_defrag_misses", left);
     // An entry moves with everything that it holds, so keys have the same counts.
-    for (name, count) in [("hits", moved), ("misses", left), ("key_hits", moved), ("key_misses", left)] {
-        lines.field(format_args!("active_defrag_{name}"), count.load(Ordering::Relaxed));
-    }
+    lines.field("active_defrag_key_hits", moved);
+    lines.field("active_defrag_key_misses", left);
     let (total, current) = server.defrag.times();
     lines.field("total_active_defrag_time", total.as_millis());
     lines.field("current_active_defrag_time", current.as_millis());
@@ -131,7 +132,7 @@ fn event_loop(lines: &mut Lines, server: &Arc<Server>) {
     lines.field("eventloop_cycles", sum(|stats| stats.turns.get()));
     lines.field("eventloop_duration_sum", micros);
     // Commands within a transaction or script count twice, and the time of others includes waits for a lock.
-    lines.field("eventloop_duration_cmd_sum", (sum(Statistics::command_nanos) / 1000).min(micros));
+    lines.field("eventloop_duration_cmd_sum", (sum(|stats| stats.command_nanos.get()) / 1000).min(micros));
     let turns = sum(|stats| stats.gauges.turns_a_second.get());
     let busy = sum(|stats| stats.gauges.cpu_micros_a_second.get());
     lines.field("instantaneous_eventloop_cycles_per_sec", turns);
@@ -140,9 +141,8 @@ fn event_loop(lines: &mut Lines, server: &Arc<Server>) {
 
 /// Writes the counts of ACL LOG.
 pub(crate) fn denials(lines: &mut Lines, log: &Log) {
-    for (name, reason) in
-        [("auth", Reason::Auth), ("cmd", Reason::Command), ("key", Reason::Key), ("channel", Reason::Channel)]
-    {
-        lines.field(format_args!("acl_access_denied_{name}"), log.count(reason));
-    }
+    lines.field("acl_access_denied_auth", log.count(Reason::Auth));
+    lines.field("acl_access_denied_cmd", log.count(Reason::Command));
+    lines.field("acl_access_denied_key", log.count(Reason::Key));
+    lines.field("acl_access_denied_channel", log.count(Reason::Channel));
 }

@@ -39,7 +39,7 @@ pub(super) fn hot_keys(lines: &mut Lines, server: &Arc<Server>) {
     for (index, key) in hottest.iter().take(SHOWN).enumerate() {
         let name = if lines.shows_keys { format!(",key={}", escaped(&key.name)) } else { String::new() };
         let value = format_args!("slot={},requests={}{name}", key.slot.index(), key.requests);
-        lines.field(format_args!("spanning_key{index}"), value);
+        lines.named(format_args!("spanning_key{index}"), value);
     }
 }
 

@@ -12,7 +12,7 @@ static SECTIONS: [Section; 5] = [
     ("server", server),
     ("clients", clients),
     ("stats", stats),
-    ("cpu", |lines, _| cpu(lines)),
+    ("cpu", |lines, _| cpu(lines, crate::os::process::cpu_time(true))),
     ("sentinel", sentinel),
 ];
 
@@ -53,7 +53,7 @@ fn server(lines: &mut Lines, cx: &Cx<'_>) {
 }
 
 /// Writes fields about things that a Sentinel doesn't have, such as keys. They are 0 in Redis' Sentinel, too.
-fn zeros(lines: &mut Lines, names: &[&str]) {
+fn zeros(lines: &mut Lines, names: &[&'static str]) {
     names.iter().for_each(|name| lines.field(name, 0));
 }
 
@@ -163,7 +163,7 @@ fn sentinel(lines: &mut Lines, cx: &Cx<'_>) {
     let flags = u8::from(failpoints.after_election) + 2 * u8::from(failpoints.after_promotion);
     lines.field("sentinel_simulate_failure_flags", flags);
     for (index, primary) in summaries.iter().enumerate() {
-        lines.field(
+        lines.named(
             format_args!("master{index}"),
             format_args!(
                 "name={},status={},address={},slaves={},sentinels={}",
