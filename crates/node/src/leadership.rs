@@ -180,18 +180,26 @@ impl Leadership {
     /// The error for a Sentinel's PING. A server that has lost its folder must be replaced if replicas take it for their
     /// primary. Otherwise it must look healthy, or no Sentinel would tell it which primary to follow.
     pub fn complaint(&self, now: Mono) -> Option<String> {
-        let is_wanted = self.refused_at.is_some_and(|at| now.since(at) < ASKS_AGAIN);
-        self.refusal(now).filter(|_| self.closed() != Some(Closed::NeedsReplica) || is_wanted)
+        self.refusal(now).filter(|_| self.closed() != Some(Closed::NeedsReplica) || self.refuses_replica(now))
+    }
+
+    /// Whether a replica with the data of another shard keeps asking to follow this server.
+    fn refuses_replica(&self, now: Mono) -> bool {
+        self.refused_at.is_some_and(|at| now.since(at) < ASKS_AGAIN)
     }
 
     /// Whether this primary refuses requests because another server has newer data.
     pub fn lacks_writes(&self, now: Mono) -> bool {
-        // A replica without a shard has only a copy of our data, and could not lead the shard in our place.
-        let is_outdone = match self.closed() {
-            Some(Closed::Incomplete) => self.has_shard_replica,
-            closed => closed == Some(Closed::Deposed),
-        };
-        is_outdone && self.refuses(now)
+        match self.closure {
+            // A replica without a shard has only a copy of our data, and could not lead the shard in our place.
+            Some(Closure { why: Closed::Incomplete, .. }) => self.has_shard_replica && self.refuses(now),
+            Some(Closure { why: Closed::Deposed, .. }) => self.refuses(now),
+            // This server has replaced a primary whose shard it never joined. One that starts as a primary may hold a backup.
+            Some(Closure { why: Closed::NeedsReplica, waited, .. }) => {
+                self.is_promoted && self.refuses_replica(now) && waited >= REFUSED_AFTER
+            }
+            _ => false,
+        }
     }
 
     /// Whether this primary has not been able to accept a write for a while.
@@ -283,6 +291,20 @@ mod tests {
         assert!(primary.refuses(Mono(0)) && !primary.lacks_writes(Mono(0)));
         assert_eq!(verdict(primary, 2, Some(9), 0), Err(KEEP_YOUR_DATA));
         assert!(primary.lacks_writes(Mono(0)));
+    }
+
+    #[test]
+    fn a_promoted_server_without_a_shard_yields_to_a_replica_with_one() {
+        for is_promoted in [false, true] {
+            let primary = &mut under(&Rule::Closed(Closed::NeedsReplica));
+            primary.set_shard(None);
+            primary.on_role(true, is_promoted);
+            primary.count_wait(SECOND);
+            assert!(!primary.lacks_writes(Mono(5)));
+            assert_eq!(verdict(primary, 2, Some(9), 0), Err(KEEP_YOUR_DATA));
+            assert_eq!(primary.lacks_writes(Mono(5)), is_promoted);
+            assert!(!primary.lacks_writes(Mono(5) + ASKS_AGAIN), "the replica has gone");
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@ use quorate_interop::cluster::{Cluster, call};
 use quorate_interop::deployment::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, Process};
 use quorate_interop::shards::ask;
-use quorate_interop::{TIMEOUT, await_data, await_that};
+use quorate_interop::{Server, TIMEOUT, await_data, await_that};
 
 const SYNC: &str = "sync-replication yes\nrepl-diskless-sync-delay 0";
 
@@ -326,12 +326,22 @@ fn a_sentinel_of_redis_replaces_a_primary_that_returns_empty_after_a_long_time()
 
 #[test]
 fn a_node_of_a_cluster_that_takes_over_without_all_writes_gives_the_slots_back() {
+    take_over_without_all_writes(|_| ());
+}
+
+#[test]
+fn a_node_that_takes_over_a_shard_which_it_has_not_joined_gives_the_slots_back() {
+    take_over_without_all_writes(|replica| assert_eq!(ask(replica, "SYNCSET LEAVE"), "OK"));
+}
+
+fn take_over_without_all_writes(prepare: fn(&Server)) {
     let cluster = Cluster::form(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "2000"]);
     let (primary, replica) = (cluster.node(0), cluster.node(3));
     await_that("the shard accepts writes", || ask(primary, "SET b old") == "OK");
     assert_eq!(ask(primary, "ACL SETUSER default -psync -sync"), "OK");
     assert_eq!(call(&mut primary.connect(), "CLIENT KILL TYPE replica"), "1");
     await_that("the primary goes on alone", || ask(primary, "SET b new") == "OK");
+    prepare(replica);
     assert_eq!(ask(replica, "CLUSTER FAILOVER TAKEOVER"), "OK");
     await_that("the primary is elected again", || primary.log().contains("Failover election won"));
     await_data("it has the write", || ask(primary, "GET b") == "new");
