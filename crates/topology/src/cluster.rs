@@ -175,6 +175,17 @@ impl Cluster {
         self.members.iter().find(|member| member.is_myself())
     }
 
+    /// Puts the address at which the reporting node has answered into its own line. After a move, Redis 7.0 keeps the old one
+    /// there. The other members know where the node is, so only a node that is alone is believed.
+    pub(crate) fn answers_at(&mut self, address: &Address) {
+        if self.members.len() > 1 {
+            self.members
+                .iter_mut()
+                .filter(|member| member.is_myself())
+                .for_each(|own| own.address = Some(address.clone()));
+        }
+    }
+
     /// The entry with this ID.
     pub fn member(&self, id: &str) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)

@@ -257,6 +257,9 @@ impl Explorer {
             self.merge(address, &other);
             return;
         }
+        if let Some(cluster) = &mut facts.cluster {
+            cluster.answers_at(address);
+        }
         let named: Vec<Address> = facts.named().into_iter().cloned().collect();
         for named in &named {
             self.meet(now, named, false);
@@ -650,6 +653,44 @@ mod tests {
         let health = world.explore("p.x:1").topology().health();
         let texts: Vec<&str> = health.problems.iter().map(|problem| problem.text.as_str()).collect();
         assert_eq!((health.verdict, &texts[..]), (HealthVerdict::Degraded, &[crate::NO_REPLICA][..]));
+    }
+
+    #[test]
+    fn a_node_that_still_names_its_old_address_is_not_looked_for_there() {
+        for seed in ["p.x:1", "new.x:1"] {
+            let mut world = World::default();
+            for (node, flags, moved) in [("p.x:1", ["myself,", ""], "new.x"), ("new.x:1", ["", "myself,"], "old.x")] {
+                world.info(node, "redis_mode:cluster role:master cluster_state:ok");
+                let nodes = format!(
+                    "a p.x:1@2 {}master - 0 0 1 connected 0-16383\nb {moved}:1@2 {}slave a 0 0 1 connected\n",
+                    flags[0], flags[1]
+                );
+                world.says(node, "NODES", Reply::Bulk(nodes.into()));
+            }
+            let health = world.explore(seed).topology().health();
+            assert_eq!(health.verdict, HealthVerdict::Healthy, "{health:?}");
+        }
+    }
+
+    #[test]
+    fn two_primaries_with_the_same_past_are_a_problem() {
+        const NONE: &str = "0000000000000000000000000000000000000000";
+        let cases = [
+            ([NONE, NONE], true),
+            ([NONE, "c"], true),
+            ([NONE, "a"], false),
+            (["b", NONE], false),
+            (["c", "c"], false),
+        ];
+        for ([first, second], is_healthy) in cases {
+            let mut world = World::default();
+            world.info("a.x:1", &format!("redis_mode:standalone role:master master_replid:a master_replid2:{first}"));
+            world.info("b.x:1", &format!("redis_mode:standalone role:master master_replid:b master_replid2:{second}"));
+            let mut explorer = Explorer::new(&["a.x:1", "b.x:1"].map(at), Pace::default(), world.now);
+            world.perform(&mut explorer);
+            let health = explorer.topology().health();
+            assert_eq!(health.problems.len(), usize::from(!is_healthy), "{first} and {second}: {health:?}");
+        }
     }
 
     #[test]

@@ -76,8 +76,10 @@ impl Topology {
         for node in self.nodes.values() {
             self.judge_node(node, &mut found);
         }
-        for group in self.groups() {
-            match &group {
+        let groups = self.groups();
+        self.judge_forks(&groups, &mut found);
+        for group in &groups {
+            match group {
                 Group::Tree { name, branches, sentinels } => {
                     let top = branches.first().map(|branch| &branch.address);
                     self.judge_tree(name.as_deref(), top, !sentinels.is_empty(), &mut found);
@@ -199,6 +201,34 @@ impl Topology {
         }
         if let Some(name) = name {
             self.judge_agreement(name, found);
+        }
+    }
+
+    /// Finds primaries whose replication histories have a common past. Two that Sentinels watch are separate on purpose.
+    fn judge_forks(&self, groups: &[Group], found: &mut Findings) {
+        let mut primaries: Vec<(bool, &Address, &Facts)> = Vec::new();
+        for group in groups {
+            if let Group::Tree { name, branches, .. } = group
+                && let Some(top) = branches.first()
+                && let Some(facts) = self.node(&top.address).and_then(Node::live).filter(|facts| facts.is_primary())
+            {
+                primaries.push((name.is_some(), &top.address, facts));
+            }
+        }
+        let mut holders: BTreeMap<&str, &Address> = BTreeMap::new();
+        // The watched groups come first.
+        for (is_watched, address, facts) in primaries {
+            for id in [&facts.history, &facts.continues].into_iter().filter(|id| id.bytes().any(|digit| digit != b'0'))
+            {
+                let other = *holders.entry(id).or_insert(address);
+                if other != address && !is_watched {
+                    let text = format!(
+                        "is a primary of the same data as {other}, and each has its own writes. Send REPLICAOF to the one whose \
+                         writes you can give up"
+                    );
+                    found.add(HealthVerdict::Degraded, Some(address), text);
+                }
+            }
         }
     }
 
