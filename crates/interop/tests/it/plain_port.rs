@@ -186,12 +186,17 @@ fn role(one: &mut Talk, _: &mut Talk) {
 
 /// `echo ... | nc` closes its side before the first reply.
 fn half_closed(port: u16) {
-    let (mut stream, mut replies) = (TcpStream::connect(("127.0.0.1", port)).unwrap(), String::new());
-    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    stream.write_all(b"INCR {a}n\r\nINCR {b}n\r\nPING\r\nINCR {c}n\r\n").unwrap();
-    stream.shutdown(Shutdown::Write).unwrap();
-    stream.read_to_string(&mut replies).unwrap();
-    assert_eq!(replies, ":1\r\n:1\r\n+PONG\r\n:1\r\n");
+    for (requests, expected) in [
+        ("INCR {a}n; INCR {b}n; PING; INCR {c}n", ":1 :1 +PONG :1"),
+        ("MSET {a}n 5 {b}n 6 {c}n 7; INCR {b}n; INCR {a}n; DEL {a}n {b}n {c}n", "+OK :7 :6 :3"),
+    ] {
+        let (mut stream, mut replies) = (TcpStream::connect(("127.0.0.1", port)).unwrap(), String::new());
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        stream.write_all((requests.replace("; ", "\r\n") + "\r\n").as_bytes()).unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        stream.read_to_string(&mut replies).unwrap();
+        assert_eq!(replies, expected.replace(' ', "\r\n") + "\r\n");
+    }
 }
 
 #[test]

@@ -91,10 +91,9 @@ impl Worker {
         session.blocked.take_if(|blocked| matches!(blocked, Blocked::OnLink));
         // The parser may have begun with a request that has left the input since.
         session.parser = quorate_resp::RequestParser::default();
-        let has_ended = session.ended_while_held;
         self.go_on(&client);
-        if (has_unread || has_ended) && self.thread.net.clients.contains(id) {
-            self.read(&client, has_ended);
+        if has_unread && self.thread.net.clients.contains(id) {
+            self.read(&client, false);
         }
     }
 

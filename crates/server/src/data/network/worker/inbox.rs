@@ -288,7 +288,12 @@ fn received(session: &mut Session, result: io::Result<usize>, stats: &Statistics
 /// Whether a client of the plain port waits for a reply that will come soon. Its requests run even if it has closed its side.
 #[cold]
 fn is_forwarding(session: &Session) -> bool {
-    matches!(session.blocked, Some(Blocked::OnLink)) && session.front().is_some_and(|front| !front.is_blocked())
+    session.front().is_some_and(|front| match session.blocked {
+        Some(Blocked::OnLink) => !front.is_blocked(),
+        // A transaction over shards may still hold the slot, also one of this client.
+        Some(Blocked::OnPause) => true,
+        _ => front.spanning.is_some() && front.awaited().is_empty(),
+    })
 }
 
 /// The result of a read from a client's socket.
