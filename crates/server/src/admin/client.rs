@@ -137,9 +137,9 @@ pub fn set_name(session: &mut Session, name: &[u8]) -> Outcome {
 fn setinfo(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let field = String::from_utf8_lossy(args.at(2));
     let place = if args.is(2, "LIB-NAME") {
-        &mut cx.session.lib_name
+        &mut cx.session.library.name
     } else if args.is(2, "LIB-VER") {
-        &mut cx.session.lib_version
+        &mut cx.session.library.version
     } else {
         return Err(CommandError::Bytes(format!("ERR Unrecognized option '{field}'").into_bytes()));
     };

@@ -174,8 +174,8 @@ impl<'a> Property<'a> {
                 Peer::Unix(path) => path.as_bytes() == ip,
             },
             Property::Name(name) => session.name == name,
-            Property::LibraryName(name) => session.lib_name == name,
-            Property::LibraryVersion(version) => session.lib_version == version,
+            Property::LibraryName(name) => session.library.name == name,
+            Property::LibraryVersion(version) => session.library.version == version,
             Property::Flags(wanted) => {
                 let flags = shown("flags");
                 wanted.iter().all(|letter| flags.as_bytes().contains(letter))

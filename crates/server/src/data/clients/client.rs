@@ -191,6 +191,13 @@ pub enum Blocked {
     OnLink,
 }
 
+/// Set by CLIENT SETINFO.
+#[derive(Default)]
+pub struct ClientLibrary {
+    pub name: Vec<u8>,
+    pub version: Vec<u8>,
+}
+
 /// The state that only the connection to our primary has.
 pub struct Upstream {
     /// ID of the link in the replication machine.
@@ -265,10 +272,7 @@ pub struct Session {
     pub unrestricted: bool,
     /// Set by CLIENT SETNAME.
     pub name: Vec<u8>,
-    /// Set by CLIENT SETINFO LIB-NAME.
-    pub lib_name: Vec<u8>,
-    /// Set by CLIENT SETINFO LIB-VER.
-    pub lib_version: Vec<u8>,
+    pub library: ClientLibrary,
     pub kind: Kind,
     /// It has the name of a Sentinel's connection; see `control/observers.rs`.
     pub observes: bool,
@@ -376,8 +380,7 @@ impl Session {
             user: None,
             unrestricted: false,
             name: Vec::new(),
-            lib_name: Vec::new(),
-            lib_version: Vec::new(),
+            library: ClientLibrary::default(),
             kind: Kind::Normal,
             observes: false,
             aside: false,

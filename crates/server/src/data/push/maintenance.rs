@@ -133,7 +133,7 @@ impl Notice {
             endpoint,
             is_encrypted: session.socket.is_encrypted(),
             is_local: session.peer.is_local(),
-            library: &session.lib_name,
+            library: &session.library.name,
             port: match &session.peer {
                 Peer::Inet { local, .. } => Some(local.port()),
                 Peer::Unix(_) => None,
