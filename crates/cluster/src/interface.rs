@@ -132,6 +132,8 @@ pub struct ReplicaStatus {
     pub memory: MemoryUse,
     /// How long no network thread has made progress. An idle thread counts as progress.
     pub rests_for: Duration,
+    /// This node has `sync-replication`.
+    pub is_durable: bool,
     /// With `sync-replication`: this node has all acknowledged writes, as far as it knows, or more of them than its primary.
     pub is_member: bool,
     /// With `sync-replication`: this primary refuses requests, because another node has acknowledged writes that it lacks.

@@ -57,6 +57,8 @@ pub enum Order {
     Failover,
     FailoverForce,
     FailoverTakeover,
+    /// CLUSTER FAILOVER UNCLEAN: a takeover that gives up durable writes, too.
+    FailoverUnclean,
     /// MIGRATESLOTS: sets of slots, each with its target.
     ExportSlots(Vec<(Slots, NodeId)>),
     /// CANCELSLOTMIGRATIONS.
@@ -166,7 +168,8 @@ impl Cluster {
             Order::Granted { id, epoch } => self.on_grant(id, epoch),
             Order::Verdict { id, from, slots } => self.verdict(id, from, &slots),
             Order::KillLinks { node, to, from } => self.kill_links(node, to, from).into(),
-            Order::FailoverTakeover => self.may_take_over(false).map(|_| self.take_over_by_force()).into(),
+            Order::FailoverTakeover => self.may_skip_election().map(|_| self.take_over_by_force()).into(),
+            Order::FailoverUnclean => self.may_take_over(false).map(|_| self.take_over_by_force()).into(),
         }
     }
 

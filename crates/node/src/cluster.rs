@@ -26,6 +26,8 @@ pub struct Facts {
     pub has_keys: bool,
     /// The settings ask for snapshots or for an append-only file.
     pub saves: bool,
+    /// The settings have `sync-replication`.
+    pub is_durable: bool,
     /// See [`crate::sync_set::has_all_writes`].
     pub has_all_writes: bool,
     /// See [`crate::leadership::Leadership::lacks_writes`].
@@ -112,6 +114,7 @@ impl ClusterPart {
             has_data: self.has_data || (state.is_loading && state.leads()),
             is_loading: state.is_loading,
             has_saved_keys: facts.saves && facts.has_keys,
+            is_durable: facts.is_durable,
             is_member: facts.has_all_writes,
             // While an order to follow another primary is pending, the published state is about the previous one.
             has_history: link.has_history && self.turns == 0,

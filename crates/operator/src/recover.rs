@@ -20,6 +20,9 @@ use crate::repair::{self, Repair};
 use crate::report::ranges;
 use crate::terminal::confirm;
 
+/// A replica with durable writes that has never synced names this request, and refuses the others.
+const UNCLEAN: &str = "CLUSTER FAILOVER UNCLEAN";
+
 /// What is left of a cluster. It is the output of `--json`. Scripts read it, so its keys and their order must stay.
 #[derive(Debug, Serialize)]
 struct Inventory {
@@ -241,7 +244,11 @@ fn replace(cluster: &mut ClusterView, inventory: &Inventory, has_majority: bool)
         println!(">>> {} takes over from {}", member.address, primary.address);
         // It may have won an election meanwhile.
         if !member.node.say("INFO replication")?.contains("role:master") {
-            promote(&mut member.node, request)?;
+            match promote(&mut member.node, request) {
+                // The operator has confirmed the loss of the writes that the replica lacks.
+                Err(error) if format!("{error:#}").contains(UNCLEAN) => promote(&mut member.node, UNCLEAN)?,
+                promoted => promoted?,
+            }
         }
     }
     // A primary that may not lead doesn't count its keys.

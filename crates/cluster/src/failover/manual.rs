@@ -192,9 +192,22 @@ impl Cluster {
         Ok(primary.id)
     }
 
+    /// The same for CLUSTER FAILOVER TAKEOVER. A replica that has never synced knows no sync set that could stop it. It would found
+    /// another one with its first replica, and the members of the old one would take its snapshot.
+    pub(crate) fn may_skip_election(&self) -> Result<NodeId, &'static str> {
+        let primary = self.may_take_over(false)?;
+        if self.status.is_durable && self.has_foreign_data() {
+            return Err(
+                "This replica has not synced with its master yet, so it has none of the acknowledged writes. Promote \
+                 another replica, or accept the loss with CLUSTER FAILOVER UNCLEAN",
+            );
+        }
+        Ok(primary)
+    }
+
     /// The same for CLUSTER FAILOVER FORCE, which does not wait for the rest of the primary's data.
     pub(crate) fn may_force(&self) -> Result<NodeId, &'static str> {
-        let primary = self.may_take_over(false)?;
+        let primary = self.may_skip_election()?;
         if self.has_foreign_data() {
             return Err(
                 "This replica has not synced with its master yet, and still has the data of another shard. To replace \

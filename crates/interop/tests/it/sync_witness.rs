@@ -3,6 +3,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener};
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use quorate_interop::cluster::{Cluster, call};
 use quorate_interop::deployment::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, Process};
 use quorate_interop::shards::ask;
-use quorate_interop::{Server, TIMEOUT, await_data, await_that};
+use quorate_interop::{Server, TIMEOUT, await_data, await_that, binary};
 
 const SYNC: &str = "sync-replication yes\nrepl-diskless-sync-delay 0";
 
@@ -334,10 +335,31 @@ fn a_node_that_takes_over_a_shard_which_it_has_not_joined_gives_the_slots_back()
     take_over_without_all_writes(|replica| assert_eq!(ask(replica, "SYNCSET LEAVE"), "OK"));
 }
 
+#[test]
+fn a_replica_that_has_never_synced_takes_over_only_in_a_recovery() {
+    let mut cluster = Cluster::form(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "2000"]);
+    await_that("the shard accepts writes", || ask(cluster.node(0), "SET b old") == "OK");
+    assert_eq!(ask(cluster.node(0), "ACL SETUSER default -psync -sync"), "OK");
+    assert_eq!(ask(cluster.node(4), &format!("CLUSTER REPLICATE {}", cluster.id(0))), "OK");
+    for option in ["FORCE", "TAKEOVER"] {
+        let refusal = ask(cluster.node(4), &format!("CLUSTER FAILOVER {option}"));
+        assert!(refusal.contains("none of the acknowledged writes"), "{refusal}");
+    }
+    (cluster.nodes[3], cluster.nodes[0]) = (None, None);
+    let has_failed = |line: &&str| line.contains(",fail ");
+    cluster.await_all("both have failed", |node| ask(node, "CLUSTER NODES").lines().filter(has_failed).count() == 2);
+    let entry = cluster.node(4).address().to_string();
+    let output = Command::new(binary()).args(["cluster", "recover", "--yes", &entry]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    await_that("it accepts writes", || ask(cluster.node(4), "SET b new") == "OK");
+}
+
 fn take_over_without_all_writes(prepare: fn(&Server)) {
     let cluster = Cluster::form(3, 1, &["--sync-replication", "yes", "--cluster-node-timeout", "2000"]);
     let (primary, replica) = (cluster.node(0), cluster.node(3));
     await_that("the shard accepts writes", || ask(primary, "SET b old") == "OK");
+    let file = replica.directory().join("nodes.conf");
+    await_that("the replica has noted its sync", || !std::fs::read_to_string(&file).unwrap().contains("other-shard"));
     assert_eq!(ask(primary, "ACL SETUSER default -psync -sync"), "OK");
     assert_eq!(call(&mut primary.connect(), "CLIENT KILL TYPE replica"), "1");
     await_that("the primary goes on alone", || ask(primary, "SET b new") == "OK");

@@ -345,6 +345,7 @@ impl Inner {
             end: server.replog.backlog().map(|held| held.end).unwrap_or_default(),
             has_keys: !server.space.is_empty(),
             saves: config.append_only.enabled || !config.snapshots.save.is_empty(),
+            is_durable: server.sync_set.is_some(),
             has_all_writes: server.sync_set.as_ref().is_some_and(|set| set.is_member()),
             lacks_writes,
             memory: memory_use(server),

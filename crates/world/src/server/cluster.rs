@@ -109,6 +109,7 @@ impl Server {
             end: data.end(),
             has_keys: !data.keys.is_empty(),
             saves: data.folder.settings.persistence != Persistence::None,
+            is_durable: data.commit_point.leadership.identity().is_some(),
             has_all_writes,
             lacks_writes: data.commit_point.leadership.lacks_writes(env.mono()),
             memory: MemoryUse::default(),

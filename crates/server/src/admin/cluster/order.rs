@@ -93,6 +93,7 @@ pub(super) fn failover(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         2 => Order::Failover,
         3 if args.is(2, "force") => Order::FailoverForce,
         3 if args.is(2, "takeover") => Order::FailoverTakeover,
+        3 if args.is(2, "unclean") => Order::FailoverUnclean,
         _ => return Err(CommandError::Syntax),
     };
     give(cx, order)
