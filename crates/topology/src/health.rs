@@ -223,8 +223,8 @@ impl Topology {
                 let other = *holders.entry(id).or_insert(address);
                 if other != address && !is_watched {
                     let text = format!(
-                        "is a primary of the same data as {other}, and neither gets the writes of the other. Send REPLICAOF to the one whose \
-                         writes you can give up"
+                        "is a primary of the same data as {other}, and neither gets the writes of the other. Send REPLICAOF \
+                         to the one whose writes you can give up"
                     );
                     found.add(HealthVerdict::Degraded, Some(address), text);
                 }
