@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
+use quorate_interop::deployment::{Make, Process};
 use quorate_interop::{Server, TIMEOUT, assert_in_time, await_data, binary, dataset};
 use quorate_stdx::Rng;
 
@@ -266,4 +267,21 @@ fn after_a_crash_both_sides_go_on_where_they_were() {
     assert_eq!(info(&primary, "stats", "sync_partial_ok"), "1");
     ask(&primary, &["SET", "after", "1"]);
     await_data("the replica gets new writes", || number(ask(&replica, &["EXISTS", "after"])) == 1);
+}
+
+#[test]
+fn a_signal_to_stop_lets_a_script_finish() {
+    let script = "redis.call('SET', KEYS[1], 1); redis.log(redis.LOG_WARNING, 'halfway'); local start = os.clock(); \
+                  while os.clock() - start < 1 do end; redis.call('SET', KEYS[2], 1)";
+    for lines in ["appendonly yes\nsave \"\"", "appendonly yes\nsave 3600 1"] {
+        let mut server = Process::server(Make::Ours, lines);
+        let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
+        client.push(&["EVAL", script, "2", "first", "second"]);
+        client.flush().unwrap();
+        wait_until("the script has written", || server.log().contains("halfway"));
+        server.signal("-TERM");
+        wait_until("the server has ended", || server.ended().is_some());
+        server.start();
+        assert_eq!(server.call(&["EXISTS", "first", "second"]), Some(Reply::Int(2)), "{lines}");
+    }
 }

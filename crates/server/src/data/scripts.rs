@@ -138,7 +138,7 @@ impl Scripts {
         (*busy > 0).then(|| StillBusy { _busy: busy })
     }
 
-    /// Ends all running scripts, even those that have written, because the server shuts down.
+    /// Ends all running scripts once they are overdue, even those that have written, because the server shuts down.
     pub fn end_all(&self) {
         for run in &*self.runs.lock() {
             let ended = |state| (state != State::IDLE).then_some(State::ENDED);
@@ -270,7 +270,7 @@ impl Run {
     /// killed.
     pub fn may_write(&self) -> bool {
         let change = self.state.compare_exchange(State::RUNS, State::WROTE, Ordering::AcqRel, Ordering::Acquire);
-        matches!(change, Ok(_) | Err(State::WROTE))
+        matches!(change, Ok(_) | Err(State::WROTE | State::ENDED))
     }
 }
 

@@ -35,6 +35,9 @@ use crate::data::stats::Verdict;
 use crate::data::stats::slowlog;
 use crate::data::txn::intents;
 
+/// A shutdown stops a script that has run for this time, even if `busy-reply-threshold` is longer.
+const SHUTDOWN_WAITS: Duration = Duration::from_secs(5);
+
 /// Most calls whose statistics are held back. If a script with more calls runs again, some calls count twice.
 const MOST_HELD_BACK: usize = 4096;
 
@@ -486,7 +489,7 @@ impl Host for ScriptHost<'_, '_> {
             // A script that was killed a moment ago ends at its next check.
             self.state.wrote |= self.run.may_write();
         }
-        if self.state.again || self.run.is_killed() || self.run.is_ended() {
+        if self.state.again || self.run.is_killed() {
             reply.extend_from_slice(b"-ERR the script ends here\r\n");
             return;
         }
@@ -542,10 +545,9 @@ impl Host for ScriptHost<'_, '_> {
                 Kind::Function => Stop::FunctionKill,
             });
         }
-        if self.run.is_ended() {
-            return Some(Stop::Shutdown);
-        }
-        self.data.stopping.load(Ordering::Relaxed).then_some(Stop::Shutdown)
+        // The writes of a stopped script remain. So a shutdown waits for a script that is likely to end by itself.
+        let is_overdue = self.state.busy.is_some() || elapsed >= SHUTDOWN_WAITS;
+        (is_overdue && (self.run.is_ended() || self.data.stopping.load(Ordering::Relaxed))).then_some(Stop::Shutdown)
     }
 }
 
