@@ -434,11 +434,24 @@ pub(crate) fn failover(cluster: &mut ClusterView, id: NodeId, options: &Options)
     if options.dry_run {
         return Ok(());
     }
+    let former = member.reported.primary;
     if !member.is_primary() {
         await_known_as_replica(cluster, id)?;
     }
     promote(&mut cluster.node(id)?.node, "CLUSTER FAILOVER")?;
+    if let Some(former) = cluster.members.iter_mut().find(|member| Some(member.id()) == former) {
+        await_demotion(&mut former.node)?;
+    }
     settle(cluster)
+}
+
+/// Waits until a former primary follows its successor, for at most 5 s. If it were stopped before, the clients whose writes it holds
+/// back would get no redirection.
+fn await_demotion(former: &mut Node) -> Result<()> {
+    let until = Instant::now() + Duration::from_secs(5);
+    await_that("the former primary to become a replica", || {
+        Ok(!former.say("INFO replication").is_ok_and(|info| info.contains("role:master")) || Instant::now() > until)
+    })
 }
 
 /// Waits until the primaries know that a node is a replica, for at most 20 s. Redis 7.0 announces a demotion only with its regular
