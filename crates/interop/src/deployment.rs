@@ -141,9 +141,7 @@ impl Process {
     /// # Panics
     /// If the process was killed, or there is no `kill`.
     pub fn signal(&self, signal: &str) {
-        let pid = self.child.as_ref().expect("the process runs").id().to_string();
-        let done = Command::new("kill").args([signal, &pid]).status();
-        assert!(done.is_ok_and(|status| status.success()), "kill {signal} {pid}");
+        crate::signal(self.child.as_ref().expect("the process runs").id(), signal);
     }
 
     pub fn port(&self) -> u16 {

@@ -87,16 +87,7 @@ impl Nodes {
     /// # Panics
     /// If that fails.
     pub fn signal(&self, index: usize, signal: &str) {
-        let sent = std::process::Command::new("kill")
-            .args([&format!("-{signal}"), &self.node(index).pid().to_string()])
-            .status();
-        assert!(sent.is_ok_and(|status| status.success()), "can't send {signal}");
-        // The other threads run on until the one that gets the signal is scheduled.
-        let threads = || std::fs::read_dir(format!("/proc/{}/task", self.node(index).pid())).into_iter().flatten();
-        let is_stopped = |thread: std::fs::DirEntry| {
-            std::fs::read_to_string(thread.path().join("status")).is_ok_and(|status| status.contains("State:\tT"))
-        };
-        await_that("all threads have stopped", || signal != "STOP" || threads().flatten().all(is_stopped));
+        crate::signal(self.node(index).pid(), &format!("-{signal}"));
     }
 
     /// # Panics

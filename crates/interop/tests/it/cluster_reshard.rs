@@ -212,8 +212,5 @@ fn a_replica_with_another_shards_data_does_not_take_over_from_a_primary_that_die
 
 #[test]
 fn a_replica_with_another_shards_data_does_not_take_over_from_a_primary_that_stands_still() {
-    merge_and_fail(|nodes| {
-        let pid = nodes[0].as_ref().unwrap().pid().to_string();
-        assert!(std::process::Command::new("kill").args(["-STOP", &pid]).status().unwrap().success());
-    });
+    merge_and_fail(|nodes| quorate_interop::signal(nodes[0].as_ref().unwrap().pid(), "-STOP"));
 }

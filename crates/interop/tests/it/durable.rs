@@ -110,17 +110,6 @@ fn shut_down(server: &mut Process) {
     await_that("the server ends", || server.ended().is_some());
 }
 
-/// Stops a process. Its threads don't stop at the same instant, and each could still acknowledge a write.
-fn freeze(server: &Process) {
-    let tasks = format!("/proc/{}/task", info(server, "process_id"));
-    let is_stopped = |task: std::fs::DirEntry| {
-        let state = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-        state.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('T'))
-    };
-    server.signal("-STOP");
-    await_that("all threads stand still", || std::fs::read_dir(&tasks).unwrap().flatten().all(is_stopped));
-}
-
 /// Runs `quorate` with these words, and returns all that it prints.
 fn tool(words: &[&str]) -> String {
     let output = std::process::Command::new(quorate_interop::binary()).args(words).output().unwrap();

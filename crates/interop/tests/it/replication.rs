@@ -480,10 +480,7 @@ fn a_replica_that_was_held_up_applies_all_that_has_come_before_it_leads() {
     // With eight clients, some are on another network thread than the stream.
     let mut clients: Vec<_> = (0..8).map(|_| replica.connect()).collect();
     clients.iter_mut().for_each(|client| drop(client.call(&["PING"]).unwrap()));
-    let signal = |name: &str| {
-        let done = std::process::Command::new("kill").args([name, &replica.pid().to_string()]).status();
-        assert!(done.is_ok_and(|status| status.success()));
-    };
+    let signal = |name: &str| quorate_interop::signal(replica.pid(), name);
     signal("-STOP");
     let mut writer = primary.connect();
     (0..WRITES).for_each(|number| writer.push(&["SET", &format!("held:{number}"), "v"]));

@@ -63,17 +63,6 @@ fn info(server: &Process, field: &str) -> String {
     server.info("replication", field).unwrap_or_default()
 }
 
-/// Stops a process. Its threads don't stop at the same instant, and each could still acknowledge a write.
-fn stop(server: &Process) {
-    let tasks = format!("/proc/{}/task", server.info("server", "process_id").unwrap());
-    let is_stopped = |task: std::fs::DirEntry| {
-        let state = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-        state.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with('T'))
-    };
-    server.signal("-STOP");
-    await_that("all threads stand still", || std::fs::read_dir(&tasks).unwrap().flatten().all(is_stopped));
-}
-
 /// Requests and replies, each with the number of its connection.
 type Talks = &'static [(usize, &'static str, &'static str)];
 
@@ -132,7 +121,7 @@ fn check(case: &Case, primary: &Process, replica: &Process) {
         talks[*number].ask(request, reply);
     }
     await_turns(primary);
-    stop(replica);
+    replica.signal("-STOP");
     for (number, request, _) in case.held.iter().filter(|(_, request, _)| !request.is_empty()) {
         talks[*number].say(request);
         await_turns(primary);
@@ -150,7 +139,7 @@ fn check(case: &Case, primary: &Process, replica: &Process) {
 fn check_expiry(primary: &Process, replica: &Process) {
     let mut talk = Talk::to(primary);
     talk.ask("SET short 1 PX 300", "+OK\r\n");
-    stop(replica);
+    replica.signal("-STOP");
     await_that("the reply shows that the key has expired, and waits", || {
         talk.say("GET short");
         await_turns(primary);
@@ -167,7 +156,7 @@ fn check_expiry(primary: &Process, replica: &Process) {
 /// `reader` has the write, but its clients don't learn of it before `replica` has it, too.
 fn check_replica(primary: &Process, reader: &Process, replica: &Process, key: &str) {
     let (mut writer, mut talk) = (Talk::to(primary), Talk::to(reader));
-    stop(replica);
+    replica.signal("-STOP");
     writer.say(&format!("SET {key} 1"));
     await_turns(primary);
     let end = info(primary, "master_repl_offset");
@@ -184,7 +173,7 @@ fn check_replica(primary: &Process, reader: &Process, replica: &Process, key: &s
 fn check_full_sync(primary: &Process, replica: &Process) {
     let newcomer = Process::server(Make::Ours, DURABLE);
     let mut writer = Talk::to(primary);
-    stop(replica);
+    replica.signal("-STOP");
     writer.say("SET full 1");
     await_turns(primary);
     let port = primary.port().to_string();
@@ -205,7 +194,7 @@ fn check_full_sync(primary: &Process, replica: &Process) {
 /// A long string usually goes to its reader at once. `reader` must be a client whose replies wait.
 fn check_long_string(primary: &Process, replica: &Process, mut reader: Talk) {
     let (mut writer, value) = (Talk::to(primary), "x".repeat(20_000));
-    stop(replica);
+    replica.signal("-STOP");
     writer.say(&format!("SET long {value}"));
     await_turns(primary);
     reader.say("*2\r\n$3\r\nGET\r\n$4\r\nlong");
@@ -220,7 +209,7 @@ fn check_long_string(primary: &Process, replica: &Process, mut reader: Talk) {
 fn check_choice(primary: &Process, replica: &Process) {
     let [mut cache, mut other] = [(); 2].map(|()| Talk::to(primary));
     cache.ask("CLIENT SYNC-REPLICATION OFF", "+OK\r\n");
-    stop(replica);
+    replica.signal("-STOP");
     cache.ask("SET cache 1", "+OK\r\n");
     cache.ask("GET cache", "$1\r\n1\r\n");
     other.say("GET cache");
@@ -277,7 +266,7 @@ fn without_the_directive_a_client_can_ask_for_replies_that_wait() {
     let [mut careful, mut other] = [(); 2].map(|()| Talk::to(&primary));
     careful.ask("CLIENT SYNC-REPLICATION ON", "+OK\r\n");
     careful.ask("SET key 1", "+OK\r\n");
-    stop(&replica);
+    replica.signal("-STOP");
     careful.say("SET key 2");
     await_turns(&primary);
     other.ask("GET key", "$1\r\n2\r\n");
@@ -289,7 +278,7 @@ fn without_the_directive_a_client_can_ask_for_replies_that_wait() {
     reader.ask("CLIENT SYNC-REPLICATION ON", "+OK\r\n");
     check_long_string(&primary, &replica, reader);
 
-    stop(&replica);
+    replica.signal("-STOP");
     careful.ask("SET key 3", "-UNCOMMITTED ");
     other.ask("GET key", "$1\r\n3\r\n");
 }
@@ -321,7 +310,7 @@ fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
     let [mut operator, mut reader] = [(); 2].map(|()| Talk::to(source));
     operator.ask("SET b old\r\nDEBUG DROP-CLUSTER-PACKET-FILTER -2", "+OK\r\n+OK\r\n");
 
-    stop(replica);
+    replica.signal("-STOP");
     operator.ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id.escape_ascii()), "+OK\r\n");
     await_that("the target waits for its replica", || info(target, "sync_repl_wait_reason") != "none");
     assert!(!has_slot(), "the only copy of the key can be lost");
@@ -329,22 +318,20 @@ fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
 
     await_that("the target has the slot", has_slot);
     let mut writer = Talk::to(target);
-    // The target redirects until its claim is on disk.
+    writer.say("SET b new");
     await_that("the write waits", || {
-        writer = Talk::to(target);
-        writer.say("SET b new");
-        await_turns(target);
-        let waits = writer.is_silent();
-        if !waits {
+        // The target redirects until its claim is on disk.
+        if !writer.is_silent() {
             writer.hear("-MOVED 3300 ");
+            writer = Talk::to(target);
+            writer.say("SET b new");
         }
-        waits
+        target.info("everything", "planned_waiting_requests").unwrap() != "0"
     });
-    let has_waited = target.info("everything", "planned_waiting_requests").unwrap() != "0";
     reader.say("GET b");
     await_turns(source);
     assert!(reader.is_silent(), "the source answers for a slot that another node has");
-    assert!(writer.is_silent() && has_waited, "the source could still take the slot back");
+    assert!(writer.is_silent(), "the source could still take the slot back");
     operator.ask("DEBUG DROP-CLUSTER-PACKET-FILTER -1", "+OK\r\n");
     operator.ask(&format!("DEBUG CLUSTERLINK KILL TO {}", id.escape_ascii()), "+OK\r\n");
     reader.hear("-MOVED 3300 ");

@@ -66,7 +66,7 @@ fn await_turns(server: &Process) {
 
 /// Freezes a member, and leaves a write unconfirmed.
 fn leave_unconfirmed(primary: &Process, member: &Process, key: &str) -> Wire {
-    freeze(member);
+    member.signal("-STOP");
     let writer = Wire::saying(primary, &format!("SET {key} unconfirmed"));
     await_turns(primary);
     writer
@@ -161,7 +161,7 @@ fn after_an_unknown_outcome_no_client_has_the_data_or_a_wrong_idea_of_its_connec
     });
     let mut reader = Wire::saying(&primary, "EXISTS order");
     assert_eq!(reader.until("\r\n"), ":0\r\n");
-    freeze(&member);
+    member.signal("-STOP");
     let mut writer = Wire::saying(&primary, "MULTI\nSET order paid\nPUBLISH orders paid\nEXEC");
     await_turns(&primary);
     let closing = [
@@ -192,7 +192,7 @@ fn a_message_reaches_another_shard_only_when_its_transaction_is_committed() {
     await_that("a witness votes", || voters(&nodes[0]) == 3);
     let mut subscriber = Wire::saying(&nodes[1], "SUBSCRIBE orders");
     subscriber.until(":1\r\n");
-    freeze(&nodes[2]);
+    nodes[2].signal("-STOP");
     let script = "EVAL \"redis.call('SET', 'b', 2) redis.call('PUBLISH', 'orders', 'second')\" 1 b";
     let _writers = ["MULTI\nSET b 1\nPUBLISH orders first\nEXEC", script].map(|lines| {
         let wire = Wire::saying(&nodes[0], lines);

@@ -39,7 +39,7 @@ fn a_cluster_elects_the_replica_that_has_more_data_after_a_crash_of_the_whole_sh
         await_members(&nodes[0], 2);
         assert_eq!(ask(&nodes[saver], "SAVE"), "OK");
     }
-    freeze(&nodes[3]);
+    nodes[3].signal("-STOP");
     [0, 3].into_iter().for_each(|index| nodes[index].kill());
     [0, 3].into_iter().for_each(|index| nodes[index].start());
     await_members(&nodes[3], 2);
@@ -252,7 +252,7 @@ fn a_replica_answers_reads_at_once_only_while_its_primary_lacks_the_directive() 
     let slow = durable(&following(&primary));
     await_members(&primary, 3);
     let mut writer = connect(&primary);
-    freeze(&slow);
+    slow.signal("-STOP");
     writer.push(&["SET", "receipt", "sent"]);
     writer.flush().unwrap();
     await_that("the replica has the write", || keys(&replica) == 2);

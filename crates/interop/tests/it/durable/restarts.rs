@@ -133,7 +133,7 @@ fn a_primary_that_was_alone_and_returns_with_less_waits_for_the_replica_that_has
     assert_eq!(ask(&primary, "SAVE"), "OK");
     set(&primary, "new", "1");
     await_members(&primary, 2);
-    freeze(&replica);
+    replica.signal("-STOP");
     set(&primary, "old", "2");
     primary.kill();
     primary.start();

@@ -65,10 +65,7 @@ fn wait_counts_the_writes_of_a_request_on_several_shards() {
     let shards = Shards::form(6, "--repl-diskless-sync-delay 0");
     let mut client = shards.client(0);
     await_that("the replicas acknowledge", || say(&mut client, "mset k{b} 1 k{a} 1; wait 1 100") == "1");
-    let signal = |name: &str| {
-        let pid = shards.nodes[5].pid().to_string();
-        assert!(std::process::Command::new("kill").args([name, &pid]).status().unwrap().success());
-    };
+    let signal = |name: &str| quorate_interop::signal(shards.nodes[5].pid(), name);
     signal("-STOP");
     await_that("the stopped replica doesn't count", || say(&mut client, "mset k{b} 2 k{a} 2; wait 1 100") == "0");
     signal("-CONT");
