@@ -3,19 +3,7 @@
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{Cluster, call, slot};
-use quorate_interop::{Server, await_that};
-use rustix::process::{Pid, Signal, kill_process};
-
-fn signal(node: &Server, signal: Signal) {
-    let pid = Pid::from_raw(node.pid().try_into().unwrap()).unwrap();
-    kill_process(pid, signal).unwrap();
-    if signal == Signal::STOP {
-        // The kernel wakes one thread for the signal, and the others work until that one has run.
-        let threads = || std::fs::read_dir(format!("/proc/{}/task", node.pid())).unwrap().flatten();
-        let stat = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-        await_that("the process has stopped", || threads().all(|thread| stat(thread).contains(") T ")));
-    }
-}
+use quorate_interop::{Server, await_that, signal};
 
 fn info(node: &Server, field: &str) -> String {
     let text = call(&mut node.connect(), "INFO");
@@ -46,21 +34,21 @@ fn writes_wait_only_if_the_other_primaries_are_as_silent_as_the_replica() {
     assert_eq!(call(&mut client, &format!("SET {} one", key())), "OK");
     assert_eq!(call(&mut client, "WAIT 1 0"), "1");
 
-    signal(replica, Signal::STOP);
+    signal(replica.pid(), "-STOP");
     assert_eq!(call(&mut client, &format!("SET {} two", key())), "OK");
     let is_old = || info(primary, "unreplicated_age_ms").parse::<u64>().is_ok_and(|millis| millis > 1000);
     await_that("the write is far older than the limit", is_old);
     assert_eq!(begin_to_write(primary, "three").receive().unwrap(), ok());
 
-    others.iter().for_each(|other| signal(other, Signal::STOP));
+    others.iter().for_each(|other| signal(other.pid(), "-STOP"));
     await_that("writes are held back", || info(primary, "unreplicated_writes_held") == "1");
     let mut writer = begin_to_write(primary, "four");
     await_that("the write waits", || info(primary, "blocked_clients") == "1");
     assert_eq!(call(&mut client, &format!("GET {}", key())), "three");
-    signal(others[0], Signal::CONT);
+    signal(others[0].pid(), "-CONT");
     assert_eq!(writer.receive().unwrap(), ok());
 
-    signal(others[0], Signal::STOP);
+    signal(others[0].pid(), "-STOP");
     await_that("writes are held back again", || info(primary, "unreplicated_writes_held") == "1");
     let mut writer = begin_to_write(primary, "five");
     assert_eq!(call(&mut client, "CONFIG SET max-unreplicated-age 0"), "OK");
@@ -74,11 +62,11 @@ fn a_primary_that_stood_still_while_it_was_replaced_accepts_no_write() {
     let mut client = primary.connect();
     assert_eq!(call(&mut client, &format!("SET {} one", key())), "OK");
     assert_eq!(call(&mut client, "WAIT 1 0"), "1");
-    signal(primary, Signal::STOP);
+    signal(primary.pid(), "-STOP");
     await_that("the replica leads", || info(replica, "role") == "master");
     client.push(&["SET", &key(), "two"]);
     client.flush().unwrap();
-    signal(primary, Signal::CONT);
+    signal(primary.pid(), "-CONT");
     let reply = client.receive().unwrap();
     assert!(matches!(reply, Reply::Error(_)), "the old primary accepts a write: {reply:?}");
     assert_eq!(call(&mut replica.connect(), &format!("GET {}", key())), "one");
