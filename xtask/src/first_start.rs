@@ -266,7 +266,7 @@ mod tests {
         let config: toml::Table = fs::read_to_string(root().join(".cargo/config.toml")).unwrap().parse().unwrap();
         let manual = fs::read_to_string(root().join("docs/install.md")).unwrap();
         let manual = install_command(&manual).unwrap();
-        for (name, value) in [("CFLAGS", "-g0"), ("CXXFLAGS", "-g0"), ("MAKEFLAGS", "C_OBJS= CPP_OBJS=")] {
+        for (name, value) in [("CFLAGS", "-g0"), ("CXXFLAGS", "-g0"), ("MAKEFLAGS", "C_OBJS= CPP_OBJS= C_SYMS=")] {
             assert_eq!(config["env"][name].as_str(), Some(value), "{name}");
             let is_told =
                 [format!("{name}={value} "), format!("{name}='{value}' ")].iter().any(|it| manual.contains(it));

@@ -84,10 +84,14 @@ mod tests {
         let manifest: toml::Table =
             std::fs::read_to_string(workspace::root().join("Cargo.toml")).unwrap().parse().unwrap();
         let packages = |profile: &str| manifest["profile"][profile]["package"].as_table().unwrap();
-        let level = |settings: &toml::Value| settings["opt-level"].as_integer().unwrap();
         for (name, settings) in packages("release") {
-            let tuned = packages(TUNED).get(name).unwrap_or(settings);
-            assert_eq!(level(tuned), 3, "{name} inherits its level from the profile release");
+            for (key, best) in [("opt-level", 3), ("codegen-units", 1)] {
+                let tuned = packages(TUNED).get(name).and_then(|tuned| tuned.get(key)).or(settings.get(key));
+                assert!(
+                    tuned.is_none_or(|value| value.as_integer() == Some(best)),
+                    "{name} inherits {key} from release"
+                );
+            }
         }
     }
 }
