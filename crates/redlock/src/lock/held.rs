@@ -110,7 +110,10 @@ impl Lock {
     fn on_extended(&mut self, held: &mut Held, extension: &Extension) {
         let ttl = extension.ttl;
         held.valid_until = extension.round.sent_at + (ttl - self.terms.drift.of(ttl));
-        held.next = held.cap.map(|_| extension.round.sent_at + ttl / 3);
+        // Only the cap shortens an automatic extension. Later ones would gain just a part of the drift, at ever shorter
+        // intervals.
+        let is_last = extension.is_automatic && ttl.as_millis() < self.terms.ttl.as_millis();
+        held.next = held.cap.filter(|_| !is_last).map(|_| extension.round.sent_at + ttl / 3);
         self.outputs.push_back(Output::Extended { valid_until: held.valid_until });
     }
 
@@ -143,5 +146,38 @@ impl Lock {
         self.ask_all(now, &Command::Release { token: held.token, is_told: true, leave: None });
         self.outputs.push_back(Output::Lost(reason));
         Phase::Over
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::{Machine as _, Now, UnixMs};
+
+    use super::*;
+    use crate::Input;
+
+    #[test]
+    fn a_lock_that_was_extended_to_its_cap_needs_no_more_answers() {
+        let ms = Duration::from_millis;
+        let mut lock = Lock::new(Terms { extend_for: Some(ms(700)), ..Terms::new(1, ms(200), 7) });
+        let mut now = Now { mono: Mono(0), unix: UnixMs(0) };
+        lock.handle(now, Input::Begin);
+        for _ in 0..1000 {
+            match lock.poll_output() {
+                Some(Output::Send { node, request, .. }) if now.mono < Mono(0) + ms(600) => {
+                    lock.handle(now, Input::Replied { node, request, answer: Answer::Done { fence: None } });
+                }
+                Some(Output::Lost(reason)) => {
+                    assert!((ms(690)..=ms(700)).contains(&now.mono.since(Mono(0))), "{:?}", now.mono);
+                    return assert_eq!(reason, LossReason::Capped);
+                }
+                Some(_) => {}
+                None => {
+                    now.mono = lock.poll_timeout().unwrap().0;
+                    lock.handle(now, Input::Timeout);
+                }
+            }
+        }
+        panic!("the lock never ends");
     }
 }
