@@ -2,6 +2,7 @@
 //! subjects share.
 
 mod exits;
+mod force;
 mod membership;
 mod restarts;
 mod timing;

@@ -18,6 +18,7 @@ use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
 use crate::data::clients::users;
 use crate::data::network::worker::Worker;
+use crate::data::published::Loading;
 use crate::data::request::table;
 use crate::data::state::{Data, WorkerHandle};
 use crate::data::stats::Statistics;
@@ -253,10 +254,14 @@ fn wake_to_stop(server: &Arc<Server>) {
 /// Starts the control thread. It loads the dataset, while the main thread already accepts clients and these get
 /// -LOADING. Then it resumes replication from the dataset's offset, and reports that the server is ready. If the
 /// dataset can't be loaded, the process exits.
+///
+/// With nothing to load, no gate holds requests back. Then this returns only when the server has its first role.
 fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u64) -> std::io::Result<JoinHandle<()>> {
     crate::control::replication::attach(server);
     let server = Arc::clone(server);
-    std::thread::Builder::new().name("control".to_owned()).spawn(move || {
+    let is_open = server.published().loading == Loading::No;
+    let (starting, started) = std::sync::mpsc::channel::<()>();
+    let thread = std::thread::Builder::new().name("control".to_owned()).spawn(move || {
         let (mut left_out, mut standing) = (Vec::new(), None);
         if let Some(source) = source {
             process::notify("STATUS=Redis is loading...");
@@ -296,8 +301,14 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
         persist::boot::open_doors(&server);
         crate::os::mappings::shed_clean_pages();
         say_ready(&server);
+        drop(starting);
         server.control.run(&server);
-    })
+    })?;
+    if is_open {
+        // The only news is that the sender is gone.
+        let _ = started.recv();
+    }
+    Ok(thread)
 }
 
 /// Removes the remains of interrupted writes to the configuration file and to the ACL file.
