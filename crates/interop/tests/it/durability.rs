@@ -285,3 +285,35 @@ fn a_signal_to_stop_lets_a_script_finish() {
         assert_eq!(server.call(&["EXISTS", "first", "second"]), Some(Reply::Int(2)), "{lines}");
     }
 }
+
+#[test]
+fn a_script_that_a_shutdown_stops_leaves_none_of_its_writes() {
+    let script = "redis.call('INCR', 'count'); redis.call('SET', 'half', 1); while true do end";
+    let (declared, undeclared) = (["EVAL", script, "2", "count", "half"], ["EVAL", script, "0"]);
+    let transaction: [&[&str]; 4] = [&["MULTI"], &["INCR", "count"], &declared, &["EXEC"]];
+    for requests in [&[&declared[..]][..], &[&undeclared[..]], &transaction] {
+        for is_signal in [false, true] {
+            let lines = "appendonly yes\nsave \"\"\nbusy-reply-threshold 10\nshutdown-timeout 1";
+            let mut server = Process::server(Make::Ours, lines);
+            let replica = Process::server(Make::Ours, &format!("replicaof 127.0.0.1 {}", server.port()));
+            let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
+            client.call(&["SET", "count", "7"]).unwrap();
+            assert_eq!(client.call(&["WAIT", "1", "0"]).unwrap(), Reply::Int(1));
+            requests.iter().for_each(|request| client.push(request));
+            client.flush().unwrap();
+            wait_until("the script is busy", || server.log().contains("Slow script detected"));
+            let refusal = server.call(&["SHUTDOWN", "NOSAVE", "PLEASE"]);
+            assert!(matches!(refusal, Some(Reply::Error(_))), "{refusal:?}");
+            match is_signal {
+                true => server.signal("-TERM"),
+                false => assert_eq!(server.call(&["SHUTDOWN", "NOSAVE"]), None),
+            }
+            wait_until("the server has ended", || server.ended().is_some());
+            wait_until("the link is down", || replica.info("replication", "master_link_status").unwrap() == "down");
+            let before = Some(Reply::Array(vec![Reply::Bulk(b"7".to_vec()), Reply::Null]));
+            assert_eq!(replica.call(&["MGET", "count", "half"]), before, "{requests:?}, {is_signal}");
+            server.start();
+            assert_eq!(server.call(&["MGET", "count", "half"]), before, "{requests:?}, {is_signal}");
+        }
+    }
+}

@@ -288,6 +288,10 @@ fn finish(mut host: ScriptHost<'_, '_>, own: Own, loner: Option<&ScriptId>, inte
         host.take_back();
         return Finished::Again;
     }
+    if host.is_aborted() {
+        host.take_back();
+        return Finished::Done { later: Vec::new() };
+    }
     if let Some(id) = loner
         && host.was_harmless()
     {

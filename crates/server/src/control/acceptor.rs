@@ -57,6 +57,12 @@ impl AcceptorHandle {
         }
     }
 
+    pub fn close_listeners(&self) {
+        if let Some(listeners) = self.listeners.get() {
+            listeners.lock().close();
+        }
+    }
+
     /// Replaces the listeners in `which` by those of the new configuration. After an error, it opens the old ones
     /// again.
     ///

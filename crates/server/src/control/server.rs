@@ -183,6 +183,10 @@ impl Drivers for Arc<Server> {
         }
     }
 
+    fn exit_in_script(&self) {
+        crate::control::shutdown::exit_in_script(self);
+    }
+
     fn wake_sync_set(&self) {
         self.sync_set.iter().for_each(SyncSetThread::wake);
     }

@@ -126,6 +126,10 @@ pub fn step(server: &Arc<Server>) -> Step {
         drop(slot);
         return ended.map_or(Step::GoOn, |shutdown| saved(server, shutdown));
     }
+    if !saves(server, shutdown.options) {
+        // A handover and a pause of writes would wait for an endless script.
+        server.scripts.end_all();
+    }
     if shutdown.handover.must_wait(server, shutdown.options) {
         // The replicas have their own time afterwards.
         shutdown.deadline = Instant::now() + server.config.load().shutdown.timeout;
@@ -162,6 +166,20 @@ pub fn step(server: &Arc<Server>) -> Step {
     // It runs on a thread of its own, so that the main thread still handles signals.
     shutdown.saving = std::thread::Builder::new().name("last-save".to_owned()).spawn(move || save(&saver)).ok();
     Step::GoOn
+}
+
+/// Ends the process in the middle of a script that has exclusive access. No other thread has seen its writes, and they
+/// are not in the log. Returns if the exit would lose the whole dataset, because the first base is not written yet.
+pub(super) fn exit_in_script(server: &Server) {
+    if !may_leave_append_only_file(server, server.stopping.load(Ordering::Acquire)) {
+        return log::warning("The shutdown has stopped a script. Its writes up to this point remain");
+    }
+    log::warning("Exiting in the middle of a script. Its writes are discarded");
+    server.replicas.flush(&server.replog);
+    server.acceptor.close_listeners();
+    process::remove_pid_file();
+    log::warning("Redis is now ready to exit, bye bye...");
+    std::process::exit(0);
 }
 
 fn report_replicas(server: &Server, lagging: &[String]) {

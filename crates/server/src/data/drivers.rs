@@ -54,6 +54,10 @@ pub trait Drivers: Any + Send + Sync {
     /// Sends a Pub/Sub message to the other nodes of the cluster, or of the shard.
     fn publish_to_cluster(&self, is_sharded: bool, channel: &[u8], payload: &[u8]);
 
+    /// Ends the process for a shutdown, while the caller has exclusive access and writes that it can't take back. Returns
+    /// only if the append-only file does not hold the dataset yet.
+    fn exit_in_script(&self);
+
     /// Wakes the thread of the sync set.
     fn wake_sync_set(&self);
 

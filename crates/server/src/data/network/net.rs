@@ -37,7 +37,7 @@ use crate::data::push::tracking::{self, Note};
 use crate::data::replication::commit_point::{Fate, Held};
 use crate::data::replication::stream;
 use crate::data::request::call::{Access, Cx, Local, write_error};
-use crate::data::request::dispatch::{refuse, refuse_unresolved, resolve};
+use crate::data::request::dispatch::{ends_scripts, refuse, refuse_unresolved, resolve};
 use crate::data::request::gates;
 use crate::data::request::guard;
 use crate::data::request::table::{Command, Runner};
@@ -339,7 +339,7 @@ fn answer(
     session.commands += 1;
     session.last_command = Some(command);
     let run = match command.runner {
-        Runner::Server(run) if is_possible(session, command, args) => run,
+        Runner::Server(run) if is_possible(data, session, command, args) => run,
         _ => return refuse(local, session, Some(command), &data.scripts.busy_error()),
     };
     if !session.unrestricted {
@@ -377,10 +377,10 @@ fn answer(
 }
 
 /// Whether the command needs no data.
-fn is_possible(session: &Session, command: &Command, args: Args<'_>) -> bool {
+fn is_possible(data: &Data, session: &Session, command: &Command, args: Args<'_>) -> bool {
     match command.full_name.as_str() {
         "script|kill" | "function|kill" | "function|stats" => session.transaction.is_none(),
-        "shutdown" => session.transaction.is_none() && (1..args.len()).any(|index| args.is(index, "NOSAVE")),
+        "shutdown" => session.transaction.is_none() && ends_scripts(data, command, args),
         "auth" | "hello" | "quit" | "multi" => true,
         // They end WATCH, which needs the keys' slots, and a script may hold those.
         "discard" | "reset" | "unwatch" => session.watch.is_none(),

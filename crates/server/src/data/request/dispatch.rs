@@ -193,17 +193,23 @@ pub(crate) fn refuse_unresolved(
 #[cold]
 fn kept_by_busy_script(data: &Data, command: &Command, args: Args<'_>) -> Option<CommandError> {
     let is_shutdown = command.spec.name == "shutdown";
-    let is_free = ends_scripts(command, args) || (command.spec.flags.has(Flags::ALLOW_BUSY) && !is_shutdown);
+    let is_free = ends_scripts(data, command, args) || (command.spec.flags.has(Flags::ALLOW_BUSY) && !is_shutdown);
     (!is_free && data.scripts.is_busy()).then(|| data.scripts.busy_error())
 }
 
-fn ends_scripts(command: &Command, args: Args<'_>) -> bool {
-    command.spec.name == "shutdown" && (1..args.len()).any(|index| args.is(index, "NOSAVE"))
+/// Whether this is a SHUTDOWN NOSAVE that will not be refused. Stopping a script may end the process.
+pub fn ends_scripts(data: &Data, command: &Command, args: Args<'_>) -> bool {
+    let has = |option| (1..args.len()).any(|index| args.is(index, option));
+    let is_known = |index| ["NOSAVE", "NOW", "FORCE", "SAFE", "FAILOVER"].iter().any(|option| args.is(index, option));
+    command.spec.name == "shutdown"
+        && has("NOSAVE")
+        && (1..args.len()).all(is_known)
+        && (!has("SAFE") || has("FORCE") || !data.is_clustered)
 }
 
 /// Runs a command with exclusive access. Returns false if a busy script is in the way.
 fn run_exclusively(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>) -> bool {
-    let ends_scripts = ends_scripts(request.command, request.args);
+    let ends_scripts = ends_scripts(&thread.data, request.command, request.args);
     if ends_scripts {
         thread.data.scripts.end_all();
     }

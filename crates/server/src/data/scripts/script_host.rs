@@ -98,6 +98,8 @@ struct State {
     slot: Option<Slot>,
     /// The script has to run again, with exclusive access.
     again: bool,
+    /// A shutdown has stopped the script, and its changes can be taken back.
+    is_aborted: bool,
     /// The script has done nothing so far that needs exclusive access.
     harmless: bool,
     held_back: HeldBack,
@@ -166,6 +168,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 short_of_memory,
                 slot,
                 again: false,
+                is_aborted: false,
                 harmless: true,
                 held_back: HeldBack::default(),
             },
@@ -185,12 +188,28 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         self.state.again
     }
 
+    /// Whether to take everything back, because the server shuts down.
+    pub fn is_aborted(&self) -> bool {
+        self.state.is_aborted
+    }
+
+    /// Stops the script for a shutdown, so that no file, replica or client gets a part of its writes.
+    #[cold]
+    fn abort(&mut self) -> Stop {
+        match self.keys {
+            Keys::Held(_) => self.state.is_aborted = true,
+            Keys::Exclusive(_) if self.state.wrote => self.data.drivers().exit_in_script(),
+            Keys::Exclusive(_) => {}
+        }
+        Stop::Shutdown
+    }
+
     /// Whether the script did nothing that needs exclusive access.
     pub fn was_harmless(&self) -> bool {
         self.state.harmless
     }
 
-    /// Takes back all changes of a script that has to run again.
+    /// Takes back all changes of a script that has to run again, or is aborted.
     pub fn take_back(&mut self) {
         if let Keys::Held(view) = &mut self.keys {
             view.take_back();
@@ -545,9 +564,9 @@ impl Host for ScriptHost<'_, '_> {
                 Kind::Function => Stop::FunctionKill,
             });
         }
-        // The writes of a stopped script remain. So a shutdown waits for a script that is likely to end by itself.
+        // A shutdown waits for a script that is likely to end by itself.
         let is_overdue = self.state.busy.is_some() || elapsed >= SHUTDOWN_WAITS;
-        (is_overdue && (self.run.is_ended() || self.data.stopping.load(Ordering::Relaxed))).then_some(Stop::Shutdown)
+        (is_overdue && (self.run.is_ended() || self.data.stopping.load(Ordering::Relaxed))).then(|| self.abort())
     }
 }
 
