@@ -357,6 +357,13 @@ fn ask_sentinel(make: Make, from: &Server, to: &Server) {
     });
     await_that("the Sentinel names the replica", || sentinel.named_primary() == Some(to.port()));
     drop(sentinel);
+    // Its last order may still be on its way, and closes the connections of all clients.
+    for server in [from, to] {
+        await_that("the Sentinel's connections have ended", || {
+            let clients = server.connect().call(&["CLIENT", "LIST"]);
+            matches!(clients, Ok(Reply::Bulk(list)) if !String::from_utf8_lossy(&list).contains("name=sentinel-"))
+        });
+    }
     // A Sentinel of Redis does this only after some seconds.
     ask(from, &format!("REPLICAOF 127.0.0.1 {}", to.port()));
     assert_eq!(ask(from, "CONFIG SET min-replicas-to-write 0"), "OK");
