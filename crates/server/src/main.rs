@@ -29,11 +29,12 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 /// machine, the host must often find a free page first. `MEMORY PURGE` returns the memory at once.
 ///
 /// The allocator needs 128 bytes to describe a slab, and by default some size classes have slabs of a single page. The
-/// classes of short values and of list nodes get larger ones. The classes of a large table's segments get slabs of one
-/// size, so that a growing table can use again what it has freed.
+/// classes of short values and of list nodes get larger ones.
+///
+/// By default, each allocation of 16 KiB or more gets another page, so that it can begin at a random offset.
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static ALLOCATOR_SETTINGS: &[u8; 135] = b"thp:always,metadata_thp:auto,dirty_decay_ms:60000,\
-    slab_sizes:64-64:4|96-96:6|128-128:8|192-192:12|256-256:16|2048-4096:15|8192-8192:16\0";
+static ALLOCATOR_SETTINGS: &[u8; 144] = b"thp:always,metadata_thp:auto,dirty_decay_ms:60000,cache_oblivious:false,\
+    slab_sizes:64-64:4|96-96:6|128-128:8|192-192:12|256-256:16|8192-8192:16\0";
 
 /// The exit status if nobody reads the output any more: 128 + SIGPIPE, as shells report it for other programs.
 const OUTPUT_CLOSED: u8 = 141;

@@ -9,16 +9,17 @@
 //!  cells  [ tag 3 │ · │ tag 9 │ tag 9 │ tag 12 │ · │ · │ tag 40 │ … ]     sorted by tag
 //! ```
 //!
-//! Cells are sorted by tag. Each tag maps to a *home* cell, and its item lies there or further right. So a search ends
-//! at the first larger tag, and deletion needs no tombstones. A scan's cursor is a position in hash space. It stays
-//! valid while the table grows, splits or shrinks.
+//! Cells are sorted by tag. Each tag maps to a *home* cell. Its item lies there or to either side, with no empty cell in
+//! between (bidirectional linear probing, Amble and Knuth 1974). So searches are short even in a full segment, and
+//! deletion needs no tombstones. A scan's cursor is a position in hash space. It stays valid while the table grows,
+//! splits or shrinks.
 //!
-//! A table of up to 15 items is a sorted array. Larger ones grow by the allocator's size classes, about a fifth at a
-//! time. A segment that is full at 511 cells is split. The table is then a directory of segments, chosen by the first
-//! bits of the hash (extendible hashing, Fagin et al. 1979). So an insertion or removal moves the cells of one segment
-//! only. Doubling the directory copies pointers only.
+//! A table grows by about a fifth at a time. A segment that is full at 511 cells is split.
+//! The table is then a directory of segments, chosen by the first bits of the hash (extendible hashing, Fagin et al.
+//! 1979). So an insertion or removal moves the cells of one segment only. Doubling the directory copies pointers only.
 
 mod key;
+mod pool;
 mod segment;
 
 use std::marker::PhantomData;
@@ -30,11 +31,11 @@ use quorate_stdx::Rng;
 
 pub(crate) use self::key::are_equal;
 pub use self::key::hash_bytes;
+pub use self::pool::{prepare_compaction, spare_bytes, spare_bytes_added};
 use self::segment::{
-    ARRAY, Header, POINTER, Segment, add_cell, address_of, capacity, cell_of, cells_for, close_gap, home, make_room,
-    next_cells, pointer_in, rebuilt, tag_in, tag_of,
+    Header, POINTER, Segment, address_of, capacity, cell_of, cells_for, close_gap, home, next_cells, pointer_in,
+    rebuilt, start_of, tag_in, tag_of,
 };
-use crate::size_class::size_class;
 
 /// The scan cursor at which an item with this hash appears. Scans go from low to high cursors.
 #[inline]
@@ -81,6 +82,8 @@ pub unsafe trait Item: Sized {
     fn key(body: &Self::Body) -> &[u8];
 }
 
+/// A segment of at most this many cells does not shrink.
+const SMALL: usize = 15;
 /// A full segment with at least this many cells is split and not grown.
 const SEGMENT: usize = 511;
 /// From this depth on, full segments grow instead of being split, because hashes that still agree are practically
@@ -117,6 +120,9 @@ struct Spot {
     cells: usize,
     depth: u32,
 }
+
+/// Most items are at most this many cells from their home.
+const NEAR: usize = 3;
 
 /// A walk prefetches the item that is this many cells ahead.
 const CELLS_AHEAD: usize = 8;
@@ -268,7 +274,9 @@ impl<T: Item> Dict<T> {
     #[inline]
     pub fn prefetch_home(&self, hash: u64) {
         if let Some(Spot { segment, cells, depth }) = self.spot(hash) {
-            prefetch(segment.0.as_ptr().wrapping_add(1 + home(tag_of(hash, depth), cells)));
+            let home = segment.0.as_ptr().wrapping_add(1 + home(tag_of(hash, depth), cells));
+            prefetch(home.wrapping_sub(NEAR));
+            prefetch(home.wrapping_add(NEAR));
         }
     }
 
@@ -278,8 +286,9 @@ impl<T: Item> Dict<T> {
     pub fn prefetch_item(&self, hash: u64) -> Option<&T::Body> {
         let Spot { segment, cells, depth } = self.spot(hash)?;
         let tag = tag_of(hash, depth);
-        // SAFETY: the index is below the segment's number of cells, and the table is borrowed.
-        let behind = (home(tag, cells)..cells).map(|index| unsafe { segment.cell(index).read() });
+        // SAFETY: the segment has that many cells, and the table is borrowed.
+        let cells = unsafe { std::slice::from_raw_parts(segment.cell(0), cells) };
+        let behind = (start_of(cells, tag)..cells.len()).map(|index| cells[index]);
         let item = behind.take_while(|&cell| cell != 0 && tag_in(cell) <= tag).find(|&cell| tag_in(cell) == tag)?;
         let item = pointer_in(item);
         prefetch_item(item);
@@ -292,10 +301,10 @@ impl<T: Item> Dict<T> {
     fn locate(&self, hash: u64, key: &[u8]) -> Option<(Segment, usize)> {
         let Spot { segment, cells, depth } = self.spot(hash)?;
         let tag = tag_of(hash, depth);
-        let mut index = home(tag, cells);
-        while index < cells {
-            // SAFETY: the index is below the segment's number of cells, and the table is borrowed.
-            let cell = unsafe { segment.cell(index).read() };
+        // SAFETY: the segment has that many cells, and the table is borrowed.
+        let cells = unsafe { std::slice::from_raw_parts(segment.cell(0), cells) };
+        let mut index = start_of(cells, tag);
+        while let Some(&cell) = cells.get(index) {
             if cell == 0 || tag_in(cell) > tag {
                 return None;
             }
@@ -354,15 +363,9 @@ impl<T: Item> Dict<T> {
             };
             let header = segment.header();
             if header.len < capacity(header.cells) {
-                let tag = tag_of(hash, header.depth);
                 // SAFETY: the table is held mutably.
-                if let Some(index) = make_room(unsafe { segment.cells_mut() }, tag) {
-                    // SAFETY: as above.
-                    unsafe { segment.cells_mut()[index] = cell_of(tag, item) };
-                    segment.set_header(Header { len: header.len + 1, ..header });
-                    self.recount(1);
-                    return;
-                }
+                unsafe { segment.add(cell_of(tag_of(hash, header.depth), item)) };
+                return self.recount(1);
             }
             self.make_larger(segment, hash);
         }
@@ -402,7 +405,7 @@ impl<T: Item> Dict<T> {
         self.recount(-1);
         if self.is_empty() {
             self.free_segments();
-        } else if header.cells > ARRAY && header.len * 3 < header.cells {
+        } else if header.cells > SMALL && header.len * 3 < header.cells {
             self.replace(segment, hash, rebuilt(segment, cells_for(header.len + header.len / 4)));
         }
         Some(item)
@@ -464,11 +467,11 @@ impl<T: Item> Dict<T> {
         };
         let goes_right = |hash: u64| hash << depth >> 63 == 1;
         let right_len = hashes.iter().filter(|(hash, _)| goes_right(*hash)).count();
-        let mut halves =
+        let halves =
             [hashes.len() - right_len, right_len].map(|len| Segment::new(cells_for(len + len / 8 + 1), depth + 1));
         for (hash, cell) in hashes {
-            let half = &mut halves[usize::from(goes_right(hash))];
-            add_cell(half, tag_of(hash, depth + 1), cell & POINTER);
+            // SAFETY: the halves are not in the table yet.
+            unsafe { halves[usize::from(goes_right(hash))].add(tag_of(hash, depth + 1) << 48 | cell & POINTER) };
         }
         let directory = self.directory_mut();
         if depth == directory.depth {
@@ -524,7 +527,7 @@ impl<T: Item> Dict<T> {
             let first = tag_of(at, depth);
             let is_aligned = at << depth << 16 == 0;
             let mut previous = None;
-            let following = || occupied(&cells[home(first, cells.len())..]).filter(|&cell| tag_in(cell) >= first);
+            let following = || occupied(&cells[start_of(cells, first)..]).filter(|&cell| tag_in(cell) >= first);
             following().take(left.min(16)).for_each(|cell| prefetch(pointer_in(cell).as_ptr()));
             for cell in following() {
                 let tag = tag_in(cell);
@@ -591,7 +594,7 @@ impl<T: Item> Dict<T> {
 
     /// Bytes on the heap, without the items.
     pub fn heap_bytes(&self) -> usize {
-        let segments: usize = self.segments().map(|segment| size_class((segment.header().cells + 1) * 8)).sum();
+        let segments: usize = self.segments().map(Segment::heap_bytes).sum();
         match self.root() {
             Root::Many(directory) => segments + size_of::<Directory>() + directory.segments.capacity() * 8,
             Root::Empty | Root::Single(_) => segments,
@@ -701,8 +704,7 @@ mod tests {
         dict.insert_new(hash_bytes(key), ThinBytes::new(key));
     }
 
-    /// Checks that each cell is at or behind its home, and that tags never fall. No gap may lie between an item and its
-    /// home, and the counts must be right.
+    /// Checks that tags never fall. No gap may lie between an item and its home, and the counts must be right.
     fn check(dict: &Dict<ThinBytes>) {
         let mut total = 0;
         for segment in dict.segments() {
@@ -717,7 +719,7 @@ mod tests {
                 last = tag;
                 count += 1;
                 let home = home(tag, cells.len());
-                assert!(home <= index && cells[home..index].iter().all(|&cell| cell != 0));
+                assert!(cells[home.min(index)..=home.max(index)].iter().all(|&cell| cell != 0));
                 // SAFETY: as above.
                 assert_eq!(tag, tag_of(unsafe { hash_bytes_of::<ThinBytes>(cell) }, header.depth));
             }
@@ -768,8 +770,7 @@ mod tests {
             let bytes = dict.heap_bytes();
             (0..items as u32).for_each(|number| insert(&mut dict, &key(number)));
             check(&dict);
-            // Random hashes may fill the end of a segment, which then grows by one size class.
-            assert!(dict.heap_bytes() <= bytes + bytes / 4 + 16, "{items}: {bytes} bytes, then {}", dict.heap_bytes());
+            assert_eq!(dict.heap_bytes(), bytes, "{items}");
             let before = dict.heap_bytes();
             assert_eq!(dict.renew(0, items, |item| Some(ThinBytes::new(item))), 0);
             check(&dict);
@@ -796,12 +797,11 @@ mod tests {
         let mut bytes = 0.0;
         for items in 16..200u32 {
             let mut dict = Dict::new();
-            // Each table gets keys of its own. With the same keys, an unlucky hash seed would affect all tables.
-            (0..items).for_each(|number| insert(&mut dict, &key(items * 1000 + number)));
+            (0..items).for_each(|number| insert(&mut dict, &key(number)));
             bytes += dict.heap_bytes() as f64 / f64::from(items);
         }
         let average = bytes / f64::from(200 - 16);
-        assert!(average < 11.5, "{average}");
+        assert!(average < 9.5, "{average}");
     }
 
     #[test]

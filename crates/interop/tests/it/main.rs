@@ -60,6 +60,7 @@ mod lock_node;
 mod lock_signals;
 mod logs;
 mod maintenance;
+mod memory;
 mod metrics;
 mod migrate;
 mod newer_clients;

@@ -3,6 +3,7 @@
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate_values::dict;
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use tikv_jemalloc_ctl::{arenas, epoch, raw, stats};
 
@@ -49,7 +50,7 @@ unsafe impl GlobalAlloc for Jemalloc {
 /// Statistics of the allocator, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Allocator {
-    /// Allocated and not freed. Includes the caches of threads.
+    /// Allocated and not freed. Includes the caches of threads, but not the gaps between hash tables' segments.
     pub allocated: u64,
     /// Freed, and kept in the caches of threads.
     pub cached: u64,
@@ -63,9 +64,12 @@ impl Allocator {
     /// Reads the current statistics.
     pub fn sample() -> Allocator {
         let of = |value: Result<usize, _>| value.unwrap_or_default() as u64;
+        let spare = dict::spare_bytes();
         let _ = epoch::advance();
+        // A chunk of segments may have come or gone meanwhile. Regular samples ignore a figure that is too high once.
+        let spare = spare.min(dict::spare_bytes());
         Allocator {
-            allocated: of(stats::allocated::read()),
+            allocated: of(stats::allocated::read()).saturating_sub(spare as u64),
             // SAFETY: the name ends in a zero byte, and the value is of the control's type. 4096 stands for all arenas.
             cached: of(unsafe { raw::read::<usize>(b"stats.arenas.4096.tcache_bytes\0") }),
             active: of(stats::active::read()),

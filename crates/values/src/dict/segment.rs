@@ -1,15 +1,12 @@
 //! A segment of a hash table: one allocation with cells in the order of their tags. This file handles cells, and knows
 //! nothing of the items that they point to.
 
-use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 
-use super::Item;
+use super::{Item, pool};
 use crate::size_class::size_class;
 
 pub(super) const POINTER: u64 = (1 << 48) - 1;
-/// A segment of at most this many cells is a sorted array. The first cell is the home of all its items.
-pub(super) const ARRAY: usize = 15;
 
 /// A pointer to a segment's allocation: one header word, then the cells.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,23 +50,20 @@ pub(super) fn address_of<T>(pointer: *mut T) -> u64 {
 
 impl Segment {
     pub(super) fn new(cells: usize, depth: u32) -> Segment {
-        let layout = Segment::layout(cells);
-        // SAFETY: the layout is not empty.
-        let Some(pointer) = NonNull::new(unsafe { alloc_zeroed(layout) }) else { handle_alloc_error(layout) };
-        let segment = Segment(pointer.cast());
+        let segment = Segment(pool::allocate(cells + 1));
         segment.set_header(Header { cells, len: 0, depth });
         segment
     }
 
-    pub(super) fn layout(cells: usize) -> Layout {
-        Layout::array::<u64>(cells + 1).expect("a segment is small")
+    pub(super) fn heap_bytes(self) -> usize {
+        pool::bytes_for(self.header().cells + 1)
     }
 
     /// # Safety
     /// The segment is not used afterwards.
     pub(super) unsafe fn free(self) {
-        // SAFETY: allocated with the same layout.
-        unsafe { dealloc(self.0.as_ptr().cast(), Segment::layout(self.header().cells)) }
+        // SAFETY: allocated with the same size.
+        unsafe { pool::free(self.0, self.header().cells + 1) }
     }
 
     #[inline]
@@ -89,6 +83,19 @@ impl Segment {
         let word = header.cells as u64 | (header.len as u64) << 24 | u64::from(header.depth) << 48;
         // SAFETY: as above; the caller holds the table mutably, or the segment is in no table yet.
         unsafe { self.0.write(word) }
+    }
+
+    /// Adds an item to a segment that has a free cell.
+    ///
+    /// # Safety
+    /// Nothing else uses the segment.
+    #[inline]
+    pub(super) unsafe fn add(self, cell: u64) {
+        let header = self.header();
+        // SAFETY: the caller vouches for it.
+        let cells = unsafe { self.cells_mut() };
+        cells[make_room(cells, tag_in(cell))] = cell;
+        self.set_header(Header { len: header.len + 1, ..header });
     }
 
     /// A pointer to the cell at `index`.
@@ -118,24 +125,32 @@ impl Segment {
     }
 }
 
-/// The number of cells that can be homes. The others are room for items that the last homes push to the right.
-#[inline]
-fn homes(cells: usize) -> usize {
-    if cells <= ARRAY { 1 } else { cells - cells / 16 }
-}
-
 #[inline]
 pub(super) fn home(tag: u64, cells: usize) -> usize {
-    ((tag as usize) * homes(cells)) >> 16
+    (tag as usize * cells) >> 16
 }
 
 /// The most items that a segment of this many cells may hold.
+///
+/// Even in a full segment, the mean distance of an item from its home is only a third of the square root of the number
+/// of cells. So small segments need no free cells, and large ones an eighth.
 #[inline]
 pub(super) fn capacity(cells: usize) -> usize {
-    if cells <= ARRAY { cells } else { cells - cells / 8 }
+    cells - ((cells * cells) >> 12).min(cells / 8)
 }
 
-/// The number of cells that fill the allocator's next size class. There are at least two more, so that a small table
+/// The index at which a search for `tag` begins. All items before it have lower tags.
+#[inline]
+pub(super) fn start_of(cells: &[u64], tag: u64) -> usize {
+    let mut index = home(tag, cells.len());
+    // No pointer is null, so this holds for each item with at least that tag, and for no empty cell.
+    while cells.get(index.wrapping_sub(1)).is_some_and(|&cell| cell > tag << 48) {
+        index -= 1;
+    }
+    index
+}
+
+/// The number of cells that fill the next size class. There are at least two more, so that a small table
 /// does not move for each new item.
 pub(super) fn next_cells(cells: usize) -> usize {
     match cells {
@@ -153,68 +168,57 @@ pub(super) fn cells_for(items: usize) -> usize {
     cells
 }
 
-/// Opens a cell for `tag`, behind the cells with the same tag. `None` if no cell to the right is free.
+/// Opens a cell for `tag`, behind the cells with the same tag. The segment must have a free cell.
 #[inline]
-pub(super) fn make_room(cells: &mut [u64], tag: u64) -> Option<usize> {
-    let start = home(tag, cells.len());
-    let behind = cells[start..].iter().position(|&cell| cell == 0 || tag_in(cell) > tag)?;
-    let index = start + behind;
-    let free = index + cells[index..].iter().position(|&cell| cell == 0)?;
-    cells.copy_within(index..free, index + 1);
-    Some(index)
+fn make_room(cells: &mut [u64], tag: u64) -> usize {
+    let start = start_of(cells, tag);
+    let index = start + cells[start..].iter().take_while(|&&cell| cell != 0 && tag_in(cell) <= tag).count();
+    for distance in 0..cells.len() {
+        let (left, right) = (index.wrapping_sub(distance + 1), index + distance);
+        if cells.get(right) == Some(&0) {
+            cells.copy_within(index..right, index + 1);
+            return index;
+        }
+        if cells.get(left) == Some(&0) {
+            cells.copy_within(left + 1..index, left);
+            return index - 1;
+        }
+    }
+    unreachable!("a full segment grows first")
 }
 
-/// Closes the cell at `index`. The cells behind it move one to the left, up to the first that is empty or at its home.
+/// Closes the cell at `index`. The items that a gap there would part from their homes move one cell towards them. Homes
+/// are in the order of tags, so such items are on one side only.
 pub(super) fn close_gap(cells: &mut [u64], index: usize) {
-    let len = cells.len();
-    let run = cells[index + 1..].iter().enumerate();
-    let end = run
-        .take_while(|&(offset, &cell)| cell != 0 && home(tag_in(cell), len) <= index + offset)
-        .last()
-        .map_or(index, |(offset, _)| index + 1 + offset);
-    cells.copy_within(index + 1..end + 1, index);
-    cells[end] = 0;
+    let home_at = |cells: &[u64], index: usize| {
+        cells.get(index).filter(|&&cell| cell != 0).map(|&cell| home(tag_in(cell), cells.len()))
+    };
+    let mut gap = index;
+    while home_at(cells, gap + 1).is_some_and(|home| home <= gap) {
+        cells[gap] = cells[gap + 1];
+        gap += 1;
+    }
+    while home_at(cells, gap.wrapping_sub(1)).is_some_and(|home| home >= gap) {
+        cells[gap] = cells[gap - 1];
+        gap -= 1;
+    }
+    cells[gap] = 0;
 }
 
-/// A new segment with the same items and `cells` cells, or with more if random hashes would fill its end. Tags stay the
-/// same, because the depth does.
+/// A new segment with the same items and `cells` cells, which must be enough. Tags stay the same, because the depth does.
 pub(super) fn rebuilt(old: Segment, cells: usize) -> Segment {
     let header = old.header();
     let new = Segment::new(cells, header.depth);
     // SAFETY: the caller holds the table mutably, and the new segment is not in it yet.
     let (from, to) = unsafe { (old.cells(), new.cells_mut()) };
-    // The cells are in order already. So each goes to its home, or right behind the cell before it.
+    // The cells are in order already. So each goes to its home or right behind the cell before it, but no further than
+    // leaves room for the rest.
     let mut free = 0;
-    for &cell in from.iter().filter(|&&cell| cell != 0) {
-        let index = home(tag_in(cell), cells).max(free);
-        let Some(place) = to.get_mut(index) else {
-            // SAFETY: no other code has seen the new segment, and the items still belong to the old one.
-            unsafe { new.free() };
-            return rebuilt(old, next_cells(cells));
-        };
-        *place = cell;
+    for (furthest, &cell) in (cells - header.len..).zip(from.iter().filter(|&&cell| cell != 0)) {
+        let index = home(tag_in(cell), cells).max(free).min(furthest);
+        to[index] = cell;
         free = index + 1;
     }
-    new.set_header(Header { len: header.len, cells, ..header });
+    new.set_header(Header { cells, ..header });
     new
-}
-
-/// Adds a cell to a segment under construction. The segment grows if random hashes have filled its end.
-pub(super) fn add_cell(segment: &mut Segment, tag: u64, pointer: u64) {
-    let header = segment.header();
-    // SAFETY: the segment is not in any table yet.
-    match make_room(unsafe { segment.cells_mut() }, tag) {
-        Some(index) => {
-            // SAFETY: as above.
-            unsafe { segment.cells_mut()[index] = tag << 48 | pointer };
-            segment.set_header(Header { len: header.len + 1, ..header });
-        }
-        None => {
-            let larger = rebuilt(*segment, next_cells(header.cells));
-            // SAFETY: its cells have moved.
-            unsafe { segment.free() };
-            *segment = larger;
-            add_cell(segment, tag, pointer);
-        }
-    }
 }

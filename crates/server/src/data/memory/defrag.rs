@@ -189,6 +189,7 @@ impl Mover {
         let goes_on = || data.config.load().defrag.active && !data.stopping.load(Ordering::Acquire);
         let mut cycle = Cycle { worked: Duration::ZERO, effort };
         let scope = data.published().scope(data.now().unix, Rng::new(0));
+        quorate_values::dict::prepare_compaction();
         for slot in Slot::all().take_while(|_| goes_on()) {
             let mut relocation = Relocation::new(slot);
             while !self.bite(&mut relocation, &scope, &mut cycle).finished && goes_on() {}

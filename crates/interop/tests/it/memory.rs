@@ -1,0 +1,50 @@
+//! Tests the memory that data take, and that it comes back.
+
+use quorate_interop::cluster::call;
+use quorate_interop::{Server, await_that};
+
+fn start() -> Server {
+    Server::start(&["--network-threads", "1"])
+}
+
+fn figure(server: &Server, name: &str) -> u64 {
+    let info = call(&mut server.connect(), "INFO memory");
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap().parse().unwrap()
+}
+
+/// Sends a command for each of these keys of 16 bytes.
+fn for_keys(server: &Server, numbers: impl Iterator<Item = u64>, command: &str, rest: &[&str]) {
+    let mut client = server.connect();
+    for numbers in Vec::from_iter(numbers).chunks(100) {
+        numbers.iter().for_each(|number| client.push(&[&[command, &format!("key:{number:012}")], rest].concat()));
+        client.flush().unwrap();
+        numbers.iter().for_each(|_| drop(client.receive().unwrap()));
+    }
+}
+
+#[test]
+fn keys_keep_their_budget_and_defragmentation_returns_the_memory_of_their_tables() {
+    const KEYS: u64 = 500_000;
+    let server = start();
+    let [active, used] = ["allocator_active", "used_memory"].map(|name| figure(&server, name));
+    for_keys(&server, 0..KEYS, "SET", &[&"v".repeat(64)]);
+    let per_key = (figure(&server, "allocator_active") - active) / KEYS;
+    assert!((96..=108).contains(&per_key), "{per_key}");
+
+    for_keys(&server, (0..KEYS).filter(|number| number % 100 != 0), "DEL", &[]);
+    // The tables had more than 4 MiB.
+    await_that("their gaps count as free", || figure(&server, "used_memory") < used + (2 << 20));
+    let order = "CONFIG SET active-defrag-ignore-bytes 1 active-defrag-cycle-min 25 activedefrag yes";
+    assert_eq!(call(&mut server.connect(), order), "OK");
+    await_that("their pages are free", || figure(&server, "allocator_active") < active + (4 << 20));
+    assert_eq!(call(&mut server.connect(), "DBSIZE"), (KEYS / 100).to_string());
+}
+
+#[test]
+fn a_long_value_takes_no_extra_page() {
+    let server = start();
+    let before = figure(&server, "allocator_active");
+    for_keys(&server, 0..2000, "SET", &[&"v".repeat(16 << 10)]);
+    let per_key = (figure(&server, "allocator_active") - before) / 2000;
+    assert!((16 << 10..18 << 10).contains(&per_key), "{per_key}");
+}
