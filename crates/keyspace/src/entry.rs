@@ -6,7 +6,7 @@
 //!  0        4        8            8 or 16
 //!  ┌────────┬────────┬───────────┬──────────────────────────────┬─────┬────────────────┐
 //!  │ access │ key len│ expiry ms │ body                         │ key │ embedded value │
-//!  │ kind   │        │ (if any)  │ u16 len, i64, Vec, collection│     │ (if embedded)  │
+//!  │ kind   │        │ (if any)  │ u16 len, i64, raw, collection│     │ (if embedded)  │
 //!  └────────┴────────┴───────────┴──────────────────────────────┴─────┴────────────────┘
 //! ```
 //!
@@ -17,6 +17,8 @@
 //! expiry flag. Allocations are rounded up to the allocator's size classes, so that a value of nearly the same length
 //! is written in place.
 
+mod raw_string;
+
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
@@ -26,6 +28,10 @@ use quorate_stdx::UnixMs;
 use quorate_values::dict::{Item, prefetch};
 use quorate_values::{Hash, List, Set, StrRef, Stream, Value, ValueRef, ZSet, parse_i64, size_class};
 
+use self::raw_string::RawString;
+
+/// Strings of up to this many bytes are always embedded.
+const SHORT: usize = 64;
 /// Longest embedded string in bytes. A longer one has its own allocation, which can grow in place.
 const EMBED_MAX: usize = 1024;
 const _: () = assert!(EMBED_MAX <= u16::MAX as usize, "the length is stored in two bytes");
@@ -69,7 +75,7 @@ impl Kind {
 const BODY_BYTES: u64 = {
     let mut bytes = [8; 8];
     bytes[Kind::Embedded as usize] = size_of::<u16>() as u8;
-    bytes[Kind::Raw as usize] = size_of::<Vec<u8>>() as u8;
+    bytes[Kind::Raw as usize] = size_of::<RawString>() as u8;
     bytes[Kind::List as usize] = size_of::<List>() as u8;
     bytes[Kind::Set as usize] = size_of::<Set>() as u8;
     bytes[Kind::ZSet as usize] = size_of::<ZSet>() as u8;
@@ -83,9 +89,18 @@ const BODY_BYTES: u64 = {
 const fn can_be_body<T: Send + Sync>() -> bool {
     align_of::<T>() <= ALIGN && size_of::<T>() < 256
 }
-const _: () = assert!(can_be_body::<i64>() && can_be_body::<Vec<u8>>() && can_be_body::<List>());
+const _: () = assert!(can_be_body::<i64>() && can_be_body::<RawString>() && can_be_body::<List>());
 const _: () = assert!(can_be_body::<Set>() && can_be_body::<ZSet>() && can_be_body::<Hash>());
 const _: () = assert!(can_be_body::<Stream>());
+
+/// Whether a string of `len` bytes belongs into its entry. It does not if two allocations take less memory, because header
+/// and key would push it into the next size class.
+#[inline]
+fn embeds(key_len: usize, len: usize, expiry: Option<UnixMs>) -> bool {
+    let own = |kind: Kind| HEADER + expiry.map_or(0, |_| EXPIRY) + kind.body_bytes() + key_len;
+    len <= SHORT
+        || len <= EMBED_MAX && size_class(own(Kind::Embedded) + len) <= size_class(own(Kind::Raw)) + size_class(len)
+}
 
 /// An owned entry; see the module's text. [`Record`] has the methods that read it.
 pub struct Entry(NonNull<u8>);
@@ -155,7 +170,7 @@ impl Entry {
         match value {
             Value::Int(number) => Entry::int(key, number, None),
             Value::Str(bytes) if bytes.len() > EMBED_MAX => Entry::raw(key, bytes, None),
-            Value::Str(bytes) => Entry::embedded(key, &bytes, None),
+            Value::Str(bytes) => Entry::plain_string(key, &bytes, None),
             Value::List(list) => Entry::holding(Kind::List, key, None, *list),
             Value::Set(set) => Entry::holding(Kind::Set, key, None, *set),
             Value::ZSet(zset) => Entry::holding(Kind::ZSet, key, None, *zset),
@@ -174,11 +189,12 @@ impl Entry {
     }
 
     fn plain_string(key: &[u8], bytes: &[u8], expiry: Option<UnixMs>) -> Entry {
-        if bytes.len() > EMBED_MAX {
-            Entry::raw(key, bytes.to_vec(), expiry)
-        } else {
-            Entry::embedded(key, bytes, expiry)
+        if embeds(key.len(), bytes.len(), expiry) {
+            return Entry::embedded(key, bytes, expiry);
         }
+        let mut copy = Vec::with_capacity(size_class(bytes.len()));
+        copy.extend_from_slice(bytes);
+        Entry::raw(key, copy, expiry)
     }
 
     fn int(key: &[u8], number: i64, expiry: Option<UnixMs>) -> Entry {
@@ -195,7 +211,7 @@ impl Entry {
     }
 
     fn raw(key: &[u8], bytes: Vec<u8>, expiry: Option<UnixMs>) -> Entry {
-        Entry::holding(Kind::Raw, key, expiry, bytes)
+        Entry::holding(Kind::Raw, key, expiry, RawString::from(bytes))
     }
 
     /// An entry whose body is `body`, which must be of the kind's type.
@@ -272,7 +288,7 @@ impl Entry {
     /// Replaces the value by a string and sets the expiry, in place if the allocation's size class allows it.
     #[inline]
     pub fn set_str(&mut self, bytes: &[u8], expiry: Option<UnixMs>) {
-        if bytes.len() > EMBED_MAX && self.overwrite_raw(bytes) {
+        if bytes.len() > SHORT && self.overwrite_raw(bytes) {
             return self.set_expiry(expiry);
         }
         let same_shape = self.kind() == Kind::Embedded && (self.word() & HAS_EXPIRY != 0) == expiry.is_some();
@@ -330,8 +346,8 @@ impl Entry {
             *self = Entry::raw(self.key(), bytes, self.expiry());
             self.set_access(access);
         }
-        // SAFETY: the entry is of kind `Raw` now, so its body is a Vec, and it is held mutably.
-        change(unsafe { &mut *self.body_mut().cast::<Vec<u8>>() })
+        // SAFETY: the entry is of kind `Raw` now, so its body is a raw string, and it is held mutably.
+        unsafe { &mut *self.body_mut().cast::<RawString>() }.edit(change)
     }
 
     /// Replaces the expiry, in place if the entry has one before and after.
@@ -371,7 +387,7 @@ impl Entry {
                     ValueRef::Str(StrRef::Bytes(bytes)) => Value::Str(bytes.to_vec()),
                     _ => unreachable!("an embedded value is a string"),
                 },
-                Kind::Raw => Value::Str(this.body().cast::<Vec<u8>>().read()),
+                Kind::Raw => Value::Str(this.body().cast::<RawString>().read().take()),
                 Kind::List => Value::List(Box::new(this.body().cast::<List>().read())),
                 Kind::Set => Value::Set(Box::new(this.body().cast::<Set>().read())),
                 Kind::ZSet => Value::ZSet(Box::new(this.body().cast::<ZSet>().read())),
@@ -486,7 +502,7 @@ impl Record {
     #[inline]
     pub(crate) fn prefetch_value(&self) {
         match self.value() {
-            ValueRef::Str(StrRef::Bytes(bytes)) if bytes.len() > EMBED_MAX => {
+            ValueRef::Str(StrRef::Bytes(bytes)) if self.kind() == Kind::Raw => {
                 // The processor follows by itself from there.
                 bytes.chunks(64).take(8).for_each(|line| prefetch(line.as_ptr()));
             }
@@ -514,7 +530,7 @@ impl Record {
                     self.key_at().add(self.key_len()),
                     self.embedded_len(),
                 ))),
-                Kind::Raw => ValueRef::Str(StrRef::Bytes(&*self.body().cast::<Vec<u8>>())),
+                Kind::Raw => ValueRef::Str(StrRef::Bytes(&*self.body().cast::<RawString>())),
                 Kind::List => ValueRef::List(&*self.body().cast()),
                 Kind::Set => ValueRef::Set(&*self.body().cast()),
                 Kind::ZSet => ValueRef::ZSet(&*self.body().cast()),
@@ -574,7 +590,7 @@ impl Record {
         match self.kind() {
             Kind::Int | Kind::Embedded => own,
             // SAFETY: as in `value`.
-            Kind::Raw => own + unsafe { &*self.body().cast::<Vec<u8>>() }.capacity(),
+            Kind::Raw => own + unsafe { &*self.body().cast::<RawString>() }.capacity(),
             // `own` includes the body, which is the value's own struct.
             kind => own + self.value().heap_bytes() - kind.body_bytes(),
         }
@@ -587,7 +603,7 @@ impl Drop for Entry {
         unsafe {
             match self.kind() {
                 Kind::Int | Kind::Embedded => {}
-                Kind::Raw => self.body_mut().cast::<Vec<u8>>().drop_in_place(),
+                Kind::Raw => self.body_mut().cast::<RawString>().drop_in_place(),
                 Kind::List => self.body_mut().cast::<List>().drop_in_place(),
                 Kind::Set => self.body_mut().cast::<Set>().drop_in_place(),
                 Kind::ZSet => self.body_mut().cast::<ZSet>().drop_in_place(),
@@ -612,7 +628,7 @@ mod tests {
 
     #[test]
     fn strings_of_every_length_come_back_with_and_without_expiry() {
-        for len in [0, 1, 44, 45, 64, 1023, 1024, 1025, 70_000] {
+        for len in [0, 1, 44, 45, 64, 250, 900, 1023, 1024, 1025, 70_000] {
             let bytes: Vec<u8> = (0..len).map(|index| b'a' + (index % 26) as u8).collect();
             let mut entry = Entry::string(b"the key", &bytes, None);
             entry.set_access(0x00ab_cdef);
@@ -659,13 +675,21 @@ mod tests {
         entry.set_str(&[b'y'; 4500], Some(UnixMs(7)));
         assert_eq!((place(&mut entry), text(&entry), entry.expiry()), (first, vec![b'y'; 4500], Some(UnixMs(7))));
         entry.set_str(&[b'z'; 2000], None);
-        assert_eq!((place(&mut entry).1, text(&entry), entry.expiry()), (2000, vec![b'z'; 2000], None));
+        assert_eq!((place(&mut entry).1, text(&entry), entry.expiry()), (2048, vec![b'z'; 2000], None));
     }
 
     #[test]
     fn a_string_takes_ten_bytes_besides_key_and_value() {
         let bytes = |value| Entry::string(b"0123456789abcdef", &vec![b'x'; value], None).heap_bytes();
         assert_eq!((bytes(70), bytes(71)), (96, 112));
+    }
+
+    #[test]
+    fn a_string_takes_at_most_forty_bytes_more_than_its_size_class() {
+        for len in 0..3000 {
+            let entry = Entry::string(b"0123456789abcdef", &vec![b'x'; len], None);
+            assert!(entry.heap_bytes() <= 40 + size_class(len), "{len}: {}", entry.heap_bytes());
+        }
     }
 
     #[test]
