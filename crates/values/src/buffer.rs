@@ -1,51 +1,38 @@
-//! A growable buffer of bytes that is one word smaller than a vector.
+//! A growable buffer of bytes that takes 13 bytes, where a vector takes 24.
 //!
-//! ```text
-//!  0        8      12       15
-//!  ┌────────┬──────┬────────┬───┐
-//!  │ start  │ len  │ unused │ 0 │
-//!  └────────┴──────┴────────┴───┘
-//! ```
-//!
-//! A small collection is one buffer, whose words lie beside the collection's key. The last byte is always 0. An enum
-//! with a buffer in one variant marks its other variants there, so it is no larger than the buffer.
+//! A small collection is one buffer, which lies beside the collection's key. Two words have room for the buffer, the
+//! variant of an enum, and the count of a list.
 //!
 //! Everything that changes the length works on a vector: [`Buffer::edit`] turns the buffer into one and back.
 
 use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
-use std::ptr::NonNull;
 
 /// The most bytes of unused memory that a buffer can count.
 const UNUSED_MAX: usize = (1 << 24) - 1;
 
-/// The type of a byte that has only one valid value. The compiler may use the 255 others in enums.
-#[repr(u8)]
-enum Mark {
-    Zero = 0,
-}
+const POINTER_BITS: u32 = 48;
 
-/// At most 4 GiB. The order of the fields is fixed, so that the mark is the last byte and leaves a word before it.
-#[repr(C)]
+/// At most 4 GiB.
+#[repr(C, packed)]
 pub(crate) struct Buffer {
-    start: NonNull<u8>,
+    /// The low 8 bits of the number of allocated bytes behind the content.
+    unused: u8,
     len: u32,
-    /// The number of allocated bytes behind the content, little endian.
-    unused: [u8; 3],
-    _mark: Mark,
+    /// The pointer, and above it the other 16 bits of that number.
+    start: u64,
 }
-
-// SAFETY: it owns plain bytes.
-unsafe impl Send for Buffer {}
-// SAFETY: as above.
-unsafe impl Sync for Buffer {}
 
 impl Buffer {
+    #[inline]
+    fn start(&self) -> *mut u8 {
+        std::ptr::with_exposed_provenance_mut((self.start & ((1 << POINTER_BITS) - 1)) as usize)
+    }
+
     /// Bytes allocated, including unused ones.
     #[inline]
     pub(crate) fn capacity(&self) -> usize {
-        let [low, middle, high] = self.unused;
-        self.len as usize + u32::from_le_bytes([low, middle, high, 0]) as usize
+        self.len as usize + (self.start >> POINTER_BITS << 8) as usize + usize::from(self.unused)
     }
 
     /// Passes the content to `change` as a vector, and returns the result. The buffer is empty if `change` panics.
@@ -69,10 +56,9 @@ impl From<Vec<u8>> for Buffer {
             return Buffer::from(without_unused(bytes));
         }
         let len = u32::try_from(bytes.len()).expect("strings of 2 GiB are refused");
-        let [low, middle, high, _] = (unused as u32).to_le_bytes();
-        let mut bytes = ManuallyDrop::new(bytes);
-        let start = NonNull::new(bytes.as_mut_ptr()).expect("a vector's pointer is never null");
-        Buffer { start, len, unused: [low, middle, high], _mark: Mark::Zero }
+        let start = ManuallyDrop::new(bytes).as_mut_ptr().expose_provenance() as u64;
+        assert!(start >> POINTER_BITS == 0, "the heap lies below 2^48");
+        Buffer { unused: unused as u8, len, start: (unused as u64) >> 8 << POINTER_BITS | start }
     }
 }
 
@@ -88,7 +74,7 @@ impl From<Buffer> for Vec<u8> {
         let buffer = ManuallyDrop::new(buffer);
         // SAFETY: `Buffer::from` has taken these parts from a vector that was not dropped. They were changed together
         // only, and the buffer is not used or dropped afterwards.
-        unsafe { Vec::from_raw_parts(buffer.start.as_ptr(), buffer.len as usize, buffer.capacity()) }
+        unsafe { Vec::from_raw_parts(buffer.start(), buffer.len as usize, buffer.capacity()) }
     }
 }
 
@@ -96,7 +82,7 @@ impl Drop for Buffer {
     #[inline]
     fn drop(&mut self) {
         // SAFETY: as above; nothing uses the buffer after its drop.
-        drop(unsafe { Vec::from_raw_parts(self.start.as_ptr(), self.len as usize, self.capacity()) });
+        drop(unsafe { Vec::from_raw_parts(self.start(), self.len as usize, self.capacity()) });
     }
 }
 
@@ -106,7 +92,7 @@ impl Deref for Buffer {
     #[inline]
     fn deref(&self) -> &[u8] {
         // SAFETY: the buffer owns `len` bytes from `start` on, which the vector had initialised.
-        unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.len as usize) }
+        unsafe { std::slice::from_raw_parts(self.start(), self.len as usize) }
     }
 }
 
@@ -114,7 +100,7 @@ impl DerefMut for Buffer {
     #[inline]
     fn deref_mut(&mut self) -> &mut [u8] {
         // SAFETY: as above, and the buffer is held mutably.
-        unsafe { std::slice::from_raw_parts_mut(self.start.as_ptr(), self.len as usize) }
+        unsafe { std::slice::from_raw_parts_mut(self.start(), self.len as usize) }
     }
 }
 
@@ -147,7 +133,7 @@ mod tests {
 
     #[test]
     fn an_enum_needs_no_further_word_to_tell_its_variants() {
-        assert_eq!(size_of::<Buffer>(), 16);
+        assert_eq!(size_of::<Buffer>(), 13);
         assert_eq!(size_of::<Result<Result<Buffer, u64>, Box<u8>>>(), 16);
     }
 

@@ -307,6 +307,7 @@ fn raise_sparse(bytes: &mut Vec<u8>, register: usize, value: u8, max: usize) -> 
     if pieces.len() > len && bytes.len() + pieces.len() - len > max {
         return Ok(None);
     }
+    crate::size_class::reserve(bytes, pieces.len().saturating_sub(len));
     bytes.splice(at..at + len, pieces);
     join_values(bytes, previous.unwrap_or(HEADER));
     forget_count(bytes);

@@ -94,11 +94,14 @@ impl List {
 
     /// A list of these nodes, which stay as they are. Empty nodes are left out.
     pub fn from_nodes(nodes: impl IntoIterator<Item = Node>, _limits: &Limits) -> List {
-        let chunks = nodes.into_iter().map(|node| match node {
-            Node::Packed(pack) => Chunk::packed(pack),
-            Node::Plain(element) => Chunk::Plain(element.into()),
-        });
-        let mut chunks: Vec<Chunk> = chunks.filter(|chunk| !chunk.is_empty()).collect();
+        let mut chunks = Vec::new();
+        for node in nodes {
+            match node {
+                Node::Packed(pack) => Chunk::load(pack, &mut chunks),
+                Node::Plain(element) => chunks.push(Chunk::Plain(element.into())),
+            }
+        }
+        chunks.retain(|chunk| !chunk.is_empty());
         let Some(tail) = chunks.pop() else { return List::new() };
         if chunks.is_empty() {
             return List { form: Form::One(tail) };

@@ -31,10 +31,7 @@ pub(crate) fn reserve(buffer: &mut Vec<u8>, additional: usize) {
 /// The way in which a buffer will probably continue to grow.
 #[derive(Clone, Copy)]
 pub(crate) enum Growth {
-    /// By single elements of about the same size. Size classes are only a fifth apart, so each of four elements could
-    /// move the buffer. Therefore a buffer that moves gets room for one more such element, and moves for every second
-    /// element only. The extra room is at most a third of the buffer's length. A buffer that is filled at once gets
-    /// none.
+    /// Now and then, or never. Most collections stay as they are, so the buffer gets no room beyond its size class.
     Slow,
     /// By one element after another, like a log. The buffer doubles, because moving a buffer that is in no cache costs
     /// several times as much as writing to it.
@@ -42,19 +39,13 @@ pub(crate) enum Growth {
 }
 
 impl Growth {
-    /// Extra bytes to reserve in a buffer of `len` bytes that grows by `more` now.
-    #[inline]
-    fn likely_next(self, len: usize, more: usize) -> usize {
-        match self {
-            Growth::Slow if more <= len / 3 => more,
-            Growth::Slow => 0,
-            Growth::Steady => len,
-        }
-    }
-
     /// An empty buffer for `len` + `more` bytes, with extra room for the growth that is likely to follow.
     fn larger(self, len: usize, more: usize) -> Vec<u8> {
-        Vec::with_capacity(size_class(len + more + self.likely_next(len, more)))
+        let extra = match self {
+            Growth::Slow => 0,
+            Growth::Steady => len,
+        };
+        Vec::with_capacity(size_class(len + more + extra))
     }
 }
 
@@ -109,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_that_grows_by_elements_moves_for_every_other_one() {
+    fn a_buffer_that_grows_by_elements_stays_in_its_size_class() {
         let mut buffer = vec![0; 332];
         let capacities: Vec<usize> = (0..6)
             .map(|_| {
@@ -117,7 +108,7 @@ mod tests {
                 buffer.capacity()
             })
             .collect();
-        assert_eq!(capacities, [512, 512, 640, 640, 768, 768]);
+        assert_eq!(capacities, [448, 512, 640, 640, 768, 768]);
     }
 
     #[test]
@@ -132,13 +123,6 @@ mod tests {
             buffer.resize(buffer.len() + 74, 0);
         }
         assert_eq!(moves, [1, 2, 4, 9, 18, 42]);
-    }
-
-    #[test]
-    fn a_buffer_that_is_filled_at_once_has_no_room_to_spare() {
-        let mut buffer = vec![0; 7];
-        resize_gap(&mut buffer, 6, 0, 325);
-        assert_eq!((buffer.len(), buffer.capacity()), (332, 384));
     }
 
     #[test]

@@ -189,6 +189,6 @@ mod tests {
     #[test]
     fn a_collection_adds_few_words_to_its_key() {
         let sizes = [size_of::<List>(), size_of::<Set>(), size_of::<ZSet>(), size_of::<Hash>()];
-        assert_eq!(sizes, [24, 24, 16, 16]);
+        assert_eq!(sizes, [16; 4]);
     }
 }

@@ -77,7 +77,7 @@ pub enum End {
 pub(super) enum Chunk {
     /// Neighbouring elements, with their count. The tree of nodes needs the count more often than anything else.
     Packed {
-        count: u32,
+        count: u16,
         pack: Listpack,
     },
     Plain(Buffer),
@@ -85,7 +85,7 @@ pub(super) enum Chunk {
 
 impl Default for Chunk {
     fn default() -> Chunk {
-        Chunk::packed(Listpack::new())
+        Chunk::Packed { count: 0, pack: Listpack::new() }
     }
 }
 
@@ -117,10 +117,17 @@ impl Chunk {
         Chunk::Packed { count: 1, pack }
     }
 
-    /// A node of these elements.
-    pub(super) fn packed(pack: Listpack) -> Chunk {
-        let count = u32::try_from(pack.len()).expect("a listpack is below 4 GiB, and an element takes two bytes");
-        Chunk::Packed { count, pack }
+    /// Adds a node of these elements to `chunks`, or several if one can't count them.
+    pub(super) fn load(pack: Listpack, chunks: &mut Vec<Chunk>) {
+        if let Ok(count) = u16::try_from(pack.len()) {
+            return chunks.push(Chunk::Packed { count, pack });
+        }
+        let mut items = pack.iter().peekable();
+        while items.peek().is_some() {
+            let mut part = Listpack::new();
+            items.by_ref().take(SAFE_COUNT).for_each(|item| part.push_back(item));
+            Chunk::load(part, chunks);
+        }
     }
 
     #[inline]
@@ -243,7 +250,7 @@ impl Chunk {
         match self {
             Chunk::Packed { count, pack } => {
                 let gone = pack.delete_from(position(pack, index), amount);
-                *count -= gone as u32;
+                *count -= gone as u16;
                 give_back(pack);
             }
             Chunk::Plain(_) if amount > 0 => *self = Chunk::default(),
@@ -264,7 +271,7 @@ impl Chunk {
             End::Front => remove_forward(pack, needle, most),
             End::Back => remove_backward(pack, needle, most),
         };
-        *count -= gone as u32;
+        *count -= gone as u16;
         give_back(pack);
         gone
     }
@@ -296,8 +303,8 @@ impl Chunk {
     pub(super) fn split_off(&mut self, index: usize) -> Chunk {
         let Chunk::Packed { count, pack } = self else { panic!("a large element is not cut in two") };
         let tail = pack.split_off(position(pack, index));
-        let moved = *count - index as u32;
-        *count = index as u32;
+        let moved = *count - index as u16;
+        *count = index as u16;
         give_back(pack);
         Chunk::Packed { count: moved, pack: tail }
     }
@@ -317,7 +324,7 @@ impl Chunk {
         match (self, next) {
             (Chunk::Packed { count, pack }, Chunk::Packed { count: more, pack: other }) => {
                 pack.byte_len() + other.byte_len() <= caps.bytes / 4 * 3
-                    && (*count + *more) as usize <= caps.count.div_ceil(4) * 3
+                    && usize::from(*count) + usize::from(*more) <= caps.count.div_ceil(4) * 3
             }
             _ => false,
         }

@@ -248,3 +248,14 @@ fn a_new_node_of_a_long_list_gets_all_its_room_at_once() {
         assert!(long.len() <= 1 + 3000_usize.div_ceil(8192 / 26), "{long:?}");
     }
 }
+
+#[test]
+fn a_loaded_node_keeps_all_its_elements_however_many_they_are() {
+    for count in [65_535, 65_536, 140_000] {
+        let mut pack = Listpack::new();
+        (0..count).for_each(|number| pack.push_back(Item::Int(number)));
+        let list = List::from_nodes([Node::Packed(pack)], &Limits::default());
+        assert_eq!(list.len() as i64, count);
+        assert!(list.iter().eq((0..count).map(Item::Int)));
+    }
+}
