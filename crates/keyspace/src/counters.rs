@@ -82,11 +82,14 @@ impl Registry {
         Registry { databases, all: Mutex::new(Vec::new()) }
     }
 
-    /// Creates a new thread's counters. They remain in the sums after the thread has ended.
+    /// Counters for a new member. They remain in the sums after it has left, and a later member continues them.
     pub(crate) fn join(&self) -> Arc<CachePadded<Counters>> {
-        let counters = Arc::new(CachePadded::new(Counters::new(self.databases)));
-        self.all.lock().push(Arc::clone(&counters));
-        counters
+        let mut all = self.all.lock();
+        let unused = all.iter_mut().position(|counters| Arc::get_mut(counters).is_some()).unwrap_or_else(|| {
+            all.push(Arc::new(CachePadded::new(Counters::new(self.databases))));
+            all.len() - 1
+        });
+        Arc::clone(&all[unused])
     }
 
     pub(crate) fn sum(&self, pick: impl Fn(&Counters) -> i64) -> i64 {
@@ -111,5 +114,19 @@ impl Registry {
                 tally.add(-tally.get());
             }
         }
+    }
+}
+
+#[cfg(all(test, not(loom)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn members_that_have_left_still_count_but_take_no_more_memory() {
+        let registry = Registry::new(1);
+        let stays = registry.join();
+        (0..100).for_each(|_| registry.join().hits.add(1));
+        assert_eq!((registry.sum(|counters| counters.hits.get()), stays.hits.get()), (100, 0));
+        assert_eq!(registry.all.lock().len(), 2);
     }
 }
