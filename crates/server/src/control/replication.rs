@@ -137,7 +137,7 @@ impl Control {
 
     /// Replaces the machine by one that continues from the loaded snapshot, if that names its history and offset. Call
     /// it before [`Control::begin`].
-    pub fn loaded(&self, server: &Server, loaded: &Loaded, seed: u64) {
+    pub fn loaded(&self, server: &Server, loaded: &mut Loaded, seed: u64) {
         if loaded.replication.is_none() {
             return;
         }
@@ -147,7 +147,7 @@ impl Control {
         let config = server.config.load();
         let start =
             Start { saved: loaded.replication, held: loaded.tail.len() as u64, follow: settings::primary(&config) };
-        inner.tail.clone_from(&loaded.tail);
+        inner.tail = std::mem::take(&mut loaded.tail);
         inner.part.machine =
             Replication::new(settings::of(&config, server.commit_point.identity()), start, seed, server.now());
         server.history.store(Arc::new(inner.part.machine.view(server.now()).history));

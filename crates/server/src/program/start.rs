@@ -267,7 +267,7 @@ fn lead_on(server: &Arc<Server>, source: Option<persist::boot::Source>, seed: u6
             process::notify("STATUS=Redis is loading...");
             match persist::boot::finish(&server.storage, source) {
                 Ok(mut found) => {
-                    server.control.loaded(&server, &found.loaded, seed);
+                    server.control.loaded(&server, &mut found.loaded, seed);
                     left_out = std::mem::take(&mut found.loaded.left_out);
                     standing = Some(found);
                 }

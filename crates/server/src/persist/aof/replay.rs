@@ -154,7 +154,8 @@ impl<'a, 'b> Player<'a, 'b> {
         standing.loaded.stream_db = standing.stream_db;
         if standing.position.is_some() {
             let excess = standing.tail.len().saturating_sub(self.backlog);
-            standing.loaded.tail = standing.tail.split_off(excess);
+            standing.tail.drain(..excess);
+            standing.loaded.tail = std::mem::take(&mut standing.tail);
         }
         self.standing
     }
@@ -210,7 +211,9 @@ impl<'a, 'b> Player<'a, 'b> {
         Ok(bytes)
     }
 
-    fn play_requests(&mut self, input: impl Read, at: u64, is_base: bool) -> Result<(), Trouble> {
+    fn play_requests(&mut self, input: io::Take<impl Read>, at: u64, is_base: bool) -> Result<(), Trouble> {
+        // Earlier requests would leave the backlog again.
+        let kept_from = (at + input.limit()).saturating_sub(self.backlog as u64);
         let mut reader = Reader::new(BufReader::with_capacity(1 << 16, input), at);
         // End of the last complete request or transaction.
         let mut valid = at;
@@ -258,7 +261,7 @@ impl<'a, 'b> Player<'a, 'b> {
             if !self.is_in_transaction() {
                 valid = reader.position();
                 self.standing.position = position;
-                self.standing.keep(&mut fresh, self.backlog);
+                self.standing.keep(&mut fresh, if valid > kept_from { self.backlog } else { 0 });
                 if reader.position() > at {
                     self.standing.stream_db = self.client.session().db.0;
                 }
@@ -342,6 +345,8 @@ impl<'a, 'b> Player<'a, 'b> {
             return Ok(());
         }
         let needs_exclusive = dispatch::needs_exclusive(&session, command, args);
+        let key = words.get(1).filter(|_| command.has_one_key_first);
+        let key_place = key.map(|key| quorate_keyspace::Place::of(session.db, key));
         let (storage, scope, own, local) = (self.storage, &self.scope, &mut self.client, &mut self.local);
         let (now, origin, reply) = (self.now, Origin::Replication, &mut self.reply);
         let mut call = |access: Access<'_, '_>| {
@@ -360,7 +365,7 @@ impl<'a, 'b> Player<'a, 'b> {
                 origin,
                 command,
             }
-            .call(args, None);
+            .call_at(args, None, key_place);
             std::mem::take(&mut local.after) == After::Again
         };
         let again = match &mut self.place {

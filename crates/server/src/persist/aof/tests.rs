@@ -27,12 +27,12 @@ fn server(folder: &Path, change: impl FnOnce(&mut Config)) -> Arc<Server> {
 
 /// Starts as a server does: loads the files, and follows the log from there.
 fn start(server: &Arc<Server>) -> Result<(), String> {
-    let standing = match start::find(server)? {
+    let mut standing = match start::find(server)? {
         Some(files) => Some(files.load(&server.storage)?),
         None => None,
     };
-    if let Some(standing) = &standing {
-        server.control.loaded(server, &standing.loaded, 2);
+    if let Some(standing) = &mut standing {
+        server.control.loaded(server, &mut standing.loaded, 2);
     }
     server.control.begin(server, &[]);
     server.space.join().exclusively(|exclusive| start::open(server, exclusive, standing.as_ref()))
