@@ -214,10 +214,11 @@ impl<'a> ReplyWriter<'a> {
         match self.protocol {
             Protocol::Resp2 => self.bulk(text),
             Protocol::Resp3 => {
+                self.out.reserve(text.len() + 20);
                 push_prefixed(self.out, b'=', text.len() as i64 + 4);
                 self.out.extend_from_slice(kind);
                 self.out.push(b':');
-                self.out.extend_from_slice(text);
+                push_payload(self.out, text);
                 self.out.extend_from_slice(b"\r\n");
             }
         }
@@ -230,7 +231,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// A reply that is already encoded.
     pub fn raw(&mut self, reply: &[u8]) {
-        self.out.extend_from_slice(reply);
+        push_payload(self.out, reply);
     }
 
     /// Begins an array, set or map whose length is known only at its end.
@@ -280,8 +281,25 @@ fn push_prefixed(out: &mut Vec<u8>, mark: u8, value: i64) {
 pub fn push_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.reserve(bytes.len() + 16);
     push_prefixed(out, b'$', bytes.len() as i64);
-    out.extend_from_slice(bytes);
+    push_payload(out, bytes);
     out.extend_from_slice(b"\r\n");
+}
+
+/// Appends a string of any length.
+///
+/// glibc copies more than 2 KiB with `rep movsb`. On AMD's Zen 3, that takes 20 times as long if the target lies a few bytes
+/// further into its page than the source. This is the usual case here: both allocations begin a page, and a header comes first.
+#[inline]
+fn push_payload(out: &mut Vec<u8>, bytes: &[u8]) {
+    const PIECE: usize = 2048;
+    #[cold]
+    fn push_pieces(out: &mut Vec<u8>, bytes: &[u8]) {
+        bytes.chunks(PIECE).for_each(|piece| out.extend_from_slice(piece));
+    }
+    if bytes.len() > PIECE && out.as_ptr_range().end.addr().wrapping_sub(bytes.as_ptr().addr()) % 4096 < 128 {
+        return push_pieces(out, bytes);
+    }
+    out.extend_from_slice(bytes);
 }
 
 /// Appends the head of an array of `len` bulk strings.
@@ -302,6 +320,16 @@ mod tests {
         let mut out = Vec::new();
         write(&mut ReplyWriter::new(&mut out, protocol));
         String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn a_long_string_is_the_same_wherever_it_lies_in_its_page() {
+        let (source, mut out) = (Vec::from_iter((0..10_000).map(|index| (index % 251) as u8)), Vec::new());
+        for bytes in source.windows(5000) {
+            out.clear();
+            push_bulk(&mut out, bytes);
+            assert!(out == [b"$5000\r\n", bytes, b"\r\n"].concat());
+        }
     }
 
     #[test]

@@ -86,8 +86,12 @@ fn get(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 /// Replies with a long string. Only the part that the outlet doesn't take is copied.
 #[cold]
 fn send_long(bytes: &[u8], outlet: &dyn Outlet, reply: &mut ReplyWriter<'_>) {
-    let header = format!("${}\r\n", bytes.len());
-    let pieces = [header.as_bytes(), bytes, b"\r\n"];
+    let (mut digits, mut header) = (itoa::Buffer::new(), [b'$'; 24]);
+    let digits = digits.format(bytes.len()).as_bytes();
+    let header = &mut header[..digits.len() + 3];
+    header[1..=digits.len()].copy_from_slice(digits);
+    header[digits.len() + 1..].copy_from_slice(b"\r\n");
+    let pieces = [&*header, bytes, b"\r\n"];
     let mut taken = outlet.send(pieces);
     reply.reserve(header.len() + bytes.len() + 2 - taken);
     for piece in pieces {

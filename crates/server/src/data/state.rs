@@ -316,7 +316,7 @@ impl Data {
 
     /// All threads that answer clients.
     pub fn serving(&self) -> impl Iterator<Item = &WorkerHandle> {
-        self.workers.get().into_iter().flatten().chain(self.observers.get())
+        self.workers.get().map_or(&[][..], Vec::as_slice).iter().chain(self.observers.get())
     }
 
     /// The monotonic clock, and the clock by which keys expire.

@@ -121,7 +121,8 @@ impl Socket {
         match self {
             // A TLS record holds less than most pieces.
             Socket::Tls(stream, tls) => tls.write(stream, pieces.first().map_or(&[], |piece| piece)),
-            Socket::Tcp(_) | Socket::Unix(_) => Ok(rustix::io::writev(self, pieces)?),
+            // `writev` would pass through the file system's checks first.
+            Socket::Tcp(_) | Socket::Unix(_) => socket2::SockRef::from(self).send_vectored(pieces),
             Socket::Absent(_) => Ok(0),
         }
     }
