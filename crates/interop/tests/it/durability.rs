@@ -317,3 +317,20 @@ fn a_script_that_a_shutdown_stops_leaves_none_of_its_writes() {
         }
     }
 }
+
+#[test]
+fn a_shutdown_that_waits_for_a_replica_and_a_script_still_accepts_clients() {
+    let mut server = Process::server(Make::Ours, "save 900 1\nbusy-reply-threshold 10\nnetwork-threads 2");
+    let replica = Process::server(Make::Ours, &format!("replicaof 127.0.0.1 {}", server.port()));
+    let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
+    assert_eq!(client.call(&["WAIT", "1", "0"]).unwrap(), Reply::Int(1));
+    replica.signal("-STOP");
+    client.call(&["SET", "count", "7"]).unwrap();
+    client.push(&["EVAL", "redis.call('INCR', KEYS[1]); while true do end", "1", "count"]);
+    client.flush().unwrap();
+    wait_until("the script is busy", || server.log().contains("Slow script detected"));
+    server.signal("-TERM");
+    wait_until("the shutdown has begun", || server.log().contains("User requested shutdown"));
+    assert_eq!(server.call(&["SHUTDOWN", "NOSAVE", "NOW"]), None);
+    wait_until("the server has ended", || server.ended().is_some());
+}

@@ -274,9 +274,11 @@ fn tell_those_who_wait(server: &Server, shutdown: Shutdown) {
     }
 }
 
-/// Pauses writes until the shutdown ends, unless it has been aborted in the meantime.
+/// Pauses writes until the shutdown ends, unless it has been aborted in the meantime. It does not wait for a busy script,
+/// because this thread must accept the client that stops the script. The next step tries again.
 fn pause_writes(server: &Server) {
-    server.space.join().exclusively(|_| {
+    let (mut member, gives_up) = (server.space.join(), || server.scripts.is_busy());
+    let entered = member.exclusively_and_stay_unless(gives_up, |_| {
         // No other thread is active, so none holds this lock.
         let mut slot = server.acceptor.shutdown.lock();
         let Some(shutdown) = &mut *slot else { return };
@@ -288,6 +290,9 @@ fn pause_writes(server: &Server) {
         server.publish(|published| published.pause = Some(Pause { until: UnixMs(i64::MAX), all }));
         server.maintenance.announce(server, Event::Migrating);
     });
+    if entered.is_some() {
+        member.leave();
+    }
 }
 
 /// A line for the log file for each replica that has not acknowledged the whole replication log.
