@@ -214,7 +214,6 @@ impl<'a> ReplyWriter<'a> {
         match self.protocol {
             Protocol::Resp2 => self.bulk(text),
             Protocol::Resp3 => {
-                self.out.reserve(text.len() + 20);
                 push_prefixed(self.out, b'=', text.len() as i64 + 4);
                 self.out.extend_from_slice(kind);
                 self.out.push(b':');
@@ -285,21 +284,21 @@ pub fn push_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
-/// Appends a string of any length.
-///
-/// glibc copies more than 2 KiB with `rep movsb`. On AMD's Zen 3, that takes 20 times as long if the target lies a few bytes
-/// further into its page than the source. This is the usual case here: both allocations begin a page, and a header comes first.
-#[inline]
+/// The most bytes that glibc copies without `rep movsb`.
+const SHORT_COPY: usize = 2048;
+
+#[inline(always)]
 fn push_payload(out: &mut Vec<u8>, bytes: &[u8]) {
-    const PIECE: usize = 2048;
-    #[cold]
-    fn push_pieces(out: &mut Vec<u8>, bytes: &[u8]) {
-        bytes.chunks(PIECE).for_each(|piece| out.extend_from_slice(piece));
-    }
-    if bytes.len() > PIECE && out.as_ptr_range().end.addr().wrapping_sub(bytes.as_ptr().addr()) % 4096 < 128 {
-        return push_pieces(out, bytes);
-    }
-    out.extend_from_slice(bytes);
+    if bytes.len() > SHORT_COPY { push_long(out, bytes) } else { out.extend_from_slice(bytes) }
+}
+
+/// On AMD's Zen 3, `rep movsb` takes 20 times as long if the target lies a few bytes further into its page than the source.
+/// This is the usual case here: both allocations begin a page, and a header comes first.
+#[cold]
+fn push_long(out: &mut Vec<u8>, bytes: &[u8]) {
+    out.reserve(bytes.len());
+    let is_slow = out.as_ptr_range().end.addr().wrapping_sub(bytes.as_ptr().addr()) % 4096 < 128;
+    bytes.chunks(if is_slow { SHORT_COPY } else { bytes.len() }).for_each(|piece| out.extend_from_slice(piece));
 }
 
 /// Appends the head of an array of `len` bulk strings.
