@@ -88,7 +88,7 @@ fn answer_to_candidate(server: &Process) -> String {
     server.call(&["SYNCSET", "VOTE", &question]).as_ref().map_or(String::new(), text)
 }
 
-fn is_complete(server: &Process) -> bool {
+pub(crate) fn is_complete(server: &Process) -> bool {
     answer_to_candidate(server).contains(" complete ")
 }
 

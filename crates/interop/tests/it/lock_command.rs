@@ -93,6 +93,7 @@ fn a_lock_on_a_durable_shard_outlives_its_primary() {
     let replicas = [(); 2].map(|()| Process::server(Make::Ours, &lines));
     let members = || primary.info("replication", "sync_repl_members");
     await_that("both replicas are in the sync set", || members().as_deref() == Some("3"));
+    await_that("the successor knows that it has all writes", || crate::durable::is_complete(&replicas[0]));
     let shard = [&replicas[0], &primary, &replicas[1]].map(|server| server.address().to_string()).join(",");
     let lock = |words: &[&str]| {
         let mut command = Command::new(binary());
