@@ -15,20 +15,18 @@ use crate::control::server::Server;
 use crate::control::sync_set::{SyncSetThread, UNKNOWN_HOST, reason};
 use crate::data::clients::client::Blocked;
 use crate::data::clients::mail::Mail;
-use crate::data::published::Role;
+use crate::data::published::{Loading, Role};
 use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;
 use crate::data::request::table::ServerRun;
 
-const LOADED: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::STALE).and(Flags::NO_MULTI);
-const ANYTIME: Flags = LOADED.and(Flags::LOADING);
+const ANYTIME: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE).and(Flags::NO_MULTI);
 
 const fn sub(name: &'static str, arity: Arity, summary: &'static str) -> Spec {
     Spec { name, group: Group::Server, arity, flags: ANYTIME, since: "7.2.0", summary, run: Run::Server, ..Spec::BLANK }
 }
 
-static FORCE: Spec =
-    Spec { flags: LOADED, ..sub("force", Arity::Exactly(2), "Makes this primary lead with the data that it has.") };
+static FORCE: Spec = sub("force", Arity::Exactly(2), "Makes this primary lead with the data that it has.");
 static HELP: Spec = sub("help", Arity::Exactly(2), "Explains the subcommands.");
 static INFO: Spec = sub("info", Arity::Exactly(2), "Returns the members of the sync set and of the voters.");
 static LEAVE: Spec = sub("leave", Arity::Exactly(2), "Makes this replica give up its shard and its claim to the data.");
@@ -122,8 +120,12 @@ fn ask_witness(cx: &Cx<'_, '_>, request: Request) -> Outcome {
 }
 
 fn force(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    let thread = thread(cx)?;
-    if cx.data.published().role != Role::Primary {
+    let (thread, published) = (thread(cx)?, cx.data.published());
+    // The first role would undo it. The gates let it pass, because its flags are released.
+    if published.loading != Loading::No {
+        return Err(CommandError::text("LOADING The dataset is not loaded yet. Repeat SYNCSET FORCE afterwards"));
+    }
+    if published.role != Role::Primary {
         return Err(CommandError::text("ERR Only a primary can be forced to lead. Promote this replica first"));
     }
     thread.order(Input::Force);
