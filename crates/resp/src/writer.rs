@@ -1,5 +1,7 @@
 //! Replies: one writer for both protocol versions.
 
+use quorate_stdx::copy;
+
 /// The protocol version of a connection, which the client selects with HELLO.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Protocol {
@@ -217,7 +219,7 @@ impl<'a> ReplyWriter<'a> {
                 push_prefixed(self.out, b'=', text.len() as i64 + 4);
                 self.out.extend_from_slice(kind);
                 self.out.push(b':');
-                push_payload(self.out, text);
+                copy::append(self.out, text);
                 self.out.extend_from_slice(b"\r\n");
             }
         }
@@ -230,7 +232,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// A reply that is already encoded.
     pub fn raw(&mut self, reply: &[u8]) {
-        push_payload(self.out, reply);
+        copy::append(self.out, reply);
     }
 
     /// Begins an array, set or map whose length is known only at its end.
@@ -280,25 +282,8 @@ fn push_prefixed(out: &mut Vec<u8>, mark: u8, value: i64) {
 pub fn push_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.reserve(bytes.len() + 16);
     push_prefixed(out, b'$', bytes.len() as i64);
-    push_payload(out, bytes);
+    copy::append(out, bytes);
     out.extend_from_slice(b"\r\n");
-}
-
-/// The most bytes that glibc copies without `rep movsb`.
-const SHORT_COPY: usize = 2048;
-
-#[inline(always)]
-fn push_payload(out: &mut Vec<u8>, bytes: &[u8]) {
-    if bytes.len() > SHORT_COPY { push_long(out, bytes) } else { out.extend_from_slice(bytes) }
-}
-
-/// On AMD's Zen 3, `rep movsb` takes 20 times as long if the target lies a few bytes further into its page than the source.
-/// This is the usual case here: both allocations begin a page, and a header comes first.
-#[cold]
-fn push_long(out: &mut Vec<u8>, bytes: &[u8]) {
-    out.reserve(bytes.len());
-    let is_slow = out.as_ptr_range().end.addr().wrapping_sub(bytes.as_ptr().addr()) % 4096 < 128;
-    bytes.chunks(if is_slow { SHORT_COPY } else { bytes.len() }).for_each(|piece| out.extend_from_slice(piece));
 }
 
 /// Appends the head of an array of `len` bulk strings.
@@ -319,16 +304,6 @@ mod tests {
         let mut out = Vec::new();
         write(&mut ReplyWriter::new(&mut out, protocol));
         String::from_utf8(out).unwrap()
-    }
-
-    #[test]
-    fn a_long_string_is_the_same_wherever_it_lies_in_its_page() {
-        let (source, mut out) = (Vec::from_iter((0..10_000).map(|index| (index % 251) as u8)), Vec::new());
-        for bytes in source.windows(5000) {
-            out.clear();
-            push_bulk(&mut out, bytes);
-            assert!(out == [b"$5000\r\n", bytes, b"\r\n"].concat());
-        }
     }
 
     #[test]

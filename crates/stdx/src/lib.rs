@@ -5,6 +5,7 @@
 //! This crate imports no other crate of Quorate. It reads no clock and no source of randomness: time and seeds are
 //! arguments. So everything that is built on it can be replayed.
 
+pub mod copy;
 pub mod file;
 mod id;
 mod machine;

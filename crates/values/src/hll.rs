@@ -146,10 +146,8 @@ impl Union {
     pub fn store(&self, bytes: &mut Vec<u8>, sparse_max: usize) -> Result<(), Corrupt> {
         if self.has_dense {
             make_dense(bytes)?;
-            // A longer copy would use `rep movsb`. Behind the header, that takes 20 times as long on AMD's Zen 3.
-            for (to, from) in bytes[HEADER..].chunks_mut(2048).zip(self.packed.chunks(2048)) {
-                to.copy_from_slice(from);
-            }
+            bytes.truncate(HEADER);
+            quorate_stdx::copy::append(bytes, &self.packed[..]);
         } else {
             for (index, value) in self.registers().iter().enumerate().filter(|(_, value)| **value > 0) {
                 raise(bytes, index, *value, sparse_max)?;
