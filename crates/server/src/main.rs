@@ -36,12 +36,16 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 static ALLOCATOR_SETTINGS: &[u8; 144] = b"thp:always,metadata_thp:auto,dirty_decay_ms:60000,cache_oblivious:false,\
     slab_sizes:64-64:4|96-96:6|128-128:8|192-192:12|256-256:16|8192-8192:16\0";
 
+/// jemalloc starts before `main`, and would take a huge page there. A constructor with a priority runs before those without one.
+// SAFETY: the function only makes system calls and sets a flag, so it needs nothing that is initialized later.
+#[unsafe(link_section = ".init_array.00101")]
+#[used]
+static BEFORE_THE_ALLOCATOR: extern "C" fn() = allocator::postpone_huge_pages;
+
 /// The exit status if nobody reads the output any more: 128 + SIGPIPE, as shells report it for other programs.
 const OUTPUT_CLOSED: u8 = 141;
 
 fn main() -> ExitCode {
-    // The first allocation would take a huge page already.
-    allocator::postpone_huge_pages();
     quorate_server::data::request::table::set_server_commands(quorate_server::admin::table());
     let arguments: Vec<Vec<u8>> = std::env::args_os().map(std::os::unix::ffi::OsStringExt::into_vec).collect();
     let invocation = command_line::read(&arguments);

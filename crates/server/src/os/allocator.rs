@@ -88,7 +88,7 @@ pub fn muzzy_bytes() -> i64 {
 static SMALL_PAGES: AtomicBool = AtomicBool::new(false);
 
 /// Keeps the process on small pages while it has little data. Each thread's arena would otherwise take 2 MiB from its first byte on.
-pub fn postpone_huge_pages() {
+pub extern "C" fn postpone_huge_pages() {
     let is_postponed =
         transparent_huge_pages_are_disabled() == Ok(false) && disable_transparent_huge_pages(true).is_ok();
     SMALL_PAGES.store(is_postponed, Ordering::Relaxed);
