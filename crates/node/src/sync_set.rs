@@ -352,6 +352,21 @@ pub fn has_all_writes(view: &View, own: ReplId) -> bool {
     (view.is_complete && view.sync.iter().any(|(id, _)| *id == own)) || view.has_more_than_primary
 }
 
+/// Decides about SYNCSET FORCE. Returns the input that begins the election.
+///
+/// # Errors
+/// The error for the operator.
+pub fn forced_election(is_loading: bool, is_primary: bool) -> Result<Input, &'static str> {
+    // The first role would undo it.
+    if is_loading {
+        return Err("LOADING The dataset is not loaded yet. Repeat SYNCSET FORCE afterwards");
+    }
+    if !is_primary {
+        return Err("ERR Only a primary can be forced to lead. Promote this replica first");
+    }
+    Ok(Input::Force)
+}
+
 /// Decides about SYNCSET RETIRE at the server with the id `own`. Returns the input that retires the voter which `is_named`.
 ///
 /// # Errors

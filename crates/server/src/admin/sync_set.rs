@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
 use quorate_node::leadership::Application;
-use quorate_node::sync_set::retirement;
+use quorate_node::sync_set::{forced_election, retirement};
 use quorate_replication::Introduction;
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_syncset::{Addr, Input, Request};
@@ -121,14 +121,9 @@ fn ask_witness(cx: &Cx<'_, '_>, request: Request) -> Outcome {
 
 fn force(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let (thread, published) = (thread(cx)?, cx.data.published());
-    // The first role would undo it. The gates let it pass, because its flags are released.
-    if published.loading != Loading::No {
-        return Err(CommandError::text("LOADING The dataset is not loaded yet. Repeat SYNCSET FORCE afterwards"));
-    }
-    if published.role != Role::Primary {
-        return Err(CommandError::text("ERR Only a primary can be forced to lead. Promote this replica first"));
-    }
-    thread.order(Input::Force);
+    // The gates let it pass during loading, because its flags are released.
+    let order = forced_election(published.loading != Loading::No, published.role == Role::Primary);
+    thread.order(order.map_err(CommandError::text)?);
     cx.reply().ok();
     Ok(())
 }
