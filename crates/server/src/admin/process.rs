@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
-use quorate_config::{Saving, ShutdownOptions};
 
 use crate::control::shutdown;
 use crate::data::clients::client::Blocked;
 use crate::data::request::call::Cx;
+use crate::data::request::shutdown::Order;
 use crate::data::request::table::Entry;
 use crate::os::log;
 
@@ -46,39 +46,17 @@ pub static TIME: Spec = Spec {
 pub(super) static RUNS: [Entry; 2] = [(&SHUTDOWN, &[("", shutdown)]), (&TIME, &[("", time)])];
 
 fn shutdown(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    let mut options = ShutdownOptions::default();
-    let (mut save, mut nosave, mut abort) = (false, false, false);
-    for index in 1..args.len() {
-        match args.at(index).to_ascii_lowercase().as_slice() {
-            b"save" => save = true,
-            b"nosave" => nosave = true,
-            b"now" => options.now = true,
-            b"force" => options.force = true,
-            b"safe" => options.safe = true,
-            b"failover" => options.failover = true,
-            b"abort" => abort = true,
-            _ => return Err(CommandError::Syntax),
-        }
-    }
-    if (abort && args.len() > 2) || (save && nosave) {
-        return Err(CommandError::Syntax);
-    }
-    if abort {
+    let Order::Begin(options) = Order::parse(args)? else {
         if !shutdown::abort(cx.server()) {
             return Err(CommandError::text("ERR No shutdown in progress."));
         }
         cx.reply().ok();
         return Ok(());
-    }
+    };
     if options.safe && !options.force && !options.failover && owns_slots(cx) {
         log::warning("SHUTDOWN SAFE is refused, because this primary owns slots and votes in the cluster");
         return Err(CommandError::text("ERR Errors trying to SHUTDOWN. Check logs."));
     }
-    options.save = match (save, nosave) {
-        (true, _) => Saving::Always,
-        (_, true) => Saving::Never,
-        _ => Saving::IfConfigured,
-    };
     cx.session.blocked = Some(Blocked::OnAnswer { until: None });
     shutdown::begin(cx.server(), options, Some(cx.client));
     Ok(())

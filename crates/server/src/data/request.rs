@@ -11,4 +11,5 @@ pub mod migrations;
 pub mod nested;
 pub mod route;
 mod shortcut;
+pub mod shutdown;
 pub mod table;

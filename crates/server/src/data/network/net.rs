@@ -37,9 +37,10 @@ use crate::data::push::tracking::{self, Note};
 use crate::data::replication::commit_point::{Fate, Held};
 use crate::data::replication::stream;
 use crate::data::request::call::{Access, Cx, Local, write_error};
-use crate::data::request::dispatch::{ends_scripts, refuse, refuse_unresolved, resolve};
+use crate::data::request::dispatch::{refuse, refuse_unresolved, resolve};
 use crate::data::request::gates;
 use crate::data::request::guard;
+use crate::data::request::shutdown::ends_scripts;
 use crate::data::request::table::{Command, Runner};
 use crate::data::state::Data;
 

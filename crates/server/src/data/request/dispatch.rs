@@ -19,6 +19,7 @@ use crate::data::request::call::{Access, After, Cx, Local, Parts, Request};
 use crate::data::request::gates::{self, Asked, Gate};
 use crate::data::request::guard;
 use crate::data::request::route;
+use crate::data::request::shutdown::ends_scripts;
 use crate::data::request::table::{Command, Runner, table};
 use crate::data::state::Data;
 use crate::data::txn::intents;
@@ -195,16 +196,6 @@ fn kept_by_busy_script(data: &Data, command: &Command, args: Args<'_>) -> Option
     let is_shutdown = command.spec.name == "shutdown";
     let is_free = ends_scripts(data, command, args) || (command.spec.flags.has(Flags::ALLOW_BUSY) && !is_shutdown);
     (!is_free && data.scripts.is_busy()).then(|| data.scripts.busy_error())
-}
-
-/// Whether this is a SHUTDOWN NOSAVE that will not be refused. Stopping a script may end the process.
-pub fn ends_scripts(data: &Data, command: &Command, args: Args<'_>) -> bool {
-    let has = |option| (1..args.len()).any(|index| args.is(index, option));
-    let is_known = |index| ["NOSAVE", "NOW", "FORCE", "SAFE", "FAILOVER"].iter().any(|option| args.is(index, option));
-    command.spec.name == "shutdown"
-        && has("NOSAVE")
-        && (1..args.len()).all(is_known)
-        && (!has("SAFE") || has("FORCE") || !data.is_clustered)
 }
 
 /// Runs a command with exclusive access. Returns false if a busy script is in the way.
