@@ -138,6 +138,14 @@ impl Load {
         Ok(Load { batch: case.batch(keys), pipeline: case.pipeline, reply: case.reply, ..load })
     }
 
+    /// Ends all connections so that their ports are free at once.
+    pub(super) fn reset(self) -> Result<()> {
+        for connection in self.connections {
+            rustix::net::sockopt::set_socket_linger(connection.transport.socket(), Some(Duration::ZERO))?;
+        }
+        Ok(())
+    }
+
     /// Number of replies so far.
     pub(super) fn answered(&self) -> u64 {
         self.answered

@@ -34,6 +34,8 @@ const TURN: Duration = Duration::from_millis(100);
 const WARMUP: Duration = Duration::from_millis(20);
 /// Turns with thousands of clients are this many times longer, because each one begins and ends with a request of every client.
 const LONGER: u32 = 5;
+/// Requests on a new connection that are not measured, because the server allocates its buffers for them.
+const FIRST_REQUESTS: u64 = 3;
 /// Number of files that the benchmark opens besides its connections.
 const OTHER_FILES: u64 = 100;
 
@@ -52,7 +54,8 @@ pub(super) struct Row {
 struct Subject {
     kind: Kind,
     server: Server,
-    load: Load,
+    /// `None` if the clients connect anew for each turn.
+    load: Option<Load>,
     windows: Vec<Window>,
 }
 
@@ -66,16 +69,11 @@ pub(super) fn measure(
     skipped: &mut Vec<String>,
 ) -> Result<Vec<Row>> {
     let kinds: Vec<Kind> = kinds.iter().copied().filter(|&kind| case.suits(kind)).collect();
-    let mut rows = Vec::new();
-    // If this process can't open the connections to all servers at once, the servers don't take turns.
-    let together = if allow_connections(case.clients * kinds.len()).is_ok() { kinds.len().max(1) } else { 1 };
     if let Err(error) = allow_connections(case.clients) {
         skipped.push(format!("{}: {error:#}", case.name));
-        return Ok(rows);
+        return Ok(Vec::new());
     }
-    for group in kinds.chunks(together) {
-        rows.extend(take_turns(launcher, case, group, effort, skipped)?);
-    }
+    let mut rows = take_turns(launcher, case, &kinds, effort, skipped)?;
     if count_instructions {
         for row in &mut rows {
             match instructions::per_request(launcher, case, row.kind) {
@@ -95,9 +93,10 @@ fn take_turns(
     effort: &Effort,
     skipped: &mut Vec<String>,
 ) -> Result<Vec<Row>> {
+    let stays_connected = allow_connections(case.clients * kinds.len()).is_ok();
     let mut subjects = Vec::new();
     for &kind in kinds {
-        match Subject::start(launcher, case, kind, effort) {
+        match Subject::start(launcher, case, kind, effort, stays_connected) {
             Ok(subject) => subjects.push(subject),
             Err(error) => excuse(case.name, kind, &error, skipped)?,
         }
@@ -119,7 +118,7 @@ fn take_turns(
             // Another server is the first in each turn.
             let step = usize::from(!subjects.is_empty());
             subjects.rotate_left(step);
-            each(&mut subjects, case, skipped, |subject| subject.turn(bounds))?;
+            each(&mut subjects, case, skipped, |subject| subject.turn(case, effort, bounds))?;
         }
     }
     progress::clear();
@@ -181,7 +180,7 @@ pub(super) fn send_to_each(server: &Server, request: &[Part], reply: Reply, keys
 
 impl Subject {
     /// Starts and fills a server. It is stopped until its first turn.
-    fn start(launcher: &Launcher, case: &Case, kind: Kind, effort: &Effort) -> Result<Subject> {
+    fn start(launcher: &Launcher, case: &Case, kind: Kind, effort: &Effort, stays_connected: bool) -> Result<Subject> {
         let affinity = match case.threads {
             Some(_) if kind != Kind::Floor => Affinity::Anywhere,
             _ => Affinity::ServerCore,
@@ -195,7 +194,7 @@ impl Subject {
         };
         let server = launcher.start(&launch)?;
         fill(&server, kind, case, effort.keys).context("can't fill it")?;
-        let load = Load::of(case, &server.endpoint, case.clients, effort.keys)?;
+        let load = stays_connected.then(|| Load::of(case, &server.endpoint, case.clients, effort.keys)).transpose()?;
         server.pause()?;
         Ok(Subject { kind, server, load, windows: Vec::new() })
     }
@@ -212,10 +211,19 @@ impl Subject {
         Ok(())
     }
 
-    fn turn(&mut self, bounds: Bounds) -> Result<()> {
+    fn turn(&mut self, case: &Case, effort: &Effort, bounds: Bounds) -> Result<()> {
         self.server.resume()?;
         let pid = self.server.pid();
-        let window = self.load.measure(bounds, || proc::cpu(pid))?;
+        let window = match &mut self.load {
+            Some(load) => load.measure(bounds, || proc::cpu(pid))?,
+            None => {
+                let mut load = Load::of(case, &self.server.endpoint, case.clients, effort.keys)?;
+                load.exactly(FIRST_REQUESTS * case.clients as u64)?;
+                let window = load.measure(bounds, || proc::cpu(pid))?;
+                load.reset()?;
+                window
+            }
+        };
         *self.windows.last_mut().expect("a round has begun") += window;
         self.server.pause()
     }
