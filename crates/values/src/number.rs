@@ -12,6 +12,7 @@
 //! The tests' tables were recorded from a live Redis 7.0.15, with ZADD, ZSCORE and INCRBYFLOAT. The exceptions are the
 //! shortest form, which came with 7.2, and the bounds, which are those of Redis 8 and Valkey 9.
 
+mod fraction;
 mod long_double;
 
 use std::io::Write as _;
@@ -86,7 +87,7 @@ pub fn write_u64(out: &mut Vec<u8>, value: u64) {
 /// So `1e3`, `.5`, `5.`, `+inf`, `Infinity` and `0x1.8p3` are doubles. NaN and blanks are refused, and so are numbers
 /// that overflow to infinity or underflow to zero.
 pub fn parse_double(text: &[u8]) -> Option<f64> {
-    if let Some(value) = parse_small_integer(text) {
+    if let Some(value) = parse_plain(text) {
         return Some(value);
     }
     let form = Form::of(text)?;
@@ -100,13 +101,19 @@ pub fn parse_double_bound(text: &[u8]) -> Option<f64> {
     if text.is_empty() {
         return Some(0.0);
     }
-    if let Some(value) = parse_small_integer(text) {
+    if let Some(value) = parse_plain(text) {
         return Some(value);
     }
     match Form::of(text)? {
         Form::Hexadecimal { .. } => None,
         form => form.double(text),
     }
+}
+
+/// Fast path for numbers without an exponent.
+#[inline]
+fn parse_plain(text: &[u8]) -> Option<f64> {
+    parse_small_integer(text).or_else(|| Some(fraction::Fraction::parse(text)?.double()))
 }
 
 /// Fast path for the most common doubles: integers of at most 15 digits, which a double holds exactly.

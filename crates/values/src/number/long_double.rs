@@ -7,11 +7,12 @@
 use rustc_apfloat::Float as _;
 use rustc_apfloat::ieee::X87DoubleExtended;
 
+use super::fraction::Fraction;
 use super::{Form, write_i64};
 
 /// A finite or infinite number in x87's extended format; never NaN.
 #[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
-pub struct LongDouble(X87DoubleExtended);
+pub struct LongDouble(pub(super) X87DoubleExtended);
 
 /// Bits of a significand, including the leading 1.
 const SIGNIFICAND_BITS: u32 = 64;
@@ -29,6 +30,11 @@ impl LongDouble {
     pub fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() > LongDouble::TEXT_LEN_MAX {
             return None;
+        }
+        if let Some(fraction) = Fraction::parse(text) {
+            let (number, shift) = fraction.shifted();
+            let magnitude = X87DoubleExtended::from_u128(number).value.scalbn(-shift.cast_signed());
+            return Some(LongDouble(if fraction.is_negative { -magnitude } else { magnitude }));
         }
         let form = Form::of(text)?;
         let value: X87DoubleExtended = form.software_float(text)?;
