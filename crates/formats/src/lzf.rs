@@ -34,48 +34,56 @@ pub fn decompress(block: &[u8], len: usize, out: &mut Vec<u8>) -> Result<(), Mal
     if len / GREATEST_RATIO > block.len() {
         return Err(Malformed);
     }
-    out.reserve(len);
     let start = out.len();
-    let mut rest = block;
-    while let [control, tail @ ..] = rest {
-        rest = if *control < 32 {
-            let (literal, tail) = tail.split_at_checked(usize::from(*control) + 1).ok_or(Malformed)?;
-            out.extend_from_slice(literal);
-            tail
+    out.resize(start + len, 0);
+    expand(block, &mut out[start..]).ok_or(Malformed)
+}
+
+/// Most instructions are at most this long. They copy exactly this many bytes where there is room, which needs no call.
+/// The next instruction overwrites the excess.
+const STRIDE: usize = 16;
+
+/// Fills all of `out`.
+fn expand(mut block: &[u8], out: &mut [u8]) -> Option<()> {
+    let mut at = 0;
+    while let [control, tail @ ..] = block {
+        if *control < 32 {
+            let len = usize::from(*control) + 1;
+            match (out[at..].first_chunk_mut::<STRIDE>(), tail.first_chunk()) {
+                (Some(to), Some(from)) if len <= STRIDE => *to = *from,
+                _ => out.get_mut(at..at + len)?.copy_from_slice(tail.get(..len)?),
+            }
+            (at, block) = (at + len, &tail[len..]);
         } else {
             let (len, tail) = match (control >> 5, tail) {
                 (7, [more, tail @ ..]) => (usize::from(*more) + 9, tail),
                 (short, tail) => (usize::from(short) + 2, tail),
             };
-            let [low, tail @ ..] = tail else { return Err(Malformed) };
+            let (low, tail) = tail.split_first()?;
             let back = (usize::from(*control & 0x1f) << 8 | usize::from(*low)) + 1;
-            if back > out.len() - start {
-                return Err(Malformed);
+            let from = at.checked_sub(back)?;
+            if len <= STRIDE.min(back) && at + STRIDE <= out.len() {
+                let piece: [u8; STRIDE] = *out[from..].first_chunk()?;
+                *out[at..].first_chunk_mut()? = piece;
+            } else {
+                repeat_beginning(out.get_mut(from..at + len)?, back);
             }
-            copy_from_behind(out, back, len);
-            tail
-        };
-        // One instruction exceeds the length by a bounded amount only, so one check after each is enough.
-        if out.len() - start > len {
-            return Err(Malformed);
+            (at, block) = (at + len, tail);
         }
     }
-    if out.len() - start == len { Ok(()) } else { Err(Malformed) }
+    (at == out.len()).then_some(())
 }
 
-/// Appends `len` bytes to `out`, copied from `back` bytes before its end. They may include bytes that this call
-/// appends.
-fn copy_from_behind(out: &mut Vec<u8>, back: usize, mut len: usize) {
-    let from = out.len() - back;
-    if back == 1 {
-        // A run of one byte, by far the most frequent case.
-        return out.resize(out.len() + len, out[from]);
+/// Fills `bytes` with repetitions of its first `period` bytes.
+fn repeat_beginning(bytes: &mut [u8], period: usize) {
+    if period == 1 {
+        return bytes.fill(bytes[0]);
     }
-    // The bytes from `from` on repeat with a period of `back`, so ever longer pieces can be copied from there.
-    while len > 0 {
-        let piece = len.min(out.len() - from);
-        out.extend_from_within(from..from + piece);
-        len -= piece;
+    let mut done = period;
+    while done < bytes.len() {
+        let piece = done.min(bytes.len() - done);
+        bytes.copy_within(..piece, done);
+        done += piece;
     }
 }
 
@@ -113,11 +121,12 @@ fn scan<const SLOTS: usize>(input: &[u8], sink: &mut Sink<'_>) -> Option<()> {
         let candidate = last_seen[slot] as usize;
         last_seen[slot] = position;
         // An empty slot points at 0, which is as good a guess as any: the comparison decides.
-        let len = if candidate < at && at - candidate <= WINDOW { match_len(input, candidate, at) } else { 0 };
-        if len < 3 {
+        let begins_alike = |earlier: &[u8; 4]| (u32::from_le_bytes(*earlier) ^ u32::from_le_bytes(*next)) << 8 == 0;
+        if !input[candidate..].first_chunk().is_some_and(begins_alike) || !(1..=WINDOW).contains(&(at - candidate)) {
             at += 1;
             continue;
         }
+        let len = match_len(input, candidate, at);
         sink.literals(&input[literals_from..at])?;
         sink.copy(at - candidate, len)?;
         at += len;
@@ -138,19 +147,20 @@ fn slot_of<const SLOTS: usize>(next: [u8; 4]) -> usize {
 }
 
 /// Number of bytes at `at` that equal those at the earlier `candidate`, up to the longest copy.
+#[inline(always)]
 fn match_len(input: &[u8], candidate: usize, at: usize) -> usize {
-    let ahead = &input[at..input.len().min(at + LONGEST_COPY)];
-    let behind = &input[candidate..candidate + ahead.len()];
-    let mut len = 0;
-    for (a, b) in ahead.chunks_exact(8).zip(behind.chunks_exact(8)) {
-        let (a, b) = (a.first_chunk::<8>(), b.first_chunk::<8>());
-        let difference = a.map_or(0, |a| u64::from_le_bytes(*a)) ^ b.map_or(0, |b| u64::from_le_bytes(*b));
-        if difference != 0 {
-            return len + difference.trailing_zeros() as usize / 8;
+    let word = |from: usize| input.get(from..from + 8)?.first_chunk().copied().map(u64::from_le_bytes);
+    for len in (0..LONGEST_COPY / 8).map(|words| words * 8) {
+        match word(at + len).zip(word(candidate + len)) {
+            Some((a, b)) if a == b => {}
+            Some((a, b)) => return len + (a ^ b).trailing_zeros() as usize / 8,
+            None => {
+                return len
+                    + input[at + len..].iter().zip(&input[candidate + len..]).take_while(|(a, b)| a == b).count();
+            }
         }
-        len += 8;
     }
-    len + ahead[len..].iter().zip(&behind[len..]).take_while(|(a, b)| a == b).count()
+    LONGEST_COPY
 }
 
 /// The output for instructions, with a bounded length.
@@ -161,15 +171,22 @@ struct Sink<'a> {
 }
 
 impl Sink<'_> {
+    #[inline(always)]
     fn literals(&mut self, bytes: &[u8]) -> Option<()> {
         for row in bytes.chunks(LONGEST_LITERAL) {
             self.make_room(1 + row.len())?;
             self.out.push((row.len() - 1) as u8);
-            self.out.extend_from_slice(row);
+            // Rows between copies are mostly too short for a call.
+            match *row {
+                [a] => self.out.push(a),
+                [a, b] => self.out.extend_from_slice(&[a, b]),
+                _ => self.out.extend_from_slice(row),
+            }
         }
         Some(())
     }
 
+    #[inline(always)]
     fn copy(&mut self, back: usize, len: usize) -> Option<()> {
         let [high, low] = ((back - 1) as u16).to_be_bytes();
         if len < 9 {
