@@ -40,8 +40,10 @@ pub fn glob_matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
     }
-    let mut pattern_at = 0;
-    let mut text_at = 0;
+    // Most patterns begin with a literal prefix.
+    let is_same = |(wanted, byte): &(&u8, &u8)| wanted == byte && !is_special(**wanted);
+    let mut pattern_at = pattern.iter().zip(text).take_while(is_same).count();
+    let mut text_at = pattern_at;
     let mut retry: Option<Retry> = None;
     while text_at < text.len() {
         let rest = &pattern[pattern_at..];
@@ -70,7 +72,12 @@ pub fn glob_matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
 
 /// Whether a pattern has no special byte, so that it matches only itself.
 pub fn glob_is_literal(pattern: &[u8]) -> bool {
-    !pattern.iter().any(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\'))
+    !pattern.iter().any(|&byte| is_special(byte))
+}
+
+#[inline]
+fn is_special(byte: u8) -> bool {
+    matches!(byte, b'*' | b'?' | b'[' | b'\\')
 }
 
 /// The place where a match continues after a failure: behind the last star, and at the byte where the rest was tried

@@ -133,17 +133,18 @@ pub(super) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
 fn scan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let cursor = parse_cursor(args.at(1))?;
     let options = Options::parse(args, 2, Scanned::Keyspace)?;
-    let mut found: Vec<Box<[u8]>> = Vec::new();
+    let (mut found, mut count) = (Vec::with_capacity(1024), 0);
     let next = cx.keys.scan(cx.db, cursor, options.count, |entry| {
         let is_wanted = options.kind.is_none_or(|wanted| entry.value().type_name() == wanted);
         if options.accepts(entry.key()) && is_wanted {
-            found.push(entry.key().into());
+            quorate_resp::push_bulk(&mut found, entry.key());
+            count += 1;
         }
     });
     cx.reply.array(2);
     cx.reply.bulk(itoa::Buffer::new().format(next).as_bytes());
-    cx.reply.array(found.len());
-    found.iter().for_each(|key| cx.reply.bulk(key));
+    cx.reply.array(count);
+    cx.reply.raw(&found);
     Ok(())
 }
 

@@ -294,20 +294,33 @@ impl Rows {
     fn order(&mut self, query: &Query<'_>, window: &Range<usize>) {
         let texts = &self.texts;
         let weight = |row: &Row| row.weight.clone().map(|weight| &texts[weight]);
-        let compare = |left: &Row, right: &Row| {
-            let by_text = || texts[left.text.clone()].cmp(&texts[right.text.clone()]);
-            let order = match (query.alpha, query.by) {
-                (false, _) => left.score.partial_cmp(&right.score).unwrap_or(Ordering::Equal).then_with(by_text),
-                (true, By::Pattern(_)) => weight(left).cmp(&weight(right)).then_with(by_text),
-                (true, _) => by_text(),
-            };
-            if query.descending { order.reverse() } else { order }
-        };
-        if window.end < self.rows.len() {
-            self.rows.select_nth_unstable_by(window.end, compare);
-            self.rows.truncate(window.end);
+        let by_text = |left: &Row, right: &Row| texts[left.text.clone()].cmp(&texts[right.text.clone()]);
+        let (rows, first) = (&mut self.rows, window.end);
+        match (query.alpha, query.by) {
+            (false, _) => keep_first(rows, first, query, |left, right| {
+                if left.score == right.score { by_text(left, right) } else { left.score.total_cmp(&right.score) }
+            }),
+            (true, By::Pattern(_)) => keep_first(rows, first, query, |left, right| {
+                weight(left).cmp(&weight(right)).then_with(|| by_text(left, right))
+            }),
+            (true, _) => keep_first(rows, first, query, by_text),
         }
-        self.rows.sort_unstable_by(compare);
+    }
+}
+
+/// Keeps the first `count` rows in the query's direction, sorted. Each comparison gets a sort of its own, which inlines it.
+fn keep_first(rows: &mut Vec<Row>, count: usize, query: &Query<'_>, ascending: impl Fn(&Row, &Row) -> Ordering) {
+    if query.descending && count < rows.len() {
+        let others = rows.len() - count;
+        rows.select_nth_unstable_by(others - 1, &ascending);
+        rows.drain(..others);
+    } else if count < rows.len() {
+        rows.select_nth_unstable_by(count, &ascending);
+        rows.truncate(count);
+    }
+    rows.sort_unstable_by(ascending);
+    if query.descending {
+        rows.reverse();
     }
 }
 

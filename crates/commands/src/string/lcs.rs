@@ -109,13 +109,17 @@ impl Table {
         let width = b.len() + 1;
         let cells = (a.len() + 1).checked_mul(width).filter(|&cells| cells <= max_bytes / size_of::<u32>())?;
         let mut table = Table { width, lengths: vec![0; cells] };
-        for i in 1..=a.len() {
-            for j in 1..=b.len() {
-                table.lengths[i * width + j] = if a[i - 1] == b[j - 1] {
-                    table.lengths[(i - 1) * width + j - 1] + 1
-                } else {
-                    table.lengths[(i - 1) * width + j].max(table.lengths[i * width + j - 1])
-                };
+        for (i, byte) in a.iter().enumerate() {
+            let (above, row) = table.lengths[i * width..].split_at_mut(width);
+            // No neighbour exceeds the diagonal one by more than 1. So each cell is a maximum, and only the second loop depends
+            // on the cell to the left.
+            for (((cell, diagonal), above), other) in row[1..].iter_mut().zip(&*above).zip(&above[1..]).zip(b) {
+                *cell = (diagonal + u32::from(byte == other)).max(*above);
+            }
+            let mut length = 0;
+            for cell in &mut row[..width] {
+                length = length.max(*cell);
+                *cell = length;
             }
         }
         Some(table)
