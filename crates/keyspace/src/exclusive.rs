@@ -46,7 +46,8 @@ pub struct Exclusion {
     owner: Turn<()>,
     members: Mutex<Vec<Arc<CachePadded<AtomicBool>>>>,
     /// Guards no data: both condition variables wait on it.
-    door: Mutex<()>,
+    /// It holds the number of threads that wait for `reopened`, because a notification costs a system call even without any.
+    door: Mutex<usize>,
     /// A participant became quiet while another thread wants exclusive access.
     went_quiet: Condvar,
     /// The flag was lowered, so that waiting participants may enter.
@@ -59,7 +60,7 @@ impl Default for Exclusion {
             wanted: CachePadded::new(AtomicBool::new(false)),
             owner: Turn::new(()),
             members: Mutex::new(Vec::new()),
-            door: Mutex::new(()),
+            door: Mutex::new(0),
             went_quiet: Condvar::new(),
             reopened: Condvar::new(),
         }
@@ -190,12 +191,14 @@ impl Participant {
             {
                 let mut door = locked(&self.exclusion.door);
                 while self.exclusion.wanted.load(Ordering::SeqCst) {
+                    *door += 1;
                     let waited = self.exclusion.reopened.wait_timeout(door, timeout);
                     let (again, in_vain) = waited.expect("no thread panics while it holds the door");
+                    door = again;
+                    *door -= 1;
                     if in_vain.timed_out() {
                         return false;
                     }
-                    door = again;
                 }
             }
             self.active.store(true, Ordering::SeqCst);
@@ -288,8 +291,10 @@ struct Reopen<'a>(&'a Exclusion);
 impl Drop for Reopen<'_> {
     fn drop(&mut self) {
         self.0.wanted.store(false, Ordering::SeqCst);
-        let _door = locked(&self.0.door);
-        self.0.reopened.notify_all();
+        let waiting = locked(&self.0.door);
+        if *waiting > 0 {
+            self.0.reopened.notify_all();
+        }
     }
 }
 
