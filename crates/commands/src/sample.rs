@@ -1,9 +1,9 @@
 //! The random choice of elements for SPOP, SRANDMEMBER, HRANDFIELD and ZRANDMEMBER.
 
-use std::collections::HashSet;
-
+use foldhash::{HashSet, HashSetExt as _};
 use quorate_resp::ReplyWriter;
 use quorate_stdx::Rng;
+use quorate_values::listpack::Item;
 
 use crate::{Args, CommandError, Outcome};
 
@@ -73,9 +73,20 @@ pub(crate) fn distinct(len: usize, amount: usize, rng: &mut Rng) -> Vec<usize> {
 }
 
 /// The items at `indices`, which must be in ascending order.
-pub(crate) fn pick<T>(items: impl Iterator<Item = T>, indices: &[usize]) -> impl Iterator<Item = T> {
-    let mut indices = indices.iter().copied().peekable();
-    items.enumerate().filter_map(move |(index, item)| indices.next_if_eq(&index).map(|_| item))
+pub(crate) fn pick<T>(mut items: impl Iterator<Item = T>, indices: &[usize]) -> impl Iterator<Item = T> {
+    let mut next = 0;
+    indices.iter().map_while(move |&index| items.nth(index - std::mem::replace(&mut next, index + 1)))
+}
+
+/// Calls `draw` until it has given `amount` elements with different names. The collection must have many more.
+pub(crate) fn draw_distinct<'a, T>(
+    amount: usize,
+    draw: impl FnMut() -> Option<T>,
+    name: impl Fn(&T) -> Item<'a>,
+) -> Vec<T> {
+    let (mut seen, mut drawn) = (HashSet::with_capacity(amount), Vec::with_capacity(amount));
+    drawn.extend(std::iter::from_fn(draw).filter(|element| seen.insert(name(element))).take(amount));
+    drawn
 }
 
 #[cfg(test)]
@@ -95,5 +106,28 @@ mod tests {
         assert_eq!(distinct(3, 3, &mut rng), [0, 1, 2]);
         assert_eq!(distinct(3, 0, &mut rng), [0_usize; 0]);
         assert_eq!(pick(["a", "b", "c"].into_iter(), &[0, 2]).collect::<Vec<_>>(), ["a", "c"]);
+    }
+
+    #[test]
+    fn few_elements_of_a_large_collection_are_different_and_any_can_come_up() {
+        let mut bench = crate::testing::Bench::new();
+        for index in 0..600 {
+            for command in [format!("SADD s m{index}"), format!("HSET h m{index} 1"), format!("ZADD z 0.5 m{index}")] {
+                bench.run(&command);
+            }
+        }
+        for (command, times) in
+            [("SRANDMEMBER s 30", 600), ("HRANDFIELD h 30", 600), ("ZRANDMEMBER z 30", 600), ("SPOP s 30", 20)]
+        {
+            let mut seen = HashSet::new();
+            for _ in 0..times {
+                let reply = bench.run(command);
+                let words = reply.split(|letter: char| !letter.is_alphanumeric()).filter(|word| word.starts_with('m'));
+                let names: HashSet<String> = words.map(str::to_owned).collect();
+                assert_eq!(names.len(), 30, "{command}");
+                seen.extend(names);
+            }
+            assert_eq!(seen.len(), 600, "{command}");
+        }
     }
 }

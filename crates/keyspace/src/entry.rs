@@ -586,13 +586,18 @@ impl Record {
 
     /// Bytes that the entry takes, its value included.
     pub fn heap_bytes(&self) -> usize {
+        self.sampled_bytes(usize::MAX)
+    }
+
+    /// See [`ValueRef::sampled_bytes`].
+    pub fn sampled_bytes(&self, samples: usize) -> usize {
         let own = size_class(self.total());
         match self.kind() {
             Kind::Int | Kind::Embedded => own,
             // SAFETY: as in `value`.
             Kind::Raw => own + unsafe { &*self.body().cast::<RawString>() }.capacity(),
             // `own` includes the body, which is the value's own struct.
-            kind => own + self.value().heap_bytes() - kind.body_bytes(),
+            kind => own + self.value().sampled_bytes(samples) - kind.body_bytes(),
         }
     }
 }

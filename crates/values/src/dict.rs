@@ -181,6 +181,23 @@ impl<T: Item> Dict<T> {
         Dict { root: 0, items: PhantomData }
     }
 
+    /// An empty table with the segments for `items` items.
+    ///
+    /// Use it for items from another table. They come in hash order, and would crowd into one end of each growing segment.
+    pub fn with_capacity(items: usize) -> Dict<T> {
+        let mut table = Dict::new();
+        let count = items.div_ceil(capacity(SEGMENT) * 15 / 16).next_power_of_two();
+        if count == 1 {
+            table.reserve_for(items);
+        } else {
+            // Chance gives some segments more than their share.
+            let (cells, depth) = (cells_for(items / count * 17 / 16), count.ilog2());
+            let segments = (0..count).map(|_| Segment::new(cells, depth)).collect();
+            table.root = address_of(Box::into_raw(Box::new(Directory { segments, depth, len: 0 }))) + 1;
+        }
+        table
+    }
+
     /// The number of items. It is read from the memory of the table.
     #[inline]
     pub fn len(&self) -> usize {
@@ -517,6 +534,18 @@ impl<T: Item> Dict<T> {
     /// A call passes on each item whose position is at least `cursor` and below the returned cursor, exactly once. So
     /// an item that is in the table from the first call to the last is passed on exactly once.
     pub fn scan(&self, cursor: u64, budget: usize, mut each: impl FnMut(&T::Body)) -> u64 {
+        // The slots of a small keyspace have too few keys for a prefetch.
+        if let Root::Single(segment) = self.root()
+            && cursor == 0
+            && segment.header().len <= budget.min(CELLS_AHEAD)
+        {
+            // SAFETY: the table is borrowed.
+            for &cell in unsafe { segment.cells() }.iter().filter(|&&cell| cell != 0) {
+                // SAFETY: as above.
+                each(unsafe { T::body(pointer_in(cell)) });
+            }
+            return 0;
+        }
         let mut at = cursor;
         let mut left = budget.max(1);
         loop {
@@ -590,6 +619,24 @@ impl<T: Item> Dict<T> {
         }
         // Nearly all cells are empty: choose an item by its index instead.
         self.iter().nth(rng.below(self.len() as u64) as usize)
+    }
+
+    /// Whether it costs less to draw `amount` different items with [`Dict::random`] than to walk the table.
+    pub fn is_cheap_to_draw(&self, amount: usize) -> bool {
+        let cells = match self.root() {
+            Root::Empty => 0,
+            Root::Single(segment) => segment.header().cells,
+            Root::Many(directory) => directory.segments.len() * SEGMENT,
+        };
+        let tries = cells / self.len().max(1) + 1;
+        amount.saturating_mul(4 * tries) < self.len()
+    }
+
+    /// Bytes on the heap with the items. Only `samples` items are measured, and the others count as their mean.
+    pub fn sampled_bytes(&self, samples: usize, bytes_of: impl Fn(&T::Body) -> usize) -> usize {
+        let measured: usize = self.iter().take(samples).map(bytes_of).sum();
+        let items = measured as u128 * self.len() as u128 / samples.min(self.len()).max(1) as u128;
+        self.heap_bytes() + items as usize
     }
 
     /// Bytes on the heap, without the items.

@@ -7,10 +7,10 @@ use quorate_stdx::{Rng, UnixMs};
 
 use self::expiries::Expiries;
 
-use crate::Limits;
 use crate::dict::{Dict, hash_bytes, prefetch};
 use crate::listpack::{Corrupt, Item, Listpack, Pos};
 use crate::thin::{FieldValue, Pair};
+use crate::{Limits, distinct};
 
 pub struct Hash(State);
 
@@ -61,7 +61,7 @@ impl Clone for Form {
         match self {
             Form::Packed(pack) => Form::Packed(pack.clone()),
             Form::Table(table) => {
-                let mut copy = Dict::new();
+                let mut copy = Dict::with_capacity(table.len());
                 for pair in table.iter() {
                     copy.insert_new(hash_bytes(pair.field()), FieldValue::new(pair.field(), pair.value()));
                 }
@@ -119,7 +119,7 @@ impl Form {
     #[cold]
     fn convert(&mut self) {
         let Form::Packed(pack) = self else { return };
-        let mut table = Dict::new();
+        let mut table = Dict::with_capacity(pack.len() / 2);
         let mut items = pack.iter();
         while let (Some(field), Some(value)) = (items.next(), items.next()) {
             let (mut field_text, mut value_text) = (itoa::Buffer::new(), itoa::Buffer::new());
@@ -179,19 +179,20 @@ impl Hash {
         Hash(State::Lasting(Form::Packed(Listpack::new())))
     }
 
+    /// An empty hash in the form of a table, with room for `fields` fields.
+    pub fn large(fields: usize) -> Hash {
+        Hash(State::Lasting(Form::Table(Dict::with_capacity(fields))))
+    }
+
     /// Takes over the listpack of a hash, which must have an even number of elements, and no field twice.
     pub fn from_listpack(pack: Listpack, limits: &Limits) -> Result<Hash, Corrupt> {
         if !pack.len().is_multiple_of(2) {
             return Err(Corrupt { at: pack.as_bytes().len() });
         }
-        let mut seen = std::collections::HashSet::with_capacity(pack.len() / 2);
         let mut longest = 0;
-        for (index, item) in pack.iter().enumerate() {
-            longest = longest.max(item.text_len());
-            if index % 2 == 0 && !seen.insert(item.to_vec()) {
-                return Err(Corrupt { at: index });
-            }
-        }
+        let mut items = pack.iter().inspect(|item| longest = longest.max(item.text_len()));
+        let fields = std::iter::from_fn(|| Some((items.next()?, items.next()?).0));
+        distinct::check(fields, pack.len() / 2)?;
         let fits = pack.len() / 2 <= limits.hash_max_listpack_entries && longest <= limits.hash_max_listpack_value;
         let mut form = Form::Packed(pack);
         if !fits {
@@ -412,6 +413,12 @@ impl Hash {
         }
     }
 
+    /// See [`Dict::is_cheap_to_draw`].
+    pub fn is_cheap_to_draw(&self, amount: usize) -> bool {
+        matches!(self.form(), Form::Table(table) if table.is_cheap_to_draw(amount))
+            && !self.expiries().is_some_and(|expiries| expiries.hides_any())
+    }
+
     /// Passes some of the fields to `each`; see [`Dict::scan`]. A small hash is passed whole.
     pub fn scan(&self, cursor: u64, budget: usize, mut each: impl FnMut(Item<'_>, Item<'_>)) -> u64 {
         match self.form() {
@@ -428,16 +435,20 @@ impl Hash {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        let expiries = self.expiries().map_or(0, |expiries| size_of::<Form>() + expiries.heap_bytes());
-        expiries + self.bytes_of_fields()
+        self.sampled_bytes(usize::MAX)
     }
 
-    fn bytes_of_fields(&self) -> usize {
+    /// See [`crate::ValueRef::sampled_bytes`].
+    pub(crate) fn sampled_bytes(&self, samples: usize) -> usize {
+        let expiries = self.expiries().map_or(0, |expiries| size_of::<Form>() + expiries.heap_bytes());
+        expiries + self.bytes_of_fields(samples)
+    }
+
+    fn bytes_of_fields(&self, samples: usize) -> usize {
         match self.form() {
             Form::Packed(pack) => pack.heap_bytes(),
             Form::Table(table) => {
-                let pairs = table.iter().map(|pair| FieldValue::heap_bytes(pair.field().len(), pair.value().len()));
-                table.heap_bytes() + pairs.sum::<usize>()
+                table.sampled_bytes(samples, |pair| FieldValue::heap_bytes(pair.field().len(), pair.value().len()))
             }
         }
     }

@@ -86,6 +86,7 @@ impl Intset {
         self.len() == 0
     }
 
+    #[inline]
     fn at(&self, index: usize) -> i64 {
         let rest = &self.bytes[HEADER + index * self.width()..];
         match self.width() {
@@ -101,27 +102,23 @@ impl Intset {
     }
 
     fn search(&self, value: i64) -> Result<usize, usize> {
-        let (mut low, mut high) = (0, self.len());
-        while low < high {
-            let middle = low + (high - low) / 2;
-            match self.at(middle).cmp(&value) {
-                std::cmp::Ordering::Equal => return Ok(middle),
-                std::cmp::Ordering::Less => low = middle + 1,
-                std::cmp::Ordering::Greater => high = middle,
-            }
+        let numbers = &self.bytes[HEADER..];
+        match self.width() {
+            2 => numbers.as_chunks().0.binary_search_by_key(&value, |bytes| i16::from_le_bytes(*bytes).into()),
+            4 => numbers.as_chunks().0.binary_search_by_key(&value, |bytes| i32::from_le_bytes(*bytes).into()),
+            _ => numbers.as_chunks().0.binary_search_by_key(&value, |bytes| i64::from_le_bytes(*bytes)),
         }
-        Err(low)
     }
 
     pub fn contains(&self, value: i64) -> bool {
-        self.search(value).is_ok()
+        !self.is_empty() && (self.at(0)..=self.at(self.len() - 1)).contains(&value) && self.search(value).is_ok()
     }
 
     /// Adds `value`; false if it is there already.
     pub fn insert(&mut self, value: i64) -> bool {
         let Err(index) = self.search(value) else { return false };
         if width_of(value) > self.width() {
-            self.widen(width_of(value));
+            *self = Intset::from_ordered(self.iter(), width_of(value));
         }
         let width = self.width();
         let at = HEADER + index * width;
@@ -146,14 +143,22 @@ impl Intset {
         self.bytes[4..8].copy_from_slice(&len.to_le_bytes());
     }
 
-    fn widen(&mut self, width: usize) {
-        let mut bytes = Vec::with_capacity(size_class(HEADER + (self.len() + 1) * width));
+    /// A set of numbers that are all different.
+    pub(crate) fn from_distinct(mut values: Vec<i64>) -> Intset {
+        values.sort_unstable();
+        let width = values.iter().map(|&value| width_of(value)).max().unwrap_or(2);
+        Intset::from_ordered(values.into_iter(), width)
+    }
+
+    fn from_ordered(values: impl ExactSizeIterator<Item = i64>, width: usize) -> Intset {
+        let len = values.len();
+        let mut bytes = Vec::with_capacity(size_class(HEADER + len * width));
         bytes.extend_from_slice(&(width as u32).to_le_bytes());
-        bytes.extend_from_slice(&self.bytes[4..8]);
-        for value in self.iter() {
-            bytes.extend_from_slice(&value.to_le_bytes()[..width]);
-        }
-        self.bytes = bytes.into();
+        bytes.resize(HEADER, 0);
+        values.for_each(|value| bytes.extend_from_slice(&value.to_le_bytes()[..width]));
+        let mut set = Intset { bytes: bytes.into() };
+        set.set_len(len);
+        set
     }
 
     /// The numbers in ascending order.

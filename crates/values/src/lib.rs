@@ -3,6 +3,7 @@
 mod buffer;
 mod counted_tree;
 pub mod dict;
+mod distinct;
 mod glob;
 mod hash;
 pub mod hll;

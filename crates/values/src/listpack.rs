@@ -390,6 +390,13 @@ impl Listpack {
         self.append_stored(items.iter().copied(), Growth::Steady);
     }
 
+    /// A listpack of these elements, without room for more. The caller checks [`Listpack::has_room_for`].
+    pub(crate) fn of(items: &[Item<'_>]) -> Listpack {
+        let mut pack = Listpack::new();
+        pack.append_stored(items.iter().map(|item| item.stored()), Growth::Slow);
+        pack
+    }
+
     /// Like [`Listpack::extend`], but in fewer steps because the number of elements is known.
     #[inline]
     pub fn extend_by<const N: usize>(&mut self, items: [Item<'_>; N]) {

@@ -3,12 +3,12 @@
 use quorate_stdx::Rng;
 use smallvec::SmallVec;
 
-use crate::Limits;
 use crate::dict::{Dict, hash_bytes};
 use crate::intset::Intset;
 use crate::listpack::{Corrupt, Item, Listpack};
 use crate::number::parse_i64;
 use crate::thin::ThinBytes;
+use crate::{Limits, distinct};
 
 pub struct Set(Form);
 
@@ -26,18 +26,23 @@ pub enum SetView<'a> {
     Table(&'a Dict<ThinBytes>),
 }
 
+/// A table of `len` different members.
+fn table_of<'a>(members: impl Iterator<Item = Item<'a>>, len: usize) -> Form {
+    let mut table = Dict::with_capacity(len);
+    for member in members {
+        let mut text = itoa::Buffer::new();
+        let member = member.text(&mut text);
+        table.insert_new(hash_bytes(member), ThinBytes::new(member));
+    }
+    Form::Table(table)
+}
+
 impl Clone for Set {
     fn clone(&self) -> Set {
         Set(match &self.0 {
             Form::Ints(ints) => Form::Ints(ints.clone()),
             Form::Packed(pack) => Form::Packed(pack.clone()),
-            Form::Table(table) => {
-                let mut copy = Dict::new();
-                for member in table.iter() {
-                    copy.insert_new(hash_bytes(member), ThinBytes::new(member));
-                }
-                Form::Table(copy)
-            }
+            Form::Table(table) => table_of(table.iter().map(Item::Bytes), table.len()),
         })
     }
 }
@@ -91,14 +96,9 @@ impl Set {
 
     /// Takes over a listpack of members. A member that comes twice is an error.
     pub fn from_listpack(pack: Listpack, limits: &Limits) -> Result<Set, Corrupt> {
-        let mut seen = std::collections::HashSet::with_capacity(pack.len());
-        for (index, item) in pack.iter().enumerate() {
-            if !seen.insert(item.to_vec()) {
-                return Err(Corrupt { at: index });
-            }
-        }
+        distinct::check(pack.iter(), pack.len())?;
         let fits = pack.len() <= limits.set_max_listpack_entries
-            && seen.iter().all(|member| member.len() <= limits.set_max_listpack_value);
+            && pack.iter().all(|member| member.text_len() <= limits.set_max_listpack_value);
         let mut set = Set(Form::Packed(pack));
         if !fits {
             set.become_table();
@@ -108,16 +108,33 @@ impl Set {
 
     /// A set of these members. A member that comes twice is an error.
     pub fn from_members<M: AsRef<[u8]>>(members: impl IntoIterator<Item = M>, limits: &Limits) -> Result<Set, Corrupt> {
-        let mut set = Set(Form::Ints(Intset::new()));
-        for (index, member) in members.into_iter().enumerate() {
-            if set.is_empty() {
-                set = Set::for_member(member.as_ref(), limits);
-            }
-            if !set.insert(member.as_ref(), limits) {
-                return Err(Corrupt { at: index });
+        let texts: SmallVec<[M; 16]> = members.into_iter().collect();
+        let members: SmallVec<[Item<'_>; 16]> = texts.iter().map(|text| Item::Bytes(text.as_ref())).collect();
+        distinct::check(members.iter().copied(), members.len())?;
+        Ok(Set::from_distinct(&members, limits))
+    }
+
+    /// A set of members that are all different.
+    pub fn from_distinct(members: &[Item<'_>], limits: &Limits) -> Set {
+        let are_ints = limits.set_max_intset_entries > 0 && members.iter().all(|member| member.as_int().is_some());
+        if are_ints && members.len() <= limits.set_max_intset_entries {
+            return Set(Form::Ints(Intset::from_distinct(
+                members.iter().filter_map(|member| member.as_int()).collect(),
+            )));
+        }
+        let is_short = |member: &Item<'_>| member.text_len() <= limits.set_max_listpack_value;
+        if !are_ints && members.len() <= limits.set_max_listpack_entries && members.iter().all(is_short) {
+            let bytes = members.iter().map(|&member| Listpack::element_bytes(member)).sum();
+            if Listpack::new().has_room_for(bytes) {
+                return Set(Form::Packed(Listpack::of(members)));
             }
         }
-        Ok(set)
+        Set(table_of(members.iter().copied(), members.len()))
+    }
+
+    /// An empty set in the form of a table, with room for `members` members.
+    pub fn large(members: usize) -> Set {
+        Set(Form::Table(Dict::with_capacity(members)))
     }
 
     pub fn len(&self) -> usize {
@@ -154,6 +171,15 @@ impl Set {
             Form::Ints(ints) => parse_i64(member).is_some_and(|value| ints.contains(value)),
             Form::Packed(pack) => pack.find(pack.first(), member, 1).is_some(),
             Form::Table(table) => table.contains(hash_bytes(member), member),
+        }
+    }
+
+    /// As [`Set::contains`], for a member of another set.
+    #[inline]
+    pub fn has(&self, member: Item<'_>) -> bool {
+        match (&self.0, member) {
+            (Form::Ints(ints), Item::Int(value)) => ints.contains(value),
+            _ => self.contains(member.text(&mut itoa::Buffer::new())),
         }
     }
 
@@ -229,13 +255,7 @@ impl Set {
 
     #[cold]
     fn become_table(&mut self) {
-        let mut table = Dict::new();
-        for member in self.iter() {
-            let mut text = itoa::Buffer::new();
-            let member = member.text(&mut text);
-            table.insert_new(hash_bytes(member), ThinBytes::new(member));
-        }
-        self.0 = Form::Table(table);
+        self.0 = table_of(self.iter(), self.len());
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Item<'_>> {
@@ -257,6 +277,11 @@ impl Set {
             Form::Packed(pack) => pack.get(index(rng) as i64),
             Form::Table(table) => table.random(rng).map(Item::Bytes),
         }
+    }
+
+    /// See [`Dict::is_cheap_to_draw`].
+    pub fn is_cheap_to_draw(&self, amount: usize) -> bool {
+        matches!(&self.0, Form::Table(table) if table.is_cheap_to_draw(amount))
     }
 
     /// Removes a random member after `look` has seen it, and returns the result of `look`. `None` if the set is empty.
@@ -286,12 +311,15 @@ impl Set {
     }
 
     pub fn heap_bytes(&self) -> usize {
+        self.sampled_bytes(usize::MAX)
+    }
+
+    /// See [`crate::ValueRef::sampled_bytes`].
+    pub(crate) fn sampled_bytes(&self, samples: usize) -> usize {
         match &self.0 {
             Form::Ints(ints) => ints.heap_bytes(),
             Form::Packed(pack) => pack.heap_bytes(),
-            Form::Table(table) => {
-                table.heap_bytes() + table.iter().map(|member| ThinBytes::heap_bytes(member.len())).sum::<usize>()
-            }
+            Form::Table(table) => table.sampled_bytes(samples, |member| ThinBytes::heap_bytes(member.len())),
         }
     }
 }
@@ -342,5 +370,31 @@ mod tests {
         assert_eq!(set.encoding(), "listpack");
         set.insert(b"y", &limits);
         assert_eq!(set.encoding(), "hashtable");
+    }
+
+    #[test]
+    fn a_set_that_is_made_at_once_is_the_same_as_one_that_grows() {
+        let limits = Limits::default();
+        for (prefix, step) in [("", 1), ("-", 70), ("", 1 << 40), ("a", 1), (&*"a".repeat(63), 1)] {
+            for len in [1, 128, 129, 420, 421, 512, 513, 5000i64] {
+                let members = Vec::from_iter((1..=len).rev().map(|index| format!("{prefix}{}", index * step)));
+                let mut grown = Set::for_member(members[0].as_bytes(), &limits);
+                assert!(members.iter().all(|member| grown.insert(member.as_bytes(), &limits)));
+                for mut set in [Set::from_members(&members, &limits).unwrap(), grown.clone()] {
+                    assert_eq!((set.encoding(), set.iter().count()), (grown.encoding(), members.len()));
+                    assert!(set.heap_bytes() <= grown.heap_bytes() * 9 / 8, "{prefix} {len}");
+                    assert!(
+                        grown.iter().all(|member| set.has(member) && set.remove(&member.to_vec())) && set.is_empty()
+                    );
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_sample_stands_for_all_members() {
+        let set = Set::from_members((1000..3000).map(|index| format!("m{index}")), &Limits::default()).unwrap();
+        assert_eq!(set.sampled_bytes(5), set.heap_bytes());
+        assert!(set.is_cheap_to_draw(20) && !set.is_cheap_to_draw(500));
     }
 }

@@ -133,12 +133,17 @@ impl ValueRef<'_> {
 
     /// Bytes on the heap, including the struct of the value. A string counts 0, because its text lies in the entry.
     pub fn heap_bytes(self) -> usize {
+        self.sampled_bytes(usize::MAX)
+    }
+
+    /// As [`ValueRef::heap_bytes`], but measures at most `samples` of the elements that have an allocation each.
+    pub fn sampled_bytes(self, samples: usize) -> usize {
         match self {
             ValueRef::Str(_) => 0,
             ValueRef::List(list) => size_of::<List>() + list.heap_bytes(),
-            ValueRef::Set(set) => size_of::<Set>() + set.heap_bytes(),
-            ValueRef::ZSet(zset) => size_of::<ZSet>() + zset.heap_bytes(),
-            ValueRef::Hash(hash) => size_of::<Hash>() + hash.heap_bytes(),
+            ValueRef::Set(set) => size_of::<Set>() + set.sampled_bytes(samples),
+            ValueRef::ZSet(zset) => size_of::<ZSet>() + zset.sampled_bytes(samples),
+            ValueRef::Hash(hash) => size_of::<Hash>() + hash.sampled_bytes(samples),
             ValueRef::Stream(stream) => size_of::<Stream>() + stream.heap_bytes(),
         }
     }

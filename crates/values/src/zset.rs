@@ -8,16 +8,15 @@
 mod range;
 mod ranking;
 
-use std::collections::HashSet;
 use std::ops::Range;
 
 use quorate_stdx::Rng;
 
 use crate::counted_tree::{Backward, Forward};
-use crate::dict::prefetch;
+use crate::dict::{are_equal, prefetch};
 use crate::listpack::{Corrupt, Item, Listpack, Pos};
 use crate::number::{double_as_integer, parse_double, write_double};
-use crate::{Limits, parse_i64};
+use crate::{Limits, distinct, parse_i64};
 
 pub use range::{LexBound, LexRange, ScoreBound, ScoreRange};
 use ranking::Ranked;
@@ -130,28 +129,27 @@ impl ZSet {
         ZSet(Form::Packed(Listpack::new()))
     }
 
+    /// An empty sorted set in the form of a ranking, with room for `members` members.
+    pub fn large(members: usize) -> ZSet {
+        ZSet(Form::Ranking(Box::new(Ranking::with_capacity(members))))
+    }
+
     /// Takes over a listpack of members and scores, alternating. Members that are out of order are sorted.
     ///
     /// # Errors
     /// If a score is missing or not a number, or if a member comes twice.
     pub fn from_listpack(pack: Listpack, limits: &Limits) -> Result<ZSet, Corrupt> {
         let corrupt = |index: usize| Corrupt { at: index };
-        let mut members: Vec<(Item<'_>, f64)> = Vec::new();
-        let mut seen = HashSet::new();
+        let mut members: Vec<(Item<'_>, f64)> = Vec::with_capacity(pack.len() / 2);
         let mut longest = 0;
         let mut items = pack.iter();
         while let Some(member) = items.next() {
             let index = members.len() * 2;
             let score = items.next().and_then(score_of).ok_or(corrupt(index))?;
-            // Text that is an integer is the same member as that integer.
-            let bytes = if let Item::Bytes(bytes) = member { bytes } else { b"" };
-            let name = (member.as_int(), if member.as_int().is_some() { b"" } else { bytes });
-            if !seen.insert(name) {
-                return Err(corrupt(index));
-            }
             longest = longest.max(member.text_len());
             members.push((member, score));
         }
+        distinct::check(members.iter().map(|(member, _)| *member), members.len())?;
         let fits = members.len() <= limits.zset_max_listpack_entries && longest <= limits.zset_max_listpack_value;
         let (mut one, mut two) = (itoa::Buffer::new(), itoa::Buffer::new());
         let in_order = members
@@ -175,17 +173,17 @@ impl ZSet {
             one_score.partial_cmp(two_score).expect("no score is NaN").then_with(|| one.cmp(two))
         });
         let longest = members.iter().map(|(member, _)| member.len()).max().unwrap_or(0);
-        let ranking = Ranking::from_ordered(members)?;
-        let bytes = ranking.len() * (longest + 48);
-        let fits = ranking.len() <= limits.zset_max_listpack_entries
+        let len = members.len();
+        let fits = len <= limits.zset_max_listpack_entries
             && longest <= limits.zset_max_listpack_value
-            && Listpack::new().has_room_for(bytes);
+            && Listpack::new().has_room_for(len * (longest + 48));
         if !fits {
-            return Some(ZSet(Form::Ranking(Box::new(ranking))));
+            return Some(ZSet(Form::Ranking(Box::new(Ranking::from_ordered(members, len)?))));
         }
+        distinct::check(members.iter().map(|(member, _)| member.into()), len).ok()?;
         let mut pack = Listpack::new();
-        for (member, score) in ranking.iter() {
-            pack.insert_all_before(pack.end(), [member.into(), PackedScore::new(score).item()]);
+        for (member, score) in &members {
+            pack.insert_all_before(pack.end(), [member.into(), PackedScore::new(*score).item()]);
         }
         Some(ZSet(Form::Packed(pack)))
     }
@@ -238,14 +236,13 @@ impl ZSet {
         match &self.0 {
             Form::Packed(pack) => {
                 let number = parse_i64(member);
-                let mut members = pairs(pack, pack.first()).enumerate();
-                members.find_map(|(rank, (_, other, score))| {
-                    let is_it = match other {
-                        Item::Int(other) => Some(other) == number,
-                        Item::Bytes(other) => other == member,
-                    };
-                    is_it.then_some((rank, score))
-                })
+                let mut items = pack.iter();
+                let mut members = std::iter::from_fn(|| Some((items.next()?, items.next()?))).enumerate();
+                let (rank, (_, score)) = members.find(|(_, (other, _))| match *other {
+                    Item::Int(other) => Some(other) == number,
+                    Item::Bytes(other) => are_equal(other, member),
+                })?;
+                Some((rank, score_of(score)?))
             }
             Form::Ranking(ranking) => ranking.rank(member),
         }
@@ -332,18 +329,15 @@ impl ZSet {
         }
     }
 
-    /// Removes the members of these ranks, which must exist, and passes each to `taken`.
-    pub fn remove_range(&mut self, ranks: Range<usize>, mut taken: impl FnMut(Item<'_>, f64)) {
+    /// Removes the members of these ranks, which must exist.
+    pub fn remove_range(&mut self, ranks: Range<usize>) {
         assert!(ranks.end <= self.len(), "ranks are those of members");
         match &mut self.0 {
             Form::Packed(pack) => {
                 let Some(at) = pack.at(ranks.start as i64 * 2).filter(|_| !ranks.is_empty()) else { return };
-                pairs(pack, Some(at)).take(ranks.len()).for_each(|(_, member, score)| taken(member, score));
                 pack.delete_from(at, ranks.len() * 2);
             }
-            Form::Ranking(ranking) => {
-                ranking.remove_range(ranks, |member, score| taken(Item::Bytes(member), score));
-            }
+            Form::Ranking(ranking) => ranking.remove_range(ranks),
         }
     }
 
@@ -351,7 +345,7 @@ impl ZSet {
     fn convert(&mut self) -> &mut Ranking {
         if let Form::Packed(pack) = &self.0 {
             let members = pairs(pack, pack.first()).map(|(_, member, score)| (member.to_vec(), score));
-            let ranking = Ranking::from_ordered(members).expect("no member is there twice");
+            let ranking = Ranking::from_ordered(members, pack.len() / 2).expect("no member is there twice");
             self.0 = Form::Ranking(Box::new(ranking));
         }
         match &mut self.0 {
@@ -364,9 +358,9 @@ impl ZSet {
     pub fn ranks_by_score(&self, range: &ScoreRange) -> Range<usize> {
         match &self.0 {
             Form::Packed(pack) => {
-                let scores = || pairs(pack, pack.first()).map(|(_, _, score)| score);
-                let start = scores().take_while(|&score| range.is_below(score)).count();
-                start..start + scores().skip(start).take_while(|&score| !range.is_above(score)).count()
+                let mut scores = pairs(pack, pack.first()).map(|(_, _, score)| score).peekable();
+                let start = std::iter::from_fn(|| scores.next_if(|&score| range.is_below(score))).count();
+                start..start + scores.take_while(|&score| !range.is_above(score)).count()
             }
             Form::Ranking(ranking) => {
                 let start = ranking.count_while(|ranked| range.is_below(ranked.score()));
@@ -450,9 +444,14 @@ impl ZSet {
     }
 
     pub fn heap_bytes(&self) -> usize {
+        self.sampled_bytes(usize::MAX)
+    }
+
+    /// See [`crate::ValueRef::sampled_bytes`].
+    pub(crate) fn sampled_bytes(&self, samples: usize) -> usize {
         match &self.0 {
             Form::Packed(pack) => pack.heap_bytes(),
-            Form::Ranking(ranking) => size_of::<Ranking>() + ranking.heap_bytes(),
+            Form::Ranking(ranking) => size_of::<Ranking>() + ranking.sampled_bytes(samples),
         }
     }
 }
@@ -480,11 +479,14 @@ enum Walk<'a> {
     Backward(Backward<'a, Ranked>),
 }
 
-impl<'a> Iterator for Members<'a> {
-    type Item = (Item<'a>, f64);
+impl<'a> Members<'a> {
+    /// The members alone. In a listpack, it takes longer to read a score than all the rest.
+    pub fn names(mut self) -> impl Iterator<Item = Item<'a>> {
+        std::iter::from_fn(move || Some(self.step(|_| Some(0.0))?.0))
+    }
 
     #[inline]
-    fn next(&mut self) -> Option<(Item<'a>, f64)> {
+    fn step(&mut self, score_of: impl Fn(Item<'a>) -> Option<f64>) -> Option<(Item<'a>, f64)> {
         self.left = self.left.checked_sub(1)?;
         let ranked = match &mut self.walk {
             Walk::Forward(walk) => walk.next()?,
@@ -503,6 +505,22 @@ impl<'a> Iterator for Members<'a> {
         };
         Some((Item::Bytes(ranked.member()), ranked.score()))
     }
+}
+
+impl<'a> Iterator for Members<'a> {
+    type Item = (Item<'a>, f64);
+
+    #[inline]
+    fn next(&mut self) -> Option<(Item<'a>, f64)> {
+        self.step(score_of)
+    }
+
+    fn nth(&mut self, skipped: usize) -> Option<(Item<'a>, f64)> {
+        for _ in 0..skipped {
+            self.step(|_| Some(0.0))?;
+        }
+        self.next()
+    }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         (self.left, Some(self.left))
@@ -513,7 +531,7 @@ impl ExactSizeIterator for Members<'_> {}
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, HashSet};
 
     use proptest::prelude::*;
 
@@ -602,69 +620,68 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
-        #[test]
-        fn it_behaves_like_an_ordered_map_in_both_forms(
-            most in prop::sample::select(vec![0usize, 8, 5000]),
-            steps in prop::collection::vec(step(), 0..2500),
-            min in score(), max in score(),
-        ) {
-            let limits = Limits { zset_max_listpack_entries: most, ..Limits::default() };
-            let (mut zset, mut model) = (ZSet::new(), Model::new());
-            // Larger listpacks would only make the test slow.
-            let steps = &steps[..if most == 5000 { steps.len().min(250) } else { steps.len() }];
-            for step in steps {
-                match *step {
-                    Step::Insert(member, score) => {
-                        let member = name(member);
-                        prop_assert_eq!(zset.insert(&member, score, &limits), model.insert(member, score).is_none());
-                    }
-                    Step::Remove(member) => prop_assert_eq!(zset.remove(&name(member)), model.remove(&name(member))),
-                    Step::RemoveRange(start, len) => {
-                        let start = usize::from(start) % (model.len() + 1);
-                        let end = (start + usize::from(len) % 64).min(model.len());
-                        let expected = ordered(&model)[start..end].to_vec();
-                        let mut taken = Vec::new();
-                        zset.remove_range(start..end, |member, score| taken.push((member.to_vec(), score)));
-                        expected.iter().for_each(|(member, _)| assert!(model.remove(member).is_some()));
-                        prop_assert_eq!(taken, expected);
+            #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
+            #[test]
+            fn it_behaves_like_an_ordered_map_in_both_forms(
+                most in prop::sample::select(vec![0usize, 8, 5000]),
+                steps in prop::collection::vec(step(), 0..2500),
+                min in score(), max in score(),
+            ) {
+                let limits = Limits { zset_max_listpack_entries: most, ..Limits::default() };
+                let (mut zset, mut model) = (ZSet::new(), Model::new());
+                // Larger listpacks would only make the test slow.
+                let steps = &steps[..if most == 5000 { steps.len().min(250) } else { steps.len() }];
+                for step in steps {
+                    match *step {
+                        Step::Insert(member, score) => {
+                            let member = name(member);
+                            prop_assert_eq!(zset.insert(&member, score, &limits), model.insert(member, score).is_none());
+                        }
+                        Step::Remove(member) => prop_assert_eq!(zset.remove(&name(member)), model.remove(&name(member))),
+                        Step::RemoveRange(start, len) => {
+                            let start = usize::from(start) % (model.len() + 1);
+                            let end = (start + usize::from(len) % 64).min(model.len());
+                            let expected = ordered(&model)[start..end].to_vec();
+    zset.remove_range(start..end);
+                            expected.iter().for_each(|(member, _)| assert!(model.remove(member).is_some()));
+                            prop_assert!(zset.len() == model.len() && expected.iter().all(|(member, _)| !zset.contains(member)));
+                        }
                     }
                 }
+                check(&zset, &model);
+                check_ranges(&zset, &model, min, max);
+                check(&zset.clone(), &model);
+                check(&ZSet::from_members(model.clone().into_iter().collect(), &limits).unwrap(), &model);
+                zset.remove_range(0..model.len());
+                check(&zset, &Model::new());
             }
-            check(&zset, &model);
-            check_ranges(&zset, &model, min, max);
-            check(&zset.clone(), &model);
-            check(&ZSet::from_members(model.clone().into_iter().collect(), &limits).unwrap(), &model);
-            zset.remove_range(0..model.len(), |_, _| {});
-            check(&zset, &Model::new());
-        }
 
-        #[test]
-        fn ranges_of_members_are_those_of_the_model(
-            most in prop::sample::select(vec![0usize, 5000]),
-            members in prop::collection::btree_set(0u16..300, 0..200), min in 0u16..300, max in 0u16..300,
-        ) {
-            let limits = Limits { zset_max_listpack_entries: most, ..Limits::default() };
-            let mut zset = ZSet::new();
-            members.iter().for_each(|member| assert!(zset.insert(&name(*member), 0.0, &limits)));
-            let (min, max) = (name(min), name(max));
-            let bounds = [
-                (LexBound::First, LexBound::Last),
-                (LexBound::Last, LexBound::First),
-                (LexBound::Included(&min[..]), LexBound::Included(&max[..])),
-                (LexBound::Excluded(&min[..]), LexBound::Excluded(&max[..])),
-                (LexBound::First, LexBound::Excluded(&max[..])),
-            ];
-            for (min, max) in bounds {
-                let range = LexRange { min, max };
-                let mut expected: Vec<_> = members.iter().map(|member| name(*member)).collect();
-                expected.retain(|member| !range.is_below(member) && !range.is_above(member));
-                expected.sort();
-                let found: Vec<_> = zset.range(zset.ranks_by_lex(&range)).map(|(member, _)| member.to_vec()).collect();
-                prop_assert_eq!(found, expected);
+            #[test]
+            fn ranges_of_members_are_those_of_the_model(
+                most in prop::sample::select(vec![0usize, 5000]),
+                members in prop::collection::btree_set(0u16..300, 0..200), min in 0u16..300, max in 0u16..300,
+            ) {
+                let limits = Limits { zset_max_listpack_entries: most, ..Limits::default() };
+                let mut zset = ZSet::new();
+                members.iter().for_each(|member| assert!(zset.insert(&name(*member), 0.0, &limits)));
+                let (min, max) = (name(min), name(max));
+                let bounds = [
+                    (LexBound::First, LexBound::Last),
+                    (LexBound::Last, LexBound::First),
+                    (LexBound::Included(&min[..]), LexBound::Included(&max[..])),
+                    (LexBound::Excluded(&min[..]), LexBound::Excluded(&max[..])),
+                    (LexBound::First, LexBound::Excluded(&max[..])),
+                ];
+                for (min, max) in bounds {
+                    let range = LexRange { min, max };
+                    let mut expected: Vec<_> = members.iter().map(|member| name(*member)).collect();
+                    expected.retain(|member| !range.is_below(member) && !range.is_above(member));
+                    expected.sort();
+                    let found: Vec<_> = zset.range(zset.ranks_by_lex(&range)).map(|(member, _)| member.to_vec()).collect();
+                    prop_assert_eq!(found, expected);
+                }
             }
         }
-    }
 
     #[test]
     fn it_leaves_the_listpack_at_its_limits() {
@@ -722,24 +739,6 @@ mod tests {
     #[should_panic(expected = "a score is a number")]
     fn not_even_a_single_member_has_a_score_that_is_not_a_number() {
         ZSet::from_members(vec![(b"a".to_vec(), f64::NAN)], &Limits::default());
-    }
-
-    #[test]
-    fn a_removal_that_panics_leaves_no_pointer_to_removed_members() {
-        let limits = Limits { zset_max_listpack_entries: 0, ..Limits::default() };
-        let mut zset = ZSet::new();
-        (0..1000u16).for_each(|number| assert!(zset.insert(&name(number), number.into(), &limits)));
-        let mut left = 300;
-        let removal = std::panic::AssertUnwindSafe(|| {
-            zset.remove_range(10..500, |_, _| {
-                left -= 1;
-                assert!(left > 0, "the test wants this panic");
-            });
-        });
-        assert!(std::panic::catch_unwind(removal).is_err());
-        // The set has lost its order, but neither memory nor the other members.
-        assert_eq!(zset.iter().count(), 0);
-        assert_eq!((zset.score(&name(10)), zset.remove(&name(900))), (None, Some(900.0)));
     }
 
     #[test]

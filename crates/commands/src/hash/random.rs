@@ -4,7 +4,7 @@ use quorate_resp::{Protocol, ReplyWriter};
 use quorate_values::listpack::Item;
 
 use crate::exec::as_hash;
-use crate::sample::{Count, distinct, pick, repeat};
+use crate::sample::{Count, distinct, draw_distinct, pick, repeat};
 use crate::{Access, Args, Arity, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
 
 /// HRANDFIELD key [count [WITHVALUES]]
@@ -57,6 +57,11 @@ fn hrandfield(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         Count::Repeating(_) => repeat(&mut cx.reply, cx.settings.max_string, amount, |reply| {
             answer(reply, hash.random(&mut rng).expect("a hash has at least one field"));
         })?,
+        Count::Distinct(_) if hash.is_cheap_to_draw(amount) => {
+            for element in draw_distinct(amount, || hash.random(&mut rng), |(field, _)| *field) {
+                answer(&mut cx.reply, element);
+            }
+        }
         Count::Distinct(_) => pick(hash.iter(), &distinct(hash.len(), amount, &mut rng))
             .for_each(|element| answer(&mut cx.reply, element)),
     }

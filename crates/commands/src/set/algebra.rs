@@ -2,8 +2,8 @@
 //!
 //! The commands that store a result are propagated as the client sent them, because replicas hold the same sets.
 
-use std::collections::HashSet;
-
+use foldhash::{HashSet, HashSetExt as _};
+use quorate_values::listpack::Item;
 use quorate_values::{Limits, Set, Value};
 
 use crate::exec::as_set;
@@ -97,7 +97,7 @@ pub(crate) static SUNIONSTORE: Spec = Spec {
 /// The sets at some keys in order; `None` for a missing key.
 type Sources<'s> = Vec<Option<&'s Set>>;
 /// Calls its second argument once for each member of the result, until that returns [`Flow::Enough`].
-type Operation = fn(&Sources<'_>, &mut dyn FnMut(&[u8]) -> Flow);
+type Operation = for<'s> fn(&Sources<'s>, &mut dyn FnMut(Item<'s>) -> Flow);
 
 /// Whether to go on with the next member.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -114,36 +114,30 @@ fn sources<'s>(cx: &'s mut Exec<'_, '_>, keys: &[&[u8]]) -> Result<Sources<'s>, 
     keys.iter().map(|key| as_set(cx.keys.peek(cx.db, key))).collect()
 }
 
-fn intersection(sources: &Sources<'_>, each: &mut dyn FnMut(&[u8]) -> Flow) {
+fn intersection<'s>(sources: &Sources<'s>, each: &mut dyn FnMut(Item<'s>) -> Flow) {
     let Some(mut sets) = sources.iter().copied().collect::<Option<Vec<&Set>>>() else { return };
     sets.sort_by_key(|set| set.len());
     let Some((smallest, others)) = sets.split_first() else { return };
     for member in smallest.iter() {
-        let mut buffer = itoa::Buffer::new();
-        let member = member.text(&mut buffer);
-        if others.iter().all(|set| set.contains(member)) && each(member) == Flow::Enough {
+        if others.iter().all(|set| set.has(member)) && each(member) == Flow::Enough {
             return;
         }
     }
 }
 
-fn union(sources: &Sources<'_>, each: &mut dyn FnMut(&[u8]) -> Flow) {
-    let mut seen = HashSet::new();
+fn union<'s>(sources: &Sources<'s>, each: &mut dyn FnMut(Item<'s>) -> Flow) {
+    let mut seen = HashSet::with_capacity(sources.iter().flatten().map(|set| set.len()).max().unwrap_or(0) * 3 / 2);
     for member in sources.iter().flatten().flat_map(|set| set.iter()) {
-        let mut buffer = itoa::Buffer::new();
-        let text = member.text(&mut buffer);
-        if seen.insert(text.to_vec()) && each(text) == Flow::Enough {
+        if seen.insert(member.canonical()) && each(member) == Flow::Enough {
             return;
         }
     }
 }
 
-fn difference(sources: &Sources<'_>, each: &mut dyn FnMut(&[u8]) -> Flow) {
+fn difference<'s>(sources: &Sources<'s>, each: &mut dyn FnMut(Item<'s>) -> Flow) {
     let Some((Some(first), others)) = sources.split_first() else { return };
     for member in first.iter() {
-        let mut buffer = itoa::Buffer::new();
-        let member = member.text(&mut buffer);
-        let elsewhere = others.iter().flatten().any(|set| set.contains(member));
+        let elsewhere = others.iter().flatten().any(|set| set.has(member));
         if !elsewhere && each(member) == Flow::Enough {
             return;
         }
@@ -155,7 +149,7 @@ fn answer(cx: &mut Exec<'_, '_>, args: Args<'_>, operation: Operation) -> Outcom
     let mut found = Vec::new();
     let mut count = 0;
     operation(&sources(cx, args.from(1))?, &mut |member| {
-        quorate_resp::push_bulk(&mut found, member);
+        quorate_resp::push_bulk(&mut found, member.text(&mut itoa::Buffer::new()));
         count += 1;
         Flow::More
     });
@@ -165,12 +159,12 @@ fn answer(cx: &mut Exec<'_, '_>, args: Args<'_>, operation: Operation) -> Outcom
 }
 
 fn collect(sources: &Sources<'_>, operation: Operation, limits: &Limits) -> Option<Set> {
-    let mut result: Option<Set> = None;
+    let mut members = Vec::new();
     operation(sources, &mut |member| {
-        result.get_or_insert_with(|| Set::for_member(member, limits)).insert(member, limits);
+        members.push(member);
         Flow::More
     });
-    result
+    (!members.is_empty()).then(|| Set::from_distinct(&members, limits))
 }
 
 fn store(cx: &mut Exec<'_, '_>, args: Args<'_>, operation: Operation, event: &'static str) -> Outcome {

@@ -3,10 +3,12 @@
 //! Replicas can't repeat a random choice, so SPOP is propagated as the removal of the chosen members.
 
 use quorate_keyspace::ValueMut;
+use quorate_stdx::Rng;
 use quorate_values::Set;
+use quorate_values::listpack::Item;
 
 use crate::exec::as_set;
-use crate::sample::{Count, distinct, pick, repeat};
+use crate::sample::{Count, distinct, draw_distinct, pick, repeat};
 use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
 
 /// SPOP key [count]
@@ -40,6 +42,15 @@ pub(crate) static SRANDMEMBER: Spec = Spec {
 /// Maximum number of members in one propagated SREM.
 const BATCH: usize = 1024;
 
+/// Chooses `amount` different members, which the set must have.
+fn choose<'s>(set: &'s Set, amount: usize, rng: &mut Rng) -> Vec<Item<'s>> {
+    if set.is_cheap_to_draw(amount) {
+        draw_distinct(amount, || set.random(rng), |member| *member)
+    } else {
+        pick(set.iter(), &distinct(set.len(), amount, rng)).collect()
+    }
+}
+
 fn srandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let count = match args.len() {
         2 => None,
@@ -66,7 +77,7 @@ fn srandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         (Some(Count::Distinct(amount)), Some(set)) => {
             let amount = amount.min(set.len());
             cx.reply.array(amount);
-            for member in pick(set.iter(), &distinct(set.len(), amount, &mut rng)) {
+            for member in choose(set, amount, &mut rng) {
                 cx.reply.bulk(member.text(&mut itoa::Buffer::new()));
             }
         }
@@ -124,8 +135,8 @@ fn spop_many(cx: &mut Exec<'_, '_>, key: &[u8], count: usize) -> Outcome {
     if count >= len {
         return spop_all(cx, key);
     }
-    let indices = distinct(len, count, &mut rng.borrow_mut());
-    let members: Vec<Vec<u8>> = pick(set.iter(), &indices).map(|member| member.to_vec()).collect();
+    let members: Vec<Vec<u8>> =
+        choose(set, count, &mut rng.borrow_mut()).iter().map(|member| member.to_vec()).collect();
     cx.with_set(key, |set, _| members.iter().for_each(|member| assert!(set.remove(member), "chosen from the set")))?;
     cx.modified(key, count);
     cx.notify(Class::SET, "spop", key);

@@ -3,9 +3,9 @@
 //!
 //! The commands that store a result are propagated as the client sent them, because replicas hold the same sets.
 
-use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
+use foldhash::{HashMap, HashMapExt as _};
 use quorate_values::listpack::Item;
 use quorate_values::{Set, ValueRef, ZSet, parse_double};
 
@@ -287,7 +287,7 @@ fn result(mut sources: Vec<Source<'_>>, operation: Operation, options: &Options)
 }
 
 fn union(sources: &[Source<'_>], aggregate: Aggregate) -> Vec<(Vec<u8>, f64)> {
-    let mut scores: HashMap<Vec<u8>, f64> = HashMap::new();
+    let mut scores: HashMap<Vec<u8>, f64> = HashMap::with_capacity(sources.iter().map(Source::len).max().unwrap_or(0));
     for source in sources {
         source.each(|member, score| {
             match scores.entry(member.to_vec()) {

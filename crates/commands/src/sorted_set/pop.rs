@@ -134,7 +134,7 @@ fn take(cx: &mut Exec<'_, '_>, key: &[u8], end: End, count: usize, scores: Score
         cx.notify(Class::ZSET, end.event(), key);
         cx.notify(Class::GENERIC, "del", key);
     } else {
-        cx.with_zset(key, |zset, _| zset.remove_range(ranks, |_, _| {}))?;
+        cx.with_zset(key, |zset, _| zset.remove_range(ranks))?;
         cx.modified(key, count);
         cx.notify(Class::ZSET, end.event(), key);
     }

@@ -1,5 +1,6 @@
 //! ZRANDMEMBER: random members of a sorted set.
 
+use quorate_values::ZSetView;
 use quorate_values::listpack::Item;
 
 use super::reply::Scores;
@@ -44,7 +45,11 @@ fn zrandmember(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
             let amount = amount.min(zset.len());
             scores.head(&mut cx.reply, amount);
             let answer = |(member, score): (Item<'_>, f64)| scores.member(&mut cx.reply, member, score);
-            pick(zset.iter(), &distinct(zset.len(), amount, &mut rng)).for_each(answer);
+            let ranks = distinct(zset.len(), amount, &mut rng);
+            match zset.view() {
+                ZSetView::Listpack(_) => pick(zset.iter(), &ranks).for_each(answer),
+                ZSetView::Table(_) => ranks.iter().flat_map(|&rank| zset.range(rank..rank + 1)).for_each(answer),
+            }
         }
         Count::Repeating(amount) => {
             scores.head(&mut cx.reply, amount);

@@ -222,7 +222,7 @@ fn answer(cx: &mut Exec<'_, '_>, args: Args<'_>, by: Option<By>, order: Option<O
     let request = Request::parse(args, 2, by, order, false)?;
     let scores = Scores::wanted(request.with_scores, cx.reply.protocol());
     match as_zset(cx.keys.read(cx.db, args.at(1)))? {
-        Some(zset) => scores.members(&mut cx.reply, request.members(zset)),
+        Some(zset) => scores.range(&mut cx.reply, request.members(zset)),
         None => cx.reply.array(0),
     }
     Ok(())

@@ -1,6 +1,7 @@
 //! ZCARD, ZSCORE, ZRANK, ZCOUNT, ZSCAN and related commands: read members, scores and counts.
 
-use quorate_values::{ZSet, write_double};
+use quorate_values::listpack::Item;
+use quorate_values::{ZSet, ZSetView, write_double};
 
 use super::bounds::{lex_range, score_range};
 use super::reply::push_score;
@@ -175,20 +176,33 @@ fn zscan(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     };
     let options = Options::parse(args, 3, Scanned::SortedSet)?;
     let (mut found, mut count) = (Vec::new(), 0);
-    let next = zset.scan(cursor.position, options.count, |member, score| {
+    let mut add = |member: Item<'_>, score: Item<'_>| {
         let mut buffer = itoa::Buffer::new();
         let member = member.text(&mut buffer);
         if options.accepts(member) {
             quorate_resp::push_bulk(&mut found, member);
             count += 1;
             if !options.names_only {
-                let mut text = Vec::with_capacity(24);
-                write_double(&mut text, score);
-                quorate_resp::push_bulk(&mut found, &text);
+                quorate_resp::push_bulk(&mut found, score.text(&mut buffer));
                 count += 1;
             }
         }
-    });
+    };
+    let next = if let ZSetView::Listpack(pack) = zset.view() {
+        // Its scores are text already.
+        let mut items = pack.iter();
+        while let (Some(member), Some(score)) = (items.next(), items.next()) {
+            add(member, score);
+        }
+        0
+    } else {
+        let mut text = Vec::with_capacity(24);
+        zset.scan(cursor.position, options.count, |member, score| {
+            text.clear();
+            write_double(&mut text, score);
+            add(member, Item::Bytes(&text));
+        })
+    };
     cursor.begin_page(&mut cx.reply, next);
     cx.reply.array(count);
     cx.reply.raw(&found);

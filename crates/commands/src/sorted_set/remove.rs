@@ -45,7 +45,7 @@ fn remove(cx: &mut Exec<'_, '_>, args: Args<'_>, by: By, event: &'static str) ->
     let removed = cx.with_zset(key, |zset, _| {
         let ranks = bounds.ranks(zset);
         let count = ranks.len();
-        zset.remove_range(ranks, |_, _| {});
+        zset.remove_range(ranks);
         count
     })?;
     let removed = removed.unwrap_or(0);

@@ -2,7 +2,7 @@
 
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_values::listpack::Item;
-use quorate_values::write_double;
+use quorate_values::{Members, write_double};
 
 /// The form of members and scores in a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +40,15 @@ impl Scores {
         if self != Scores::None {
             push_score(reply, score);
         }
+    }
+
+    /// As [`Scores::members`], but reads no score that the reply lacks.
+    pub(crate) fn range(self, reply: &mut ReplyWriter<'_>, members: Members<'_>) {
+        if self != Scores::None {
+            return self.members(reply, members);
+        }
+        reply.array(members.len());
+        members.names().for_each(|member| reply.bulk(member.text(&mut itoa::Buffer::new())));
     }
 
     /// Writes an array of all members.

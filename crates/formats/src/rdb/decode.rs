@@ -153,24 +153,47 @@ fn intset<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Result<O
 
 // ---- Plain collections ----------------------------------------------------------------------------
 
+/// The room to make for a collection that announces `len` elements; `None` if it may stay compact. The number is not trusted.
+fn room_for(len: u64, most_compact: usize) -> Option<usize> {
+    (len > most_compact as u64).then_some(len.min(1 << 16) as usize)
+}
+
 fn plain_set<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Result<Option<Value>, Error> {
-    let mut set: Option<Set> = None;
-    let mut member = Vec::new();
-    for _ in 0..source.length()? {
+    let (len, limits) = (source.length()?, &options.limits);
+    let Some(room) = room_for(len, limits.set_max_listpack_entries.max(limits.set_max_intset_entries)) else {
+        return small_set(source, len, options);
+    };
+    let (mut set, mut member) = (Set::large(room), Vec::new());
+    for _ in 0..len {
         member.clear();
         source.string(&mut member)?;
-        let set = set.get_or_insert_with(|| Set::for_member(&member, &options.limits));
         if !set.insert(&member, &options.limits) {
             return Err(source.malformed(Malformed("a set without duplicate members")));
         }
     }
-    Ok(set.map(|set| Value::Set(Box::new(set))))
+    Ok(Some(Value::Set(Box::new(set))))
+}
+
+/// Reads all members first, because each insertion into a compact set would search it.
+fn small_set<R: BufRead>(source: &mut Source<R>, len: u64, options: &ReadOptions) -> Result<Option<Value>, Error> {
+    let (mut bytes, mut ranges) = (Vec::with_capacity(256), Vec::with_capacity(16));
+    for _ in 0..len {
+        let start = bytes.len();
+        // The source would grow the buffer by each member alone.
+        bytes.reserve(64);
+        source.string(&mut bytes)?;
+        ranges.push(start..bytes.len());
+    }
+    let set = Set::from_members(ranges.into_iter().map(|range| &bytes[range]), &options.limits);
+    let set = set.map_err(|_| source.malformed(Malformed("a set without duplicate members")))?;
+    Ok((len > 0).then(|| Value::Set(Box::new(set))))
 }
 
 fn plain_hash<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Result<Option<Value>, Error> {
-    let mut hash = Hash::new();
+    let len = source.length()?;
+    let mut hash = room_for(len, options.limits.hash_max_listpack_entries).map_or_else(Hash::new, Hash::large);
     let (mut field, mut value) = (Vec::new(), Vec::new());
-    for _ in 0..source.length()? {
+    for _ in 0..len {
         field.clear();
         source.string(&mut field)?;
         value.clear();
@@ -188,9 +211,10 @@ fn plain_zset<R: BufRead>(
     options: &ReadOptions,
     score: fn(&mut Source<R>) -> Result<f64, Error>,
 ) -> Result<Option<Value>, Error> {
-    let mut zset = ZSet::new();
+    let len = source.length()?;
+    let mut zset = room_for(len, options.limits.zset_max_listpack_entries).map_or_else(ZSet::new, ZSet::large);
     let mut member = Vec::new();
-    for _ in 0..source.length()? {
+    for _ in 0..len {
         member.clear();
         source.string(&mut member)?;
         let score = score(source)?;

@@ -3,9 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use quorate_commands::{Access, Args, Arity, CommandError, Flags, Group, Keys, Outcome, Run, Spec};
-use quorate_keyspace::Db;
 
 use crate::admin::help::reply_help;
+use crate::data::memory::Survey;
 use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;
 use crate::os::allocator::{self, Allocator};
@@ -57,27 +57,25 @@ pub(super) static RUNS: [Entry; 1] = [(
     ],
 )];
 
-/// Bytes of the process in physical memory.
-fn resident_set() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok()).unwrap_or(0) * 1024
-}
+/// The fewest elements that MEMORY USAGE measures.
+const SAMPLES: usize = 64;
 
 fn usage(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(2);
-    let mut at = 3;
+    let (mut at, mut samples) = (3, SAMPLES);
     while at < args.len() {
-        // Values know their size, so nothing has to be sampled.
         if !args.is(at, "SAMPLES") || at + 1 == args.len() {
             return Err(CommandError::Syntax);
         }
-        args.int_within(at + 1, 0, i64::MAX, CommandError::Syntax)?;
+        samples = match args.int_within(at + 1, 0, i64::MAX, CommandError::Syntax)? {
+            0 => usize::MAX,
+            asked => SAMPLES.max(asked as usize),
+        };
         at += 2;
     }
     let db = cx.session.db;
     let view = cx.view(std::iter::once(key));
-    let bytes = view.peek(db, key).map(|entry| entry.heap_bytes());
+    let bytes = view.peek(db, key).map(|entry| entry.sampled_bytes(samples));
     drop(view);
     match bytes {
         // The 8 bytes are the key's cell in its slot's table.
@@ -127,15 +125,17 @@ fn ratio(of: u64, to: u64) -> f64 {
 
 fn report(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     use Figure::{Count, Ratio};
-    let memory = Allocator::sample();
-    let process = resident_set();
     let data = cx.data;
+    cx.local.meter.tell(&data.memory);
+    let Survey { allocator: memory, resident: process, .. } = data.memory.survey(&data.trackers);
     let clients = data.clients.lock().len() as u64 * size_of::<crate::data::clients::client::Session>() as u64;
     let scripts = data.scripts.cache.bytes() + data.scripts.vm_bytes();
     let functions = data.libraries.library_set().bytes() + data.scripts.function_vm_bytes();
     let backlog = data.replog.heap_bytes() as u64;
-    let databases: Vec<(usize, u64, u64)> = (0..data.space.databases())
-        .map(|number| (number, data.space.len(Db(number as u16)) as u64, data.space.volatile(Db(number as u16)) as u64))
+    let databases: Vec<(usize, u64, u64)> = data
+        .space
+        .databases_in_use(false)
+        .map(|db| (db.index(), data.space.len(db) as u64, data.space.volatile(db) as u64))
         .filter(|(_, keys, _)| *keys > 0)
         .collect();
     let keys: u64 = databases.iter().map(|(_, keys, _)| keys).sum();

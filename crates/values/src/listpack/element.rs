@@ -10,7 +10,7 @@ pub(super) const BACKLEN_MAX: usize = 5;
 /// An element of a listpack, or one to be added.
 ///
 /// Bytes that are a canonical integer are stored as that integer. So both forms give the same element.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Item<'a> {
     Int(i64),
     Bytes(&'a [u8]),
@@ -41,6 +41,12 @@ impl From<i64> for Item<'_> {
 }
 
 impl<'a> Item<'a> {
+    /// The form in which two items are equal if their texts are.
+    #[inline]
+    pub fn canonical(self) -> Item<'a> {
+        self.as_int().map_or(self, Item::Int)
+    }
+
     /// Whether the element's text is `text`.
     #[inline]
     pub fn is(&self, text: &[u8]) -> bool {
@@ -73,7 +79,10 @@ impl<'a> Item<'a> {
 
     /// Length of the element's text, bytes.
     pub fn text_len(&self) -> usize {
-        self.text(&mut itoa::Buffer::new()).len()
+        match *self {
+            Item::Bytes(bytes) => bytes.len(),
+            Item::Int(number) => usize::from(number < 0) + number.unsigned_abs().max(1).ilog10() as usize + 1,
+        }
     }
 
     /// The element as an integer, if its text is a canonical one.

@@ -85,7 +85,7 @@ impl Ranked {
 impl Clone for Ranking {
     fn clone(&self) -> Ranking {
         let scored = self.tree.iter_from(0).map(|ranked| (ranked.member(), ranked.score));
-        Ranking::from_ordered(scored).expect("no member is there twice")
+        Ranking::from_ordered(scored, self.len()).expect("no member is there twice")
     }
 }
 
@@ -97,10 +97,16 @@ impl Ranking {
         table.clear_in_pieces(pause);
     }
 
-    /// A ranking of members that are in order already. `None` if a member comes twice.
-    pub(super) fn from_ordered<M: AsRef<[u8]>>(members: impl IntoIterator<Item = (M, f64)>) -> Option<Ranking> {
-        let mut table = Dict::new();
-        let mut ranked = Vec::new();
+    pub(super) fn with_capacity(members: usize) -> Ranking {
+        Ranking { table: Dict::with_capacity(members), tree: CountedTree::default() }
+    }
+
+    /// A ranking of `len` members that are in order already. `None` if a member comes twice.
+    pub(super) fn from_ordered<M: AsRef<[u8]>>(
+        members: impl IntoIterator<Item = (M, f64)>,
+        len: usize,
+    ) -> Option<Ranking> {
+        let (mut table, mut ranked) = (Dict::with_capacity(len), Vec::with_capacity(len));
         for (member, score) in members {
             let member = member.as_ref();
             let hash = hash_bytes(member);
@@ -196,15 +202,9 @@ impl Ranking {
         Some(score)
     }
 
-    pub(super) fn remove_range(&mut self, ranks: Range<usize>, mut taken: impl FnMut(&[u8], f64)) {
-        let table = &mut self.table;
-        // If `taken` panics, the tree may still point to members that are gone. So it is put back only afterwards.
-        let mut tree = std::mem::take(&mut self.tree);
-        tree.remove_range(ranks, |ranked| {
-            taken(ranked.member(), ranked.score);
-            drop(table.remove(hash_bytes(ranked.member()), ranked.member()));
-        });
-        self.tree = tree;
+    pub(super) fn remove_range(&mut self, ranks: Range<usize>) {
+        let Ranking { table, tree } = self;
+        tree.remove_range(ranks, |ranked| drop(table.remove(hash_bytes(ranked.member()), ranked.member())));
     }
 
     pub(super) fn at(&self, rank: usize) -> Option<&Ranked> {
@@ -237,8 +237,8 @@ impl Ranking {
         next
     }
 
-    pub(super) fn heap_bytes(&self) -> usize {
-        let members = self.table.iter().map(|scored| ScoredMember::heap_bytes(scored.member().len()));
-        self.table.heap_bytes() + self.tree.heap_bytes() + members.sum::<usize>()
+    pub(super) fn sampled_bytes(&self, samples: usize) -> usize {
+        self.tree.heap_bytes()
+            + self.table.sampled_bytes(samples, |scored| ScoredMember::heap_bytes(scored.member().len()))
     }
 }
