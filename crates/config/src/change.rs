@@ -11,6 +11,11 @@ use crate::spec::{Apply, Flags, How, Refusal, Spec};
 /// Name and value of each directive that matches any of `patterns`, in reading order and without duplicates. Hidden
 /// directives need their exact name.
 pub fn get(config: &Config, patterns: &[&[u8]]) -> Vec<(&'static str, Vec<u8>)> {
+    if let [name] = patterns
+        && glob_is_literal(name)
+    {
+        return Vec::from_iter(directives::find_named(name).map(|(name, spec)| (name, spec.get(config))));
+    }
     let mut found = Vec::new();
     for spec in directives::all() {
         for name in spec.names() {

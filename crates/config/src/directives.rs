@@ -28,6 +28,8 @@ pub(crate) mod snapshots;
 pub(crate) mod testing;
 pub(crate) mod tls;
 
+use std::sync::LazyLock;
+
 use crate::spec::Spec;
 
 /// All tables in reading order, each with its title in the documentation.
@@ -65,8 +67,21 @@ pub fn all() -> impl Iterator<Item = &'static Spec> {
 
 /// Finds a directive by its name or an alias, in any case.
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
-    all().find(|spec| spec.is_called(name))
+    find_named(name).map(|(_, spec)| spec)
 }
+
+/// As [`find`]. Also returns the name or alias in lower case.
+pub(crate) fn find_named(name: &[u8]) -> Option<Named> {
+    static BY_NAME: LazyLock<Vec<Named>> = LazyLock::new(|| {
+        let mut all = Vec::from_iter(all().flat_map(|spec| spec.names().map(move |name| (name, spec))));
+        all.sort_by_key(|(name, _)| *name);
+        all
+    });
+    let index = BY_NAME.binary_search_by(|(known, _)| known.bytes().cmp(name.iter().map(u8::to_ascii_lowercase)));
+    index.ok().map(|index| BY_NAME[index])
+}
+
+type Named = (&'static str, &'static Spec);
 
 /// A default that differs from that of Redis, with the reason.
 pub(crate) struct OtherDefault {
