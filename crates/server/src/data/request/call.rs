@@ -566,6 +566,7 @@ pub fn call_plain(
     locker: &mut Locker,
     run: DataRun,
     (request, place): (Request<'_>, Place),
+    is_followed: bool,
 ) -> bool {
     let Parts { data, local, scope, .. } = parts;
     let Request { command, args, raw, .. } = request;
@@ -577,7 +578,7 @@ pub fn call_plain(
     // A new log reader gets this change from its snapshot, which needs this slot's lock first.
     local.effects.set_heard(data.replog.is_on());
     let Session { socket, waits, out, .. } = session;
-    let shortcut = Shortcut { data, socket, waits, written: Cell::new(0) };
+    let shortcut = Shortcut { data, socket, waits, is_followed, written: Cell::new(0) };
     let outlet = out.is_empty().then_some::<&dyn Outlet>(&shortcut);
     let end = run_with_outlet(&mut view, local, &Job { spec, run, args, db, protocol, origin }, out, outlet);
     if let written @ 1.. = shortcut.written.get() {
