@@ -133,3 +133,27 @@ fn an_idle_shard_renews_its_lease_seldom_and_answers_its_next_client_at_once() {
     await_value(&replica, "order", "paid");
     assert_eq!((sync_set(&primary, "term"), info(&primary, "sync_repl_members")), (term, "3".to_owned()));
 }
+
+#[test]
+fn the_first_request_after_idleness_takes_at_most_one_more_round_trip() {
+    const ROUND_TRIP: Duration = Duration::from_millis(20);
+    if !quorate_interop::is_measurement() {
+        return;
+    }
+    let (primary, relay) = distant_server(ROUND_TRIP, "");
+    let _replicas = [(); 2].map(|()| distant_server(ROUND_TRIP, &format!("replicaof 127.0.0.1 {}", relay.port())));
+    await_members(&primary, 3);
+    let mut client = connect(&primary);
+    for (request, usual) in [(&["SET", "order", "OK"][..], 1.0), (&["GET", "order"], 0.0)] {
+        // The pauses end at different times between two renewals of the lease.
+        let trips = (0..7).map(|step| {
+            std::thread::park_timeout(Duration::from_millis(3000 + 60 * step));
+            let began = Instant::now();
+            assert_eq!(text(&client.call(request).unwrap()), "OK");
+            began.elapsed().div_duration_f64(ROUND_TRIP)
+        });
+        let most = trips.fold(0.0, f64::max);
+        println!("{} after idleness: at most {most:.2} round trips, {usual} otherwise", request[0]);
+        assert!(most.round() <= usual + 1.0);
+    }
+}
