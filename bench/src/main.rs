@@ -17,6 +17,7 @@ mod atomics;
 mod beginnings;
 mod cases;
 mod client;
+mod commands;
 mod counts;
 mod disturbances;
 mod fanout;
@@ -72,6 +73,7 @@ const SCENARIOS: &[(&str, &str)] = &[
     ("connect", "CPU time of a connection with one PING"),
     ("start", "CPU time of a start from a snapshot and from an append-only file"),
     ("fanout", "CPU time per message to one of 100 subscribers"),
+    ("commands", "CPU time of hundreds of other requests, with one client"),
 ];
 
 fn main() -> ExitCode {
@@ -188,10 +190,14 @@ fn measure(options: &Options, report: &mut Report) -> Result<()> {
             "connect" => beginnings::connections(&launcher, &kinds, &effort)?,
             "start" => beginnings::starts(&launcher, &kinds, &effort)?,
             "fanout" => fanout::cost(&launcher, &kinds, &effort)?,
+            "commands" => {
+                report.commands = commands::cost(&launcher, &kinds, repeats)?;
+                continue;
+            }
             other => unreachable!("SCENARIOS lists {other}"),
         });
     }
-    ensure!(!report.rows.is_empty() || !report.figures.is_empty(), "no server could be measured");
+    ensure!(report.rows.len() + report.figures.len() + report.commands.len() > 0, "no server could be measured");
     Ok(())
 }
 

@@ -84,6 +84,8 @@ pub(super) struct Report {
     pub(super) setting: Vec<(&'static str, String)>,
     pub(super) rows: Vec<Row>,
     pub(super) figures: Vec<Figure>,
+    /// The CPU times of the scenario `commands`.
+    pub(super) commands: Vec<Figure>,
     /// Why servers of other projects are missing, as a whole or in a case.
     pub(super) skipped: Vec<String>,
 }
@@ -106,6 +108,7 @@ impl Report {
             text.push('\n');
             text.push_str(&table(self.other(), 2));
         }
+        text.extend(self.commands());
         let lines = self.comparison();
         if lines.len() > 1 {
             let _ = writeln!(text, "\n{LEGEND}\n");
@@ -123,15 +126,28 @@ impl Report {
         };
         let ratios: Vec<(f64, &str)> =
             self.rows.iter().filter(|row| row.kind == Kind::Quorate).filter_map(against_best).collect();
-        let (worst, case) =
-            ratios.iter().max_by(|one, other| one.0.total_cmp(&other.0)).filter(|_| ratios.len() > 1)?;
-        let mean = (ratios.iter().map(|(ratio, _)| ratio.ln()).sum::<f64>() / ratios.len() as f64).exp();
-        let slower = ratios.iter().filter(|(ratio, _)| *ratio > 1.0).count();
-        Some(format!(
-            "\nAgainst the better of Valkey and Redis: geometric mean {mean:.2}, slower in {slower} of {} cases, at worst {worst:.2} \
-             ({case})\n",
-            ratios.len()
-        ))
+        summary_of(&ratios)
+    }
+
+    /// The commands in the order of our ratio to the better peer, and their summary.
+    fn commands(&self) -> Option<String> {
+        let ratio = |figure: &Figure| {
+            let over = |peer| Some(figure.samples(Kind::Quorate)?.over(figure.samples(peer)?).median());
+            [Kind::Valkey, Kind::Redis].into_iter().filter_map(over).reduce(f64::max)
+        };
+        let kinds = Vec::from_iter(self.commands.first()?.of.iter().map(|(kind, _)| *kind));
+        let mut rated = Vec::from_iter(self.commands.iter().map(|figure| (ratio(figure), figure)));
+        rated.sort_by(|one, other| one.0.unwrap_or(0.0).total_cmp(&other.0.unwrap_or(0.0)));
+        let head =
+            ["µs of CPU per request"].into_iter().chain(kinds.iter().map(|kind| kind.name())).chain(["× better peer"]);
+        let mut lines = vec![head.map(str::to_owned).collect()];
+        for (ratio, figure) in &rated {
+            let times = figure.of.iter().map(|(_, nanos)| short(nanos.median() / 1000.0));
+            let ratio = ratio.map_or(String::new(), |ratio| format!("{ratio:.2}"));
+            lines.push([figure.name.clone()].into_iter().chain(times).chain([ratio]).collect());
+        }
+        let ratios = Vec::from_iter(rated.iter().filter_map(|(ratio, figure)| Some(((*ratio)?, figure.name.as_str()))));
+        Some(format!("\n{}{}", table(lines, 1), summary_of(&ratios).unwrap_or_default()))
     }
 
     fn throughput(&self) -> Vec<Vec<String>> {
@@ -243,7 +259,7 @@ impl Report {
                 "instructions_per_request": row.instructions,
             })
         });
-        let figures = self.figures.iter().flat_map(|figure| {
+        let figures = self.figures.iter().chain(&self.commands).flat_map(|figure| {
             figure.of.iter().map(|(kind, samples)| {
                 json!({
                     "figure": figure.name,
@@ -304,6 +320,18 @@ fn short(figure: f64) -> String {
     }
 }
 
+/// `None` for fewer than two cases.
+fn summary_of(ratios: &[(f64, &str)]) -> Option<String> {
+    let (worst, case) = ratios.iter().max_by(|one, other| one.0.total_cmp(&other.0)).filter(|_| ratios.len() > 1)?;
+    let mean = (ratios.iter().map(|(ratio, _)| ratio.ln()).sum::<f64>() / ratios.len() as f64).exp();
+    let slower = ratios.iter().filter(|(ratio, _)| *ratio > 1.0).count();
+    Some(format!(
+        "\nAgainst the better of Valkey and Redis: geometric mean {mean:.2}, slower in {slower} of {} cases, at worst {worst:.2} \
+             ({case})\n",
+        ratios.len()
+    ))
+}
+
 fn percent(share: f64) -> String {
     format!("{:.0}%", share * 100.0)
 }
@@ -355,7 +383,7 @@ mod tests {
         figure.push(Kind::Redis, [4.0, 8.0, 6.0].into_iter().collect());
         figure.push(Kind::Quorate, [3.0].into_iter().collect());
         let rows = vec![row(Kind::Floor, [100.0, 200.0]), row(Kind::Redis, [300.0, 600.0])];
-        Report { setting: vec![("keys", "7".to_owned())], rows, figures: vec![figure], skipped: Vec::new() }
+        Report { setting: vec![("keys", "7".to_owned())], rows, figures: vec![figure], ..Report::default() }
     }
 
     #[test]
@@ -400,6 +428,7 @@ mod tests {
         bytes.push(Kind::Quorate, [16.52].into_iter().collect());
         let cpu = [(Kind::Floor, 100.0), (Kind::Valkey, 400.0), (Kind::Redis, 250.0), (Kind::Quorate, 300.0)];
         let report = Report {
+            commands: Vec::new(),
             setting: vec![
                 ("valkey", "Valkey server v=9.1.2".to_owned()),
                 ("quorate", "quorate 0.1.0, more".to_owned()),

@@ -1,9 +1,10 @@
-//! The training load for profile-guided optimization: every throughput case with code of its own, and a replica, a snapshot and an
-//! append-only file beside writes.
+//! The training load for profile-guided optimization: every throughput case with code of its own, the other commands, and a replica,
+//! a snapshot and an append-only file beside writes. Code that it leaves out is optimized for size.
 
 use anyhow::{Context, Result};
 
 use super::cases::{CASES, CLIENTS, Case, SET_P16};
+use super::commands;
 use super::disturbances::{follow, save};
 use super::load::Load;
 use super::progress;
@@ -20,6 +21,7 @@ pub(super) fn run(launcher: &Launcher) -> Result<()> {
         progress::show(&format!("training: {}", case.name));
         serve(launcher, case).with_context(|| format!("the training with {} failed", case.name))?;
     }
+    commands::cost(launcher, &[Kind::Quorate], 2).context("the training with the other commands failed")?;
     progress::show("training: replica, snapshot, append-only file");
     copy(launcher).context("the training with copies of the data failed")?;
     progress::clear();
