@@ -60,7 +60,7 @@ fn follow_a_cluster(make: Make) {
         assert!(found.is_empty(), "{found:#?}");
     }
 
-    drop(nodes.remove(1));
+    let killed = nodes.remove(1).address();
     let seen = browser.await_that("return document.querySelector('#verdict').textContent !== 'healthy'");
     println!("a kill is on the page after {} ms", seen.as_millis());
     browser.await_that("return document.querySelector('#table tr.down .old')");
@@ -74,6 +74,9 @@ fn follow_a_cluster(make: Make) {
     browser.save_screenshot(&picture(&format!("{make:?}-story.png")));
     browser.run("document.querySelector('#dialog').close()");
 
+    await_that("no node reports slots of the killed one any more", || {
+        dashboard.order("/api/plan", &json!({ "action": "remove", "node": killed.to_string() })).0 == 200
+    });
     browser.run("document.querySelector('#table tbody tr.down').click()");
     let remove = "[...document.querySelectorAll('#drawer button')].find(one => one.textContent === 'Remove…')";
     browser.await_that(&format!("return {remove}"));
