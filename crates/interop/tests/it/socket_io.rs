@@ -120,7 +120,7 @@ fn a_long_string_keeps_its_place_among_the_replies_and_its_content() {
 #[test]
 fn a_long_string_needs_no_copy_before_the_end_of_a_turn() {
     let server = server("");
-    let (value, mut reader) = (text(0, 20_000), connect(&server));
+    let (value, mut reader) = (text(0, 50_000), connect(&server));
     set(&server, &value);
     // The turn doesn't end within the timeout of the test.
     reader.write_all(&[request(&[b"GET", b"key"]), request(&[b"DEBUG", b"SLEEP", b"1000"])].concat()).unwrap();
