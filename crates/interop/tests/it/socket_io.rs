@@ -101,8 +101,8 @@ fn a_long_request_takes_one_read_if_the_one_before_was_long() {
 #[test]
 fn a_long_string_keeps_its_place_among_the_replies_and_its_content() {
     let server = server("");
-    // A socket takes the first at once, and only the beginning of the second.
-    for len in [20_000, 20_000_000] {
+    // The first is copied. A socket takes the second at once, and only the beginning of the third.
+    for len in [20_000, 50_000, 20_000_000] {
         let (value, mut reader) = (text(0, len), connect(&server));
         set(&server, &value);
         let before = count(&server, "stats", "total_net_output_bytes");
