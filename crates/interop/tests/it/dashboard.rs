@@ -15,6 +15,17 @@ use quorate_interop::shards::{self, ask};
 use quorate_interop::{Server, await_that, free_port};
 use serde_json::{Value, json};
 
+fn remove_dead_node(browser: &Browser, dashboard: &Dashboard, killed: SocketAddr) {
+    await_that("no node reports slots of the killed one any more", || {
+        dashboard.order("/api/plan", &json!({ "action": "remove", "node": killed.to_string() })).0 == 200
+    });
+    browser.run("document.querySelector('#table tbody tr.down').click()");
+    let remove = "[...document.querySelectorAll('#drawer button')].find(one => one.textContent === 'Remove…')";
+    browser.await_that(&format!("return {remove}"));
+    browser.run(&format!("{remove}.click()"));
+    assert!(confirm(browser) >= 1);
+}
+
 fn confirm(browser: &Browser) -> u64 {
     browser.await_that("return document.querySelector('#token') || document.querySelector('#confirm')");
     if browser.run("return document.querySelector('#token') !== null") == true {
@@ -74,14 +85,7 @@ fn follow_a_cluster(make: Make) {
     browser.save_screenshot(&picture(&format!("{make:?}-story.png")));
     browser.run("document.querySelector('#dialog').close()");
 
-    await_that("no node reports slots of the killed one any more", || {
-        dashboard.order("/api/plan", &json!({ "action": "remove", "node": killed.to_string() })).0 == 200
-    });
-    browser.run("document.querySelector('#table tbody tr.down').click()");
-    let remove = "[...document.querySelectorAll('#drawer button')].find(one => one.textContent === 'Remove…')";
-    browser.await_that(&format!("return {remove}"));
-    browser.run(&format!("{remove}.click()"));
-    assert!(confirm(&browser) >= 1);
+    remove_dead_node(&browser, &dashboard, killed);
     let done = |count: usize| format!("return document.querySelectorAll('.job[data-state=done]').length === {count}");
     browser.await_that(&done(1));
     browser.run("document.querySelector('#actions').click()");
