@@ -59,9 +59,9 @@ fn lcs(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let table = Table::of(&a, &b, cx.settings.max_string)
         .ok_or(CommandError::text("ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len"))?;
     if options.len {
-        cx.reply.count(table.at(a.len(), b.len()));
+        cx.reply.count(table.len());
     } else if options.idx {
-        answer_matches(cx, &table.matches(&a, &b), table.at(a.len(), b.len()), &options);
+        answer_matches(cx, &table.matches(&a, &b), table.len(), &options);
     } else {
         let matches = table.matches(&a, &b);
         let common: Vec<u8> = matches.iter().rev().flat_map(|run| &a[run.a..run.a + run.len]).copied().collect();
@@ -97,36 +97,44 @@ struct Match {
     len: usize,
 }
 
-/// A table with the length of the longest common subsequence of `a[..i]` and `b[..j]` at `(i, j)`.
+/// The lengths of the longest common subsequences of all `a[..i]` and `b[..j]`.
+///
+/// From one column to the next, a length grows by 1 or stays. So a row needs one bit for each column, and an addition computes 64
+/// of them (Hyyrö, "Bit-parallel LCS-length computation revisited", 2004).
 struct Table {
+    /// Words in a row.
     width: usize,
-    lengths: Vec<u32>,
+    /// Bit `j` of row `i` is set if `b[j]` does not lengthen the subsequence. The spare bits of a row are set, too.
+    stays: Vec<u64>,
 }
 
 impl Table {
-    /// `None` if the table would exceed `max_bytes`.
+    /// `None` if Redis' table, with 4 bytes for each length, would exceed `max_bytes`. That also limits the time.
     fn of(a: &[u8], b: &[u8], max_bytes: usize) -> Option<Table> {
-        let width = b.len() + 1;
-        let cells = (a.len() + 1).checked_mul(width).filter(|&cells| cells <= max_bytes / size_of::<u32>())?;
-        let mut table = Table { width, lengths: vec![0; cells] };
-        for (i, byte) in a.iter().enumerate() {
-            let (above, row) = table.lengths[i * width..].split_at_mut(width);
-            // No neighbour exceeds the diagonal one by more than 1. So each cell is a maximum, and only the second loop depends
-            // on the cell to the left.
-            for (((cell, diagonal), above), other) in row[1..].iter_mut().zip(&*above).zip(&above[1..]).zip(b) {
-                *cell = (diagonal + u32::from(byte == other)).max(*above);
-            }
-            let mut length = 0;
-            for cell in &mut row[..width] {
-                length = length.max(*cell);
-                *cell = length;
+        (a.len() + 1).checked_mul(b.len() + 1).filter(|&cells| cells <= max_bytes / size_of::<u32>())?;
+        let width = b.len().div_ceil(64);
+        let mut stays = vec![u64::MAX; (a.len() + 1) * width];
+        let mut places = [const { None }; 256];
+        for (i, &byte) in a.iter().enumerate() {
+            let places = places[usize::from(byte)].get_or_insert_with(|| places_of(byte, b));
+            let (above, row) = stays[i * width..].split_at_mut(width);
+            let mut carry = false;
+            for ((word, above), places) in row.iter_mut().zip(&*above).zip(&*places) {
+                (*word, carry) = above.carrying_add(above & places, carry);
+                *word |= above & !places;
             }
         }
-        Some(table)
+        Some(Table { width, stays })
     }
 
-    fn at(&self, i: usize, j: usize) -> usize {
-        self.lengths[i * self.width + j] as usize
+    /// The length for both whole strings.
+    fn len(&self) -> usize {
+        self.stays.iter().rev().take(self.width).map(|word| word.count_zeros() as usize).sum()
+    }
+
+    /// Whether the subsequence of `a[..i]` and `b[..=j]` needs `b[j]`.
+    fn needs(&self, i: usize, j: usize) -> bool {
+        self.stays[i * self.width + j / 64] >> (j % 64) & 1 == 0
     }
 
     /// The runs of one longest subsequence, the last one first.
@@ -142,7 +150,7 @@ impl Table {
                     }
                     _ => matches.push(Match { a: i, b: j, len: 1 }),
                 }
-            } else if self.at(i - 1, j) > self.at(i, j - 1) {
+            } else if self.needs(i, j - 1) {
                 i -= 1;
             } else {
                 j -= 1;
@@ -152,8 +160,17 @@ impl Table {
     }
 }
 
+/// A bit for each byte of `text`, set if that is `byte`.
+fn places_of(byte: u8, text: &[u8]) -> Vec<u64> {
+    let word = |piece: &[u8]| piece.iter().rev().fold(0, |word, &other| word << 1 | u64::from(other == byte));
+    text.chunks(64).map(word).collect()
+}
+
 #[cfg(test)]
 mod tests {
+    use quorate_stdx::Rng;
+
+    use super::Table;
     use crate::testing::Bench;
 
     #[test]
@@ -170,5 +187,26 @@ mod tests {
              HSET h f v => 1
              LCS a h => ERR The specified keys must contain string values",
         );
+    }
+
+    #[test]
+    fn the_bits_agree_with_a_table_of_lengths() {
+        let mut rng = Rng::new(1);
+        for round in 0..300 {
+            let mut text = || Vec::from_iter((0..rng.below(200)).map(|_| rng.below(1 + round % 60) as u8));
+            let (a, b) = (text(), text());
+            let table = Table::of(&a, &b, usize::MAX).unwrap();
+            let mut above = vec![0; b.len() + 1];
+            for (i, byte) in a.iter().enumerate() {
+                let mut row = vec![0];
+                for (j, other) in b.iter().enumerate() {
+                    row.push(if byte == other { above[j] + 1 } else { above[j + 1].max(row[j]) });
+                    assert_eq!(table.needs(i + 1, j), row[j + 1] > row[j], "round {round}");
+                }
+                above = row;
+            }
+            let matched: usize = table.matches(&a, &b).iter().map(|run| run.len).sum();
+            assert_eq!([table.len(), matched], [above[b.len()]; 2], "round {round}");
+        }
     }
 }
