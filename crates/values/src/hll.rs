@@ -97,9 +97,22 @@ pub fn add(bytes: &mut Vec<u8>, element: &[u8], sparse_max: usize) -> Result<boo
 
 /// Raises a register to `value`, and returns whether it was lower.
 pub fn raise(bytes: &mut Vec<u8>, register: usize, value: u8, sparse_max: usize) -> Result<bool, Corrupt> {
+    raise_from(Cursor::START, bytes, register, value, sparse_max)
+}
+
+/// As [`raise`]. The search of a sparse HyperLogLog begins at `from`, which must lie before the opcode with `register`
+/// unless that is the first one.
+#[inline]
+fn raise_from(
+    from: Cursor,
+    bytes: &mut Vec<u8>,
+    register: usize,
+    value: u8,
+    sparse_max: usize,
+) -> Result<bool, Corrupt> {
     if is_sparse(bytes) {
         if value <= SPARSE_VALUE_MAX
-            && let Some(changed) = raise_sparse(bytes, register, value, sparse_max)?
+            && let Some(changed) = raise_sparse(from, bytes, register, value, sparse_max)?
         {
             return Ok(changed);
         }
@@ -149,8 +162,16 @@ impl Union {
             bytes.truncate(HEADER);
             quorate_stdx::copy::append(bytes, &self.packed[..]);
         } else {
-            for (index, value) in self.registers().iter().enumerate().filter(|(_, value)| **value > 0) {
-                raise(bytes, index, *value, sparse_max)?;
+            let (registers, mut from, mut index) = (self.registers(), Cursor::START, 0);
+            loop {
+                index += vector::run_len(&registers[index..], 0);
+                let Some(&value) = registers.get(index) else { break };
+                if is_sparse(bytes) {
+                    // No join reaches back so far, so the opcode at the cursor keeps its place.
+                    from.seek(bytes, index.saturating_sub(2 * SPARSE_VALUE_RUN_MAX))?;
+                }
+                raise_from(from, bytes, index, value, sparse_max)?;
+                index += 1;
             }
         }
         forget_count(bytes);
@@ -284,18 +305,69 @@ fn for_each_run(bytes: &[u8], mut each: impl FnMut(usize, Run)) -> Result<(), Co
     if register == REGISTERS { Ok(()) } else { Err(Corrupt) }
 }
 
-/// Raises a register. `None` if the result would take more than `max` bytes.
-fn raise_sparse(bytes: &mut Vec<u8>, register: usize, value: u8, max: usize) -> Result<Option<bool>, Corrupt> {
-    let (mut at, mut first, mut previous) = (HEADER, 0, None);
-    let (run, len) = loop {
-        let (run, len) = Run::read(&bytes[at.min(bytes.len())..]).ok_or(Corrupt)?;
-        if register < first + run.len {
-            break (run, len);
+/// The place of an opcode in a sparse HyperLogLog.
+#[derive(Clone, Copy)]
+struct Cursor {
+    at: usize,
+    /// The first register of its run.
+    first: usize,
+}
+
+impl Cursor {
+    const START: Cursor = Cursor { at: HEADER, first: 0 };
+
+    /// The place behind all opcodes that lie within the next eight bytes, which `word` has in little-endian order.
+    #[inline]
+    fn behind(self, word: u64) -> Cursor {
+        const EACH: u64 = u64::from_ne_bytes([1; 8]);
+        const EVEN: u64 = 0x00ff_00ff_00ff_00ff;
+        let sum = |bytes: u64| (((bytes & EVEN) + (bytes >> 8 & EVEN)).wrapping_mul(EACH & EVEN) >> 48) as usize;
+        // All masks have 0xff for each of their bytes.
+        let (high, may_be_long) = ((word >> 7 & EACH) * 0xff, (word >> 6 & !(word >> 7) & EACH) * 0xff);
+        // In a row of bytes that look like the start of a long opcode, each second one is the end of such an opcode. An addition
+        // at the start of a row clears it, and so tells the rows that start at an even byte from the others.
+        let even_rows = may_be_long & !may_be_long.wrapping_add(may_be_long & !(may_be_long << 8) & EVEN & EACH);
+        let long = (even_rows & EVEN) | (may_be_long & !even_rows & !EVEN);
+        let (ends, short) = (long << 8, !(long | long << 8));
+        let lengths = word & (ends | (short & (EACH * 3)) | (short & !high & (EACH * 0x3f)));
+        let opcodes = ((!long & EACH).wrapping_mul(EACH) >> 56) as usize;
+        let registers = sum(lengths) + (sum(word & (ends >> 8) & (EACH * 0x3f)) << 8) + opcodes;
+        Cursor { at: self.at + 8 - (long >> 63) as usize, first: self.first + registers }
+    }
+
+    /// Finds the opcode with `register`, and returns its place, its run and its bytes. The cursor moves to the opcode before that
+    /// one, unless it is at that one already.
+    #[inline]
+    fn seek(&mut self, bytes: &[u8], register: usize) -> Result<(Cursor, Run, usize), Corrupt> {
+        let mut here = *self;
+        while let Some(word) = bytes[here.at..].first_chunk() {
+            let behind = here.behind(u64::from_le_bytes(*word));
+            if register < behind.first {
+                break;
+            }
+            (*self, here) = (here, behind);
         }
-        previous = Some(at);
-        first += run.len;
-        at += len;
-    };
+        here = *self;
+        loop {
+            let (run, len) = Run::read(&bytes[here.at..]).ok_or(Corrupt)?;
+            if register < here.first + run.len {
+                return Ok((here, run, len));
+            }
+            (*self, here) = (here, Cursor { at: here.at + len, first: here.first + run.len });
+        }
+    }
+}
+
+/// Raises a register. `None` if the result would take more than `max` bytes.
+fn raise_sparse(
+    from: Cursor,
+    bytes: &mut Vec<u8>,
+    register: usize,
+    value: u8,
+    max: usize,
+) -> Result<Option<bool>, Corrupt> {
+    let mut previous = from;
+    let (Cursor { at, first }, run, len) = previous.seek(bytes, register)?;
     if run.value >= value {
         return Ok(Some(false));
     }
@@ -310,7 +382,7 @@ fn raise_sparse(bytes: &mut Vec<u8>, register: usize, value: u8, max: usize) -> 
     }
     crate::size_class::reserve(bytes, pieces.len().saturating_sub(len));
     bytes.splice(at..at + len, pieces);
-    join_values(bytes, previous.unwrap_or(HEADER));
+    join_values(bytes, previous.at);
     forget_count(bytes);
     Ok(Some(true))
 }
@@ -510,6 +582,42 @@ mod tests {
         }
         for len in 0..HEADER {
             assert!(!is_hll(&empty()[..len]));
+        }
+    }
+
+    #[test]
+    fn eight_bytes_at_once_cover_the_same_registers_as_their_opcodes() {
+        let mut rng = quorate_stdx::Rng::new(1);
+        for _ in 0..100_000 {
+            let bytes = [(); 8].map(|()| rng.below(256) as u8);
+            let (mut at, mut first) = (0, 0);
+            while let Some((run, len)) = Run::read(&bytes[at..]) {
+                (at, first) = (at + len, first + run.len);
+            }
+            let behind = Cursor { at: 0, first: 0 }.behind(u64::from_le_bytes(bytes));
+            assert_eq!((behind.at, behind.first), (at, first), "{bytes:02x?}");
+        }
+    }
+
+    #[test]
+    fn a_union_is_stored_with_the_bytes_that_single_raises_give() {
+        let mut rng = quorate_stdx::Rng::new(1);
+        for round in 0..500 {
+            let [mut own, other] = [(); 2].map(|()| {
+                let mut bytes = empty();
+                for _ in 0..rng.below(150) {
+                    let register = rng.below([60, 300, REGISTERS as u64][round % 3]) as usize;
+                    raise(&mut bytes, register, 1 + rng.below(2) as u8, 3000).unwrap();
+                }
+                bytes
+            });
+            let (union, mut expected) = (union_of(&[&own, &other]), own.clone());
+            for (register, &value) in union.registers().iter().enumerate().filter(|(_, value)| **value > 0) {
+                raise(&mut expected, register, value, 500).unwrap();
+            }
+            forget_count(&mut expected);
+            union.store(&mut own, 500).unwrap();
+            assert_eq!(own, expected, "round {round}");
         }
     }
 }
