@@ -114,6 +114,28 @@ impl Intset {
         !self.is_empty() && (self.at(0)..=self.at(self.len() - 1)).contains(&value) && self.search(value).is_ok()
     }
 
+    /// Keeps those of the ascending `numbers` that are members, or those that are not.
+    pub fn sift(&self, numbers: &mut Vec<i64>, keeps_members: bool) {
+        if self.len() / 8 > numbers.len() {
+            return numbers.retain(|&number| self.contains(number) == keeps_members);
+        }
+        let mut own = &self.to_vec()[..];
+        numbers.retain(|number| {
+            own = &own[own.iter().take_while(|&member| member < number).count()..];
+            (own.first() == Some(number)) == keeps_members
+        });
+    }
+
+    /// The numbers in ascending order.
+    pub fn to_vec(&self) -> Vec<i64> {
+        let numbers = &self.bytes[HEADER..];
+        match self.width() {
+            2 => numbers.as_chunks().0.iter().map(|bytes| i16::from_le_bytes(*bytes).into()).collect(),
+            4 => numbers.as_chunks().0.iter().map(|bytes| i32::from_le_bytes(*bytes).into()).collect(),
+            _ => numbers.as_chunks().0.iter().map(|bytes| i64::from_le_bytes(*bytes)).collect(),
+        }
+    }
+
     /// Adds `value`; false if it is there already.
     pub fn insert(&mut self, value: i64) -> bool {
         let Err(index) = self.search(value) else { return false };
@@ -155,7 +177,11 @@ impl Intset {
         let mut bytes = Vec::with_capacity(size_class(HEADER + len * width));
         bytes.extend_from_slice(&(width as u32).to_le_bytes());
         bytes.resize(HEADER, 0);
-        values.for_each(|value| bytes.extend_from_slice(&value.to_le_bytes()[..width]));
+        match width {
+            2 => bytes.extend(values.flat_map(|value| (value as i16).to_le_bytes())),
+            4 => bytes.extend(values.flat_map(|value| (value as i32).to_le_bytes())),
+            _ => bytes.extend(values.flat_map(i64::to_le_bytes)),
+        }
         let mut set = Intset { bytes: bytes.into() };
         set.set_len(len);
         set

@@ -4,7 +4,7 @@
 
 use foldhash::{HashSet, HashSetExt as _};
 use quorate_values::listpack::Item;
-use quorate_values::{Limits, Set, Value};
+use quorate_values::{Intset, Limits, Set, SetView, Value};
 
 use crate::exec::as_set;
 use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
@@ -118,35 +118,51 @@ fn intersection<'s>(sources: &Sources<'s>, each: &mut dyn FnMut(Item<'s>) -> Flo
     let Some(mut sets) = sources.iter().copied().collect::<Option<Vec<&Set>>>() else { return };
     sets.sort_by_key(|set| set.len());
     let Some((smallest, others)) = sets.split_first() else { return };
-    for member in smallest.iter() {
-        if others.iter().all(|set| set.has(member)) && each(member) == Flow::Enough {
-            return;
-        }
-    }
-}
-
-fn union<'s>(sources: &Sources<'s>, each: &mut dyn FnMut(Item<'s>) -> Flow) {
-    let mut seen = HashSet::with_capacity(sources.iter().flatten().map(|set| set.len()).max().unwrap_or(0) * 3 / 2);
-    for member in sources.iter().flatten().flat_map(|set| set.iter()) {
-        if seen.insert(member.canonical()) && each(member) == Flow::Enough {
-            return;
-        }
-    }
+    sift(smallest, others, true, each);
 }
 
 fn difference<'s>(sources: &Sources<'s>, each: &mut dyn FnMut(Item<'s>) -> Flow) {
     let Some((Some(first), others)) = sources.split_first() else { return };
-    for member in first.iter() {
-        let elsewhere = others.iter().flatten().any(|set| set.has(member));
-        if !elsewhere && each(member) == Flow::Enough {
-            return;
-        }
+    sift(first, &Vec::from_iter(others.iter().flatten().copied()), false, each);
+}
+
+/// Passes on those members of `first` that all `others` have, or those that none has.
+fn sift<'s>(first: &'s Set, others: &[&Set], keeps_members: bool, each: &mut dyn FnMut(Item<'s>) -> Flow) {
+    if let (SetView::Intset(first), Some(others)) = (first.view(), intsets(others.iter().copied())) {
+        let mut numbers = first.to_vec();
+        others.iter().for_each(|other| other.sift(&mut numbers, keeps_members));
+        return pass_on(numbers.into_iter().map(Item::Int), each);
     }
+    pass_on(first.iter().filter(|&member| others.iter().all(|set| set.has(member) == keeps_members)), each);
+}
+
+fn union<'s>(sources: &Sources<'s>, each: &mut dyn FnMut(Item<'s>) -> Flow) {
+    let sets = || sources.iter().flatten().copied();
+    // A request may name the same set thousands of times, and only the table takes no memory for that.
+    if let Some(intsets) = intsets(sets()).filter(|intsets| intsets.len() <= 16) {
+        let mut numbers = Vec::new();
+        intsets.iter().for_each(|intset| numbers.append(&mut intset.to_vec()));
+        // The stable sort merges ascending runs.
+        numbers.sort();
+        numbers.dedup();
+        return pass_on(numbers.into_iter().map(Item::Int), each);
+    }
+    let mut seen = HashSet::with_capacity(sets().map(Set::len).max().unwrap_or(0) * 3 / 2);
+    pass_on(sets().flat_map(Set::iter).filter(|member| seen.insert(member.canonical())), each);
+}
+
+/// The sets as intsets, if all of them are. These are sorted, so they can be merged.
+fn intsets<'s>(sets: impl Iterator<Item = &'s Set>) -> Option<Vec<&'s Intset>> {
+    sets.map(|set| if let SetView::Intset(numbers) = set.view() { Some(numbers) } else { None }).collect()
+}
+
+fn pass_on<'s>(mut members: impl Iterator<Item = Item<'s>>, each: &mut dyn FnMut(Item<'s>) -> Flow) {
+    members.any(|member| each(member) == Flow::Enough);
 }
 
 fn answer(cx: &mut Exec<'_, '_>, args: Args<'_>, operation: Operation) -> Outcome {
     let place = cx.reply.deferred();
-    let mut found = Vec::new();
+    let mut found = Vec::with_capacity(1024);
     let mut count = 0;
     operation(&sources(cx, args.from(1))?, &mut |member| {
         quorate_resp::push_bulk(&mut found, member.text(&mut itoa::Buffer::new()));
@@ -159,7 +175,7 @@ fn answer(cx: &mut Exec<'_, '_>, args: Args<'_>, operation: Operation) -> Outcom
 }
 
 fn collect(sources: &Sources<'_>, operation: Operation, limits: &Limits) -> Option<Set> {
-    let mut members = Vec::new();
+    let mut members = Vec::with_capacity(64);
     operation(sources, &mut |member| {
         members.push(member);
         Flow::More
@@ -217,6 +233,9 @@ fn sintercard(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
     use crate::testing::Bench;
 
     #[test]
@@ -262,5 +281,30 @@ mod tests {
         bench.check("SDIFFSTORE d a b", "1").notifies("sdiffstore d").check("SMEMBERS d", "[1]");
         bench.check("SDIFFSTORE d b b", "0").propagates("SDIFFSTORE d b b").notifies("del d").check("EXISTS d", "0");
         bench.check("SUNIONSTORE d none", "0").propagates("");
+    }
+
+    #[test]
+    fn merged_intsets_give_the_results_of_ordinary_sets() {
+        let mut rng = quorate_stdx::Rng::new(1);
+        for round in 0..600 {
+            let models = [(); 3].map(|()| {
+                let (len, scale) = (1 + rng.below([5, 300][rng.clone().below(2) as usize]), 1 << (round % 3 * 20));
+                BTreeSet::from_iter((0..len).map(|_| (rng.below(200) as i64 - 100) * scale))
+            });
+            let sets = models.each_ref().map(|model| {
+                Set::from_distinct(&Vec::from_iter(model.iter().copied().map(Item::Int)), &Limits::default())
+            });
+            let [a, b, c] = &models;
+            let operations: [(Operation, _); 3] =
+                [(union, &(a | b) | c), (intersection, &(a & b) & c), (difference, &(a - b) - c)];
+            for (operation, expected) in operations {
+                let mut found = Vec::new();
+                operation(&sets.iter().map(Some).collect(), &mut |member| {
+                    found.extend(member.as_int());
+                    Flow::More
+                });
+                assert_eq!(found, Vec::from_iter(expected), "round {round}");
+            }
+        }
     }
 }
