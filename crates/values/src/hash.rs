@@ -189,11 +189,13 @@ impl Hash {
         if !pack.len().is_multiple_of(2) {
             return Err(Corrupt { at: pack.as_bytes().len() });
         }
-        let mut longest = 0;
-        let mut items = pack.iter().inspect(|item| longest = longest.max(item.text_len()));
-        let fields = std::iter::from_fn(|| Some((items.next()?, items.next()?).0));
+        let (mut items, mut fits) = (pack.iter(), pack.len() / 2 <= limits.hash_max_listpack_entries);
+        let fields = std::iter::from_fn(|| {
+            let (field, value) = (items.next()?, items.next()?);
+            fits &= field.is_within(limits.hash_max_listpack_value) && value.is_within(limits.hash_max_listpack_value);
+            Some(field)
+        });
         distinct::check(fields, pack.len() / 2)?;
-        let fits = pack.len() / 2 <= limits.hash_max_listpack_entries && longest <= limits.hash_max_listpack_value;
         let mut form = Form::Packed(pack);
         if !fits {
             form.convert();

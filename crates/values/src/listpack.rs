@@ -33,7 +33,7 @@ use crate::dict::{LINE, are_equal, prefetch};
 use crate::number::parse_i64;
 use crate::size_class::{Growth, make_room, reserve, resize_gap};
 
-use element::{BACKLEN_MAX, backlen_bytes, decode_backlen, decode_int, encode_backlen, encoded_len};
+use element::{backlen_bytes, checked_len, decode_backlen, decode_int, encoded_len};
 
 pub use element::Item;
 pub use iter::{Iter, IterRev};
@@ -122,15 +122,7 @@ impl Listpack {
         }
         let (mut at, mut count) = (HEADER, 0usize);
         while at < end {
-            let corrupt = Corrupt { at };
-            let len = encoded_len(&bytes[at..end]).ok_or(corrupt)?;
-            let mut backlen = [0; BACKLEN_MAX];
-            let backlen_len = encode_backlen(&mut backlen, len);
-            let rest = bytes[at..end].get(len..len + backlen_len).ok_or(corrupt)?;
-            if *rest != backlen[..backlen_len] {
-                return Err(corrupt);
-            }
-            at += len + backlen_len;
+            at += checked_len(&bytes[at..end]).ok_or(Corrupt { at })?;
             count += 1;
         }
         let stated = u16::from_le_bytes([bytes[4], bytes[5]]);
@@ -595,6 +587,7 @@ impl Listpack {
 mod tests {
     use proptest::prelude::*;
 
+    use super::element::{BACKLEN_MAX, encode_backlen};
     use super::*;
 
     fn listpack(elements: &[&[u8]]) -> Listpack {

@@ -98,7 +98,7 @@ impl Set {
     pub fn from_listpack(pack: Listpack, limits: &Limits) -> Result<Set, Corrupt> {
         distinct::check(pack.iter(), pack.len())?;
         let fits = pack.len() <= limits.set_max_listpack_entries
-            && pack.iter().all(|member| member.text_len() <= limits.set_max_listpack_value);
+            && pack.iter().all(|member| member.is_within(limits.set_max_listpack_value));
         let mut set = Set(Form::Packed(pack));
         if !fits {
             set.become_table();
@@ -122,7 +122,7 @@ impl Set {
                 members.iter().filter_map(|member| member.as_int()).collect(),
             )));
         }
-        let is_short = |member: &Item<'_>| member.text_len() <= limits.set_max_listpack_value;
+        let is_short = |member: &Item<'_>| member.is_within(limits.set_max_listpack_value);
         if !are_ints && members.len() <= limits.set_max_listpack_entries && members.iter().all(is_short) {
             let bytes = members.iter().map(|&member| Listpack::element_bytes(member)).sum();
             if Listpack::new().has_room_for(bytes) {

@@ -86,17 +86,37 @@ fn pairs(pack: &Listpack, at: Option<Pos>) -> impl Iterator<Item = (Pos, Item<'_
 }
 
 /// Whether `member` with `score` stands before `other` with `other_score`.
-fn is_before(score: f64, member: &[u8], other_score: f64, other: &[u8]) -> bool {
-    score < other_score || score == other_score && member < other
+#[inline]
+fn is_before((member, score): (Item<'_>, f64), (other, other_score): (Item<'_>, f64)) -> bool {
+    score < other_score
+        || score == other_score && member.text(&mut itoa::Buffer::new()) < other.text(&mut itoa::Buffer::new())
+}
+
+/// Counts the members from `from` on while they pass `test`, and returns the position behind them, too. No member behind the
+/// first one that fails may pass.
+#[inline]
+fn count_while(pack: &Listpack, mut from: Option<Pos>, test: impl Fn(Item<'_>, f64) -> bool) -> (usize, Pos) {
+    /// It takes far longer to read a score than to skip it, so a long listpack is tested at this distance first.
+    const STRIDE: usize = 8;
+    let mut count = 0;
+    while pack.len() > 4 * STRIDE
+        && let Some((at, member, score)) =
+            pairs(pack, from.and_then(|from| (0..2 * STRIDE).try_fold(from, |at, _| pack.next(at)))).next()
+        && test(member, score)
+    {
+        (count, from) = (count + STRIDE, Some(at));
+    }
+    let behind = pairs(pack, from).find(|&(_, member, score)| {
+        let passes = test(member, score);
+        count += usize::from(passes);
+        !passes
+    });
+    (count, behind.map_or(pack.end(), |(at, ..)| at))
 }
 
 /// The position in a listpack at which a member belongs. It must not belong before `from`.
 fn place(pack: &Listpack, from: Option<Pos>, member: &[u8], score: f64) -> Pos {
-    let mut behind = pairs(pack, from).skip_while(|(_, other, other_score)| {
-        let mut text = itoa::Buffer::new();
-        *other_score < score || *other_score == score && other.text(&mut text) < member
-    });
-    behind.next().map_or(pack.end(), |(at, ..)| at)
+    count_while(pack, from, |other, other_score| is_before((other, other_score), (member.into(), score))).1
 }
 
 impl ZSet {
@@ -141,21 +161,16 @@ impl ZSet {
     pub fn from_listpack(pack: Listpack, limits: &Limits) -> Result<ZSet, Corrupt> {
         let corrupt = |index: usize| Corrupt { at: index };
         let mut members: Vec<(Item<'_>, f64)> = Vec::with_capacity(pack.len() / 2);
-        let mut longest = 0;
+        let mut may_stay = pack.len() / 2 <= limits.zset_max_listpack_entries;
         let mut items = pack.iter();
         while let Some(member) = items.next() {
-            let index = members.len() * 2;
-            let score = items.next().and_then(score_of).ok_or(corrupt(index))?;
-            longest = longest.max(member.text_len());
+            let score = items.next().and_then(score_of).ok_or(corrupt(members.len() * 2))?;
+            let in_order = members.last().is_none_or(|&before| is_before(before, (member, score)));
+            may_stay &= in_order && member.is_within(limits.zset_max_listpack_value);
             members.push((member, score));
         }
         distinct::check(members.iter().map(|(member, _)| *member), members.len())?;
-        let fits = members.len() <= limits.zset_max_listpack_entries && longest <= limits.zset_max_listpack_value;
-        let (mut one, mut two) = (itoa::Buffer::new(), itoa::Buffer::new());
-        let in_order = members
-            .windows(2)
-            .all(|pair| is_before(pair[0].1, pair[0].0.text(&mut one), pair[1].1, pair[1].0.text(&mut two)));
-        if fits && in_order {
+        if may_stay {
             return Ok(ZSet(Form::Packed(pack)));
         }
         let members = members.into_iter().map(|(member, score)| (member.to_vec(), score));
@@ -358,9 +373,9 @@ impl ZSet {
     pub fn ranks_by_score(&self, range: &ScoreRange) -> Range<usize> {
         match &self.0 {
             Form::Packed(pack) => {
-                let mut scores = pairs(pack, pack.first()).map(|(_, _, score)| score).peekable();
-                let start = std::iter::from_fn(|| scores.next_if(|&score| range.is_below(score))).count();
-                start..start + scores.take_while(|&score| !range.is_above(score)).count()
+                let (start, at) = count_while(pack, pack.first(), |_, score| range.is_below(score));
+                let from = Some(at).filter(|&at| at != pack.end());
+                start..start + count_while(pack, from, |_, score| !range.is_above(score)).0
             }
             Form::Ranking(ranking) => {
                 let start = ranking.count_while(|ranked| range.is_below(ranked.score()));
@@ -798,5 +813,18 @@ mod tests {
         let each = zset.heap_bytes() as f64 / 20_000.0;
         // Redis 7.0 takes about 104 bytes for each of these members.
         assert!(each < 72.0, "{each}");
+    }
+
+    #[test]
+    fn a_long_listpack_finds_each_place_and_rank() {
+        let (limits, mut zset, mut model) = (Limits::default(), ZSet::new(), Model::new());
+        for number in 0..100 {
+            let score = f64::from(number * 37 % 100 / 3) / 2.0;
+            zset.insert(&name(number), score, &limits);
+            model.insert(name(number), score);
+            check(&zset, &model);
+            (0..36).for_each(|min| check_ranges(&zset, &model, f64::from(min) / 2.0, f64::from(min)));
+        }
+        assert_eq!(zset.encoding(), "listpack");
     }
 }

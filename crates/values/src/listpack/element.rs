@@ -85,6 +85,16 @@ impl<'a> Item<'a> {
         }
     }
 
+    /// Whether the element's text has at most `most` bytes.
+    #[inline]
+    pub fn is_within(&self, most: usize) -> bool {
+        match *self {
+            Item::Bytes(bytes) => bytes.len() <= most,
+            // No integer has more characters.
+            Item::Int(_) => most >= 20 || self.text_len() <= most,
+        }
+    }
+
     /// The element as an integer, if its text is a canonical one.
     #[inline]
     pub fn as_int(&self) -> Option<i64> {
@@ -301,6 +311,18 @@ pub(super) fn encoded_len(rest: &[u8]) -> Option<usize> {
         0xf4 => 9,
         _ => return None,
     })
+}
+
+/// All bytes of the element that starts at `rest[0]`. `None` if it is cut off, or if its backlen contradicts its prefix.
+#[inline]
+pub(super) fn checked_len(rest: &[u8]) -> Option<usize> {
+    let len = encoded_len(rest)?;
+    if backlen_bytes(len) == 1 {
+        return (usize::from(*rest.get(len)?) == len).then_some(len + 1);
+    }
+    let mut backlen = [0; BACKLEN_MAX];
+    let backlen_len = encode_backlen(&mut backlen, len);
+    rest.get(len..)?.starts_with(&backlen[..backlen_len]).then_some(len + backlen_len)
 }
 
 /// The integer in the first `LEN` bytes, little endian.
