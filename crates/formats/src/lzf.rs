@@ -121,12 +121,14 @@ fn scan<const SLOTS: usize>(input: &[u8], sink: &mut Sink<'_>) -> Option<()> {
         let candidate = last_seen[slot] as usize;
         last_seen[slot] = position;
         // An empty slot points at 0, which is as good a guess as any: the comparison decides.
-        let begins_alike = |earlier: &[u8; 4]| (u32::from_le_bytes(*earlier) ^ u32::from_le_bytes(*next)) << 8 == 0;
-        if !input[candidate..].first_chunk().is_some_and(begins_alike) || !(1..=WINDOW).contains(&(at - candidate)) {
+        let earlier = input[candidate..].first_chunk().map(|earlier| u32::from_le_bytes(*earlier));
+        let difference = earlier.map_or(1, |earlier| earlier ^ u32::from_le_bytes(*next));
+        if difference << 8 != 0 || !(1..=WINDOW).contains(&(at - candidate)) {
             at += 1;
             continue;
         }
-        let len = match_len(input, candidate, at);
+        // The processor runs ahead of a branch, but it has to wait for a computed length.
+        let len = if difference == 0 { match_len(input, candidate, at) } else { 3 };
         sink.literals(&input[literals_from..at])?;
         sink.copy(at - candidate, len)?;
         at += len;
