@@ -17,7 +17,7 @@ pub(crate) use frame::{Frame, Kept, Kind, Library, Raised, Results};
 pub(crate) use mlua::ffi::{LUA_GCCOLLECT, LUA_GCCOUNT, LUA_GCCOUNTB, LUA_GCSTEP};
 
 use crate::host::Host;
-use crate::session::Session;
+use crate::session::{Session, is_check_due};
 
 #[cfg(panic = "abort")]
 compile_error!(
@@ -246,12 +246,12 @@ unsafe extern "C-unwind" fn run_task(state: *mut ffi::lua_State) -> c_int {
 
 /// Luau calls this function at every loop, call and return, and during pattern matching.
 unsafe extern "C-unwind" fn interrupt(state: *mut ffi::lua_State, gc_state: c_int) {
-    if gc_state >= 0 {
+    if gc_state >= 0 || !is_check_due() {
         return;
     }
     // SAFETY: the session outlives the state. No native function of this crate runs at a safepoint, so no other code
     // holds the session.
-    let must_stop = unsafe { (*(*ffi::lua_callbacks(state)).userdata.cast::<Session>()).tick() };
+    let must_stop = unsafe { (*(*ffi::lua_callbacks(state)).userdata.cast::<Session>()).ask() };
     if must_stop {
         // SAFETY: the state is valid, and no Rust value is alive here.
         unsafe {

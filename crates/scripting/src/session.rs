@@ -1,6 +1,7 @@
 //! The data that the native functions of one Lua state share: the host of the running script, the script's settings,
 //! and reusable buffers.
 
+use std::cell::Cell;
 use std::ptr::NonNull;
 
 use quorate_resp::Protocol;
@@ -12,6 +13,18 @@ use crate::random::Rand48;
 
 /// Loops, calls and returns between two calls of [`Host::should_stop`].
 const CHECK_INTERVAL: u32 = 4096;
+
+thread_local! {
+    /// Safepoints until the thread's script asks its host again. Finding the session would take a call at each of them.
+    static UNTIL_CHECK: Cell<u32> = const { Cell::new(CHECK_INTERVAL) };
+}
+
+/// Counts a safepoint, and returns whether it is time for [`Session::ask`].
+#[inline]
+pub(crate) fn is_check_due() -> bool {
+    UNTIL_CHECK.set(UNTIL_CHECK.get() - 1);
+    UNTIL_CHECK.get() == 0
+}
 
 /// The data that belongs to one Lua state.
 pub(crate) struct Session {
@@ -25,7 +38,6 @@ pub(crate) struct Session {
     pub(crate) protocol: Protocol,
     /// The reason why the script must end. Once it is set, the script can't continue, even if it catches errors.
     pub(crate) stopped: Option<Stop>,
-    until_check: u32,
     /// A reusable buffer for the replies of commands.
     pub(crate) reply: Vec<u8>,
     /// The state of `math.random`.
@@ -45,7 +57,6 @@ impl Session {
             host: None,
             protocol: Protocol::Resp2,
             stopped: None,
-            until_check: CHECK_INTERVAL,
             reply: Vec::new(),
             random: Rand48::new(seed),
             source_limit,
@@ -63,7 +74,7 @@ impl Session {
         self.host = Some(host);
         self.protocol = Protocol::Resp2;
         self.stopped = None;
-        self.until_check = CHECK_INTERVAL;
+        UNTIL_CHECK.set(CHECK_INTERVAL);
     }
 
     pub(crate) fn end(&mut self) {
@@ -76,19 +87,12 @@ impl Session {
         self.host.map(|mut host| unsafe { host.as_mut() })
     }
 
-    /// Counts a safepoint, and asks the host at every [`CHECK_INTERVAL`]th. Returns whether the script must end.
-    #[inline]
-    pub(crate) fn tick(&mut self) -> bool {
-        self.until_check -= 1;
-        self.until_check == 0 && self.ask()
-    }
-
     /// Asks the host whether the script must end. After the first yes, every safepoint returns true.
     pub(crate) fn ask(&mut self) -> bool {
         if self.stopped.is_none() {
             self.stopped = self.host().and_then(|host| host.should_stop());
         }
-        self.until_check = if self.stopped.is_some() { 1 } else { CHECK_INTERVAL };
+        UNTIL_CHECK.set(if self.stopped.is_some() { 1 } else { CHECK_INTERVAL });
         self.stopped.is_some()
     }
 }
