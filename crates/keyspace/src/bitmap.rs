@@ -23,11 +23,18 @@ impl Bitmap {
     }
 
     /// The first set slot from `from` on.
+    #[inline]
     pub(crate) fn next(&self, from: usize) -> Option<Slot> {
+        self.next_in_either(self, from)
+    }
+
+    /// The first slot from `from` on that is set here or in `other`.
+    #[inline]
+    pub(crate) fn next_in_either(&self, other: &Bitmap, from: usize) -> Option<Slot> {
         let mut index = from / 64;
         let mut mask = !0 << (from % 64);
         while index < self.0.len() {
-            let word = self.0[index].load(Ordering::Relaxed) & mask;
+            let word = (self.0[index].load(Ordering::Relaxed) | other.0[index].load(Ordering::Relaxed)) & mask;
             if word != 0 {
                 return Slot::new(index * 64 + word.trailing_zeros() as usize);
             }

@@ -96,6 +96,14 @@ impl Registry {
         self.all.lock().iter().map(|counters| pick(counters)).sum()
     }
 
+    pub(crate) fn sums<const N: usize>(&self, pick: impl Fn(&Counters) -> [&Tally; N]) -> [i64; N] {
+        let mut sums = [0; N];
+        for counters in &*self.all.lock() {
+            sums.iter_mut().zip(pick(counters)).for_each(|(sum, tally)| *sum += tally.get());
+        }
+        sums
+    }
+
     /// The indices below `len` at which the sum of a list of counts is positive.
     pub(crate) fn positive(&self, len: usize, pick: impl Fn(&Counters) -> &[Tally]) -> SmallVec<[usize; 4]> {
         let mut sums: SmallVec<[i64; 16]> = smallvec![0; len];

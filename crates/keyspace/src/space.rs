@@ -25,7 +25,7 @@ use quorate_stdx::UnixMs;
 use quorate_values::dict::{hash_bytes, prefetch};
 
 use crate::bitmap::Bitmap;
-use crate::counters::{Counters, Registry};
+use crate::counters::{Counters, Registry, Tally};
 use crate::exclusive::{Exclusion, Participant};
 use crate::extras::Extras;
 use crate::intents::Intents;
@@ -170,6 +170,11 @@ impl Keyspace {
     /// approximate.
     pub fn sum(&self, pick: impl Fn(&Counters) -> i64) -> i64 {
         self.registry.sum(pick)
+    }
+
+    /// As [`Keyspace::sum`], for several counters at once.
+    pub fn sums<const N: usize>(&self, pick: impl Fn(&Counters) -> [&Tally; N]) -> [i64; N] {
+        self.registry.sums(pick)
     }
 
     /// Resets the counts of hits, misses, and expired and evicted keys (CONFIG RESETSTAT). Requires exclusive access.
@@ -552,7 +557,9 @@ impl<'a> Exclusive<'a> {
         }
         self.cancel_walk();
         self.make_copies_stale();
-        for slot in Slot::all() {
+        let mut from = 0;
+        while let Some(slot) = self.space.occupied[a.index()].next_in_either(&self.space.occupied[b.index()], from) {
+            from = slot.index() + 1;
             // SAFETY: this thread has exclusive access.
             let data = unsafe { self.space.data_mut(slot) };
             let has = [a, b].map(|db| data.table(db).is_some_and(|table| table.len() > 0));
@@ -562,9 +569,6 @@ impl<'a> Exclusive<'a> {
                     let in_db = |db| data.table(db).is_some_and(|table| table.get(hash, key).is_some());
                     (at == a || at == b) && (in_db(a) || in_db(b))
                 });
-            }
-            if !has[0] && !has[1] {
-                continue;
             }
             let mut held = std::mem::take(data.table_mut(a));
             std::mem::swap(&mut held, data.table_mut(b));
@@ -625,25 +629,20 @@ impl<'a> Exclusive<'a> {
 
     /// The keys that clients wait for, in all databases.
     pub fn awaited_keys(&mut self) -> Vec<(Db, Box<[u8]>)> {
-        let mut found = Vec::new();
-        for slot in Slot::all() {
-            // SAFETY: this thread has exclusive access.
-            let data = unsafe { self.space.data(slot) };
-            let Some(extras) = &data.extras else { continue };
-            found.extend(extras.awaited().map(|(db, key)| (db, key.into())));
-        }
-        found
+        let count = self.space.sum(|counters| counters.awaited.get()) as usize;
+        self.extras().flat_map(Extras::awaited).take(count).map(|(db, key)| (db, key.into())).collect()
     }
 
     /// The keys that clients watch, in all databases.
     pub fn watched_keys(&mut self) -> Vec<(Db, Box<[u8]>)> {
-        let mut found = Vec::new();
-        for slot in Slot::all() {
-            // SAFETY: this thread has exclusive access.
-            let data = unsafe { self.space.data(slot) };
-            found.extend(data.extras.iter().flat_map(|extras| extras.watched()).map(|(db, key)| (db, key.into())));
-        }
-        found
+        let count = self.space.sum(|counters| counters.watched.get()) as usize;
+        self.extras().flat_map(Extras::watched).take(count).map(|(db, key)| (db, key.into())).collect()
+    }
+
+    /// The extras of all slots. The walk reads 1 MiB, so callers end it when they have found all.
+    fn extras(&mut self) -> impl Iterator<Item = &Extras> {
+        // SAFETY: this thread has exclusive access, and the borrow keeps it from changing anything.
+        Slot::all().filter_map(|slot| unsafe { self.space.data(slot) }.extras.as_deref())
     }
 
     /// Queues that all copies that clients hold of keys are stale.

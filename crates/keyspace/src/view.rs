@@ -11,6 +11,7 @@ mod prefetching;
 mod relocate;
 mod reverting;
 mod sample;
+mod scan;
 mod sweep;
 mod waiting;
 
@@ -19,7 +20,7 @@ use std::mem::ManuallyDrop;
 use std::sync::atomic::Ordering;
 
 use quorate_stdx::{Rng, UnixMs};
-use quorate_values::dict::{hash_bytes, position, position_of_cursor, short_cursor};
+use quorate_values::dict::{hash_bytes, position};
 use quorate_values::{Value, ValueRef};
 use smallvec::SmallVec;
 
@@ -644,118 +645,6 @@ impl<'a> KeyView<'a> {
     pub fn has_notices(&self) -> bool {
         self.rare.as_ref().is_some_and(|rare| !rare.notices.is_empty())
     }
-
-    /// Scans about `budget` entries of a database from `cursor` on, without expired ones. Returns the next cursor; 0 at
-    /// the end. Each key that exists from the first call to the last is seen.
-    pub fn scan(&mut self, db: Db, cursor: u64, budget: usize, mut each: impl FnMut(&Record)) -> u64 {
-        let scope = self.scope;
-        let mut overdue = Vec::new();
-        let next = self.scan_raw(db, cursor, budget, |entry| {
-            let due = entry.expiry().is_some_and(|at| at <= scope.now);
-            if !due || scope.expiry == Expiry::Ignore {
-                each(entry);
-            } else if overdue.len() < MOST_OVERDUE {
-                overdue.push(Expired { db, key: entry.key().into() });
-            }
-        });
-        self.note_overdue(overdue);
-        next
-    }
-
-    /// Remembers expired keys, if this node may remove them.
-    fn note_overdue(&mut self, mut keys: Vec<Expired>) {
-        if !keys.is_empty() && self.scope.expiry == Expiry::Remove {
-            let all = &mut self.rare().overdue;
-            keys.truncate(MOST_OVERDUE - all.len());
-            all.append(&mut keys);
-        }
-    }
-
-    /// Takes the expired keys that scans have met. A caller that locks their slots may remove them with
-    /// [`KeyView::settle`].
-    pub fn take_overdue(&mut self) -> Vec<Expired> {
-        self.rare.as_mut().map(|rare| std::mem::take(&mut rare.overdue)).unwrap_or_default()
-    }
-
-    /// As [`KeyView::scan`], including expired keys.
-    pub fn scan_raw(&mut self, db: Db, cursor: u64, budget: usize, mut each: impl FnMut(&Record)) -> u64 {
-        let (mut slot_number, mut inner) = split_cursor(cursor);
-        let mut left = budget.max(1);
-        while let Some(slot) = self.space.next_occupied(db, slot_number) {
-            if slot.index() != slot_number {
-                inner = 0;
-            }
-            let space = self.space;
-            let mut seen = 0;
-            inner = self.held.visit(space, slot, || {
-                // SAFETY: the slot is held for the time of the visit.
-                let Some(table) = unsafe { space.data(slot) }.table(db) else { return 0 };
-                table.scan(inner, left, |entry| {
-                    seen += 1;
-                    each(entry);
-                })
-            });
-            if inner != 0 {
-                return join_cursor(slot.index(), inner);
-            }
-            slot_number = slot.index() + 1;
-            left = left.saturating_sub(seen);
-            if left == 0 {
-                return self.space.next_occupied(db, slot_number).map_or(0, |next| join_cursor(next.index(), 0));
-            }
-        }
-        0
-    }
-
-    /// Chooses a random key, each with nearly the same probability. Expired keys are left out. `None` if the database
-    /// is empty, or if hardly any key is alive.
-    pub fn random_key(&mut self, db: Db) -> Option<Box<[u8]>> {
-        let (space, scope) = (self.space, self.scope);
-        let mut rng = scope.rng.borrow_mut();
-        // Slots differ in their numbers of keys. By rejection, a slot is chosen with a probability that grows with its
-        // keys. The number of tries is bounded, so that an uneven keyspace does not cost much.
-        let mut largest = 1;
-        let (mut overdue, mut found) = (Vec::new(), None);
-        for attempt in 0..64 {
-            let from = rng.below(crate::slot::SLOTS as u64) as usize;
-            let Some(slot) = space.next_occupied(db, from).or_else(|| space.next_occupied(db, 0)) else { break };
-            found = self.held.visit(space, slot, || {
-                // SAFETY: the slot is held for the time of the visit.
-                let table = unsafe { space.data(slot) }.table(db)?;
-                largest = largest.max(table.len());
-                let taken = attempt == 63 || rng.below(largest as u64) < table.len() as u64;
-                let entry = if taken { table.random(&mut rng) } else { None }?;
-                let due = entry.expiry().is_some_and(|at| at <= scope.now);
-                if due && scope.expiry != Expiry::Ignore {
-                    let expired = Expired { db, key: entry.key().into() };
-                    if !overdue.contains(&expired) {
-                        overdue.push(expired);
-                    }
-                    return None;
-                }
-                Some(Box::from(entry.key()))
-            });
-            if found.is_some() {
-                break;
-            }
-        }
-        drop(rng);
-        self.note_overdue(overdue);
-        found
-    }
-}
-
-/// Bits of a slot's number.
-const SLOT_BITS: u32 = crate::slot::SLOTS.ilog2();
-
-/// A cursor as clients see it: the short form of the position within the slot, and below it the slot's number. It has
-/// 30 bits while the slot has up to 400 keys, and one more each time that they double.
-fn join_cursor(slot: usize, position: u64) -> u64 {
-    short_cursor(position) << SLOT_BITS | slot as u64
-}
-
-fn split_cursor(cursor: u64) -> (usize, u64) {
-    (cursor as usize % crate::slot::SLOTS, position_of_cursor(cursor >> SLOT_BITS))
 }
 
 fn note_expiry(space: &Keyspace, slot: Slot, at: UnixMs) {
@@ -870,13 +759,5 @@ mod tests {
             found += usize::from(view.peek(Db(0), entry.key()).is_some());
         });
         assert_eq!(found, 2);
-    }
-
-    #[test]
-    fn a_cursor_survives_its_way_through_the_client() {
-        for (slot, inner) in [(0, 1 << 63), (16383, 0), (5, 0xffff_ffff_ffff_8000), (1, 1 << 15)] {
-            assert_eq!(split_cursor(join_cursor(slot, inner)), (slot, inner));
-            assert_ne!(join_cursor(slot, inner), 0);
-        }
     }
 }

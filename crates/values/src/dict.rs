@@ -313,6 +313,24 @@ impl<T: Item> Dict<T> {
         Some(unsafe { T::body(item) })
     }
 
+    /// Prefetches the memory that a scan of a table with one segment reads first.
+    #[inline]
+    pub fn prefetch_first_cells(&self) {
+        if let Root::Single(segment) = self.root() {
+            prefetch(segment.0.as_ptr());
+        }
+    }
+
+    /// The second step of [`Dict::prefetch_first_cells`].
+    #[inline]
+    pub fn prefetch_first_items(&self) {
+        if let Root::Single(segment) = self.root() {
+            // SAFETY: the table is borrowed.
+            let cells = unsafe { segment.cells() }.iter().take(CELLS_AHEAD);
+            cells.filter(|&&cell| cell != 0).for_each(|&cell| prefetch(pointer_in(cell).as_ptr()));
+        }
+    }
+
     /// The segment and the index of the cell of `key`.
     #[inline]
     fn locate(&self, hash: u64, key: &[u8]) -> Option<(Segment, usize)> {

@@ -1,8 +1,9 @@
-//! Hides the latency of memory from the lookups of requests that have not run yet.
+//! Hides the latency of memory from the lookups of requests that have not run yet, and from scans.
 
 use quorate_values::dict::prefetch;
 
-use super::{Hold, Locker, Place};
+use super::{Db, Held, Hold, Keyspace, Locker, Place};
+use crate::slot::Slot;
 use crate::table::Table;
 
 impl Locker {
@@ -34,6 +35,52 @@ impl Locker {
             }
             prefetch_entries(&lookups[..places.len()]);
         }
+    }
+}
+
+/// The most keys in the slots that a scan holds together.
+const SCANNED: usize = 128;
+
+impl Held {
+    /// Passes `first` and some of the next occupied slots to `each`, with their tables of `db`, while it returns true. Together they
+    /// have at most `wanted` keys, unless `first` has more.
+    ///
+    /// A slot of a small keyspace has a key or two, so a scan of one slot at a time would wait for memory three times for each.
+    /// This locks the slots together, but waits only for `first`.
+    #[inline]
+    pub(crate) fn visit_tables(
+        &self,
+        space: &Keyspace,
+        db: Db,
+        first: Slot,
+        wanted: usize,
+        mut each: impl FnMut(Slot, Option<&Table>) -> bool,
+    ) {
+        self.visit(space, first, || {
+            // SAFETY: it is called only for slots that stay held until this closure ends.
+            let table_of = |slot| unsafe { space.data(slot) }.table(db);
+            let (mut holds, mut tables) = ([const { None }; PREFETCHED], [(first, table_of(first)); PREFETCHED]);
+            let (mut count, mut keys) = (1, tables[0].1.map_or(0, Table::len));
+            while count < PREFETCHED
+                && keys < wanted.min(SCANNED)
+                && let Some(slot) = space.next_occupied(db, tables[count - 1].0.index() + 1)
+            {
+                if !matches!(self, Held::All) {
+                    let Some(hold) = Hold::try_on(space, slot) else { break };
+                    holds[count] = Some(hold);
+                }
+                let table = table_of(slot);
+                keys += table.map_or(0, Table::len);
+                if keys > wanted.min(SCANNED) {
+                    break;
+                }
+                table.inspect(|table| table.entries().prefetch_first_cells());
+                (tables[count], count) = ((slot, table), count + 1);
+            }
+            let tables = &tables[..count];
+            tables[1..].iter().filter_map(|(_, table)| *table).for_each(|table| table.entries().prefetch_first_items());
+            tables.iter().all(|&(slot, table)| each(slot, table));
+        });
     }
 }
 

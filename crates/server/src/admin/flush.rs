@@ -35,7 +35,7 @@ pub static SWAPDB: Spec = Spec {
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::EXCLUSIVE).and(Flags::DANGEROUS),
     categories: &["keyspace"],
     since: "4.0.0",
-    complexity: "O(1) in the number of keys",
+    complexity: "O(N) for N hash slots with keys in either database",
     summary: "Swaps two databases.",
     run: Run::Server,
     ..Spec::BLANK
