@@ -4,10 +4,7 @@ pub(crate) mod arguments;
 pub(crate) mod describe;
 mod modules;
 
-use std::sync::OnceLock;
-
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Indices, Keys, Outcome, Run, Spec, categories};
-use quorate_resp::{Protocol, ReplyWriter};
 use quorate_values::{Case, glob_matches};
 
 use crate::admin::help::reply_help;
@@ -87,17 +84,10 @@ fn all(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     Ok(())
 }
 
-/// Cluster clients ask for this when they connect, and the table never changes.
 fn info_of_all(cx: &mut Cx<'_, '_>) {
-    static REPLIES: [OnceLock<Box<[u8]>>; 2] = [const { OnceLock::new() }; 2];
-    let protocol = cx.reply().protocol();
-    cx.reply().raw(REPLIES[usize::from(protocol == Protocol::Resp3)].get_or_init(|| {
-        let (commands, mut bytes) = (table().commands(), Vec::new());
-        let mut reply = ReplyWriter::new(&mut bytes, protocol);
-        reply.array(commands.len());
-        commands.iter().for_each(|command| describe::info(&mut reply, command));
-        bytes.into()
-    }));
+    let (commands, mut reply) = (table().commands(), cx.reply());
+    reply.array(commands.len());
+    commands.iter().for_each(|command| describe::info(&mut reply, command));
 }
 
 fn count(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {

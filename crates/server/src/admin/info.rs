@@ -18,6 +18,7 @@ use std::cell::RefCell;
 use std::sync::{Arc, LazyLock};
 
 use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec};
+use smallvec::SmallVec;
 
 pub use lines::Lines;
 use parts::Part;
@@ -29,6 +30,7 @@ use crate::control::server::Server;
 use crate::data::clients::client::Peer;
 use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;
+use crate::data::stats::Statistics;
 use crate::os::process::{self, CpuTime};
 
 /// INFO [section ...]
@@ -53,6 +55,20 @@ thread_local! {
 
 /// A server starts no processes, so their CPU time never changes.
 static CHILDREN: LazyLock<CpuTime> = LazyLock::new(|| process::cpu_time(true));
+
+/// The statistics of all threads that answer clients, for a section with many sums.
+struct Threads<'a>(SmallVec<[&'a Statistics; 8]>);
+
+impl<'a> Threads<'a> {
+    fn of(server: &'a Server) -> Threads<'a> {
+        Threads(server.serving().map(|thread| &*thread.stats).collect())
+    }
+
+    #[inline]
+    fn sum(&self, pick: impl Fn(&Statistics) -> i64) -> i64 {
+        self.0.iter().map(|stats| pick(stats)).sum()
+    }
+}
 
 /// A section: its name in lower case, whether it is shown by default, and the function that writes it.
 type Section = (&'static str, bool, fn(&mut Lines, &Arc<Server>));
@@ -152,9 +168,10 @@ fn cluster(lines: &mut Lines, server: &Arc<Server>) {
 fn keyspace(lines: &mut Lines, server: &Arc<Server>) {
     lines.section("Keyspace");
     for db in server.space.databases_in_use(false) {
-        let (keys, volatile, ttl) = (server.space.len(db), server.space.volatile(db), server.expiry.average_ttl(db));
+        let counts = server.space.sums(|all| [&all.keys, &all.expires, &all.fielded].map(|counts| &counts[db.index()]));
+        let ([keys, volatile, fielded], ttl) = (counts.map(|count| count.max(0)), server.expiry.average_ttl(db));
         // This is the form of Redis 7.4.
-        let fields = match server.space.fielded(db) {
+        let fields = match fielded {
             0 => String::new(),
             fielded => format!(",subexpiry={fielded}"),
         };

@@ -1,7 +1,7 @@
 //! Writes specifications in the form of COMMAND's replies.
 
 use quorate_commands::{Access, Flags, Keys, Spec, categories};
-use quorate_resp::ReplyWriter;
+use quorate_resp::{Protocol, ReplyWriter};
 
 use super::arguments;
 use crate::data::request::route;
@@ -73,7 +73,12 @@ pub(super) fn words<S: AsRef<str>>(reply: &mut ReplyWriter<'_>, words: &[S]) {
 
 /// Writes a command's entry in the replies of COMMAND and COMMAND INFO.
 pub(super) fn info(reply: &mut ReplyWriter<'_>, command: &Command) {
-    entry(reply, &command.full_name, command.spec, command.spec.subcommands);
+    let protocol = reply.protocol();
+    reply.raw(command.descriptions[usize::from(protocol == Protocol::Resp3)].get_or_init(|| {
+        let mut bytes = Vec::new();
+        entry(&mut ReplyWriter::new(&mut bytes, protocol), &command.full_name, command.spec, command.spec.subcommands);
+        bytes.into()
+    }));
 }
 
 /// Writes the entry of a command with this full name and these subcommands.

@@ -10,12 +10,13 @@ use crate::os::clock::unix_now;
 
 pub(super) fn persistence(lines: &mut Lines, server: &Arc<Server>) {
     let figures = server.persistence.figures(server);
-    let loading = server.published().loading;
+    let published = server.published();
+    let loading = published.loading;
     let ok = |is_ok: bool| if is_ok { "ok" } else { "err" };
     lines.section("Persistence");
     lines.flag("loading", loading == Loading::Blocking);
     lines.flag("async_loading", loading == Loading::Async);
-    lines.flag("writes_refused", server.published().refuses_writes_after_failed_save());
+    lines.flag("writes_refused", published.refuses_writes_after_failed_save());
     lines.field("current_cow_peak", figures.current_cow_size);
     lines.field("current_cow_size", figures.current_cow_size);
     lines.field("current_cow_size_age", 0);

@@ -7,7 +7,7 @@ use quorate_config::Config;
 use quorate_stdx::UnixMs;
 use rustix::system::uname;
 
-use super::{Lines, Part};
+use super::{Lines, Part, Threads};
 use crate::control::cluster::Node;
 use crate::control::server::Server;
 use crate::data::published::Published;
@@ -105,8 +105,8 @@ pub(crate) fn listeners(lines: &mut Lines, config: &Config) {
 }
 
 pub(super) fn clients(lines: &mut Lines, server: &Arc<Server>) {
-    let replicas = server.replicas.all().len();
-    let guests = server.sum(|stats| stats.gateway.guests.get()) as usize;
+    let (threads, replicas) = (Threads::of(server), server.replicas.all().len());
+    let guests = threads.sum(|stats| stats.gateway.guests.get()) as usize;
     let connected = server.clients.lock().len().saturating_sub(replicas + guests);
     let largest = |pick: fn(&crate::data::stats::Gauges) -> &quorate_keyspace::Tally| {
         let workers = server.workers.get().into_iter().flatten();
@@ -119,25 +119,26 @@ pub(super) fn clients(lines: &mut Lines, server: &Arc<Server>) {
     lines.field("maxclients", server.config.load().clients.max);
     lines.field("client_recent_max_input_buffer", largest(|gauges| &gauges.longest_input));
     lines.field("client_recent_max_output_buffer", largest(|gauges| &gauges.longest_output));
-    lines.field("blocked_clients", server.sum(|stats| stats.gauges.blocked.get()).max(0));
+    lines.field("blocked_clients", threads.sum(|stats| stats.gauges.blocked.get()).max(0));
     lines.field("tracking_clients", server.trackers.len());
     lines.field("maintenance_clients", server.maintenance.listeners());
-    lines.field("pubsub_clients", server.sum(|stats| stats.gauges.subscribers.get()));
-    lines.field("watching_clients", server.sum(|stats| stats.gauges.watchers.get()));
-    lines.field("clients_in_timeout_table", server.sum(|stats| stats.gauges.with_deadline.get()));
-    lines.field("total_watched_keys", server.space.sum(|counters| counters.watched.get()));
-    lines.field("total_blocking_keys", server.space.sum(|counters| counters.awaited.get()));
+    lines.field("pubsub_clients", threads.sum(|stats| stats.gauges.subscribers.get()));
+    lines.field("watching_clients", threads.sum(|stats| stats.gauges.watchers.get()));
+    lines.field("clients_in_timeout_table", threads.sum(|stats| stats.gauges.with_deadline.get()));
+    let [watched, awaited] = server.space.sums(|all| [&all.watched, &all.awaited]);
+    lines.field("total_watched_keys", watched);
+    lines.field("total_blocking_keys", awaited);
     lines.field("total_blocking_keys_on_nokey", server.waiters.keys_not_to_lose());
-    let (reason, actions, left) = pause(&server.published(), unix_now());
+    let (reason, actions, left) = pause(&server.published());
     lines.field("paused_reason", reason);
     lines.field("paused_actions", actions);
     lines.field("paused_timeout_milliseconds", left);
 }
 
 /// The reason for which clients wait, the requests that wait, and the milliseconds left, in the words of Valkey.
-fn pause(published: &Published, now: UnixMs) -> (&'static str, &'static str, i64) {
-    match published.pause.filter(|pause| now < pause.until) {
-        Some(pause) => {
+fn pause(published: &Published) -> (&'static str, &'static str, i64) {
+    match published.pause.map(|pause| (pause, unix_now())).filter(|(pause, now)| *now < pause.until) {
+        Some((pause, now)) => {
             // A shutdown pauses writes without a limit.
             let reason = if pause.until == UnixMs(i64::MAX) { "shutdown_in_progress" } else { "client_pause" };
             (reason, if pause.all { "all" } else { "write" }, pause.until - now)

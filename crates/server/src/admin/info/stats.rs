@@ -4,15 +4,15 @@ use quorate_acl::{Log, Reason};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::Lines;
 use super::parts::Decimal;
+use super::{Lines, Threads};
 use crate::control::server::Server;
 use crate::data::push::pubsub::Kind;
-use crate::data::stats::Statistics;
 
 pub(super) fn stats(lines: &mut Lines, server: &Arc<Server>) {
+    let threads = Threads::of(server);
     lines.section("Stats");
-    network(lines, server);
+    network(lines, server, &threads);
     let counts = &server.control.counts;
     for (name, count) in
         [("sync_full", &counts.full), ("sync_partial_ok", &counts.partial), ("sync_partial_err", &counts.refused)]
@@ -39,8 +39,8 @@ pub(super) fn stats(lines: &mut Lines, server: &Arc<Server>) {
     lines.field("tracking_total_keys", server.space.tracking().keys());
     lines.field("tracking_total_items", server.space.tracking().items());
     lines.field("tracking_total_prefixes", server.trackers.prefixes());
-    requests(lines, server);
-    event_loop(lines, server);
+    requests(lines, server, &threads);
+    event_loop(lines, &threads);
     denials(lines, &server.acl_log.lock());
     planned(lines, server);
 }
@@ -60,18 +60,17 @@ fn planned(lines: &mut Lines, server: &Server) {
 }
 
 /// Writes the counts of connections, and of commands and bytes that went through them.
-fn network(lines: &mut Lines, server: &Arc<Server>) {
-    let sum = |pick: fn(&Statistics) -> i64| server.sum(pick);
+fn network(lines: &mut Lines, server: &Server, threads: &Threads<'_>) {
     let traffic = &server.replicas.traffic;
     let [received, sent] = [&traffic.received, &traffic.sent].map(|count| count.load(Ordering::Relaxed) as i64);
     let [received_now, sent_now] = traffic.a_second.each_ref().map(|count| count.load(Ordering::Relaxed));
-    let received_by_all = sum(|stats| stats.gauges.bytes_in_a_second.get()) + received_now;
-    let sent_by_all = sum(|stats| stats.gauges.bytes_out_a_second.get()) + sent_now;
+    let received_by_all = threads.sum(|stats| stats.gauges.bytes_in_a_second.get()) + received_now;
+    let sent_by_all = threads.sum(|stats| stats.gauges.bytes_out_a_second.get()) + sent_now;
     lines.field("total_connections_received", server.connections.load(Ordering::Relaxed));
-    lines.field("total_commands_processed", sum(|stats| stats.processed.get()));
-    lines.field("instantaneous_ops_per_sec", sum(|stats| stats.gauges.commands_a_second.get()));
-    lines.field("total_net_input_bytes", sum(|stats| stats.bytes_in.get()) + received);
-    lines.field("total_net_output_bytes", sum(|stats| stats.bytes_out.get()) + sent);
+    lines.field("total_commands_processed", threads.sum(|stats| stats.processed.get()));
+    lines.field("instantaneous_ops_per_sec", threads.sum(|stats| stats.gauges.commands_a_second.get()));
+    lines.field("total_net_input_bytes", threads.sum(|stats| stats.bytes_in.get()) + received);
+    lines.field("total_net_output_bytes", threads.sum(|stats| stats.bytes_out.get()) + sent);
     lines.field("total_net_repl_input_bytes", received);
     lines.field("total_net_repl_output_bytes", sent);
     lines.field("instantaneous_input_kbps", kilobytes(received_by_all));
@@ -88,53 +87,52 @@ pub(crate) fn kilobytes(bytes: i64) -> Decimal {
 
 /// Writes the counts of expired, evicted and requested keys.
 fn keys(lines: &mut Lines, server: &Arc<Server>) {
-    let space = &server.space;
+    let [expired, expired_fields, evicted, hits, misses] =
+        server.space.sums(|all| [&all.expired, &all.expired_fields, &all.evicted, &all.hits, &all.misses]);
     let (exceeded, exceeded_now) = server.evictor.exceeded();
-    lines.field("expired_keys", space.sum(|counters| counters.expired.get()));
-    lines.field("expired_subkeys", space.sum(|counters| counters.expired_fields.get()));
+    lines.field("expired_keys", expired);
+    lines.field("expired_subkeys", expired_fields);
     lines.field("expired_stale_perc", Decimal(server.expiry.stale_percent(), ""));
     lines.field("expired_time_cap_reached_count", server.expiry.cut_short.load(Ordering::Relaxed));
     lines.field("expire_cycle_cpu_milliseconds", server.expiry.nanos.load(Ordering::Relaxed) / 1_000_000);
-    lines.field("evicted_keys", space.sum(|counters| counters.evicted.get()));
+    lines.field("evicted_keys", evicted);
     lines.field("evicted_clients", server.evicted_clients.load(Ordering::Relaxed));
     lines.field("evicted_scripts", server.scripts.cache.evicted.load(Ordering::Relaxed));
     lines.field("total_eviction_exceeded_time", exceeded.as_millis());
     lines.field("current_eviction_exceeded_time", exceeded_now.as_millis());
-    lines.field("keyspace_hits", space.sum(|counters| counters.hits.get()));
-    lines.field("keyspace_misses", space.sum(|counters| counters.misses.get()));
+    lines.field("keyspace_hits", hits);
+    lines.field("keyspace_misses", misses);
 }
 
 /// Writes the counts of errors, of system calls for clients, and of clients that were too greedy.
-fn requests(lines: &mut Lines, server: &Arc<Server>) {
-    let sum = |pick: fn(&Statistics) -> i64| server.sum(pick);
+fn requests(lines: &mut Lines, server: &Server, threads: &Threads<'_>) {
     lines.field("unexpected_error_replies", 0);
-    lines.field("total_error_replies", sum(|stats| stats.error_replies.get()));
+    lines.field("total_error_replies", threads.sum(|stats| stats.error_replies.get()));
     lines.field("dump_payload_sanitizations", 0);
-    lines.field("total_reads_processed", sum(|stats| stats.reads.get()));
-    lines.field("total_writes_processed", sum(|stats| stats.writes.get()));
-    lines.field("io_uring_batches", sum(|stats| stats.batches.get()));
+    lines.field("total_reads_processed", threads.sum(|stats| stats.reads.get()));
+    lines.field("total_writes_processed", threads.sum(|stats| stats.writes.get()));
+    lines.field("io_uring_batches", threads.sum(|stats| stats.batches.get()));
     lines.field("io_threaded_reads_processed", 0);
     lines.field("io_threaded_writes_processed", 0);
     lines.field("io_threaded_total_prefetch_batches", 0);
     lines.field("io_threaded_total_prefetch_entries", 0);
-    lines.field("client_query_buffer_limit_disconnections", sum(|stats| stats.input_overflows.get()));
+    lines.field("client_query_buffer_limit_disconnections", threads.sum(|stats| stats.input_overflows.get()));
     let of_replicas = server.replicas.overflows.load(Ordering::Relaxed) as i64;
-    let overflows = sum(|stats| stats.output_overflows.get()) + of_replicas;
+    let overflows = threads.sum(|stats| stats.output_overflows.get()) + of_replicas;
     lines.field("client_output_buffer_limit_disconnections", overflows);
     lines.field("reply_buffer_shrinks", 0);
     lines.field("reply_buffer_expands", 0);
 }
 
 /// Writes the sums over the loops of all network threads.
-fn event_loop(lines: &mut Lines, server: &Arc<Server>) {
-    let sum = |pick: fn(&Statistics) -> i64| server.sum(pick);
-    let micros = sum(|stats| stats.cpu_nanos.get()) / 1000;
-    lines.field("eventloop_cycles", sum(|stats| stats.turns.get()));
+fn event_loop(lines: &mut Lines, threads: &Threads<'_>) {
+    let micros = threads.sum(|stats| stats.cpu_nanos.get()) / 1000;
+    lines.field("eventloop_cycles", threads.sum(|stats| stats.turns.get()));
     lines.field("eventloop_duration_sum", micros);
     // Commands within a transaction or script count twice, and the time of others includes waits for a lock.
-    lines.field("eventloop_duration_cmd_sum", (sum(|stats| stats.command_nanos.get()) / 1000).min(micros));
-    let turns = sum(|stats| stats.gauges.turns_a_second.get());
-    let busy = sum(|stats| stats.gauges.cpu_micros_a_second.get());
+    lines.field("eventloop_duration_cmd_sum", (threads.sum(|stats| stats.command_nanos.get()) / 1000).min(micros));
+    let turns = threads.sum(|stats| stats.gauges.turns_a_second.get());
+    let busy = threads.sum(|stats| stats.gauges.cpu_micros_a_second.get());
     lines.field("instantaneous_eventloop_cycles_per_sec", turns);
     lines.field("instantaneous_eventloop_duration_usec", busy.checked_div(turns).unwrap_or(0));
 }

@@ -19,7 +19,7 @@ const FIRST_BUFFER: usize = 16 << 10;
 /// Describes a client as a line of CLIENT LIST. `under_way` is the length in bytes of the request that is being run; 0
 /// if it is unknown.
 pub fn describe(client: &Client, session: &Session, now: Now, under_way: usize) -> String {
-    let mut line = String::new();
+    let mut line = String::with_capacity(512);
     let (address, local) = (session.peer.remote(), session.peer.local());
     let name = String::from_utf8_lossy(&session.name);
     let multi = session.transaction.as_ref().map_or(-1, |transaction| transaction.queue.len() as i64);

@@ -65,6 +65,8 @@ pub struct Command {
     pub shows_data: bool,
     /// It may change the state of its connection.
     pub changes_session: bool,
+    /// Its entry in the reply of COMMAND, in RESP2 and RESP3. Cluster clients ask for all of them when they connect.
+    pub descriptions: [OnceLock<Box<[u8]>>; 2],
 }
 
 impl Command {
@@ -262,6 +264,7 @@ fn join(
         name,
         runner,
         index,
+        descriptions: Default::default(),
         subcommands,
         has_one_key_first,
         plain,
@@ -279,6 +282,7 @@ fn renamed(command: &Command, name: &str) -> &'static Command {
         name: name.to_owned(),
         runner: command.runner,
         index: command.index,
+        descriptions: Default::default(),
         subcommands: command.subcommands.clone(),
         has_one_key_first: command.has_one_key_first,
         plain: command.plain,
