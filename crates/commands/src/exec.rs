@@ -1,7 +1,7 @@
 //! The context of a command: its keys, its reply, its effects and the time.
 
 use quorate_keyspace::{Db, Entry, EntryMut, KeyView, Record, ValueMut};
-use quorate_resp::{Protocol, ReplyWriter};
+use quorate_resp::{Lent, Protocol, ReplyWriter};
 use quorate_stdx::UnixMs;
 use quorate_values::{Hash, Limits, List, Set, StrRef, Stream, Value, ValueRef, ZSet};
 
@@ -53,12 +53,6 @@ pub enum Origin {
     Replication,
 }
 
-/// Takes a reply to its client at once, without a copy.
-pub trait Outlet {
-    /// Sends the pieces in their order, and returns how many of their bytes it has taken. That may be none.
-    fn send(&self, pieces: [&[u8]; 3]) -> usize;
-}
-
 /// The context of a command. It knows no socket, thread, role or cluster.
 pub struct Exec<'a, 'v> {
     /// Constant during a command.
@@ -68,8 +62,8 @@ pub struct Exec<'a, 'v> {
     /// Access to the keys that the command declares.
     pub keys: &'a mut KeyView<'v>,
     pub reply: ReplyWriter<'a>,
-    /// Only for a command that changes nothing, and only for the beginning of its reply.
-    pub outlet: Option<&'a dyn Outlet>,
+    /// The strings that are lent to the reply's buffer, if it may have such. A command that adds one must not fail afterwards.
+    pub lent: Option<&'a mut Lent>,
     /// Changes for replicas and the append-only file.
     pub effects: &'a mut Effects,
     /// Keyspace notifications.

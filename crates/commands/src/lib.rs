@@ -34,7 +34,7 @@ pub use categories::{CATEGORIES, categories};
 pub use effects::{Effects, Readers, file_only_request};
 pub use error::CommandError;
 pub use events::{Class, Event, Events};
-pub use exec::{Exec, Origin, Outcome, Outlet, Settings};
+pub use exec::{Exec, Origin, Outcome, Settings};
 pub use generic::sort::{keys_of_patterns, slot_of_pattern};
 pub use inverse::add_inverses;
 pub use spec::{Access, Arity, Flags, Group, Indices, Keys, Run, Spec};

@@ -187,7 +187,7 @@ impl Job<'_> {
         // Leaves out the event `new`. The view reports it, and only if the scope asks for it.
         events.mask = Class(!Class::NEW.0);
         let mut exec = Exec {
-            outlet: None,
+            lent: None,
             now: view.scope().now,
             db: self.db,
             keys: view,

@@ -22,6 +22,7 @@ mod raw_string;
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::mem::ManuallyDrop;
 use std::ptr::NonNull;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate_stdx::UnixMs;
@@ -29,6 +30,7 @@ use quorate_values::dict::{Item, prefetch};
 use quorate_values::{Hash, List, Set, StrRef, Stream, Value, ValueRef, ZSet, parse_i64, size_class};
 
 use self::raw_string::RawString;
+pub use self::raw_string::SHARED;
 
 /// Strings of up to this many bytes are always embedded.
 const SHORT: usize = 64;
@@ -538,6 +540,12 @@ impl Record {
                 Kind::Stream => ValueRef::Stream(&*self.body().cast()),
             }
         }
+    }
+
+    /// A reference to the value that outlasts the entry, if it is a string of at least [`SHARED`] bytes.
+    pub fn share(&self) -> Option<Arc<Vec<u8>>> {
+        // SAFETY: as in `value`.
+        (self.kind() == Kind::Raw).then(|| unsafe { &*self.body().cast::<RawString>() })?.share()
     }
 
     /// Whether the value is not a string: its parts may lie in many allocations.

@@ -26,7 +26,7 @@ mod walk;
 
 pub use access::{AccessPolicy, decayed, from_frequency, from_idle_seconds, idle_seconds};
 pub use counters::{Counters, Tally};
-pub use entry::{Entry, Record, ValueMut};
+pub use entry::{Entry, Record, SHARED, ValueMut};
 pub use exclusive::{Exclusion, Participant};
 pub use extras::{Ticket, WatchFlag};
 pub use fence::{HoldReason, WriteFence};

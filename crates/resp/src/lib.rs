@@ -5,6 +5,7 @@
 
 mod framing;
 mod inline;
+mod lent;
 mod reader;
 mod reply;
 mod request;
@@ -12,6 +13,7 @@ mod writer;
 
 pub use framing::{Frame, Framer};
 pub use inline::split_words;
+pub use lent::Lent;
 pub use reader::ReplyReader;
 pub use reply::{Reply, ReplyError, parse_reply};
 pub use request::{FEW_WORDS, Limits, Parsed, ProtocolError, RequestParser, Span, encode_request, find_whole};

@@ -1,6 +1,10 @@
 //! Replies: one writer for both protocol versions.
 
+use std::sync::Arc;
+
 use quorate_stdx::copy;
+
+use crate::Lent;
 
 /// The protocol version of a connection, which the client selects with HELLO.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -101,6 +105,14 @@ impl<'a> ReplyWriter<'a> {
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         push_bulk(self.out, bytes);
+    }
+
+    /// As [`ReplyWriter::bulk`], without a copy. `lent` must belong to this buffer.
+    #[cold]
+    pub fn lend_bulk(&mut self, string: Arc<Vec<u8>>, lent: &mut Lent) {
+        push_prefixed(self.out, b'$', string.len() as i64);
+        lent.append(self.out, string);
+        self.out.extend_from_slice(b"\r\n");
     }
 
     /// An integer as a bulk string.
@@ -223,11 +235,6 @@ impl<'a> ReplyWriter<'a> {
                 self.out.extend_from_slice(b"\r\n");
             }
         }
-    }
-
-    /// Makes room for this many more bytes.
-    pub fn reserve(&mut self, bytes: usize) {
-        self.out.reserve(bytes);
     }
 
     /// A reply that is already encoded.

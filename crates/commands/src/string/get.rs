@@ -1,11 +1,11 @@
 //! GET, GETDEL, GETEX and GETSET: read a string, and change or remove its key in the same step.
 
-use quorate_resp::ReplyWriter;
+use quorate_keyspace::{Record, SHARED};
 use quorate_values::StrRef;
 
 use crate::exec::as_str;
 use crate::expiry::{self, Wish};
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Outlet, Run, Spec};
+use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
 
 const STRING: Spec = Spec { group: Group::String, ..Spec::BLANK };
 
@@ -56,9 +56,6 @@ pub(crate) static GETSET: Spec = Spec {
     ..STRING
 };
 
-/// From this length on, a copy of a string costs more than a write of its own, bytes.
-const LONG: usize = 16 << 10;
-
 /// Replies with the string at `key` or null, and returns whether there is one.
 #[inline]
 fn answer(cx: &mut Exec<'_, '_>, key: &[u8]) -> Result<bool, CommandError> {
@@ -75,29 +72,18 @@ fn answer(cx: &mut Exec<'_, '_>, key: &[u8]) -> Result<bool, CommandError> {
 }
 
 fn get(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    match (as_str(cx.keys.read(cx.db, args.at(1)))?, cx.outlet) {
-        (Some(StrRef::Bytes(bytes)), Some(outlet)) if bytes.len() >= LONG => send_long(bytes, outlet, &mut cx.reply),
+    let entry = cx.keys.read(cx.db, args.at(1));
+    match (as_str(entry)?, cx.lent.as_deref_mut()) {
+        (Some(StrRef::Bytes(bytes)), Some(lent))
+            if bytes.len() >= SHARED
+                && let Some(string) = entry.and_then(Record::share) =>
+        {
+            cx.reply.lend_bulk(string, lent);
+        }
         (Some(text), _) => cx.reply.bulk(text.text(&mut itoa::Buffer::new())),
         (None, _) => cx.reply.null(),
     }
     Ok(())
-}
-
-/// Replies with a long string. Only the part that the outlet doesn't take is copied.
-#[cold]
-fn send_long(bytes: &[u8], outlet: &dyn Outlet, reply: &mut ReplyWriter<'_>) {
-    let (mut digits, mut header) = (itoa::Buffer::new(), [b'$'; 24]);
-    let digits = digits.format(bytes.len()).as_bytes();
-    let header = &mut header[..digits.len() + 3];
-    header[1..=digits.len()].copy_from_slice(digits);
-    header[digits.len() + 1..].copy_from_slice(b"\r\n");
-    let pieces = [&*header, bytes, b"\r\n"];
-    let mut taken = outlet.send(pieces);
-    reply.reserve(header.len() + bytes.len() + 2 - taken);
-    for piece in pieces {
-        reply.raw(piece.get(taken..).unwrap_or_default());
-        taken = taken.saturating_sub(piece.len());
-    }
 }
 
 fn getdel(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {

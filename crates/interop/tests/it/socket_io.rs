@@ -101,8 +101,8 @@ fn a_long_request_takes_one_read_if_the_one_before_was_long() {
 #[test]
 fn a_long_string_keeps_its_place_among_the_replies_and_its_content() {
     let server = server("");
-    // The first is copied. A socket takes the second at once, and only the beginning of the third.
-    for len in [20_000, 50_000, 20_000_000] {
+    // The first is never lent. A socket takes the second at once, and only the beginning of the third.
+    for len in [16_000, 50_000, 20_000_000] {
         let (value, mut reader) = (text(0, len), connect(&server));
         set(&server, &value);
         let before = count(&server, "stats", "total_net_output_bytes");
@@ -118,12 +118,54 @@ fn a_long_string_keeps_its_place_among_the_replies_and_its_content() {
 }
 
 #[test]
-fn a_long_string_needs_no_copy_before_the_end_of_a_turn() {
-    let server = server("");
-    let (value, mut reader) = (text(0, 50_000), connect(&server));
+fn readers_of_one_turn_get_a_long_string_as_it_was_and_need_no_buffer_for_it() {
+    for (lines, len) in [("", 40_000), ("io-uring no", 40_000), ("", 9_000_000), ("io-uring no", 9_000_000)] {
+        let (server, value, get) = (server(lines), text(0, len), request(&[b"GET", b"key"]));
+        let mut clients = [(); 4].map(|()| connect(&server));
+        set(&server, &value);
+        let change = [get.clone(), request(&[b"SETRANGE", b"key", b"0", b"!"]), get.clone()].concat();
+        server.signal("-STOP");
+        for (stream, requests) in clients.iter_mut().zip([&get, &get, &get, &change]) {
+            stream.write_all(requests).unwrap();
+        }
+        clients[1].shutdown(Shutdown::Write).unwrap();
+        server.signal("-CONT");
+        let changed = bulk(&[b"!", &value[1..]].concat());
+        expect(&mut clients[3], &[&bulk(&value)[..], format!(":{len}\r\n").as_bytes(), &changed].concat());
+        for stream in &mut clients[..3] {
+            // The server may have read it after the change.
+            let mut reply = vec![0; changed.len()];
+            stream.read_exact(&mut reply).unwrap();
+            assert!(reply == bulk(&value) || reply == changed, "{lines:?}, {len} bytes");
+        }
+        // A buffer of up to 64 KiB would have stayed.
+        let Some(Reply::Bulk(list)) = server.call(&["CLIENT", "LIST"]) else { panic!("CLIENT LIST has a text") };
+        let list = String::from_utf8(list).unwrap();
+        let buffers = list.split(' ').filter_map(|field| field.strip_prefix("rbs=")?.parse::<usize>().ok());
+        assert!(len > 64 << 10 || buffers.max().unwrap() < 1000, "{list}");
+    }
+}
+
+#[test]
+fn a_long_string_is_whole_when_a_script_becomes_busy_in_its_turn() {
+    let server = server("busy-reply-threshold 1");
+    let (value, [mut reader, mut scripter]) = (text(0, 40_000), [(); 2].map(|()| connect(&server)));
     set(&server, &value);
-    // The turn doesn't end within the timeout of the test.
-    reader.write_all(&[request(&[b"GET", b"key"]), request(&[b"DEBUG", b"SLEEP", b"1000"])].concat()).unwrap();
+    server.signal("-STOP");
+    reader.write_all(&request(&[b"GET", b"key"])).unwrap();
+    scripter.write_all(&request(&[b"EVAL", b"while true do end", b"0"])).unwrap();
+    server.signal("-CONT");
+    expect(&mut reader, &bulk(&value));
+    reader.write_all(&request(&[b"GET", b"key"])).unwrap();
+    expect(&mut reader, b"-BUSY");
+}
+
+#[test]
+fn a_long_string_comes_before_the_stream_of_a_new_replica() {
+    let server = server("");
+    let (value, mut reader) = (text(0, 40_000), connect(&server));
+    set(&server, &value);
+    reader.write_all(&[&request(&[b"GET", b"key"])[..], b"PSYNC ? -1\r\n"].concat()).unwrap();
     expect(&mut reader, &bulk(&value));
 }
 

@@ -191,7 +191,7 @@ fn check_full_sync(primary: &Process, replica: &Process) {
     talk.hear("$1\r\n1\r\n");
 }
 
-/// A long string usually goes to its reader at once. `reader` must be a client whose replies wait.
+/// A long string is not in its reader's buffer at first. `reader` must be a client whose replies wait.
 fn check_long_string(primary: &Process, replica: &Process, mut reader: Talk) {
     let (mut writer, value) = (Talk::to(primary), "x".repeat(20_000));
     replica.signal("-STOP");

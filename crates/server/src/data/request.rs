@@ -10,6 +10,5 @@ pub mod guard;
 pub mod migrations;
 pub mod nested;
 pub mod route;
-mod shortcut;
 pub mod shutdown;
 pub mod table;

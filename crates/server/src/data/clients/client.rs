@@ -12,7 +12,7 @@ use quorate_cluster::TransferId;
 use quorate_commands::Spec;
 use quorate_keyspace::{Db, SlotSet, Ticket, WatchFlag};
 use quorate_replication::{Introduction, LinkId};
-use quorate_resp::{Protocol, ReplyWriter, RequestParser};
+use quorate_resp::{Lent, Protocol, ReplyWriter, RequestParser};
 use quorate_stdx::{Mono, Offset};
 
 use crate::data::clients::permit::ConnectionPermit;
@@ -235,6 +235,8 @@ pub struct Session {
     /// Output; the first `sent` bytes have been sent.
     pub out: Vec<u8>,
     pub sent: usize,
+    /// Long strings that belong into `out`; see `worker/lent.rs`.
+    pub lent: Lent,
     /// It is on the owning thread's list of clients to write to.
     pub queued_for_write: bool,
     /// The socket is full; epoll reports when it takes more.
@@ -361,6 +363,7 @@ impl Session {
             parser: RequestParser::default(),
             out: Vec::new(),
             sent: 0,
+            lent: Lent::default(),
             queued_for_write: false,
             write_blocked: false,
             over_soft_limit: None,
@@ -579,7 +582,18 @@ impl Session {
 
     /// Bytes of output that were not sent yet.
     pub fn pending(&self) -> usize {
-        self.out.len() - self.sent
+        self.out.len() + self.lent.len() - self.sent
+    }
+
+    /// Makes `out` the whole output.
+    #[inline]
+    pub fn copy_lent(&mut self) {
+        self.lent.copy_into(&mut self.out);
+    }
+
+    /// Frees the output of a client that is closed.
+    pub fn discard_output(&mut self) {
+        (self.out, self.sent, self.lent) = Default::default();
     }
 
     /// Specification of the last command, for CLIENT LIST.

@@ -68,7 +68,7 @@ pub fn make_room(data: &Data, published: &Published, everyone: &mut Everyone<'_,
 fn evict(data: &Data, client: &Arc<Client>, session: &mut Session, now: Now) {
     log::notice(&format!("Evicting client: {}", describe(client, session, now, 0)));
     session.closing = Some(Closing::Now);
-    (session.out, session.sent) = (Vec::new(), 0);
+    session.discard_output();
     (session.input, session.parser) = (Vec::new(), RequestParser::default());
     weigh(data, client, session);
     client.condemn();

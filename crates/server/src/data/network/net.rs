@@ -212,6 +212,7 @@ impl Net {
         self.inbox.put_back(&mut sessions);
         for client in self.clients.values() {
             let Some(mut session) = sessions.session(client) else { continue };
+            session.copy_lent();
             // Output that has come since, such as a message, must wait for later writes.
             let is_free =
                 |held: Held| held.output == session.out.len() && data.commit_point.judge(data, held) == Fate::Send;

@@ -16,6 +16,7 @@ mod durable;
 mod follow;
 mod gauges;
 pub(crate) mod inbox;
+mod lent;
 mod notices;
 mod output;
 mod plain;

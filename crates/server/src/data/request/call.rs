@@ -4,14 +4,11 @@
 //! All commands run through this file: those of requests, transactions, scripts, blocked clients and the replication
 //! stream.
 
-use std::cell::Cell;
 use std::sync::Arc;
 
-use quorate_commands::{
-    Args, Block, Class, CommandError, Effects, Event, Events, Exec, Flags, Origin, Outcome, Outlet, Spec,
-};
+use quorate_commands::{Args, Block, Class, CommandError, Effects, Event, Events, Exec, Flags, Origin, Outcome, Spec};
 use quorate_keyspace::{Db, Exclusive, Expired, Flushed, KeyView, Locker, Notice, Place, Scope, SlotSet};
-use quorate_resp::{FEW_WORDS, Protocol, ReplyWriter};
+use quorate_resp::{FEW_WORDS, Lent, Protocol, ReplyWriter};
 use quorate_stdx::Now;
 
 use crate::data::clients::client::{Client, Session};
@@ -25,7 +22,6 @@ use crate::data::push::tracking;
 use crate::data::replication::appender::Appender;
 use crate::data::request::blocked;
 use crate::data::request::route;
-use crate::data::request::shortcut::Shortcut;
 use crate::data::request::table::{Command, DataRun, Runner};
 use crate::data::scripts::Interpreter;
 use crate::data::state::Data;
@@ -337,21 +333,21 @@ pub enum End {
 /// Runs a data command on a view that covers its keys. Afterwards `local.effects` has its effects.
 #[inline(always)]
 pub fn run_data(view: &mut KeyView<'_>, local: &mut Local, job: &Job<'_>, out: &mut Vec<u8>) -> End {
-    let end = run_with_outlet(view, local, job, out, None);
+    let end = run_lending(view, local, job, out, None);
     if local.by_slot {
         crate::data::forward::by_slot::rewrite(view, &mut local.effects, job.spec, job.db, job.args);
     }
     end
 }
 
-/// As [`run_data`]. The command may send the beginning of its reply through `outlet`.
+/// As [`run_data`]. The command may lend long strings to `out`, and notes them in `lent`.
 #[inline(always)]
-fn run_with_outlet(
+fn run_lending(
     view: &mut KeyView<'_>,
     local: &mut Local,
     job: &Job<'_>,
     out: &mut Vec<u8>,
-    outlet: Option<&dyn Outlet>,
+    lent: Option<&mut Lent>,
 ) -> End {
     let start = out.len();
     local.effects.clear();
@@ -361,7 +357,7 @@ fn run_with_outlet(
         db: job.db,
         keys: view,
         reply: ReplyWriter::new(out, job.protocol),
-        outlet,
+        lent,
         effects: &mut local.effects,
         events: &mut local.events,
         settings: &local.published.settings,
@@ -566,7 +562,6 @@ pub fn call_plain(
     locker: &mut Locker,
     run: DataRun,
     (request, place): (Request<'_>, Place),
-    is_followed: bool,
 ) -> bool {
     let Parts { data, local, scope, .. } = parts;
     let Request { command, args, raw, .. } = request;
@@ -577,15 +572,9 @@ pub fn call_plain(
     let (spec, db, protocol, origin) = (command.spec, session.db, session.protocol, Origin::Client);
     // A new log reader gets this change from its snapshot, which needs this slot's lock first.
     local.effects.set_heard(data.replog.is_on());
-    let Session { socket, waits, out, .. } = session;
-    let shortcut = Shortcut { data, socket, waits, is_followed, written: Cell::new(0) };
-    let outlet = out.is_empty().then_some::<&dyn Outlet>(&shortcut);
-    let end = run_with_outlet(&mut view, local, &Job { spec, run, args, db, protocol, origin }, out, outlet);
-    if let written @ 1.. = shortcut.written.get() {
-        session.bytes_out += written as u64;
-        local.stats.bytes_out.add(written as i64);
-        local.stats.writes.add(1);
-    }
+    // The plain port reads and rewrites the replies in its buffers.
+    let lent = session.plain.is_none().then_some(&mut session.lent);
+    let end = run_lending(&mut view, local, &Job { spec, run, args, db, protocol, origin }, &mut session.out, lent);
     local.effects.set_heard(true);
     let is_ordinary = view.is_ordinary();
     if !is_ordinary || !local.effects.is_none() {

@@ -68,6 +68,7 @@ impl Worker {
         let (mut goes, mut asks) = (Vec::new(), false);
         for client in std::mem::take(&mut self.writes) {
             let mut session = self.thread.presence.session(&client);
+            session.copy_lent();
             if session.awaits_replicas(by_default)
                 && !data.commit_point.may_serve(&mut session.roles, leads)
                 && !relay::keeps(&data, &self.thread.local.published, &session)

@@ -8,7 +8,7 @@ use crate::data::clients::client::{Client, Closing, Kind, Session};
 use crate::data::clients::client_list::describe;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::ring::BATCH;
-use crate::data::network::worker::{READ, Worker};
+use crate::data::network::worker::{READ, Worker, lent};
 use crate::data::published::OutputLimit;
 use crate::data::published::Published;
 
@@ -54,11 +54,12 @@ impl Worker {
         let (Some(ring), Thread { presence, local, .. }) = (&mut self.ring, &mut self.thread) else { return };
         // Only one session can be borrowed at a time, so the buffers leave their sessions meanwhile.
         let mut taken = [const { (0, Vec::new()) }; BATCH];
+        let mut has_lent = false;
         for (client, (socket, out)) in group.iter().zip(&mut taken) {
             let mut session = presence.session(client);
-            let may_write = !session.write_blocked && session.held.is_none() && !session.socket.is_encrypted();
-            let is_whole = session.sent == 0 && (1..=WRITE).contains(&session.out.len());
-            if may_write && is_whole && !is_over_hard_limit(&local.published, &session) {
+            if !session.lent.is_empty() {
+                has_lent = true;
+            } else if may_write_whole(&local.published, &session) {
                 *socket = session.socket.as_raw_fd();
                 std::mem::swap(out, &mut session.out);
             }
@@ -76,6 +77,9 @@ impl Worker {
         }
         local.stats.bytes_out.add(sum as i64);
         local.stats.batches.add(i64::from(sum > 0));
+        if has_lent {
+            self.send_lent_by_ring(group);
+        }
     }
 
     /// Writes a client's replies to its socket.
@@ -86,6 +90,9 @@ impl Worker {
         if session.pending() > STRANGERS_REPLIES && is_over_hard_limit(&self.thread.local.published, &session) {
             // Check before writing: the socket might take some of it.
             return self.check_output(client);
+        }
+        if !session.lent.is_empty() {
+            lent::send(&self.thread.local, &mut session);
         }
         if !session.write_blocked && session.held.is_none() && !write(&mut self.thread, client) {
             return self.close(client);
@@ -152,6 +159,14 @@ impl Worker {
 
 fn output_limit(published: &Published, session: &Session) -> OutputLimit {
     published.output_limits[if session.is_subscriber() { 2 } else { 0 }]
+}
+
+/// Whether all of a client's output may go to its socket as it is, with one write.
+#[inline]
+pub(super) fn may_write_whole(published: &Published, session: &Session) -> bool {
+    let may_write = !session.write_blocked && session.held.is_none() && !session.socket.is_encrypted();
+    let is_whole = session.sent == 0 && (1..=WRITE).contains(&session.out.len());
+    may_write && is_whole && !is_over_hard_limit(published, session)
 }
 
 /// Whether a client's pending output exceeds its hard limit.

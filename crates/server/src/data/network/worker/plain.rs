@@ -20,13 +20,7 @@ const MOST_WORDS: usize = 8;
 
 /// Runs a request on the short path. Returns false, without running it, if it must take the long one.
 #[inline(always)]
-pub(super) fn run_plain(
-    parts: Parts<'_>,
-    session: &mut Session,
-    locker: &mut Locker,
-    next: &Next<'_>,
-    is_followed: bool,
-) -> bool {
+pub(super) fn run_plain(parts: Parts<'_>, session: &mut Session, locker: &mut Locker, next: &Next<'_>) -> bool {
     let Some((command, place)) = next.keyed.filter(|(_, place)| place.db == session.db) else { return false };
     let Some(run) = command.plain else { return false };
     if !parts.local.published.fast_path || parts.local.saw_busy || !session.is_plain() {
@@ -40,7 +34,7 @@ pub(super) fn run_plain(
         return false;
     }
     let request = Request { command, args, raw: Some(next.raw), place: Some(place) };
-    if !call::call_plain(parts, session, locker, run, (request, place), is_followed) {
+    if !call::call_plain(parts, session, locker, run, (request, place)) {
         return false;
     }
     session.commands += 1;

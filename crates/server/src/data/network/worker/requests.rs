@@ -115,9 +115,7 @@ impl Worker {
             scope.no_touch = session.no_touch;
             let parts = Parts { data, local, scope, now: *now, net: None };
             match next {
-                Some(next) if run_plain(parts, &mut session, locker, &next, input.len() - at > next.raw.len()) => {
-                    at += next.raw.len()
-                }
+                Some(next) if run_plain(parts, &mut session, locker, &next) => at += next.raw.len(),
                 _ => match self.run_any(client, &input[at..], next) {
                     Ran::Done(len) => at += len,
                     Ran::Stopped(len) => return at + len,
@@ -218,7 +216,8 @@ impl Worker {
         is_multibulk: bool,
         place: Option<Place>,
     ) -> Step {
-        let session = self.thread.presence.session(client);
+        let mut session = self.thread.presence.session(client);
+        session.copy_lent();
         match session.kind {
             Kind::Normal => {}
             Kind::Primary => {

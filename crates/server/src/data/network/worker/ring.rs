@@ -4,7 +4,7 @@
 //! still tells which sockets are ready, no operation waits for its socket, and all have ended when a call returns. So a
 //! thread behaves the same without a ring, as it must in most containers.
 
-use std::io::{self, ErrorKind};
+use std::io::{self, ErrorKind, IoSlice};
 use std::os::fd::RawFd;
 
 use io_uring::types::Fd;
@@ -12,6 +12,8 @@ use io_uring::{IoUring, Probe, opcode};
 
 /// The most operations of one call.
 pub(super) const BATCH: usize = 16;
+
+const SEND: i32 = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
 
 pub(super) struct Ring(IoUring);
 
@@ -61,11 +63,26 @@ impl Ring {
         let mut queue = self.0.submission();
         for (index, (socket, bytes)) in (0..).zip(writes) {
             if !bytes.is_empty() {
-                let flags = libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL;
-                let write = opcode::Send::new(Fd(socket), bytes.as_ptr(), length(bytes)).flags(flags);
+                let write = opcode::Send::new(Fd(socket), bytes.as_ptr(), length(bytes)).flags(SEND);
                 // SAFETY: as above.
                 unsafe { queue.push(&write.build().user_data(index)) }.expect("a batch fits into the queue");
             }
+        }
+        drop(queue);
+        self.complete()
+    }
+
+    /// As [`Ring::send`], for bytes in several pieces.
+    pub(super) fn send_pieces<'a>(&mut self, writes: impl Iterator<Item = (RawFd, &'a [IoSlice<'a>])>) -> Results {
+        // SAFETY: zeros are a message without an address, pieces and control data.
+        let mut messages: [libc::msghdr; BATCH] = unsafe { std::mem::zeroed() };
+        let mut queue = self.0.submission();
+        for ((index, (socket, pieces)), message) in (0..).zip(writes).zip(&mut messages) {
+            // An `IoSlice` has the layout of an `iovec`.
+            (message.msg_iov, message.msg_iovlen) = (pieces.as_ptr().cast_mut().cast(), pieces.len() as _);
+            let write = opcode::SendMsg::new(Fd(socket), message).flags(SEND.cast_unsigned());
+            // SAFETY: as above. The message lives until this function returns, too.
+            unsafe { queue.push(&write.build().user_data(index)) }.expect("a batch fits into the queue");
         }
         drop(queue);
         self.complete()

@@ -118,7 +118,8 @@ impl Worker {
         let _ = session.socket.source().deregister(net.poll.registry());
         local.stats.gauges.client_bytes.add(-(std::mem::take(&mut session.weight) as i64));
         // Other threads may hold the client for another moment, but no longer need its buffers.
-        (session.input, session.out, session.sent) = (Vec::new(), Vec::new(), 0);
+        session.input = Vec::new();
+        session.discard_output();
         session.permit = None;
         // Requests that were read but not run are dropped.
         session.closing = Some(Closing::Now);

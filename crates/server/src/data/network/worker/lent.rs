@@ -1,0 +1,66 @@
+//! Writes long strings from the keyspace to a client's socket, without a copy in the client's buffer.
+//!
+//! A GET on the short path (`plain.rs`) only lends such a string to the output. The loan ends within the turn: the socket takes the
+//! string, or the buffer gets a copy. The copy is made early wherever other code is about to use the buffer: before a request
+//! on the long path, while a script is busy, and before replies are held back.
+
+use std::io::IoSlice;
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use crate::data::clients::client::{Client, Session};
+use crate::data::network::thread::Thread;
+use crate::data::network::worker::Worker;
+use crate::data::network::worker::output::may_write_whole;
+use crate::data::network::worker::ring::BATCH;
+use crate::data::request::call::Local;
+
+/// The pieces of one write. Most have one string, between its header and its end.
+type Pieces<'a> = SmallVec<[IoSlice<'a>; 3]>;
+
+impl Worker {
+    /// As [`send`], with one system call for all clients that can be written to.
+    #[inline(never)]
+    pub(super) fn send_lent_by_ring(&mut self, group: &[Arc<Client>]) {
+        let (Some(ring), Thread { presence, local, .. }) = (&mut self.ring, &mut self.thread) else { return };
+        // Only one session can be borrowed at a time, so the output leaves its session meanwhile.
+        let mut taken = SmallVec::<[_; BATCH]>::new();
+        for client in group {
+            let session = &mut *presence.session(client);
+            if !session.lent.is_empty() && may_write_whole(&local.published, session) {
+                let output = (std::mem::take(&mut session.out), std::mem::take(&mut session.lent));
+                taken.push((client, session.socket.as_raw_fd(), output));
+            }
+        }
+        let writes: SmallVec<[(_, Pieces<'_>); BATCH]> = taken
+            .iter()
+            .map(|(_, socket, (out, lent))| (*socket, lent.pieces(out).map(IoSlice::new).collect()))
+            .collect();
+        let results = ring.send_pieces(writes.iter().map(|(socket, pieces)| (*socket, &pieces[..])));
+        drop(writes);
+        local.stats.batches.add(i64::from(!taken.is_empty()));
+        for (index, (client, _, output)) in taken.into_iter().enumerate() {
+            let session = &mut *presence.session(client);
+            (session.out, session.lent) = output;
+            keep_rest(local, session, results.get(index).unwrap_or(0));
+        }
+    }
+}
+
+/// Offers the output to the socket once, and leaves the rest in the buffer. The next write meets any error again.
+#[cold]
+pub(super) fn send(local: &Local, session: &mut Session) {
+    if !may_write_whole(&local.published, session) {
+        return session.copy_lent();
+    }
+    let written = session.socket.write_pieces(&Pieces::from_iter(session.lent.pieces(&session.out).map(IoSlice::new)));
+    keep_rest(local, session, written.unwrap_or(0));
+}
+
+fn keep_rest(local: &Local, session: &mut Session, written: usize) {
+    session.lent.copy_rest_into(&mut session.out, written);
+    session.bytes_out += written as u64;
+    local.stats.bytes_out.add(written as i64);
+}
