@@ -75,6 +75,11 @@ pub fn glob_is_literal(pattern: &[u8]) -> bool {
     !pattern.iter().any(|&byte| is_special(byte))
 }
 
+/// The bytes with which each match of a pattern begins, if case matters.
+pub fn glob_prefix(pattern: &[u8]) -> &[u8] {
+    pattern.split(|&byte| is_special(byte)).next().unwrap_or_default()
+}
+
 #[inline]
 fn is_special(byte: u8) -> bool {
     matches!(byte, b'*' | b'?' | b'[' | b'\\')

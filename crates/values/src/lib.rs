@@ -21,7 +21,7 @@ mod value;
 pub mod vector;
 mod zset;
 
-pub use glob::{Case, glob_is_literal, glob_matches};
+pub use glob::{Case, glob_is_literal, glob_matches, glob_prefix};
 pub use hash::{Hash, HashView};
 pub use intset::Intset;
 pub use limits::Limits;

@@ -1,6 +1,6 @@
 //! SCAN, KEYS, RANDOMKEY and DBSIZE, and the options that SCAN, HSCAN, SSCAN and ZSCAN share.
 
-use quorate_values::{Case, glob_is_literal, glob_matches, parse_u64_leniently};
+use quorate_values::{Case, glob_is_literal, glob_matches, glob_prefix, parse_u64_leniently};
 
 use crate::{Args, Arity, CommandError, Exec, Flags, Group, Outcome, Run, Spec};
 
@@ -160,12 +160,13 @@ fn keys(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         cx.reply.close_array(place, found);
         return Ok(());
     }
-    let mut cursor = 0;
+    let (prefix, mut cursor) = (glob_prefix(pattern), 0);
     loop {
         cursor = cx.keys.scan(cx.db, cursor, usize::MAX, |entry| {
             // In KEYS, a single `*` matches the empty key too. `glob_matches` doesn't do that.
-            if pattern == b"*" || glob_matches(pattern, entry.key(), Case::Sensitive) {
-                cx.reply.bulk(entry.key());
+            let key = entry.key();
+            if pattern == b"*" || key.starts_with(prefix) && glob_matches(pattern, key, Case::Sensitive) {
+                cx.reply.bulk(key);
                 found += 1;
             }
         });
