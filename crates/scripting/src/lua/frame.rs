@@ -41,6 +41,25 @@ pub(crate) enum Kind {
     Foreign,
 }
 
+impl Kind {
+    #[inline]
+    fn of(code: c_int) -> Kind {
+        match code {
+            ffi::LUA_TNONE => Kind::None,
+            ffi::LUA_TNIL => Kind::Nil,
+            ffi::LUA_TBOOLEAN => Kind::Boolean,
+            ffi::LUA_TLIGHTUSERDATA => Kind::LightUserdata,
+            ffi::LUA_TNUMBER => Kind::Number,
+            ffi::LUA_TSTRING => Kind::String,
+            ffi::LUA_TTABLE => Kind::Table,
+            ffi::LUA_TFUNCTION => Kind::Function,
+            ffi::LUA_TUSERDATA => Kind::Userdata,
+            ffi::LUA_TTHREAD => Kind::Thread,
+            _ => Kind::Foreign,
+        }
+    }
+}
+
 /// The stack frame of a running native function.
 pub(crate) struct Frame<'f> {
     state: *mut ffi::lua_State,
@@ -106,19 +125,7 @@ impl<'f> Frame<'f> {
     pub(crate) fn kind(&self, index: c_int) -> Kind {
         assert!(index > 0, "indices count from the bottom of the frame");
         // SAFETY: for a positive index beyond the top, Luau returns "none".
-        match unsafe { ffi::lua_type(self.state, index) } {
-            ffi::LUA_TNONE => Kind::None,
-            ffi::LUA_TNIL => Kind::Nil,
-            ffi::LUA_TBOOLEAN => Kind::Boolean,
-            ffi::LUA_TLIGHTUSERDATA => Kind::LightUserdata,
-            ffi::LUA_TNUMBER => Kind::Number,
-            ffi::LUA_TSTRING => Kind::String,
-            ffi::LUA_TTABLE => Kind::Table,
-            ffi::LUA_TFUNCTION => Kind::Function,
-            ffi::LUA_TUSERDATA => Kind::Userdata,
-            ffi::LUA_TTHREAD => Kind::Thread,
-            _ => Kind::Foreign,
-        }
+        Kind::of(unsafe { ffi::lua_type(self.state, index) })
     }
 
     /// The type's name in error messages.
@@ -331,8 +338,7 @@ impl<'f> Frame<'f> {
         self.expect_table(table);
         self.room();
         // SAFETY: there is a table and room.
-        unsafe { ffi::lua_rawgeti_(self.state, table, position) };
-        self.kind(self.top())
+        Kind::of(unsafe { ffi::lua_rawgeti_(self.state, table, position) })
     }
 
     /// Pushes field `name` of the table at index `table`, without metamethods.
@@ -340,8 +346,7 @@ impl<'f> Frame<'f> {
         self.expect_table(table);
         self.room();
         // SAFETY: there is a table and room.
-        unsafe { ffi::lua_rawgetfield(self.state, table, name.as_ptr()) };
-        self.kind(self.top())
+        Kind::of(unsafe { ffi::lua_rawgetfield(self.state, table, name.as_ptr()) })
     }
 
     /// Pops a value and then its key, and stores both in the table at index `table`.
