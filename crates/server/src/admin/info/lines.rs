@@ -53,6 +53,13 @@ impl Lines {
         self.add(name, value.key(), &|text| append_line(text, name, &value));
     }
 
+    /// The same for a value that never changes. Its address tells that, so its text is not compared.
+    #[inline]
+    pub fn word(&mut self, name: &'static str, value: &'static str) {
+        let key = Key::Number((value.as_ptr().addr() as u64) ^ (value.len() as u64) << 48);
+        self.add(name, key, &|text| append_line(text, name, &value));
+    }
+
     /// The same for a name that is made at run time. It is escaped, too.
     pub fn named(&mut self, name: impl Part, value: impl Part) {
         self.write("", None, &|text| {
@@ -156,11 +163,12 @@ mod tests {
             3 => lines.field("word", ["", "ok", "no", "a\nb", "a\\nb"][value as usize]),
             4 => lines.field("ratio", Decimal(value as f64 * 2.6, "%")),
             5 => lines.bytes("size", value << 9),
+            6 => lines.word("fixed", &"a\nbc"[..value as usize]),
             _ => lines.named(value, "x"),
         };
         let (mut rng, mut again, mut fields) = (Rng::new(1), Lines::default(), Vec::new());
         for _ in 0..20_000 {
-            let (at, drawn) = (rng.below(fields.len() as u64 + 1) as usize, (rng.below(7), rng.below(5)));
+            let (at, drawn) = (rng.below(fields.len() as u64 + 1) as usize, (rng.below(8), rng.below(5)));
             match (rng.below(8), fields.get_mut(at)) {
                 (0, _) => fields.truncate(at),
                 (1, Some(field)) => *field = drawn,

@@ -37,7 +37,7 @@ pub(super) fn memory(lines: &mut Lines, server: &Arc<Server>) {
     lines.bytes("total_system_memory", process::system_memory());
     scripts(lines, server);
     lines.bytes("maxmemory", config.memory.max);
-    lines.field("maxmemory_policy", config.memory.policy_word());
+    lines.word("maxmemory_policy", config.memory.policy_word());
     fragmentation(lines, &allocator, used, resident);
     let excess = server.replog.excess_bytes();
     lines.field("mem_not_counted_for_evict", excess);
@@ -49,7 +49,7 @@ pub(super) fn memory(lines: &mut Lines, server: &Arc<Server>) {
     let of_links = |node: &Node| node.links.waiting.lock().values().map(|waiting| waiting.allocated).sum::<usize>();
     lines.field("mem_cluster_links", server.node().map_or(0, of_links));
     lines.field("mem_aof_buffer", server.aof.figures(server).aof_buffer_length);
-    lines.field("mem_allocator", "jemalloc-5.3.1");
+    lines.word("mem_allocator", "jemalloc-5.3.1");
     // A table grows one small part at a time, so there is never a second one.
     lines.field("mem_overhead_db_hashtable_rehashing", 0);
     lines.field("active_defrag_running", server.defrag.running.load(Ordering::Relaxed));

@@ -26,7 +26,7 @@ pub(super) fn persistence(lines: &mut Lines, server: &Arc<Server>) {
     lines.field("rdb_changes_since_last_save", figures.rdb_changes_since_last_save);
     lines.flag("rdb_bgsave_in_progress", figures.rdb_bgsave_in_progress);
     lines.field("rdb_last_save_time", figures.rdb_last_save_time);
-    lines.field("rdb_last_bgsave_status", ok(figures.rdb_last_bgsave_ok));
+    lines.word("rdb_last_bgsave_status", ok(figures.rdb_last_bgsave_ok));
     lines.field("rdb_last_bgsave_time_sec", figures.rdb_last_bgsave_time_sec);
     lines.field("rdb_current_bgsave_time_sec", figures.rdb_current_bgsave_time_sec);
     lines.field("rdb_saves", figures.rdb_saves);
@@ -39,10 +39,10 @@ pub(super) fn persistence(lines: &mut Lines, server: &Arc<Server>) {
     lines.flag("aof_rewrite_scheduled", aof.aof_rewrite_scheduled);
     lines.field("aof_last_rewrite_time_sec", aof.aof_last_rewrite_time_sec);
     lines.field("aof_current_rewrite_time_sec", aof.aof_current_rewrite_time_sec);
-    lines.field("aof_last_bgrewrite_status", ok(aof.aof_last_bgrewrite_ok));
+    lines.word("aof_last_bgrewrite_status", ok(aof.aof_last_bgrewrite_ok));
     lines.field("aof_rewrites", aof.aof_rewrites);
     lines.field("aof_rewrites_consecutive_failures", aof.aof_rewrites_consecutive_failures);
-    lines.field("aof_last_write_status", ok(aof.aof_last_write_ok));
+    lines.word("aof_last_write_status", ok(aof.aof_last_write_ok));
     lines.field("aof_last_cow_size", aof.aof_last_cow_size);
     lines.flag("module_fork_in_progress", false);
     lines.field("module_fork_last_cow_size", 0);

@@ -29,7 +29,7 @@ pub(super) fn section(lines: &mut Lines, server: &Arc<Server>) {
         Standing::Confirmed => "confirmed",
         Standing::Held => "held",
     };
-    lines.field("tenure", word);
+    lines.word("tenure", word);
     lines.field("tenure_monitors", monitors);
     lines.field("lease_term_ms", server.lease.term().as_millis());
     lines.flag("sentinel_heard", server.lease.has_heard_sentinel(server.mono()));
@@ -86,7 +86,7 @@ fn word(why: Closed) -> &'static str {
 pub fn replication(lines: &mut Lines, view: &View, config: &Config) {
     lines.section("Replication");
     match &view.role {
-        RoleView::Primary => lines.field("role", "master"),
+        RoleView::Primary => lines.word("role", "master"),
         RoleView::Replica(primary) => replica(lines, primary, config.replication.read_only),
     }
     lines.field("connected_slaves", view.replicas.len());
@@ -110,7 +110,7 @@ pub fn replication(lines: &mut Lines, view: &View, config: &Config) {
     let states = view.replicas.iter().map(|replica| replica.state);
     let waiting = states.filter(|state| matches!(state, PeerState::WaitBgsave | PeerState::SendBulk));
     lines.field("replicas_waiting_psync", waiting.count());
-    lines.field("master_failover_state", view.failover);
+    lines.word("master_failover_state", view.failover);
     lines.field("master_replid", view.history.id().as_str());
     let previous = view.history.previous();
     lines.field("master_replid2", previous.map_or(ReplId::NONE, |(id, _)| id).as_str());
@@ -125,7 +125,7 @@ pub fn replication(lines: &mut Lines, view: &View, config: &Config) {
 /// Writes a replica's fields about its primary.
 fn replica(lines: &mut Lines, primary: &PrimaryView, read_only: bool) {
     let age = |age: Option<std::time::Duration>| age.map_or(-1, |age| age.as_secs() as i64);
-    lines.field("role", "slave");
+    lines.word("role", "slave");
     lines.field("master_host", &primary.addr.host);
     lines.field("master_port", primary.addr.port);
     lines.field("master_link_status", if primary.link == LinkView::Connected { "up" } else { "down" });

@@ -4,14 +4,14 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use quorate_config::Config;
-use quorate_stdx::UnixMs;
+use quorate_stdx::{Mono, UnixMs};
 use rustix::system::uname;
 
 use super::{Lines, Part, Threads};
 use crate::control::cluster::Node;
 use crate::control::server::Server;
 use crate::data::published::Published;
-use crate::os::clock::{Uptime, unix_now};
+use crate::os::clock::unix_now;
 use crate::os::process::Supervisor;
 
 /// A process, as INFO server describes it.
@@ -19,7 +19,7 @@ pub(crate) struct Identity<'a> {
     /// `standalone`, `cluster` or `sentinel`.
     pub(crate) mode: &'static str,
     pub(crate) run_id: &'a str,
-    pub(crate) started: Uptime,
+    pub(crate) uptime: Mono,
     /// Empty if there is none.
     pub(crate) config_file: &'a Path,
 }
@@ -33,23 +33,23 @@ pub(crate) fn identity(lines: &mut Lines, config: &Config, process: &Identity<'_
     static PROGRAM: LazyLock<String> =
         LazyLock::new(|| std::env::current_exe().unwrap_or_default().display().to_string());
     static PID: LazyLock<u32> = LazyLock::new(std::process::id);
-    let (uptime, now) = (process.started.elapsed().as_secs(), unix_now());
-    lines.field("redis_version", crate::REDIS_VERSION);
-    lines.field("redis_git_sha1", "00000000");
+    let (uptime, now) = (process.uptime.since(Mono(0)).as_secs(), unix_now());
+    lines.word("redis_version", crate::REDIS_VERSION);
+    lines.word("redis_git_sha1", "00000000");
     lines.flag("redis_git_dirty", false);
-    lines.field("redis_build_id", "0000000000000000");
-    lines.field("server_name", "quorate");
-    lines.field("quorate_version", crate::VERSION);
-    lines.field("quorate_commit", crate::COMMIT);
-    lines.field("redis_mode", process.mode);
-    lines.field("os", &*SYSTEM);
+    lines.word("redis_build_id", "0000000000000000");
+    lines.word("server_name", "quorate");
+    lines.word("quorate_version", crate::VERSION);
+    lines.word("quorate_commit", crate::COMMIT);
+    lines.word("redis_mode", process.mode);
+    lines.word("os", &SYSTEM);
     lines.field("arch_bits", usize::BITS);
-    lines.field("monotonic_clock", "POSIX clock_gettime");
-    lines.field("multiplexing_api", "epoll");
-    lines.field("atomicvar_api", "rust");
-    lines.field("gcc_version", "0.0.0");
+    lines.word("monotonic_clock", "POSIX clock_gettime");
+    lines.word("multiplexing_api", "epoll");
+    lines.word("atomicvar_api", "rust");
+    lines.word("gcc_version", "0.0.0");
     lines.field("process_id", *PID);
-    lines.field("process_supervised", Supervisor::current().word());
+    lines.word("process_supervised", Supervisor::current().word());
     lines.field("run_id", process.run_id);
     lines.field("tcp_port", if config.network.port > 0 { config.network.port } else { config.tls.port });
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
@@ -59,22 +59,22 @@ pub(crate) fn identity(lines: &mut Lines, config: &Config, process: &Identity<'_
     lines.field("hz", config.general.timer_frequency);
     lines.field("configured_hz", config.general.timer_frequency);
     lines.field("lru_clock", now.seconds() & 0xff_ffff);
-    lines.field("executable", &*PROGRAM);
+    lines.word("executable", &PROGRAM);
     lines.field("config_file", &*process.config_file.to_string_lossy());
 }
 
 pub(super) fn server(lines: &mut Lines, server: &Arc<Server>) {
-    let config = server.config.load();
+    let (config, moment) = (server.config.load(), server.mono());
     let process = Identity {
         mode: if server.is_clustered { "cluster" } else { "standalone" },
         run_id: server.run_id.as_str(),
-        started: server.started,
+        uptime: moment,
         config_file: server.config_file.as_deref().unwrap_or(Path::new("")),
     };
     lines.section("Server");
     identity(lines, &config, &process);
-    let (moment, progress) = (server.mono(), server.progress());
-    lines.field("data_plane", if progress.hangs(moment) { "hangs" } else { "ok" });
+    let progress = server.progress();
+    lines.word("data_plane", if progress.hangs(moment) { "hangs" } else { "ok" });
     lines.field("data_plane_rests_ms", progress.rests_for(moment).as_millis());
     drop(progress);
     if !config.general.availability_zone.is_empty() {
@@ -130,8 +130,8 @@ pub(super) fn clients(lines: &mut Lines, server: &Arc<Server>) {
     lines.field("total_blocking_keys", awaited);
     lines.field("total_blocking_keys_on_nokey", server.waiters.keys_not_to_lose());
     let (reason, actions, left) = pause(&server.published());
-    lines.field("paused_reason", reason);
-    lines.field("paused_actions", actions);
+    lines.word("paused_reason", reason);
+    lines.word("paused_actions", actions);
     lines.field("paused_timeout_milliseconds", left);
 }
 

@@ -46,7 +46,8 @@ fn server(lines: &mut Lines, cx: &Cx<'_>) {
     let context = &cx.shell.context;
     let file: &Path = &context.file;
     lines.section("Server");
-    let process = Identity { mode: "sentinel", run_id: &context.run_id, started: context.started, config_file: file };
+    let process =
+        Identity { mode: "sentinel", run_id: &context.run_id, uptime: context.started.now(), config_file: file };
     identity(lines, &context.config, &process);
     lines.flag("io_threads_active", false);
     listeners(lines, &context.config);
