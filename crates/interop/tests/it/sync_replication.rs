@@ -109,6 +109,14 @@ const CASES: &[Case] = &[
         held: &[(0, "SET news 1", "+OK\r\n"), (1, "", SET), (2, "SET news 2", "+OK\r\n"), (1, "", SET)],
     },
     Case {
+        name: "a client that quits behind a blocking command",
+        before: &[],
+        held: &[
+            (0, "SET before 1\r\nBLPOP jobs 0\r\nQUIT", "+OK\r\n*2\r\n$4\r\njobs\r\n$1\r\na\r\n+OK\r\n"),
+            (1, "RPUSH jobs a", ":1\r\n"),
+        ],
+    },
+    Case {
         name: "a client that no longer wants to wait",
         before: &[],
         held: &[(0, "SET last 1\r\nCLIENT SYNC-REPLICATION OFF", "+OK\r\n+OK\r\n")],
