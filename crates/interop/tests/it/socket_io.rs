@@ -161,6 +161,20 @@ fn a_long_string_is_whole_when_a_script_becomes_busy_in_its_turn() {
 }
 
 #[test]
+fn earlier_replies_go_on_flowing_while_a_script_is_busy() {
+    let server = server("busy-reply-threshold 1");
+    let (value, [mut scripter, mut readers @ ..]) = (text(0, 20_000_000), [(); 4].map(|()| connect(&server)));
+    set(&server, &value);
+    for (reader, behind) in readers.iter_mut().zip(["", "BLPOP none 0\r\n", "QUIT\r\n"]) {
+        reader.write_all(&[&request(&[b"GET", b"key"]), behind.as_bytes()].concat()).unwrap();
+        reader.peek(&mut [0]).unwrap();
+    }
+    scripter.write_all(&request(&[b"EVAL", b"while true do end", b"0"])).unwrap();
+    await_that("the script is busy", || matches!(server.call(&["GET", "other"]), Some(Reply::Error(_))));
+    readers.iter_mut().for_each(|reader| expect(reader, &bulk(&value)));
+}
+
+#[test]
 fn a_long_string_comes_before_the_stream_of_a_new_replica() {
     let server = server("");
     let (value, mut reader) = (text(0, 40_000), connect(&server));

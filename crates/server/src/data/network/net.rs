@@ -229,12 +229,12 @@ impl Net {
             }
             let is_current = || session.roles == data.commit_point.roles() || local.published.role == Role::Primary;
             let may_flush = is_on_disk && (!session.awaits_replicas(by_default) || (is_committed && is_current()));
-            let is_served = session.kind == Kind::Normal
-                && session.blocked.is_none()
-                && session.closing.is_none()
-                && !session.aside;
-            let goes_on = !is_served
-                || serve(data, client, &mut session, local, scope, now) && (!may_flush || flush(&mut session));
+            if session.kind != Kind::Normal || session.aside || session.closing == Some(Closing::Now) {
+                continue;
+            }
+            let takes_requests = session.blocked.is_none() && session.closing.is_none();
+            let goes_on = (!takes_requests || serve(data, client, &mut session, local, scope, now))
+                && (!may_flush || session.held.is_some() || flush(&mut session));
             if !goes_on {
                 // The thread closes it after the script.
                 client.condemn();
@@ -301,6 +301,13 @@ fn serve(
 
 /// Writes until the socket is full. Returns false if the connection has ended.
 fn flush(session: &mut Session) -> bool {
+    // Nothing polls meanwhile, so no event tells that the socket has room again. A guest has none.
+    if session.guest().is_none() {
+        session.write_blocked = false;
+        if session.socket.advance().is_err() {
+            return false;
+        }
+    }
     while session.pending() > 0 && !session.write_blocked {
         match (&session.socket).write(&session.out[session.sent..]) {
             Ok(0) => return false,
