@@ -191,6 +191,13 @@ pub enum Blocked {
     OnLink,
 }
 
+/// Bytes read from a client and written to it since it connected.
+#[derive(Default)]
+pub struct Traffic {
+    pub bytes_in: u64,
+    pub bytes_out: u64,
+}
+
 /// Set by CLIENT SETINFO.
 #[derive(Default)]
 pub struct ClientLibrary {
@@ -335,10 +342,7 @@ pub struct Session {
     pub is_peer: bool,
     /// Bytes that it contributes to its thread's sum for `maxmemory-clients`.
     pub weight: usize,
-    /// Bytes read since it connected.
-    pub bytes_in: u64,
-    /// Bytes written since it connected.
-    pub bytes_out: u64,
+    pub traffic: Traffic,
     /// Commands since it connected.
     pub commands: u64,
 }
@@ -416,8 +420,7 @@ impl Session {
             challenge: None,
             is_peer: false,
             weight: 0,
-            bytes_in: 0,
-            bytes_out: 0,
+            traffic: Traffic::default(),
             commands: 0,
         }
     }
@@ -561,13 +564,13 @@ impl Session {
 
     /// Records that all present output may be sent.
     pub fn clear_output(&mut self) {
-        self.cleared = self.bytes_out + self.pending() as u64;
+        self.cleared = self.traffic.bytes_out + self.pending() as u64;
         (self.shows_data, self.still_waits, self.has_changed) = (false, false, false);
     }
 
     /// Removes the output that has come since [`Session::clear_output`], and returns it.
     pub fn take_uncleared(&mut self) -> Vec<u8> {
-        let cleared = (self.cleared.saturating_sub(self.bytes_out) as usize).min(self.pending());
+        let cleared = (self.cleared.saturating_sub(self.traffic.bytes_out) as usize).min(self.pending());
         self.out.split_off(self.sent + cleared)
     }
 

@@ -69,8 +69,8 @@ pub fn describe(client: &Client, session: &Session, now: Now, under_way: usize) 
         },
         String::from_utf8_lossy(&session.library.name),
         String::from_utf8_lossy(&session.library.version),
-        session.bytes_in,
-        session.bytes_out,
+        session.traffic.bytes_in,
+        session.traffic.bytes_out,
         session.commands.saturating_sub(u64::from(is_running)),
     );
     line

@@ -179,7 +179,7 @@ impl Worker {
         }
         link.wire.send(guest.stream, &Message::Output { has_pushes: guest.has_pushes, bytes: out });
         net.links.touched.push(client.id);
-        session.bytes_out += session.out.len() as u64;
+        session.traffic.bytes_out += session.out.len() as u64;
         session.out.clear();
         session.out.shrink_to(KEPT);
         data.trackers.sent(&mut session);

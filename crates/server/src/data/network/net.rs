@@ -213,15 +213,7 @@ impl Net {
         for client in self.clients.values() {
             let Some(mut session) = sessions.session(client) else { continue };
             session.copy_lent();
-            // Output that has come since, such as a message, must wait for later writes.
-            let is_free =
-                |held: Held| held.output == session.out.len() && data.commit_point.judge(data, held) == Fate::Send;
-            if session.held.is_some_and(is_free) {
-                // The thread handles the mail about this only after the script.
-                session.held = None;
-                session.clear_output();
-                session.blocked.take_if(|blocked| matches!(blocked, Blocked::OnDisk));
-            }
+            release_if_free(data, &mut session);
             // The stream of our primary must not stay in the connection's buffers.
             if session.kind == Kind::Primary {
                 stream::read_ahead(data, &mut session, &local.stats, now, &mut vec![0; READ], false);
@@ -240,6 +232,17 @@ impl Net {
                 client.condemn();
             }
         }
+    }
+}
+
+/// Ends the wait of held replies that may be sent. The thread handles the mail about this only after the script.
+fn release_if_free(data: &Data, session: &mut Session) {
+    // Output that has come since, such as a message, must wait for later writes.
+    let is_free = |held: Held| held.output == session.out.len() && data.commit_point.judge(data, held) == Fate::Send;
+    if session.held.is_some_and(is_free) {
+        session.held = None;
+        session.clear_output();
+        session.blocked.take_if(|blocked| matches!(blocked, Blocked::OnDisk));
     }
 }
 
@@ -313,7 +316,7 @@ fn flush(session: &mut Session) -> bool {
             Ok(0) => return false,
             Ok(count) => {
                 session.sent += count;
-                session.bytes_out += count as u64;
+                session.traffic.bytes_out += count as u64;
             }
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             // The rest is sent in the usual way.

@@ -307,7 +307,7 @@ pub fn read_ahead(data: &Arc<Data>, session: &mut Session, stats: &Statistics, n
         }
     }
     if came > 0 {
-        session.bytes_in += came as u64;
+        session.traffic.bytes_in += came as u64;
         session.active_at = now.mono;
         data.replicas.traffic.received.fetch_add(came as u64, Ordering::Relaxed);
         if now.mono.since(upstream.noted_at) >= NEWS {

@@ -141,7 +141,7 @@ pub fn turn_away(published: &Published, session: &mut Session, command: &Command
     if !session.is_stranger(published) || command.spec.flags.has(Flags::NO_AUTH) {
         return None;
     }
-    if session.bytes_out > STRANGERS_TOTAL {
+    if session.traffic.bytes_out > STRANGERS_TOTAL {
         session.closing = Some(Closing::AfterReplies);
     }
     Some(CommandError::text("NOAUTH Authentication required."))

@@ -263,7 +263,7 @@ fn received(session: &mut Session, result: io::Result<usize>, stats: &Statistics
             Received::MayWrite
         }
         Ok(count @ 1..) => {
-            session.bytes_in += count as u64;
+            session.traffic.bytes_in += count as u64;
             session.active_at = now.mono;
             stats.bytes_in.add(count as i64);
             stats.reads.add(1);

@@ -61,6 +61,6 @@ pub(super) fn send(local: &Local, session: &mut Session) {
 
 fn keep_rest(local: &Local, session: &mut Session, written: usize) {
     session.lent.copy_rest_into(&mut session.out, written);
-    session.bytes_out += written as u64;
+    session.traffic.bytes_out += written as u64;
     local.stats.bytes_out.add(written as i64);
 }

@@ -71,7 +71,7 @@ impl Worker {
                 let (mut session, written) = (presence.session(client), results.get(index).unwrap_or(0));
                 std::mem::swap(out, &mut session.out);
                 session.sent = written;
-                session.bytes_out += written as u64;
+                session.traffic.bytes_out += written as u64;
                 sum += written;
             }
         }
@@ -196,7 +196,7 @@ fn write(thread: &mut Thread, client: &Client) -> bool {
             Err(_) => return false,
         }
     }
-    session.bytes_out += written as u64;
+    session.traffic.bytes_out += written as u64;
     local.stats.bytes_out.add(written as i64);
     local.stats.writes.add(1);
     if session.pending() == 0 {
