@@ -290,8 +290,10 @@ fn the_event_loop_and_slow_readers_are_counted() {
     let mut client = server.connect();
     let names = ["eventloop_cycles", "eventloop_duration_sum", "eventloop_duration_cmd_sum"];
     let before = names.map(|name| number(&mut client, name));
-    let after = names.map(|name| number(&mut client, name));
-    assert!((0..3).all(|index| after[index] > before[index]), "{names:?}: {before:?}, {after:?}");
+    // INFO reuses the CPU time for 1 ms.
+    await_that("the sums have grown", || {
+        names.iter().zip(before).all(|(name, before)| number(&mut client, name) > before)
+    });
     await_that("the rates are known", || {
         ["instantaneous_eventloop_cycles_per_sec", "instantaneous_eventloop_duration_usec"]
             .iter()
