@@ -1,15 +1,13 @@
 //! Runs a server under test as a process on a free port. It ends with the test.
 
-use std::collections::VecDeque;
 use std::ffi::OsString;
-use std::hash::BuildHasher as _;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::Mutex;
 use std::time::Instant;
 
 use quorate_client::{Client, Reply};
+pub use quorate_stdx::free_port;
 
 use crate::deadline::ended_at_start;
 use crate::peers::{Newer, has_program, newer_server};
@@ -20,29 +18,6 @@ use crate::{assert_in_time, crash};
 /// can keep.
 pub fn is_measurement() -> bool {
     std::env::var_os("QUORATE_MEASURE").is_some()
-}
-
-/// Finds a free port that no other test gets while this one runs. All ports are between 12000 and 31999, below those of
-/// outgoing connections. Such a connection could otherwise take a server's port while the server restarts.
-///
-/// # Panics
-/// If 1000 tries find none.
-pub fn free_port() -> u16 {
-    /// A port belongs to the process that has bound it for UDP, which no server uses.
-    static GIVEN: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
-    /// `cargo test` runs all tests in one process, which may have only 1024 descriptors. So it returns its oldest ports.
-    const MOST: usize = 400;
-    let dice = std::hash::RandomState::new();
-    let tries = (0_u64..1000).map(|number| 12_000 + (dice.hash_one(number) % 20_000) as u16);
-    let free = tries.into_iter().find_map(|port| {
-        let given = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).ok()?;
-        TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok().then_some((port, given))
-    });
-    let (port, given) = free.expect("one of many ports is free");
-    let mut all = GIVEN.lock().expect("no thread panics here");
-    all.truncate(MOST);
-    all.push_front(given);
-    port
 }
 
 #[derive(Debug)]

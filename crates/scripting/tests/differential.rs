@@ -9,8 +9,8 @@
 #[path = "differential/known.rs"]
 mod known;
 
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
@@ -42,33 +42,20 @@ struct Server {
 impl Server {
     /// Starts Redis; `None` if it is not installed.
     fn start() -> Option<Server> {
-        for _ in 0..10 {
-            match Server::try_to_start() {
-                Ok(server) => return Some(server),
-                // Another server may have taken the port first.
-                Err(error) if error.kind() == ErrorKind::AddrInUse => {}
-                Err(_) => return None,
-            }
-        }
-        panic!("redis-server ended before it was ready, each time")
-    }
-
-    fn try_to_start() -> std::io::Result<Server> {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = quorate_stdx::free_port();
         let mut child = Command::new("redis-server")
             .args(["--port", &port.to_string(), "--save", "", "--enable-debug-command", "yes", "--dir"])
             .arg(std::env::temp_dir())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
-            .spawn()?;
+            .spawn()
+            .ok()?;
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let ready = lines.any(|line| line.is_ok_and(|line| line.contains("Ready to accept connections")));
-        if !ready {
-            child.wait()?;
-            return Err(ErrorKind::AddrInUse.into());
-        }
-        Ok(Server { child, port })
+        let server = Server { child, port };
+        assert!(ready, "redis-server ended before it was ready");
+        Some(server)
     }
 
     fn connect(&self) -> Connection {

@@ -1,6 +1,6 @@
 //! Basic types that std lacks and all crates of Quorate share: instants that are passed in, a seeded generator,
 //! replication ids, the trait of a state machine, and a persistent map. Also the one way in which text files are read, and in which
-//! foreign text is printed.
+//! foreign text is printed. Tests take their seeds and ports from here.
 //!
 //! This crate imports no other crate of Quorate. It reads no clock and no source of randomness: time and seeds are
 //! arguments. So everything that is built on it can be replayed.
@@ -10,6 +10,7 @@ pub mod file;
 mod id;
 mod machine;
 mod persistent_map;
+mod port;
 pub mod printable;
 mod rng;
 mod seeds;
@@ -19,6 +20,7 @@ mod time;
 pub use id::ReplId;
 pub use machine::Machine;
 pub use persistent_map::PersistentMap;
+pub use port::free_port;
 pub use rng::Rng;
 pub use seeds::{print_trace, seeds};
 pub use skip::skip_without;

@@ -1,6 +1,6 @@
 //! Real servers on free ports, for examples and tests. They end when their handle is dropped. Not part of the API.
 
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -25,8 +25,7 @@ impl Servers {
     pub fn start_with(count: usize, options: &[&str]) -> Option<Servers> {
         let mut servers = Servers(Vec::new());
         for _ in 0..count {
-            let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| listener.local_addr());
-            let port = free.expect("there is a free port").port();
+            let port = quorate_stdx::free_port();
             let Some(child) = launch(port, options) else {
                 println!("SKIPPED redlock: redis-server is not installed (cargo xtask peers)");
                 return None;

@@ -1,6 +1,6 @@
 //! A server in a process of its own, and its replies as text.
 
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
@@ -29,25 +29,18 @@ impl Server {
     /// Starts a server with these arguments, and waits until it listens.
     pub(crate) fn start(arguments: &[&str]) -> Server {
         let deadline = Instant::now() + LIMIT;
-        loop {
-            let mut server = Server::spawn(arguments);
-            // If another server takes the port first, ours ends.
-            while server.process.try_wait().is_ok_and(|ended| ended.is_none()) {
-                let ours = format!("process_id:{}\r\n", server.process.id());
-                if Client::connect(server.address, LIMIT).is_ok_and(|mut client| {
-                    client.call(&["INFO", "server"]).is_ok_and(|info| show(&info).contains(&ours))
-                }) {
-                    return server;
-                }
-                assert!(Instant::now() < deadline, "the server does not listen");
-                std::thread::yield_now();
-            }
+        let mut server = Server::spawn(arguments);
+        while !Client::connect(server.address, LIMIT).is_ok_and(|mut client| client.call(&["PING"]).is_ok()) {
+            assert!(server.process.try_wait().is_ok_and(|ended| ended.is_none()), "the server has ended");
+            assert!(Instant::now() < deadline, "the server does not listen");
+            std::thread::yield_now();
         }
+        server
     }
 
     fn spawn(arguments: &[&str]) -> Server {
         let folder = tempfile::tempdir().expect("a temporary folder");
-        let address = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port");
+        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, quorate_stdx::free_port()));
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.args(["server", "--port", &address.port().to_string(), "--save", "", "--dir"]);
         command.arg(folder.path()).args(arguments);

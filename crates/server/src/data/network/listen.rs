@@ -451,6 +451,7 @@ fn remove_stale_socket(path: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
     use quorate_config::{Mode, Source as Lines, load};
+    use quorate_stdx::free_port;
 
     fn config(lines: &str) -> Config {
         load(Mode::Server, &[Lines::Text(lines.as_bytes().to_vec())]).unwrap().config
@@ -460,10 +461,6 @@ mod tests {
         let poll = mio::Poll::new().unwrap();
         let registry = poll.registry().try_clone().unwrap();
         (poll, Listeners::new(registry))
-    }
-
-    fn free_port() -> u16 {
-        std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
     }
 
     #[test]
