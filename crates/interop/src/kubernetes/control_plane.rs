@@ -84,10 +84,20 @@ impl ControlPlane {
     pub(super) fn stop(&mut self) {
         for (name, mut process) in self.processes.drain(..).rev() {
             let has_ended = !matches!(process.try_wait(), Ok(None));
-            let log = || fs::read_to_string(self.place.join(name).with_extension("log")).unwrap_or_default();
-            crash::stop(&mut process, name, || if has_ended { log() } else { String::new() });
+            crash::stop(&mut process, name, || if has_ended { log(&self.place, name) } else { String::new() });
         }
     }
+}
+
+/// Prints the end of the logs of the programs that place pods and bind their volumes.
+pub(super) fn show_logs(place: &Path) {
+    for name in ["kube-scheduler", "kube-controller-manager"] {
+        crash::show_log(name, &log(place, name));
+    }
+}
+
+fn log(place: &Path, name: &str) -> String {
+    fs::read_to_string(place.join(name).with_extension("log")).unwrap_or_default()
 }
 
 impl Drop for ControlPlane {

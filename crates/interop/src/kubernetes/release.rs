@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 
 use super::api::{PODS, SECRETS, SERVICES};
 use super::load::Load;
-use super::{Kubernetes, key, list, lock, text};
+use super::{Kubernetes, control_plane, key, list, lock, text};
 use crate::certificates::Authority;
 use crate::router::{Directory, Discovery};
-use crate::{assert_in_time, await_that};
+use crate::{assert_in_time, await_that, crash};
 
 /// The name of each release.
 pub const NAME: &str = "db";
@@ -178,10 +178,24 @@ impl<'a> Release<'a> {
             std::thread::park_timeout(POLL);
         }
     }
+
+    /// Prints why pods may not run. A pod that has never started has no log.
+    fn show_state(&self) {
+        let pod = |pod: &Arc<Value>| format!("{} on {}: {}\n", key(pod).1, pod["spec"]["nodeName"], pod["status"]);
+        crash::show_log(&format!("{}/pods", self.namespace), &self.pods("").iter().map(pod).collect::<String>());
+        let events = self.send("GET", "api/v1", "events", None).unwrap_or_default();
+        let event = |event: &Value| format!("{}: {}\n", event["involvedObject"]["name"], event["message"]);
+        let events: String = list(&events["items"]).iter().map(event).collect();
+        crash::show_log(&format!("{}/events", self.namespace), &events);
+        control_plane::show_logs(self.kubernetes.place.path());
+    }
 }
 
 impl Drop for Release<'_> {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.show_state();
+        }
         self.kubernetes.check_logs(&self.namespace);
         // Other releases need the processors. Nothing depends on the result.
         for kind in ["statefulsets", "deployments"] {
