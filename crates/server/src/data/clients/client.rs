@@ -2,6 +2,7 @@
 //! decides which thread may use it.
 
 use std::collections::HashSet;
+use std::io::{ErrorKind, Write};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -592,6 +593,26 @@ impl Session {
     #[inline]
     pub fn copy_lent(&mut self) {
         self.lent.copy_into(&mut self.out);
+    }
+
+    /// Writes until the socket is full, or has taken at least `enough` bytes. Returns their number; `None` if the connection is broken.
+    #[inline]
+    pub fn write_up_to(&mut self, enough: usize) -> Option<usize> {
+        let mut written = 0;
+        while self.pending() > 0 && written < enough && !self.write_blocked {
+            match (&self.socket).write(&self.out[self.sent..]) {
+                Ok(0) => return None,
+                Ok(count) => {
+                    self.sent += count;
+                    written += count;
+                }
+                Err(error) if error.kind() == ErrorKind::WouldBlock => self.write_blocked = true,
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(_) => return None,
+            }
+        }
+        self.traffic.bytes_out += written as u64;
+        Some(written)
     }
 
     /// Frees the output of a client that is closed.

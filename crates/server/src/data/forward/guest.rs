@@ -15,7 +15,7 @@ use quorate_resp::{Limits, Parsed, Protocol, RequestParser};
 use quorate_route::{Batch, End, Malformed, Message, Profile, Stop, Topic};
 use quorate_stdx::Offset;
 
-use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Peer, Session, Socket};
+use crate::data::clients::client::{Blocked, Client, ClientId, Peer, Session, Socket};
 use crate::data::clients::transaction::Transaction;
 use crate::data::clients::users;
 use crate::data::forward::batch::scripts_of;
@@ -175,7 +175,7 @@ impl Worker {
             if !std::mem::replace(&mut guest.is_stalled, true) {
                 link.stalled.push(client.id);
             }
-            return self.check_output(client);
+            return;
         }
         link.wire.send(guest.stream, &Message::Output { has_pushes: guest.has_pushes, bytes: out });
         net.links.touched.push(client.id);
@@ -183,9 +183,6 @@ impl Worker {
         session.out.clear();
         session.out.shrink_to(KEPT);
         data.trackers.sent(&mut session);
-        if session.closing == Some(Closing::AfterReplies) {
-            self.close(client);
-        }
     }
 
     /// Tells the gateway if the batch of a guest has ended, and all of its replies are in the link.

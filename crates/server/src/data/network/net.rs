@@ -13,7 +13,7 @@
 //! Here a thread may use its clients' sessions although it is quiet; `sessions.rs` explains why that is sound.
 
 use std::collections::VecDeque;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Read};
 use std::sync::Arc;
 
 use mio::{Interest, Poll, Token};
@@ -43,6 +43,7 @@ use crate::data::request::guard;
 use crate::data::request::shutdown::ends_scripts;
 use crate::data::request::table::{Command, Runner};
 use crate::data::state::Data;
+use crate::data::stats::Statistics;
 
 /// Bytes to read from one client before the others have their turn.
 const READ: usize = 16 << 10;
@@ -226,7 +227,7 @@ impl Net {
             }
             let takes_requests = session.blocked.is_none() && session.closing.is_none();
             let goes_on = (!takes_requests || serve(data, client, &mut session, local, scope, now))
-                && (!may_flush || session.held.is_some() || flush(&mut session));
+                && (!may_flush || session.held.is_some() || flush(&local.stats, &mut session));
             if !goes_on {
                 // The thread closes it after the script.
                 client.condemn();
@@ -303,7 +304,7 @@ fn serve(
 }
 
 /// Writes until the socket is full. Returns false if the connection has ended.
-fn flush(session: &mut Session) -> bool {
+fn flush(stats: &Statistics, session: &mut Session) -> bool {
     // Nothing polls meanwhile, so no event tells that the socket has room again. A guest has none.
     if session.guest().is_none() {
         session.write_blocked = false;
@@ -311,19 +312,8 @@ fn flush(session: &mut Session) -> bool {
             return false;
         }
     }
-    while session.pending() > 0 && !session.write_blocked {
-        match (&session.socket).write(&session.out[session.sent..]) {
-            Ok(0) => return false,
-            Ok(count) => {
-                session.sent += count;
-                session.traffic.bytes_out += count as u64;
-            }
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            // The rest is sent in the usual way.
-            Err(error) if error.kind() == ErrorKind::WouldBlock => session.write_blocked = true,
-            Err(_) => return false,
-        }
-    }
+    let Some(written) = session.write_up_to(usize::MAX) else { return false };
+    stats.bytes_out.add(written as i64);
     if session.pending() == 0 {
         session.out.clear();
         session.sent = 0;

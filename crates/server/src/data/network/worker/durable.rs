@@ -190,17 +190,15 @@ impl Worker {
                 session.blocked = None;
             }
             let has_ended = std::mem::take(&mut session.ended_while_held);
-            // A client that has sent QUIT must get its later replies, too.
-            let closing = session.closing.take_if(|closing| *closing == Closing::AfterReplies && !later.is_empty());
             // Send at once: at the end of the turn they would have to wait for later writes of other clients.
-            self.send(&client);
+            if later.is_empty() {
+                self.send(&client);
+            } else if self.send_part(&client) {
+                let mut session = self.thread.presence.session(&client);
+                session.out.extend_from_slice(&later);
+                session.shows_data = !session.hears_only_hellos();
+            }
             if self.thread.net.clients.contains(client.id) {
-                if !later.is_empty() {
-                    let mut session = self.thread.presence.session(&client);
-                    session.out.extend_from_slice(&later);
-                    session.shows_data = !session.hears_only_hellos();
-                    session.closing = session.closing.or(closing);
-                }
                 self.go_on(&client);
                 if has_ended {
                     self.read(&client, true);

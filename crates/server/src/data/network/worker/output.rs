@@ -1,6 +1,5 @@
 //! Writes replies to the clients' sockets, and closes clients that don't read them.
 
-use std::io::{ErrorKind, Write};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
@@ -82,33 +81,48 @@ impl Worker {
         }
     }
 
-    /// Writes a client's replies to its socket.
+    /// Writes a client's replies. If none is left, the client may be closed or set aside.
     #[inline]
     pub(super) fn send(&mut self, client: &Arc<Client>) {
+        if !self.send_part(client) {
+            return;
+        }
+        let session = self.thread.presence.session(client);
+        if session.pending() > 0 {
+            self.check_output(client);
+        } else if session.closing.is_some() {
+            self.close(client);
+        } else if session.observes {
+            self.set_aside(client);
+        }
+    }
+
+    /// Writes replies that others may follow, to the socket or to the link of a guest. Returns false if the client was closed.
+    #[inline]
+    pub(super) fn send_part(&mut self, client: &Arc<Client>) -> bool {
         let mut session = self.thread.presence.session(client);
         session.queued_for_write = false;
         if session.pending() > STRANGERS_REPLIES && is_over_hard_limit(&self.thread.local.published, &session) {
             // Check before writing: the socket might take some of it.
-            return self.check_output(client);
+            return self.keeps_limits(client);
         }
         if !session.lent.is_empty() {
             lent::send(&self.thread.local, &mut session);
         }
         if !session.write_blocked && session.held.is_none() && !write(&mut self.thread, client) {
-            return self.close(client);
+            self.close(client);
+            return false;
         }
         self.weigh(client);
         let session = self.thread.presence.session(client);
-        let finished = session.pending() == 0;
-        if session.closing == Some(Closing::Now) || (session.closing == Some(Closing::AfterReplies) && finished) {
+        if session.closing == Some(Closing::Now) {
             self.close(client);
-        } else if !finished && session.held.is_none() && session.guest().is_some() {
-            self.pass_output(client);
-        } else if !finished {
-            self.check_output(client);
-        } else if session.observes {
-            self.set_aside(client);
+            return false;
         }
+        if session.pending() > 0 && session.held.is_none() && session.guest().is_some() {
+            self.pass_output(client);
+        }
+        true
     }
 
     pub(super) fn writable(&mut self, client: &Arc<Client>) {
@@ -180,23 +194,7 @@ fn write(thread: &mut Thread, client: &Client) -> bool {
     let Thread { data, presence, local, .. } = thread;
     let mut session = presence.session(client);
     let session = &mut *session;
-    let mut written = 0;
-    while session.pending() > 0 && written < WRITE.max(session.out.len() / 8) {
-        match (&session.socket).write(&session.out[session.sent..]) {
-            Ok(0) => return false,
-            Ok(count) => {
-                session.sent += count;
-                written += count;
-            }
-            Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                session.write_blocked = true;
-                break;
-            }
-            Err(error) if error.kind() == ErrorKind::Interrupted => {}
-            Err(_) => return false,
-        }
-    }
-    session.traffic.bytes_out += written as u64;
+    let Some(written) = session.write_up_to(WRITE.max(session.out.len() / 8)) else { return false };
     local.stats.bytes_out.add(written as i64);
     local.stats.writes.add(1);
     if session.pending() == 0 {
