@@ -110,7 +110,11 @@ pub(crate) fn entry(reply: &mut ReplyWriter<'_>, name: &str, spec: &Spec, subcom
     for (place, access) in &specifications {
         key_specification(reply, place, *access);
     }
-    reply.array(subcommands.len());
+    match subcommands.len() {
+        // Redis and Valkey change the type if there is none.
+        0 => reply.set(0),
+        len => reply.array(len),
+    }
     for subcommand in subcommands {
         entry(reply, &full_name(spec, subcommand), subcommand, &[]);
     }
@@ -265,5 +269,12 @@ mod tests {
         let names = ["get", "mget", "spublish", "clusterscan", "ssubscribe", "sunsubscribe", "migrate"];
         let expected = [(1, 1, 1), (1, -1, 1), (1, 1, 1), (1, 1, 1), (1, -1, 1), (1, -1, 1), (3, 3, 1)];
         assert_eq!(names.map(range), expected);
+    }
+
+    #[test]
+    fn no_subcommands_are_an_empty_set_in_resp3() {
+        let (mut out, get) = (Vec::new(), table().find(b"get").unwrap().spec);
+        entry(&mut ReplyWriter::new(&mut out, Protocol::Resp3), "get", get, &[]);
+        assert!(out.ends_with(b"\r\n~0\r\n"), "{}", out.escape_ascii());
     }
 }
