@@ -1,6 +1,7 @@
 //! CONFIG GET and CONFIG SET. CONFIG SET changes several directives or, after an error, none.
 
 use std::fmt;
+use std::sync::Arc;
 
 use quorate_values::{Case, glob_is_literal, glob_matches};
 
@@ -44,7 +45,7 @@ pub struct Conditions {
 #[derive(Debug, Clone)]
 pub struct Change {
     /// The new configuration, with all changed values.
-    pub config: Config,
+    pub config: Arc<Config>,
     /// The work that must be done before the change is in force. Each kind is listed once, with the first directive
     /// that needs it.
     pub applies: Vec<(Apply, String)>,
@@ -113,7 +114,7 @@ impl Change {
             }
             specs.push(spec);
         }
-        let mut change = Change { config: current.clone(), applies: Vec::new(), changed: Vec::new() };
+        let mut change = Change { config: Arc::new(current.clone()), applies: Vec::new(), changed: Vec::new() };
         for (spec, &(name, value)) in specs.into_iter().zip(pairs) {
             let refused = |refusal| ChangeError::Refused(name.to_vec(), refusal);
             change.set(spec, value, current).map_err(refused)?;
@@ -126,7 +127,7 @@ impl Change {
             true => value.split(|&byte| byte == b' ').collect(),
             false => vec![value],
         };
-        spec.set(&mut self.config, &arguments, How::Replace)?;
+        spec.set(Arc::make_mut(&mut self.config), &arguments, How::Replace)?;
         if spec.get(&self.config) == spec.get(current) && !spec.flags.has(Flags::ALWAYS_APPLIED) {
             return Ok(());
         }

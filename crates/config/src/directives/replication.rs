@@ -472,7 +472,7 @@ mod tests {
             let conditions = Conditions { loading: false, local: true };
             let pair = (b"sync-witnesses".as_slice(), value.as_bytes());
             let changed = Change::of(&crate::Config::default(), &[pair], conditions);
-            changed.map(|change| change.config.replication.witnesses)
+            changed.map(|change| change.config.replication.witnesses.clone())
         };
         let witness = |host: &str, port| Witness { host: host.to_owned(), port };
         assert_eq!(set("w.example:26379 [::1]:7000"), Ok(vec![witness("w.example", 26379), witness("::1", 7000)]));

@@ -193,7 +193,7 @@ impl Dice {
             let value = self.value(spec).join(&b' ');
             let conditions = Conditions { loading: false, local: true };
             config.general.protected_configs = crate::Permission::Yes;
-            *config = Change::of(config, &[(spec.name.as_bytes(), &value)], conditions).unwrap().config;
+            config.clone_from(&Change::of(config, &[(spec.name.as_bytes(), &value)], conditions).unwrap().config);
         }
         if self.one_in(2) && !config.cluster.enabled {
             let primary = crate::Primary { host: "other".into(), port: 7 };

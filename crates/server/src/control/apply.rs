@@ -18,6 +18,9 @@ use crate::os::process;
 /// The action that failed, as the reply to CONFIG SET.
 pub fn apply(server: &Server, change: &Change) -> Result<(), ChangeError> {
     let old = server.config.load_full();
+    if change.changed.is_empty() && change.config == old {
+        return Ok(());
+    }
     let contexts = server.tls.load_full();
     for (index, (apply, directive)) in change.applies.iter().enumerate() {
         if let Err(error) = apply_one(server, &old, &change.config, *apply, directive) {
@@ -157,6 +160,14 @@ mod tests {
         assert_eq!(*heard.lock().unwrap(), ["repl-timeout", "requirepass"]);
         assert!(server.published().needs_auth);
         assert_eq!(server.config.load().replication.timeout.as_secs(), 7);
+    }
+
+    #[test]
+    fn a_value_that_stays_is_not_published_again() {
+        let server = Server::new(Config::default(), None, 1);
+        let before = server.published();
+        apply(&server, &change(&server, &[("timeout", "0"), ("maxmemory", "0mb")])).unwrap();
+        assert!(Arc::ptr_eq(&before, &server.published()));
     }
 
     #[test]

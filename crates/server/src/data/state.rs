@@ -437,11 +437,11 @@ impl Data {
     /// Puts a changed configuration in force, publishes it to the network threads, and calls the listeners. The calling
     /// thread must have exclusive access, or the other threads not started yet.
     pub fn configure(&self, change: &Change) {
-        let config = Arc::new(change.config.clone());
-        self.config.store(Arc::clone(&config));
+        let config = &change.config;
+        self.config.store(Arc::clone(config));
         let is_password_new = change.changed.iter().any(|spec| spec.name == "requirepass");
         self.publish(|published| {
-            published.follow(&config);
+            published.follow(config);
             if is_password_new {
                 let password = config.security.password.as_ref().map(quorate_config::Secret::reveal);
                 crate::data::clients::users::set_password(Arc::make_mut(&mut published.users), password);

@@ -330,6 +330,7 @@ impl Aof {
                 self.stop_following(storage);
                 self.recovered(storage);
             }
+            (false, Phase::Off) => {}
             _ => self.settle(storage),
         }
     }

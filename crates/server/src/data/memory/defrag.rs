@@ -99,8 +99,9 @@ fn effort(limits: &Limits, used: u64, wasted: u64) -> Option<u32> {
 /// Starts the thread. It ends soon after the server's `stopping` is set and [`Defrag::wake`] is called.
 pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
     let weak = Arc::downgrade(data);
-    data.on_config_change(move |_| {
-        if let Some(data) = weak.upgrade() {
+    data.on_config_change(move |change| {
+        // A thread that was active sees by itself that it no longer is.
+        if let Some(data) = weak.upgrade().filter(|_| change.config.defrag.active) {
             data.defrag.wake();
         }
     });
