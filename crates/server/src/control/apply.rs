@@ -18,6 +18,7 @@ use crate::os::process;
 /// The action that failed, as the reply to CONFIG SET.
 pub fn apply(server: &Server, change: &Change) -> Result<(), ChangeError> {
     let old = server.config.load_full();
+    // Equal settings may still have to be applied, such as the names of certificates. And `changed` compares only the shown texts.
     if change.changed.is_empty() && change.config == old {
         return Ok(());
     }
