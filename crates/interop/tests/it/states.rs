@@ -171,7 +171,9 @@ fn copying() -> Vec<Node> {
     // Microseconds for each key.
     let primary = server("rdb-key-save-delay 100000000");
     primary.ask("SET key value");
-    let replica = server(&format!("replicaof 127.0.0.1 {}", primary.process.port()));
+    // The start waits for PONG, which a loading replica does not give.
+    let replica = server("");
+    replica.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.process.port()));
     replica.await_field("replication", "master_sync_in_progress", "1");
     vec![primary, replica]
 }
