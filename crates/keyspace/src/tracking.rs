@@ -17,14 +17,9 @@ use crate::slot::Slot;
 use crate::space::{Db, SlotData};
 use crate::view::KeyView;
 
-/// A client that may hold a copy of a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Holder {
-    /// The client's ID.
-    pub client: u64,
-    /// The thread that serves it.
-    pub thread: usize,
-}
+/// The ID of a client that may hold a copy of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Holder(pub u64);
 
 /// Copies that have become stale.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -147,7 +142,7 @@ impl Tracking {
         }
         let holders = held.0.get_mut(key).expect("it was inserted");
         // Sorted by client ID; a newer client has a higher one.
-        if let Err(at) = holders.binary_search_by_key(&holder.client, |known| known.client) {
+        if let Err(at) = holders.binary_search(&holder) {
             holders.insert(at, holder);
             self.items.fetch_add(1, Ordering::Relaxed);
         }
@@ -230,8 +225,8 @@ mod tests {
     use super::*;
     use crate::{Expiry, Keyspace, Member, Scope, SlotSet};
 
-    const ONE: Holder = Holder { client: 1, thread: 0 };
-    const TWO: Holder = Holder { client: 2, thread: 1 };
+    const ONE: Holder = Holder(1);
+    const TWO: Holder = Holder(2);
 
     fn scope(now: i64, broadcasts: bool) -> Scope {
         Scope { broadcasts, ..Scope::for_test(now, Expiry::Remove) }

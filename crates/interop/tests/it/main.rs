@@ -106,6 +106,7 @@ mod tls;
 mod tls_commands;
 mod tls_deployments;
 mod top;
+mod tracking;
 mod tutorials;
 mod unapplied;
 mod unloaded_snapshot;

@@ -4,7 +4,7 @@ mod filter;
 mod kill;
 mod maintenance;
 mod pause;
-pub mod tracking;
+mod tracking;
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 

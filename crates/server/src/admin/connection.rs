@@ -8,7 +8,7 @@ use quorate_resp::Protocol;
 
 use crate::data::clients::client::{Closing, Kind, ReplyMode};
 use crate::data::clients::client_list::is_printable;
-use crate::data::push::pubsub;
+use crate::data::push::{pubsub, tracking};
 use crate::data::request::call::Cx;
 use crate::data::request::guard;
 use crate::data::request::route;
@@ -212,7 +212,7 @@ fn greet(cx: &mut Cx<'_, '_>) {
 fn reset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     super::transactions::forget_watched(cx);
     pubsub::forget(cx.data, cx.client.id, &mut cx.session);
-    super::client::tracking::end(cx);
+    tracking::end(cx.data, &mut cx.session);
     cx.data.maintenance.listen(&mut cx.session, None);
     let session = &mut *cx.session;
     session.choose_waits(None, cx.data.commit_point.is_on());

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tikv_jemalloc_ctl::thread;
 use tikv_jemalloc_ctl::thread::ThreadLocal;
 
-use crate::data::push::tracking::Trackers;
+use crate::data::push::trackers::Trackers;
 use crate::os::allocator::{self, Allocator};
 use crate::os::process;
 

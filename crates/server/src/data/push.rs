@@ -4,4 +4,5 @@ pub mod maintenance;
 pub mod monitors;
 pub mod prefixes;
 pub mod pubsub;
+pub mod trackers;
 pub mod tracking;

@@ -43,7 +43,7 @@ use quorate_scripting::{
 };
 
 use crate::data::memory::{Memory, Meter};
-use crate::data::push::tracking::Trackers;
+use crate::data::push::trackers::Trackers;
 use crate::data::scripts::cache::{Cache, Retention, Usage};
 use crate::data::scripts::functions::{Found, Libraries, LibrarySet, LoadDeadline};
 use crate::data::state::Data;

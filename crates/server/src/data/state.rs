@@ -30,7 +30,7 @@ use crate::data::published::{Following, Published, Role};
 use crate::data::push::maintenance::Maintenance;
 use crate::data::push::monitors::Monitors;
 use crate::data::push::pubsub::PubSub;
-use crate::data::push::tracking::Trackers;
+use crate::data::push::trackers::Trackers;
 use crate::data::replication::commit_point::CommitPoint;
 use crate::data::replication::disk_marks::DiskMarks;
 use crate::data::replication::replicas::Replicas;

@@ -4,7 +4,7 @@ use quorate_commands::{Args, CommandError, Outcome};
 
 use crate::data::clients::client::ClientId;
 use crate::data::push::prefixes::Prefixes;
-use crate::data::push::tracking::{Mode, Tracking, redirect};
+use crate::data::push::tracking::{Mode, Tracking, end, redirect};
 use crate::data::request::call::{Access, After, Cx};
 
 /// The options of CLIENT TRACKING.
@@ -117,7 +117,7 @@ fn additions(known: Option<&Prefixes>, new: &[Box<[u8]>]) -> Result<Prefixes, Co
 pub(super) fn tracking(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let options = Options::parse(cx, args)?;
     if !super::on_or_off(args, 2)? {
-        end(cx);
+        end(cx.data, &mut cx.session);
         cx.reply().ok();
         return Ok(());
     }
@@ -139,18 +139,10 @@ pub(super) fn tracking(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut prefixes = cx.session.tracking.take().map(|tracking| tracking.prefixes).unwrap_or_default();
     added.iter().for_each(|prefix| prefixes.insert(prefix));
     let (redirect, noloop) = (options.redirect, options.noloop);
-    let tracking = Box::new(Tracking { mode, redirect, broken: false, noloop, caching, prefixes });
-    cx.data.trackers.begin(cx.client, &added);
-    cx.session.tracking = Some(tracking);
+    let queue = cx.data.trackers.begin(cx.client.id, cx.client.worker, &added);
+    cx.session.tracking = Some(Box::new(Tracking { mode, redirect, broken: false, noloop, caching, prefixes, queue }));
     cx.reply().ok();
     Ok(())
-}
-
-/// Ends the client's tracking.
-pub fn end(cx: &mut Cx<'_, '_>) {
-    if let Some(tracking) = cx.session.tracking.take() {
-        cx.data.trackers.end(cx.client.id, &tracking);
-    }
 }
 
 pub(super) fn caching(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {

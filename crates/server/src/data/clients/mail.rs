@@ -13,7 +13,6 @@ use crate::data::clients::handoff::{BatchEnd, ObserverHandoff, ReturnHandoff, Up
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::push::maintenance::Notice;
 use crate::data::push::pubsub::Message;
-use crate::data::push::tracking::Note;
 use crate::data::request::blocked::Waiter;
 use crate::data::txn::Turn;
 
@@ -40,13 +39,9 @@ pub enum Mail {
     },
     /// A maintenance notification for all of its clients that listen.
     Maintenance(Arc<Notice>),
-    /// Copies of keys that one of its clients holds are stale.
-    Stale {
-        client: ClientId,
-        /// The stale keys, each with the client that changed it.
-        note: Arc<Note>,
-    },
-    /// The same for a client that gets the invalidation messages of another one (REDIRECT).
+    /// One of its clients has invalidation messages in its queue.
+    Stale(ClientId),
+    /// An invalidation message that one of its clients gets for another client (REDIRECT).
     Redirected {
         client: ClientId,
         /// The stale keys; `None` means all keys.

@@ -108,7 +108,7 @@ impl Worker {
         self.thread.local.by_slot = self.thread.data.is_clustered;
         let step = match self.thread.presence.session(client).tracking.is_some() {
             false => dispatch::request(&mut self.thread, client, words, raw, place),
-            true => self.request_of_tracker(client, words, raw, place),
+            true => self.dispatch_tracked(client, words, raw, place),
         };
         self.thread.local.by_slot = false;
         step

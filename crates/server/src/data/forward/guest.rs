@@ -27,7 +27,7 @@ use crate::data::network::worker::Worker;
 use crate::data::published::{Published, Role};
 use crate::data::push::prefixes::Prefixes;
 use crate::data::push::pubsub::{self, Listener};
-use crate::data::push::tracking::{Mode, Tracking};
+use crate::data::push::tracking::{self, Mode, Tracking};
 use crate::data::request::call::Access;
 use crate::data::request::dispatch::{self, Step};
 use crate::data::request::table::{Command, Runner};
@@ -104,17 +104,21 @@ impl Worker {
             (session.unrestricted, session.user) = (user.is_unrestricted(), Some(Arc::new(user)));
         }
         session.name = profile.name.to_vec();
-        if let Some(before) = session.tracking.take() {
-            data.trackers.end(client.id, &before);
-        }
-        let Some(wanted) = &profile.tracking else { return Ok(()) };
+        let Some(wanted) = &profile.tracking else {
+            tracking::end(data, &mut session);
+            return Ok(());
+        };
         let mut prefixes = Prefixes::default();
         wanted.prefixes.iter().for_each(|prefix| prefixes.insert(prefix));
-        data.trackers.begin(client, &prefixes);
+        // Other threads change keys meanwhile, so a prefix that stays must never be missing.
+        let queue = data.trackers.begin(client.id, client.worker, &prefixes);
+        if let Some(before) = &session.tracking {
+            data.trackers.remove_prefixes(client.id, before.prefixes.iter().filter(|old| !prefixes.contains(old)));
+        }
         // Each batch says whether the client caches its keys.
         let mode = if prefixes.is_empty() { Mode::OptIn } else { Mode::Broadcast };
         let tracking =
-            Tracking { mode, redirect: None, broken: false, noloop: wanted.noloop, caching: false, prefixes };
+            Tracking { mode, redirect: None, broken: false, noloop: wanted.noloop, caching: false, prefixes, queue };
         session.tracking = Some(Box::new(tracking));
         session.guest_mut().ok_or(Malformed)?.has_pushes = true;
         if mode == Mode::Broadcast && !self.thread.local.published.broadcasts {
@@ -182,7 +186,7 @@ impl Worker {
         session.traffic.bytes_out += session.out.len() as u64;
         session.out.clear();
         session.out.shrink_to(KEPT);
-        data.trackers.sent(&mut session);
+        tracking::sent(data, &mut session);
     }
 
     /// Tells the gateway if the batch of a guest has ended, and all of its replies are in the link.

@@ -33,7 +33,7 @@ use crate::data::forward::links::Links;
 use crate::data::forward::state::Plain;
 use crate::data::network::inbox::Inbox;
 use crate::data::published::Role;
-use crate::data::push::tracking::{self, Note};
+use crate::data::push::tracking;
 use crate::data::replication::commit_point::{Fate, Held};
 use crate::data::replication::stream;
 use crate::data::request::call::{Access, Cx, Local, write_error};
@@ -63,7 +63,7 @@ pub struct Net {
     pub is_serving: bool,
     /// Mark of the replication log behind all writes that were answered; `None` until `serve_busy` has looked it up.
     pub(crate) answered_at: Option<u64>,
-    /// Mail to deliver later: it came while a script was busy, or during a search for other mail.
+    /// Mail that came while a script was busy.
     postponed: VecDeque<Mail>,
 }
 
@@ -86,19 +86,6 @@ impl Net {
     /// Takes the next mail, postponed mail first.
     pub fn mail(&mut self, data: &Data) -> Option<Mail> {
         self.postponed.pop_front().or_else(|| self.fresh_mail(data))
-    }
-
-    /// Takes the invalidation messages from the mailbox, and postpones all other mail.
-    #[cold]
-    pub fn news_of_copies(&mut self, data: &Data) -> Vec<(ClientId, Arc<Note>)> {
-        let mut news = Vec::new();
-        while let Some(mail) = self.fresh_mail(data) {
-            match mail {
-                Mail::Stale { client, note } => news.push((client, note)),
-                other => self.postponed.push_back(other),
-            }
-        }
-        news
     }
 
     /// Whether there is postponed mail. The poll does not report it.

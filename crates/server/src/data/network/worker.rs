@@ -46,7 +46,7 @@ use crate::data::forward::state::Plain;
 use crate::data::network::listen::FIRST_LISTENER;
 use crate::data::network::thread::Thread;
 use crate::data::published::Role;
-use crate::data::push::tracking::{self, Note};
+use crate::data::push::tracking;
 use crate::data::replication::appender::BUFFERED;
 use crate::data::request::ahead::Ahead;
 use crate::data::request::blocked;
@@ -86,8 +86,8 @@ pub struct Worker {
     held_messages: durable::HeldMessages,
     /// The connection to our primary, if this thread applies its stream.
     primary: Option<Arc<Client>>,
-    /// Invalidation messages for clients that are being served. They are written behind the clients' replies.
-    early_notes: Vec<(ClientId, Arc<Note>)>,
+    /// Clients whose invalidation messages have come before the reply of their blocked request.
+    early_notes: Vec<ClientId>,
     /// When blocked clients time out: (Unix time in milliseconds, client).
     deadlines: BTreeSet<(i64, ClientId)>,
     scratch: Box<[u8]>,
@@ -293,7 +293,7 @@ impl Worker {
             Mail::AdoptOwn(socket) => self.adopt_own(socket),
             Mail::Message { clients, message } => self.pass_message(&clients, &message),
             Mail::Maintenance(notice) => self.pass_notice(&notice),
-            Mail::Stale { client, note } => self.tell_stale_by_mail(client, note),
+            Mail::Stale(client) => self.on_stale(client),
             Mail::Redirected { client, keys } => {
                 let data = Arc::clone(&self.thread.data);
                 self.with(client, |session| {

@@ -25,6 +25,10 @@ impl Prefixes {
         self.sorted.insert(new.into());
     }
 
+    pub fn contains(&self, prefix: &[u8]) -> bool {
+        self.sorted.contains(prefix)
+    }
+
     pub fn is_empty(&self) -> bool {
         self.sorted.is_empty()
     }

@@ -3,31 +3,32 @@
 //! The keyspace records which client has read which key, and which copies are stale (`keyspace/tracking.rs`). It does
 //! so under the lock under which the key is read or changed. This file passes the invalidation messages on: at the end
 //! of each network thread's turn, before any reply of that turn is sent, and also from the upkeep thread and after
-//! evictions. The thread that serves a client gets its messages as mail.
+//! evictions. Each message goes to its client's queue (`trackers.rs`). The client's thread empties that queue before and
+//! after each request of the client, and when mail wakes it.
 //!
-//! So a client gets the message behind the reply that contained the copy, because that reply was in its buffer before
-//! the key could change. And it gets the message no later than the client that made the change gets its reply. If that
-//! client has a copy itself, it gets the message right behind the reply, before those to its next requests.
+//! So the place of a message does not depend on the thread that passes it on:
 //!
-//! Clients in broadcast mode (BCAST) get the changed keys with their prefixes once per turn, or more often if other
-//! clients change their own copies.
+//! - It comes behind the reply with the copy, because that reply was in the buffer before the key could change.
+//! - It comes before the reply to any request that starts after the change was acknowledged.
+//! - It comes at the latest right behind the reply to a request that makes or shows the change.
+//!
+//! The last rule does not hold in broadcast mode (BCAST). These clients get the changed keys with their prefixes once per
+//! turn, or more often beside other tracking clients.
 //!
 //! Unsent invalidation messages don't count for `maxmemory`, because evicting keys makes more of them.
 //!
 //! The records of a closed client stay, as in Redis. They are dropped when their keys change.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::{Mutex, RwLock};
 use quorate_commands::{Args, Flags, Group};
-use quorate_keyspace::{Holder, KeyView, Locker, Scope, SlotSet, Stale};
+use quorate_keyspace::{Holder, KeyView, Locker, Scope, SlotSet};
 use quorate_resp::{Protocol, ReplyWriter};
 
 use crate::data::clients::client::{Client, ClientId, Session};
 use crate::data::clients::mail::Mail;
-use crate::data::push::prefixes::{self, Prefixes};
+use crate::data::push::prefixes::Prefixes;
+use crate::data::push::trackers::{Note, Queue};
 use crate::data::request::table::Command;
 use crate::data::state::Data;
 
@@ -63,6 +64,7 @@ pub struct Tracking {
     pub caching: bool,
     /// The prefixes of broadcast mode.
     pub prefixes: Prefixes,
+    pub queue: Arc<Queue>,
 }
 
 impl Tracking {
@@ -77,116 +79,34 @@ impl Tracking {
     }
 
     pub fn heap_bytes(&self) -> usize {
-        size_of::<Tracking>() + self.prefixes.heap_bytes()
-    }
-}
-
-type Threads = BTreeMap<ClientId, usize>;
-
-/// All clients that track keys, each with the index of its network thread.
-#[derive(Default)]
-pub struct Trackers {
-    clients: Mutex<Threads>,
-    prefixes: RwLock<BTreeMap<Box<[u8]>, Threads>>,
-    /// Bytes of invalidation messages that are in mailboxes or in clients' output buffers.
-    unsent: AtomicUsize,
-}
-
-impl Trackers {
-    /// Number of clients that track keys.
-    pub fn len(&self) -> usize {
-        self.clients.lock().len()
+        size_of::<Tracking>() + size_of::<Queue>() + self.prefixes.heap_bytes()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// Bytes of invalidation messages that were not sent yet.
-    #[inline]
-    pub fn unsent(&self) -> usize {
-        self.unsent.load(Ordering::Relaxed)
-    }
-
-    /// Counts a message that goes to the thread of a client.
-    fn mailed(&self, note: &Note) {
-        self.unsent.fetch_add(note.mailed_bytes(), Ordering::Relaxed);
-    }
-
-    /// Counts a message as delivered. `bytes` is its [`Note::mailed_bytes`], and that memory is free again.
-    pub fn delivered(&self, bytes: usize) {
-        self.unsent.fetch_sub(bytes, Ordering::Relaxed);
-    }
-
-    /// Counts a client's messages as sent, after its output buffer was emptied or freed.
-    #[cold]
-    pub fn sent(&self, session: &mut Session) {
-        self.unsent.fetch_sub(std::mem::take(&mut session.stale_bytes), Ordering::Relaxed);
-    }
-
-    /// Number of prefixes that any client has in broadcast mode.
-    pub fn prefixes(&self) -> usize {
-        self.prefixes.read().len()
-    }
-
-    /// Registers a client that tracks keys from now on, with the prefixes that it did not have before.
-    pub fn begin(&self, client: &Client, added: &Prefixes) {
-        self.clients.lock().insert(client.id, client.worker);
-        let mut known = self.prefixes.write();
-        for prefix in added.iter() {
-            known.entry(prefix.into()).or_default().insert(client.id, client.worker);
-        }
-    }
-
-    /// Removes a client that no longer tracks keys.
-    pub fn end(&self, client: ClientId, tracking: &Tracking) {
-        self.clients.lock().remove(&client);
-        let mut known = self.prefixes.write();
-        for prefix in tracking.prefixes.iter() {
-            if let Some(threads) = known.get_mut(prefix) {
-                threads.remove(&client);
-                if threads.is_empty() {
-                    known.remove(prefix);
-                }
-            }
-        }
-    }
-}
-
-/// An invalidation message: stale keys, each with the ID of the client that changed it. The ID is 0 if that is unknown
-/// or there is none.
-pub enum Note {
-    /// A key that the client has read.
-    Read(Box<[u8]>, u64),
-    /// Changed keys, for clients in broadcast mode.
-    Changed(Vec<(Box<[u8]>, u64)>),
-    /// All keys.
-    All,
-}
-
-impl Note {
-    /// Bytes that the message takes on its way to the thread of a client.
-    pub fn mailed_bytes(&self) -> usize {
-        let keys = match self {
-            Note::Read(key, _) => key.len(),
-            Note::Changed(keys) => keys.iter().map(|key| size_of_val(key) + key.0.len()).sum(),
-            Note::All => 0,
-        };
-        size_of::<Mail>() + keys
-    }
-
-    /// The keys that this client gets; `None` means all keys.
-    fn of_interest(&self, client: ClientId, tracking: &Tracking) -> Option<Vec<&[u8]>> {
-        let minds = |by: u64| !(tracking.noloop && by == client.0);
-        match self {
+    /// The keys of a message that this client gets; `None` means all keys.
+    fn keys_of<'n>(&self, note: &'n Note) -> Option<Vec<&'n [u8]>> {
+        let minds = |by: u64| !(self.noloop && by == self.queue.client.0);
+        match note {
             // The key may have been recorded before the client switched to broadcast mode.
-            Note::Read(..) if tracking.mode == Mode::Broadcast => Some(Vec::new()),
+            Note::Read(..) if self.mode == Mode::Broadcast => Some(Vec::new()),
             Note::Read(key, by) => Some(if minds(*by) { vec![key] } else { Vec::new() }),
-            Note::Changed(_) if tracking.mode != Mode::Broadcast => Some(Vec::new()),
+            Note::Changed(_) if self.mode != Mode::Broadcast => Some(Vec::new()),
             Note::Changed(keys) => Some(keys.iter().filter(|(_, by)| minds(*by)).map(|(key, _)| &**key).collect()),
             Note::All => None,
         }
     }
+}
+
+/// Ends a client's tracking, if it has any.
+pub fn end(data: &Data, session: &mut Session) {
+    if let Some(tracking) = session.tracking.take() {
+        data.trackers.end(tracking.queue.client, &tracking.prefixes);
+    }
+}
+
+/// Counts a client's messages as sent, after its output buffer was emptied or freed.
+#[cold]
+pub fn sent(data: &Data, session: &mut Session) {
+    data.trackers.release(std::mem::take(&mut session.stale_bytes));
 }
 
 /// Writes the message that these keys are stale; `None` means all keys. Writes nothing to a client whose protocol has
@@ -197,7 +117,7 @@ fn write(data: &Data, session: &mut Session, is_redirected: bool, keys: Option<&
     write_to(&mut session.out, about, is_redirected, keys);
     let grown = session.out.capacity() - before;
     session.stale_bytes += grown;
-    data.trackers.unsent.fetch_add(grown, Ordering::Relaxed);
+    data.trackers.charge(grown);
 }
 
 fn write_to(out: &mut Vec<u8>, (protocol, subscribes): (Protocol, bool), is_redirected: bool, keys: Option<&[&[u8]]>) {
@@ -224,11 +144,12 @@ fn write_to(out: &mut Vec<u8>, (protocol, subscribes): (Protocol, bool), is_redi
 }
 
 /// Tells a client of this thread which keys are stale. With REDIRECT it tells the thread of the other client.
-pub fn tell(data: &Data, client: &Client, session: &mut Session, note: &Note) {
+pub fn tell(data: &Data, session: &mut Session, note: &Note) {
     // A front hears of all changes from its guests.
     let Some(tracking) = session.tracking.as_ref().filter(|_| session.front().is_none()) else { return };
-    let keys = note.of_interest(client.id, tracking);
+    let keys = tracking.keys_of(note);
     if !keys.as_ref().is_some_and(Vec::is_empty) {
+        session.shows_data = true;
         tell_keys(data, session, keys.as_deref());
     }
 }
@@ -265,90 +186,23 @@ pub fn tell_redirected(data: &Data, session: &mut Session, keys: Option<&[Box<[u
     write(data, session, true, keys.as_deref());
 }
 
-/// Passes the queued invalidation messages on.
+/// Passes the stale copies of the keyspace on to the clients' queues.
 #[inline]
 pub fn pass_on(data: &Data) {
+    pass_on_serving(data, None);
+}
+
+/// As [`pass_on`]. The caller empties the queue of `served` next, so that client needs no mail.
+#[inline]
+pub fn pass_on_serving(data: &Data, served: Option<ClientId>) {
     let tracking = data.space.tracking();
     if tracking.has_stale() {
-        tracking.pass_on(|stale| send(data, stale, |thread, client, note| mail(data, thread, client, note)));
-    }
-}
-
-/// Tells a client right behind its reply which of its own copies the request has made stale. The other queued messages
-/// are passed on too.
-#[cold]
-pub fn tell_own(data: &Data, client: &Client, session: &mut Session) {
-    let tracking = data.space.tracking();
-    let collects = session.tracking.as_ref().is_some_and(|tracking| tracking.mode == Mode::Broadcast);
-    // A blocked client has no reply yet.
-    if collects || session.blocked.is_some() || !tracking.has_stale() {
-        return;
-    }
-    let mut own = Vec::new();
-    tracking.pass_on(|stale| {
-        send(data, stale, |thread, other, note| match other == client.id {
-            true => own.push(note),
-            false => mail(data, thread, other, note),
-        });
-    });
-    for note in own {
-        tell(data, client, session, &note);
-    }
-}
-
-/// Sends a message to the thread of a client.
-pub fn mail(data: &Data, thread: usize, client: ClientId, note: Arc<Note>) {
-    data.trackers.mailed(&note);
-    data.mail(thread, Mail::Stale { client, note });
-}
-
-/// Makes messages of stale copies, and passes each to `deliver` with its client and the client's thread.
-#[cold]
-fn send(data: &Data, stale: Vec<Stale>, mut deliver: impl FnMut(usize, ClientId, Arc<Note>)) {
-    let mut changed = BTreeMap::new();
-    for stale in stale {
-        match stale {
-            Stale::Key { key, holders, by, changed: is_change } => {
-                if !holders.is_empty() {
-                    let note = Arc::new(Note::Read(key.clone(), by));
-                    for Holder { client, thread } in holders {
-                        deliver(thread, ClientId(client), Arc::clone(&note));
-                    }
-                }
-                if is_change {
-                    // A key that two clients have changed is no client's own change.
-                    changed.entry(key).and_modify(|known| *known = if *known == by { by } else { 0 }).or_insert(by);
-                }
+        let wake = |queue: &Queue| {
+            if served != Some(queue.client) {
+                data.mail(queue.thread, Mail::Stale(queue.client));
             }
-            Stale::All => {
-                broadcast(data, std::mem::take(&mut changed));
-                let note = Arc::new(Note::All);
-                for (&client, &thread) in &*data.trackers.clients.lock() {
-                    deliver(thread, client, Arc::clone(&note));
-                }
-            }
-        }
-    }
-    broadcast(data, changed);
-}
-
-/// Tells the clients in broadcast mode.
-fn broadcast(data: &Data, changed: BTreeMap<Box<[u8]>, u64>) {
-    if changed.is_empty() {
-        return;
-    }
-    let known = data.trackers.prefixes.read();
-    let mut by_prefix = BTreeMap::new();
-    for (key, by) in &changed {
-        for (prefix, threads) in prefixes::matching(&known, key) {
-            by_prefix.entry(prefix).or_insert_with(|| (threads, Vec::new())).1.push((key.clone(), *by));
-        }
-    }
-    for (threads, keys) in by_prefix.into_values() {
-        let note = Arc::new(Note::Changed(keys));
-        for (&client, &thread) in threads {
-            mail(data, thread, client, Arc::clone(&note));
-        }
+        };
+        tracking.pass_on(|stale| data.trackers.distribute(stale, wake));
     }
 }
 
@@ -361,9 +215,8 @@ pub fn remember(view: &mut KeyView<'_>, client: &Client, session: &Session, comm
     if is_script || !remembers || !command.spec.flags.has(Flags::READONLY) {
         return;
     }
-    let holder = Holder { client: client.id.0, thread: client.worker };
     for key in command.spec.keys_of(args) {
-        view.remember(key, holder);
+        view.remember(key, Holder(client.id.0));
     }
 }
 
@@ -409,9 +262,12 @@ pub fn redirect(tracking: Option<&Tracking>) -> i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::push::trackers::Trackers;
 
-    fn tracking(mode: Mode, noloop: bool) -> Tracking {
-        Tracking { mode, redirect: None, broken: false, noloop, caching: false, prefixes: Prefixes::default() }
+    fn tracking(client: u64, mode: Mode, noloop: bool) -> Tracking {
+        let prefixes = Prefixes::default();
+        let queue = Trackers::default().begin(ClientId(client), 0, &prefixes);
+        Tracking { mode, redirect: None, broken: false, noloop, caching: false, prefixes, queue }
     }
 
     #[test]
@@ -419,7 +275,7 @@ mod tests {
         let read = Note::Read(b"k"[..].into(), 1);
         let changed = Note::Changed(vec![(b"a"[..].into(), 1), (b"b"[..].into(), 2), (b"c"[..].into(), 0)]);
         let hears = |note: &Note, client, mode, noloop| -> Option<Vec<String>> {
-            let keys = note.of_interest(ClientId(client), &tracking(mode, noloop));
+            let keys = tracking(client, mode, noloop).keys_of(note);
             keys.map(|keys| keys.into_iter().map(|key| String::from_utf8_lossy(key).into_owned()).collect())
         };
         let some = |keys: &[&str]| Some(keys.iter().map(|&key| key.to_owned()).collect::<Vec<_>>());

@@ -259,11 +259,7 @@ pub fn begin(
         polls: block.polls,
         over: AtomicBool::new(false),
         whose: (session.peer.remote(), session.name.clone()),
-        holder: session
-            .tracking
-            .as_ref()
-            .filter(|tracking| tracking.remembers())
-            .map(|_| Holder { client: client.id.0, thread: client.worker }),
+        holder: session.tracking.as_ref().filter(|tracking| tracking.remembers()).map(|_| Holder(client.id.0)),
         user: Mutex::new(session.user.clone()),
     });
     data.waiters.all.lock().insert(waiter);

@@ -13,7 +13,6 @@ use crate::data::clients::sessions::SessionMut;
 use crate::data::clients::transaction::Queued;
 use crate::data::memory::evict::{self, Room};
 use crate::data::network::thread::Thread;
-use crate::data::push::tracking;
 use crate::data::replication::stream;
 use crate::data::request::call::{Access, After, Cx, Local, Parts, Request};
 use crate::data::request::gates::{self, Asked, Gate};
@@ -277,9 +276,6 @@ fn run(
         (ReplyMode::Off, _) => out.truncate(start),
     }
     session.out = out;
-    if session.tracking.is_some() {
-        tracking::tell_own(data, client, &mut session);
-    }
 }
 
 /// Disconnects a replica whose command has a reply. Within the stream the replica would take the reply for a command,

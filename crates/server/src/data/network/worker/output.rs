@@ -10,6 +10,7 @@ use crate::data::network::worker::ring::BATCH;
 use crate::data::network::worker::{READ, Worker, lent};
 use crate::data::published::OutputLimit;
 use crate::data::published::Published;
+use crate::data::push::tracking;
 
 /// Bytes to write to a client before the others have their turn. It is an eighth of the client's output if that is
 /// more.
@@ -204,7 +205,7 @@ fn write(thread: &mut Thread, client: &Client) -> bool {
             session.out = Vec::new();
             if session.stale_bytes > 0 {
                 local.tell_freed(&data.memory);
-                data.trackers.sent(session);
+                tracking::sent(data, session);
             }
         }
     } else if session.sent > session.out.len() / 2 {

@@ -235,13 +235,13 @@ impl Worker {
         if words.is_empty() {
             return Step::Done;
         }
-        let (before, is_plain) = (Deadline::of(&session), session.plain.is_some());
-        let is_special = is_plain | session.tracking.is_some();
+        let (before, tracks) = (Deadline::of(&session), session.tracking.is_some());
+        let is_special = tracks | session.plain.is_some();
         let raw = is_multibulk.then_some(bytes);
         let step = match is_special {
             false => dispatch::request(&mut self.thread, client, words, raw, place),
-            true if is_plain => self.request_of_plain(client, words, raw, place),
-            true => self.request_of_tracker(client, words, raw, place),
+            true if tracks => self.request_of_tracker(client, words, raw, place),
+            true => self.request_of_plain(client, words, raw, place),
         };
         self.count_if_blocked(client);
         let after = Deadline::of(&self.thread.presence.session(client));

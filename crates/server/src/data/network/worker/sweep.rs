@@ -9,6 +9,7 @@ use quorate_stdx::Now;
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session};
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::{SWEEP, Worker};
+use crate::data::push::tracking;
 use crate::data::request::call::Access;
 use crate::data::request::dispatch;
 use crate::data::state::Data;
@@ -90,10 +91,8 @@ impl Worker {
             dispatch::unwatch(&watch, &mut Access::Active(locker), scope);
         }
         crate::data::push::pubsub::forget(data, client.id, &mut session);
-        if let Some(tracking) = session.tracking.take() {
-            data.trackers.end(client.id, &tracking);
-        }
-        data.trackers.sent(&mut session);
+        tracking::end(data, &mut session);
+        tracking::sent(data, &mut session);
         data.maintenance.forget(&mut session);
         if session.relay.take().is_some() {
             data.drivers().end_relay(client.id);

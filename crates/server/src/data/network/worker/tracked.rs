@@ -4,12 +4,16 @@ use std::sync::Arc;
 
 use quorate_keyspace::Place;
 
-use crate::data::clients::client::{Blocked, Client, ClientId};
+use crate::data::clients::client::{Blocked, Client, ClientId, Session};
+use crate::data::clients::mail::Mail;
 use crate::data::memory::evict;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
-use crate::data::push::tracking::{self, Note};
+use crate::data::push::trackers::Notes;
+use crate::data::push::tracking::{self, Mode};
+use crate::data::request::call::Local;
 use crate::data::request::dispatch;
+use crate::data::state::Data;
 
 impl Worker {
     /// Tells a client which of its copies are stale.
@@ -17,64 +21,62 @@ impl Worker {
     /// A client that was blocked on keys and is being served gets this behind its reply, which comes by mail. That
     /// reply may contain the copy itself, or report the change that makes it stale.
     #[cold]
-    fn tell_stale(&mut self, client: ClientId, note: &Arc<Note>) {
+    pub(super) fn on_stale(&mut self, client: ClientId) {
         let Some(client) = self.thread.client(client) else { return };
-        let mut session = self.thread.presence.session(&client);
-        if let Some(Blocked::OnKeys { ticket, .. }) = session.blocked
-            && self.thread.data.waiters.is_being_served(ticket)
-        {
-            return self.early_notes.push((client.id, Arc::clone(note)));
-        }
-        session.shows_data = true;
-        tracking::tell(&self.thread.data, &client, &mut session, note);
+        let Thread { data, presence, local, .. } = &mut self.thread;
+        let mut session = presence.session(&client);
+        let Some(tracking) = &session.tracking else { return };
+        let is_early =
+            || matches!(session.blocked, Some(Blocked::OnKeys { ticket, .. }) if data.waiters.is_being_served(ticket));
+        let Some(notes) = tracking.queue.take_unless(is_early) else { return self.early_notes.push(client.id) };
+        write(data, local, &mut session, notes);
         self.weigh(&client);
         self.queue_write(&client);
     }
 
-    /// Sends early invalidation messages to this thread again. The next turn handles them, behind the replies that they
-    /// follow.
+    /// Lets the next turn write early invalidation messages, behind the replies that they follow.
     #[inline]
     pub(super) fn put_off_early_notes(&mut self) {
-        for (client, note) in self.early_notes.drain(..) {
-            tracking::mail(&self.thread.data, self.thread.net.index, client, note);
+        for client in self.early_notes.drain(..) {
+            self.thread.data.mail(self.thread.net.index, Mail::Stale(client));
         }
     }
 
-    /// As [`Worker::tell_stale`], for a message that came by mail. Its memory counts as free from now on.
+    /// Runs a request of a client that tracks keys, and writes its invalidation messages before and behind the reply.
+    /// They must not be written further down, where the plain port inspects replies and takes some back.
     #[cold]
-    pub(super) fn tell_stale_by_mail(&mut self, client: ClientId, note: Arc<Note>) {
-        self.tell_stale(client, &note);
-        let bytes = note.mailed_bytes();
-        drop(note);
-        self.thread.local.tell_freed(&self.thread.data.memory);
-        self.thread.data.trackers.delivered(bytes);
-    }
-
-    /// Makes room for a request, and tells the thread's own clients which of their copies became stale by that. They
-    /// hear it before the request is answered, because the eviction came first. If another thread has made the room,
-    /// its messages are in the mailbox by then.
-    #[cold]
-    fn make_room_first(&mut self) {
-        let Thread { data, presence, local, scope, net, .. } = &mut self.thread;
-        evict::make_room(data, presence.locker(), local, scope);
-        data.evictor.wait();
-        for (client, note) in net.news_of_copies(data) {
-            self.tell_stale_by_mail(client, note);
-        }
-    }
-
-    /// Runs a request of a client that tracks keys.
-    #[cold]
-    pub(crate) fn request_of_tracker(
+    pub(super) fn request_of_tracker(
         &mut self,
         client: &Arc<Client>,
         words: &[&[u8]],
         raw: Option<&[u8]>,
         place: Option<Place>,
     ) -> dispatch::Step {
-        if self.thread.local.published.memory.max > 0 {
-            self.make_room_first();
+        let Thread { data, presence, local, scope, .. } = &mut self.thread;
+        if local.published.memory.max > 0 {
+            // Evictions come before the request, and so must their messages, whichever thread makes the room.
+            evict::make_room(data, presence.locker(), local, scope);
+            data.evictor.wait();
         }
+        let mut session = presence.session(client);
+        catch_up(data, local, &mut session);
+        let step = match session.plain.is_some() {
+            true => self.request_of_plain(client, words, raw, place),
+            false => self.dispatch_tracked(client, words, raw, place),
+        };
+        let Thread { data, presence, local, .. } = &mut self.thread;
+        catch_up(data, local, &mut presence.session(client));
+        step
+    }
+
+    /// Dispatches a request with the client's options of tracking.
+    pub(crate) fn dispatch_tracked(
+        &mut self,
+        client: &Arc<Client>,
+        words: &[&[u8]],
+        raw: Option<&[u8]>,
+        place: Option<Place>,
+    ) -> dispatch::Step {
         let tracking = &self.thread.presence.session(client).tracking;
         let noloop = tracking.as_ref().is_some_and(|tracking| tracking.noloop);
         self.thread.scope.acting.set(if noloop { client.id.0 } else { 0 });
@@ -97,4 +99,27 @@ impl Worker {
         }
         step
     }
+}
+
+/// Writes the messages about all changes up to now.
+#[inline]
+fn catch_up(data: &Data, local: &mut Local, session: &mut Session) {
+    // A blocked client has no reply yet.
+    let (Some(tracking), None) = (&session.tracking, &session.blocked) else { return };
+    if !matches!(tracking.mode, Mode::Broadcast) {
+        tracking::pass_on_serving(data, Some(tracking.queue.client));
+    }
+    if tracking.queue.has_notes() {
+        let notes = tracking.queue.take();
+        write(data, local, session, notes);
+    }
+}
+
+#[cold]
+fn write(data: &Data, local: &mut Local, session: &mut Session, Notes { notes, bytes }: Notes) {
+    for note in notes {
+        tracking::tell(data, session, &note);
+    }
+    local.tell_freed(&data.memory);
+    data.trackers.release(bytes);
 }

@@ -1,0 +1,94 @@
+//! The place of invalidation messages among a client's replies, while several network threads pass such messages on.
+
+use std::thread;
+use std::time::Instant;
+
+use quorate_interop::plain::{Nodes, Talk};
+use quorate_interop::shards::ask;
+use quorate_interop::{Server, TIMEOUT, assert_in_time};
+
+const TWO_THREADS: [&str; 2] = ["--network-threads", "2"];
+const MESSAGE: &str = ">[invalidate [f]]";
+/// Sets its key, and then runs for some milliseconds. Other threads find the change meanwhile.
+const SLOW_SET: &str = "redis.call('SET', KEYS[1], 1) for _ = 1, 200000 do end return 1";
+
+/// Runs `check` with a client that tracks keys, while clients of both threads of `server` repeat a request.
+fn track_beside(server: &Server, request: &str, mut tracker: Talk, check: impl FnOnce(&mut Talk) + Send) {
+    let mut others = [server.connect(), server.connect()].map(Talk);
+    tracker.ask("HELLO 3");
+    assert_eq!(tracker.ask("CLIENT TRACKING ON"), "OK");
+    thread::scope(|scope| {
+        let checking = scope.spawn(|| check(&mut tracker));
+        thread::scope(|scope| {
+            for other in &mut others {
+                scope.spawn(|| {
+                    while !checking.is_finished() {
+                        other.ask(request);
+                    }
+                });
+            }
+        });
+    });
+}
+
+/// Skips pushes, and counts the messages about `f` among them.
+fn next_reply(tracker: &mut Talk, messages: &mut u32) -> String {
+    loop {
+        let heard = tracker.hear();
+        *messages += u32::from(heard == MESSAGE);
+        if !heard.starts_with('>') {
+            return heard;
+        }
+    }
+}
+
+/// Reads the counter `f` and the absent key `b` in turns. Each change must be announced before the next reply.
+fn follow_changes(tracker: &mut Talk) {
+    const PAIRS: usize = 50;
+    let (mut changes, mut messages, start) = (0, 0, Instant::now());
+    tracker.send("GET f");
+    let mut copy = next_reply(tracker, &mut messages);
+    while changes < 500 {
+        assert_in_time!(start.elapsed() < TIMEOUT, "only {changes} changes were seen");
+        tracker.send(&["GET f; GET b"; PAIRS].join("; "));
+        for _ in 0..PAIRS {
+            let [counter, absent] = [(); 2].map(|()| next_reply(tracker, &mut messages));
+            changes += u32::from(counter != copy);
+            copy = counter;
+            assert_eq!(absent, "nil");
+            assert!(messages >= changes, "{messages} messages about {changes} changes");
+        }
+    }
+}
+
+#[test]
+fn the_message_about_an_own_change_follows_its_reply() {
+    let server = Server::start(&TWO_THREADS);
+    track_beside(&server, "PING", Talk(server.connect()), |tracker| {
+        for round in 0..200 {
+            tracker.0.push(&["GET", "f"]);
+            tracker.0.push(&["EVAL", SLOW_SET, "1", "f"]);
+            tracker.send("PING");
+            assert_eq!([(); 4].map(|()| tracker.hear())[1..], ["1", MESSAGE, "PONG"], "round {round}");
+        }
+    });
+}
+
+#[test]
+fn the_message_about_a_foreign_change_comes_at_the_latest_behind_the_reply_that_shows_it() {
+    let server = Server::start(&TWO_THREADS);
+    track_beside(&server, "INCR f", Talk(server.connect()), follow_changes);
+}
+
+/// The owner takes back its -ASK for `b`. With `maxmemory`, it looks for evictions first.
+#[test]
+fn the_plain_port_keeps_messages_and_hides_redirections_while_a_slot_moves() {
+    let nodes = Nodes::cluster(2, 0, &TWO_THREADS);
+    let id = |node| ask(nodes.node(node), "CLUSTER MYID");
+    assert_eq!(ask(nodes.node(1), &format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(0))), "OK");
+    assert_eq!(ask(nodes.node(0), &format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(1))), "OK");
+    for limit in ["1gb", "0"] {
+        assert_eq!(ask(nodes.node(0), &format!("CONFIG SET maxmemory {limit}")), "OK");
+        track_beside(nodes.node(0), "INCR f", nodes.connect(1), follow_changes);
+    }
+}

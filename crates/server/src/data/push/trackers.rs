@@ -1,0 +1,252 @@
+//! The clients that track keys, and the invalidation messages on their way to each of them.
+//!
+//! Any thread may add a message to a client's [`Queue`]. Only the client's own thread takes messages from there.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+use quorate_keyspace::{Holder, Stale};
+
+use crate::data::clients::client::ClientId;
+use crate::data::push::prefixes::{self, Prefixes};
+
+/// Bytes that a queued message takes besides its keys, rounded up: its allocation and its place in the queue.
+const NOTE_BYTES: usize = 128;
+
+/// An invalidation message: stale keys, each with the ID of the client that changed it. The ID is 0 if that is unknown
+/// or there is none.
+#[derive(Debug)]
+pub enum Note {
+    /// A key that the client has read.
+    Read(Box<[u8]>, u64),
+    /// Changed keys, for clients in broadcast mode.
+    Changed(Vec<(Box<[u8]>, u64)>),
+    /// All keys.
+    All,
+}
+
+impl Note {
+    fn queued_bytes(&self) -> usize {
+        let keys = match self {
+            Note::Read(key, _) => key.len(),
+            Note::Changed(keys) => keys.iter().map(|key| size_of_val(key) + key.0.len()).sum(),
+            Note::All => 0,
+        };
+        NOTE_BYTES + keys
+    }
+}
+
+/// The contents of a queue.
+#[derive(Debug, Default)]
+pub struct Notes {
+    pub notes: Vec<Arc<Note>>,
+    /// Their share of [`Trackers::unsent`]. The thread that takes them releases it.
+    pub bytes: usize,
+}
+
+/// The messages for one client that are not in its output yet.
+#[derive(Debug)]
+pub struct Queue {
+    pub client: ClientId,
+    /// Index of the client's network thread.
+    pub thread: usize,
+    /// Changes only under the lock of `notes`. It spares each request that lock.
+    has_notes: AtomicBool,
+    notes: Mutex<Notes>,
+}
+
+impl Queue {
+    #[inline]
+    pub fn has_notes(&self) -> bool {
+        self.has_notes.load(Ordering::Acquire)
+    }
+
+    /// Returns true if the queue was empty.
+    fn push(&self, note: Arc<Note>, bytes: usize) -> bool {
+        let mut queued = self.notes.lock();
+        queued.notes.push(note);
+        queued.bytes += bytes;
+        self.has_notes.store(true, Ordering::Release);
+        queued.notes.len() == 1
+    }
+
+    pub fn take(&self) -> Notes {
+        self.take_unless(|| false).unwrap_or_default()
+    }
+
+    /// Takes the messages unless they must wait. No message can arrive between the question and the taking.
+    pub fn take_unless(&self, must_wait: impl FnOnce() -> bool) -> Option<Notes> {
+        let mut queued = self.notes.lock();
+        if must_wait() {
+            return None;
+        }
+        self.has_notes.store(false, Ordering::Relaxed);
+        Some(std::mem::take(&mut queued))
+    }
+}
+
+type Queues = BTreeMap<ClientId, Arc<Queue>>;
+
+/// All clients that track keys. Threads add messages only while they hold the map in which they found the queue.
+#[derive(Default)]
+pub struct Trackers {
+    clients: Mutex<Queues>,
+    prefixes: RwLock<BTreeMap<Box<[u8]>, Queues>>,
+    unsent: AtomicUsize,
+}
+
+impl Trackers {
+    /// Number of clients that track keys.
+    pub fn len(&self) -> usize {
+        self.clients.lock().len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Number of prefixes that any client has in broadcast mode.
+    pub fn prefixes(&self) -> usize {
+        self.prefixes.read().len()
+    }
+
+    /// Bytes of invalidation messages that are in queues or in clients' output buffers.
+    #[inline]
+    pub fn unsent(&self) -> usize {
+        self.unsent.load(Ordering::Relaxed)
+    }
+
+    /// Adds to [`Trackers::unsent`].
+    pub fn charge(&self, bytes: usize) {
+        self.unsent.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Subtracts from [`Trackers::unsent`], after this memory was freed.
+    pub fn release(&self, bytes: usize) {
+        self.unsent.fetch_sub(bytes, Ordering::Relaxed);
+    }
+
+    /// Registers a client of this network thread, and adds to its prefixes. A known client keeps its queue.
+    pub fn begin(&self, client: ClientId, thread: usize, added: &Prefixes) -> Arc<Queue> {
+        let new = || Arc::new(Queue { client, thread, has_notes: AtomicBool::new(false), notes: Mutex::default() });
+        let queue = Arc::clone(self.clients.lock().entry(client).or_insert_with(new));
+        let mut known = self.prefixes.write();
+        for prefix in added.iter() {
+            known.entry(prefix.into()).or_default().insert(client, Arc::clone(&queue));
+        }
+        queue
+    }
+
+    pub fn remove_prefixes<'p>(&self, client: ClientId, prefixes: impl Iterator<Item = &'p [u8]>) {
+        let mut known = self.prefixes.write();
+        for prefix in prefixes {
+            if let Some(queues) = known.get_mut(prefix) {
+                queues.remove(&client);
+                if queues.is_empty() {
+                    known.remove(prefix);
+                }
+            }
+        }
+    }
+
+    /// Removes a client that no longer tracks keys, and drops its messages.
+    pub fn end(&self, client: ClientId, prefixes: &Prefixes) {
+        self.remove_prefixes(client, prefixes.iter());
+        let Some(queue) = self.clients.lock().remove(&client) else { return };
+        let bytes = queue.take().bytes;
+        self.release(bytes);
+    }
+
+    /// Queues the messages about stale copies. Calls `wake` for each queue that was empty.
+    #[cold]
+    pub fn distribute(&self, stale: Vec<Stale>, wake: impl Fn(&Queue)) {
+        let post = |queue: &Queue, note: &Arc<Note>| {
+            let bytes = note.queued_bytes();
+            self.charge(bytes);
+            if queue.push(Arc::clone(note), bytes) {
+                wake(queue);
+            }
+        };
+        let mut changed = BTreeMap::new();
+        for stale in stale {
+            match stale {
+                Stale::Key { key, holders, by, changed: is_change } => {
+                    if !holders.is_empty() {
+                        let (note, clients) = (Arc::new(Note::Read(key.clone(), by)), self.clients.lock());
+                        let queues = holders.iter().filter_map(|&Holder(client)| clients.get(&ClientId(client)));
+                        queues.for_each(|queue| post(queue, &note));
+                    }
+                    if is_change {
+                        // A key that two clients have changed is no client's own change.
+                        let merge = |known: &mut u64| *known = if *known == by { by } else { 0 };
+                        changed.entry(key).and_modify(merge).or_insert(by);
+                    }
+                }
+                Stale::All => {
+                    self.broadcast(std::mem::take(&mut changed), post);
+                    let note = Arc::new(Note::All);
+                    self.clients.lock().values().for_each(|queue| post(queue, &note));
+                }
+            }
+        }
+        self.broadcast(changed, post);
+    }
+
+    /// Makes the messages for clients in broadcast mode.
+    fn broadcast(&self, changed: BTreeMap<Box<[u8]>, u64>, post: impl Fn(&Queue, &Arc<Note>)) {
+        if changed.is_empty() {
+            return;
+        }
+        let known = self.prefixes.read();
+        let mut by_prefix = BTreeMap::new();
+        for (key, by) in &changed {
+            for (prefix, queues) in prefixes::matching(&known, key) {
+                by_prefix.entry(prefix).or_insert_with(|| (queues, Vec::new())).1.push((key.clone(), *by));
+            }
+        }
+        for (queues, keys) in by_prefix.into_values() {
+            let note = Arc::new(Note::Changed(keys));
+            queues.values().for_each(|queue| post(queue, &note));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// Changes a key of which client 1 has a copy. Returns how often a thread was woken.
+    fn change(trackers: &Trackers) -> usize {
+        let stale = Stale::Key { key: b"k"[..].into(), holders: [Holder(1)].into(), by: 0, changed: true };
+        let woken = Cell::new(0);
+        trackers.distribute(vec![stale], |_| woken.set(woken.get() + 1));
+        woken.get()
+    }
+
+    #[test]
+    fn only_the_first_message_of_a_queue_wakes_its_thread() {
+        let trackers = Trackers::default();
+        let queue = trackers.begin(ClientId(1), 0, &Prefixes::default());
+        for _ in 0..2 {
+            assert!(!queue.has_notes());
+            assert_eq!([change(&trackers), change(&trackers)], [1, 0]);
+            assert!(queue.has_notes());
+            assert_eq!(queue.take().notes.len(), 2);
+        }
+    }
+
+    #[test]
+    fn messages_outlast_new_options_and_end_with_the_tracking() {
+        let (trackers, mut all) = (Trackers::default(), Prefixes::default());
+        trackers.begin(ClientId(1), 0, &all);
+        change(&trackers);
+        all.insert(b"");
+        assert!(trackers.begin(ClientId(1), 0, &all).has_notes() && trackers.unsent() > 0);
+        trackers.end(ClientId(1), &all);
+        assert_eq!((change(&trackers), trackers.unsent()), (0, 0));
+    }
+}
