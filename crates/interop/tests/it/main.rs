@@ -51,6 +51,7 @@ mod http_requests;
 mod idle;
 mod jepsen;
 mod kubernetes;
+mod late_messages;
 mod libraries;
 mod linearizability;
 mod local;

@@ -7,7 +7,7 @@ use quorate_values::{Case, glob_matches};
 use crate::admin::help::reply_help;
 use crate::admin::observed;
 use crate::data::clients::client::Session;
-use crate::data::push::pubsub::{Kind, Listener, names};
+use crate::data::push::pubsub::{Kind, Listener, leave, names};
 use crate::data::request::call::Cx;
 use crate::data::request::dispatch::bad_subcommand;
 use crate::data::request::table::Entry;
@@ -169,10 +169,7 @@ fn unsubscribe(cx: &mut Cx<'_, '_>, args: Args<'_>, kind: Kind) -> Outcome {
         }
     }
     for name in leaving {
-        if names(&mut cx.session, kind).remove(&name) {
-            cx.session.subscribed_bytes -= name.len();
-            cx.data.pubsub.unsubscribe(kind, &name, cx.client.id);
-        }
+        leave(cx.data, cx.client.id, &mut cx.session, kind, &name);
         let count = count(&cx.session, kind);
         let mut reply = cx.reply();
         reply.push(3);

@@ -83,7 +83,11 @@ pub enum Mail {
         /// The refusal, as a whole reply.
         line: Vec<u8>,
     },
-    /// Output for one of its clients that is no reply (MONITOR).
+    /// Another node serves a shard channel of one of its clients now. No message of that channel follows.
+    ShardChannelMoved { client: ClientId, name: Box<[u8]> },
+    /// A line for one of its clients that uses MONITOR.
+    Monitored { client: ClientId, line: Arc<[u8]> },
+    /// Output that is no reply, for one of its clients that is another node.
     Output {
         client: ClientId,
         /// Whole messages in RESP.

@@ -289,9 +289,8 @@ fn listen(thread: &mut Thread, client: &Client, topic: Topic, is_on: bool, names
         if is_on && pubsub::names(&mut session, kind).insert(name.clone()) {
             session.subscribed_bytes += name.len();
             data.pubsub.subscribe(kind, &name, listener);
-        } else if !is_on && pubsub::names(&mut session, kind).remove(&name) {
-            session.subscribed_bytes -= name.len();
-            data.pubsub.unsubscribe(kind, &name, client.id);
+        } else if !is_on {
+            pubsub::leave(data, client.id, &mut session, kind, &name);
         }
     }
 }

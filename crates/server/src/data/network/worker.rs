@@ -17,6 +17,7 @@ mod follow;
 mod gauges;
 pub(crate) mod inbox;
 mod lent;
+mod listeners;
 mod notices;
 mod output;
 mod plain;
@@ -36,16 +37,13 @@ use std::time::Duration;
 
 use mio::{Events as MioEvents, Poll, Token, Waker};
 use quorate_keyspace::{SlotSet, Ticket};
-use quorate_resp::{Protocol, ReplyWriter};
 use quorate_stdx::Mono;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Kind, Peer, Session, Socket};
 use crate::data::clients::mail::{Mail, Mailbox};
 use crate::data::clients::permit::ConnectionPermit;
-use crate::data::forward::state::Plain;
 use crate::data::network::listen::FIRST_LISTENER;
 use crate::data::network::thread::Thread;
-use crate::data::published::Role;
 use crate::data::push::tracking;
 use crate::data::replication::appender::BUFFERED;
 use crate::data::request::ahead::Ahead;
@@ -301,7 +299,9 @@ impl Worker {
                     tracking::tell_redirected(&data, session, keys.as_deref());
                 });
             }
-            Mail::Output { client, bytes } => self.pass_line(client, &bytes),
+            Mail::ShardChannelMoved { client, name } => self.end_shard_channel(client, &name),
+            Mail::Monitored { client, line } => self.pass_line(client, &line),
+            Mail::Output { client, bytes } => self.with(client, |session| session.out.extend_from_slice(&bytes)),
             Mail::Follow { socket, peer, input, upstream } => {
                 if let Some(client) =
                     self.thread.net.follow(&self.thread.data, socket, peer, input, &upstream, self.thread.now)
@@ -362,22 +362,6 @@ impl Worker {
                 self.go_on(&client);
             }
         }
-    }
-
-    /// Writes output that is no reply, such as a line of MONITOR.
-    fn pass_line(&mut self, client: ClientId, bytes: &[u8]) {
-        let leads = self.thread.local.published.role == Role::Primary;
-        self.with(client, |session| match session.plain.as_deref() {
-            // A replica would show the writes of its primary a second time.
-            Some(_) if !leads => {}
-            Some(Plain::Guest(_)) => {
-                let mut push = ReplyWriter::new(&mut session.out, Protocol::Resp3);
-                push.push(2);
-                push.bulk(b"monitor");
-                push.bulk(bytes);
-            }
-            Some(Plain::Front(_)) | None => session.out.extend_from_slice(bytes),
-        });
     }
 
     fn with(&mut self, client: ClientId, change: impl FnOnce(&mut Session)) {

@@ -44,9 +44,9 @@ impl Monitors {
 
     /// Sends a line to all clients that use MONITOR.
     pub fn send(&self, data: &Data, line: &[u8]) {
-        let bytes: Arc<[u8]> = line.into();
+        let line: Arc<[u8]> = line.into();
         for listener in &*self.all.lock() {
-            data.mail(listener.worker, Mail::Output { client: listener.client, bytes: Arc::clone(&bytes) });
+            data.mail(listener.worker, Mail::Monitored { client: listener.client, line: Arc::clone(&line) });
         }
     }
 }

@@ -244,6 +244,16 @@ pub fn names(session: &mut Session, kind: Kind) -> &mut HashSet<Box<[u8]>> {
     }
 }
 
+/// Ends one subscription of a client. Returns false if the client does not have it.
+pub fn leave(data: &Data, client: ClientId, session: &mut Session, kind: Kind, name: &[u8]) -> bool {
+    let was_subscribed = names(session, kind).remove(name);
+    if was_subscribed {
+        session.subscribed_bytes -= name.len();
+        data.pubsub.unsubscribe(kind, name, client);
+    }
+    was_subscribed
+}
+
 /// Ends all subscriptions of a client that disconnects or is reset.
 pub fn forget(data: &Data, client: ClientId, session: &mut Session) {
     for kind in [Kind::Channel, Kind::Pattern, Kind::Shard] {
@@ -261,21 +271,14 @@ pub fn end_shard_channels(data: &Data, everyone: &mut Everyone<'_, '_>, is_elsew
     }
     let clients: Vec<_> = data.clients.lock().values().cloned().collect();
     for client in clients {
-        let mut session = everyone.session(&client);
+        let session = everyone.session(&client);
         if session.plain.is_some() {
             continue;
         }
-        let gone: Vec<Name> = session.shard_channels.iter().filter(|name| is_elsewhere(name)).cloned().collect();
-        for name in gone {
-            session.shard_channels.remove(&name);
-            data.pubsub.unsubscribe(Kind::Shard, &name, client.id);
-            let mut bytes = Vec::new();
-            let mut reply = ReplyWriter::new(&mut bytes, session.protocol);
-            reply.push(3);
-            reply.bulk(b"sunsubscribe");
-            reply.bulk(&name);
-            reply.count(session.shard_channels.len());
-            data.mail(client.worker, Mail::Output { client: client.id, bytes: bytes.into() });
+        for name in session.shard_channels.iter().filter(|name| is_elsewhere(name)) {
+            // The session keeps the name until its thread has written the messages that are under way.
+            data.pubsub.unsubscribe(Kind::Shard, name, client.id);
+            data.mail(client.worker, Mail::ShardChannelMoved { client: client.id, name: name.clone() });
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::data::clients::client::{Client, ClientId, Kind, ReplyMode, Session};
 use crate::data::clients::handoff::{OBSERVERS, ObserverHandoff, ReturnHandoff};
 use crate::data::clients::mail::Mail;
 use crate::data::network::worker::Worker;
-use crate::data::push::pubsub::{Listener, Message};
+use crate::data::push::pubsub::Listener;
 use crate::data::request::guard;
 
 impl Worker {
@@ -43,31 +43,6 @@ impl Worker {
         session.input = back.input;
         self.go_on(&client);
         self.read(&client, false);
-    }
-
-    /// Writes a message to subscribers. Some of them may have moved to the observers' thread while it was under way.
-    pub(super) fn pass_message(&mut self, clients: &[ClientId], message: &Arc<Message>) {
-        for client in clients {
-            let Some(found) = self.thread.client(*client) else { continue };
-            let mut session = self.thread.presence.session(&found);
-            if session.aside {
-                let (clients, message) = (vec![*client], Arc::clone(message));
-                self.thread.data.mail(OBSERVERS, Mail::Message { clients, message });
-                continue;
-            }
-            if session.plain.is_some() && !message.is_for_plain(&session, &self.thread.local.published) {
-                continue;
-            }
-            if session.front().is_some() {
-                session.outlast_role(self.thread.data.commit_point.roles());
-            }
-            // The message may tell of a change.
-            session.shows_data |= !session.hears_only_hellos();
-            let protocol = if session.guest().is_some() { quorate_resp::Protocol::Resp3 } else { session.protocol };
-            message.write(&mut session.out, protocol);
-            self.weigh(&found);
-            self.queue_write(&found);
-        }
     }
 }
 

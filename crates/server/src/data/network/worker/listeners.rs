@@ -1,0 +1,76 @@
+//! Writes Pub/Sub messages and the lines of MONITOR to the clients of a network thread.
+//!
+//! They come by mail, so a client may have stopped listening meanwhile. It must not get anything that it would take for a reply.
+
+use std::sync::Arc;
+
+use quorate_resp::{Protocol, ReplyWriter};
+
+use crate::data::clients::client::{ClientId, Kind};
+use crate::data::clients::handoff::OBSERVERS;
+use crate::data::clients::mail::Mail;
+use crate::data::forward::state::Plain;
+use crate::data::network::worker::Worker;
+use crate::data::published::Role;
+use crate::data::push::pubsub::{self, Message};
+
+impl Worker {
+    /// Writes a message to subscribers. Some of them may have moved to the observers' thread while it was under way.
+    pub(super) fn pass_message(&mut self, clients: &[ClientId], message: &Arc<Message>) {
+        for client in clients {
+            let Some(found) = self.thread.client(*client) else { continue };
+            let mut session = self.thread.presence.session(&found);
+            if session.aside {
+                let (clients, message) = (vec![*client], Arc::clone(message));
+                self.thread.data.mail(OBSERVERS, Mail::Message { clients, message });
+                continue;
+            }
+            if session.plain.is_some() && !message.is_for_plain(&session, &self.thread.local.published) {
+                continue;
+            }
+            let protocol = if session.guest().is_some() { Protocol::Resp3 } else { session.protocol };
+            if protocol == Protocol::Resp2 && !session.is_subscriber() {
+                continue;
+            }
+            if session.front().is_some() {
+                session.outlast_role(self.thread.data.commit_point.roles());
+            }
+            // The message may tell of a change.
+            session.shows_data |= !session.hears_only_hellos();
+            message.write(&mut session.out, protocol);
+            self.weigh(&found);
+            self.queue_write(&found);
+        }
+    }
+
+    #[cold]
+    pub(super) fn end_shard_channel(&mut self, client: ClientId, name: &[u8]) {
+        let data = Arc::clone(&self.thread.data);
+        self.with(client, |session| {
+            if pubsub::leave(&data, client, session, pubsub::Kind::Shard, name) {
+                let mut push = ReplyWriter::new(&mut session.out, session.protocol);
+                push.push(3);
+                push.bulk(b"sunsubscribe");
+                push.bulk(name);
+                push.count(session.shard_channels.len());
+            }
+        });
+    }
+
+    /// Writes a line of MONITOR.
+    pub(super) fn pass_line(&mut self, client: ClientId, bytes: &[u8]) {
+        let leads = self.thread.local.published.role == Role::Primary;
+        self.with(client, |session| match session.plain.as_deref() {
+            // A replica would show the writes of its primary a second time.
+            Some(_) if !leads => {}
+            Some(Plain::Guest(_)) => {
+                let mut push = ReplyWriter::new(&mut session.out, Protocol::Resp3);
+                push.push(2);
+                push.bulk(b"monitor");
+                push.bulk(bytes);
+            }
+            _ if session.kind != Kind::Monitor => {}
+            Some(Plain::Front(_)) | None => session.out.extend_from_slice(bytes),
+        });
+    }
+}
