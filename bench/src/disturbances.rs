@@ -11,7 +11,7 @@ use super::cases::{Batch, CLIENTS, Reply, SET_P16, Walk};
 use super::client::Client;
 use super::load::Load;
 use super::options::Append;
-use super::server::{Affinity, Kind, Launch, Launcher, Server, free_port};
+use super::server::{Affinity, Kind, Launch, Launcher, Server};
 use super::stalls::{filled, until};
 use super::throughput;
 
@@ -126,7 +126,7 @@ impl<'a> Scene<'a> {
 /// Starts a cluster of two primaries. The first has all slots and all keys.
 fn two_nodes(launcher: &Launcher, kind: Kind, keys: u64) -> Result<(Server, Server)> {
     let node = || -> Result<(Server, String)> {
-        let bus = free_port()?.to_string();
+        let bus = quorate_stdx::free_port().to_string();
         // A node that has lost its last slot stays a primary, so that the slots can move back.
         let extra = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-allow-replica-migration", "no"];
         Ok((launcher.start(&Launch { extra: &extra, ..Launch::of(kind, Affinity::Anywhere) })?, bus))

@@ -6,13 +6,14 @@
 
 use std::ffi::OsString;
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use quorate_stdx::free_port;
 use rustix::process::{Pid, Signal};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use tempfile::TempDir;
@@ -176,7 +177,7 @@ impl Launcher {
     /// Starts a server and waits until it answers.
     pub(super) fn start(&self, launch: &Launch<'_>) -> Result<Server> {
         let directory = tempfile::Builder::new().prefix("quorate-bench-").tempdir()?;
-        let port = free_port()?;
+        let port = free_port();
         let mut words: Vec<OsString> = launch.under.iter().map(OsString::from).collect();
         words.push(self.program(launch.kind)?.into());
         match launch.kind {
@@ -195,7 +196,7 @@ impl Launcher {
         }
         let mut endpoint = Endpoint::plain(port);
         if launch.encrypted {
-            let (encrypted, told) = Endpoint::encrypted(free_port()?, directory.path())?;
+            let (encrypted, told) = Endpoint::encrypted(free_port(), directory.path())?;
             words.extend(told.into_iter().map(OsString::from));
             endpoint = encrypted;
         }
@@ -239,11 +240,6 @@ impl Launcher {
         }
         words
     }
-}
-
-/// A port that is free now. If another process takes it first, the server reports that and ends.
-pub(super) fn free_port() -> Result<u16> {
-    Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
 }
 
 impl Server {

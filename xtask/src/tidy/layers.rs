@@ -109,7 +109,7 @@ pub(super) const LAYERS: &[Layer] = &[
     ),
     layer("quorate-replog", Only(&["quorate-keyspace", "quorate-stdx"])),
     layer("quorate", All),
-    layer("quorate-bench", Only(&[])),
+    layer("quorate-bench", Only(&["quorate-stdx"])),
     layer("xtask", Only(&[])),
 ];
 
