@@ -171,7 +171,7 @@ pub(super) static TABLE: &[Spec] = &[
     kept("rdma-completion-vector", Form::Number(decimal(-1, 1024)), "-1", NO_RDMA).is(Flags::IMMUTABLE).later(),
 ];
 
-const COPIES: &str = "values are always copied into the reply";
+const COPIES: &str = "the server decides which strings it sends without a copy";
 const PREFETCHES: &str = "the server chooses the number of requests to prefetch for";
 
 fn get_bind(config: &Config) -> Vec<u8> {
