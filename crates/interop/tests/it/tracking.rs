@@ -92,3 +92,20 @@ fn the_plain_port_keeps_messages_and_hides_redirections_while_a_slot_moves() {
         track_beside(nodes.node(0), "INCR f", nodes.connect(1), follow_changes);
     }
 }
+
+#[test]
+fn client_caching_ends_with_a_request_that_is_refused_or_spans_shards() {
+    let nodes = Nodes::cluster(2, 0, &[]);
+    for (mut tracker, request) in [
+        (Talk(nodes.node(0).connect()), "GET"),
+        (nodes.connect(1), "NOSUCH"),
+        (nodes.connect(1), "CLUSTER NODES"),
+        (nodes.connect(1), "MGET a b"),
+    ] {
+        let mut messages = 0;
+        tracker
+            .send(&format!("HELLO 3; CLIENT TRACKING ON OPTOUT; CLIENT CACHING NO; {request}; GET f; INCR f; GET b"));
+        (0..7).for_each(|_| drop(next_reply(&mut tracker, &mut messages)));
+        assert_eq!(messages, 1, "{request}");
+    }
+}

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_commands::Args;
 use quorate_keyspace::Place;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Session};
@@ -65,7 +66,17 @@ impl Worker {
             false => self.dispatch_tracked(client, words, raw, place),
         };
         let Thread { data, presence, local, .. } = &mut self.thread;
-        catch_up(data, local, &mut presence.session(client));
+        let mut session = presence.session(client);
+        if step == dispatch::Step::Done
+            && session.transaction.is_none()
+            && let Some(tracking) = &mut session.tracking
+            && tracking.caching
+        {
+            // CLIENT CACHING applies to the next other command, however that one ends.
+            tracking.caching =
+                dispatch::resolve(Args::new(words)).is_ok_and(|command| command.full_name.starts_with("client|"));
+        }
+        catch_up(data, local, &mut session);
         step
     }
 
@@ -82,16 +93,6 @@ impl Worker {
         self.thread.scope.acting.set(if noloop { client.id.0 } else { 0 });
         let step = dispatch::request(&mut self.thread, client, words, raw, place);
         self.thread.scope.acting.set(0);
-        let mut session = self.thread.presence.session(client);
-        let says_how = session.last_command.is_some_and(|command| command.full_name.starts_with("client|"));
-        if step == dispatch::Step::Done
-            && !says_how
-            && session.transaction.is_none()
-            && let Some(tracking) = &mut session.tracking
-        {
-            // CLIENT CACHING applied to this request only.
-            tracking.caching = false;
-        }
         // An interrupted thread is quiet. The next request limits the number of tracked keys.
         if !self.thread.interrupted {
             let Thread { data, presence, local, scope, .. } = &mut self.thread;
