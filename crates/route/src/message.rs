@@ -23,24 +23,19 @@ impl fmt::Display for Address {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message<'a> {
-    /// The gateway asks for a sign of life.
+    /// The gateway asks for a sign of life. The owner answers on stream 0 with the `End` that a request about data would get, and so
+    /// tells its role.
     Ping,
+    /// An answer that tells no role, as during a busy script.
     Pong,
     /// Creates a guest, or changes it.
     Profile(Profile<'a>),
     /// Adds subscriptions to a guest, or removes them. No name means all names.
-    Listen {
-        topic: Topic,
-        is_on: bool,
-        names: Vec<&'a [u8]>,
-    },
+    Listen { topic: Topic, is_on: bool, names: Vec<&'a [u8]> },
     /// A guest has at most one batch at a time.
     Run(Batch<'a>),
     /// Whole replies in RESP. With `has_pushes`, there may be pushes among them, which are always in RESP3.
-    Output {
-        has_pushes: bool,
-        bytes: &'a [u8],
-    },
+    Output { has_pushes: bool, bytes: &'a [u8] },
     /// Follows the last reply of a batch.
     End(End),
     /// Either end has closed the guest. The outcome of its batch is unknown.

@@ -209,3 +209,29 @@ fn a_script_is_loaded_while_a_replica_is_down() {
     let name = nodes.connect(0).ask("SCRIPT LOAD return(KEYS[1])");
     assert_eq!(nodes.connect(1).ask(&format!("EVALSHA {name} 1 a")), "a");
 }
+
+/// The third server keeps its `replicaof`, and no client sends a request through it.
+#[test]
+fn an_idle_gateway_follows_changes_further_up_its_chain() {
+    let nodes = Nodes::replicated(2, &["--network-threads", "1"]);
+    let mut listener = nodes.connect(2);
+    assert_eq!(listener.ask("SSUBSCRIBE b"), "[ssubscribe b 1]");
+    assert_eq!(ask(nodes.node(0), &format!("FAILOVER TO 127.0.0.1 {}", nodes.node(1).port())), "OK");
+    await_that("the failover has ended", || {
+        let info = ask(nodes.node(0), "INFO replication");
+        info.contains("master_link_status:up") && info.contains("no-failover")
+    });
+    await_that("the listener is at the new primary", || Talk(nodes.node(1).connect()).ask("SPUBLISH b 1") == "1");
+    assert_eq!(listener.hear(), "[smessage b 1]");
+}
+
+#[test]
+fn a_gateway_leaves_a_primary_from_which_its_chain_was_cut() {
+    let nodes = Nodes::replicated(2, &["--network-threads", "1"]);
+    assert_eq!(ask(nodes.node(2), &format!("REPLICAOF 127.0.0.1 {}", nodes.node(1).port())), "OK");
+    await_that("the gateway has links to both", || nodes.figure(2, "plain_links") >= 2);
+    let mut talk = nodes.connect(2);
+    assert_eq!(talk.ask("SET k old"), "OK");
+    assert_eq!(Talk(nodes.node(1).connect()).ask("REPLICAOF NO ONE; SET k new"), "OK; OK");
+    await_that("the gateway asks the new primary", || talk.ask("GET k") == "new");
+}

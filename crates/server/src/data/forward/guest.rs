@@ -226,7 +226,7 @@ pub(super) fn hand_back(session: &mut Session, stop: Stop) {
 }
 
 /// The reason why this node runs no request about data now.
-fn absence(data: &Data, published: &Published) -> Option<Stop> {
+pub(super) fn absence(data: &Data, published: &Published) -> Option<Stop> {
     let follows = || followed(&data.config.load()).filter(|_| published.role != Role::Primary && !data.is_clustered);
     (!leads(published)).then(|| follows().map_or(Stop::Wait, Stop::Follows))
 }

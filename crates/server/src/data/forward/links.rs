@@ -261,7 +261,7 @@ impl Links {
     }
 
     /// Reads the links from gateways, answers their pings, and queues their other messages in `arrived`.
-    pub fn read_incoming(&mut self, now: Mono) {
+    pub fn read_incoming(&mut self, now: Mono, answer: impl Fn() -> Message<'static>) {
         for (number, link) in &mut self.incoming {
             let had = link.wire.inbox.bytes.len();
             link.is_broken |= link.wire.read().is_err();
@@ -274,7 +274,7 @@ impl Links {
             }
             let drained = inbox.drain(|stream, message| {
                 match stream {
-                    0 => outbox.send(0, |out| Message::Pong.encode(out)),
+                    0 => outbox.send(0, |out| answer().encode(out)),
                     _ => self.arrived.push_back((*number, stream, message.to_vec())),
                 }
                 Ok(())

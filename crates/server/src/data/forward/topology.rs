@@ -24,8 +24,8 @@ pub struct Topology {
     pub primaries: Vec<Target>,
     /// For each slot, an index in `primaries`. Empty outside of a cluster.
     owners: Vec<u16>,
-    /// Outside of a cluster: this node, or the one that it follows.
-    configured: Option<Target>,
+    /// Outside of a cluster: this node or the one that it follows, and then the primary of each, as far as known.
+    chain: Vec<Target>,
     /// Some keys have a new primary since the thread last cleared this flag.
     pub has_moved: bool,
 }
@@ -56,9 +56,9 @@ impl Topology {
         let Some(map) = map else {
             let own = (is_primary && !config.cluster.enabled).then_some(Target::Own);
             let configured = own.or_else(|| followed(config).map(Target::At));
-            if configured != self.configured {
-                self.configured = configured;
-                self.forget_chain();
+            if configured.as_ref() != self.chain.first() {
+                self.chain = configured.into_iter().collect();
+                self.use_end_of_chain();
             }
             return;
         };
@@ -84,17 +84,40 @@ impl Topology {
         (self.primaries, self.owners) = (primaries, owners);
     }
 
-    /// Our primary is a replica itself, so requests go further up the chain.
+    /// A server of the chain is a replica itself, so requests go further up.
     pub fn on_follows(&mut self, replica: &Target, primary: Address) {
-        if self.owners.is_empty() && self.primaries.first() == Some(replica) && *replica != Target::Own {
-            (self.primaries, self.has_moved) = (vec![Target::At(primary)], true);
+        let Some(at) = self.place_in_chain(replica).filter(|_| *replica != Target::Own) else { return };
+        let primary = Target::At(primary);
+        if self.chain.get(at + 1) != Some(&primary) {
+            self.chain.truncate(at + 1);
+            // Two servers follow each other for a moment while they exchange their roles.
+            self.chain.truncate(self.place_in_chain(&primary).unwrap_or(at + 1));
+            self.chain.push(primary);
+            self.use_end_of_chain();
+        }
+    }
+
+    /// A server is a primary, so the chain ends there.
+    pub fn on_leads(&mut self, primary: &Target) {
+        if let Some(at) = self.place_in_chain(primary) {
+            self.chain.truncate(at + 1);
+            self.use_end_of_chain();
         }
     }
 
     /// Begins again with the server that this one follows.
     pub fn forget_chain(&mut self) {
-        if self.owners.is_empty() && self.primaries.first() != self.configured.as_ref() {
-            (self.primaries, self.has_moved) = (self.configured.iter().cloned().collect(), true);
+        self.chain.truncate(1);
+        self.use_end_of_chain();
+    }
+
+    fn place_in_chain(&self, server: &Target) -> Option<usize> {
+        self.chain.iter().position(|known| known == server)
+    }
+
+    fn use_end_of_chain(&mut self) {
+        if self.owners.is_empty() && self.primaries.first() != self.chain.last() {
+            (self.primaries, self.has_moved) = (self.chain.last().into_iter().cloned().collect(), true);
         }
     }
 
@@ -120,4 +143,32 @@ fn index_of(targets: &mut Vec<Target>, target: Target) -> u16 {
         targets.push(target);
     }
     index as u16
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_go_to_the_end_of_the_chain_whichever_server_changes() {
+        let address = |port| Address { host: "h".into(), port };
+        let at = |port| Target::At(address(port));
+        let mut topology = Topology { chain: vec![at(1)], ..Topology::default() };
+        for (server, follows, expected, event) in [
+            (1, Some(2), 2, "the first step"),
+            (2, Some(3), 3, "the second step"),
+            (1, Some(2), 3, "a repeated answer"),
+            (9, None, 3, "a server outside of the chain"),
+            (2, None, 2, "a promotion in the middle"),
+            (2, Some(1), 1, "a loop"),
+            (1, Some(2), 2, "the way out of the loop"),
+            (1, Some(4), 4, "another primary"),
+        ] {
+            match follows {
+                Some(primary) => topology.on_follows(&at(server), address(primary)),
+                None => topology.on_leads(&at(server)),
+            }
+            assert_eq!(topology.primaries, [at(expected)], "{event}");
+        }
+    }
 }

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_route::{Health, Malformed, Message, Stop, short_wait};
+use quorate_route::{End, Health, Malformed, Message, Stop, short_wait};
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Peer, Socket};
 use crate::data::forward::links::{Dialer, Incoming, Links, OWN, State};
@@ -102,7 +102,8 @@ impl Worker {
         if let Some(own) = links.incoming.get_mut(&(OWN as u64)) {
             links.outgoing[OWN].wire.pass_to(&mut own.wire);
         }
-        links.read_incoming(now);
+        let (data, published) = (&self.thread.data, &self.thread.local.published);
+        links.read_incoming(now, || Message::End(End { stop: guest::absence(data, published), ..End::default() }));
         while let Some((link, stream, message)) = self.thread.net.links.arrived.pop_front() {
             if self.on_gateway(link, stream, &message) == Err(Malformed) {
                 log::warning("Closing a link for the plain port: the gateway has sent an invalid message");
@@ -171,8 +172,16 @@ impl Worker {
 
     fn on_owner(&mut self, link: usize, stream: u64, message: &[u8]) -> Result<(), Malformed> {
         let message = Message::decode(message)?;
-        let front = self.thread.net.links.outgoing[link].fronts.get(&stream);
-        let Some(client) = front.and_then(|id| self.thread.client(*id)) else { return Ok(()) };
+        let Links { topology, outgoing, .. } = &mut *self.thread.net.links;
+        if let (0, Message::End(end)) = (stream, &message) {
+            match &end.stop {
+                None => topology.on_leads(&outgoing[link].target),
+                Some(Stop::Follows(primary)) => topology.on_follows(&outgoing[link].target, primary.clone()),
+                Some(_) => {}
+            }
+        }
+        let front = outgoing[link].fronts.get(&stream).copied();
+        let Some(client) = front.and_then(|id| self.thread.client(id)) else { return Ok(()) };
         let handled = gateway::with(&mut self.thread, &client, |gateway| gateway.on_message(stream, message));
         self.queue_write(&client);
         handled.unwrap_or(Ok(()))
