@@ -46,6 +46,7 @@ impl Nodes {
 
         await_that("the replicas follow", || {
             ask(nodes.node(0), "INFO replication").matches("state=online").count() == replicas
+                && (1..=replicas).all(|at| ask(nodes.node(at), "INFO replication").contains("master_link_status:up"))
         });
         nodes
     }
