@@ -58,8 +58,8 @@ fn count(server: &Process, section: &str, field: &str) -> usize {
 fn clients_that_send_at_the_same_time_get_their_own_replies() {
     for uses_ring in [true, false] {
         let server = server(if uses_ring { "" } else { "io-uring no" });
-        // One of the middle requests fills exactly the room that the ring has for a client.
-        let lengths = (0..20).chain(15_970..15_990).chain([20_000, 40_000]);
+        // One of the middle requests fills exactly the room that the ring has for a client. The replies need two batches.
+        let lengths = (0..60).chain(15_970..15_990).chain([20_000, 40_000]);
         let mut clients: Vec<_> = lengths.map(|len| (connect(&server), text(len, len))).collect();
         server.signal("-STOP");
         for (stream, text) in &mut clients {

@@ -46,7 +46,7 @@ use crate::data::network::listen::FIRST_LISTENER;
 use crate::data::network::thread::Thread;
 use crate::data::push::tracking;
 use crate::data::replication::appender::BUFFERED;
-use crate::data::request::ahead::Ahead;
+use crate::data::request::ahead::{Ahead, TOGETHER};
 use crate::data::request::blocked;
 use crate::data::request::dispatch;
 use crate::data::request::route;
@@ -131,7 +131,7 @@ impl Worker {
         }
         Worker {
             ring: ring.and_then(Result::ok),
-            batch: Vec::with_capacity(ring::BATCH),
+            batch: Vec::with_capacity(TOGETHER),
             writes: Vec::new(),
             held: Vec::new(),
             held_messages: durable::HeldMessages::new(),

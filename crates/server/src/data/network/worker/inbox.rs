@@ -14,7 +14,7 @@ use quorate_stdx::Now;
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session};
 use crate::data::network::inbox::{Arrival, INBOX, Inbox};
 use crate::data::network::thread::Thread;
-use crate::data::network::worker::ring::BATCH;
+use crate::data::network::worker::ring;
 use crate::data::network::worker::{LONG_READ, READ, Worker};
 use crate::data::request::ahead::{Ahead, TOGETHER};
 use crate::data::stats::Statistics;
@@ -23,7 +23,7 @@ use crate::os::log;
 /// Bytes of the inbox for each client that the ring reads. With a power of two, all requests would compete for the same
 /// lines of the CPU's cache.
 pub(super) const SHARE: usize = 16_000;
-const _: () = assert!(BATCH * SHARE <= INBOX && 4 * READ <= INBOX);
+const _: () = assert!(TOGETHER <= ring::BATCH && TOGETHER * SHARE <= INBOX && 4 * READ <= INBOX);
 /// A client of the plain port whose request is at another node is not read while its input has this many bytes.
 const FORWARDED_MAX: usize = READ;
 
@@ -46,7 +46,7 @@ impl Worker {
     #[inline]
     pub(super) fn join_batch(&mut self, client: Arc<Client>, ended: bool) {
         self.batch.push((client, ended));
-        if self.batch.len() == BATCH {
+        if self.batch.len() == TOGETHER {
             self.receive_by_ring();
         }
     }

@@ -8,6 +8,7 @@ use std::io::IoSlice;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
+use quorate_resp::Lent;
 use smallvec::SmallVec;
 
 use crate::data::clients::client::{Client, Session};
@@ -34,14 +35,12 @@ impl Worker {
                 taken.push((client, session.socket.as_raw_fd(), output));
             }
         }
-        let writes: SmallVec<[(_, Pieces<'_>); BATCH]> = taken
-            .iter()
-            .map(|(_, socket, (out, lent))| (*socket, lent.pieces(out).map(IoSlice::new).collect()))
-            .collect();
+        let mut writes = SmallVec::<[(_, Pieces<'_>); BATCH]>::new();
+        writes.extend(taken.iter().map(|(_, socket, (out, lent))| (*socket, pieces(out, lent))));
         let results = ring.send_pieces(writes.iter().map(|(socket, pieces)| (*socket, &pieces[..])));
         drop(writes);
         local.stats.batches.add(i64::from(!taken.is_empty()));
-        for (index, (client, _, output)) in taken.into_iter().enumerate() {
+        for (index, (client, _, output)) in taken.drain(..).enumerate() {
             let session = &mut *presence.session(client);
             (session.out, session.lent) = output;
             keep_rest(local, session, results.get(index).unwrap_or(0));
@@ -55,8 +54,14 @@ pub(super) fn send(local: &Local, session: &mut Session) {
     if !may_write_whole(&local.published, session) {
         return session.copy_lent();
     }
-    let written = session.socket.write_pieces(&Pieces::from_iter(session.lent.pieces(&session.out).map(IoSlice::new)));
+    let written = session.socket.write_pieces(&pieces(&session.out, &session.lent));
     keep_rest(local, session, written.unwrap_or(0));
+}
+
+fn pieces<'a>(out: &'a [u8], lent: &'a Lent) -> Pieces<'a> {
+    let mut pieces = Pieces::new();
+    lent.pieces(out).for_each(|piece| pieces.push(IoSlice::new(piece)));
+    pieces
 }
 
 fn keep_rest(local: &Local, session: &mut Session, written: usize) {

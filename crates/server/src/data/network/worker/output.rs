@@ -3,6 +3,8 @@
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
+use smallvec::SmallVec;
+
 use crate::data::clients::client::{Client, Closing, Kind, Session};
 use crate::data::clients::client_list::describe;
 use crate::data::network::thread::Thread;
@@ -53,27 +55,24 @@ impl Worker {
     fn send_by_ring(&mut self, group: &[Arc<Client>]) {
         let (Some(ring), Thread { presence, local, .. }) = (&mut self.ring, &mut self.thread) else { return };
         // Only one session can be borrowed at a time, so the buffers leave their sessions meanwhile.
-        let mut taken = [const { (0, Vec::new()) }; BATCH];
+        let mut taken = SmallVec::<[_; BATCH]>::new();
         let mut has_lent = false;
-        for (client, (socket, out)) in group.iter().zip(&mut taken) {
+        for client in group {
             let mut session = presence.session(client);
             if !session.lent.is_empty() {
                 has_lent = true;
             } else if may_write_whole(&local.published, &session) {
-                *socket = session.socket.as_raw_fd();
-                std::mem::swap(out, &mut session.out);
+                taken.push((client, session.socket.as_raw_fd(), std::mem::take(&mut session.out)));
             }
         }
-        let results = ring.send(taken.iter().map(|(socket, out)| (*socket, &out[..])));
+        let results = ring.send(taken.iter().map(|(_, socket, out)| (*socket, &out[..])));
         let mut sum = 0;
-        for (index, (client, (_, out))) in group.iter().zip(&mut taken).enumerate() {
-            if !out.is_empty() {
-                let (mut session, written) = (presence.session(client), results.get(index).unwrap_or(0));
-                std::mem::swap(out, &mut session.out);
-                session.sent = written;
-                session.traffic.bytes_out += written as u64;
-                sum += written;
-            }
+        for (index, (client, _, out)) in taken.iter_mut().enumerate() {
+            let (mut session, written) = (presence.session(client), results.get(index).unwrap_or(0));
+            std::mem::swap(out, &mut session.out);
+            session.sent = written;
+            session.traffic.bytes_out += written as u64;
+            sum += written;
         }
         local.stats.bytes_out.add(sum as i64);
         local.stats.batches.add(i64::from(sum > 0));
