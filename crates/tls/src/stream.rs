@@ -205,7 +205,7 @@ impl Inner {
         let mut space = [MaybeUninit::uninit(); READ];
         let kept = std::mem::take(&mut self.raw);
         let mut bytes = &kept[..];
-        let mut filled = 0;
+        let (mut filled, mut is_emptied) = (0, false);
         loop {
             match self.connection.reader().read(&mut into[filled..]) {
                 Ok(0) if filled < into.len() => return Ok(filled),
@@ -221,6 +221,9 @@ impl Inner {
                 return if filled > 0 { Ok(filled) } else { Err(ErrorKind::WouldBlock.into()) };
             }
             if bytes.is_empty() && !self.ended {
+                if is_emptied && filled > 0 {
+                    return Ok(filled);
+                }
                 bytes = &[];
                 match receive(socket, &mut space) {
                     Ok(received) => bytes = received,
@@ -228,7 +231,7 @@ impl Inner {
                     Err(error) if error.kind() == ErrorKind::WouldBlock && filled > 0 => return Ok(filled),
                     Err(error) => return Err(error),
                 }
-                self.ended = bytes.is_empty();
+                (self.ended, is_emptied) = (bytes.is_empty(), bytes.len() < READ);
             }
             self.take_in(socket, &mut bytes)?;
             if is_shaking_hands && !self.connection.is_handshaking() {
