@@ -17,11 +17,14 @@ mod transactions;
 use std::cell::RefCell;
 use std::sync::{Arc, LazyLock};
 
+use arc_swap::Guard;
 use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec};
+use quorate_config::Config;
+use quorate_stdx::Mono;
 use smallvec::SmallVec;
 
 pub use lines::Lines;
-use parts::Part;
+use parts::Own;
 pub use replication::replication;
 pub(crate) use server::{Identity, identity, listeners};
 pub(crate) use stats::{denials, kilobytes};
@@ -56,22 +59,30 @@ thread_local! {
 /// A server starts no processes, so their CPU time never changes.
 static CHILDREN: LazyLock<CpuTime> = LazyLock::new(|| process::cpu_time(true));
 
-/// The statistics of all threads that answer clients, for a section with many sums.
-struct Threads<'a>(SmallVec<[&'a Statistics; 8]>);
+/// The server that a reply describes, with the facts that several sections need.
+struct Subject<'a> {
+    server: &'a Arc<Server>,
+    config: Guard<Arc<Config>>,
+    now: Mono,
+    /// The statistics of all threads that answer clients.
+    threads: SmallVec<[&'a Statistics; 8]>,
+}
 
-impl<'a> Threads<'a> {
-    fn of(server: &'a Server) -> Threads<'a> {
-        Threads(server.serving().map(|thread| &*thread.stats).collect())
+impl<'a> Subject<'a> {
+    fn of(server: &'a Arc<Server>) -> Subject<'a> {
+        let mut threads = SmallVec::new();
+        server.serving().for_each(|thread| threads.push(&*thread.stats));
+        Subject { server, config: server.config.load(), now: server.mono(), threads }
     }
 
     #[inline]
     fn sum(&self, pick: impl Fn(&Statistics) -> i64) -> i64 {
-        self.0.iter().map(|stats| pick(stats)).sum()
+        self.threads.iter().map(|stats| pick(stats)).sum()
     }
 }
 
 /// A section: its name in lower case, whether it is shown by default, and the function that writes it.
-type Section = (&'static str, bool, fn(&mut Lines, &Arc<Server>));
+type Section = (&'static str, bool, fn(&mut Lines, &Subject<'_>));
 
 static SECTIONS: [Section; 15] = [
     ("server", true, server::server),
@@ -93,11 +104,7 @@ static SECTIONS: [Section; 15] = [
 
 /// All sections, for a thread that serves no clients.
 pub fn everything(server: &Arc<Server>) -> String {
-    let mut lines = Lines::default();
-    for (_, _, write) in &SECTIONS {
-        write(&mut lines, server);
-    }
-    lines.to_text().into_owned()
+    text(server, &[b"everything"]).to_text().into_owned()
 }
 
 fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
@@ -106,8 +113,9 @@ fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         lines.shows_keys = cx.session.unrestricted;
         // The memory and the CPU time that this thread has not reported yet must be included.
         cx.local.meter.tell(&cx.data.memory);
-        cx.local.stats.note_recent_cpu_time(cx.data.mono());
-        write(lines, cx.server(), args.from(1));
+        let subject = Subject::of(cx.server());
+        cx.local.stats.note_recent_cpu_time(subject.now);
+        write(lines, &subject, args.from(1));
         if let (Some(_), Peer::Inet { local, .. }) = (&cx.session.plain, &cx.session.peer) {
             let text = quorate_route::info::as_standalone(&lines.to_text(), local.port());
             cx.reply().verbatim(b"txt", text.as_bytes());
@@ -121,14 +129,14 @@ fn info(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 /// The requested sections.
 pub fn text(server: &Arc<Server>, asked: &[&[u8]]) -> Lines {
     let mut lines = Lines::default();
-    write(&mut lines, server, asked);
+    write(&mut lines, &Subject::of(server), asked);
     lines
 }
 
-fn write(lines: &mut Lines, server: &Arc<Server>, asked: &[&[u8]]) {
+fn write(lines: &mut Lines, subject: &Subject<'_>, asked: &[&[u8]]) {
     for &(name, by_default, write) in &SECTIONS {
         if is_asked_for(name, by_default, asked) {
-            write(lines, server);
+            write(lines, subject);
         }
     }
 }
@@ -156,28 +164,25 @@ pub(crate) fn cpu(lines: &mut Lines, children: CpuTime) {
     lines.field("used_cpu_user_main_thread", own.user);
 }
 
-fn cluster(lines: &mut Lines, server: &Arc<Server>) {
+fn cluster(lines: &mut Lines, Subject { server, config, .. }: &Subject<'_>) {
     lines.section("Cluster");
-    lines.flag("cluster_enabled", server.config.load().cluster.enabled);
+    lines.flag("cluster_enabled", config.cluster.enabled);
     if let Some(node) = server.node() {
         super::cluster::health::fields(server, node, |name, value| lines.named(name, value));
         transactions::fields(lines, server);
     }
 }
 
-fn keyspace(lines: &mut Lines, server: &Arc<Server>) {
+fn keyspace(lines: &mut Lines, Subject { server, .. }: &Subject<'_>) {
     lines.section("Keyspace");
     for db in server.space.databases_in_use(false) {
-        let counts = server.space.sums(|all| [&all.keys, &all.expires, &all.fielded].map(|counts| &counts[db.index()]));
-        let ([keys, volatile, fielded], ttl) = (counts.map(|count| count.max(0)), server.expiry.average_ttl(db));
+        let [keys, volatile, fielded] = server.space.counts(db);
+        let (volatile, ttl) = (volatile.max(0), server.expiry.average_ttl(db));
         // This is the form of Redis 7.4.
-        let fields = match fielded {
-            0 => String::new(),
-            fielded => format!(",subexpiry={fielded}"),
-        };
+        let fields = (fielded > 0).then_some((Own(",subexpiry="), fielded));
         if keys > 0 {
-            let value: [&dyn Part; _] = [&"keys=", &keys, &",expires=", &volatile, &",avg_ttl=", &ttl, &fields];
-            lines.named([&"db" as &dyn Part, &db.0], value);
+            let counts = ((Own("keys="), keys), (Own(",expires="), volatile));
+            lines.named((Own("db"), db.0), (counts, ((Own(",avg_ttl="), ttl), fields)));
         }
     }
 }

@@ -1,10 +1,8 @@
 //! INFO commandstats, errorstats and latencystats.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use super::Lines;
-use crate::control::server::Server;
+use super::{Lines, Subject};
 use crate::data::request::table::{Command, table};
 use crate::data::stats::CommandStats;
 use crate::data::stats::histogram::Sum;
@@ -14,10 +12,10 @@ fn all_commands() -> impl Iterator<Item = &'static Command> {
     table().commands().iter().flat_map(|command| std::iter::once(*command).chain(command.subcommands.iter().copied()))
 }
 
-pub(super) fn commandstats(lines: &mut Lines, server: &Arc<Server>) {
+pub(super) fn commandstats(lines: &mut Lines, subject: &Subject<'_>) {
     lines.section("Commandstats");
     for command in all_commands() {
-        let sum = |pick: fn(&CommandStats) -> i64| server.sum(|stats| pick(stats.of(command)));
+        let sum = |pick: fn(&CommandStats) -> i64| subject.sum(|stats| pick(stats.of(command)));
         let (calls, nanos) = (sum(|stats| stats.calls.get()), sum(|stats| stats.nanos.get()));
         let (rejected, failed) = (sum(|stats| stats.rejected.get()), sum(|stats| stats.failed.get()));
         if calls == 0 && rejected == 0 && failed == 0 {
@@ -34,11 +32,11 @@ pub(super) fn commandstats(lines: &mut Lines, server: &Arc<Server>) {
     }
 }
 
-pub(super) fn errorstats(lines: &mut Lines, server: &Arc<Server>) {
+pub(super) fn errorstats(lines: &mut Lines, subject: &Subject<'_>) {
     lines.section("Errorstats");
     let mut errors = BTreeMap::new();
-    for thread in server.serving() {
-        thread.stats.add_errors(&mut errors);
+    for stats in &subject.threads {
+        stats.add_errors(&mut errors);
     }
     for (code, count) in errors {
         // A script can choose an error code that would break the line.
@@ -47,17 +45,17 @@ pub(super) fn errorstats(lines: &mut Lines, server: &Arc<Server>) {
     }
 }
 
-pub(super) fn latencystats(lines: &mut Lines, server: &Arc<Server>) {
+pub(super) fn latencystats(lines: &mut Lines, subject: &Subject<'_>) {
     lines.section("Latencystats");
-    let config = server.config.load();
+    let config = &subject.config;
     if !config.latency.tracking {
         return;
     }
     for command in all_commands() {
-        if server.sum(|stats| stats.of(command).calls.get()) == 0 {
+        if subject.sum(|stats| stats.of(command).calls.get()) == 0 {
             continue;
         }
-        let durations = Sum::of(server.serving().map(|thread| &thread.stats.of(command).durations));
+        let durations = Sum::of(subject.threads.iter().map(|stats| &stats.of(command).durations));
         if durations.total() == 0 {
             continue;
         }

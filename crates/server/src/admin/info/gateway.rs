@@ -1,19 +1,16 @@
 //! The section Gateway of INFO: the plain port. A server without one has no such section.
 
-use std::sync::Arc;
-
 use quorate_keyspace::Tally;
 
-use crate::admin::info::Lines;
-use crate::control::server::Server;
+use crate::admin::info::{Lines, Subject};
 use crate::data::stats::GatewayStats;
 
-pub(super) fn gateway(lines: &mut Lines, server: &Arc<Server>) {
-    let config = server.config.load();
+pub(super) fn gateway(lines: &mut Lines, subject: &Subject<'_>) {
+    let config = &subject.config;
     if !config.plain.is_on() {
         return;
     }
-    let sum = |pick: fn(&GatewayStats) -> &Tally| server.sum(|stats| pick(&stats.gateway).get());
+    let sum = |pick: fn(&GatewayStats) -> &Tally| subject.sum(|stats| pick(&stats.gateway).get());
     lines.section("Gateway");
     lines.field("plain_port", config.plain.port);
     lines.field("plain_tls_port", config.plain.tls_port);

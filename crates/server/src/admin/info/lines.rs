@@ -48,13 +48,13 @@ impl Lines {
     }
 
     /// Adds a field. Control characters in the value are escaped, because it may come from a client.
-    #[inline]
+    #[inline(always)]
     pub fn field(&mut self, name: &'static str, value: impl Part) {
         self.add(name, value.key(), &|text| append_line(text, name, &value));
     }
 
     /// The same for a value that never changes. Its address tells that, so its text is not compared.
-    #[inline]
+    #[inline(always)]
     pub fn word(&mut self, name: &'static str, value: &'static str) {
         let key = Key::Number((value.as_ptr().addr() as u64) ^ (value.len() as u64) << 48);
         self.add(name, key, &|text| append_line(text, name, &value));
@@ -69,7 +69,7 @@ impl Lines {
     }
 
     /// Adds a field with the value 1 or 0.
-    #[inline]
+    #[inline(always)]
     pub fn flag(&mut self, name: &'static str, value: bool) {
         self.field(name, u64::from(value));
     }

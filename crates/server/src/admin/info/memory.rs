@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::Lines;
 use super::parts::{Decimal, Human};
+use super::{Lines, Subject};
 use crate::control::cluster::Node;
 use crate::control::server::Server;
 use crate::data::memory::Survey;
 use crate::os::allocator::Allocator;
 use crate::os::process;
 
-pub(super) fn memory(lines: &mut Lines, server: &Arc<Server>) {
-    let config = server.config.load();
+pub(super) fn memory(lines: &mut Lines, subject: &Subject<'_>) {
+    let Subject { server, config, .. } = subject;
     let Survey { allocator, muzzy, resident } = server.memory.survey(&server.trackers);
     let used = server.memory.used();
     let peak = server.memory.peak().max(used);
-    let clients = server.sum(|stats| stats.gauges.client_bytes.get()).max(0) as u64;
+    let clients = subject.sum(|stats| stats.gauges.client_bytes.get()).max(0) as u64;
     let replog = server.replog.heap_bytes() as u64;
     let startup = server.memory_at_start.load(Ordering::Relaxed);
     let overhead = (startup + clients + replog).min(used);

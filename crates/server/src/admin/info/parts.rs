@@ -10,6 +10,7 @@ use quorate_stdx::printable;
 pub trait Part {
     fn append_to(&self, text: &mut Vec<u8>);
 
+    #[inline]
     fn key(&self) -> Key<'_> {
         Key::None
     }
@@ -30,6 +31,7 @@ impl<T: Part + ?Sized> Part for &T {
         (**self).append_to(text);
     }
 
+    #[inline]
     fn key(&self) -> Key<'_> {
         (**self).key()
     }
@@ -40,6 +42,7 @@ impl Part for str {
         text.extend_from_slice(printable::line(self).as_bytes());
     }
 
+    #[inline]
     fn key(&self) -> Key<'_> {
         Key::Text(self)
     }
@@ -50,6 +53,7 @@ impl Part for String {
         self.as_str().append_to(text);
     }
 
+    #[inline]
     fn key(&self) -> Key<'_> {
         Key::Text(self)
     }
@@ -61,8 +65,26 @@ impl Part for Arguments<'_> {
     }
 }
 
-/// Parts in a row.
-impl<const N: usize> Part for [&dyn Part; N] {
+/// A text of our own, which needs no escapes.
+pub(super) struct Own(pub &'static str);
+
+impl Part for Own {
+    #[inline]
+    fn append_to(&self, text: &mut Vec<u8>) {
+        text.extend_from_slice(self.0.as_bytes());
+    }
+}
+
+/// Two parts in a row.
+impl<A: Part, B: Part> Part for (A, B) {
+    #[inline]
+    fn append_to(&self, text: &mut Vec<u8>) {
+        self.0.append_to(text);
+        self.1.append_to(text);
+    }
+}
+
+impl<T: Part> Part for Option<T> {
     fn append_to(&self, text: &mut Vec<u8>) {
         self.iter().for_each(|part| part.append_to(text));
     }
@@ -75,6 +97,7 @@ macro_rules! integers {
                 text.extend_from_slice(itoa::Buffer::new().format(*self).as_bytes());
             }
 
+            #[inline]
             fn key(&self) -> Key<'_> {
                 i64::try_from(*self).map_or(Key::None, |number| Key::Number(number.cast_unsigned()))
             }
@@ -99,6 +122,7 @@ impl Part for Decimal {
     }
 
     /// A field never changes its unit.
+    #[inline]
     fn key(&self) -> Key<'_> {
         Key::Number(self.0.to_bits())
     }
@@ -114,6 +138,7 @@ impl Part for Duration {
         text[point] = b'.';
     }
 
+    #[inline]
     fn key(&self) -> Key<'_> {
         u64::try_from(self.as_micros()).map_or(Key::None, Key::Number)
     }
@@ -133,6 +158,7 @@ impl Part for Human {
         }
     }
 
+    #[inline]
     fn key(&self) -> Key<'_> {
         Key::Number(self.0)
     }

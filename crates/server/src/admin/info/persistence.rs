@@ -1,14 +1,11 @@
 //! INFO persistence.
 
-use std::sync::Arc;
-
-use super::Lines;
 use super::parts::Decimal;
-use crate::control::server::Server;
+use super::{Lines, Subject};
 use crate::data::published::Loading;
 use crate::os::clock::unix_now;
 
-pub(super) fn persistence(lines: &mut Lines, server: &Arc<Server>) {
+pub(super) fn persistence(lines: &mut Lines, Subject { server, .. }: &Subject<'_>) {
     let figures = server.persistence.figures(server);
     let published = server.published();
     let loading = published.loading;

@@ -1,20 +1,18 @@
 //! INFO replication, from the state of the replication machine.
 
-use std::sync::Arc;
-
 use quorate_config::Config;
 use quorate_replication::lease::Standing;
 use quorate_replication::{LinkView, PeerState, PrimaryView, RoleView, View};
 use quorate_stdx::{Offset, ReplId};
 use quorate_syncset::{Closed, View as SyncSetView};
 
-use super::Lines;
+use super::{Lines, Subject};
 use crate::control::server::Server;
 use crate::control::sync_set::SyncSetThread;
 use crate::data::published::Role;
 
 /// Writes the section with the current state.
-pub(super) fn section(lines: &mut Lines, server: &Arc<Server>) {
+pub(super) fn section(lines: &mut Lines, &Subject { server, ref config, now, .. }: &Subject<'_>) {
     let mut view = server.control.view(server);
     // After a restart, no primary may confirm the history of a member. Redis' Sentinels choose by this offset alone.
     if let RoleView::Replica(primary) = &mut view.role
@@ -22,7 +20,7 @@ pub(super) fn section(lines: &mut Lines, server: &Arc<Server>) {
     {
         (primary.offset, primary.read) = (view.offset, view.offset.max(primary.read));
     }
-    replication(lines, &view, &server.config.load());
+    replication(lines, &view, config);
     let (standing, monitors) = server.lease.standing();
     let word = match standing {
         Standing::Unwatched => "unwatched",
@@ -32,7 +30,7 @@ pub(super) fn section(lines: &mut Lines, server: &Arc<Server>) {
     lines.word("tenure", word);
     lines.field("tenure_monitors", monitors);
     lines.field("lease_term_ms", server.lease.term().as_millis());
-    lines.flag("sentinel_heard", server.lease.has_heard_sentinel(server.mono()));
+    lines.flag("sentinel_heard", server.lease.has_heard_sentinel(now));
     if let Some(node) = server.node() {
         let (age, is_held) = node.unreplicated(server);
         lines.field("unreplicated_age_ms", age.as_millis());

@@ -1,15 +1,15 @@
 //! INFO server and clients.
 
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
+use std::sync::LazyLock;
 
 use quorate_config::Config;
 use quorate_stdx::{Mono, UnixMs};
 use rustix::system::uname;
 
-use super::{Lines, Part, Threads};
+use super::parts::{Own, Part};
+use super::{Lines, Subject};
 use crate::control::cluster::Node;
-use crate::control::server::Server;
 use crate::data::published::Published;
 use crate::os::clock::unix_now;
 use crate::os::process::Supervisor;
@@ -63,8 +63,7 @@ pub(crate) fn identity(lines: &mut Lines, config: &Config, process: &Identity<'_
     lines.field("config_file", &*process.config_file.to_string_lossy());
 }
 
-pub(super) fn server(lines: &mut Lines, server: &Arc<Server>) {
-    let (config, moment) = (server.config.load(), server.mono());
+pub(super) fn server(lines: &mut Lines, &Subject { server, ref config, now: moment, .. }: &Subject<'_>) {
     let process = Identity {
         mode: if server.is_clustered { "cluster" } else { "standalone" },
         run_id: server.run_id.as_str(),
@@ -72,7 +71,7 @@ pub(super) fn server(lines: &mut Lines, server: &Arc<Server>) {
         config_file: server.config_file.as_deref().unwrap_or(Path::new("")),
     };
     lines.section("Server");
-    identity(lines, &config, &process);
+    identity(lines, config, &process);
     let progress = server.progress();
     lines.word("data_plane", if progress.hangs(moment) { "hangs" } else { "ok" });
     lines.field("data_plane_rests_ms", progress.rests_for(moment).as_millis());
@@ -84,29 +83,38 @@ pub(super) fn server(lines: &mut Lines, server: &Arc<Server>) {
     if let Some(shutdown) = &*server.acceptor.shutdown.lock() {
         lines.field("shutdown_in_milliseconds", shutdown.time_left().as_millis());
     }
-    listeners(lines, &config);
+    listeners(lines, config);
 }
 
 pub(crate) fn listeners(lines: &mut Lines, config: &Config) {
-    let mut binds = String::with_capacity(64);
-    for name in &config.network.bind {
-        binds.extend(["bind=", &String::from_utf8_lossy(name.as_bytes()), ","]);
-    }
+    let binds = Binds(config);
     // Redis numbers the types of listeners, not the listeners that exist.
     if config.network.port > 0 {
-        lines.field("listener0", [&"name=tcp," as &dyn Part, &binds, &"port=", &config.network.port]);
+        lines.field("listener0", ((Own("name=tcp,"), &binds), (Own("port="), config.network.port)));
     }
     if let Some(path) = &config.network.unix_socket {
         lines.field("listener1", format_args!("name=unix,bind={path}"));
     }
     if config.tls.port > 0 {
-        lines.field("listener2", format_args!("name=tls,{binds}port={}", config.tls.port));
+        lines.field("listener2", ((Own("name=tls,"), &binds), (Own("port="), config.tls.port)));
     }
 }
 
-pub(super) fn clients(lines: &mut Lines, server: &Arc<Server>) {
-    let (threads, replicas) = (Threads::of(server), server.replicas.all().len());
-    let guests = threads.sum(|stats| stats.gateway.guests.get()) as usize;
+/// The addresses of a listener.
+struct Binds<'a>(&'a Config);
+
+impl Part for Binds<'_> {
+    fn append_to(&self, text: &mut Vec<u8>) {
+        for name in &self.0.network.bind {
+            ((Own("bind="), &*String::from_utf8_lossy(name.as_bytes())), Own(",")).append_to(text);
+        }
+    }
+}
+
+pub(super) fn clients(lines: &mut Lines, subject: &Subject<'_>) {
+    let server = subject.server;
+    let replicas = server.replicas.all().len();
+    let guests = subject.sum(|stats| stats.gateway.guests.get()) as usize;
     let connected = server.clients.lock().len().saturating_sub(replicas + guests);
     let largest = |pick: fn(&crate::data::stats::Gauges) -> &quorate_keyspace::Tally| {
         let workers = server.workers.get().into_iter().flatten();
@@ -116,15 +124,15 @@ pub(super) fn clients(lines: &mut Lines, server: &Arc<Server>) {
     lines.field("connected_clients", connected);
     let links = |node: &Node| node.look(|machine| machine.link_views(server.now()).len());
     lines.field("cluster_connections", server.node().map_or(0, links));
-    lines.field("maxclients", server.config.load().clients.max);
+    lines.field("maxclients", subject.config.clients.max);
     lines.field("client_recent_max_input_buffer", largest(|gauges| &gauges.longest_input));
     lines.field("client_recent_max_output_buffer", largest(|gauges| &gauges.longest_output));
-    lines.field("blocked_clients", threads.sum(|stats| stats.gauges.blocked.get()).max(0));
+    lines.field("blocked_clients", subject.sum(|stats| stats.gauges.blocked.get()).max(0));
     lines.field("tracking_clients", server.trackers.len());
     lines.field("maintenance_clients", server.maintenance.listeners());
-    lines.field("pubsub_clients", threads.sum(|stats| stats.gauges.subscribers.get()));
-    lines.field("watching_clients", threads.sum(|stats| stats.gauges.watchers.get()));
-    lines.field("clients_in_timeout_table", threads.sum(|stats| stats.gauges.with_deadline.get()));
+    lines.field("pubsub_clients", subject.sum(|stats| stats.gauges.subscribers.get()));
+    lines.field("watching_clients", subject.sum(|stats| stats.gauges.watchers.get()));
+    lines.field("clients_in_timeout_table", subject.sum(|stats| stats.gauges.with_deadline.get()));
     let [watched, awaited] = server.space.sums(|all| [&all.watched, &all.awaited]);
     lines.field("total_watched_keys", watched);
     lines.field("total_blocking_keys", awaited);

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::parts::Decimal;
-use super::{Lines, Threads};
+use super::{Lines, Subject};
 use crate::control::server::Server;
 use crate::data::push::pubsub::Kind;
 
-pub(super) fn stats(lines: &mut Lines, server: &Arc<Server>) {
-    let threads = Threads::of(server);
+pub(super) fn stats(lines: &mut Lines, subject: &Subject<'_>) {
+    let server = subject.server;
     lines.section("Stats");
-    network(lines, server, &threads);
+    network(lines, subject);
     let counts = &server.control.counts;
     for (name, count) in
         [("sync_full", &counts.full), ("sync_partial_ok", &counts.partial), ("sync_partial_err", &counts.refused)]
@@ -39,8 +39,8 @@ pub(super) fn stats(lines: &mut Lines, server: &Arc<Server>) {
     lines.field("tracking_total_keys", server.space.tracking().keys());
     lines.field("tracking_total_items", server.space.tracking().items());
     lines.field("tracking_total_prefixes", server.trackers.prefixes());
-    requests(lines, server, &threads);
-    event_loop(lines, &threads);
+    requests(lines, subject);
+    event_loop(lines, subject);
     denials(lines, &server.acl_log.lock());
     planned(lines, server);
 }
@@ -60,17 +60,18 @@ fn planned(lines: &mut Lines, server: &Server) {
 }
 
 /// Writes the counts of connections, and of commands and bytes that went through them.
-fn network(lines: &mut Lines, server: &Server, threads: &Threads<'_>) {
+fn network(lines: &mut Lines, subject: &Subject<'_>) {
+    let server = subject.server;
     let traffic = &server.replicas.traffic;
     let [received, sent] = [&traffic.received, &traffic.sent].map(|count| count.load(Ordering::Relaxed) as i64);
     let [received_now, sent_now] = traffic.a_second.each_ref().map(|count| count.load(Ordering::Relaxed));
-    let received_by_all = threads.sum(|stats| stats.gauges.bytes_in_a_second.get()) + received_now;
-    let sent_by_all = threads.sum(|stats| stats.gauges.bytes_out_a_second.get()) + sent_now;
+    let received_by_all = subject.sum(|stats| stats.gauges.bytes_in_a_second.get()) + received_now;
+    let sent_by_all = subject.sum(|stats| stats.gauges.bytes_out_a_second.get()) + sent_now;
     lines.field("total_connections_received", server.connections.load(Ordering::Relaxed));
-    lines.field("total_commands_processed", threads.sum(|stats| stats.processed.get()));
-    lines.field("instantaneous_ops_per_sec", threads.sum(|stats| stats.gauges.commands_a_second.get()));
-    lines.field("total_net_input_bytes", threads.sum(|stats| stats.bytes_in.get()) + received);
-    lines.field("total_net_output_bytes", threads.sum(|stats| stats.bytes_out.get()) + sent);
+    lines.field("total_commands_processed", subject.sum(|stats| stats.processed.get()));
+    lines.field("instantaneous_ops_per_sec", subject.sum(|stats| stats.gauges.commands_a_second.get()));
+    lines.field("total_net_input_bytes", subject.sum(|stats| stats.bytes_in.get()) + received);
+    lines.field("total_net_output_bytes", subject.sum(|stats| stats.bytes_out.get()) + sent);
     lines.field("total_net_repl_input_bytes", received);
     lines.field("total_net_repl_output_bytes", sent);
     lines.field("instantaneous_input_kbps", kilobytes(received_by_all));
@@ -105,34 +106,35 @@ fn keys(lines: &mut Lines, server: &Arc<Server>) {
 }
 
 /// Writes the counts of errors, of system calls for clients, and of clients that were too greedy.
-fn requests(lines: &mut Lines, server: &Server, threads: &Threads<'_>) {
+fn requests(lines: &mut Lines, subject: &Subject<'_>) {
+    let server = subject.server;
     lines.field("unexpected_error_replies", 0);
-    lines.field("total_error_replies", threads.sum(|stats| stats.error_replies.get()));
+    lines.field("total_error_replies", subject.sum(|stats| stats.error_replies.get()));
     lines.field("dump_payload_sanitizations", 0);
-    lines.field("total_reads_processed", threads.sum(|stats| stats.reads.get()));
-    lines.field("total_writes_processed", threads.sum(|stats| stats.writes.get()));
-    lines.field("io_uring_batches", threads.sum(|stats| stats.batches.get()));
+    lines.field("total_reads_processed", subject.sum(|stats| stats.reads.get()));
+    lines.field("total_writes_processed", subject.sum(|stats| stats.writes.get()));
+    lines.field("io_uring_batches", subject.sum(|stats| stats.batches.get()));
     lines.field("io_threaded_reads_processed", 0);
     lines.field("io_threaded_writes_processed", 0);
     lines.field("io_threaded_total_prefetch_batches", 0);
     lines.field("io_threaded_total_prefetch_entries", 0);
-    lines.field("client_query_buffer_limit_disconnections", threads.sum(|stats| stats.input_overflows.get()));
+    lines.field("client_query_buffer_limit_disconnections", subject.sum(|stats| stats.input_overflows.get()));
     let of_replicas = server.replicas.overflows.load(Ordering::Relaxed) as i64;
-    let overflows = threads.sum(|stats| stats.output_overflows.get()) + of_replicas;
+    let overflows = subject.sum(|stats| stats.output_overflows.get()) + of_replicas;
     lines.field("client_output_buffer_limit_disconnections", overflows);
     lines.field("reply_buffer_shrinks", 0);
     lines.field("reply_buffer_expands", 0);
 }
 
 /// Writes the sums over the loops of all network threads.
-fn event_loop(lines: &mut Lines, threads: &Threads<'_>) {
-    let micros = threads.sum(|stats| stats.cpu_nanos.get()) / 1000;
-    lines.field("eventloop_cycles", threads.sum(|stats| stats.turns.get()));
+fn event_loop(lines: &mut Lines, subject: &Subject<'_>) {
+    let micros = subject.sum(|stats| stats.cpu_nanos.get()) / 1000;
+    lines.field("eventloop_cycles", subject.sum(|stats| stats.turns.get()));
     lines.field("eventloop_duration_sum", micros);
     // Commands within a transaction or script count twice, and the time of others includes waits for a lock.
-    lines.field("eventloop_duration_cmd_sum", (threads.sum(|stats| stats.command_nanos.get()) / 1000).min(micros));
-    let turns = threads.sum(|stats| stats.gauges.turns_a_second.get());
-    let busy = threads.sum(|stats| stats.gauges.cpu_micros_a_second.get());
+    lines.field("eventloop_duration_cmd_sum", (subject.sum(|stats| stats.command_nanos.get()) / 1000).min(micros));
+    let turns = subject.sum(|stats| stats.gauges.turns_a_second.get());
+    let busy = subject.sum(|stats| stats.gauges.cpu_micros_a_second.get());
     lines.field("instantaneous_eventloop_cycles_per_sec", turns);
     lines.field("instantaneous_eventloop_duration_usec", busy.checked_div(turns).unwrap_or(0));
 }

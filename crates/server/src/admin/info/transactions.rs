@@ -1,10 +1,8 @@
 //! The INFO fields about transactions over shards.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::Lines;
-use crate::control::server::Server;
+use super::{Lines, Subject};
 use crate::data::state::Data;
 
 /// The number of keys in the section Spanning.
@@ -30,12 +28,12 @@ pub(super) fn fields(lines: &mut Lines, data: &Data) {
 }
 
 /// The section Spanning. Only a cluster node with a plain port has it.
-pub(super) fn hot_keys(lines: &mut Lines, server: &Arc<Server>) {
-    if !server.is_clustered || !server.config.load().plain.is_on() {
+pub(super) fn hot_keys(lines: &mut Lines, Subject { server, config, now, .. }: &Subject<'_>) {
+    if !server.is_clustered || !config.plain.is_on() {
         return;
     }
     lines.section("Spanning");
-    let hottest = server.txn.hot_keys.lock().hottest(server.mono());
+    let hottest = server.txn.hot_keys.lock().hottest(*now);
     for (index, key) in hottest.iter().take(SHOWN).enumerate() {
         let name = if lines.shows_keys { format!(",key={}", escaped(&key.name)) } else { String::new() };
         let value = format_args!("slot={},requests={}{name}", key.slot.index(), key.requests);
