@@ -28,6 +28,7 @@ pub(crate) mod snapshots;
 pub(crate) mod testing;
 pub(crate) mod tls;
 
+use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use crate::spec::Spec;
@@ -72,13 +73,10 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
 
 /// As [`find`]. Also returns the name or alias in lower case.
 pub(crate) fn find_named(name: &[u8]) -> Option<Named> {
-    static BY_NAME: LazyLock<Vec<Named>> = LazyLock::new(|| {
-        let mut all = Vec::from_iter(all().flat_map(|spec| spec.names().map(move |name| (name, spec))));
-        all.sort_by_key(|(name, _)| *name);
-        all
+    static BY_NAME: LazyLock<HashMap<&'static [u8], Named>> = LazyLock::new(|| {
+        all().flat_map(|spec| spec.names().map(move |name| (name.as_bytes(), (name, spec)))).collect()
     });
-    let index = BY_NAME.binary_search_by(|(known, _)| known.bytes().cmp(name.iter().map(u8::to_ascii_lowercase)));
-    index.ok().map(|index| BY_NAME[index])
+    BY_NAME.get(name).or_else(|| BY_NAME.get(&*name.to_ascii_lowercase())).copied()
 }
 
 type Named = (&'static str, &'static Spec);

@@ -205,6 +205,11 @@ impl Keyspace {
         usize::try_from(self.sum(|counters| counters.expires[db.index()].get())).unwrap_or(0)
     }
 
+    /// A database's number of keys, of keys with an expiry, and of hashes with expiring fields, as [`Keyspace::sum`] counts.
+    pub fn counts(&self, db: Db) -> [i64; 3] {
+        self.sums(|all| [&all.keys[db.index()], &all.expires[db.index()], &all.fielded[db.index()]])
+    }
+
     /// Number of hashes in a database that have fields with an expiry.
     pub fn fielded(&self, db: Db) -> usize {
         usize::try_from(self.sum(|counters| counters.fielded[db.index()].get())).unwrap_or(0)
@@ -557,6 +562,10 @@ impl<'a> Exclusive<'a> {
         }
         self.cancel_walk();
         self.make_copies_stale();
+        let [of_a, of_b] = [self.space.counts(a), self.space.counts(b)];
+        if [of_a, of_b] == [[0; 3]; 2] {
+            return;
+        }
         let mut from = 0;
         while let Some(slot) = self.space.occupied[a.index()].next_in_either(&self.space.occupied[b.index()], from) {
             from = slot.index() + 1;
@@ -579,7 +588,6 @@ impl<'a> Exclusive<'a> {
             // A sweep under way may have passed only one of the two databases, so the slot is due again.
             self.space.soonest(slot).store(0, Ordering::Relaxed);
         }
-        let [of_a, of_b] = [counts(self.space, a), counts(self.space, b)];
         for (db, before, after) in [(a, of_a, of_b), (b, of_b, of_a)] {
             recount(self.counters, db, before, after);
         }
@@ -596,7 +604,7 @@ impl<'a> Exclusive<'a> {
         self.make_copies_stale();
         other.cancel_walk();
         let all = |space: &Keyspace| -> Vec<[i64; 3]> {
-            (0..space.databases).map(|db| counts(space, Db(db as u16))).collect()
+            (0..space.databases).map(|db| space.counts(Db(db as u16))).collect()
         };
         let (ours, theirs) = (all(self.space), all(other.space));
         for slot in Slot::all() {
@@ -658,11 +666,6 @@ impl<'a> Exclusive<'a> {
             walk.cancel();
         }
     }
-}
-
-/// A database's number of keys, of keys with an expiry, and of hashes with expiring fields.
-fn counts(space: &Keyspace, db: Db) -> [i64; 3] {
-    [space.len(db), space.volatile(db), space.fielded(db)].map(|count| count as i64)
 }
 
 /// Corrects the counts of a database whose content was replaced.

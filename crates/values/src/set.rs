@@ -124,7 +124,7 @@ impl Set {
         }
         let is_short = |member: &Item<'_>| member.is_within(limits.set_max_listpack_value);
         if !are_ints && members.len() <= limits.set_max_listpack_entries && members.iter().all(is_short) {
-            let bytes = members.iter().map(|&member| Listpack::element_bytes(member)).sum();
+            let bytes = members.iter().map(|member| member.len_max()).sum();
             if Listpack::new().has_room_for(bytes) {
                 return Set(Form::Packed(Listpack::of(members)));
             }

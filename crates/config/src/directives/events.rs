@@ -26,7 +26,7 @@ impl EventClasses {
 
     /// The letters of the set, in the order of Redis' documentation.
     pub fn letters(self) -> impl Iterator<Item = u8> {
-        LETTERS.iter().copied().filter(move |&letter| self.has(letter))
+        LETTERS.iter().enumerate().filter(move |(index, _)| self.0 >> index & 1 == 1).map(|(_, &letter)| letter)
     }
 
     /// The letters of the set for which Quorate publishes nothing.

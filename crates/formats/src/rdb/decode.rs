@@ -176,7 +176,8 @@ fn plain_set<R: BufRead>(source: &mut Source<R>, options: &ReadOptions) -> Resul
 
 /// Reads all members first, because each insertion into a compact set would search it.
 fn small_set<R: BufRead>(source: &mut Source<R>, len: u64, options: &ReadOptions) -> Result<Option<Value>, Error> {
-    let (mut bytes, mut ranges) = (Vec::with_capacity(256), Vec::with_capacity(16));
+    let room = len.min(512) as usize;
+    let (mut bytes, mut ranges) = (Vec::with_capacity(64 + 16 * room), Vec::with_capacity(room));
     for _ in 0..len {
         let start = bytes.len();
         // The source would grow the buffer by each member alone.

@@ -144,6 +144,12 @@ impl<R: BufRead> Source<R> {
         Ok(&self.window[self.decoded..])
     }
 
+    /// Marks the first `len` bytes of [`Source::window`] as decoded.
+    #[inline]
+    pub(super) fn advance(&mut self, len: usize) {
+        self.decoded += len;
+    }
+
     /// Copies the input's next bytes to the window; at least one.
     #[cold]
     fn refill(&mut self) -> Result<(), Error> {

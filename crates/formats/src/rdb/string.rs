@@ -93,7 +93,22 @@ impl<R: BufRead> Source<R> {
     }
 
     /// Appends the next string to `out`, an integer as its digits.
+    #[inline]
     pub(crate) fn string(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
+        // Most strings are so short that their first byte is their length.
+        if let [len @ 0x00..=0x3f, rest @ ..] = self.window()?
+            && let Some(bytes) = rest.get(..usize::from(*len))
+        {
+            out.reserve_exact(bytes.len());
+            out.extend_from_slice(bytes);
+            let used = 1 + bytes.len();
+            self.advance(used);
+            return Ok(());
+        }
+        self.any_string(out)
+    }
+
+    fn any_string(&mut self, out: &mut Vec<u8>) -> Result<(), Error> {
         match self.form()? {
             Form::Raw { len } => self.bytes(len, out),
             Form::Compressed { block, len } => self.compressed(block, len, out),

@@ -146,7 +146,7 @@ impl<'a> Item<'a> {
 
     /// A close upper bound of [`Item::stored_len`] that takes fewer steps.
     #[inline]
-    pub(super) fn len_max(self) -> usize {
+    pub(crate) fn len_max(self) -> usize {
         match self {
             Item::Int(0..=127) => 2,
             Item::Int(_) => PREFIX_MAX + 1,
