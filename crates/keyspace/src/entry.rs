@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate_stdx::UnixMs;
 use quorate_values::dict::{Item, prefetch};
-use quorate_values::{Hash, List, Set, StrRef, Stream, Value, ValueRef, ZSet, parse_i64, size_class};
+use quorate_values::{Hash, List, Set, StrRef, Stream, Value, ValueRef, ZSet, growth_class, parse_i64, size_class};
 
 use self::raw_string::RawString;
 pub use self::raw_string::SHARED;
@@ -316,7 +316,7 @@ impl Entry {
     fn overwrite_raw(&mut self, bytes: &[u8]) -> bool {
         self.kind() == Kind::Raw
             && self.bytes_mut(|own| {
-                let fits = (bytes.len()..=size_class(bytes.len())).contains(&own.capacity());
+                let fits = (bytes.len()..=growth_class(bytes.len())).contains(&own.capacity());
                 if fits {
                     quorate_values::vector::overwrite(own, bytes);
                 }
@@ -702,6 +702,14 @@ mod tests {
         for len in 0..3000 {
             let entry = Entry::string(b"0123456789abcdef", &vec![b'x'; len], None);
             assert!(entry.heap_bytes() <= 40 + size_class(len), "{len}: {}", entry.heap_bytes());
+        }
+    }
+
+    #[test]
+    fn a_long_string_wastes_less_than_a_page() {
+        for len in [16_385, 33_000, 70_000, 1_100_000] {
+            let bytes = Entry::string(b"0123456789abcdef", &vec![b'x'; len], None).heap_bytes();
+            assert!(bytes <= 40 + len.next_multiple_of(4096), "{len}: {bytes}");
         }
     }
 

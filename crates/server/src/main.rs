@@ -29,12 +29,15 @@ static ALLOCATOR: Jemalloc = Jemalloc;
 /// machine, the host must often find a free page first. `MEMORY PURGE` returns the memory at once.
 ///
 /// The allocator needs 128 bytes to describe a slab, and by default some size classes have slabs of a single page. The
-/// classes of short values and of list nodes get larger ones.
+/// classes of common values and of the nodes of lists and streams get larger ones.
 ///
 /// By default, each allocation of 16 KiB or more gets another page, so that it can begin at a random offset.
+///
+/// Threads share one arena, unless they call [`allocator::take_own_arena`].
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static ALLOCATOR_SETTINGS: &[u8; 144] = b"thp:always,metadata_thp:auto,dirty_decay_ms:60000,cache_oblivious:false,\
-    slab_sizes:64-64:4|96-96:6|128-128:8|192-192:12|256-256:16|8192-8192:16\0";
+static ALLOCATOR_SETTINGS: &[u8; 243] = b"thp:always,dirty_decay_ms:60000,cache_oblivious:false,narenas:1,\
+    slab_sizes:64-64:4|96-96:6|128-128:8|192-192:12|256-256:16|384-384:12|512-512:8|768-768:12|1024-1024:8|1536-1536:12|\
+    2048-2048:8|3072-3072:12|4096-4096:8|6144-6144:12|8192-8192:16\0";
 
 /// jemalloc starts before `main`, and would take a huge page there. A constructor with a priority runs before those without one.
 // SAFETY: the function only makes system calls and sets a flag, so it needs nothing that is initialized later.

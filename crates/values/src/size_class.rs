@@ -1,15 +1,32 @@
 //! Size classes of the allocator.
 //!
-//! Our jemalloc has a class for each multiple of 8 bytes up to 64, and then four classes per doubling. A buffer that
-//! grows from class to class wastes nothing to rounding. It still grows geometrically, by at least a seventh, so
-//! appending stays amortised. With another allocator these sizes do no harm.
+//! Our jemalloc has a class for each multiple of 8 bytes up to 64, then four classes per doubling, and from 16 KiB on a
+//! class for each page. With another allocator these sizes do no harm.
+
+const PAGE: usize = 4096;
 
 /// The smallest size class that holds `bytes`; `bytes` itself if rounding would overflow.
 #[inline]
 pub const fn size_class(bytes: usize) -> usize {
-    let step = if bytes <= 64 { 8 } else { 1 << ((bytes - 1).ilog2() - 2) };
-    match bytes.checked_next_multiple_of(step) {
-        Some(class) => class,
+    round_up(bytes, if bytes <= 4 * PAGE { step(bytes) } else { PAGE })
+}
+
+/// As [`size_class`], with only four classes per doubling at all sizes. A buffer that grows from one of these to the next
+/// wastes nothing to rounding. It still grows by at least a seventh, so appending stays amortised.
+#[inline]
+pub const fn growth_class(bytes: usize) -> usize {
+    round_up(bytes, step(bytes))
+}
+
+#[inline]
+const fn step(bytes: usize) -> usize {
+    if bytes <= 64 { 8 } else { 1 << ((bytes - 1).ilog2() - 2) }
+}
+
+#[inline]
+const fn round_up(bytes: usize, step: usize) -> usize {
+    match bytes.checked_add(step - 1) {
+        Some(sum) => sum & !(step - 1),
         None => bytes,
     }
 }
@@ -24,7 +41,9 @@ const MAY_GROW_IN_PLACE: usize = 4096;
 pub(crate) fn reserve(buffer: &mut Vec<u8>, additional: usize) {
     let needed = buffer.len() + additional;
     if needed > buffer.capacity() {
-        buffer.reserve_exact(size_class(needed) - buffer.len());
+        // A buffer that doubles at once has paid for its move, and may never grow again.
+        let class = if additional >= buffer.len() { size_class(needed) } else { growth_class(needed) };
+        buffer.reserve_exact(class - buffer.len());
     }
 }
 
@@ -86,7 +105,7 @@ pub(crate) fn resize_gap(buffer: &mut Vec<u8>, at: usize, old: usize, new: usize
 
 #[cfg(test)]
 mod tests {
-    use super::{Growth, make_room, resize_gap, size_class};
+    use super::{Growth, make_room, reserve, resize_gap, size_class};
 
     #[test]
     fn classes_are_those_of_jemalloc() {
@@ -97,6 +116,18 @@ mod tests {
             1024, 1280, 1536, 1792, 2048, 2560, 3072, 3584, 4096, 5120,
         ];
         assert_eq!(classes, expected);
+    }
+
+    #[test]
+    fn a_long_buffer_wastes_less_than_a_page_until_it_grows() {
+        let (mut buffer, mut capacities) = (vec![0; 7], Vec::new());
+        for more in [33_000].into_iter().chain([100; 500]) {
+            reserve(&mut buffer, more);
+            buffer.resize(buffer.len() + more, 0);
+            capacities.push(buffer.capacity() >> 10);
+        }
+        capacities.dedup();
+        assert_eq!(capacities, [36, 40, 48, 56, 64, 80, 96]);
     }
 
     #[test]

@@ -48,3 +48,31 @@ fn a_long_value_takes_no_extra_page() {
     let per_key = (figure(&server, "allocator_active") - before) / 2000;
     assert!((16 << 10..18 << 10).contains(&per_key), "{per_key}");
 }
+
+#[test]
+fn long_values_waste_less_than_a_page_and_leave_no_gaps() {
+    let server = start();
+    let before = figure(&server, "allocator_resident");
+    let mut client = server.connect();
+    for number in 0..3000 {
+        assert_eq!(call(&mut client, &format!("SET key:{number} {}", "v".repeat(33_000))), "OK");
+    }
+    let per_key = (figure(&server, "allocator_resident") - before) / 3000;
+    assert!((36 << 10..38 << 10).contains(&per_key), "{per_key}");
+}
+
+/// The kernel fills up each huge page that is in use at all, but only in the course of minutes.
+#[test]
+fn an_empty_server_has_begun_few_huge_pages() {
+    let server = start();
+    let smaps = std::fs::read_to_string(format!("/proc/{}/smaps", server.pid())).unwrap();
+    let (mut size, mut advised) = (0, 0);
+    for line in smaps.lines() {
+        match Vec::from_iter(line.split_whitespace())[..] {
+            ["Size:", kib, _] => size = kib.parse().unwrap(),
+            ["VmFlags:", ref flags @ ..] if flags.contains(&"hg") => advised += size,
+            _ => {}
+        }
+    }
+    assert!(advised <= 8 << 10, "{advised} KiB");
+}

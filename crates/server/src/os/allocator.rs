@@ -1,9 +1,10 @@
 //! The memory allocator, jemalloc, with its statistics and controls.
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use quorate_values::dict;
+use quorate_values::{dict, growth_class, size_class};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use tikv_jemalloc_ctl::{arenas, epoch, raw, stats};
 
@@ -20,6 +21,9 @@ pub struct Jemalloc;
 unsafe impl GlobalAlloc for Jemalloc {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if LEAVES_GAP.contains(&layout.size()) {
+            close_gap(layout.pad_to_align());
+        }
         // SAFETY: the caller vouches that the layout is not empty.
         unsafe { tikv_jemallocator::Jemalloc.alloc(layout.pad_to_align()) }
     }
@@ -44,6 +48,38 @@ unsafe impl GlobalAlloc for Jemalloc {
             let new = Layout::from_size_align_unchecked(size, layout.align()).pad_to_align();
             tikv_jemallocator::Jemalloc.realloc(place, layout.pad_to_align(), new.size())
         }
+    }
+}
+
+/// The sizes for which jemalloc takes up to a quarter more fresh memory than it needs, bytes.
+const LEAVES_GAP: Range<usize> = (32 << 10) + 1..4 << 20;
+
+/// Makes the next allocation of this layout begin where the previous one has ended.
+///
+/// jemalloc keeps the excess behind a fresh allocation as free memory. No other long value fits there, and in a huge page it is
+/// resident. An allocation that is freed at once merges with the gaps on both of its sides.
+#[cold]
+fn close_gap(layout: Layout) {
+    if size_class(layout.size()) == growth_class(layout.size()) {
+        return;
+    }
+    // SAFETY: the layout is not empty, and the memory is freed with it.
+    unsafe {
+        let place = std::hint::black_box(tikv_jemallocator::Jemalloc.alloc(layout));
+        if !place.is_null() {
+            tikv_jemallocator::Jemalloc.dealloc(place, layout);
+        }
+    }
+}
+
+/// Gives the calling thread an arena of its own. All other threads share the first one.
+///
+/// Only threads that allocate much at the same time should call it: within a minute, the kernel fills up the first huge pages of
+/// each arena, however little they hold.
+pub fn take_own_arena() {
+    // If that fails, the thread only waits for the others more often.
+    if let Some(arena) = control(b"arenas.create", None) {
+        control(b"thread.arena", Some(arena));
     }
 }
 

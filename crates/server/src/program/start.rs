@@ -22,6 +22,7 @@ use crate::data::published::Loading;
 use crate::data::request::table;
 use crate::data::state::{Data, WorkerHandle};
 use crate::data::stats::Statistics;
+use crate::os::allocator;
 use crate::os::clock::set_wall_offset;
 use crate::os::descriptors::{self, Process};
 use crate::os::log;
@@ -381,6 +382,9 @@ fn start_workers(data: &Arc<Data>, count: usize, seed: u64) -> anyhow::Result<(V
             let name = format!("net-{index}");
             let run = move || {
                 process::step_forward();
+                if index > 0 {
+                    allocator::take_own_arena();
+                }
                 Worker::new(data, index, poll, seed.wrapping_add(index as u64)).run();
             };
             std::thread::Builder::new().name(name).spawn(run).context("can't start a network thread")

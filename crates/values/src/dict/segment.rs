@@ -4,7 +4,7 @@
 use std::ptr::NonNull;
 
 use super::{Item, pool};
-use crate::size_class::size_class;
+use crate::size_class::growth_class;
 
 pub(super) const POINTER: u64 = (1 << 48) - 1;
 
@@ -155,7 +155,7 @@ pub(super) fn start_of(cells: &[u64], tag: u64) -> usize {
 pub(super) fn next_cells(cells: usize) -> usize {
     match cells {
         0 => 1,
-        _ => size_class((cells + 3) * 8) / 8 - 1,
+        _ => growth_class((cells + 3) * 8) / 8 - 1,
     }
 }
 
