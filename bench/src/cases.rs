@@ -449,6 +449,11 @@ impl Batch {
         Batch { request_len: one.len(), bytes: one.repeat(pipeline), variables, keys, fresh: 0 }
     }
 
+    /// Bytes of one request.
+    pub(super) fn request_len(&self) -> usize {
+        self.request_len
+    }
+
     /// The next requests, at most as many as the pipeline is deep.
     pub(super) fn next(&mut self, requests: usize) -> &[u8] {
         let bytes = &mut self.bytes[..requests * self.request_len];

@@ -1,9 +1,11 @@
 //! The load generator: one thread, one epoll instance, N connections, and P requests at a time on each.
 //!
 //! Each connection sends a whole batch, waits for all of its replies, and sends the next batch. The load generator must never be
-//! the bottleneck. So it overwrites requests in place (see [`Batch`]), and only checks the first byte and the length of replies. It
-//! needs one read and one write per batch. Its own CPU use is reported beside each result, because a load generator without spare
-//! time measures itself.
+//! the bottleneck. So it overwrites requests in place (see [`Batch`]), and only checks the first byte and the length of replies. Its
+//! own CPU use is reported beside each result, because a load generator without spare time measures itself.
+//!
+//! Short batches of several connections share their system calls, through io_uring. With a read and a write for each, the load
+//! generator is slower than a fast server. That server then makes more turns with fewer requests, and seems to be just as slow.
 //!
 //! It polls instead of sleeping. A server that writes to a sleeping peer pays for the wakeup, which takes microseconds on virtual
 //! machines. Only slow servers would pay, because a fast one keeps the load generator awake. Over a real network, no server pays
@@ -11,9 +13,9 @@
 //!
 //! It does not measure latency; `probe.rs` does.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::ops::AddAssign;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -23,9 +25,12 @@ use rustix::event::epoll;
 
 use super::cases::{Batch, Case, Reply, Walk};
 use super::interrupt;
+use super::ring::{BATCH, Ring};
 use super::transport::{Endpoint, Transport};
 
-const INBOX: usize = 256 * 1024;
+/// Bytes of the inbox for each connection that the ring reads. With a power of two, all would compete for the same cache lines.
+const SHARE: usize = 16_000;
+const INBOX: usize = BATCH * SHARE;
 /// A server that answers nothing for this long counts as hanging.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long it polls for replies before its caller can do other work.
@@ -33,6 +38,8 @@ const TURN: Duration = Duration::from_millis(10);
 
 pub(super) struct Load {
     epoll: OwnedFd,
+    /// `None` with TLS, and where io_uring is forbidden.
+    ring: Option<Ring>,
     /// The index is the epoll token.
     connections: Vec<Connection>,
     batch: Batch,
@@ -45,6 +52,10 @@ pub(super) struct Load {
     /// Number of nil replies in place of a value.
     misses: u64,
     inbox: Vec<u8>,
+    /// The requests that the ring writes.
+    outbox: Vec<u8>,
+    /// Requests and replies of a batch fit into a [`SHARE`] each.
+    is_short: bool,
     events: Vec<epoll::Event>,
     last_progress: Instant,
     /// Total time without any reply to process.
@@ -57,6 +68,12 @@ struct Connection {
     outstanding: usize,
     /// The beginning of an incomplete reply.
     partial: Vec<u8>,
+}
+
+impl Connection {
+    fn socket(&self) -> RawFd {
+        self.transport.socket().as_raw_fd()
+    }
 }
 
 /// The limits of a measurement.
@@ -111,8 +128,10 @@ impl Load {
             epoll::add(&epoll, transport.socket(), epoll::EventData::new_u64(token as u64), epoll::EventFlags::IN)?;
             connections.push(Connection { transport, outstanding: 0, partial: Vec::new() });
         }
+        let is_plain = connections.iter().all(|connection| matches!(connection.transport, Transport::Plain(_)));
         Ok(Load {
             epoll,
+            ring: Ring::open().ok().filter(|_| is_plain),
             connections,
             batch,
             pipeline,
@@ -121,6 +140,8 @@ impl Load {
             answered: 0,
             misses: 0,
             inbox: vec![0; INBOX],
+            outbox: Vec::new(),
+            is_short: false,
             events: Vec::with_capacity(clients.max(1)),
             last_progress: Instant::now(),
             idle: Duration::ZERO,
@@ -186,6 +207,7 @@ impl Load {
 
     fn start(&mut self, requests: u64) -> Result<()> {
         self.budget = requests;
+        self.is_short = self.pipeline * self.batch.request_len().max(self.reply.canned().len()) <= SHARE;
         self.last_progress = Instant::now();
         for index in 0..self.connections.len() {
             self.send(index)?;
@@ -226,14 +248,52 @@ impl Load {
         self.last_progress = Instant::now();
         // Put back afterwards, because room for thousands of events would take long to allocate.
         let mut events = std::mem::take(&mut self.events);
-        for event in events.drain(..) {
-            let index = event.data.u64() as usize;
-            self.receive(index)?;
-            if self.connections[index].outstanding == 0 {
-                self.send(index)?;
+        for group in events.chunks(BATCH) {
+            let group = group.iter().map(|event| event.data.u64() as usize);
+            if self.ring.is_some() && self.is_short && group.len() > 1 {
+                self.serve_together(group)?;
+            } else {
+                group.into_iter().try_for_each(|index| self.serve(index))?;
             }
         }
+        events.clear();
         self.events = events;
+        Ok(())
+    }
+
+    /// Reads the replies of a connection, and sends its next batch if they are complete.
+    fn serve(&mut self, index: usize) -> Result<()> {
+        let read = self.connections[index].transport.read(&mut self.inbox);
+        self.on_read(index, 0, read)?;
+        self.send(index)
+    }
+
+    /// The same for several connections, with one system call for all reads and one for all writes.
+    fn serve_together(&mut self, group: impl Iterator<Item = usize> + Clone) -> Result<()> {
+        let mut ring = self.ring.take().context("there is no ring")?;
+        let sockets = group.clone().map(|index| self.connections[index].socket());
+        let reads = ring.receive(sockets.zip(self.inbox.chunks_exact_mut(SHARE)));
+        let mut writes = Vec::with_capacity(BATCH);
+        self.outbox.clear();
+        for (place, index) in group.enumerate() {
+            self.on_read(index, place * SHARE, reads.get(place))?;
+            if let Some(requests) = self.begin_batch(index) {
+                let start = self.outbox.len();
+                self.outbox.extend_from_slice(self.batch.next(requests));
+                writes.push((index, start..self.outbox.len()));
+            }
+        }
+        let bytes =
+            writes.iter().map(|(index, range)| (self.connections[*index].socket(), &self.outbox[range.clone()]));
+        let written = ring.send(bytes);
+        self.ring = Some(ring);
+        for (place, (index, range)) in writes.into_iter().enumerate() {
+            // After an error, the next write meets it again.
+            let rest = &self.outbox[range][written.get(place).unwrap_or(0)..];
+            if !rest.is_empty() {
+                self.connections[index].transport.write_all(rest, TIMEOUT)?;
+            }
+        }
         Ok(())
     }
 
@@ -247,25 +307,31 @@ impl Load {
     }
 
     fn send(&mut self, index: usize) -> Result<()> {
-        let connection = &mut self.connections[index];
-        let requests = self.pipeline.min(usize::try_from(self.budget).unwrap_or(usize::MAX));
-        if requests == 0 {
-            return Ok(());
-        }
-        self.budget -= requests as u64;
-        connection.outstanding = requests;
-        connection.transport.write_all(self.batch.next(requests), TIMEOUT)
+        let Some(requests) = self.begin_batch(index) else { return Ok(()) };
+        self.connections[index].transport.write_all(self.batch.next(requests), TIMEOUT)
     }
 
-    fn receive(&mut self, index: usize) -> Result<()> {
+    /// Takes the requests of a connection's next batch from the budget. `None` if there are none, or if it waits for replies.
+    fn begin_batch(&mut self, index: usize) -> Option<usize> {
         let connection = &mut self.connections[index];
-        let read = match connection.transport.read(&mut self.inbox) {
+        if connection.outstanding > 0 || self.budget == 0 {
+            return None;
+        }
+        connection.outstanding = self.pipeline.min(usize::try_from(self.budget).unwrap_or(usize::MAX));
+        self.budget -= connection.outstanding as u64;
+        Some(connection.outstanding)
+    }
+
+    /// Counts the replies that a read has put into the inbox, at `from`.
+    fn on_read(&mut self, index: usize, from: usize, read: io::Result<usize>) -> Result<()> {
+        let connection = &mut self.connections[index];
+        let read = match read {
             Ok(0) => bail!("the server closed a connection"),
             Ok(read) => read,
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => return Ok(()),
             Err(error) => return Err(error).context("can't read replies"),
         };
-        let fresh = &self.inbox[..read];
+        let fresh = &self.inbox[from..from + read];
         let replies = if connection.partial.is_empty() {
             let replies = whole_replies(fresh, self.reply)?;
             connection.partial.extend_from_slice(&fresh[replies.end..]);

@@ -36,6 +36,9 @@ mod progress;
 mod recording;
 mod replica;
 mod report;
+#[allow(dead_code, reason = "the load writes no pieces")]
+#[path = "../../crates/server/src/data/network/worker/ring.rs"]
+mod ring;
 mod server;
 mod stalls;
 mod stats;
