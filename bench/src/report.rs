@@ -76,7 +76,7 @@ impl Figure {
 }
 
 /// Stands above the comparison of all servers.
-const LEGEND: &str = "Server CPU per request in µs, and resident bytes per element. Bold figures beat ours.";
+const LEGEND: &str = "Server CPU per request in µs, and resident bytes per element. Bold figures beat ours. A lead with ? may be chance.";
 
 #[derive(Default)]
 pub(super) struct Report {
@@ -206,28 +206,22 @@ impl Report {
         lines
     }
 
-    /// One line for each case and kind of data: the figure of each server, our ratio to the floor, and the leader.
+    /// One line for each case and kind of data: the figure of each server, our ratios, and the leader.
     fn comparison(&self) -> Vec<Vec<String>> {
-        let mut compared: Vec<Compared<'_>> = Vec::new();
-        for row in &self.rows {
-            let micros = row.cpu_nanos_per_request.median() / 1e3;
-            match compared.last_mut().filter(|last| last.name == row.case) {
-                Some(last) => last.of.push((row.kind, micros)),
-                None => compared.push(Compared { name: row.case, of: vec![(row.kind, micros)], floors: String::new() }),
-            }
-            if let (Kind::Quorate, Some(ratio)) = (row.kind, self.ratio(row, Kind::Floor)) {
-                compared.last_mut().expect("it was just added").floors = format!("{:.2}", ratio.median());
-            }
-        }
-        for figure in self.figures.iter().filter(|figure| figure.unit == Unit::Bytes) {
-            let of = figure.of.iter().map(|(kind, samples)| (*kind, samples.median())).collect();
-            compared.push(Compared { name: &figure.name, of, floors: String::new() });
-        }
+        let cases = self.rows.chunk_by(|one, other| one.case == other.case).map(|rows| {
+            let of = rows.iter().map(|row| (row.kind, &row.cpu_nanos_per_request)).collect();
+            Compared { name: rows[0].case, of, divisor: 1e3 }
+        });
+        let sizes = self.figures.iter().filter(|figure| figure.unit == Unit::Bytes).map(|figure| {
+            let of = figure.of.iter().map(|(kind, samples)| (*kind, samples)).collect();
+            Compared { name: &figure.name, of, divisor: 1.0 }
+        });
+        let compared = Vec::from_iter(cases.chain(sizes));
         let kinds = Kind::ALL.into_iter().filter(|kind| compared.iter().any(|line| line.get(*kind).is_some()));
         let kinds: Vec<Kind> = kinds.collect();
         let mut head = vec!["case".to_owned()];
         head.extend(kinds.iter().map(|&kind| self.title(kind)));
-        head.extend(["× floor", "leader"].map(str::to_owned));
+        head.extend(["× floor", "× best other", "leader"].map(str::to_owned));
         let mut lines = vec![head];
         lines.extend(compared.iter().map(|line| line.cells(&kinds)));
         lines
@@ -278,35 +272,44 @@ impl Report {
     }
 }
 
-/// A line of the comparison. Smaller figures are better.
+/// A line of the comparison. Smaller figures are better. Servers are compared round by round, because the machine's speed changes.
 struct Compared<'a> {
     name: &'a str,
-    of: Vec<(Kind, f64)>,
-    /// Our figure as a multiple of the floor's; empty if there is none.
-    floors: String,
+    of: Vec<(Kind, &'a Samples)>,
+    /// Converts the samples to the unit of the table.
+    divisor: f64,
 }
 
 impl Compared<'_> {
-    fn get(&self, kind: Kind) -> Option<f64> {
-        self.of.iter().find(|(of, _)| *of == kind).map(|(_, figure)| *figure)
+    fn get(&self, kind: Kind) -> Option<&Samples> {
+        self.of.iter().find(|(of, _)| *of == kind).map(|(_, samples)| *samples)
     }
 
-    /// The server with the smallest figure, if there are at least two. The floor is no real server.
-    fn leader(&self) -> Option<Kind> {
-        let servers = self.of.iter().filter(|(kind, _)| *kind != Kind::Floor);
-        let best = servers.clone().min_by(|a, b| a.1.total_cmp(&b.1));
-        best.filter(|_| servers.count() > 1).map(|(kind, _)| *kind)
+    /// Our figures as multiples of those of another server.
+    fn against(&self, kind: Kind) -> Option<Samples> {
+        Some(self.get(Kind::Quorate)?.over(self.get(kind)?))
+    }
+
+    /// The server of another project against which we do worst, and our ratios to it.
+    fn best_other(&self) -> Option<(Kind, Samples)> {
+        let others = self.of.iter().map(|(kind, _)| *kind).filter(|kind| kind.is_peer());
+        let ratios = others.filter_map(|kind| Some((kind, self.against(kind)?)));
+        ratios.max_by(|one, other| one.1.median().total_cmp(&other.1.median()))
     }
 
     fn cells(&self, kinds: &[Kind]) -> Vec<String> {
-        let ours = self.get(Kind::Quorate);
+        let beats_us = |kind: Kind| kind.is_peer() && self.against(kind).is_some_and(|ratios| ratios.median() > 1.0);
         let mut cells = vec![self.name.to_owned()];
-        cells.extend(kinds.iter().map(|&kind| match (self.get(kind), ours) {
-            (None, _) => String::new(),
-            (Some(figure), Some(ours)) if kind != Kind::Floor && figure < ours => format!("**{}**", short(figure)),
-            (Some(figure), _) => short(figure),
+        cells.extend(kinds.iter().map(|&kind| match self.get(kind).map(|of| short(of.median() / self.divisor)) {
+            Some(figure) if beats_us(kind) => format!("**{figure}**"),
+            figure => figure.unwrap_or_default(),
         }));
-        cells.extend([self.floors.clone(), self.leader().map_or("", Kind::name).to_owned()]);
+        let times = |ratios: &Samples| format!("{:.2}", ratios.median());
+        cells.push(self.against(Kind::Floor).as_ref().map(times).unwrap_or_default());
+        cells.extend(self.best_other().map_or_else(Default::default, |(kind, ratios)| {
+            let leader = if beats_us(kind) { kind } else { Kind::Quorate };
+            [times(&ratios), format!("{}{}", leader.name(), if ratios.is_level() { "?" } else { "" })]
+        }));
         cells
     }
 }
@@ -402,11 +405,11 @@ mod tests {
              | -------- | ---- | ------: | ---------------: | --------------: |\n\
              | say \"hi\" | ms   |    3.00 | 6.00 (4.00–8.00) |            0.50 |\n\
              \n\
-             Server CPU per request in µs, and resident bytes per element. Bold figures beat ours.\n\
+             Server CPU per request in µs, and resident bytes per element. Bold figures beat ours. A lead with ? may be chance.\n\
              \n\
-             | case | floor | redis | × floor | leader |\n\
-             | ---- | ----: | ----: | ------: | -----: |\n\
-             | get  |  0.15 |  0.45 |         |        |\n"
+             | case | floor | redis | × floor | × best other | leader |\n\
+             | ---- | ----: | ----: | ------: | -----------: | -----: |\n\
+             | get  |  0.15 |  0.45 |         |              |        |\n"
         );
     }
 
@@ -440,13 +443,20 @@ mod tests {
         assert_eq!(
             report.comparison(),
             [
-                ["case", "floor", "valkey 9.1.2", "redis", "quorate 0.1.0", "× floor", "leader"],
-                ["get", "0.10", "0.40", "**0.25**", "0.30", "3.00", "redis"],
-                ["a hash", "", "252", "", "16.5", "", "quorate"],
+                ["case", "floor", "valkey 9.1.2", "redis", "quorate 0.1.0", "× floor", "× best other", "leader"],
+                ["get", "0.10", "0.40", "**0.25**", "0.30", "3.00", "1.20", "redis"],
+                ["a hash", "", "252", "", "16.5", "", "0.07", "quorate"],
             ]
         );
         assert!(report.text().contains("\nSKIPPED kevy: not built\n"));
         assert_eq!(report.json()["skipped"], json!(["kevy: not built"]));
+    }
+
+    #[test]
+    fn the_leader_wins_most_rounds_even_if_its_median_is_greater() {
+        let [ours, theirs] = [[1.0, 5.0, 8.0], [2.0, 4.0, 9.0]].map(Samples::from_iter);
+        let line = Compared { name: "get", of: vec![(Kind::Kevy, &theirs), (Kind::Quorate, &ours)], divisor: 1.0 };
+        assert_eq!(line.cells(&[Kind::Kevy, Kind::Quorate]), ["get", "4.00", "5.00", "", "0.89", "quorate?"]);
     }
 
     #[test]

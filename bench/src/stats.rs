@@ -47,6 +47,13 @@ impl Samples {
         self.0.iter().zip(&base.0).map(|(sample, base)| sample / base).collect()
     }
 
+    /// Whether chance may decide if these ratios are above or below 1. By the sign test, the lead of one side must be twice the
+    /// standard deviation of a tie, unless the other side has no ratio at all.
+    pub(super) fn is_level(&self) -> bool {
+        let (all, above) = (self.0.len(), self.0.iter().filter(|&&ratio| ratio > 1.0).count());
+        (1..all).contains(&above) && above.abs_diff(all - above).pow(2) < 4 * all
+    }
+
     fn sorted(&self) -> Vec<f64> {
         let mut sorted = self.0.clone();
         sorted.sort_by(f64::total_cmp);
@@ -57,6 +64,13 @@ impl Samples {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ratios_are_level_until_one_side_has_a_clear_lead() {
+        let is_level = |above, below| Samples([vec![1.1; above], vec![0.9; below]].concat()).is_level();
+        assert_eq!([is_level(0, 1), is_level(3, 0), is_level(1, 7), is_level(60, 40)], [false; 4]);
+        assert_eq!([is_level(1, 1), is_level(6, 1), is_level(41, 59)], [true; 3]);
+    }
 
     #[test]
     fn the_median_ignores_outliers() {

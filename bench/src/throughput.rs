@@ -5,6 +5,8 @@
 //! their speed can change by half within a second. Each case starts new processes, so that no case suffers from memory that another
 //! one has fragmented.
 //!
+//! If the rounds of a case disagree about whether Quorate needs less time than another server, more rounds follow.
+//!
 //! A server of another project may lack a feature. Then the others go on, and the report says why it is missing.
 
 use std::time::Duration;
@@ -34,6 +36,8 @@ const TURN: Duration = Duration::from_millis(100);
 const WARMUP: Duration = Duration::from_millis(20);
 /// Turns with thousands of clients are this many times longer, because each one begins and ends with a request of every client.
 const LONGER: u32 = 5;
+/// A case in which Quorate is level with another server gets up to this many times the rounds.
+const MORE_ROUNDS: usize = 10;
 /// Requests on a new connection that are not measured, because the server allocates its buffers for them.
 const FIRST_REQUESTS: u64 = 3;
 /// Number of files that the benchmark opens besides its connections.
@@ -108,7 +112,10 @@ fn take_turns(
         window: effort.window / turns,
         requests: case.requests(effort.keys) / u64::from(turns),
     };
-    for round in 0..effort.rounds {
+    for round in 0..effort.rounds * MORE_ROUNDS {
+        if round >= effort.rounds && !is_level(&subjects) {
+            break;
+        }
         progress::show(&format!("{} round {}/{}", case.name, round + 1, effort.rounds));
         each(&mut subjects, case, skipped, |subject| subject.begin(case, effort, round))?;
         if case.supply != Supply::Steady {
@@ -124,6 +131,14 @@ fn take_turns(
     progress::clear();
     subjects.sort_by_key(|subject| kinds.iter().position(|&kind| kind == subject.kind));
     Ok(subjects.iter().map(|subject| subject.row(case.name)).collect())
+}
+
+/// Whether the rounds so far leave open if Quorate or another real server needs less time.
+fn is_level(subjects: &[Subject]) -> bool {
+    let Some(ours) = subjects.iter().find(|subject| subject.kind == Kind::Quorate).map(Subject::cpu) else {
+        return false;
+    };
+    subjects.iter().any(|other| other.kind.is_peer() && ours.over(&other.cpu()).is_level())
 }
 
 /// Raises this process' limit of open files, if it is too low for this many connections. The servers inherit the limit.
@@ -228,13 +243,18 @@ impl Subject {
         self.server.pause()
     }
 
+    /// Nanoseconds of CPU time per request, in each round.
+    fn cpu(&self) -> Samples {
+        self.windows.iter().map(Window::cpu_nanos_per_request).collect()
+    }
+
     fn row(&self, case: &'static str) -> Row {
         let each = |figure: fn(&Window) -> f64| self.windows.iter().map(figure).collect::<Samples>();
         Row {
             case,
             kind: self.kind,
             requests_per_second: each(|window| window.requests as f64 / window.elapsed.as_secs_f64()),
-            cpu_nanos_per_request: each(Window::cpu_nanos_per_request),
+            cpu_nanos_per_request: self.cpu(),
             busy: each(|window| share(window.server_cpu, window.elapsed)),
             load_busy: each(|window| share(window.load_busy, window.elapsed)),
             instructions: None,
