@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::cases::Part::{self, Key, Numbered, Value, Word};
+use super::cases::Part::{self, Bytes, Key, Numbered, Score, Value, Word};
 use super::cases::{MOST_KEYS, Reply};
 use super::probe::{Rate, Writers};
 use super::proc;
@@ -20,51 +20,43 @@ const NAMES: [&str; 10] =
 
 /// One kind of data.
 struct Content {
-    /// The name of its figure.
+    /// The name of its figure, behind "resident bytes per".
     name: &'static str,
     /// Adds a key, or an element of the only key.
     request: Vec<Part>,
     reply: Reply,
-    /// Factor for the number of keys of the run. Resident memory grows in pages of 2 MiB, which would hide differences
-    /// of 2 bytes in a million elements.
-    times: u64,
+    /// Its number, in percent of the run's keys. Resident memory grows in pages of 2 MiB, so small elements must be many.
+    percent: u64,
 }
 
-fn contents() -> [Content; 5] {
-    let small = |command, pair: fn(&'static str) -> [Part; 2]| -> Vec<Part> {
+fn contents() -> Vec<Content> {
+    let content = |name, percent, request: &[Part], reply| Content { name, request: request.to_vec(), reply, percent };
+    let ten = |command, pair: fn(&'static str) -> [Part; 2]| -> Vec<Part> {
         [Word(command), Key].into_iter().chain(NAMES.into_iter().flat_map(pair)).collect()
     };
-    [
-        Content {
-            name: "resident bytes per key (16-byte key, 64-byte value)",
-            request: vec![Word("SET"), Key, Value],
-            reply: Reply::Ok,
-            times: 1,
-        },
-        Content {
-            name: "resident bytes per hash (10 fields and values of 7 bytes)",
-            request: small("HSET", |name| [Word(name), Word("value:0")]),
-            reply: Reply::Integer(10),
-            times: 1,
-        },
-        Content {
-            name: "resident bytes per sorted set (10 members of 7 bytes)",
-            request: small("ZADD", |name| [Word("10"), Word(name)]),
-            reply: Reply::Integer(10),
-            times: 1,
-        },
-        Content {
-            name: "resident bytes per member of a large set (16 bytes)",
-            request: vec![Word("SADD"), Word("set"), Numbered("member:0")],
-            reply: Reply::Integer(1),
-            times: 1,
-        },
-        Content {
-            name: "resident bytes per element of a long list (14 bytes)",
-            request: vec![Word("RPUSH"), Word("list"), Numbered("item:0")],
-            reply: Reply::Integer(1),
-            times: 10,
-        },
+    let three = |command, [a, b, c]: [&'static str; 3]| [Word(command), Key, Word(a), Word(b), Word(c)];
+    let (hash, sorted) =
+        (ten("HSET", |name| [Word(name), Word("value:0")]), ten("ZADD", |name| [Word("10"), Word(name)]));
+    let (set, member, names) = (Word("SET"), Numbered("member:0"), [NAMES[0], NAMES[1], NAMES[2]]);
+    let entry = [Word("XADD"), Word("stream"), Word("*"), Word("name"), member];
+    let number = Reply::Integer(1);
+    vec![
+        content("key (16-byte key, 64-byte value)", 100, &[set, Key, Value], Reply::Ok),
+        content("key with an expiry", 100, &[set, Key, Value, Word("EX"), Word("3600")], Reply::Ok),
+        content("counter", 200, &[Word("INCRBY"), Key, Word("100000")], number),
+        content("string of 1,000 bytes", 50, &[set, Key, Bytes(1000)], Reply::Ok),
+        content("string of 16,000 bytes", 5, &[set, Key, Bytes(16_000)], Reply::Ok),
+        content("string of 33,000 bytes", 2, &[set, Key, Bytes(33_000)], Reply::Ok),
+        content("hash (10 fields and values of 7 bytes)", 100, &hash, number),
+        content("sorted set (10 members of 7 bytes)", 100, &sorted, number),
+        content("set (3 members of 7 bytes)", 100, &three("SADD", names), number),
+        content("set (3 integers)", 100, &three("SADD", ["1000", "2000", "3000"]), number),
+        content("list (3 elements of 7 bytes)", 100, &three("RPUSH", names), number),
+        content("member of a large set (16 bytes)", 100, &[Word("SADD"), Word("set"), member], number),
+        content("field of a large hash (16 and 64 bytes)", 100, &[Word("HSET"), Word("hash"), member, Value], number),
+        content("member of a large sorted set (16 bytes)", 100, &[Word("ZADD"), Word("zset"), Score, member], number),
+        content("element of a long list (14 bytes)", 1000, &[Word("RPUSH"), Word("list"), Numbered("item:0")], number),
+        content("entry of a long stream (16 bytes)", 1000, &entry, Reply::AnyBulk(15)),
     ]
 }
 
@@ -78,8 +70,8 @@ pub(super) fn per_element(
 ) -> Result<Vec<Figure>> {
     let mut figures = Vec::new();
     for content in contents() {
-        let mut figure = Figure::new(content.name.to_owned(), Unit::Bytes);
-        let count = (count * content.times).min(MOST_KEYS);
+        let mut figure = Figure::new(format!("resident bytes per {}", content.name), Unit::Bytes);
+        let count = (count * content.percent / 100).min(MOST_KEYS);
         for &kind in kinds {
             progress::show(&format!("{}: {}", content.name, kind.name()));
             match grown(launcher, kind, &content, count) {
@@ -102,7 +94,7 @@ fn grown(launcher: &Launcher, kind: Kind, content: &Content, count: u64) -> Resu
 }
 
 /// Resident bytes, when they have stopped changing. Before that, a hash table may still be moving, or freed memory may not be back
-/// at the kernel.
+/// at the kernel. Huge pages count as they will after a long time.
 fn settled(server: &Server) -> Result<u64> {
     let mut resident = proc::resident(server.pid())?;
     for _ in 0..20 {
@@ -112,7 +104,8 @@ fn settled(server: &Server) -> Result<u64> {
             break;
         }
     }
-    Ok(resident)
+    proc::collapse_huge_pages(server.pid())?;
+    proc::resident(server.pid())
 }
 
 /// The peak memory of a server and its children during a BGSAVE, relative to the memory before. Meanwhile random keys are

@@ -4,10 +4,12 @@
 //! which are too coarse for a ratio. The value is at most a tick old, at both ends of a window alike.
 
 use std::fs;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 
 /// CPU time of all living threads of a process, in user and kernel code.
 pub(super) fn cpu(pid: u32) -> Result<Duration> {
@@ -31,6 +33,30 @@ pub(super) fn total_cpu(pid: u32) -> Result<Duration> {
 /// Resident bytes of a process.
 pub(super) fn resident(pid: u32) -> Result<u64> {
     rollup(pid, "Rss:").with_context(|| format!("can't read the memory of process {pid}"))
+}
+
+/// Fills up each huge page that a process has asked for and has begun to use. The kernel's `khugepaged` does the same, but takes
+/// minutes. It needs Linux 6.1 and root, and does nothing otherwise.
+pub(super) fn collapse_huge_pages(pid: u32) -> Result<()> {
+    const HUGE: usize = 2 << 20;
+    const MADV_COLLAPSE: i32 = 25;
+    let Some(Ok(process)) = Pid::from_raw(pid.cast_signed()).map(|pid| pidfd_open(pid, PidfdFlags::empty())) else {
+        return Ok(());
+    };
+    let mut mapping = 0..0;
+    for line in fs::read_to_string(format!("/proc/{pid}/smaps"))?.lines() {
+        if let Some((start, end)) = line.split(' ').next().and_then(|addresses| addresses.split_once('-')) {
+            mapping =
+                usize::from_str_radix(start, 16)?.next_multiple_of(HUGE)..usize::from_str_radix(end, 16)? / HUGE * HUGE;
+        } else if line.starts_with("VmFlags:") && line.contains(" hg") {
+            for start in mapping.clone().step_by(HUGE) {
+                let page = libc::iovec { iov_base: std::ptr::without_provenance_mut(start), iov_len: HUGE };
+                // SAFETY: the kernel only reads `page`, and changes no content. It refuses pages that were never used.
+                unsafe { libc::syscall(libc::SYS_process_madvise, process.as_raw_fd(), &page, 1, MADV_COLLAPSE, 0) };
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Bytes that a process and its descendants occupy together. Shared pages count once.
