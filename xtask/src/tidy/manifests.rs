@@ -4,7 +4,7 @@ use toml::{Table, Value};
 
 use super::Findings;
 use super::layers::FEATURES;
-use super::source::Sources;
+use super::source::{Source, Sources};
 use super::tree::Tree;
 
 pub(super) fn check(tree: &Tree, sources: &Sources<'_>, found: &mut Findings) {
@@ -48,10 +48,12 @@ fn dependencies(manifest: &Table) -> impl Iterator<Item = (&String, &Value)> {
     tables.flat_map(|table| KINDS.iter().filter_map(move |kind| table.get(*kind)?.as_table())).flatten()
 }
 
-/// Whether a source below the directory names the crate.
+/// Whether a source below the directory names the crate, or a file that such a source includes with `#[path]`.
 fn is_named(sources: &Sources<'_>, directory: &str, krate: &str) -> bool {
-    let below = sources.0.iter().filter(|source| source.path.starts_with(directory));
-    below.flat_map(|source| &source.named).any(|named| named.segments.iter().any(|segment| segment == krate))
+    let below = || sources.0.iter().filter(|source| source.path.starts_with(directory));
+    let names = |source: &Source<'_>| source.named.iter().any(|named| named.segments.iter().any(|name| name == krate));
+    let is_included = |file: &Source<'_>| below().any(|source| source.text.contains(&format!("../{}\"]", file.path)));
+    below().any(names) || sources.0.iter().any(|file| names(file) && is_included(file))
 }
 
 /// The number of the line that names a dependency, from 1; 0 if there is none.
@@ -67,7 +69,9 @@ mod tests {
     const ROOT: &str = "[workspace.dependencies]\nmemchr = \"2\"\nunheard = \"1\"\nloom = \"1\"\nserde-json = \"1\"\n";
 
     fn places(member: &str, source: &str) -> Vec<String> {
-        let tree = Tree::of(&[("Cargo.toml", ROOT), ("crates/a/Cargo.toml", member), ("crates/a/src/lib.rs", source)]);
+        let other = ("crates/b/src/lib.rs", "//! x\nuse serde_json::x;\n");
+        let tree =
+            Tree::of(&[("Cargo.toml", ROOT), ("crates/a/Cargo.toml", member), ("crates/a/src/lib.rs", source), other]);
         let mut found = Findings::default();
         check(&tree, &Sources::parse(&tree, &mut found), &mut found);
         found.places()
@@ -78,6 +82,13 @@ mod tests {
         let member = "[dependencies]\nmemchr.workspace = true\nserde-json.workspace = true\n\
             [target.'cfg(loom)'.dependencies]\nloom.workspace = true\n";
         assert_eq!(places(member, "//! x\nuse memchr::memchr;\nuse serde_json::x;\nuse loom::y;\n"), ["Cargo.toml:3"]);
+    }
+
+    #[test]
+    fn an_included_file_uses_dependencies_too() {
+        let source = "//! x\n#[path = \"../../../crates/b/src/lib.rs\"]\nmod b;\n";
+        let found = places("[dependencies]\nserde-json.workspace = true\n", source);
+        assert!(found.iter().all(|place| place.starts_with("Cargo.toml")), "{found:?}");
     }
 
     #[test]
