@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec};
-use rustix::net::{RecvFlags, SendFlags};
+use rustix::net::{RecvFlags, SendFlags, Shutdown};
 use rustls::Connection;
 
 /// Bytes read from the socket at once: two records of full length.
@@ -246,8 +246,10 @@ impl Inner {
             // Bytes behind the other end's close_notify are ignored.
             *bytes = &[];
         }
-        if let Err(error) = self.connection.process_new_packets() {
-            return Err(self.fail(socket, &error));
+        let state = self.connection.process_new_packets().map_err(|error| self.fail(socket, &error))?;
+        if state.peer_has_closed() {
+            // The caller may stop at the data before close_notify. This raises the event that the end of a socket would.
+            let _ = rustix::net::shutdown(socket, Shutdown::Read);
         }
         self.flush_some(socket)
     }
