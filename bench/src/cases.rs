@@ -357,6 +357,8 @@ impl Case {
     pub(super) fn suits(&self, kind: Kind) -> bool {
         match kind {
             Kind::Floor => !self.encrypted && self.greeting.is_empty() && !matches!(self.reply, Reply::Transaction(_)),
+            // Its SCAN ignores COUNT, and returns all keys.
+            Kind::Kevy if matches!(self.request, [Word("SCAN"), ..]) => false,
             // It has other settings than Redis, but takes any number of clients.
             Kind::Kevy => {
                 !self.encrypted && self.greeting.is_empty() && matches!(self.directives, [] | ["--maxclients", _])
@@ -659,6 +661,7 @@ mod tests {
         assert_eq!(of("get"), [true; 5]);
         assert_eq!(of("get-tls"), [false, true, true, false, true]);
         assert_eq!(of("set-always"), [true, true, true, false, true]);
+        assert_eq!(of("scan-p16"), [true, true, true, false, true]);
         assert_eq!(of("get-10k-clients"), [true; 5]);
     }
 

@@ -250,7 +250,9 @@ impl Load {
         let mut events = std::mem::take(&mut self.events);
         for group in events.chunks(BATCH) {
             let group = group.iter().map(|event| event.data.u64() as usize);
-            if self.ring.is_some() && self.is_short && group.len() > 1 {
+            // A reply that is longer than expected would be parsed again after each share.
+            let is_short = self.is_short && group.clone().all(|index| self.connections[index].partial.len() < SHARE);
+            if self.ring.is_some() && is_short && group.len() > 1 {
                 self.serve_together(group)?;
             } else {
                 group.into_iter().try_for_each(|index| self.serve(index))?;
