@@ -121,7 +121,11 @@ fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
             ask(nodes.node(0), "GET {b}1").starts_with("MOVED")
         });
         // It returns key by key.
-        assert_eq!(ask(nodes.node(0), &format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(1))), "OK");
+        await_that("the source has deleted its copies", || {
+            let reply = ask(nodes.node(0), &format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(1)));
+            assert!(reply == "OK" || reply.contains("still being deleted"), "{reply}");
+            reply == "OK"
+        });
         assert_eq!(ask(nodes.node(1), &format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(0))), "OK");
         for key in ["{b}1", "{b}2"] {
             assert_eq!(ask(nodes.node(1), &format!("MIGRATE 127.0.0.1 {} {key} 0 50000", nodes.node(0).port())), "OK");
