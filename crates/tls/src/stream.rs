@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec};
-use rustix::net::{RecvFlags, SendFlags};
+use rustix::net::{RecvFlags, SendFlags, Shutdown};
 use rustls::Connection;
 
 /// Bytes read from the socket at once: two records of full length.
@@ -205,7 +205,7 @@ impl Inner {
         let mut space = [MaybeUninit::uninit(); READ];
         let kept = std::mem::take(&mut self.raw);
         let mut bytes = &kept[..];
-        let mut filled = 0;
+        let (mut filled, mut is_emptied) = (0, false);
         loop {
             match self.connection.reader().read(&mut into[filled..]) {
                 Ok(0) if filled < into.len() => return Ok(filled),
@@ -221,6 +221,9 @@ impl Inner {
                 return if filled > 0 { Ok(filled) } else { Err(ErrorKind::WouldBlock.into()) };
             }
             if bytes.is_empty() && !self.ended {
+                if is_emptied && filled > 0 {
+                    return Ok(filled);
+                }
                 bytes = &[];
                 match receive(socket, &mut space) {
                     Ok(received) => bytes = received,
@@ -228,7 +231,7 @@ impl Inner {
                     Err(error) if error.kind() == ErrorKind::WouldBlock && filled > 0 => return Ok(filled),
                     Err(error) => return Err(error),
                 }
-                self.ended = bytes.is_empty();
+                (self.ended, is_emptied) = (bytes.is_empty(), bytes.len() < READ);
             }
             self.take_in(socket, &mut bytes)?;
             if is_shaking_hands && !self.connection.is_handshaking() {
@@ -243,8 +246,10 @@ impl Inner {
             // Bytes behind the other end's close_notify are ignored.
             *bytes = &[];
         }
-        if let Err(error) = self.connection.process_new_packets() {
-            return Err(self.fail(socket, &error));
+        let state = self.connection.process_new_packets().map_err(|error| self.fail(socket, &error))?;
+        if state.peer_has_closed() {
+            // The caller may stop at the data before close_notify. This raises the event that the end of a socket would.
+            let _ = rustix::net::shutdown(socket, Shutdown::Read);
         }
         self.flush_some(socket)
     }

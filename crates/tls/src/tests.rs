@@ -146,6 +146,21 @@ fn a_read_that_does_not_fill_the_room_has_emptied_the_socket() {
 }
 
 #[test]
+fn an_end_that_comes_with_data_leaves_the_socket_readable() {
+    let authority = Authority::new();
+    authority.issue("node");
+    let contexts = Contexts::load(&authority.settings("node", "")).unwrap();
+    let [(server, near), (client, far)] = met(&contexts, contexts.outgoing()).unwrap();
+    assert_eq!(client.write(&far, b"last").unwrap(), 4);
+    client.say_goodbye(&far);
+    assert_eq!(server.read(&near, &mut [0; 16]).unwrap(), 4);
+    assert_eq!(rustix::net::recv(&near, &mut [0; 1], rustix::net::RecvFlags::PEEK), Ok((0, 0)));
+    assert_eq!(server.read(&near, &mut [0; 16]).unwrap(), 0);
+    assert_eq!(server.write(&near, b"reply").unwrap(), 5);
+    assert_eq!(client.read(&far, &mut [0; 16]).unwrap(), 5);
+}
+
+#[test]
 fn who_has_no_certificate_that_is_vouched_for_is_refused_unless_none_is_asked_for() {
     let (authority, stranger) = (Authority::new(), Authority::new());
     authority.issue("node");
