@@ -40,7 +40,7 @@ fn primary_down_at(server: &Server, watch: &Watch, periods: &Periods) -> Option<
 impl Primary {
     /// Updates the subjective state of all servers and Sentinels.
     pub(crate) fn judge(&mut self, core: &mut Core) {
-        if self.server.emptied.is_some_and(|at| core.due(at + EMPTIED, Timer::Down)) {
+        if self.failover.is_none() && self.server.emptied.is_some_and(|at| core.due(at + EMPTIED, Timer::Down)) {
             self.server.emptied = None;
         }
         let down_at = primary_down_at(&self.server, &self.watch, &core.periods);

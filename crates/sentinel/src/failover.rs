@@ -197,12 +197,13 @@ impl Primary {
 
     pub(crate) fn candidates(&self, core: &Core) -> Vec<Candidate> {
         let now = core.mono();
+        let refused = self.refused_history();
         let has_synced = |info: &crate::info::Info| {
             #[cfg(test)]
             if core.planted == Some(crate::sim::Planted::IgnoresLineage) {
                 return None;
             }
-            self.lineage.has_synced(info)
+            self.lineage.has_synced(info).map(|has_synced| has_synced && info.history != refused)
         };
         let candidate = |(addr, server): (&Addr, &crate::primary::Server)| {
             let info_age = server.info_at.map(|at| now.since(at));

@@ -32,6 +32,16 @@ pub struct Info {
     pub is_loading: bool,
     /// Whether a FAILOVER is under way.
     pub is_failing_over: bool,
+    pub has_keys: bool,
+    /// Whether it reports that no write has changed its data since its start.
+    pub is_unchanged: bool,
+}
+
+impl Info {
+    /// Whether it has started without keys, and has taken no write since.
+    pub fn is_blank(&self) -> bool {
+        self.is_unchanged && !self.has_keys
+    }
 }
 
 /// The role that a server reports.
@@ -51,6 +61,8 @@ pub struct Following {
     pub of: Addr,
     /// Whether the replication link is up.
     pub is_linked: bool,
+    /// Whether it keeps its data because the primary has lost them (`replica-refuse-empty-primary`).
+    pub refuses: bool,
     /// How long the link has been down; `None` if this is unknown, or if the link was never up.
     pub down_for: Option<Duration>,
     /// `slave_priority`; 0 prevents a promotion.
@@ -113,6 +125,10 @@ struct Fields<'a> {
     has_lease: bool,
     is_loading: bool,
     is_failing_over: bool,
+    refuses: bool,
+    has_keys: bool,
+    changes: &'a [u8],
+    saves: &'a [u8],
 }
 
 impl<'a> Fields<'a> {
@@ -126,6 +142,10 @@ impl<'a> Fields<'a> {
             b"master_host" => self.primary.0 = value,
             b"master_port" => self.primary.1 = value,
             b"master_link_status" => self.is_linked = value == b"up",
+            b"master_link_error" => self.refuses = value.starts_with(b"full resync refused"),
+            b"rdb_changes_since_last_save" => self.changes = value,
+            b"rdb_saves" => self.saves = value,
+            [b'd', b'b', b'0'..=b'9', ..] => self.has_keys = true,
             // -1 means that the link was never up.
             b"master_link_down_since_seconds" => {
                 let seconds: i64 = number(value)?;
@@ -157,6 +177,7 @@ impl<'a> Fields<'a> {
             b"slave" => Role::Replica(Following {
                 of: Addr::parse(self.primary.0, self.primary.1).ok_or(InfoError::Address)?,
                 is_linked: self.is_linked,
+                refuses: self.refuses && !self.is_linked,
                 down_for: self.down_for.filter(|_| !self.is_linked),
                 priority: self.priority.unwrap_or(100),
                 is_announced: !self.unannounced,
@@ -177,6 +198,9 @@ impl<'a> Fields<'a> {
             has_lease: self.has_lease,
             is_loading: self.is_loading,
             is_failing_over: self.is_failing_over,
+            has_keys: self.has_keys,
+            // A save resets the count of changes.
+            is_unchanged: self.changes == b"0" && self.saves == b"0",
         })
     }
 }
@@ -203,6 +227,16 @@ mod tests {
     const ID: &str = "0123456789012345678901234567890123456789";
 
     #[test]
+    fn a_primary_is_blank_only_without_keys_changes_and_saves() {
+        let is_blank = |lines: &str| parse(format!("role:master\r\n{lines}").as_bytes()).unwrap().is_blank();
+        assert!(is_blank("rdb_changes_since_last_save:0\r\nrdb_saves:0\r\n"));
+        assert!(!is_blank("rdb_changes_since_last_save:0\r\nrdb_saves:0\r\ndb12:keys=1,expires=0\r\n"));
+        assert!(!is_blank("rdb_changes_since_last_save:2\r\nrdb_saves:0\r\n"));
+        assert!(!is_blank("rdb_changes_since_last_save:0\r\nrdb_saves:1\r\n"));
+        assert!(!is_blank("rdb_changes_since_last_save:0\r\n"));
+    }
+
+    #[test]
     fn a_primary_names_its_replicas() {
         let text = format!(
             "# Server\r\nrun_id:{ID}\r\n# Replication\r\nrole:master\r\nconnected_slaves:2\r\n\
@@ -221,6 +255,7 @@ mod tests {
             master_link_down_since_seconds:7\nslave_priority:0\nreplica_announced:0\nslave_repl_offset:9\n\
             master_replid:0123456789012345678901234567890123456789\nmaster_repl_offset:12\n";
         let following = Following {
+            refuses: false,
             of: Addr::new("h", 6379),
             is_linked: false,
             down_for: Some(Duration::from_secs(7)),
@@ -240,6 +275,8 @@ mod tests {
             has_lease,
             is_loading,
             is_failing_over,
+            has_keys: false,
+            is_unchanged: false,
         };
         assert_eq!(parse(text), Ok(expected));
         let busy = parse(b"loading:1\nrole:master\nmaster_failover_state:waiting-for-sync\n");

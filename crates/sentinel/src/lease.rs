@@ -7,7 +7,7 @@
 //! - It finds the primary down, stands for election, or leads a failover.
 //! - It has voted for another Sentinel, which may lead one. It asks that one whether the attempt has ended.
 //! - It has just restarted, and does not know the latest decisions.
-//! - The primary has restarted, and has not shown its data yet (`restart.rs`).
+//! - The primary may have lost its data in a restart (`restart.rs`).
 //! - It is new, and may have forgotten a vote (`newcomer.rs`).
 //!
 //! So when a replica is promoted, the Sentinels that elected the failover's leader have already stopped. The old
@@ -20,6 +20,7 @@ use quorate_stdx::{Mono, ReplId};
 use crate::core::Core;
 use crate::machine::Timer;
 use crate::primary::Primary;
+use crate::restart::DataCheck;
 use crate::settings::Watch;
 use crate::wire::{self, Tag};
 
@@ -95,7 +96,8 @@ impl Primary {
             || voted_for_another
             || self.o_down.is_some()
             || self.server.node.down.is_some()
-            || self.server.is_unchecked
+            || self.server.emptied.is_some()
+            || self.data_check != DataCheck::Done
             || self.failover.may_depose();
         let wants = self.server.says_it_leads && self.server.info.as_ref().is_some_and(|info| info.has_lease);
         let talk = self.server.node.link.lease;

@@ -20,7 +20,7 @@ const IDS_MAX: usize = 16;
 pub(crate) struct Lineage(Vec<ReplId>);
 
 impl Lineage {
-    fn note(&mut self, id: ReplId) {
+    pub(crate) fn note(&mut self, id: ReplId) {
         if self.0.last() != Some(&id) {
             self.0.retain(|known| *known != id);
             self.0.push(id);
@@ -76,10 +76,7 @@ mod tests {
     }
 
     fn info(history: Option<u8>, offset: u64, log_end: u64) -> Info {
-        let role = Role::Primary { replicas: Vec::new() };
-        let (has_lease, is_loading, is_failing_over) = (false, false, false);
-        let history = history.map(id);
-        Info { run_id: None, role, history, offset, log_end, settled: 0, has_lease, is_loading, is_failing_over }
+        Info { history: history.map(id), offset, log_end, ..crate::info::parse(b"role:master").unwrap() }
     }
 
     #[test]

@@ -550,13 +550,14 @@ impl Sentinel {
     // ---- what others see ------------------------------------------------------------------------------------
 
     /// The address that clients get for a primary. `Ok(None)` means that this Sentinel has restarted, and waits for
-    /// another one to confirm the address.
+    /// another one to confirm the address, or while the primary may have lost all its data (`restart.rs`).
     ///
     /// # Errors
     /// No primary has this name.
     pub fn address_of(&self, name: &str) -> Result<Option<Addr>, NoSuchPrimary> {
         let primary = self.primaries.get(name).ok_or(NoSuchPrimary)?;
-        let waits = primary.is_unconfirmed && self.core.mono().since(primary.since) < CONFIRM_MAX;
+        let is_unconfirmed = primary.is_unconfirmed && self.core.mono().since(primary.since) < CONFIRM_MAX;
+        let waits = is_unconfirmed || primary.may_lack_all_data() && primary.failover.promoted().is_none();
         let addr = primary.current();
         let shown = self.core.names.shown(&addr.host, self.core.globals.announce_hostnames);
         Ok((!waits).then(|| Addr::new(shown, addr.port)))
@@ -610,6 +611,7 @@ fn pass(core: &mut Core, primary: &mut Primary) {
         return;
     }
     primary.end_abstention(core);
+    primary.collect_verdicts(core);
     primary.confirm_lease(core);
     primary.judge(core);
     primary.ask(core);

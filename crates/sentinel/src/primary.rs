@@ -20,6 +20,7 @@ use crate::lineage::Lineage;
 use crate::link::{Care, Credentials, Lost, Node};
 use crate::machine::{ConnId, LostReason, Timer};
 use crate::newcomer::Report;
+use crate::restart::DataCheck;
 use crate::saved::SavedPrimary;
 use crate::settings::{Periods, Watch};
 use crate::timeline::Timeline;
@@ -46,8 +47,6 @@ pub(crate) struct Server {
     pub(crate) leads_since: Option<Mono>,
     /// The time at which a restart was noticed; `None` once it serves requests again.
     pub(crate) rebooted: Option<Mono>,
-    /// Whether it has restarted as the primary, and has not reported its data since.
-    pub(crate) is_unchecked: bool,
     /// The time at which this primary was noticed to have restarted with less data than its replicas hold.
     pub(crate) emptied: Option<Mono>,
     /// Its progress in following the promoted replica.
@@ -87,7 +86,6 @@ impl Server {
             was_primary: false,
             leads_since: None,
             rebooted: None,
-            is_unchecked: false,
             emptied: None,
             reconfiguration: Reconfiguration::No,
             corrected: None,
@@ -167,6 +165,7 @@ pub(crate) struct Primary {
     pub(crate) since: Mono,
     /// Whether no other Sentinel has confirmed the saved configuration yet.
     pub(crate) is_unconfirmed: bool,
+    pub(crate) data_check: DataCheck,
     pub(crate) timeline: Timeline,
     /// The time of the next pass.
     pub(crate) wake: Option<(Mono, Timer)>,
@@ -179,6 +178,7 @@ impl Primary {
     pub(crate) fn new(core: &mut Core, name: String, saved: SavedPrimary) -> Primary {
         let leader_epoch = saved.leader_epoch.unwrap_or(0);
         let forgets = core.is_new || saved.leader_epoch.is_none();
+        let checks_data = saved.watch.crash_evidence && !saved.replicas.is_empty();
         let mut primary = Primary {
             server: Server::new(core, saved.addr, true),
             watch: saved.watch,
@@ -203,6 +203,7 @@ impl Primary {
             former: Vec::new(),
             since: core.mono(),
             is_unconfirmed: !saved.peers.is_empty(),
+            data_check: if checks_data { DataCheck::Unseen } else { DataCheck::Done },
             timeline: Timeline::default(),
             wake: None,
             name,
@@ -401,7 +402,7 @@ impl Primary {
         if let Some(period) = self.failover.info_period(core.mono()) {
             return period.min(core.periods.info);
         }
-        if self.server.is_unchecked && self.server.node.is_reachable() {
+        if self.data_check != DataCheck::Done && self.server.node.is_reachable() {
             return crate::restart::LOOK.min(core.periods.info);
         }
         // At the beginning, each INFO may reveal new replicas.
@@ -686,8 +687,9 @@ impl Primary {
         old.was_primary = true;
         for server in [&mut old, &mut self.server] {
             (server.rebooted, server.emptied, server.leads_since) = (None, None, None);
-            (server.role_since, server.follows_since, server.is_unchecked) = (now, now, false);
+            (server.role_since, server.follows_since) = (now, now);
         }
+        self.data_check = DataCheck::Done;
         self.former.retain(|addr| addr != to && *addr != old.node.addr);
         self.former.insert(0, old.node.addr.clone());
         self.former.truncate(FORMER_MAX);

@@ -1,39 +1,121 @@
 //! Finds out whether a primary has lost data in a restart. Such a primary counts as down (`down.rs`), so that a replica
-//! with the data takes over.
+//! with the data takes over. Until that is known, the primary is not down, but it gets no lease.
 //!
-//! A server reports its offset only when it has loaded its files. Until then the primary is *unchecked*: it is not down,
-//! but it gets no lease.
+//! There are two kinds of evidence:
+//!
+//! - This Sentinel has seen the restart, and the primary's offset is below that of a replica.
+//! - The primary is *blank*: it has no keys, and has taken no write since its start. And a replica refuses to give up its
+//!   keys for it. This needs no earlier INFO, so it also holds if the Sentinels or the replicas have restarted, too. The
+//!   failover loses no write, because there was none.
 
 use std::time::Duration;
+
+use quorate_stdx::{Mono, ReplId};
 
 use crate::address::Addr;
 use crate::core::Core;
 use crate::event::Level;
-use crate::primary::Primary;
+use crate::info::Info;
+use crate::machine::Timer;
+use crate::primary::{Primary, Server};
 
-/// Time between INFO requests while the primary is unchecked.
+/// Time between INFO requests while the data of the primary are checked.
 pub(crate) const LOOK: Duration = Duration::from_millis(100);
+
+/// Maximum wait for a replica to accept or refuse a blank primary. It begins again while a replica loads its files.
+const VERDICT_WAIT: Duration = Duration::from_secs(10);
+
+/// The progress of the check of a primary's data.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DataCheck {
+    /// This Sentinel has started. The primary has not reported its data yet.
+    Unseen,
+    /// The primary has restarted, and has not reported its data since.
+    Restarted,
+    /// The primary has been blank since this time. Its replicas have yet to accept or refuse it.
+    Blank {
+        since: Mono,
+        until: Mono,
+    },
+    Done,
+}
+
+impl Server {
+    /// Its INFO, if that is not older than `since`.
+    fn info_since(&self, since: Mono) -> Option<&Info> {
+        self.info.as_ref().filter(|_| self.info_at.is_some_and(|at| at >= since))
+    }
+}
 
 impl Primary {
     /// Handles an INFO with a new run id.
     pub(crate) fn on_restart(&mut self, core: &mut Core, is_primary: bool, addr: &Addr) {
         if is_primary {
             self.server.rebooted = Some(core.mono());
-            self.server.is_unchecked = self.watch.crash_evidence;
+            self.data_check = if self.watch.crash_evidence { DataCheck::Restarted } else { DataCheck::Done };
             self.announce_self(core, Level::Warning, "+reboot");
         } else {
             self.announce_replica(core, Level::Notice, "+reboot", addr);
         }
     }
 
-    /// Compares the data of a restarted primary with those of its replicas, as soon as it has loaded them.
+    /// Handles an INFO of the primary. A server reports its data only when it has loaded its files.
     pub(crate) fn check_data(&mut self, core: &Core) {
-        let Some(info) = self.server.info.as_ref().filter(|info| self.server.is_unchecked && !info.is_loading) else {
-            return;
+        let Some(info) = self.server.info.as_ref().filter(|info| !info.is_loading) else { return };
+        let now = core.mono();
+        self.data_check = match self.data_check {
+            _ if !self.server.says_it_leads => DataCheck::Done,
+            DataCheck::Restarted if info.offset < self.most_held() => {
+                self.server.emptied = Some(now);
+                DataCheck::Done
+            }
+            _ if !info.is_blank() => DataCheck::Done,
+            DataCheck::Unseen | DataCheck::Restarted => {
+                self.replicas.values_mut().for_each(|replica| replica.node.link.want_info());
+                DataCheck::Blank { since: now, until: now + VERDICT_WAIT }
+            }
+            unchanged => unchanged,
         };
-        if self.server.says_it_leads && info.offset < self.most_held() {
+    }
+
+    /// Ends the check of a blank primary when all replicas have accepted or refused it.
+    pub(crate) fn collect_verdicts(&mut self, core: &mut Core) {
+        let DataCheck::Blank { since, mut until } = self.data_check else { return };
+        let (mut is_open, mut kept) = (false, Vec::new());
+        for replica in self.replicas.values().filter(|replica| replica.node.down.is_none()) {
+            let Some(info) = replica.info_since(since) else {
+                is_open = true;
+                continue;
+            };
+            if let Some(at) = replica.info_at.filter(|_| info.is_loading) {
+                until = until.max(at + VERDICT_WAIT);
+            }
+            let is_ours = |of: &Addr| core.names.same_place(of, &self.server.node.addr);
+            if let Some(following) = replica.following().filter(|it| is_ours(&it.of) && it.priority > 0) {
+                kept.extend(info.history.filter(|_| following.refuses));
+                is_open |= (info.is_loading || info.has_keys) && !following.is_linked && !following.refuses;
+            }
+        }
+        if is_open && !core.due(until, Timer::Down) {
+            self.data_check = DataCheck::Blank { since, until };
+            return;
+        }
+        self.data_check = DataCheck::Done;
+        for history in kept {
+            self.lineage.note(history);
             self.server.emptied = Some(core.mono());
         }
-        self.server.is_unchecked = false;
+    }
+
+    /// Whether a write to the primary would prevent a failover that saves the data of a replica, or be lost in it.
+    pub(crate) fn may_lack_all_data(&self) -> bool {
+        matches!(self.data_check, DataCheck::Blank { .. }) || self.refused_history().is_some()
+    }
+
+    /// The history of a primary that is down because it has lost its data, if a replica refuses it. A replica that has
+    /// accepted this history lacks the data, too.
+    pub(crate) fn refused_history(&self) -> Option<ReplId> {
+        let is_refused = || self.replicas.values().any(|replica| replica.following().is_some_and(|it| it.refuses));
+        self.server.emptied.filter(|_| is_refused()).and(self.server.info.as_ref()?.history)
     }
 }

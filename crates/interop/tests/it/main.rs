@@ -91,6 +91,7 @@ mod sentinel_connections;
 mod sentinel_faults;
 mod sentinel_lease;
 mod sentinel_libraries;
+mod sentinel_outage;
 mod sessions;
 mod soak;
 mod socket_io;

@@ -1,0 +1,90 @@
+//! Tests a primary that returns without its data after an outage in which its Sentinels ended, too.
+
+use quorate_client::Reply;
+use quorate_interop::await_that;
+use quorate_interop::deployment::Make::Ours;
+use quorate_interop::deployment::{Deployment, Process};
+
+fn ok() -> Option<Reply> {
+    Some(Reply::Simple(b"OK".to_vec()))
+}
+
+fn value(server: &Process) -> Option<Vec<u8>> {
+    match server.call(&["GET", "key"]) {
+        Some(Reply::Bulk(value)) => Some(value),
+        _ => None,
+    }
+}
+
+/// Three servers, of which only the last one has saved the key. All processes have ended.
+fn after_outage(server_lines: &str) -> Deployment {
+    let lines = format!("repl-diskless-load swapdb\n{server_lines}");
+    let mut deployment = Deployment::start_with(&[Ours; 3], &lines, &[Ours; 3], "").unwrap();
+    let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
+    await_that("all confirm the primary", || primary.info("replication", "tenure_monitors").as_deref() == Some("3"));
+    await_that("the primary has recorded that", || primary.file().with_file_name("primary.tenure").exists());
+    assert_eq!(primary.call(&["SET", "key", "old"]), ok());
+    await_that("the replica has the key", || value(saver).is_some());
+    assert_eq!(saver.call(&["SAVE"]), ok());
+    for sentinel in &deployment.sentinels {
+        assert_eq!(sentinel.call(&["SENTINEL", "FLUSHCONFIG"]), ok());
+        sentinel.signal("-STOP");
+    }
+    deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Process::kill);
+    deployment
+}
+
+fn await_the_saver_leads(deployment: &Deployment) {
+    let saver = deployment.servers[2].port();
+    await_that("the replica with the data leads", || {
+        deployment.sentinels.iter().all(|sentinel| sentinel.named_primary() == Some(saver))
+    });
+    await_that("all servers have the key", || deployment.servers.iter().all(|server| value(server).is_some()));
+}
+
+#[test]
+fn the_replica_with_the_data_replaces_an_empty_primary() {
+    let mut deployment = after_outage("");
+    deployment.servers.iter_mut().for_each(Process::start);
+    await_that("the other replica has copied the empty primary", || {
+        deployment.servers[1].info("replication", "master_link_status").as_deref() == Some("up")
+    });
+    deployment.sentinels.iter_mut().for_each(Process::start);
+    await_the_saver_leads(&deployment);
+}
+
+#[test]
+fn an_empty_primary_is_neither_named_nor_confirmed_while_a_replica_loads() {
+    let mut deployment = after_outage("key-load-delay 3000000");
+    deployment.servers.iter_mut().for_each(Process::spawn);
+    let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
+    let is_loading = || saver.info("persistence", "loading").as_deref() == Some("1");
+    await_that("the replica loads", is_loading);
+    await_that("the primary answers", || primary.info("replication", "tenure").is_some());
+    deployment.sentinels.iter_mut().for_each(Process::start);
+    await_that("the replica has loaded", || {
+        let named = deployment.sentinels[0].named_primary();
+        let standing = primary.info("replication", "tenure");
+        let still_loads = is_loading();
+        assert!(!still_loads || named.is_none() && standing.as_deref() == Some("held"), "{named:?}, {standing:?}");
+        !still_loads
+    });
+    await_the_saver_leads(&deployment);
+}
+
+#[test]
+fn a_primary_that_has_taken_a_write_stays() {
+    let mut deployment = after_outage("primary-lease-wait 0");
+    deployment.servers.iter_mut().for_each(Process::start);
+    let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
+    await_that("the replica refuses the primary", || {
+        saver.info("replication", "master_link_error").is_some_and(|error| error.contains("refused"))
+    });
+    // The primary is empty again, but a failover would undo this deletion.
+    assert_eq!(primary.call(&["SET", "key", "new"]), ok());
+    assert_eq!(primary.call(&["DEL", "key"]), Some(Reply::Int(1)));
+    deployment.sentinels.iter_mut().for_each(Process::start);
+    await_that("all confirm the primary", || primary.info("replication", "tenure_monitors").as_deref() == Some("3"));
+    assert_eq!(primary.call(&["SET", "key", "new"]), ok());
+    assert!(deployment.sentinels.iter().all(|sentinel| !sentinel.log().contains("+sdown master")));
+}
