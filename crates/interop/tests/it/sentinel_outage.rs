@@ -1,9 +1,9 @@
 //! Tests a primary that returns without its data after an outage in which its Sentinels ended, too.
 
-use quorate_client::Reply;
-use quorate_interop::await_that;
+use quorate_client::{Client, Reply};
 use quorate_interop::deployment::Make::Ours;
 use quorate_interop::deployment::{Deployment, Process};
+use quorate_interop::{TIMEOUT, await_that};
 
 fn ok() -> Option<Reply> {
     Some(Reply::Simple(b"OK".to_vec()))
@@ -87,4 +87,20 @@ fn a_primary_that_has_taken_a_write_stays() {
     await_that("all confirm the primary", || primary.info("replication", "tenure_monitors").as_deref() == Some("3"));
     assert_eq!(primary.call(&["SET", "key", "new"]), ok());
     assert!(deployment.sentinels.iter().all(|sentinel| !sentinel.log().contains("+sdown master")));
+}
+
+#[test]
+fn an_empty_primary_answers_no_read_before_it_is_confirmed() {
+    let mut deployment = after_outage("primary-lease-wait 600");
+    deployment.servers.iter_mut().for_each(Process::start);
+    let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
+    let mut reader = Client::connect(primary.address(), TIMEOUT).unwrap();
+    reader.push(&["GET", "key"]);
+    reader.flush().unwrap();
+    await_that("the read waits", || primary.info("clients", "blocked_clients").as_deref() == Some("1"));
+    assert_eq!(value(saver), Some(b"old".to_vec()));
+    deployment.sentinels.iter_mut().for_each(Process::start);
+    await_the_saver_leads(&deployment);
+    let reply = reader.receive();
+    assert!(matches!(reply, Err(_) | Ok(Reply::Bulk(_))), "{reply:?}");
 }

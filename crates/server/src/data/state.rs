@@ -96,6 +96,8 @@ pub struct Data {
     pub observers: OnceLock<WorkerHandle>,
     /// Whether the writes of clients wait, because this primary may have been replaced.
     pub fence: Arc<WriteFence>,
+    /// Whether the leader lease has held writes back ever since the start.
+    pub is_unconfirmed: AtomicBool,
     /// `sync-replication`: which replies may be sent.
     pub commit_point: CommitPoint,
     /// The last observed progress of the network threads.
@@ -185,6 +187,7 @@ impl Data {
             workers: OnceLock::new(),
             observers: OnceLock::new(),
             fence: Arc::default(),
+            is_unconfirmed: AtomicBool::new(false),
             commit_point,
             progress: Mutex::default(),
             idle: IdleBackoff::default(),

@@ -1,5 +1,7 @@
 //! Applies the decisions of the leader lease's machine (`replication/lease.rs`) to the write fence.
 
+use std::sync::atomic::Ordering;
+
 use parking_lot::Mutex;
 use quorate_keyspace::HoldReason;
 use quorate_replication::lease::{Input, Lease, Output, Standing, Timer};
@@ -30,6 +32,7 @@ impl LeaseDriver {
         if held {
             log::warning("Writes wait until Sentinels confirm again that this server is the primary");
         }
+        data.is_unconfirmed.store(held, Ordering::Relaxed);
         data.fence.decide(HoldReason::Lease, held, None);
         LeaseDriver { machine: Mutex::new(machine) }
     }
@@ -57,6 +60,7 @@ impl LeaseDriver {
             log::warning("Writes are held back until Sentinels confirm that this server is the primary");
         } else {
             log::warning("Writes go on");
+            server.is_unconfirmed.store(false, Ordering::Relaxed);
             server.mail_all(|| Mail::Resume);
         }
     }

@@ -4,6 +4,7 @@
 //! holds until the command is done.
 
 use std::borrow::Cow;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -270,7 +271,9 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     }
     // A change of roles would make the outcome of a read unknown whose reply waits for replicas.
     let may_be_held = published.handover && reads && session.waits.unwrap_or(data.commit_point.is_on());
-    if published.is_paused(may_write || may_be_held)
+    // A primary that has returned empty would deny keys that its replicas have.
+    let may_lack_data = published.held && reads && data.is_unconfirmed.load(Ordering::Relaxed) && data.space.is_empty();
+    if published.is_paused(may_write || may_be_held || may_lack_data)
         && session.kind != Kind::Replica
         && !is_hello
         && !is_awaited(data, published, session)
