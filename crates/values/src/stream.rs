@@ -15,9 +15,11 @@ mod group;
 mod id;
 mod node;
 mod nodes;
+mod older;
 mod producers;
 
-use self::nodes::{Nodes, Older};
+use self::nodes::Nodes;
+use self::older::Older;
 use crate::limits::Limits;
 use crate::listpack::Listpack;
 use crate::small_map::SmallMap;

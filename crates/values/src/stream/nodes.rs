@@ -1,16 +1,12 @@
 //! The nodes of a stream, sorted by the id of their first entry.
 //!
-//! The newest node lies outside of the tree, because streams grow there and most readers read there. Most streams have
+//! The newest node lies apart from the others, because streams grow there and most readers read there. Most streams have
 //! no other node.
 
-use std::collections::BTreeMap;
-
+use super::older::Older;
 use super::{Rest, StreamId};
 use crate::dict::{LINE, prefetch};
 use crate::listpack::Listpack;
-
-/// All nodes but the newest.
-pub(super) type Older = BTreeMap<StreamId, Listpack>;
 
 /// There are older nodes only if there is a newest one.
 #[derive(Debug, Clone, Default)]
@@ -59,18 +55,14 @@ impl Nodes {
         let newest = self.newest.iter().map(|(base, pack)| (*base, pack));
         // Most readers ask for the newest entries.
         let is_newest = self.newest.as_ref().is_some_and(|(base, _)| *base <= start);
-        let older = (!is_newest).then(|| {
-            let older = self.older();
-            let first = older.range(..=start).next_back().map_or(start, |(base, _)| *base);
-            older.range(first..).map(|(base, pack)| (*base, pack))
-        });
+        let older = (!is_newest).then(|| self.older().from(start).map(|(base, pack)| (*base, pack)));
         older.into_iter().flatten().chain(newest)
     }
 
     /// The nodes that may hold entries up to `end`, from the last to the first.
     pub(super) fn back_from(&self, end: StreamId) -> impl Iterator<Item = (StreamId, &Listpack)> {
         let newest = self.newest.iter().filter(move |(base, _)| *base <= end).map(|(base, pack)| (*base, pack));
-        newest.chain(self.older().range(..=end).rev().map(|(base, pack)| (*base, pack)))
+        newest.chain(self.older().back_from(end).map(|(base, pack)| (*base, pack)))
     }
 
     /// Adds a node behind all others.
@@ -78,7 +70,7 @@ impl Nodes {
         if let Some((before, mut older)) = self.newest.replace((base, pack)) {
             debug_assert!(before < base);
             older.shrink_to_fit();
-            self.rest.get_or_insert_default().older.insert(before, older);
+            self.rest.get_or_insert_default().older.insert((before, older));
         }
     }
 
@@ -88,7 +80,7 @@ impl Nodes {
 
     pub(super) fn oldest_mut(&mut self) -> Option<(StreamId, &mut Listpack)> {
         let newest = self.newest.as_mut().map(|(base, pack)| (*base, pack));
-        let older = self.rest.as_mut().and_then(|rest| rest.older.iter_mut().next());
+        let older = self.rest.as_mut().and_then(|rest| rest.older.first_mut());
         older.map(|(base, pack)| (*base, pack)).or(newest)
     }
 
@@ -96,19 +88,19 @@ impl Nodes {
     pub(super) fn holding_mut(&mut self, id: StreamId) -> Option<(StreamId, &mut Listpack)> {
         match &mut self.newest {
             Some((base, pack)) if *base <= id => Some((*base, pack)),
-            _ => self.rest.as_mut()?.older.range_mut(..=id).next_back().map(|(base, pack)| (*base, pack)),
+            _ => self.rest.as_mut()?.older.holding_mut(id).map(|(base, pack)| (*base, pack)),
         }
     }
 
     /// Puts saved nodes back, of which the last was the newest. Nodes that were added since are removed.
     pub(super) fn restore(&mut self, saved: Vec<(StreamId, Listpack)>) {
         let older = &mut self.rest.get_or_insert_default().older;
-        older.extend(self.newest.take());
+        self.newest.take().into_iter().for_each(|node| older.insert(node));
         let newest = saved.last().map(|(base, _)| *base);
-        while older.last_key_value().is_some_and(|(base, _)| Some(*base) > newest) {
+        while older.last_id() > newest {
             older.pop_last();
         }
-        older.extend(saved);
+        saved.into_iter().for_each(|node| older.insert(node));
         self.newest = older.pop_last();
     }
 
@@ -117,13 +109,11 @@ impl Nodes {
         if self.newest.as_ref().is_some_and(|(newest, _)| *newest == base) {
             self.newest = older.and_then(|older| older.pop_last());
         } else if let Some(older) = older {
-            older.remove(&base);
+            older.remove(base);
         }
     }
 
-    /// Approximate bytes on the heap, with the assumption that tree nodes are two thirds full.
     pub(super) fn heap_bytes(&self) -> usize {
-        let slots = self.older().len() * size_of::<(StreamId, Listpack)>() * 3 / 2;
-        slots + self.iter().map(|(_, pack)| pack.heap_bytes()).sum::<usize>()
+        self.older().heap_bytes() + self.iter().map(|(_, pack)| pack.heap_bytes()).sum::<usize>()
     }
 }
