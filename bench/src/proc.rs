@@ -30,9 +30,9 @@ pub(super) fn total_cpu(pid: u32) -> Result<Duration> {
     Ok(Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second() as f64))
 }
 
-/// Resident bytes of a process.
+/// Resident bytes of a process, without the pages of its program and libraries. Those come and go with the code that runs.
 pub(super) fn resident(pid: u32) -> Result<u64> {
-    rollup(pid, "Rss:").with_context(|| format!("can't read the memory of process {pid}"))
+    rollup(pid, "Anonymous:").with_context(|| format!("can't read the memory of process {pid}"))
 }
 
 /// Fills up each huge page that a process has asked for and has begun to use. The kernel's `khugepaged` does the same, but takes
