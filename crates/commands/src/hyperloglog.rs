@@ -110,15 +110,7 @@ fn pfadd(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let mut outcome = Ok(());
     let added = change(cx, key, |bytes| {
         let mut changes = usize::from(is_new);
-        for element in args.from(2) {
-            match hll::add(bytes, element, sparse_max) {
-                Ok(changed) => changes += usize::from(changed),
-                Err(corrupt) => {
-                    outcome = Err(corrupt);
-                    break;
-                }
-            }
-        }
+        outcome = hll::add_all(bytes, args.from(2), sparse_max, &mut changes);
         if changes > 0 {
             hll::forget_count(bytes);
         }

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 
 use crate::bitmap::Bitmap;
-use crate::slot::Slot;
+use crate::slot::{SLOTS, Slot};
 use crate::space::{Db, SlotData};
 use crate::view::KeyView;
 
@@ -117,7 +117,7 @@ impl Tracking {
     /// Drops all records, slot by slot, and queues that every copy is stale. The caller has exclusive access and
     /// provides each slot's data.
     pub(crate) fn forget_all<'d>(&self, data: impl Fn(Slot) -> &'d mut SlotData) {
-        let mut from = 0;
+        let mut from = if self.keys.load(Ordering::Relaxed) == 0 { SLOTS } else { 0 };
         while let Some(slot) = self.slots.next(from) {
             from = slot.index() + 1;
             let data = data(slot);

@@ -23,6 +23,8 @@
 //! Clients can write any bytes (SET, RESTORE). Bytes that contradict themselves are [`Corrupt`] and never cause a
 //! panic.
 
+use smallvec::SmallVec;
+
 use crate::vector;
 
 pub const REGISTERS: usize = 1 << INDEX_BITS;
@@ -90,9 +92,44 @@ pub fn forget_count(bytes: &mut [u8]) {
 /// Adds an element, and returns whether this changed a register. A sparse HyperLogLog that would grow beyond
 /// `sparse_max` bytes becomes dense.
 pub fn add(bytes: &mut Vec<u8>, element: &[u8], sparse_max: usize) -> Result<bool, Corrupt> {
+    let (register, value) = register_of(element);
+    raise(bytes, register, value, sparse_max)
+}
+
+/// The register of an element, and the value to which the element raises it.
+#[inline]
+fn register_of(element: &[u8]) -> (usize, u8) {
     let hash = murmur64(element);
-    let run = (hash >> INDEX_BITS | 1 << RUN_BITS).trailing_zeros() as u8 + 1;
-    raise(bytes, hash as usize & (REGISTERS - 1), run, sparse_max)
+    (hash as usize & (REGISTERS - 1), (hash >> INDEX_BITS | 1 << RUN_BITS).trailing_zeros() as u8 + 1)
+}
+
+/// As [`add`] for each element. `changes` counts those that change a register, also if a later one fails.
+pub fn add_all(bytes: &mut Vec<u8>, elements: &[&[u8]], sparse_max: usize, changes: &mut usize) -> Result<(), Corrupt> {
+    for batch in elements.chunks(u64::BITS as usize) {
+        // The sparse form depends on the order of the changes, so only the search for known elements may reorder them.
+        let known = if batch.len() >= 4 && is_sparse(bytes) { known_elements(bytes, batch) } else { 0 };
+        for (_, element) in batch.iter().enumerate().filter(|(index, _)| known >> index & 1 == 0) {
+            *changes += usize::from(add(bytes, element, sparse_max)?);
+        }
+    }
+    Ok(())
+}
+
+/// A bit for each of up to 64 elements that would not change a sparse HyperLogLog. It reads the opcodes only once.
+fn known_elements(bytes: &[u8], elements: &[&[u8]]) -> u64 {
+    let pack = |(index, element): (usize, &&[u8])| {
+        let (register, value) = register_of(element);
+        (register << 16 | index << 8) as u32 | u32::from(value)
+    };
+    let mut sorted: SmallVec<[u32; 64]> = elements.iter().enumerate().map(pack).collect();
+    sorted.sort_unstable();
+    let (mut from, mut known) = (Cursor::START, 0);
+    for &packed in &sorted {
+        let Ok((found, run, _)) = from.seek(bytes, packed as usize >> 16) else { break };
+        from = found;
+        known |= u64::from(run.value >= packed as u8) << (packed >> 8) as u8;
+    }
+    known
 }
 
 /// Raises a register to `value`, and returns whether it was lower.
@@ -497,6 +534,18 @@ mod tests {
         let mut union = Union::default();
         parts.iter().for_each(|part| union.add(part).unwrap());
         union
+    }
+
+    #[test]
+    fn many_elements_at_once_give_the_same_bytes_as_one_after_the_other() {
+        let texts = Vec::from_iter((0..2500_u32).map(|number| (number * 7 % 1901).to_le_bytes()));
+        let elements = Vec::from_iter(texts.iter().map(|text| &text[..]));
+        for count in [3, 4, 64, 65, 700, 2500] {
+            let (mut single, mut together, mut changes) = (filled(300, 3000), filled(300, 3000), 0);
+            let expected = elements[..count].iter().filter(|element| add(&mut single, element, 3000).unwrap()).count();
+            add_all(&mut together, &elements[..count], 3000, &mut changes).unwrap();
+            assert!(together == single && changes == expected, "{count} elements");
+        }
     }
 
     #[test]
