@@ -253,3 +253,11 @@ fn a_file_of_a_newer_sentinel_means_the_same_here() {
         assert_eq!(watched(&ours), watched(&theirs), "{version:?}");
     }
 }
+
+#[test]
+fn config_get_repeats_a_name_as_it_was_sent() {
+    let server = Server::start(&[]);
+    let reply = server.connect().call(&["CONFIG", "GET", "MaxMemory", "MAXCLIENT?"]).unwrap();
+    let Reply::Array(words) = reply else { panic!("{reply:?}") };
+    assert_eq!([text(&words[0]), text(&words[2])], ["maxclients", "MaxMemory"]);
+}

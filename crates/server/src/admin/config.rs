@@ -71,7 +71,9 @@ fn get(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut reply = cx.reply();
     reply.map(found.len());
     for (name, value) in found {
-        reply.bulk(name.as_bytes());
+        // A client looks the value up by the name that it has sent.
+        let as_sent = args.from(2).iter().find(|pattern| pattern.eq_ignore_ascii_case(name.as_bytes()));
+        reply.bulk(as_sent.copied().unwrap_or(name.as_bytes()));
         reply.bulk(&value);
     }
     Ok(())
