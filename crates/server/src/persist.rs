@@ -18,6 +18,7 @@ pub mod check;
 pub mod file;
 pub mod leftovers;
 pub mod load;
+pub mod peek;
 pub mod replication;
 pub mod save;
 pub mod saver;

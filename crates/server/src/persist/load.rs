@@ -351,18 +351,6 @@ fn make(item: rdb::Entry<'_>, now: UnixMs) -> Entry {
     entry
 }
 
-/// Reads a snapshot's beginning to see whether it has any keys: `Some(0)` if none, `None` if some.
-pub fn peek_keys<R: BufRead>(input: R) -> Result<Option<u64>, rdb::Error> {
-    let mut reader = Reader::new(input, ReadOptions { sanitize: Sanitize::No, ..ReadOptions::default() })?;
-    loop {
-        match reader.next()? {
-            Item::Entry(_) => return Ok(None),
-            Item::End { .. } => return Ok(Some(0)),
-            _ => {}
-        }
-    }
-}
-
 impl From<LoadError> for io::Error {
     fn from(error: LoadError) -> io::Error {
         io::Error::other(error)

@@ -37,7 +37,7 @@ use crate::data::replication::stream;
 use crate::data::stats::Traffic;
 use crate::os::clock::unix_now;
 use crate::os::log;
-use crate::persist::load;
+use crate::persist::{load, peek};
 
 /// Most bytes of a line in the handshake, and of a reply to INFO.
 const LINE_MAX: usize = 64 << 10;
@@ -359,7 +359,7 @@ fn from_file(
         let source = Watched::new(job, BufReader::with_capacity(PIECE, &received.file));
         Some(dry_run::check(job, source).map_err(unreadable)?)
     } else {
-        load::peek_keys(BufReader::new(&received.file)).map_err(unreadable)?
+        peek::keys(BufReader::new(&received.file)).map_err(unreadable)?
     };
     if !is_wanted(job, orders, theirs) {
         return Ok(None);
@@ -377,15 +377,16 @@ fn directly(
     input: &mut impl BufRead,
     framing: Framing,
 ) -> io::Result<Option<load::Loaded>> {
-    // The first bytes tell whether the snapshot has keys. If too few have arrived to tell, it counts as having some.
-    let theirs = match load::peek_keys(input.fill_buf()?) {
-        Err(rdb::Error::Truncated { .. }) => None,
-        theirs => theirs.map_err(unreadable)?,
+    let mut source = Watched::new(job, input);
+    // A replica without keys has nothing to lose, and begins to load at once.
+    let (theirs, head) = match job.server.keys() {
+        0 => (None, Vec::new()),
+        _ => peek::arriving_keys(&mut source).map_err(unreadable)?,
     };
     if !is_wanted(job, orders, theirs) {
         return Ok(None);
     }
-    let mut source = Watched::new(job, input);
+    let mut source = io::Cursor::new(head).chain(source);
     let length = total(framing);
     let loaded = replace(job.server, length, |member| arriving(job.server, member, &mut source, framing));
     loaded.map(Some).map_err(cut_off)
