@@ -210,8 +210,8 @@ impl std::fmt::Display for LinkEvent {
             ),
             LinkEvent::OfferRefused { refused, ours, in_cluster: false } => write!(
                 f,
-                "Full resync refused, {ours} keys kept: {refused}. Repeat REPLICAOF to accept it, \
-                 or run REPLICAOF NO ONE to make this server a primary (replica-refuse-empty-primary)"
+                "Full resync refused, {ours} keys kept: {refused}. Repeat REPLICAOF to accept it. To keep the data, run \
+                 SENTINEL FAILOVER, or without Sentinels REPLICAOF NO ONE (replica-refuse-empty-primary)"
             ),
             LinkEvent::Loading => f.write_str("MASTER <-> REPLICA sync: Loading DB in memory"),
             LinkEvent::Loaded => f.write_str("MASTER <-> REPLICA sync: Finished with success"),

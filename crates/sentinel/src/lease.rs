@@ -97,11 +97,13 @@ impl Primary {
             || self.o_down.is_some()
             || self.server.node.down.is_some()
             || self.server.emptied.is_some()
-            || self.data_check != DataCheck::Done
+            || self.data_check.is_open()
             || self.failover.may_depose();
         let wants = self.server.says_it_leads && self.server.info.as_ref().is_some_and(|info| info.has_lease);
         let talk = self.server.node.link.lease;
-        if !wants || may_be_replaced || talk.waits || self.server.node.link.commands.up().is_none() {
+        // A stamp of 0 confirms nothing. But a primary that has restarted does not stop waiting while it gets one.
+        let only_reports = matches!(self.data_check, DataCheck::Blank { .. });
+        if !wants || may_be_replaced && !only_reports || talk.waits || self.server.node.link.commands.up().is_none() {
             return;
         }
         if talk.confirmed.is_some_and(|at| !core.due(at + base_term(&self.watch) / 4, Timer::Lease)) {
@@ -115,7 +117,7 @@ impl Primary {
             sentinels.to_string(),
             term.as_millis().to_string(),
             timeout.as_millis().to_string(),
-            talk.stamp.max(0).to_string(),
+            if only_reports { 0 } else { talk.stamp.max(0) }.to_string(),
         ];
         let watch = self.watch.clone();
         if self.server.node.send(core, Tag::Lease, words.to_vec(), &watch) {

@@ -402,7 +402,7 @@ impl Primary {
         if let Some(period) = self.failover.info_period(core.mono()) {
             return period.min(core.periods.info);
         }
-        if self.data_check != DataCheck::Done && self.server.node.is_reachable() {
+        if self.data_check.is_open() && self.server.node.is_reachable() {
             return crate::restart::LOOK.min(core.periods.info);
         }
         // At the beginning, each INFO may reveal new replicas.

@@ -15,7 +15,7 @@ use quorate_stdx::{Mono, ReplId};
 use crate::address::Addr;
 use crate::core::Core;
 use crate::event::Level;
-use crate::info::Info;
+use crate::info::{Following, Info};
 use crate::machine::Timer;
 use crate::primary::{Primary, Server};
 
@@ -37,7 +37,16 @@ pub(crate) enum DataCheck {
         since: Mono,
         until: Mono,
     },
+    /// The primary is blank, and no replica has refused it in time. One that does so later still takes over.
+    Tolerated,
     Done,
+}
+
+impl DataCheck {
+    /// Whether the primary must take no write yet.
+    pub(crate) fn is_open(self) -> bool {
+        !matches!(self, DataCheck::Tolerated | DataCheck::Done)
+    }
 }
 
 impl Server {
@@ -63,6 +72,10 @@ impl Primary {
     pub(crate) fn check_data(&mut self, core: &Core) {
         let Some(info) = self.server.info.as_ref().filter(|info| !info.is_loading) else { return };
         let now = core.mono();
+        let refuses = |replica: &Server| {
+            replica.node.is_reachable() && self.possible_successor(core, replica).is_some_and(|it| it.refuses)
+        };
+        let is_refused = || self.replicas.values().any(refuses);
         self.data_check = match self.data_check {
             _ if !self.server.says_it_leads => DataCheck::Done,
             DataCheck::Restarted if info.offset < self.most_held() => {
@@ -70,7 +83,8 @@ impl Primary {
                 DataCheck::Done
             }
             _ if !info.is_blank() => DataCheck::Done,
-            DataCheck::Unseen | DataCheck::Restarted => {
+            DataCheck::Tolerated if !is_refused() => DataCheck::Tolerated,
+            DataCheck::Unseen | DataCheck::Restarted | DataCheck::Tolerated => {
                 self.replicas.values_mut().for_each(|replica| replica.node.link.want_info());
                 DataCheck::Blank { since: now, until: now + VERDICT_WAIT }
             }
@@ -78,11 +92,11 @@ impl Primary {
         };
     }
 
-    /// Ends the check of a blank primary when all replicas have accepted or refused it.
+    /// Decides about a blank primary when all replicas have accepted or refused it.
     pub(crate) fn collect_verdicts(&mut self, core: &mut Core) {
         let DataCheck::Blank { since, mut until } = self.data_check else { return };
         let (mut is_open, mut kept) = (false, Vec::new());
-        for replica in self.replicas.values().filter(|replica| replica.node.down.is_none()) {
+        for replica in self.replicas.values() {
             let Some(info) = replica.info_since(since) else {
                 is_open = true;
                 continue;
@@ -90,8 +104,7 @@ impl Primary {
             if let Some(at) = replica.info_at.filter(|_| info.is_loading) {
                 until = until.max(at + VERDICT_WAIT);
             }
-            let is_ours = |of: &Addr| core.names.same_place(of, &self.server.node.addr);
-            if let Some(following) = replica.following().filter(|it| is_ours(&it.of) && it.priority > 0) {
+            if let Some(following) = self.possible_successor(core, replica) {
                 kept.extend(info.history.filter(|_| following.refuses));
                 is_open |= (info.is_loading || info.has_keys) && !following.is_linked && !following.refuses;
             }
@@ -100,11 +113,16 @@ impl Primary {
             self.data_check = DataCheck::Blank { since, until };
             return;
         }
-        self.data_check = DataCheck::Done;
+        self.data_check = DataCheck::Tolerated;
         for history in kept {
             self.lineage.note(history);
-            self.server.emptied = Some(core.mono());
+            (self.server.emptied, self.data_check) = (Some(core.mono()), DataCheck::Done);
         }
+    }
+
+    /// The state of a replica that follows the primary and may be promoted.
+    fn possible_successor<'s>(&self, core: &Core, replica: &'s Server) -> Option<&'s Following> {
+        replica.following().filter(|it| it.priority > 0 && core.names.same_place(&it.of, &self.server.node.addr))
     }
 
     /// Whether a write to the primary would prevent a failover that saves the data of a replica, or be lost in it.

@@ -10,6 +10,7 @@ use crate::failover::Failover;
 use crate::link::Node;
 use crate::machine::Sentinel;
 use crate::primary::{Peer, Primary, Reconfiguration, Server};
+use crate::restart::DataCheck;
 use crate::scripts::State;
 
 /// Names and values, in the same order as in Redis.
@@ -175,6 +176,10 @@ impl Sentinel {
             let wait = until.since(self.core().mono()).as_millis();
             let reason = "this Sentinel has no record of earlier votes";
             lines.push(format!("{reason}, so it waits until all others have reported, for at most {wait} ms"));
+        }
+        if matches!(primary.data_check, DataCheck::Blank { .. }) {
+            lines
+                .push("the primary is empty, so this Sentinel waits until the replicas accept or refuse it".to_owned());
         }
         if let Some(until) = primary.hold_until {
             let wait = until.since(self.core().mono()).as_millis();

@@ -55,7 +55,7 @@ fn the_replica_with_the_data_replaces_an_empty_primary() {
 
 #[test]
 fn an_empty_primary_is_neither_named_nor_confirmed_while_a_replica_loads() {
-    let mut deployment = after_outage("key-load-delay 3000000");
+    let mut deployment = after_outage("key-load-delay 6000000\nprimary-lease-wait 3");
     deployment.servers.iter_mut().for_each(Process::spawn);
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     let is_loading = || saver.info("persistence", "loading").as_deref() == Some("1");
@@ -69,6 +69,23 @@ fn an_empty_primary_is_neither_named_nor_confirmed_while_a_replica_loads() {
         assert!(!still_loads || named.is_none() && standing.as_deref() == Some("held"), "{named:?}, {standing:?}");
         !still_loads
     });
+    await_the_saver_leads(&deployment);
+}
+
+#[test]
+fn a_replica_that_returns_late_replaces_a_primary_that_is_still_empty() {
+    let mut deployment = after_outage("");
+    deployment.servers[..2].iter_mut().chain(&mut deployment.sentinels).for_each(Process::start);
+    let primary = &deployment.servers[0];
+    await_that("the wait has ended", || primary.info("replication", "tenure_monitors").as_deref() == Some("3"));
+    deployment.servers[2].start();
+    await_the_saver_leads(&deployment);
+}
+
+#[test]
+fn a_replica_that_flushes_before_it_loads_refuses_the_empty_primary_too() {
+    let mut deployment = after_outage("repl-diskless-load flushdb");
+    deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Process::start);
     await_the_saver_leads(&deployment);
 }
 
