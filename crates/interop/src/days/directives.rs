@@ -87,16 +87,18 @@ impl Process<'_> {
         lines
     }
 
-    /// users.md: the least rights for each role. Redis and Valkey refuse rules for commands that they lack.
+    /// users.md: the least rights for each role. Redis and Valkey refuse rules for commands that they lack, and
+    /// load the transactions of an append-only file with the rights of `default`.
     fn users(&self, is_clustered: bool) -> String {
         let password = self.password;
         let (votes, confirms) = if self.is_quorate { (" +syncset|vote", " +tenure|confirm") } else { ("", "") };
+        let loader = if self.is_quorate { "" } else { " ~* &* +@all" };
         let replica = match is_clustered {
             true => "~* &* +@all".to_owned(),
             false => format!("resetchannels -@all +psync +replconf +ping +info{votes}"),
         };
         format!(
-            "user default off\nuser {ADMIN} on >{password} ~* &* +@all\nuser replica on >of-replicas {replica}\n\
+            "user default off{loader}\nuser {ADMIN} on >{password} ~* &* +@all\nuser replica on >of-replicas {replica}\n\
              user sentinel on >of-sentinels allchannels +multi +slaveof +ping +exec +subscribe +config|rewrite +role \
              +publish +info +client|setname +client|kill +script|kill +failover{confirms}\n\
              masteruser replica\nmasterauth of-replicas"

@@ -87,7 +87,11 @@ fn loaded(client: &mut Client, command: &str) -> Reply {
 }
 
 fn suffer(name: &str, answer: Vec<u8>, close: bool, keys_left: i64) {
-    let server = Server::start(&["--repl-timeout", "3"]);
+    suffer_with(&[], name, answer, close, keys_left);
+}
+
+fn suffer_with(options: &[&str], name: &str, answer: Vec<u8>, close: bool, keys_left: i64) {
+    let server = Server::start(&[&["--repl-timeout", "3"], options].concat());
     let mut client = server.connect();
     for number in 0..10 {
         client.call(&["SET", &format!("key{number}"), "value"]).unwrap();
@@ -139,6 +143,12 @@ fn a_snapshot_that_breaks_off_or_is_damaged_replaces_nothing() {
     suffer("another version", sized(&flipped(6), b""), false, 10);
     suffer("an opcode that is none", sized(b"REDIS0009\xfe\x00\xc9\xc9\xc9\xc9", b""), false, 10);
     suffer("a string of absurd length", sized(b"REDIS0009\x00\x81\xff\xff\xff\xff\xff\xff\xff\xff", b""), false, 10);
+}
+
+#[test]
+fn a_replica_that_flushes_before_it_loads_waits_for_the_first_key() {
+    let beginning = full(format!("$EOF:{MARK}\r\nREDIS0009").as_bytes());
+    suffer_with(&["--repl-diskless-load", "flushdb"], "a snapshot without its rest", beginning, true, 10);
 }
 
 #[test]

@@ -83,13 +83,6 @@ fn a_replica_that_returns_late_replaces_a_primary_that_is_still_empty() {
 }
 
 #[test]
-fn a_replica_that_flushes_before_it_loads_refuses_the_empty_primary_too() {
-    let mut deployment = after_outage("repl-diskless-load flushdb");
-    deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Process::start);
-    await_the_saver_leads(&deployment);
-}
-
-#[test]
 fn a_primary_that_has_taken_a_write_stays() {
     let mut deployment = after_outage("primary-lease-wait 0");
     deployment.servers.iter_mut().for_each(Process::start);
