@@ -96,7 +96,10 @@ impl Primary {
     /// The event for the correction that a replica needs now; `None` if it needs none.
     fn wrong(&self, core: &mut Core, addr: &Addr) -> Option<&'static str> {
         let server = self.replicas.get(addr)?;
-        if !server.node.is_reachable() || server.info.is_none() || !self.may_correct(core, server.corrected) {
+        // A former primary that lacks its data, or room on its disk, answers PING with an error until it is corrected.
+        let has_answered = server.info_at.is_some_and(|at| core.mono().since(at) < core.periods.ping);
+        let listens = server.node.is_reachable() || server.leads_since.is_some() && has_answered;
+        if !listens || server.info.is_none() || !self.may_correct(core, server.corrected) {
             return None;
         }
         let is_sure = self.is_sure(core);

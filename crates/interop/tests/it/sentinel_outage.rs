@@ -2,7 +2,7 @@
 
 use quorate_client::{Client, Reply};
 use quorate_interop::deployment::Make::Ours;
-use quorate_interop::deployment::{Deployment, Process};
+use quorate_interop::deployment::{Deployment, NAME, Process};
 use quorate_interop::{TIMEOUT, await_that};
 
 fn ok() -> Option<Reply> {
@@ -26,12 +26,17 @@ fn after_outage(server_lines: &str) -> Deployment {
     assert_eq!(primary.call(&["SET", "key", "old"]), ok());
     await_that("the replica has the key", || value(saver).is_some());
     assert_eq!(saver.call(&["SAVE"]), ok());
+    end_all(&mut deployment);
+    deployment
+}
+
+/// The Sentinels stand still first, so that neither side notices the end of the other.
+fn end_all(deployment: &mut Deployment) {
     for sentinel in &deployment.sentinels {
         assert_eq!(sentinel.call(&["SENTINEL", "FLUSHCONFIG"]), ok());
         sentinel.signal("-STOP");
     }
     deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Process::kill);
-    deployment
 }
 
 fn await_the_saver_leads(deployment: &Deployment) {
@@ -113,4 +118,22 @@ fn an_empty_primary_answers_no_read_before_it_is_confirmed() {
     await_the_saver_leads(&deployment);
     let reply = reader.receive();
     assert!(matches!(reply, Err(_) | Ok(Reply::Bulk(_))), "{reply:?}");
+}
+
+#[test]
+fn a_durable_shard_needs_one_failover_for_its_empty_primary() {
+    let lines = "sync-replication yes\nappendonly yes\nappendfsync everysec";
+    let sentinel_lines = format!("sentinel down-after-milliseconds {NAME} 2000");
+    let mut deployment = Deployment::start_with(&[Ours; 3], lines, &[Ours; 3], &sentinel_lines).unwrap();
+    let primary = &deployment.servers[0];
+    await_that("all are members", || primary.info("replication", "sync_repl_members").as_deref() == Some("3"));
+    assert_eq!(primary.call(&["SET", "key", "old"]), ok());
+    end_all(&mut deployment);
+    let folder = deployment.servers[0].file().with_file_name("");
+    std::fs::remove_dir_all(folder.join("appendonlydir")).unwrap();
+    std::fs::remove_file(folder.join("sync-set.conf")).unwrap();
+    deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Process::start);
+    await_that("a replica leads", || deployment.servers[1..].iter().any(|it| it.call(&["SET", "new", "1"]) == ok()));
+    await_that("all servers have the key", || deployment.servers.iter().all(|server| value(server).is_some()));
+    assert_eq!(deployment.sentinels[0].log().matches("+switch-master").count(), 1);
 }
