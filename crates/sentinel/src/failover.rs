@@ -197,7 +197,7 @@ impl Primary {
 
     pub(crate) fn candidates(&self, core: &Core) -> Vec<Candidate> {
         let now = core.mono();
-        let refused = self.refused_history();
+        let refused = self.refused_history(core);
         let has_synced = |info: &crate::info::Info| {
             #[cfg(test)]
             if core.planted == Some(crate::sim::Planted::IgnoresLineage) {

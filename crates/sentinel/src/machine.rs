@@ -557,7 +557,7 @@ impl Sentinel {
     pub fn address_of(&self, name: &str) -> Result<Option<Addr>, NoSuchPrimary> {
         let primary = self.primaries.get(name).ok_or(NoSuchPrimary)?;
         let is_unconfirmed = primary.is_unconfirmed && self.core.mono().since(primary.since) < CONFIRM_MAX;
-        let waits = is_unconfirmed || primary.may_lack_all_data() && primary.failover.promoted().is_none();
+        let waits = is_unconfirmed || primary.may_lack_all_data(&self.core) && primary.failover.promoted().is_none();
         let addr = primary.current();
         let shown = self.core.names.shown(&addr.host, self.core.globals.announce_hostnames);
         Ok((!waits).then(|| Addr::new(shown, addr.port)))

@@ -6,7 +6,7 @@
 //! - This Sentinel has seen the restart, and the primary's offset is below that of a replica.
 //! - The primary is *blank*: it has no keys, and has taken no write since its start. And a replica refuses to give up its
 //!   keys for it. This needs no earlier INFO, so it also holds if the Sentinels or the replicas have restarted, too. The
-//!   failover loses no write, because there was none.
+//!   failover can only lose writes that the primary takes after its last INFO.
 
 use std::time::Duration;
 
@@ -72,10 +72,6 @@ impl Primary {
     pub(crate) fn check_data(&mut self, core: &Core) {
         let Some(info) = self.server.info.as_ref().filter(|info| !info.is_loading) else { return };
         let now = core.mono();
-        let refuses = |replica: &Server| {
-            replica.node.is_reachable() && self.possible_successor(core, replica).is_some_and(|it| it.refuses)
-        };
-        let is_refused = || self.replicas.values().any(refuses);
         self.data_check = match self.data_check {
             _ if !self.server.says_it_leads => DataCheck::Done,
             DataCheck::Restarted if info.offset < self.most_held() => {
@@ -83,7 +79,7 @@ impl Primary {
                 DataCheck::Done
             }
             _ if !info.is_blank() => DataCheck::Done,
-            DataCheck::Tolerated if !is_refused() => DataCheck::Tolerated,
+            DataCheck::Tolerated if !self.is_refused(core) => DataCheck::Tolerated,
             DataCheck::Unseen | DataCheck::Restarted | DataCheck::Tolerated => {
                 self.replicas.values_mut().for_each(|replica| replica.node.link.want_info());
                 DataCheck::Blank { since: now, until: now + VERDICT_WAIT }
@@ -125,15 +121,20 @@ impl Primary {
         replica.following().filter(|it| it.priority > 0 && core.names.same_place(&it.of, &self.server.node.addr))
     }
 
+    /// Whether a replica that could take over refuses the primary.
+    fn is_refused(&self, core: &Core) -> bool {
+        let reachable = self.replicas.values().filter(|replica| replica.node.is_reachable());
+        reachable.filter_map(|replica| self.possible_successor(core, replica)).any(|following| following.refuses)
+    }
+
     /// Whether a write to the primary would prevent a failover that saves the data of a replica, or be lost in it.
-    pub(crate) fn may_lack_all_data(&self) -> bool {
-        matches!(self.data_check, DataCheck::Blank { .. }) || self.refused_history().is_some()
+    pub(crate) fn may_lack_all_data(&self, core: &Core) -> bool {
+        matches!(self.data_check, DataCheck::Blank { .. }) || self.refused_history(core).is_some()
     }
 
     /// The history of a primary that is down because it has lost its data, if a replica refuses it. A replica that has
     /// accepted this history lacks the data, too.
-    pub(crate) fn refused_history(&self) -> Option<ReplId> {
-        let is_refused = || self.replicas.values().any(|replica| replica.following().is_some_and(|it| it.refuses));
-        self.server.emptied.filter(|_| is_refused()).and(self.server.info.as_ref()?.history)
+    pub(crate) fn refused_history(&self, core: &Core) -> Option<ReplId> {
+        self.server.emptied.filter(|_| self.is_refused(core)).and(self.server.info.as_ref()?.history)
     }
 }
