@@ -6,7 +6,7 @@ use std::time::Instant;
 use quorate_commands::{Args, CommandError};
 use quorate_replication::lease::Input;
 use quorate_resp::{Protocol, ReplyWriter};
-use quorate_sentinel::hello::{self, CHANNEL, Hello};
+use quorate_sentinel::hello::{self, CHANNEL};
 
 use crate::admin::{info, lease, replication, script};
 use crate::control::observers::{Asked, refuse};
@@ -51,9 +51,7 @@ fn run(asked: &Asked<'_>, command: &Command, args: Args<'_>, out: &mut Vec<u8>) 
         "info" => reply.verbatim(b"txt", info::text(server, args.from(1)).as_bytes()),
         "role" => replication::write_role(&mut reply, &server.control.view(server)),
         "publish" if args.at(1) == CHANNEL.as_bytes() => {
-            if let Some(hello) = hear(server, args.at(2)) {
-                server.lease.submit(server, Input::Hello { by: hello.id, names: hello.primary.to_string() });
-            }
+            hear(server, args.at(2));
             let count = server.pubsub.publish(server, args.at(1), args.at(2));
             if let Some(node) = server.node() {
                 node.publish(server, false, args.at(1), args.at(2));
@@ -73,13 +71,13 @@ fn run(asked: &Asked<'_>, command: &Command, args: Args<'_>, out: &mut Vec<u8>) 
     Some(Ok(()))
 }
 
-/// Parses a Sentinel's hello, and notes its sender as a possible voter of the sync set.
-pub fn hear(server: &Server, text: &[u8]) -> Option<Hello> {
-    let hello = hello::parse(text).ok()?;
+/// Passes a Sentinel's hello to the lease, and notes its sender as a possible voter of the sync set.
+pub fn hear(server: &Server, text: &[u8]) {
+    let Ok(hello) = hello::parse(text) else { return };
+    server.lease.submit(server, Input::Hello { by: hello.id, names: hello.primary.to_string() });
     if let Some(set) = &server.sync_set {
         set.add_witness(&hello.from.host, hello.from.port, server.mono());
     }
-    Some(hello)
 }
 
 /// Answers PING, which asks whether this server is healthy.
