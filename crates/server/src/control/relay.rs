@@ -149,6 +149,8 @@ struct Relayed {
 /// How far a batch has got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
+    /// The client has its time to leave.
+    Held,
     /// The address of the new primary is unknown, because this server has no link to it.
     Unconnected,
     /// The link gets the login and the settings of the client.
@@ -204,7 +206,9 @@ impl RelayThread {
             self.server.relay.total.fetch_add(1, Ordering::Relaxed);
             Relayed { link: None, batch: None, since }
         });
-        (client.batch, client.since) = (Some((batch, Stage::Unconnected)), since);
+        let is_held = !batch.time_to_leave.is_zero() && self.server.lease.has_heard_sentinel(self.server.mono());
+        let stage = if is_held { Stage::Held } else { Stage::Unconnected };
+        (client.batch, client.since) = (Some((batch, stage)), since);
         self.serve(id);
     }
 
@@ -240,11 +244,17 @@ impl Relayed {
     /// Continues as far as possible, and appends the client's replies. Returns whether the batch is done. After an error
     /// the link is useless.
     fn advance(&mut self, server: &Server, poll: &Poll, replies: &mut Vec<u8>) -> io::Result<bool> {
-        let is_late = self.since.elapsed() > TIMEOUT;
         let Some((batch, stage)) = &mut self.batch else {
             // Only the end of an idle link is of interest.
             return self.link.as_mut().map_or(Ok(false), |(_, link)| link.advance(replies).map(|_| false));
         };
+        if *stage == Stage::Held {
+            if self.since.elapsed() < batch.time_to_leave {
+                return Ok(false);
+            }
+            (*stage, self.since) = (Stage::Unconnected, Instant::now());
+        }
+        let is_late = self.since.elapsed() > TIMEOUT;
         if *stage == Stage::Unconnected {
             let address = server.control.relay_address();
             // This server may follow another primary by now, and the link may have ended with its last reply.
@@ -265,7 +275,7 @@ impl Relayed {
         };
         loop {
             *stage = match *stage {
-                Stage::Unconnected => {
+                Stage::Held | Stage::Unconnected => {
                     link.prepare(&batch.settings);
                     Stage::Preparing
                 }

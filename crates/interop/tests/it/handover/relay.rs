@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use quorate_interop::deployment::{Make, Process};
 use quorate_interop::{TIMEOUT, await_that};
 
-use super::{SERVER, ask, connect, hand_over, pair, replica_of, replication, say, shown};
+use super::{SERVER, ask, connect, hand_over, pair, replica_of, replication, say, sentinel_of, shown};
 
 /// No test depends on the time for which new clients are relayed.
 const LONG: &str = "failover-relay-time 600";
@@ -128,6 +129,33 @@ fn a_blocked_client_that_leaves_takes_no_element() {
     await_blocked("1");
     drop(client);
     await_blocked("0");
+}
+
+/// node-redis repeats its open requests at the new primary as soon as a Sentinel names it.
+#[test]
+fn under_sentinels_node_redis_has_time_to_leave_before_its_requests_run() {
+    let [old, new] = pair(LONG);
+    let mut hellos = connect(&old);
+    say(&mut hellos, "SUBSCRIBE __sentinel__:hello");
+    let _sentinel = sentinel_of(&old, Make::Ours, "");
+    assert!(shown(&hellos.receive().unwrap()).starts_with("message"));
+    let [mut leaves, mut stays] = [(); 2].map(|()| connect(&old));
+    for client in [&mut leaves, &mut stays] {
+        assert_eq!(say(client, "CLIENT SETINFO LIB-NAME node-redis(tag)"), "OK");
+    }
+    let (asked, time_to_leave) = (Instant::now(), Duration::from_secs(1));
+    assert_eq!(ask(&old, &format!("FAILOVER TO 127.0.0.1 {}", new.port())), "OK");
+    await_that("the failover has ended", || {
+        replication(&old, "master_failover_state") == "no-failover" && replication(&old, "role") == "slave"
+    });
+    leaves.push(&["INCR", "repeated"]);
+    leaves.flush().unwrap();
+    assert_eq!(ask(&old, "INCR other"), "1");
+    drop(leaves);
+    let has_left_early = asked.elapsed() < time_to_leave / 2;
+    assert_eq!(say(&mut stays, "INCR once"), "1");
+    assert!(asked.elapsed() >= time_to_leave, "{:?}", asked.elapsed());
+    assert!(!has_left_early || ask(&new, "INCR repeated") == "1");
 }
 
 #[test]

@@ -32,6 +32,9 @@ use crate::data::request::gates::Gate;
 use crate::data::request::table::Command;
 use crate::data::state::Data;
 
+/// Time after a handover in which Sentinels announce the new primary, and their clients follow.
+const ANNOUNCEMENT: Duration = Duration::from_secs(1);
+
 /// The server that runs a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Destination {
@@ -100,6 +103,16 @@ pub fn keeps(data: &Data, published: &Published, session: &Session) -> bool {
 fn is_relayed(data: &Data, session: &Session, until: Mono) -> bool {
     let state = session.relay.as_deref().filter(|state| state.handover == until);
     state.map_or(data.mono() < until, |state| !state.is_refused) && may_leave(&data.config.load(), session)
+}
+
+/// For how long the requests of a relayed client must not run if Sentinels watch this server. When node-redis hears of the new
+/// primary, it closes its connection at once, and repeats there all requests that have no reply yet.
+pub fn time_to_leave(data: &Data, session: &Session, until: Mono) -> Duration {
+    if !session.library.name.starts_with(b"node-redis") {
+        return Duration::ZERO;
+    }
+    let since_handover = (data.mono() + data.config.load().replication.relay_time).since(until);
+    ANNOUNCEMENT.saturating_sub(since_handover)
 }
 
 /// The server that runs a request of a client that is relayed.

@@ -32,6 +32,7 @@ pub(super) fn collect(
 ) -> Option<Batch> {
     let Role::Replica(Following { relays_until: Some(handover), .. }) = published.role else { return None };
     let mut batch = Batch::new(client, settings_of(data, session), is_watching(session));
+    batch.time_to_leave = relay::time_to_leave(data, session, handover);
     let (input, mut parser) = (std::mem::take(&mut session.input), RequestParser::default());
     let mut done = UnderWay::default();
     while done.len < BATCH_MAX.max(input.len() / 8)
