@@ -4,6 +4,8 @@
 //! A replica that has never synced with the primary has other data or none. It is promoted only if no replica with the
 //! primary's data is reachable, because such replicas would have to discard their data. With `sync-replication`, the
 //! same holds for a replica that lacks acknowledged writes, whatever its priority is. It would refuse to lead.
+//!
+//! A replica that has started empty and got no write since gives way to one that has keys or is loading its files.
 
 use std::cmp::{Ordering, Reverse};
 use std::time::Duration;
@@ -28,12 +30,25 @@ pub(crate) struct Candidate {
     pub(crate) priority: u32,
     /// Whether it has synced with the primary; `None` if unknown.
     pub(crate) has_synced: Option<bool>,
+    pub(crate) content: Content,
     pub(crate) offset: u64,
     /// Decides between equal offsets, for example of replicas that have restarted.
     pub(crate) log_end: u64,
     /// The offset up to which it knows that writes were acknowledged; 0 if unknown.
     pub(crate) settled: u64,
     pub(crate) run_id: Option<ReplId>,
+}
+
+/// The evidence about a replica's keys, for the cases in which offsets say nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Content {
+    /// It has started without keys, and has got no write since.
+    Blank,
+    /// It would refuse to be promoted now.
+    Loading,
+    /// It has keys, and either refuses the primary, or the primary's history is unknown.
+    Kept,
+    Other,
 }
 
 /// The maximum ages with which a replica can be chosen.
@@ -54,6 +69,8 @@ fn disqualified(candidate: &Candidate, limits: &Limits) -> Option<&'static str> 
         Some("it has not answered PING for too long")
     } else if candidate.priority == 0 {
         Some("its priority is 0")
+    } else if candidate.content == Content::Loading {
+        Some("it is loading its data")
     } else if candidate.info_age.is_none_or(|age| age > limits.info_age) {
         Some("its INFO is too old")
     } else if candidate.cut_off > limits.cut_off {
@@ -65,9 +82,15 @@ fn disqualified(candidate: &Candidate, limits: &Limits) -> Option<&'static str> 
 
 /// The reason why a replica can't be chosen among `all`; `None` if it can.
 pub(crate) fn refused(candidate: &Candidate, all: &[Candidate], limits: &Limits) -> Option<&'static str> {
-    let has_data = |other: &Candidate| other.has_synced == Some(true) && other.is_connected && !other.is_down;
+    let is_up = |other: &Candidate| other.is_connected && !other.is_down;
+    let keeps_keys = |other: &Candidate| matches!(other.content, Content::Loading | Content::Kept);
+    let are_keys_kept = all.iter().any(|other| keeps_keys(other) && other.priority > 0 && is_up(other));
+    // With acknowledged writes behind it, an empty dataset is the right one.
+    let lacks_keys = |other: &Candidate| other.content == Content::Blank && other.settled == 0 && are_keys_kept;
+    let has_data = |other: &Candidate| other.has_synced == Some(true) && is_up(other) && !lacks_keys(other);
     let has_more = |other: &Candidate| has_data(other) && other.settled.min(other.log_end) > candidate.log_end;
     disqualified(candidate, limits)
+        .or_else(|| lacks_keys(candidate).then_some("it is empty, and another replica has keys or is loading"))
         .or_else(|| {
             let is_outdone = candidate.has_synced == Some(false) && all.iter().any(has_data);
             is_outdone.then_some("it has never synced with the primary, and another replica has")
@@ -108,6 +131,7 @@ mod tests {
             is_down: false,
             is_connected: true,
             unheard: Duration::ZERO,
+            content: Content::Other,
             info_age: Some(Duration::ZERO),
             cut_off: Duration::ZERO,
             priority,
@@ -121,6 +145,18 @@ mod tests {
 
     fn chosen(candidates: &[Candidate]) -> Option<u16> {
         best(candidates, &LIMITS).map(|candidate| candidate.addr.port)
+    }
+
+    #[test]
+    fn an_empty_replica_gives_way_to_one_with_keys_that_could_be_promoted() {
+        let empty = Candidate { content: Content::Blank, has_synced: Some(true), ..candidate(1, 10, 500) };
+        let with_keys = Candidate { content: Content::Kept, has_synced: Some(false), ..candidate(2, 100, 0) };
+        let chosen = |other| best(&[empty.clone(), other], &LIMITS).map(|best| best.addr.port);
+        assert_eq!(chosen(with_keys.clone()), Some(2));
+        assert_eq!(chosen(Candidate { content: Content::Loading, ..with_keys.clone() }), None);
+        assert_eq!(chosen(Candidate { content: Content::Other, ..with_keys.clone() }), Some(1));
+        assert_eq!(chosen(Candidate { is_down: true, ..with_keys.clone() }), Some(1));
+        assert_eq!(chosen(Candidate { priority: 0, ..with_keys }), Some(1));
     }
 
     #[test]

@@ -25,7 +25,7 @@ const EAGER: Duration = Duration::from_secs(2);
 const EAGER_PERIOD: Duration = Duration::from_millis(50);
 
 /// Time for which a primary that lost its data in a restart counts as down, so that a replica with the data can take
-/// over.
+/// over. It begins again while the primary is blank and such a replica refuses it.
 const EMPTIED: Duration = Duration::from_secs(10);
 
 /// The time at which the primary must be considered down.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use quorate_stdx::Mono;
 
 use crate::address::Addr;
-use crate::choice::{self, Candidate, Limits};
+use crate::choice::{self, Candidate, Content, Limits};
 use crate::core::Core;
 use crate::event::Level;
 use crate::handover::Stage;
@@ -208,8 +208,18 @@ impl Primary {
         let candidate = |(addr, server): (&Addr, &crate::primary::Server)| {
             let info_age = server.info_at.map(|at| now.since(at));
             let following = server.following();
-            let cut_off = following.and_then(|following| following.down_for).unwrap_or_default();
+            let refuses = following.is_some_and(|following| following.refuses);
+            // Old data are better than those of an empty primary.
+            let is_age_ignored = refuses && refused.is_some();
+            let cut_off = following.filter(|_| !is_age_ignored).and_then(|it| it.down_for).unwrap_or_default();
             let info = server.info.as_ref();
+            let has_synced = info.and_then(has_synced);
+            let content = match info {
+                Some(info) if info.is_loading => Content::Loading,
+                Some(info) if info.is_blank() => Content::Blank,
+                Some(info) if info.has_keys && (refuses || has_synced.is_none()) => Content::Kept,
+                _ => Content::Other,
+            };
             Candidate {
                 addr: addr.clone(),
                 is_down: server.node.down.is_some(),
@@ -218,7 +228,8 @@ impl Primary {
                 info_age,
                 cut_off: cut_off + info_age.unwrap_or_default(),
                 priority: following.map_or(100, |following| following.priority),
-                has_synced: info.and_then(has_synced),
+                has_synced,
+                content,
                 offset: info.map_or(0, |info| self.lineage.offset(info)),
                 log_end: info.map_or(0, |info| info.log_end),
                 // While the primary writes, the reports of its replicas can't be compared: they are of different moments.

@@ -79,6 +79,11 @@ impl Primary {
                 DataCheck::Done
             }
             _ if !info.is_blank() => DataCheck::Done,
+            // The other Sentinels may return much later, and a failover needs this one's opinion then.
+            DataCheck::Done if self.server.emptied.is_some() && self.is_refused(core) => {
+                self.server.emptied = Some(now);
+                DataCheck::Done
+            }
             DataCheck::Tolerated if !self.is_refused(core) => DataCheck::Tolerated,
             DataCheck::Unseen | DataCheck::Restarted | DataCheck::Tolerated => {
                 self.replicas.values_mut().for_each(|replica| replica.node.link.want_info());
@@ -105,6 +110,8 @@ impl Primary {
                 is_open |= (info.is_loading || info.has_keys) && !following.is_linked && !following.refuses;
             }
         }
+        #[cfg(test)]
+        let is_open = is_open && core.planted != Some(crate::sim::Planted::AwaitsNoVerdict);
         if is_open && !core.due(until, Timer::Down) {
             self.data_check = DataCheck::Blank { since, until };
             return;

@@ -7,11 +7,13 @@
 //! - `swarm.rs` draws a deployment and its faults from a seed. At the end it removes all faults, and all nodes must
 //!   agree.
 //! - `newcomers.rs` plays early faults and lost disks. There, new Sentinels must take part soon, but never vote twice.
+//! - `outage.rs` stops all processes, and the primary returns without its data.
 //!
 //! Requests, replies, hellos and INFO cross the network as the texts of `wire.rs`, `hello.rs` and `info.rs`.
 
 mod checks;
 mod newcomers;
+mod outage;
 mod server;
 mod swarm;
 mod world;
@@ -29,6 +31,8 @@ pub(crate) enum Planted {
     IgnoresLineage,
     /// A new Sentinel votes at once, without the reports of the others.
     VotesUnheard,
+    /// A Sentinel does not wait for the replicas of an empty primary.
+    AwaitsNoVerdict,
 }
 
 /// Plays one seed, with a planted bug if there is one, and with a trace on request.
@@ -38,6 +42,7 @@ mod tests {
     use quorate_sim::assert_all_pass;
 
     use super::newcomers::{fail_early, lose_disk};
+    use super::outage::lose_data;
     use super::swarm::play;
     use super::{Planted, Play};
 
@@ -54,6 +59,11 @@ mod tests {
     #[test]
     fn a_sentinel_can_lose_its_disk_at_any_step_of_an_election() {
         assert_all_pass(quorate_stdx::seeds(400), |seed, is_traced| lose_disk(seed, None, is_traced));
+    }
+
+    #[test]
+    fn a_primary_that_returns_empty_from_an_outage_of_all_never_takes_a_write() {
+        assert_all_pass(quorate_stdx::seeds(100), |seed, is_traced| lose_data(seed, None, is_traced));
     }
 
     #[test]
@@ -100,12 +110,13 @@ mod tests {
 
     #[test]
     fn every_planted_bug_is_caught() {
-        let bugs: [(Planted, Play); 5] = [
+        let bugs: [(Planted, Play); 6] = [
             (Planted::VotesBeforePersist, play),
             (Planted::VotesTwice, play),
             (Planted::MajorityOfLive, play),
             (Planted::IgnoresLineage, play),
             (Planted::VotesUnheard, lose_disk),
+            (Planted::AwaitsNoVerdict, lose_data),
         ];
         for (planted, play) in bugs {
             quorate_sim::assert_caught(planted, 2000, "", |seed, bug| play(seed, bug, false).0);

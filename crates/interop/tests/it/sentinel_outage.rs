@@ -78,6 +78,24 @@ fn an_empty_primary_is_neither_named_nor_confirmed_while_a_replica_loads() {
 }
 
 #[test]
+fn an_empty_replica_is_not_promoted_while_another_one_loads() {
+    let mut deployment = after_outage("key-load-delay 6000000");
+    deployment.servers[1].start();
+    deployment.servers[2].spawn();
+    await_that("the replica loads", || deployment.servers[2].info("persistence", "loading").as_deref() == Some("1"));
+    for sentinel in &mut deployment.sentinels {
+        sentinel.start();
+        assert_eq!(sentinel.call(&["SENTINEL", "SET", NAME, "down-after-milliseconds", "1000"]), ok());
+    }
+    let [_, empty, saver] = &deployment.servers[..] else { unreachable!() };
+    await_that("the replica with the data leads", || {
+        assert_eq!(empty.info("replication", "role").as_deref(), Some("slave"));
+        saver.info("replication", "role").as_deref() == Some("master")
+    });
+    assert!(value(saver).is_some());
+}
+
+#[test]
 fn a_replica_that_returns_late_replaces_a_primary_that_is_still_empty() {
     let mut deployment = after_outage("");
     deployment.servers[..2].iter_mut().chain(&mut deployment.sentinels).for_each(Process::start);

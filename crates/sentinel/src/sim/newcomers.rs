@@ -28,7 +28,7 @@ const ELECTION_MAX: u64 = 100 * MS;
 const REPORTS_MAX: u64 = 1300 * MS;
 
 /// Draws a deployment on a fast network, in which all Sentinels and replicas can take part in a failover.
-fn deploy(dice: &mut Rng, planted: Option<Planted>) -> World {
+pub(super) fn deploy(dice: &mut Rng, planted: Option<Planted>) -> World {
     let mut world = World::new(dice.next_u64(), Periods::default(), planted);
     let sentinels = [3, 3, 5][dice.below(3) as usize];
     let addr = |kind: u8, index: u32| Addr::new(format!("10.0.{kind}.{}", index + 1), 6379);

@@ -34,6 +34,19 @@ pub(crate) struct Server {
     pub(crate) confirmed: BTreeMap<String, u64>,
     /// The longest term that it has got, in microseconds, but at least that of a near Sentinel.
     pub(crate) term: u64,
+    pub(crate) keys: Keys,
+    /// It loads its files until this time.
+    pub(crate) loads_until: u64,
+    /// Whether it keeps its keys, and so has no link to its empty primary.
+    pub(crate) refuses: bool,
+}
+
+/// What a server has of the dataset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keys {
+    Kept,
+    /// It has started without keys, and has taken no write since.
+    Lost,
 }
 
 /// The role change that a command has caused.
@@ -66,6 +79,9 @@ impl Server {
             has_lease: false,
             confirmed: BTreeMap::new(),
             term: 100 * MS,
+            keys: Keys::Kept,
+            loads_until: 0,
+            refuses: false,
         }
     }
 
@@ -84,6 +100,14 @@ impl Server {
     fn info(&self, now: u64, replicas: &[Addr]) -> String {
         let mut text = format!("# Server\r\nrun_id:{}\r\n# Replication\r\n", self.run_id);
         text += &format!("master_replid:{}\r\nmaster_repl_offset:{}\r\n", self.history, self.offset);
+        text += match self.keys {
+            _ if now < self.loads_until => "loading:1\r\n",
+            Keys::Kept => "db0:keys=1,expires=0\r\n",
+            Keys::Lost => "rdb_changes_since_last_save:0\r\nrdb_saves:0\r\n",
+        };
+        if self.refuses {
+            text += "master_link_error:full resync refused\r\n";
+        }
         if self.has_lease {
             text += "tenure:unwatched\r\n";
         }
@@ -121,6 +145,7 @@ impl Server {
     pub(crate) fn answer(&mut self, now: u64, words: &[String], replicas: &[Addr]) -> (Reply, Option<Turned>) {
         let simple = |text: &str| (Reply::Simple(text.as_bytes().to_vec()), None);
         match words[0].as_str() {
+            "PING" | "SLAVEOF" | "EXEC" if now < self.loads_until => (Reply::Error(b"LOADING".to_vec()), None),
             "PING" => simple("PONG"),
             "INFO" => (Reply::Bulk(self.info(now, replicas).into_bytes()), None),
             "SLAVEOF" => {
@@ -130,7 +155,7 @@ impl Server {
                 }
                 let turned = if to.is_none() { Turned::Leads } else { Turned::Follows };
                 self.confirmed.clear();
-                (self.follows, self.is_linked, self.down_since) = (to, false, now);
+                (self.follows, self.is_linked, self.refuses, self.down_since) = (to, false, false, now);
                 (Reply::Simple(b"QUEUED".to_vec()), Some(turned))
             }
             "EXEC" => (Reply::Array(vec![Reply::Simple(b"OK".to_vec())]), None),

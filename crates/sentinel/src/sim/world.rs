@@ -17,7 +17,7 @@ use crate::wire::{self, Tag};
 
 use super::Planted;
 use super::checks::Checks;
-use super::server::{Server, Turned, history};
+use super::server::{Keys, Server, Turned, history};
 
 /// The name of the only primary.
 pub(crate) const NAME: &str = "m";
@@ -677,11 +677,11 @@ impl World {
         let base = self.sentinels.len();
         for index in 0..self.servers.len() {
             let server = &self.servers[index];
-            if !server.is_up || server.frozen_until > self.now {
+            if !server.is_up || server.frozen_until.max(server.loads_until) > self.now {
                 continue;
             }
             let Some(of) = server.follows.clone() else {
-                self.servers[index].offset += 10;
+                self.servers[index].offset += if server.keys == Keys::Kept { 10 } else { 0 };
                 continue;
             };
             let primary = self.servers.iter().position(|server| server.addr == of);
@@ -689,13 +689,16 @@ impl World {
                 let other = &self.servers[primary];
                 other.is_up && other.frozen_until <= self.now && !self.paths.is_blocked(base + index, base + primary)
             });
-            let source = source.map(|primary| (self.servers[primary].offset, self.servers[primary].history));
+            let source = source.map(|primary| &self.servers[primary]).map(|it| (it.offset, it.history, it.keys));
             let (now, lags) = (self.now, self.dice.below(4) == 0);
             let server = &mut self.servers[index];
             match source {
                 Some(_) if server.foreign.is_some_and(|(_, until)| now < until) => {}
-                Some((offset, history)) => {
-                    server.is_linked = true;
+                Some((.., Keys::Lost)) if server.keys == Keys::Kept => {
+                    (server.is_linked, server.refuses) = (false, true)
+                }
+                Some((offset, history, keys)) => {
+                    (server.is_linked, server.refuses, server.keys) = (true, false, keys);
                     if !lags || server.foreign.is_some() {
                         server.offset = offset;
                     }
