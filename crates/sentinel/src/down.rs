@@ -16,6 +16,7 @@ use crate::core::Core;
 use crate::event::Level;
 use crate::machine::Timer;
 use crate::primary::{Primary, Server};
+use crate::restart::DataCheck;
 use crate::settings::{Periods, Watch};
 use crate::wire::{self, Tag};
 
@@ -42,6 +43,9 @@ impl Primary {
     pub(crate) fn judge(&mut self, core: &mut Core) {
         if self.failover.is_none() && self.server.emptied.is_some_and(|at| core.due(at + EMPTIED, Timer::Down)) {
             self.server.emptied = None;
+            if self.data_check == DataCheck::Done {
+                self.data_check = DataCheck::Tolerated;
+            }
         }
         let down_at = primary_down_at(&self.server, &self.watch, &core.periods);
         let is_down = down_at.is_some_and(|at| core.due(at, Timer::Down));

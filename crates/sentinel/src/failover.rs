@@ -251,9 +251,13 @@ impl Primary {
         }
     }
 
-    /// The replica that would be promoted now.
-    pub(crate) fn best_replica(&self, core: &Core) -> Option<Addr> {
-        choice::best(&self.candidates(core), &self.limits(core)).map(|best| best.addr.clone())
+    /// Whether a replica could be promoted. One that was loading at its last INFO may be done by now.
+    fn has_successor(&self, core: &Core) -> bool {
+        let mut candidates = self.candidates(core);
+        for candidate in candidates.iter_mut().filter(|candidate| candidate.content == Content::Loading) {
+            candidate.content = Content::Other;
+        }
+        choice::best(&candidates, &self.limits(core)).is_some()
     }
 
     /// Whether a choice that began at `since` must still wait for a replica's INFO that is not older than `fresh_from`.
@@ -271,7 +275,9 @@ impl Primary {
         if self.awaits_info(core, since, self.server.node.down.unwrap_or(since)) {
             return;
         }
-        let (candidates, limits) = (self.candidates(core), self.limits(core));
+        let (mut candidates, limits) = (self.candidates(core), self.limits(core));
+        // An empty successor would gain nothing, and the replica with the keys would no longer refuse.
+        candidates.retain(|candidate| candidate.content != Content::Blank || !self.was_refused());
         for candidate in &candidates {
             let verdict = choice::refused(candidate, &candidates, &limits).unwrap_or("it can be promoted");
             let Candidate { addr, priority, offset, .. } = candidate;
@@ -426,7 +432,7 @@ impl Primary {
         if !self.failover.is_none() {
             return Err("INPROG Failover already in progress");
         }
-        if self.best_replica(core).is_none() {
+        if !self.has_successor(core) {
             // The next attempt finds a replica that has connected since the last INFO.
             self.servers_mut().for_each(|server| server.node.link.want_info());
             return Err("NOGOODSLAVE No suitable replica to promote");

@@ -136,7 +136,19 @@ impl Primary {
 
     /// Whether a write to the primary would prevent a failover that saves the data of a replica, or be lost in it.
     pub(crate) fn may_lack_all_data(&self, core: &Core) -> bool {
-        matches!(self.data_check, DataCheck::Blank { .. }) || self.refused_history(core).is_some()
+        let loads =
+            |replica: &Server| replica.node.is_reachable() && replica.info.as_ref().is_some_and(|it| it.is_loading);
+        match self.data_check {
+            DataCheck::Blank { .. } => true,
+            // A client that knows the address would write before the primary's first INFO arrives.
+            DataCheck::Unseen => self.replicas.values().any(loads),
+            _ => self.refused_history(core).is_some(),
+        }
+    }
+
+    /// Whether the primary is down because a replica has refused it. That replica may be down itself by now.
+    pub(crate) fn was_refused(&self) -> bool {
+        self.server.emptied.is_some() && self.replicas.values().filter_map(Server::following).any(|it| it.refuses)
     }
 
     /// The history of a primary that is down because it has lost its data, if a replica refuses it. A replica that has

@@ -16,6 +16,14 @@ fn value(server: &Process) -> Option<Vec<u8>> {
     }
 }
 
+fn says(reply: &Reply, word: &str) -> bool {
+    match reply {
+        Reply::Array(items) => items.iter().any(|item| says(item, word)),
+        Reply::Bulk(text) => String::from_utf8_lossy(text).contains(word),
+        _ => false,
+    }
+}
+
 /// Three servers, of which only the last one has saved the key. All processes have ended.
 fn after_outage(server_lines: &str) -> Deployment {
     let lines = format!("repl-diskless-load swapdb\n{server_lines}");
@@ -37,6 +45,14 @@ fn end_all(deployment: &mut Deployment) {
         sentinel.signal("-STOP");
     }
     deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Process::kill);
+}
+
+/// Starts a server that takes this long for its key.
+fn begin_to_load(server: &mut Process, seconds: u32) {
+    let text = std::fs::read_to_string(server.file()).unwrap();
+    std::fs::write(server.file(), format!("{text}\nkey-load-delay {seconds}000000\n")).unwrap();
+    server.spawn();
+    await_that("the replica loads", || server.info("persistence", "loading").as_deref() == Some("1"));
 }
 
 fn await_the_saver_leads(deployment: &Deployment) {
@@ -79,10 +95,10 @@ fn an_empty_primary_is_neither_named_nor_confirmed_while_a_replica_loads() {
 
 #[test]
 fn an_empty_replica_is_not_promoted_while_another_one_loads() {
-    let mut deployment = after_outage("key-load-delay 6000000");
+    let mut deployment = after_outage("");
     deployment.servers[1].start();
-    deployment.servers[2].spawn();
-    await_that("the replica loads", || deployment.servers[2].info("persistence", "loading").as_deref() == Some("1"));
+    assert_eq!(deployment.servers[1].call(&["CONFIG", "SET", "replica-priority", "10"]), ok());
+    begin_to_load(&mut deployment.servers[2], 6);
     for sentinel in &mut deployment.sentinels {
         sentinel.start();
         assert_eq!(sentinel.call(&["SENTINEL", "SET", NAME, "down-after-milliseconds", "1000"]), ok());
@@ -93,6 +109,40 @@ fn an_empty_replica_is_not_promoted_while_another_one_loads() {
         saver.info("replication", "role").as_deref() == Some("master")
     });
     assert!(value(saver).is_some());
+}
+
+#[test]
+fn an_absent_primary_is_not_named_while_a_replica_loads() {
+    let mut deployment = after_outage("");
+    begin_to_load(&mut deployment.servers[2], 600);
+    deployment.sentinels.iter_mut().for_each(Process::start);
+    let sentinel = &deployment.sentinels[0];
+    assert_eq!(sentinel.call(&["SENTINEL", "SET", NAME, "down-after-milliseconds", "5000"]), ok());
+    // By then, the Sentinel no longer waits for the others to confirm its configuration.
+    await_that("the primary is down", || sentinel.log().contains("+sdown master"));
+    assert_eq!(sentinel.named_primary(), None);
+}
+
+#[test]
+fn an_empty_replica_does_not_replace_an_empty_primary_while_the_one_with_the_data_restarts() {
+    let mut deployment = after_outage("");
+    [0, 2].into_iter().for_each(|index| deployment.servers[index].start());
+    await_that("the replica refuses the primary", || {
+        deployment.servers[2].info("replication", "master_link_error").is_some_and(|error| error.contains("refused"))
+    });
+    deployment.sentinels.iter_mut().for_each(Process::start);
+    // They go on waiting for the other replica.
+    let knows =
+        |sentinel: &Process| sentinel.call(&["SENTINEL", "INFO-CACHE", NAME]).is_some_and(|all| says(&all, "refused"));
+    await_that("the Sentinels know that", || deployment.sentinels.iter().all(knows));
+    deployment.servers[2].kill();
+    deployment.servers[1].start();
+    await_that("a leader has made its choice", || {
+        let has_chosen = |log: String| log.contains("no-good-slave") || log.contains("+selected-slave");
+        deployment.sentinels.iter().map(Process::log).any(has_chosen)
+    });
+    deployment.servers[2].start();
+    await_the_saver_leads(&deployment);
 }
 
 #[test]

@@ -99,7 +99,8 @@ impl Server {
 
     fn info(&self, now: u64, replicas: &[Addr]) -> String {
         let mut text = format!("# Server\r\nrun_id:{}\r\n# Replication\r\n", self.run_id);
-        text += &format!("master_replid:{}\r\nmaster_repl_offset:{}\r\n", self.history, self.offset);
+        let offset = if now < self.loads_until { 0 } else { self.offset };
+        text += &format!("master_replid:{}\r\nmaster_repl_offset:{offset}\r\n", self.history);
         text += match self.keys {
             _ if now < self.loads_until => "loading:1\r\n",
             Keys::Kept => "db0:keys=1,expires=0\r\n",
@@ -133,7 +134,7 @@ impl Server {
                 write!(
                     text,
                     "role:slave\r\nmaster_host:{}\r\nmaster_port:{}\r\n{link}slave_repl_offset:{}\r\nslave_priority:{}\r\n",
-                    primary.host, primary.port, self.offset, self.priority
+                    primary.host, primary.port, offset, self.priority
                 )
             }
         };
