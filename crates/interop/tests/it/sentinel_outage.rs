@@ -181,7 +181,8 @@ fn an_empty_primary_answers_no_read_before_it_is_confirmed() {
     reader.push(&["GET", "key"]);
     reader.flush().unwrap();
     await_that("the read waits", || primary.info("clients", "blocked_clients").as_deref() == Some("1"));
-    assert_eq!(value(saver), Some(b"old".to_vec()));
+    // It answers LOADING while it looks at the primary's snapshot.
+    await_that("the replica has kept the key", || value(saver) == Some(b"old".to_vec()));
     deployment.sentinels.iter_mut().for_each(Process::start);
     await_the_saver_leads(&deployment);
     let reply = reader.receive();
