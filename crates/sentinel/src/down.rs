@@ -43,6 +43,7 @@ impl Primary {
     pub(crate) fn judge(&mut self, core: &mut Core) {
         if self.failover.is_none() && self.server.emptied.is_some_and(|at| core.due(at + EMPTIED, Timer::Down)) {
             self.server.emptied = None;
+            // The replica with the data may be restarting. If it refuses the primary again, the check begins anew.
             if self.data_check == DataCheck::Done {
                 self.data_check = DataCheck::Tolerated;
             }

@@ -5,8 +5,8 @@
 //!  chunk  [ head │ content │ head │ links, free │ head │ content │ … │ head of the end ]
 //! ```
 //!
-//! All sizes are in units, whose length each pool chooses. A block is a head with the bytes behind it. No two free blocks are
-//! neighbours.
+//! All sizes are in units of `UNIT` bytes. A block consists of a head and its content. A free block is merged with its free
+//! neighbours at once.
 
 use std::alloc::{Layout, alloc, dealloc};
 use std::cell::Cell;

@@ -41,7 +41,7 @@ pub(crate) struct Server {
     pub(crate) refuses: bool,
 }
 
-/// What a server has of the dataset.
+/// Whether a server still has the keys after an outage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Keys {
     Kept,

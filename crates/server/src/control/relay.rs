@@ -149,7 +149,7 @@ struct Relayed {
 /// How far a batch has got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The client has its time to leave.
+    /// The requests wait until [`Batch::time_to_leave`] has passed.
     Held,
     /// The address of the new primary is unknown, because this server has no link to it.
     Unconnected,

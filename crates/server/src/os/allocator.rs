@@ -261,7 +261,7 @@ pub fn release_gap() -> bool {
         let (start, page) = (gap.cast::<u8>().as_ptr(), rustix::param::page_size());
         let skipped = start.align_offset(page);
         let len = gap.len().saturating_sub(skipped) / page * page;
-        // SAFETY: these pages lie within the gap, whose content nobody needs. If the call fails, they only stay resident.
+        // SAFETY: these pages lie within the gap, and nobody needs its content. If the call fails, they stay resident.
         unsafe { libc::madvise(start.wrapping_add(skipped).cast(), len, libc::MADV_DONTNEED) };
     })
 }

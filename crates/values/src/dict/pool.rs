@@ -1,4 +1,4 @@
-//! The memory of segments: pools with best fit (`pool.rs`), whose unit is a word of 8 bytes.
+//! Allocates the segments of hash tables from pools (`crate::pool`). Sizes are in words of 8 bytes.
 //!
 //! The tables of all slots grow at the same pace, and so do the segments of a large table. In an allocator with size
 //! classes, they leave one class after the other behind, with gaps that nothing fills. That can double their memory. Here
