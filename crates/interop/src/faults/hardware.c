@@ -14,6 +14,8 @@
 #include <time.h>
 #include <unistd.h>
 
+#define STEP_US 20000
+
 // The content of the file that the test shares with this process.
 struct dials {
     int64_t clock_offset_s;
@@ -67,11 +69,9 @@ int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, co
 }
 
 static int sync_slowly(long call, int file) {
-    int64_t delay = dials->sync_delay_us;
-    if (delay > 0) {
-        __atomic_fetch_add(&dials->delayed_syncs, 1, __ATOMIC_RELAXED);
-        usleep(delay);
-    }
+    if (dials->sync_delay_us > 0) __atomic_fetch_add(&dials->delayed_syncs, 1, __ATOMIC_RELAXED);
+    // In steps, so that a sync that hangs ends when the test mends the disk.
+    for (int64_t waited = 0, left; (left = dials->sync_delay_us - waited) > 0; waited += STEP_US) usleep(left < STEP_US ? left : STEP_US);
     return syscall(call, file);
 }
 
