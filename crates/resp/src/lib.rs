@@ -9,6 +9,7 @@ mod lent;
 mod reader;
 mod reply;
 mod request;
+mod requests;
 mod writer;
 
 pub use framing::{Frame, Framer};
@@ -17,4 +18,5 @@ pub use lent::Lent;
 pub use reader::ReplyReader;
 pub use reply::{Reply, ReplyError, parse_reply};
 pub use request::{FEW_WORDS, Limits, Parsed, ProtocolError, RequestParser, Span, encode_request, find_whole};
+pub use requests::{Request, Requests};
 pub use writer::{Deferred, Protocol, ReplyWriter, push_bulk, push_int, push_multibulk};

@@ -11,7 +11,7 @@ use quorate_commands::{Args, Class, Flags, Origin, add_inverses};
 use quorate_formats::dump;
 use quorate_formats::rdb::WriteOptions;
 use quorate_keyspace::{Db, Expiry, KeyView, Member, Scope, Slot, SlotSet};
-use quorate_resp::{Limits, Parsed, Protocol, RequestParser, encode_request};
+use quorate_resp::{Protocol, Requests, encode_request};
 use quorate_stdx::{Now, Rng, UnixMs};
 use quorate_txn::codec::Wire as _;
 use quorate_txn::{Piece, Record};
@@ -302,9 +302,7 @@ pub(super) fn version_of(value: Option<ValueRef<'_>>) -> Version {
 }
 
 fn words_of(request: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let mut parser = RequestParser::default();
-    let Parsed::Request(_) = parser.parse(request, &Limits::authenticated(usize::MAX)) else { return None };
-    Some(parser.arguments(request).map(<[u8]>::to_vec).collect::<Vec<_>>()).filter(|words| !words.is_empty())
+    Requests::new(request).read().map(|request| request.words.iter().map(|word| word.to_vec()).collect())
 }
 
 /// Whether a command uses keys, and only those that it names.

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_commands::{Args, Flags};
 use quorate_keyspace::Db;
-use quorate_resp::{Limits, Parsed, RequestParser, encode_request};
+use quorate_resp::{Limits, Request, Requests, encode_request};
 use quorate_route::{Batch, End, Message, Policy, Stop};
 use quorate_scripting::ScriptId;
 
@@ -83,20 +83,20 @@ impl Gateway<'_> {
             has_replied: false,
             sequel,
         };
-        let (mut parser, mut sources) = (RequestParser::default(), Vec::new());
+        let (mut requests, mut sources) = (Requests::new(input), Vec::new());
         let is_alone = self.is_alone();
-        // The first request has passed the limits already, which may have changed since.
-        let mut limits = Limits::authenticated(usize::MAX);
-        while sent.len < BATCH_MAX
-            && let Parsed::Request(len) = parser.parse(&input[sent.len..], &limits)
-        {
-            let words: smallvec::SmallVec<[&[u8]; 8]> = parser.arguments(&input[sent.len..]).collect();
+        while sent.len < BATCH_MAX {
+            if sent.count > 0 {
+                // The first request has passed the limits already, which may have changed since.
+                requests.limits = Limits::authenticated(self.local.published.settings.max_string);
+            }
+            let Some(Request { words, bytes }) = requests.read() else { break };
             let args = Args::new(&words);
-            let Some(command) = args.get(0).and_then(|_| resolve(args).ok()) else { break };
+            let Ok(command) = resolve(args) else { break };
             if sent.count > 0 && !self.may_follow(guest, command, args) {
                 break;
             }
-            (sent.len, sent.count, self.session.last_command) = (sent.len + len, sent.count + 1, Some(command));
+            (sent.len, sent.count, self.session.last_command) = (sent.len + bytes.len(), sent.count + 1, Some(command));
             sent.is_repeatable &= is_repeatable(command);
             sent.is_blocking = command.spec.flags.has(Flags::BLOCKING);
             self.front.note_sent(command.spec.flags, args);
@@ -119,9 +119,6 @@ impl Gateway<'_> {
             if is_alone || sent.is_blocking || !matches!(sent.sequel, Sequel::Nothing) {
                 break;
             }
-            drop(words);
-            parser.clear();
-            limits = Limits::authenticated(self.local.published.settings.max_string);
         }
         (sent, sources)
     }

@@ -2,7 +2,7 @@
 //!
 //! Both ends must hear that the other lives, or they would close the link. New batches get BUSY, and SCRIPT KILL works.
 
-use quorate_resp::{Limits, Parsed, RequestParser};
+use quorate_resp::Requests;
 use quorate_route::{End, Message, Stop};
 use quorate_stdx::Mono;
 
@@ -51,9 +51,8 @@ impl Links {
 
 /// The kind of scripts that a batch kills, if it is SCRIPT KILL or FUNCTION KILL. The gateway has checked the user's right.
 fn killed_kind(requests: &[u8]) -> Option<Kind> {
-    let mut parser = RequestParser::default();
-    let Parsed::Request(_) = parser.parse(requests, &Limits::authenticated(usize::MAX)) else { return None };
-    let words: Vec<Vec<u8>> = parser.arguments(requests).take(3).map(<[u8]>::to_ascii_lowercase).collect();
+    let mut requests = Requests::new(requests);
+    let words: Vec<Vec<u8>> = requests.read()?.words.iter().take(3).map(|word| word.to_ascii_lowercase()).collect();
     match words.join(&b' ').as_slice() {
         b"script kill" => Some(Kind::Script),
         b"function kill" => Some(Kind::Function),

@@ -6,7 +6,7 @@ use quorate_commands::{Args, Effects, Indices, Spec, TABLE};
 use quorate_formats::dump;
 use quorate_formats::rdb::WriteOptions;
 use quorate_keyspace::{Db, KeyView, Slot};
-use quorate_resp::{Limits, Parsed, RequestParser};
+use quorate_resp::{Request, Requests};
 use quorate_values::ValueRef;
 use quorate_values::list::End;
 
@@ -55,9 +55,8 @@ fn names_several_slots(spec: &Spec, args: Args<'_>) -> bool {
 }
 
 fn is_on_several_slots((_, request): (Db, &[u8])) -> bool {
-    let mut parser = RequestParser::default();
-    let Parsed::Request(_) = parser.parse(request, &Limits::authenticated(usize::MAX)) else { return false };
-    let words: Vec<&[u8]> = parser.arguments(request).collect();
+    let mut requests = Requests::new(request);
+    let Some(Request { words, .. }) = requests.read() else { return false };
     let spec = TABLE.iter().find(|spec| spec.name.as_bytes().eq_ignore_ascii_case(words[0]));
     spec.is_some_and(|spec| names_several_slots(spec, Args::new(&words)))
 }

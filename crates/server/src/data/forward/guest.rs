@@ -11,7 +11,7 @@ use quorate_acl::User;
 use quorate_cluster::Route;
 use quorate_commands::Args;
 use quorate_keyspace::{Db, Place, Slot};
-use quorate_resp::{Limits, Parsed, Protocol, RequestParser};
+use quorate_resp::{Protocol, Request, Requests};
 use quorate_route::{Batch, End, Malformed, Message, Profile, Stop, Topic};
 use quorate_stdx::Offset;
 
@@ -338,16 +338,14 @@ fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), 
 }
 
 /// The transaction with these requests. It is broken if this node doesn't know one of their commands.
-fn transaction(mut requests: &[u8]) -> Transaction {
-    let mut transaction = Transaction::default();
-    let mut parser = RequestParser::default();
-    while let Parsed::Request(len) = parser.parse(requests, &Limits::authenticated(usize::MAX)) {
-        let words: Vec<&[u8]> = parser.arguments(requests).collect();
-        let Some(Ok(command)) = words.first().map(|_| dispatch::resolve(Args::new(&words))) else { break };
-        transaction.push(command, &words);
-        requests = &requests[len..];
-        parser.clear();
+fn transaction(queue: &[u8]) -> Transaction {
+    let (mut transaction, mut requests) = (Transaction::default(), Requests::new(queue));
+    while let Some(Request { words, .. }) = requests.read() {
+        match dispatch::resolve(Args::new(&words)) {
+            Ok(command) => transaction.push(command, &words),
+            Err(_) => transaction.broken = true,
+        }
     }
-    transaction.broken = !requests.is_empty();
+    transaction.broken |= !requests.rest().is_empty();
     transaction
 }

@@ -6,7 +6,7 @@
 use quorate_commands::{Args, Flags};
 use quorate_config::PipelineOrder;
 use quorate_keyspace::{Slot, SlotSet};
-use quorate_resp::{Framer, Limits, Parsed, RequestParser};
+use quorate_resp::{Framer, Limits, Request, Requests};
 use quorate_route::{Batch, End, Message, Policy, Stop};
 
 use crate::data::clients::client::Closing;
@@ -27,17 +27,15 @@ impl Gateway<'_> {
         if !is_wanted || self.is_alone() || self.session.tracking.is_some() || self.session.transaction.is_some() {
             return false;
         }
-        let (mut requests, mut parser, mut at) = (Vec::new(), RequestParser::default(), 0);
-        let (input, limits) = (&self.session.input, Limits::authenticated(self.local.published.settings.max_string));
+        let (mut requests, mut input, mut at) = (Vec::new(), Requests::new(&self.session.input), 0);
+        input.limits = Limits::authenticated(self.local.published.settings.max_string);
         while at < BATCH_MAX
-            && let Parsed::Request(len) = parser.parse(&input[at..], &limits)
+            && let Some(Request { words, bytes }) = input.read()
+            && let Some((command, slot)) = self.one_slot(Args::new(&words))
         {
-            let words: smallvec::SmallVec<[&[u8]; 8]> = parser.arguments(&input[at..]).collect();
-            let Some((command, slot)) = self.one_slot(Args::new(&words)) else { break };
-            requests.push(Scattered { bytes: at..at + len, slot, is_repeatable: is_repeatable(command), reply: None });
-            at += len;
-            drop(words);
-            parser.clear();
+            let start = at;
+            at += bytes.len();
+            requests.push(Scattered { bytes: start..at, slot, is_repeatable: is_repeatable(command), reply: None });
         }
         let owner = |request: &Scattered| self.links.topology.owner(request.slot);
         if requests.iter().all(|request| owner(request) == owner(&requests[0])) {
@@ -59,7 +57,7 @@ impl Gateway<'_> {
 
     /// The command and the slot of a request that may take part.
     fn one_slot(&self, args: Args<'_>) -> Option<(&'static Command, Slot)> {
-        let command = args.get(0).and_then(|_| resolve(args).ok())?;
+        let command = resolve(args).ok()?;
         let is_simple = matches!(command.runner, Runner::Data(_))
             && !command.spec.flags.has(Flags::BLOCKING)
             && policy(true, command, args) == Policy::Keys

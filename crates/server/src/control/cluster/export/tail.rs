@@ -17,7 +17,7 @@ use quorate_cluster::Slots;
 use quorate_commands::{Args, Spec};
 use quorate_keyspace::{Db, Slot, place_in_walk};
 use quorate_replog::{Position, ReplicationLog};
-use quorate_resp::{Limits, Parsed, RequestParser};
+use quorate_resp::{Request, Requests};
 use quorate_stdx::Offset;
 use quorate_values::list::End;
 
@@ -51,7 +51,6 @@ impl Tail {
         progress: &mut Progress,
         out: &mut Vec<u8>,
     ) -> Result<(), Unmovable> {
-        let limits = Limits::authenticated(usize::MAX);
         while self.position.get() < end {
             let wanted = ((end.0 - self.position.get().0) as usize).min(STRETCH);
             let stretch = log.stretch(&self.position, wanted);
@@ -61,18 +60,11 @@ impl Tail {
             let bytes = &mut self.rest;
             stretch.slices().for_each(|slice| bytes.extend_from_slice(slice));
             self.position.set(self.position.get().advance(stretch.len()));
-            let mut at = 0;
-            let mut parser = RequestParser::default();
-            while let Parsed::Request(len) = parser.parse(&bytes[at..], &limits) {
-                let words: Vec<&[u8]> = parser.arguments(&bytes[at..]).collect();
-                if !words.is_empty() {
-                    progress.follow(&words, &bytes[at..at + len], out)?;
-                }
-                drop(words);
-                at += len;
-                parser.clear();
+            let mut requests = Requests::new(bytes);
+            while let Some(Request { words, bytes }) = requests.read() {
+                progress.follow(&words, bytes, out)?;
             }
-            bytes.drain(..at);
+            bytes.drain(..bytes.len() - requests.rest().len());
         }
         Ok(())
     }

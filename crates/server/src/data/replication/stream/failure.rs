@@ -9,7 +9,7 @@
 //!   fails here at the same place. But if a script can't even start here, we lack its changes.
 
 use quorate_commands::{Args, CommandError, Flags};
-use quorate_resp::{Limits, Parsed, Reply, RequestParser, parse_reply};
+use quorate_resp::{Reply, Request, Requests, parse_reply};
 
 use crate::data::request::dispatch;
 use crate::data::request::table::{Command, table};
@@ -76,16 +76,11 @@ fn of_transaction(reply: &[u8], transaction: &[u8]) -> Option<Failure> {
 }
 
 /// The commands that were queued since MULTI.
-fn queued(mut transaction: &[u8]) -> Vec<Option<&'static Command>> {
-    let (mut parser, mut commands) = (RequestParser::default(), Vec::new());
-    let limits = Limits::authenticated(usize::MAX);
-    while let Parsed::Request(len) = parser.parse(transaction, &limits) {
-        let words: Vec<&[u8]> = parser.arguments(transaction).collect();
-        // Requests without a command were skipped, and are not in the queue.
-        let command = (!words.is_empty()).then(|| dispatch::resolve(Args::new(&words)).ok()).flatten();
+fn queued(transaction: &[u8]) -> Vec<Option<&'static Command>> {
+    let (mut requests, mut commands) = (Requests::new(transaction), Vec::new());
+    while let Some(Request { words, .. }) = requests.read() {
+        let command = dispatch::resolve(Args::new(&words)).ok();
         commands.extend(command.filter(|command| command.spec.name != "multi").map(Some));
-        parser.clear();
-        transaction = &transaction[len..];
     }
     commands
 }

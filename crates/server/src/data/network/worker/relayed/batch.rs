@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_commands::Args;
 use quorate_keyspace::Db;
-use quorate_resp::{Limits, Parsed, RequestParser, encode_request};
+use quorate_resp::{Limits, Request, Requests, encode_request};
 use quorate_scripting::ScriptId;
 
 use crate::data::clients::client::{Client, ReplyMode, Session};
@@ -33,13 +33,12 @@ pub(super) fn collect(
     let Role::Replica(Following { relays_until: Some(handover), .. }) = published.role else { return None };
     let mut batch = Batch::new(client, settings_of(data, session), is_watching(session));
     batch.time_to_leave = relay::time_to_leave(data, session, handover);
-    let (input, mut parser) = (std::mem::take(&mut session.input), RequestParser::default());
-    let mut done = UnderWay::default();
+    let input = std::mem::take(&mut session.input);
+    let (mut requests, mut done) = (Requests::new(&input), UnderWay::default());
+    requests.limits = Limits::authenticated(published.settings.max_string);
     while done.len < BATCH_MAX.max(input.len() / 8)
-        && let Parsed::Request(len) =
-            parser.parse(&input[done.len..], &Limits::authenticated(published.settings.max_string))
+        && let Some(Request { words, bytes }) = requests.read()
     {
-        let words: Vec<&[u8]> = parser.arguments(&input[done.len..]).collect();
         let args = Args::new(&words);
         let Some(command) = relayed_command(data, published, session, args) else { break };
         match relay::destination(session, command, args) {
@@ -65,12 +64,10 @@ pub(super) fn collect(
         // The gates have counted the first request.
         session.commands += u64::from(done.len > 0);
         session.last_command = Some(command);
-        done.len += len;
+        done.len += bytes.len();
         if done.is_transaction || session.replies == ReplyMode::Skip {
             break;
         }
-        drop(words);
-        parser.clear();
     }
     session.input = input;
     if batch.replies.is_empty() {
@@ -82,7 +79,6 @@ pub(super) fn collect(
 
 /// The command of a request, if the gates would relay it.
 fn relayed_command(data: &Data, published: &Published, session: &Session, args: Args<'_>) -> Option<&'static Command> {
-    args.get(0)?;
     let command = resolve(args).ok()?;
     let is_allowed =
         session.unrestricted || (!session.is_stranger(published) && guard::judge(session, command, args).is_none());
