@@ -267,9 +267,8 @@ pub struct Session {
     pub still_waits: bool,
     /// Number of changes of our role when it connected or last got data (`CommitPoint::may_serve`).
     pub roles: u64,
-    /// The client closed its side while its replies were held back. The socket may hold requests that were not
-    /// run.
-    pub ended_while_held: bool,
+    /// The client has closed its side, which no further event will report. Its input and its socket may hold requests to run.
+    pub has_ended: bool,
     /// Set when the connection is to end.
     pub closing: Option<Closing>,
     pub protocol: Protocol,
@@ -380,7 +379,7 @@ impl Session {
             waits: None,
             still_waits: false,
             roles: 0,
-            ended_while_held: false,
+            has_ended: false,
             closing: None,
             protocol: Protocol::Resp2,
             db: Db(0),

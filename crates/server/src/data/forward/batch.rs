@@ -42,7 +42,7 @@ impl Gateway<'_> {
         }
         let (guest, input) = (self.guest_at(link), std::mem::take(&mut self.session.input));
         let (sent, sources) = self.collect(guest, &input);
-        if sent.is_blocking && self.session.ended_while_held {
+        if sent.is_blocking && self.session.has_ended {
             // The client is gone, so a popped element would be lost.
             self.session.closing = Some(Closing::AfterReplies);
             return self.resume();

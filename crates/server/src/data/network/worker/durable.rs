@@ -189,7 +189,7 @@ impl Worker {
             if matches!(session.blocked, Some(Blocked::OnDisk)) {
                 session.blocked = None;
             }
-            let has_ended = std::mem::take(&mut session.ended_while_held);
+            let has_ended = std::mem::take(&mut session.has_ended);
             // Send at once: at the end of the turn they would have to wait for later writes of other clients.
             if later.is_empty() {
                 self.send(&client);

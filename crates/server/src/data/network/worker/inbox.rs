@@ -174,7 +174,7 @@ impl Worker {
                 && let Some(front) = session.front_mut()
             {
                 front.has_unread = true;
-                session.ended_while_held |= ended;
+                session.has_ended |= ended;
                 // Close a blocked client that has gone, or its pop would lose an element.
                 return if ended && !is_forwarding(&session) { self.close(client) } else { self.queue_write(client) };
             }
@@ -253,15 +253,6 @@ pub(super) fn is_condemned(client: &Client, session: &Session) -> bool {
 #[inline(always)]
 fn received(session: &mut Session, result: io::Result<usize>, stats: &Statistics, now: Now) -> Received {
     match result {
-        Ok(0) if matches!(session.blocked, Some(Blocked::OnDisk)) || is_forwarding(session) => {
-            session.ended_while_held = true;
-            Received::Nothing
-        }
-        Ok(0) if session.pending() > 0 && session.blocked.is_none() && session.kind == Kind::Normal => {
-            // The client may have closed only its own side, and still wait for replies.
-            session.closing = Some(Closing::AfterReplies);
-            Received::MayWrite
-        }
         Ok(count @ 1..) => {
             session.traffic.bytes_in += count as u64;
             session.active_at = now.mono;
@@ -281,7 +272,26 @@ fn received(session: &mut Session, result: io::Result<usize>, stats: &Statistics
             refused(session, &error);
             Received::End
         }
-        Ok(0) | Err(_) => Received::End,
+        Ok(0) => at_end(session),
+        Err(_) => {
+            session.discard_output();
+            at_end(session)
+        }
+    }
+}
+
+/// Handles the end of a client's input. A client that closes with unread replies causes a reset, which is an end like any other.
+#[cold]
+fn at_end(session: &mut Session) -> Received {
+    if matches!(session.blocked, Some(Blocked::OnDisk)) || is_forwarding(session) {
+        session.has_ended = true;
+        Received::Nothing
+    } else if session.pending() > 0 && session.blocked.is_none() && session.kind == Kind::Normal {
+        // The client may have closed only its own side, and still wait for replies.
+        session.closing = Some(Closing::AfterReplies);
+        Received::MayWrite
+    } else {
+        Received::End
     }
 }
 

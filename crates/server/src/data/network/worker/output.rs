@@ -7,6 +7,7 @@ use smallvec::SmallVec;
 
 use crate::data::clients::client::{Client, Closing, Kind, Session};
 use crate::data::clients::client_list::describe;
+use crate::data::clients::mail::Mail;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::ring::BATCH;
 use crate::data::network::worker::{READ, Worker, lent};
@@ -97,7 +98,7 @@ impl Worker {
         }
     }
 
-    /// Writes replies that others may follow, to the socket or to the link of a guest. Returns false if the client was closed.
+    /// Writes replies that others may follow, to the socket or to the link of a guest. Returns false if the connection has ended.
     #[inline]
     pub(super) fn send_part(&mut self, client: &Arc<Client>) -> bool {
         let mut session = self.thread.presence.session(client);
@@ -110,7 +111,7 @@ impl Worker {
             lent::send(&self.thread.local, &mut session);
         }
         if !session.write_blocked && session.held.is_none() && !write(&mut self.thread, client) {
-            self.close(client);
+            self.on_write_error(client);
             return false;
         }
         self.weigh(client);
@@ -123,6 +124,20 @@ impl Worker {
             self.pass_output(client);
         }
         true
+    }
+
+    /// Ends a connection that takes no more replies. A client may close it without reading them, so its requests still run.
+    #[cold]
+    fn on_write_error(&mut self, client: &Arc<Client>) {
+        let mut session = self.thread.presence.session(client);
+        if session.kind != Kind::Normal || session.closing.is_some() {
+            return self.close(client);
+        }
+        session.discard_output();
+        // Reads return the bytes that have arrived, and then the end of the connection.
+        session.socket.shut();
+        session.has_ended = true;
+        self.thread.data.mail(client.worker, Mail::Look(client.id));
     }
 
     pub(super) fn writable(&mut self, client: &Arc<Client>) {

@@ -33,7 +33,7 @@ impl Worker {
         self.run_buffered(client);
         self.queue_write(client);
         // The end of the connection raises no second event.
-        if self.thread.presence.session(client).ended_while_held && self.thread.net.clients.contains(client.id) {
+        if self.thread.presence.session(client).has_ended && self.thread.net.clients.contains(client.id) {
             self.read(client, true);
         }
     }
