@@ -197,6 +197,10 @@ pub enum Blocked {
 pub struct Traffic {
     pub bytes_in: u64,
     pub bytes_out: u64,
+    /// `bytes_out` at the last sweep.
+    pub swept_bytes_out: u64,
+    /// When sweeps last found that the client waited for a reply, or had read one.
+    pub served_at: Mono,
 }
 
 /// Set by CLIENT SETINFO.

@@ -25,7 +25,7 @@ impl Links {
             let _ = link.wire.flush();
         }
         self.incoming.values_mut().for_each(|link| link.wire.is_readable = true);
-        self.read_incoming(now, || Message::Pong);
+        self.read_incoming(|| Message::Pong);
         self.arrived.retain(|(link, stream, message)| {
             let (Ok(Message::Run(batch)), Some(link)) = (Message::decode(message), self.incoming.get_mut(link)) else {
                 return true;

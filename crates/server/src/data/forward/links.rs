@@ -69,7 +69,8 @@ pub struct Incoming {
     pub wire: Wire,
     /// Our address and the gateway's; `None` for the link in memory.
     pub ends: Option<(SocketAddr, SocketAddr)>,
-    pub heard_at: Option<Mono>,
+    /// The time for which this thread has listened in vain.
+    pub silence: Duration,
     pub is_broken: bool,
     /// The guest of each stream.
     pub guests: HashMap<u64, ClientId>,
@@ -261,7 +262,7 @@ impl Links {
     }
 
     /// Reads the links from gateways, answers their pings, and queues their other messages in `arrived`.
-    pub fn read_incoming(&mut self, now: Mono, answer: impl Fn() -> Message<'static>) {
+    pub fn read_incoming(&mut self, answer: impl Fn() -> Message<'static>) {
         for (number, link) in &mut self.incoming {
             let had = link.wire.inbox.bytes.len();
             link.is_broken |= link.wire.read().is_err();
@@ -270,7 +271,7 @@ impl Links {
                 continue;
             }
             if inbox.bytes.len() > had {
-                link.heard_at = Some(now);
+                link.silence = Duration::ZERO;
             }
             let drained = inbox.drain(|stream, message| {
                 match stream {

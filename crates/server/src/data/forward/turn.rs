@@ -24,6 +24,8 @@ use crate::os::log;
 const SWEEP: Duration = Duration::from_millis(100);
 /// An owner closes the link of a gateway that is silent for this long. Its blocked guests would take elements that nobody gets.
 const GATEWAY_SILENCE: Duration = Duration::from_secs(15);
+/// A longer time between two sweeps means that this thread has stood still, which says nothing about a gateway.
+const STALL: Duration = Duration::from_secs(2);
 /// A script that has become busy answers pings within this time.
 const BUSY_MARGIN: Duration = Duration::from_secs(1);
 
@@ -98,12 +100,12 @@ impl Worker {
     }
 
     fn run_guests(&mut self) {
-        let (links, now) = (&mut *self.thread.net.links, self.thread.now.mono);
+        let links = &mut *self.thread.net.links;
         if let Some(own) = links.incoming.get_mut(&(OWN as u64)) {
             links.outgoing[OWN].wire.pass_to(&mut own.wire);
         }
         let (data, published) = (&self.thread.data, &self.thread.local.published);
-        links.read_incoming(now, || Message::End(End { stop: guest::absence(data, published), ..End::default() }));
+        links.read_incoming(|| Message::End(End { stop: guest::absence(data, published), ..End::default() }));
         while let Some((link, stream, message)) = self.thread.net.links.arrived.pop_front() {
             if self.on_gateway(link, stream, &message) == Err(Malformed) {
                 log::warning("Closing a link for the plain port: the gateway has sent an invalid message");
@@ -220,7 +222,7 @@ impl Worker {
         if std::mem::take(&mut links.has_changed) || has_moved {
             links.resumed.extend(std::mem::take(&mut links.timers).into_iter().map(|(_, id)| id));
         }
-        links.swept_at = if is_regular { Some(now) } else { links.swept_at };
+        let last_sweep = if is_regular { links.swept_at.replace(now) } else { None };
         let (mut is_busy, mut waiting) = (vec![false; links.outgoing.len()], 0);
         links.is_restless = false;
         for client in self.thread.net.clients.values().cloned().collect::<Vec<_>>() {
@@ -247,7 +249,7 @@ impl Worker {
             self.queue_write(&client);
         }
         self.thread.local.stats.gateway.waiting.set(waiting);
-        self.check_links(&is_busy);
+        self.check_links(&is_busy, last_sweep.map_or(Duration::ZERO, |at| now.since(at).min(STALL)));
     }
 
     /// Hands a request back that waits for a failover or a slot, so that its gateway keeps the time. Returns whether the client is a
@@ -270,7 +272,8 @@ impl Worker {
     }
 
     /// Opens the links to the primaries, pings, and closes links that are silent. `is_busy` says for each whether a request waits for it.
-    fn check_links(&mut self, is_busy: &[bool]) {
+    /// `watched` is the time for which this thread has listened since the last check.
+    fn check_links(&mut self, is_busy: &[bool], watched: Duration) {
         let Thread { data, net, now, .. } = &mut self.thread;
         let (links, now, config) = (&mut *net.links, now.mono, data.config.load());
         let primaries = if config.plain.is_on() { links.topology.primaries.clone() } else { Vec::new() };
@@ -293,7 +296,8 @@ impl Worker {
             }
         }
         for link in links.incoming.values_mut().filter(|link| link.ends.is_some()) {
-            link.is_broken |= now.since(*link.heard_at.get_or_insert(now)) > GATEWAY_SILENCE;
+            link.silence += watched;
+            link.is_broken |= link.silence > GATEWAY_SILENCE;
         }
         failed.into_iter().for_each(|(index, why)| self.fail_outgoing(index, why.to_owned()));
         let open = self.thread.net.links.outgoing.iter().skip(OWN + 1).filter(|link| link.is_open()).count();

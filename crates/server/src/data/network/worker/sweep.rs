@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use quorate_replication::{Input, primary, replica};
-use quorate_stdx::Now;
+use quorate_stdx::{Mono, Now};
 
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session};
 use crate::data::network::thread::Thread;
@@ -22,7 +23,8 @@ impl Worker {
         if self.thread.now.mono.since(self.swept_at) < SWEEP {
             return;
         }
-        self.swept_at = self.thread.now.mono;
+        let now = self.thread.now.mono;
+        let last_sweep = std::mem::replace(&mut self.swept_at, now);
         self.swept_commands = self.thread.local.stats.processed.get();
         self.restless = self.thread.local.published.client_memory.is_some();
         let timeout = self.thread.local.published.timeout;
@@ -38,12 +40,9 @@ impl Worker {
         }
         for client in clients {
             let mut session = self.thread.presence.session(&client);
-            let idle = self.thread.now.mono.since(session.active_at).as_secs();
-            let may_time_out = session.kind == Kind::Normal
-                && session.blocked.is_none()
-                && !session.is_subscriber()
-                && !session.aside
-                && session.guest().is_none();
+            let idle = idle_time(&mut session, last_sweep, now).as_secs();
+            let may_time_out =
+                session.kind == Kind::Normal && !session.is_subscriber() && !session.aside && session.guest().is_none();
             if client.condemned.load(Ordering::Acquire) || (timeout > 0 && may_time_out && idle > timeout) {
                 self.close(&client);
                 continue;
@@ -55,7 +54,7 @@ impl Worker {
                 continue;
             }
             let node_timeout = || self.thread.data.config.load().cluster.node_timeout.as_secs().max(1);
-            if session.kind == Kind::Importer && idle > node_timeout() {
+            if session.kind == Kind::Importer && now.since(session.active_at).as_secs() > node_timeout() {
                 // A node that sends slots is never silent for long.
                 self.close(&client);
                 continue;
@@ -147,6 +146,18 @@ impl Worker {
             Blocked::OnPause | Blocked::OnDisk | Blocked::OnLink => {}
         }
     }
+}
+
+/// The time in which a client has neither sent anything, nor waited for this server, nor taken a byte of its replies. Writes don't
+/// read the clock, so their time is that of the sweep before them.
+fn idle_time(session: &mut Session, last_sweep: Mono, now: Mono) -> Duration {
+    let is_owed_a_reply = session.blocked.is_some() || (session.pending() > 0 && !session.write_blocked);
+    let traffic = &mut session.traffic;
+    let has_read = std::mem::replace(&mut traffic.swept_bytes_out, traffic.bytes_out) != traffic.bytes_out;
+    if is_owed_a_reply || has_read {
+        traffic.served_at = if is_owed_a_reply { now } else { last_sweep };
+    }
+    now.since(session.active_at.max(session.traffic.served_at))
 }
 
 fn takes_long_to_shake_hands(data: &Data, session: &Session, now: Now) -> bool {
