@@ -43,10 +43,13 @@ pub(crate) fn repeat(
     if amount.saturating_mul(SHORTEST) > longest {
         return Err(CommandError::OutOfRange);
     }
-    let start = reply.buffered();
+    let start = reply.len();
     for _ in 0..amount {
         answer(reply);
-        if reply.buffered() - start > longest {
+        if reply.is_cut() {
+            break;
+        }
+        if reply.len() - start > longest {
             return Err(CommandError::OutOfRange);
         }
     }

@@ -29,10 +29,15 @@ impl Lent {
         self.len == 0
     }
 
-    /// Lends `string` to the end of `out`, or copies it if enough is lent.
-    pub(crate) fn append(&mut self, out: &mut Vec<u8>, string: Arc<Vec<u8>>) {
-        if self.len >= MOST || string.is_empty() {
-            return copy::append(out, &string);
+    /// Whether further strings must be copied.
+    pub(crate) fn is_full(&self) -> bool {
+        self.len >= MOST
+    }
+
+    /// Lends `string` to the end of `out`.
+    pub(crate) fn append(&mut self, out: &[u8], string: Arc<Vec<u8>>) {
+        if string.is_empty() {
+            return;
         }
         self.len += string.len();
         self.strings.push((out.len(), string));

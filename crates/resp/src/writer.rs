@@ -1,4 +1,8 @@
 //! Replies: one writer for both protocol versions.
+//!
+//! A short request can ask for more than the machine's memory. So a writer may have a limit, which it checks whenever its buffer must
+//! grow. It *cuts* a reply that doesn't fit: it makes the buffer just longer than the limit, and drops the rest. A buffer that is longer
+//! than its limit must never be sent or parsed.
 
 use std::sync::Arc;
 
@@ -19,7 +23,14 @@ pub enum Protocol {
 pub struct ReplyWriter<'a> {
     out: &'a mut Vec<u8>,
     protocol: Protocol,
+    /// Most bytes in `out`.
+    limit: usize,
 }
+
+/// Most bytes of a value besides its text: its mark, a number and line ends.
+const FRAME: usize = 32;
+/// Most bytes of a double's text.
+const DOUBLE: usize = 99;
 
 /// The place of an array, set or map whose length is not known yet.
 #[must_use = "an array that is begun has to be closed with its length"]
@@ -29,16 +40,67 @@ impl<'a> ReplyWriter<'a> {
     /// A writer that appends to `out`.
     #[inline]
     pub fn new(out: &'a mut Vec<u8>, protocol: Protocol) -> ReplyWriter<'a> {
-        ReplyWriter { out, protocol }
+        ReplyWriter::within(out, protocol, usize::MAX)
+    }
+
+    /// A writer that cuts its reply when `out` would have more than `limit` bytes.
+    #[inline]
+    pub fn within(out: &'a mut Vec<u8>, protocol: Protocol, limit: usize) -> ReplyWriter<'a> {
+        ReplyWriter { out, protocol, limit }
+    }
+
+    /// Whether the buffer is beyond its limit, so that it is no use to write more.
+    #[inline]
+    pub fn is_cut(&self) -> bool {
+        self.out.len() > self.limit
+    }
+
+    /// Makes room for a value with a text of `len` bytes. Returns false if it must be dropped.
+    #[inline(always)]
+    fn has_room(&mut self, len: usize) -> bool {
+        self.out.capacity() - self.out.len() >= len + FRAME || self.grow(len, FRAME)
+    }
+
+    /// Makes room for `len` bytes that are certain to come, and `more` that may.
+    #[cold]
+    fn grow(&mut self, len: usize, more: usize) -> bool {
+        let used = self.out.len();
+        if used + len > self.limit {
+            self.out.reserve_exact((self.limit + 1).saturating_sub(used));
+            self.out.resize(used.max(self.limit + 1), 0);
+            return false;
+        }
+        let doubled = (2 * self.out.capacity()).min(self.limit.saturating_add(more));
+        self.out.reserve_exact(doubled.max(used + len + more) - used);
+        true
+    }
+
+    /// A value of a few bytes.
+    #[inline(always)]
+    fn short(&mut self, value: &[u8]) {
+        if self.has_room(0) {
+            self.out.extend_from_slice(value);
+        }
+    }
+
+    #[inline(always)]
+    fn number(&mut self, mark: u8, value: i64) {
+        if self.has_room(0) {
+            push_prefixed(self.out, mark, value);
+        }
+    }
+
+    /// A value that ends with its line.
+    fn line(&mut self, mark: u8, text: &[u8]) {
+        if self.has_room(text.len()) {
+            self.out.push(mark);
+            self.out.extend_from_slice(text);
+            self.out.extend_from_slice(b"\r\n");
+        }
     }
 
     pub fn protocol(&self) -> Protocol {
         self.protocol
-    }
-
-    /// Bytes in the buffer, earlier replies included.
-    pub fn buffered(&self) -> usize {
-        self.out.len()
     }
 
     /// Changes the version from here on (HELLO, `redis.setresp`).
@@ -61,39 +123,35 @@ impl<'a> ReplyWriter<'a> {
         self.out.truncate(len);
     }
 
-    /// The part of the buffer behind its first `len` bytes.
-    pub fn written_since(&self, len: usize) -> &[u8] {
-        &self.out[len..]
-    }
-
     /// `+OK`
     #[inline]
     pub fn ok(&mut self) {
-        self.out.extend_from_slice(b"+OK\r\n");
+        self.short(b"+OK\r\n");
     }
 
     /// A simple string. It must not contain CR or LF.
     #[inline]
     pub fn simple(&mut self, text: &str) {
         debug_assert!(!text.contains(['\r', '\n']));
-        self.out.push(b'+');
-        self.out.extend_from_slice(text.as_bytes());
-        self.out.extend_from_slice(b"\r\n");
+        self.line(b'+', text.as_bytes());
     }
 
     /// An error. `text` starts with the error's code, without the `-`. Line breaks become blanks, so that text from a
     /// client can't forge a second reply (CVE-2025-67733).
     pub fn error(&mut self, text: &[u8]) {
-        self.out.push(b'-');
         let end = text.iter().rposition(|&byte| byte != b'\r' && byte != b'\n').map_or(0, |last| last + 1);
         let trimmed = &text[..end];
+        if !self.has_room(trimmed.len()) {
+            return;
+        }
+        self.out.push(b'-');
         self.out.extend(trimmed.iter().map(|&byte| if byte == b'\r' || byte == b'\n' { b' ' } else { byte }));
         self.out.extend_from_slice(b"\r\n");
     }
 
     #[inline]
     pub fn int(&mut self, value: i64) {
-        push_prefixed(self.out, b':', value);
+        self.number(b':', value);
     }
 
     /// A count as an integer.
@@ -104,12 +162,17 @@ impl<'a> ReplyWriter<'a> {
 
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        push_bulk(self.out, bytes);
+        if self.has_room(bytes.len()) {
+            put_bulk(self.out, bytes);
+        }
     }
 
     /// As [`ReplyWriter::bulk`], without a copy. `lent` must belong to this buffer.
     #[cold]
     pub fn lend_bulk(&mut self, string: Arc<Vec<u8>>, lent: &mut Lent) {
+        if lent.is_full() {
+            return self.bulk(&string);
+        }
         push_prefixed(self.out, b'$', string.len() as i64);
         lent.append(self.out, string);
         self.out.extend_from_slice(b"\r\n");
@@ -124,7 +187,7 @@ impl<'a> ReplyWriter<'a> {
     /// The null reply.
     #[inline]
     pub fn null(&mut self) {
-        self.out.extend_from_slice(match self.protocol {
+        self.short(match self.protocol {
             Protocol::Resp2 => b"$-1\r\n",
             Protocol::Resp3 => b"_\r\n",
         });
@@ -132,7 +195,7 @@ impl<'a> ReplyWriter<'a> {
 
     /// The null array. It differs from [`ReplyWriter::null`] only in RESP2.
     pub fn null_array(&mut self) {
-        self.out.extend_from_slice(match self.protocol {
+        self.short(match self.protocol {
             Protocol::Resp2 => b"*-1\r\n",
             Protocol::Resp3 => b"_\r\n",
         });
@@ -141,30 +204,30 @@ impl<'a> ReplyWriter<'a> {
     /// The head of an array of `len` elements.
     #[inline]
     pub fn array(&mut self, len: usize) {
-        push_prefixed(self.out, b'*', len as i64);
+        self.number(b'*', len as i64);
     }
 
     /// The head of a map of `pairs` pairs; in RESP2 an array of twice as many elements.
     pub fn map(&mut self, pairs: usize) {
         match self.protocol {
-            Protocol::Resp2 => push_prefixed(self.out, b'*', 2 * pairs as i64),
-            Protocol::Resp3 => push_prefixed(self.out, b'%', pairs as i64),
+            Protocol::Resp2 => self.number(b'*', 2 * pairs as i64),
+            Protocol::Resp3 => self.number(b'%', pairs as i64),
         }
     }
 
     /// The head of a set of `len` elements; in RESP2 an array.
     pub fn set(&mut self, len: usize) {
         match self.protocol {
-            Protocol::Resp2 => push_prefixed(self.out, b'*', len as i64),
-            Protocol::Resp3 => push_prefixed(self.out, b'~', len as i64),
+            Protocol::Resp2 => self.number(b'*', len as i64),
+            Protocol::Resp3 => self.number(b'~', len as i64),
         }
     }
 
     /// The head of an out-of-band message of `len` elements; in RESP2 an array.
     pub fn push(&mut self, len: usize) {
         match self.protocol {
-            Protocol::Resp2 => push_prefixed(self.out, b'*', len as i64),
-            Protocol::Resp3 => push_prefixed(self.out, b'>', len as i64),
+            Protocol::Resp2 => self.number(b'*', len as i64),
+            Protocol::Resp3 => self.number(b'>', len as i64),
         }
     }
 
@@ -172,24 +235,23 @@ impl<'a> ReplyWriter<'a> {
     pub fn double_text(&mut self, text: &[u8]) {
         match self.protocol {
             Protocol::Resp2 => self.bulk(text),
-            Protocol::Resp3 => {
-                self.out.push(b',');
-                self.out.extend_from_slice(text);
-                self.out.extend_from_slice(b"\r\n");
-            }
+            Protocol::Resp3 => self.line(b',', text),
         }
     }
 
     /// A double whose text `write` appends, at most 99 bytes; in RESP2 a bulk string.
     #[inline]
     pub fn double_from(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
+        if self.out.capacity() - self.out.len() < DOUBLE + FRAME && !self.grow(0, DOUBLE + FRAME) {
+            return;
+        }
         match self.protocol {
             Protocol::Resp2 => {
                 let head = self.out.len();
                 self.out.extend_from_slice(b"$0\r\n");
                 write(self.out);
                 let len = self.out.len() - head - 4;
-                assert!(len < 100, "a double's text is short");
+                assert!(len <= DOUBLE, "a double's text is short");
                 self.out[head + 1] = b'0' + (len % 10) as u8;
                 if len >= 10 {
                     self.out.insert(head + 1, b'0' + (len / 10) as u8);
@@ -207,7 +269,7 @@ impl<'a> ReplyWriter<'a> {
     pub fn boolean(&mut self, value: bool) {
         match self.protocol {
             Protocol::Resp2 => self.int(i64::from(value)),
-            Protocol::Resp3 => self.out.extend_from_slice(if value { b"#t\r\n" } else { b"#f\r\n" }),
+            Protocol::Resp3 => self.short(if value { b"#t\r\n" } else { b"#f\r\n" }),
         }
     }
 
@@ -215,11 +277,7 @@ impl<'a> ReplyWriter<'a> {
     pub fn big_number(&mut self, digits: &[u8]) {
         match self.protocol {
             Protocol::Resp2 => self.bulk(digits),
-            Protocol::Resp3 => {
-                self.out.push(b'(');
-                self.out.extend_from_slice(digits);
-                self.out.extend_from_slice(b"\r\n");
-            }
+            Protocol::Resp3 => self.line(b'(', digits),
         }
     }
 
@@ -228,6 +286,9 @@ impl<'a> ReplyWriter<'a> {
         match self.protocol {
             Protocol::Resp2 => self.bulk(text),
             Protocol::Resp3 => {
+                if !self.has_room(text.len()) {
+                    return;
+                }
                 push_prefixed(self.out, b'=', text.len() as i64 + 4);
                 self.out.extend_from_slice(kind);
                 self.out.push(b':');
@@ -239,7 +300,9 @@ impl<'a> ReplyWriter<'a> {
 
     /// A reply that is already encoded.
     pub fn raw(&mut self, reply: &[u8]) {
-        copy::append(self.out, reply);
+        if self.has_room(reply.len()) {
+            copy::append(self.out, reply);
+        }
     }
 
     /// Begins an array, set or map whose length is known only at its end.
@@ -264,9 +327,11 @@ impl<'a> ReplyWriter<'a> {
     }
 
     fn close(&mut self, at: Deferred, mark: u8, len: i64) {
-        let mut head = Vec::with_capacity(24);
-        push_prefixed(&mut head, mark, len);
-        self.out.splice(at.0..at.0, head);
+        if self.has_room(0) {
+            let mut head = Vec::with_capacity(FRAME);
+            push_prefixed(&mut head, mark, len);
+            self.out.splice(at.0..at.0, head);
+        }
     }
 }
 
@@ -288,6 +353,11 @@ fn push_prefixed(out: &mut Vec<u8>, mark: u8, value: i64) {
 #[inline]
 pub fn push_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.reserve(bytes.len() + 16);
+    put_bulk(out, bytes);
+}
+
+#[inline(always)]
+fn put_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     push_prefixed(out, b'$', bytes.len() as i64);
     copy::append(out, bytes);
     out.extend_from_slice(b"\r\n");
@@ -306,6 +376,46 @@ pub fn push_int(out: &mut Vec<u8>, value: i64) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_kind_of_value_is_cut_at_the_limit_and_whole_below_it() {
+        let kinds: [fn(&mut ReplyWriter<'_>); 15] = [
+            |writer| writer.ok(),
+            |writer| writer.simple("QUEUED"),
+            |writer| writer.error(b"ERR no"),
+            |writer| writer.int(i64::MIN),
+            |writer| writer.bulk(&[b'x'; 700]),
+            |writer| writer.null(),
+            |writer| writer.null_array(),
+            |writer| writer.map(3),
+            |writer| writer.double_text(b"1.5"),
+            |writer| writer.double_from(|out| out.extend_from_slice(&[b'1'; DOUBLE])),
+            |writer| writer.boolean(true),
+            |writer| writer.big_number(b"12"),
+            |writer| writer.verbatim(b"txt", b"text"),
+            |writer| writer.raw(b":1\r\n"),
+            |writer| {
+                let at = writer.deferred();
+                writer.close_set(at, 0);
+            },
+        ];
+        for (kind, write) in kinds.iter().enumerate() {
+            for protocol in [Protocol::Resp2, Protocol::Resp3] {
+                let written = |limit| {
+                    let mut out = Vec::new();
+                    let mut writer = ReplyWriter::within(&mut out, protocol, limit);
+                    (0..1000).for_each(|_| write(&mut writer));
+                    (writer.is_cut(), out)
+                };
+                let (_, whole) = written(usize::MAX);
+                assert_eq!(written(whole.len()), (false, whole.clone()), "kind {kind}");
+                for limit in [0, 1, whole.len() / 3, whole.len() - 1] {
+                    let (is_cut, out) = written(limit);
+                    assert!(is_cut && out.capacity() <= limit + DOUBLE + FRAME, "kind {kind}, limit {limit}");
+                }
+            }
+        }
+    }
 
     fn written(protocol: Protocol, write: impl Fn(&mut ReplyWriter<'_>)) -> String {
         let mut out = Vec::new();

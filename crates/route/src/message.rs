@@ -298,6 +298,10 @@ impl<'a> Reader<'a> {
 }
 
 impl<'a> Message<'a> {
+    /// Precedes the `Close` of a guest that has exceeded an output limit. A gateway that takes it for any other output closes the
+    /// client too, because its batch has replied.
+    pub const OVERFLOW: Message<'a> = Message::Output { has_pushes: false, bytes: &[] };
+
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut writer = Writer(out);
         match self {

@@ -38,6 +38,10 @@ struct Writer<'w, 'f, 'o> {
 impl Writer<'_, '_, '_> {
     /// Writes the top value without popping it.
     fn write(&mut self, depth: usize) -> Answer {
+        if self.writer.is_cut() {
+            // Tables that share their elements can stand for more values than any loop could visit.
+            return Answer::Value;
+        }
         let value = self.frame.top();
         match self.frame.kind(value) {
             Kind::String => self.writer.bulk(self.frame.bytes(value).unwrap_or_default()),

@@ -69,6 +69,8 @@ pub struct Call<'a> {
     pub argv: &'a [&'a [u8]],
     /// The protocol version of the caller.
     pub protocol: Protocol,
+    /// The length in bytes beyond which the buffer for the result is cut; see [`ReplyWriter::within`].
+    pub reply_limit: usize,
 }
 
 /// The result of a script. In both cases its reply has been written.
@@ -203,7 +205,7 @@ impl Engine {
             frame.push_kept(&script.function);
             0
         };
-        Some(run(&mut self.vm, &push, &script.hex, call.protocol, host, out))
+        Some(run(&mut self.vm, &push, &script.hex, call, host, out))
     }
 }
 
@@ -213,7 +215,7 @@ pub(crate) fn run(
     vm: &mut Vm,
     push: &dyn Fn(&mut Frame<'_>) -> i32,
     name: &[u8],
-    protocol: Protocol,
+    call: &Call<'_>,
     host: &mut dyn Host,
     out: &mut Vec<u8>,
 ) -> Outcome {
@@ -231,7 +233,7 @@ pub(crate) fn run(
             return Err(frame.raise(stop.text()));
         }
         let script_protocol = session.protocol;
-        let mut writer = ReplyWriter::new(out, protocol);
+        let mut writer = ReplyWriter::within(out, call.protocol, call.reply_limit);
         answer = answer::write(frame, &mut writer, script_protocol);
         Ok(())
     });
@@ -277,7 +279,7 @@ mod tests {
     fn eval(engine: &mut Engine, source: &str, keys: &[&[u8]], argv: &[&[u8]]) -> String {
         let mut out = Vec::new();
         let id = engine.load(source.as_bytes()).unwrap();
-        let call = Call { keys, argv, protocol: Protocol::Resp2 };
+        let call = Call { keys, argv, protocol: Protocol::Resp2, reply_limit: usize::MAX };
         engine.eval(&id, &call, &mut Trial::default(), &mut out).unwrap();
         String::from_utf8(out).unwrap()
     }

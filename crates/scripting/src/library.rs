@@ -163,7 +163,7 @@ impl Functions {
             }
             2
         };
-        Some(engine::run(&mut self.vm, &push, function, call.protocol, host, out))
+        Some(engine::run(&mut self.vm, &push, function, call, host, out))
     }
 
     /// Like [`Engine::tidy`](crate::Engine::tidy).
@@ -420,7 +420,7 @@ mod tests {
         let library = functions.load(source, &mut host).unwrap();
         assert_eq!(library.functions.len(), 2);
         assert_eq!(library.functions[0].flags.names().collect::<Vec<_>>(), ["no-writes"]);
-        let call = Call { keys: &[b"k"], argv: &[b"x", b"y"], protocol: Protocol::Resp2 };
+        let call = Call { keys: &[b"k"], argv: &[b"x", b"y"], protocol: Protocol::Resp2, reply_limit: usize::MAX };
         for count in 1..3 {
             let mut out = Vec::new();
             assert_eq!(functions.call(b"lib", b"f", &call, &mut host, &mut out), Some(Outcome::Value));

@@ -74,7 +74,7 @@ pub(crate) fn run_with_reply(reply: &str, script: &str) -> String {
 /// Runs `script` in `engine` with `host`. Returns the reply and the outcome.
 pub(crate) fn run_under(engine: &mut Engine, host: &mut Trial, script: &str, protocol: Protocol) -> (String, Outcome) {
     let mut out = Vec::new();
-    let call = Call { keys: &[b"key1", b"key2"], argv: &[b"arg1", b"5"], protocol };
+    let call = Call { keys: &[b"key1", b"key2"], argv: &[b"arg1", b"5"], protocol, reply_limit: usize::MAX };
     let id = match engine.load(script.as_bytes()) {
         Ok(id) => id,
         Err(error) => return (format!("-ERR {error}\r\n"), Outcome::Error { counted: false }),

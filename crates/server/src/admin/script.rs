@@ -227,7 +227,7 @@ pub(super) fn run(
     let declared = SlotSet::of_keys(keys.iter().copied());
     let rules = rules_of(flags, reads_only);
     let own = Own::of(&cx.session);
-    let call = Call { keys, argv, protocol: own.protocol() };
+    let call = Call { keys, argv, protocol: own.protocol(), reply_limit: cx.limit.saturating_sub(cx.out.len()) };
     if cx.origin == Origin::Client {
         cx.local.total.clear();
     }
@@ -311,7 +311,7 @@ fn finish(mut host: ScriptHost<'_, '_>, own: Own, loner: Option<&ScriptId>, inte
 
 /// Writes the reply.
 fn answer(cx: &mut Cx<'_, '_>, end: End, reply: &[u8]) {
-    cx.out.extend_from_slice(reply);
+    cx.reply().raw(reply);
     if let End::Error { counted } = end {
         cx.local.after = After::Failed;
         if !counted {

@@ -258,6 +258,7 @@ fn exec_plain(cx: &mut Cx<'_, '_>, queue: &[Queued], slots: SlotSet) {
             db: session.db,
             protocol: session.protocol,
             origin: nested(cx.origin),
+            limit: cx.limit,
         };
         let started = local.ticker.now();
         let end = run_data(&mut view, local, &job, cx.out);

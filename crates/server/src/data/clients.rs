@@ -6,6 +6,7 @@ pub mod client_memory;
 pub mod client_table;
 pub mod handoff;
 pub mod mail;
+pub mod output_limit;
 pub mod permit;
 pub mod relay_state;
 pub mod sessions;

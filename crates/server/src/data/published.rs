@@ -82,6 +82,8 @@ pub struct Published {
     pub output_limits: [OutputLimit; 3],
     /// Maximum memory of all clients together in bytes (`maxmemory-clients`).
     pub client_memory: Option<u64>,
+    /// Most pending output of a normal client in bytes, without and with CLIENT NO-EVICT.
+    pub most_pending: [usize; 2],
     /// Whether none of the above can refuse a command of an authenticated client, as long as memory has room.
     pub gates_open: bool,
     /// The slot map; `None` outside a cluster.
@@ -110,6 +112,14 @@ pub struct OutputLimit {
     pub soft: usize,
     /// Time for which the soft limit may be exceeded.
     pub seconds: u64,
+}
+
+impl OutputLimit {
+    /// The bytes that output may not exceed even for a moment. `memory` is `maxmemory-clients`, if that applies.
+    pub fn at_once(self, memory: Option<u64>) -> usize {
+        let limits = [self.hard, if self.seconds == 0 { self.soft } else { 0 }, memory.unwrap_or(0) as usize];
+        limits.into_iter().filter(|limit| *limit > 0).min().unwrap_or(usize::MAX)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -198,6 +208,7 @@ impl Published {
             timeout: 0,
             output_limits: [OutputLimit::default(); 3],
             client_memory: None,
+            most_pending: [usize::MAX; 2],
             gates_open: true,
             cluster: None,
             slot_load: None,
@@ -264,6 +275,7 @@ impl Published {
         });
         self.client_memory =
             config.clients.memory_max.bytes(config.memory.max).map(|limit| limit.max(CLIENT_MEMORY_MIN));
+        self.most_pending = [self.client_memory, None].map(|memory| self.output_limits[0].at_once(memory));
         self.imports = config.replication.import_mode;
         let counts_load = config.cluster.enabled && config.cluster.slot_stats.counts_load();
         self.slot_load = counts_load.then(|| self.slot_load.take().unwrap_or_default());

@@ -34,6 +34,8 @@ pub struct Job {
     pub alive: Weak<()>,
     pub db: Db,
     pub protocol: Protocol,
+    /// Most bytes of its reply.
+    pub limit: usize,
     /// `None` if the client may do everything.
     pub user: Option<Arc<User>>,
     /// The words of one command, or of each command of a MULTI. WATCH has none.

@@ -121,7 +121,7 @@ pub(super) fn dryrun(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 pub(super) fn log(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut log = cx.data.acl_log.lock();
-    answer_log(&mut ReplyWriter::new(cx.out, cx.session.protocol), &mut log, args)
+    answer_log(&mut ReplyWriter::within(cx.out, cx.session.protocol, cx.limit), &mut log, args)
 }
 
 /// Answers ACL LOG.

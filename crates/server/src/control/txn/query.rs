@@ -11,6 +11,8 @@ pub(super) const COPY_UP_TO: u64 = 16 << 10;
 pub(super) const BYTES_MAX: u64 = 64 << 20;
 pub(super) const TOO_LARGE: &[u8] =
     b"ERR The request would copy more than 64 MiB between shards, and was not done. Give its keys the same hash tag";
+pub(super) const REPLY_TOO_LONG: &[u8] =
+    b"ERR The reply would exceed the client's output limit, so the request was not done. Ask for less at a time";
 
 /// A message between the drivers of two nodes.
 pub(super) enum Message {

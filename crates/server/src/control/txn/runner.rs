@@ -18,7 +18,7 @@ use quorate_txn::codec::Wire as _;
 use quorate_txn::{Piece, Ran, RequestId, TIMEOUT};
 
 use super::Done;
-use super::query::{Answer, BYTES_MAX, COPY_UP_TO, Key, Query, TOO_LARGE, WatchId, borrowed};
+use super::query::{Answer, BYTES_MAX, COPY_UP_TO, Key, Query, REPLY_TOO_LONG, TOO_LARGE, WatchId, borrowed};
 use super::stage::{Catalog, Known, Message, Run, Stage};
 use super::store;
 use crate::data::clients::client::{Peer, Session, Socket};
@@ -207,6 +207,9 @@ impl Runner {
         let stage = Arc::new(Stage { run, deadline: work.began + TIMEOUT, seed });
         self.run_commands(work, &stage);
         let mut run = std::mem::take(&mut *stage.run.lock());
+        if work.reply.len() > work.job.limit {
+            run.fail(REPLY_TOO_LONG);
+        }
         (work.messages, work.has_written) = (std::mem::take(&mut run.messages), !run.writes.is_empty());
         let queries = work.queries(&mut run);
         match run.failure {
@@ -224,7 +227,7 @@ impl Runner {
         }
         let scope = local.published.scope(work.now.unix, Rng::new(work.seed));
         let scope = &Scope { expiry: Expiry::Remove, broadcasts: false, ..scope };
-        let (job, out, now) = (&work.job, &mut work.reply, work.now);
+        let (job, out, limit, now) = (&work.job, &mut work.reply, work.job.limit, work.now);
         let (client, mut session) = client.split();
         session.trust();
         (session.db, session.protocol) = (job.db, job.protocol);
@@ -245,7 +248,8 @@ impl Runner {
                     continue;
                 }
                 let (session, access, local) = (session.reborrow(), Access::Exclusive(exclusive), &mut *local);
-                let mut cx = Cx { data, client, session, access, scope, local, net: None, out, now, origin, command };
+                let mut cx =
+                    Cx { data, client, session, access, scope, local, net: None, out, limit, now, origin, command };
                 run_nested(&mut cx, command, args, origin, Readers::All);
             }
             stage.run.lock().filled_databases().into_iter().for_each(|db| drop(exclusive.flush(Db(db))));

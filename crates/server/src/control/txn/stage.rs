@@ -22,7 +22,7 @@ use quorate_txn::Piece;
 
 pub(super) use self::databases::Catalog;
 use self::databases::Databases;
-use super::query::{BYTES_MAX, Key, Step, TOO_LARGE, Value, Version};
+use super::query::{BYTES_MAX, Key, REPLY_TOO_LONG, Step, TOO_LARGE, Value, Version};
 use super::{split, store};
 use crate::data::forward::spanning;
 use crate::data::request::call::{self, After, Cx, write_error};
@@ -153,7 +153,7 @@ impl Run {
     }
 
     /// A failure of a dry run means nothing: real data may lead elsewhere.
-    fn fail(&mut self, error: impl Into<Vec<u8>>) {
+    pub(super) fn fail(&mut self, error: impl Into<Vec<u8>>) {
         if self.dry_since.is_none() {
             self.failure.get_or_insert(error.into());
         }
@@ -188,7 +188,13 @@ impl Run {
             Ok(command) => self.run(cx, command, args),
             Err(error) => write_error(cx.out, start, &error, &cx.local.stats),
         }
-        cx.out.split_off(start)
+        let is_cut = cx.out.len() > cx.limit;
+        let reply = cx.out.split_off(start);
+        if is_cut {
+            self.fail(REPLY_TOO_LONG);
+            return Vec::new();
+        }
+        reply
     }
 
     /// The keys to which the patterns of a SORT lead.
@@ -224,10 +230,17 @@ impl Run {
                 }
             }
             _ => {
-                let protocol = cx.session.protocol;
-                let step = &mut |words: &[&[u8]]| self.step(cx, words);
-                if let Some(reply) = split::run(command.spec, args, protocol, step) {
-                    return cx.out.extend_from_slice(&reply);
+                let (protocol, limit) = (cx.session.protocol, cx.limit);
+                let step = &mut |words: &[&[u8]]| {
+                    let reply = self.step(cx, words);
+                    // The replies of all steps are kept until the last one.
+                    cx.limit = cx.limit.saturating_sub(reply.len());
+                    reply
+                };
+                let reply = split::run(command.spec, args, protocol, step);
+                cx.limit = limit;
+                if let Some(reply) = reply {
+                    return cx.reply().raw(&reply);
                 }
                 elsewhere.into_iter().for_each(|key| self.lack(key, true));
             }
@@ -247,7 +260,7 @@ impl Run {
         // A dry run takes the reply to the same command with other arguments for a guess.
         let tried = tried.filter(|tried| tried.step.words[0] == step.words[0] && tried.step.is_resp3 == step.is_resp3);
         let writes = tried.filter(|tried| tried.step == step).map(|tried| tried.writes.clone());
-        let has_reply = tried.inspect(|tried| cx.out.extend_from_slice(&tried.reply)).is_some();
+        let has_reply = tried.inspect(|tried| cx.reply().raw(&tried.reply)).is_some();
         steps.push(step);
         match writes {
             Some(writes) => self.add_writes(writes),
@@ -280,7 +293,7 @@ impl Run {
             cx.local,
             (command, args),
             (cx.session.db, cx.session.protocol, cx.origin),
-            cx.out,
+            (cx.out, cx.limit),
         ) {
             Some(writes) => self.add_writes(writes),
             None => self.fail(format!(

@@ -36,6 +36,11 @@ use crate::persist::Storage;
 pub(super) const MALFORMED: &[u8] =
     b"ERR Two nodes don't understand each other's transactions. Give them the same version and databases";
 
+/// Replies to tried commands up to this many bytes are sent without a look at the size of their key.
+const SHORT_REPLIES: usize = 1 << 20;
+/// Elements by which that size is estimated.
+const SAMPLES: usize = 64;
+
 pub(super) struct Store {
     pub(super) data: Arc<Data>,
     storage: Arc<Storage>,
@@ -204,21 +209,11 @@ impl Store {
         let version = version_of(view.read(db, name).map(|entry| entry.value()));
         let value = match view.peek_raw(db, name) {
             None => Value::Absent,
-            Some(entry) if entry.weight() as u64 <= copy_up_to => {
-                let mut payload = Vec::new();
-                dump::encode(&mut payload, entry.value(), &WriteOptions::default());
-                Value::Copy { payload, expiry: entry.expiry().map(|at| at.0) }
-            }
+            Some(entry) if entry.weight() as u64 <= copy_up_to => copy_of(entry),
             Some(_) if steps.is_empty() && copy_up_to >= BYTES_MAX => return Err(TOO_LARGE.to_vec()),
             Some(_) => {
                 self.data.txn.counters.tried_commands.fetch_add(steps.len() as u64, Ordering::Relaxed);
-                view.keep_undo();
-                let steps = steps
-                    .into_iter()
-                    .map(|step| try_step(&mut view, &mut self.local, &key, step))
-                    .collect::<Option<_>>();
-                view.take_back();
-                Value::Tried { steps: steps.ok_or(MALFORMED)? }
+                try_or_copy(&mut view, &mut self.local, &key, &steps)?
             }
         };
         Ok(Answer::Key { key, version, value })
@@ -317,7 +312,7 @@ fn resolve(args: Args<'_>, is_held: impl Fn(&[u8]) -> bool) -> Option<&'static C
 
 fn job<'j>(command: &'static Command, args: Args<'j>, db: Db, protocol: Protocol, origin: Origin) -> Job<'j> {
     let Runner::Data(run) = command.runner else { unreachable!("the caller has checked the command") };
-    Job { spec: command.spec, run, args, db, protocol, origin }
+    Job { spec: command.spec, run, args, db, protocol, origin, limit: usize::MAX }
 }
 
 /// Applies writes on keys that `view` covers, and returns their events.
@@ -359,14 +354,52 @@ fn apply(view: &mut KeyView<'_>, local: &mut Local, piece: &Piece, db: Db, reque
     matches!(end, End::Replied).then(|| local.total.record_wire(db, request))
 }
 
-fn try_step(view: &mut KeyView<'_>, local: &mut Local, key: &Key, step: Step) -> Option<Tried> {
+fn copy_of(entry: &quorate_keyspace::Record) -> Value {
+    let mut payload = Vec::new();
+    dump::encode(&mut payload, entry.value(), &WriteOptions::default());
+    Value::Copy { payload, expiry: entry.expiry().map(|at| at.0) }
+}
+
+/// Tries steps on a key that exists, and takes them back. Replies can repeat a value any number of times, so the key is copied after
+/// all if they would be much longer than it.
+fn try_or_copy(view: &mut KeyView<'_>, local: &mut Local, key: &Key, steps: &[Step]) -> Result<Value, &'static [u8]> {
+    if let Some(steps) = try_steps(view, local, key, steps, SHORT_REPLIES)? {
+        return Ok(Value::Tried { steps });
+    }
+    let size = view.peek_raw(Db(key.db), &key.name).map_or(0, |entry| entry.sampled_bytes(SAMPLES));
+    let (room, most) = (2 * size, BYTES_MAX as usize);
+    match try_steps(view, local, key, steps, room.min(most))? {
+        Some(steps) => Ok(Value::Tried { steps }),
+        None => view.peek_raw(Db(key.db), &key.name).filter(|_| size < most).map(copy_of).ok_or(TOO_LARGE),
+    }
+}
+
+/// `None` if the replies have more than `room` bytes together.
+fn try_steps(
+    view: &mut KeyView<'_>,
+    local: &mut Local,
+    key: &Key,
+    steps: &[Step],
+    mut room: usize,
+) -> Result<Option<Vec<Tried>>, &'static [u8]> {
+    view.keep_undo();
+    let tried = steps.iter().map(|step| {
+        let tried = try_step(view, local, key, step.clone(), room).ok_or(MALFORMED)?;
+        Ok(room.checked_sub(tried.reply.len()).inspect(|left| room = *left).map(|_| tried))
+    });
+    let tried = tried.collect();
+    view.take_back();
+    tried
+}
+
+fn try_step(view: &mut KeyView<'_>, local: &mut Local, key: &Key, step: Step, limit: usize) -> Option<Tried> {
     let words = Some(borrowed(&step.words)).filter(|words| !words.is_empty())?;
     let (args, db) = (Args::new(&words), Db(key.db));
     let command = resolve(args, |other| other == key.name)?;
     let protocol = if step.is_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
     add_inverses(view, db, command.spec, args, &local.published.settings.limits);
     let mut reply = Vec::new();
-    let writes = run_for_writes(view, local, (command, args), (db, protocol, Origin::Transaction), &mut reply);
+    let writes = run_for_writes(view, local, (command, args), (db, protocol, Origin::Transaction), (&mut reply, limit));
     view.end_inverses();
     Some(Tried { step, reply, writes: writes? })
 }
@@ -378,9 +411,9 @@ pub(super) fn run_for_writes(
     local: &mut Local,
     (command, args): (&'static Command, Args<'_>),
     (db, protocol, origin): (Db, Protocol, Origin),
-    reply: &mut Vec<u8>,
+    (reply, limit): (&mut Vec<u8>, usize),
 ) -> Option<Vec<Piece>> {
-    run_data(view, local, &job(command, args, db, protocol, origin), reply);
+    run_data(view, local, &Job { limit, ..job(command, args, db, protocol, origin) }, reply);
     gather_effects(view, local, db, args);
     let effect = |(db, request): (Db, &[u8])| {
         let words = words_of(request)?;

@@ -255,6 +255,8 @@ pub struct Session {
     pub write_blocked: bool,
     /// Since when the pending output exceeds the soft limit.
     pub over_soft_limit: Option<Mono>,
+    /// Its output has exceeded a limit, so it is being closed.
+    pub has_overflowed: bool,
     /// What its replies wait for.
     pub held: Option<Held>,
     /// Its unsent replies may show data, or confirm a change.
@@ -375,6 +377,7 @@ impl Session {
             queued_for_write: false,
             write_blocked: false,
             over_soft_limit: None,
+            has_overflowed: false,
             held: None,
             shows_data: false,
             has_changed: false,

@@ -24,9 +24,9 @@ use crate::os::log;
 /// Growth of a thread's clients after which it compares the sum of all with the limit, bytes.
 pub const STEP: usize = 16 << 10;
 
-/// Whether a client's memory counts. Replicas and our primary have limits of their own.
+/// Whether a client's memory counts. Replicas, our primary and other nodes have limits of their own.
 pub fn counts(session: &Session) -> bool {
-    matches!(session.kind, Kind::Normal | Kind::Monitor)
+    matches!(session.kind, Kind::Normal | Kind::Monitor) && !session.is_peer
 }
 
 /// Whether the client may be closed to make room.

@@ -47,6 +47,8 @@ pub enum Mail {
         /// The stale keys; `None` means all keys.
         keys: Option<Vec<Box<[u8]>>>,
     },
+    /// One of its clients was blocked on keys, and has been served with more than its output limit allows.
+    Cut(ClientId),
     /// One of its clients was blocked on keys, and has been served.
     Served {
         client: ClientId,

@@ -121,7 +121,7 @@ impl Worker {
         let step = self.run_here(client, words, None, None);
         let mut session = self.thread.presence.session(client);
         session.replies = mode;
-        if step == Step::Postponed {
+        if step == Step::Postponed || session.has_overflowed {
             return step;
         }
         // The request counts when it is answered.

@@ -3,7 +3,7 @@
 use quorate_resp::{Framer, Reply, ReplyWriter, parse_reply};
 use quorate_route::{Malformed, Message};
 
-use crate::data::clients::client::Kind;
+use crate::data::clients::client::{Closing, Kind};
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::state::{PartState, Task};
 use crate::data::push::tracking;
@@ -13,6 +13,8 @@ impl Gateway<'_> {
     /// No owner sends such a message.
     pub(super) fn on_message(&mut self, guest: u64, message: Message<'_>) -> Result<(), Malformed> {
         match message {
+            // Another try would meet the same limit.
+            Message::OVERFLOW => self.session.closing = Some(Closing::Now),
             Message::Output { has_pushes: false, bytes } => self.on_replies(guest, bytes),
             Message::Output { has_pushes: true, bytes } => {
                 let mut start = 0;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quorate_commands::{Args, Group};
 
 use crate::data::clients::client::{Blocked, Client, Session};
+use crate::data::clients::output_limit;
 use crate::data::clients::transaction::Queued;
 use crate::data::network::thread::Thread;
 use crate::data::request::dispatch::{self, Step};
@@ -75,6 +76,7 @@ fn submit(data: &Data, client: &Client, session: &mut Session, command: &Command
         alive: Arc::downgrade(session.front_mut().expect("a gateway has a front").spanning.insert(Arc::new(()))),
         db: session.db,
         protocol: session.protocol,
+        limit: output_limit::most_pending(&data.published(), session),
         user: session.user.clone().filter(|_| !session.unrestricted),
         commands,
         is_transaction: command.spec.name == "exec",

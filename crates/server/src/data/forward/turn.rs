@@ -341,7 +341,7 @@ impl Worker {
 
     /// Tells the other ends that a front or a guest is closed.
     #[cold]
-    pub(crate) fn forget_plain(&mut self, client: &Client, plain: &Plain) {
+    pub(crate) fn forget_plain(&mut self, client: &Client, plain: &Plain, has_overflowed: bool) {
         let (links, stats) = (&mut *self.thread.net.links, &self.thread.local.stats.gateway);
         match plain {
             Plain::Front(front) => {
@@ -360,6 +360,9 @@ impl Worker {
                 }
                 if let Some(link) = links.incoming.get_mut(&guest.link) {
                     link.guests.remove(&guest.stream);
+                    if has_overflowed {
+                        link.wire.send(guest.stream, &Message::OVERFLOW);
+                    }
                     link.wire.send(guest.stream, &Message::Close);
                 }
             }

@@ -355,6 +355,8 @@ fn answer(
         local,
         net: None,
         out: &mut out,
+        // These commands have short replies, and each round ends with a write.
+        limit: usize::MAX,
         now,
         origin: Origin::Client,
         command,

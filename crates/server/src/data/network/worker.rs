@@ -41,6 +41,7 @@ use quorate_stdx::Mono;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Kind, Peer, Session, Socket};
 use crate::data::clients::mail::{Mail, Mailbox};
+use crate::data::clients::output_limit;
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::network::listen::FIRST_LISTENER;
 use crate::data::network::thread::Thread;
@@ -317,6 +318,7 @@ impl Worker {
                 self.go_on(&client);
             }
             Mail::Served { client, ticket, reply } => self.served(client, ticket, &reply),
+            Mail::Cut(client) => self.with(client, |session| output_limit::on_cut(session, 0)),
             Mail::Denied { client, reason, object, user } => self.note_denied(client, reason, &object, &user),
             Mail::Answer { client, reply } => {
                 let Some(client) = self.thread.client(client) else { return };
@@ -372,8 +374,7 @@ impl Worker {
             return;
         }
         change(&mut session);
-        self.weigh(&client);
-        self.queue_write(&client);
+        self.on_output(&client);
     }
 
     fn adopt(

@@ -4,6 +4,7 @@
 //! each such thread, with the list of its subscribers. The thread writes the message to them in the form of each one's
 //! protocol. So all subscribers get the messages of one publisher in order.
 
+use std::cell::LazyCell;
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
@@ -62,7 +63,8 @@ pub struct Message {
     /// The pattern that matched; `None` for subscribers of the channel itself.
     pattern: Option<Name>,
     channel: Name,
-    payload: Name,
+    /// Shared by the messages for all patterns that match.
+    payload: Arc<[u8]>,
     source: Source,
     /// The message in RESP2 and in RESP3, encoded for the first subscriber that needs it.
     written: [OnceLock<Box<[u8]>>; 2],
@@ -160,14 +162,14 @@ impl PubSub {
     }
 
     fn publish_from(&self, source: Source, data: &Data, channel: &[u8], payload: &[u8]) -> usize {
-        let mut count = 0;
+        let (mut count, payload) = (0, LazyCell::new(|| Arc::from(payload)));
         if let Some(listeners) = self.channels.read().get(channel) {
-            count += send(data, listeners, None, channel, payload, source);
+            count += send(data, listeners, None, channel, &payload, source);
         }
         let patterns = self.patterns.read();
         for (pattern, listeners) in patterns.iter() {
             if glob_matches(pattern, channel, Case::Sensitive) {
-                count += send(data, listeners, Some(pattern), channel, payload, source);
+                count += send(data, listeners, Some(pattern), channel, &payload, source);
             }
         }
         count
@@ -176,7 +178,7 @@ impl PubSub {
     /// Publishes to the subscribers of a shard channel. Returns the number of receivers.
     pub fn publish_to_shard(&self, data: &Data, channel: &[u8], payload: &[u8]) -> usize {
         match self.shard_channels.read().get(channel) {
-            Some(listeners) => send(data, listeners, None, channel, payload, Source::Shard),
+            Some(listeners) => send(data, listeners, None, channel, &payload.into(), Source::Shard),
             None => 0,
         }
     }
@@ -216,10 +218,11 @@ fn send(
     listeners: &[Listener],
     pattern: Option<&Name>,
     channel: &[u8],
-    payload: &[u8],
+    payload: &Arc<[u8]>,
     source: Source,
 ) -> usize {
-    let (pattern, channel, payload, written) = (pattern.cloned(), channel.into(), payload.into(), Default::default());
+    let (pattern, channel, payload, written) =
+        (pattern.cloned(), channel.into(), Arc::clone(payload), Default::default());
     let message = Arc::new(Message { pattern, channel, payload, source, written });
     // There are few threads, but maybe many subscribers on each.
     let mut of_threads: SmallVec<[(usize, Vec<ClientId>); 4]> = SmallVec::new();

@@ -22,6 +22,7 @@ use quorate_values::ValueRef;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Session};
 use crate::data::clients::mail::Mail;
+use crate::data::clients::output_limit;
 use crate::data::published::Role;
 use crate::data::request::call::{Access, End, Job, Local, log_effects, log_notices, run_data};
 use crate::data::request::guard;
@@ -41,6 +42,8 @@ pub struct Waiter {
     pub worker: usize,
     db: Db,
     protocol: Protocol,
+    /// Most bytes of its reply.
+    limit: usize,
     command: &'static Command,
     words: Vec<Vec<u8>>,
     slots: SlotSet,
@@ -250,6 +253,7 @@ pub fn begin(
         worker: client.worker,
         db: session.db,
         protocol: session.protocol,
+        limit: output_limit::most_pending(&data.published(), session),
         command,
         words: block.again.clone().unwrap_or_else(|| args.words().iter().map(|word| word.to_vec()).collect()),
         slots,
@@ -449,8 +453,8 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
     {
         return turn_away(data, local, waiter, &user, denied);
     }
-    let job =
-        Job { spec: waiter.command.spec, run, args, db: waiter.db, protocol: waiter.protocol, origin: Origin::Client };
+    let Waiter { command, db, protocol, limit, .. } = **waiter;
+    let job = Job { spec: command.spec, run, args, db, protocol, origin: Origin::Client, limit };
     let (mut reply, began) = (Vec::new(), Instant::now());
     // The changes of this request are not those of the client whose command made the key ready.
     let acting = view.scope().acting.replace(0);
@@ -478,5 +482,9 @@ fn try_serve(data: &Arc<Data>, local: &mut Local, view: &mut KeyView<'_>, waiter
         local.stats.failed_at_last(waiter.command);
     }
     data.waiters.remove(waiter.ticket);
-    data.mail(waiter.worker, Mail::Served { client: waiter.client, ticket: waiter.ticket, reply });
+    let (client, ticket) = (waiter.client, waiter.ticket);
+    data.mail(
+        waiter.worker,
+        if reply.len() > limit { Mail::Cut(client) } else { Mail::Served { client, ticket, reply } },
+    );
 }

@@ -12,6 +12,7 @@ use quorate_resp::{FEW_WORDS, Lent, Protocol, ReplyWriter};
 use quorate_stdx::Now;
 
 use crate::data::clients::client::{Client, Session};
+use crate::data::clients::output_limit;
 use crate::data::clients::sessions::{Everyone, SessionMut};
 use crate::data::memory::own_expiries;
 use crate::data::memory::{Memory, Meter};
@@ -276,6 +277,8 @@ pub struct Cx<'a, 'b> {
     pub net: Option<&'a mut Net>,
     /// The buffer for replies.
     pub out: &'a mut Vec<u8>,
+    /// The length in bytes beyond which `out` is cut; see `clients/output_limit.rs`.
+    pub limit: usize,
     pub now: Now,
     /// The source of the command: a client, a script or the replication stream.
     pub origin: Origin,
@@ -285,7 +288,7 @@ pub struct Cx<'a, 'b> {
 impl<'b> Cx<'_, 'b> {
     #[inline]
     pub fn reply(&mut self) -> ReplyWriter<'_> {
-        ReplyWriter::new(self.out, self.session.protocol)
+        ReplyWriter::within(self.out, self.session.protocol, self.limit)
     }
 
     /// All sessions, during exclusive access.
@@ -318,6 +321,8 @@ pub struct Job<'j> {
     pub db: Db,
     pub protocol: Protocol,
     pub origin: Origin,
+    /// As [`Cx::limit`].
+    pub limit: usize,
 }
 
 /// The outcome of a data command.
@@ -356,7 +361,7 @@ fn run_lending(
         now: view.scope().now,
         db: job.db,
         keys: view,
-        reply: ReplyWriter::new(out, job.protocol),
+        reply: ReplyWriter::within(out, job.protocol, job.limit),
         lent,
         effects: &mut local.effects,
         events: &mut local.events,
@@ -572,9 +577,11 @@ pub fn call_plain(
     let (spec, db, protocol, origin) = (command.spec, session.db, session.protocol, Origin::Client);
     // A new log reader gets this change from its snapshot, which needs this slot's lock first.
     local.effects.set_heard(data.replog.is_on());
+    let limit = output_limit::of_plain_client(&local.published, session);
+    let job = Job { spec, run, args, db, protocol, origin, limit };
     // The plain port reads and rewrites the replies in its buffers.
     let lent = session.plain.is_none().then_some(&mut session.lent);
-    let end = run_lending(&mut view, local, &Job { spec, run, args, db, protocol, origin }, &mut session.out, lent);
+    let end = run_lending(&mut view, local, &job, &mut session.out, lent);
     local.effects.set_heard(true);
     let is_ordinary = view.is_ordinary();
     if !is_ordinary || !local.effects.is_none() {
@@ -592,6 +599,9 @@ pub fn call_plain(
     }
     let verdict = if matches!(end, End::Failed) { Verdict::Failed } else { Verdict::Done };
     account(data, session, local, (command, args, origin), began, verdict);
+    if session.out.len() > limit {
+        output_limit::on_cut(session, 0);
+    }
     true
 }
 
@@ -614,7 +624,7 @@ impl Cx<'_, '_> {
             None if spec.flags.any(Flags::EXCLUSIVE.and(Flags::WALKS)) => SlotSet::None,
             None => SlotSet::of_keys(spec.keys_of(args)),
         };
-        let job = Job { spec, run, args, db, protocol: self.session.protocol, origin: self.origin };
+        let job = Job { spec, run, args, db, protocol: self.session.protocol, origin: self.origin, limit: self.limit };
         let waits = !matches!(self.origin, Origin::Client | Origin::Replication);
         let Some(mut view) = self.access.view_unless(slots, self.scope, || !waits && self.data.scripts.is_busy())
         else {

@@ -9,6 +9,7 @@ use quorate_keyspace::{Place, Scope, SlotSet};
 
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, ReplyMode, Session, Watch};
 use crate::data::clients::mail::Mail;
+use crate::data::clients::output_limit;
 use crate::data::clients::sessions::SessionMut;
 use crate::data::clients::transaction::Queued;
 use crate::data::memory::evict::{self, Room};
@@ -236,8 +237,8 @@ fn run(
         return send_elsewhere(local, &mut session, command, &error);
     }
     let mut out = std::mem::take(&mut session.out);
-    let start = out.len();
-    let mode = session.replies;
+    let first = out.len();
+    let (start, mode) = (first, session.replies);
     let imported;
     // The source of slots or of an import reports when one of its keys has expired.
     let scope = if session.kind == Kind::Importer || (local.published.imports && session.is_import_source) {
@@ -246,10 +247,23 @@ fn run(
     } else {
         scope
     };
-    let origin = Origin::Client;
+    let (origin, limit) = (Origin::Client, output_limit::of(&local.published, &session));
     let own = session.reborrow();
-    Cx { data, client, session: own, access, scope, local: &mut *local, net, out: &mut out, now, origin, command }
-        .call_at(args, raw, place);
+    Cx {
+        data,
+        client,
+        session: own,
+        access,
+        scope,
+        local: &mut *local,
+        net,
+        out: &mut out,
+        limit,
+        now,
+        origin,
+        command,
+    }
+    .call_at(args, raw, place);
     if local.after == After::Again {
         session.out = out;
         return;
@@ -276,6 +290,9 @@ fn run(
         (ReplyMode::Off, _) => out.truncate(start),
     }
     session.out = out;
+    if session.out.len() > limit {
+        output_limit::on_cut(&mut session, first);
+    }
 }
 
 /// Disconnects a replica whose command has a reply. Within the stream the replica would take the reply for a command,

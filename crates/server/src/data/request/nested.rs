@@ -27,7 +27,7 @@ pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>
     let mut verdict = Verdict::Done;
     match command.runner {
         Runner::Data(run) => {
-            let job = Job { spec: command.spec, run, args, db, protocol: cx.session.protocol, origin };
+            let job = Job { spec: command.spec, run, args, db, protocol: cx.session.protocol, origin, limit: cx.limit };
             let mut view = cx.access.view(SlotSet::None, cx.scope);
             if matches!(run_data(&mut view, cx.local, &job, cx.out), End::Failed) {
                 verdict = Verdict::Failed;

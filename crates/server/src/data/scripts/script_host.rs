@@ -35,6 +35,10 @@ use crate::data::stats::Verdict;
 use crate::data::stats::slowlog;
 use crate::data::txn::intents;
 
+/// A script may read more than its client may get: more by all memory in use, and by this many bytes.
+const BEYOND_LIMIT: usize = 64 << 20;
+const TOO_LONG: CommandError =
+    CommandError::text("ERR The reply to this command is far beyond the client's output limit. Ask for less at a time");
 /// A shutdown stops a script that has run for this time, even if `busy-reply-threshold` is longer.
 const SHUTDOWN_WAITS: Duration = Duration::from_secs(5);
 
@@ -78,6 +82,8 @@ pub struct ScriptHost<'h, 'b> {
     pub rules: Rules,
     pub run: Arc<Run>,
     net: Option<&'h mut Net>,
+    /// Most bytes in the reply to one of the script's commands.
+    limit: usize,
     state: State,
 }
 
@@ -158,6 +164,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             rules,
             run,
             net: cx.net.as_deref_mut(),
+            limit: cx.limit.saturating_add(BEYOND_LIMIT + cx.data.memory.used() as usize),
             state: State {
                 started: Instant::now(),
                 threshold: cx.data.config.load().busy_reply_threshold.0,
@@ -385,7 +392,8 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         let db = self.session.db;
         let Keys::Held(view) = &mut self.keys else { unreachable!("the caller has checked") };
         let Runner::Data(run) = command.runner else { unreachable!("the caller has checked") };
-        let job = Job { spec: command.spec, run, args, db, protocol: self.session.protocol, origin: Origin::Script };
+        let (protocol, limit) = (self.session.protocol, self.limit);
+        let job = Job { spec: command.spec, run, args, db, protocol, origin: Origin::Script, limit };
         let end = run_data(view, self.local, &job, reply);
         view.end_inverses();
         self.state.held_back.dirty += self.local.effects.dirty();
@@ -448,6 +456,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             local: self.local,
             net: None,
             out,
+            limit: self.limit,
             now: self.now,
             origin: Origin::Script,
             command,
@@ -513,6 +522,10 @@ impl Host for ScriptHost<'_, '_> {
             return;
         }
         self.run(command, args, reply);
+        if reply.len() > self.limit {
+            write_error(reply, 0, &TOO_LONG, &self.local.stats);
+            reply.shrink_to_fit();
+        }
     }
 
     fn set_protocol(&mut self, protocol: Protocol) {

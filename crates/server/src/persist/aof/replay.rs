@@ -361,6 +361,7 @@ impl<'a, 'b> Player<'a, 'b> {
                 local: &mut *local,
                 net: None,
                 out: &mut *reply,
+                limit: usize::MAX,
                 now,
                 origin,
                 command,

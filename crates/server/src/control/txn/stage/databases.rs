@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_commands::{Args, CommandError};
 use quorate_keyspace::{Db, Expiry, Scope, Slot};
-use quorate_resp::{ReplyWriter, encode_request};
+use quorate_resp::encode_request;
 use quorate_route::slot_of_cursor;
 use quorate_stdx::Rng;
 use quorate_txn::Piece;
@@ -127,7 +127,7 @@ impl Run {
         }
         // The shards answer in any order, but each run must see the same.
         names.sort_unstable();
-        let mut reply = ReplyWriter::new(cx.out, cx.session.protocol);
+        let mut reply = cx.reply();
         match name {
             "dbsize" => return reply.int(count as i64),
             "randomkey" if names.is_empty() => return reply.null(),
@@ -170,7 +170,7 @@ fn check_arguments(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_
             let scope = Scope { expiry: Expiry::Ignore, ..cx.local.published.scope(cx.scope.now, Rng::new(0)) };
             let (place, mut view) =
                 ((cx.session.db, cx.session.protocol, cx.origin), cx.access.exclusive().view(&scope));
-            store::run_for_writes(&mut view, cx.local, (command, args), place, cx.out);
+            store::run_for_writes(&mut view, cx.local, (command, args), place, (cx.out, cx.limit));
             Ok(())
         }
         Runner::Server(_) if args.len() > 2 || (args.len() == 2 && !args.is(1, "SYNC") && !args.is(1, "ASYNC")) => {

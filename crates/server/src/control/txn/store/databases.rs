@@ -105,8 +105,20 @@ impl Store {
                     let (session, access, origin) =
                         (session.reborrow(), Access::Exclusive(exclusive), Origin::Replication);
                     let (local, out, now) = (&mut *local, &mut Vec::new(), *now);
-                    let mut cx =
-                        Cx { data, client, session, access, scope, local, net: None, out, now, origin, command };
+                    let mut cx = Cx {
+                        data,
+                        client,
+                        session,
+                        access,
+                        scope,
+                        local,
+                        net: None,
+                        out,
+                        limit: usize::MAX,
+                        now,
+                        origin,
+                        command,
+                    };
                     run_nested(&mut cx, command, Args::new(&words), origin, Readers::All);
                 }
                 ready.append(&mut local.ready);

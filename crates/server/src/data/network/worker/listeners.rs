@@ -38,8 +38,7 @@ impl Worker {
             // The message may tell of a change.
             session.shows_data |= !session.hears_only_hellos();
             message.write(&mut session.out, protocol);
-            self.weigh(&found);
-            self.queue_write(&found);
+            self.on_output(&found);
         }
     }
 

@@ -6,12 +6,11 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use crate::data::clients::client::{Client, Closing, Kind, Session};
-use crate::data::clients::client_list::describe;
 use crate::data::clients::mail::Mail;
+use crate::data::clients::output_limit;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::ring::BATCH;
 use crate::data::network::worker::{READ, Worker, lent};
-use crate::data::published::OutputLimit;
 use crate::data::published::Published;
 use crate::data::push::tracking;
 
@@ -33,6 +32,18 @@ impl Worker {
             session.queued_for_write = true;
             self.writes.push(Arc::clone(client));
         }
+    }
+
+    /// Follows a message to a client. Any number of these may come in one turn, so the limits can't wait for its end.
+    #[inline]
+    pub(super) fn on_output(&mut self, client: &Arc<Client>) {
+        let session = self.thread.presence.session(client);
+        if session.pending() > STRANGERS_REPLIES && is_over_hard_limit(&self.thread.local.published, &session) {
+            self.keeps_limits(client);
+            return;
+        }
+        self.weigh(client);
+        self.queue_write(client);
     }
 
     /// Writes the replies of this turn. The thread calls it once in each turn, so it also counts the turns.
@@ -164,7 +175,7 @@ impl Worker {
     pub(super) fn keeps_limits(&mut self, client: &Arc<Client>) -> bool {
         let Thread { presence, local, now, .. } = &mut self.thread;
         let mut session = presence.session(client);
-        let limit = output_limit(&local.published, &session);
+        let limit = output_limit::of_class(&local.published, &session);
         let pending = session.pending();
         if limit.soft > 0 && pending > limit.soft {
             session.over_soft_limit.get_or_insert(now.mono);
@@ -174,20 +185,12 @@ impl Worker {
         let soft = session.over_soft_limit.is_some_and(|since| now.mono.since(since).as_secs() >= limit.seconds);
         let is_stranger = session.is_stranger(&local.published);
         if soft || (limit.hard > 0 && pending > limit.hard) || (is_stranger && pending > STRANGERS_OUTPUT) {
-            local.stats.output_overflows.add(1);
-            crate::os::log::warning(&format!(
-                "Client {} scheduled to be closed ASAP for overcoming of output buffer limits.",
-                describe(client, &session, *now, 0)
-            ));
+            session.has_overflowed = true;
             self.close(client);
             return false;
         }
         true
     }
-}
-
-fn output_limit(published: &Published, session: &Session) -> OutputLimit {
-    published.output_limits[if session.is_subscriber() { 2 } else { 0 }]
 }
 
 /// Whether all of a client's output may go to its socket as it is, with one write.
@@ -200,7 +203,7 @@ pub(super) fn may_write_whole(published: &Published, session: &Session) -> bool 
 
 /// Whether a client's pending output exceeds its hard limit.
 pub(super) fn is_over_hard_limit(published: &Published, session: &Session) -> bool {
-    let hard = output_limit(published, session).hard;
+    let hard = output_limit::of_class(published, session).hard;
     (hard > 0 && session.pending() > hard) || (session.pending() > STRANGERS_REPLIES && session.is_stranger(published))
 }
 

@@ -8,6 +8,7 @@ use quorate_replication::{Input, primary, replica};
 use quorate_stdx::{Mono, Now};
 
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session};
+use crate::data::clients::output_limit;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::{SWEEP, Worker};
 use crate::data::push::tracking;
@@ -78,11 +79,16 @@ impl Worker {
             return;
         }
         self.thread.data.clients.lock().remove(&client.id);
+        let Thread { data, presence, local, now, .. } = &mut self.thread;
+        let has_overflowed = presence.session(client).has_overflowed;
+        if has_overflowed {
+            output_limit::report(data, local, client, &presence.session(client), *now);
+        }
         if let Some(blocked) = self.thread.presence.session(client).blocked.take() {
             self.unblock(client, blocked);
         }
         if let Some(plain) = self.thread.presence.session(client).plain.take() {
-            self.forget_plain(client, &plain);
+            self.forget_plain(client, &plain, has_overflowed);
         }
         let Thread { data, presence, local, scope, net, .. } = &mut self.thread;
         let (mut session, locker) = presence.split(client);

@@ -59,8 +59,21 @@ pub fn apply(
     let scope = &Scope { expiry: stream::EXPIRY, rng: scope.rng.clone(), acting: scope.acting.clone(), ..*scope };
     let mut replies = Vec::new();
     let (own, out, net, origin) = (session.reborrow(), &mut replies, None, Origin::Replication);
-    Cx { data, client, session: own, access, scope, local: &mut *local, net, out, now, origin, command }
-        .call(args, None);
+    Cx {
+        data,
+        client,
+        session: own,
+        access,
+        scope,
+        local: &mut *local,
+        net,
+        out,
+        limit: usize::MAX,
+        now,
+        origin,
+        command,
+    }
+    .call(args, None);
     if std::mem::take(&mut local.after) == After::Again {
         return Step::Postponed;
     }

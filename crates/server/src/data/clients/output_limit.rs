@@ -1,0 +1,75 @@
+//! Holds a client to `client-output-buffer-limit` and `maxmemory-clients` while its request runs.
+//!
+//! Each command gets the length that its buffer may reach, and its writer cuts the reply there (`ReplyWriter::within`). The command,
+//! transaction or script still runs to its end. Then the client is closed without a reply, as by Redis.
+
+use std::sync::atomic::Ordering;
+
+use quorate_resp::Lent;
+use quorate_stdx::Now;
+
+use crate::data::clients::client::{Client, Closing, Session};
+use crate::data::clients::client_list::describe;
+use crate::data::clients::client_memory;
+use crate::data::published::{OutputLimit, Published};
+use crate::data::request::call::Local;
+use crate::data::state::Data;
+use crate::os::log;
+
+/// The limit of the client's class. Another node has none: it asks for many clients, and a bounded amount for each.
+pub fn of_class(published: &Published, session: &Session) -> OutputLimit {
+    if session.is_peer {
+        return OutputLimit::default();
+    }
+    published.output_limits[if session.is_subscriber() { 2 } else { 0 }]
+}
+
+/// Most bytes of output that may be pending for a client; `usize::MAX` without a limit.
+#[inline]
+pub fn most_pending(published: &Published, session: &Session) -> usize {
+    if !client_memory::counts(session) {
+        usize::MAX
+    } else if session.is_subscriber() {
+        of_class(published, session).at_once(published.client_memory.filter(|_| !session.no_evict))
+    } else {
+        published.most_pending[usize::from(session.no_evict)]
+    }
+}
+
+/// The length that a client's buffer may reach, in bytes.
+#[inline]
+pub fn of(published: &Published, session: &Session) -> usize {
+    most_pending(published, session).saturating_add(session.sent)
+}
+
+/// The same if [`Session::is_plain`] is known to hold.
+#[inline(always)]
+pub fn of_plain_client(published: &Published, session: &Session) -> usize {
+    published.most_pending[usize::from(session.no_evict)].saturating_add(session.sent)
+}
+
+/// Ends the connection of a client whose reply was cut. Frees its output behind the first `kept` bytes, of which none is sent.
+#[cold]
+pub fn on_cut(session: &mut Session, kept: usize) {
+    session.socket.shut();
+    session.lent = Lent::default();
+    session.out.truncate(kept.max(session.sent));
+    session.out.shrink_to_fit();
+    (session.closing, session.has_overflowed) = (Some(Closing::Now), true);
+}
+
+/// Counts and logs a client that is closed for its output.
+#[cold]
+pub fn report(data: &Data, local: &Local, client: &Client, session: &Session, now: Now) {
+    let (published, described) = (&local.published, describe(client, session, now, 0));
+    let was_cut = session.closing == Some(Closing::Now);
+    if was_cut && most_pending(published, session) < of_class(published, session).at_once(None) {
+        data.evicted_clients.fetch_add(1, Ordering::Relaxed);
+        log::notice(&format!("Evicting client: {described}"));
+    } else {
+        local.stats.output_overflows.add(1);
+        log::warning(&format!(
+            "Client {described} scheduled to be closed ASAP for overcoming of output buffer limits."
+        ));
+    }
+}
