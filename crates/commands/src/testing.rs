@@ -225,7 +225,7 @@ impl Job<'_> {
 
 /// The keys, the timeout and the request of a blocked command as text.
 fn describe(block: &Block) -> String {
-    let until = block.until.map(|at| format!(" until {}", at.0)).unwrap_or_default();
+    let until = block.timeout.until.map(|at| format!(" until {}", at.0)).unwrap_or_default();
     let reply = if block.reply == TimeoutReply::Null { ", else nil" } else { "" };
     let again = block.again.iter().map(|words| format!(", again as {}", join(words.iter().map(Vec::as_slice))));
     let again: String = again.collect();

@@ -42,6 +42,10 @@ const STALE: Duration = Duration::from_secs(1);
 /// Maximum wait for Sentinels after a freeze. So much of any wait remains after each hello that names another primary,
 /// and after each confirmation that doesn't complete a majority.
 pub const HEARING: Duration = Duration::from_secs(10);
+/// Time in which the clients of a Sentinel hear of a new primary, and follow.
+const ANNOUNCEMENT: Duration = Duration::from_secs(1);
+/// Sentinels that have ordered a failover announce its result within this time.
+const ANNOUNCEMENT_MAX: Duration = Duration::from_secs(3);
 /// The shortest and the longest possible term. Other values are replaced by the nearer limit.
 const TERMS: std::ops::RangeInclusive<Duration> = Duration::from_millis(10)..=Duration::from_secs(10);
 /// Maximum number of Sentinels. Others are ignored.
@@ -133,8 +137,12 @@ pub struct Lease {
     sentinels: BTreeMap<ReplId, Sentinel>,
     /// The primary that the last hello named, except during a wait after a freeze.
     named: Option<String>,
-    /// The time of the last hello, in any role.
-    hello_at: Option<Mono>,
+    /// The time of the last hello, in any role, and the primary that it named.
+    hello: Option<(Mono, String)>,
+    /// When a hello last named another primary than the hello before it.
+    announced_at: Option<Mono>,
+    /// When this server last became a replica.
+    demoted_at: Option<Mono>,
     /// The start and the end of the wait for Sentinels after a freeze or a restart.
     woken: Option<(Mono, Mono)>,
     held: bool,
@@ -152,7 +160,9 @@ impl Lease {
             enabled,
             sentinels: BTreeMap::new(),
             named: None,
-            hello_at: None,
+            hello: None,
+            announced_at: None,
+            demoted_at: None,
             woken: wait.map(|wait| (now, now + wait)),
             held: false,
             is_remembered: wait.is_some(),
@@ -182,7 +192,16 @@ impl Lease {
 
     /// Whether a Sentinel of any make has sent a hello within [`HEARING`].
     pub fn has_heard_sentinel(&self, now: Mono) -> bool {
-        self.hello_at.is_some_and(|at| now.since(at) < HEARING)
+        self.hello.as_ref().is_some_and(|(at, _)| now.since(*at) < HEARING)
+    }
+
+    /// Whether the clients of this former primary may at any moment hear of the new one from a Sentinel.
+    pub fn is_being_replaced(&self, now: Mono) -> bool {
+        let Some(demoted_at) = self.demoted_at.filter(|_| self.has_heard_sentinel(now)) else { return false };
+        // A Sentinel may also announce the new primary first, and demote this server afterwards.
+        let announced_at = self.announced_at.filter(|at| demoted_at.since(*at) < ANNOUNCEMENT_MAX);
+        now.since(demoted_at) < ANNOUNCEMENT_MAX
+            && announced_at.is_none_or(|at| now.since(at.max(demoted_at)) < ANNOUNCEMENT)
     }
 
     /// The longest term that a Sentinel grants; zero if there is no Sentinel.
@@ -304,7 +323,9 @@ impl Lease {
     }
 
     fn on_hello(&mut self, by: ReplId, names: String) {
-        self.hello_at = Some(self.now);
+        if self.hello.replace((self.now, names.clone())).is_some_and(|(_, before)| before != names) {
+            self.announced_at = Some(self.now);
+        }
         // The confirmations of this Sentinel say more than its hellos.
         if !self.leads || self.sentinels.contains_key(&by) {
             return;
@@ -343,7 +364,7 @@ impl Machine for Lease {
                 if self.leads == leads {
                     return;
                 }
-                self.leads = leads;
+                (self.leads, self.demoted_at) = (leads, (!leads).then_some(self.now));
                 self.sentinels.clear();
                 (self.named, self.woken) = (None, None);
                 self.remember(false);
@@ -434,6 +455,27 @@ mod tests {
         fn hello(&mut self, millis: u64, names: &str) -> bool {
             self.at(millis, Input::Hello { by: id(9), names: names.to_owned() })
         }
+    }
+
+    #[test]
+    fn a_former_primary_is_being_replaced_until_the_clients_of_sentinels_have_heard_of_it() {
+        let hello = |names: &str| Input::Hello { by: id(1), names: names.to_owned() };
+        // When hellos name the new primary, and when the wait ends. The server is demoted at 5000.
+        let table: [(&[u64], u64); 5] =
+            [(&[], 8000), (&[5100], 6100), (&[4500], 6000), (&[7500], 8000), (&[5100, 5600], 6100)];
+        for (announcements, end) in table {
+            let mut primary = Primary::new();
+            primary.at(4400, hello("old"));
+            let mut inputs: Vec<_> = announcements.iter().map(|at| (*at, hello("new"))).collect();
+            inputs.push((5000, Input::Role { leads: false }));
+            inputs.sort_by_key(|(at, _)| *at);
+            inputs.into_iter().for_each(|(at, input)| _ = primary.at(at, input));
+            let is_being_replaced = [end - 1, end].map(|millis| primary.lease.is_being_replaced(Mono(millis * 1000)));
+            assert_eq!(is_being_replaced, [true, false], "{announcements:?}");
+        }
+        let mut unwatched = Primary::new();
+        unwatched.at(5000, Input::Role { leads: false });
+        assert!(!unwatched.lease.is_being_replaced(unwatched.mono()));
     }
 
     #[test]

@@ -2,12 +2,12 @@
 //!
 //! LMPOP and the blocking forms are propagated as the LPOP or RPOP that they performed.
 
-use quorate_stdx::UnixMs;
 use quorate_values::list::End;
 
 use crate::exec::as_list;
 use crate::{
-    Access, Args, Arity, Block, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, TimeoutReply,
+    Access, Args, Arity, Block, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Timeout,
+    TimeoutReply,
 };
 
 const POP: Spec = Spec {
@@ -175,7 +175,7 @@ pub(super) fn taken(cx: &mut Exec<'_, '_>, key: &[u8], end: End, amount: usize, 
 
 fn bpop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
     let last = args.len() - 1;
-    let until = args.deadline(last, cx.now)?;
+    let timeout = Timeout::seconds(args, last, cx.now)?;
     let keys = &args.words()[1..last];
     for &key in keys {
         if take_one(cx, key, end, Some(key))? {
@@ -183,14 +183,14 @@ fn bpop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
             return Ok(());
         }
     }
-    wait(cx, keys, until, TimeoutReply::NullArray);
+    wait(cx, keys, timeout, TimeoutReply::NullArray);
     Ok(())
 }
 
 /// Blocks the client on `keys`. A command that must not block gets `reply` at once.
-pub(super) fn wait(cx: &mut Exec<'_, '_>, keys: &[&[u8]], until: Option<UnixMs>, reply: TimeoutReply) {
+pub(super) fn wait(cx: &mut Exec<'_, '_>, keys: &[&[u8]], timeout: Timeout, reply: TimeoutReply) {
     if cx.may_block() {
-        cx.block = Some(Block::new(keys, until, TimeoutReply::NullArray));
+        cx.block = Some(Block::new(keys, timeout, TimeoutReply::NullArray));
         return;
     }
     match reply {
@@ -209,9 +209,9 @@ fn lmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn blmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (keys, end, count) = parse_many(args, 2)?;
-    let until = args.deadline(1, cx.now)?;
+    let timeout = Timeout::seconds(args, 1, cx.now)?;
     if !take_from_first(cx, keys, end, count)? {
-        wait(cx, keys, until, TimeoutReply::NullArray);
+        wait(cx, keys, timeout, TimeoutReply::NullArray);
     }
     Ok(())
 }

@@ -5,7 +5,9 @@ use quorate_values::list::End;
 use super::pop::{taken, wait};
 use super::push;
 use crate::exec::as_list;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, TimeoutReply};
+use crate::{
+    Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Timeout, TimeoutReply,
+};
 
 const MOVE: Spec = Spec {
     group: Group::List,
@@ -77,21 +79,21 @@ fn rpoplpush(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn blmove(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (from, to) = (super::end(args, 3)?, super::end(args, 4)?);
-    let until = args.deadline(5, cx.now)?;
+    let timeout = Timeout::seconds(args, 5, cx.now)?;
     if transfer(cx, args.at(1), from, args.at(2), to)? {
         cx.propagate(&[b"LMOVE", args.at(1), args.at(2), args.at(3), args.at(4)]);
     } else {
-        wait(cx, &[args.at(1)], until, TimeoutReply::Null);
+        wait(cx, &[args.at(1)], timeout, TimeoutReply::Null);
     }
     Ok(())
 }
 
 fn brpoplpush(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
-    let until = args.deadline(3, cx.now)?;
+    let timeout = Timeout::seconds(args, 3, cx.now)?;
     if transfer(cx, args.at(1), End::Back, args.at(2), End::Front)? {
         cx.propagate(&[b"RPOPLPUSH", args.at(1), args.at(2)]);
     } else {
-        wait(cx, &[args.at(1)], until, TimeoutReply::Null);
+        wait(cx, &[args.at(1)], timeout, TimeoutReply::Null);
     }
     Ok(())
 }

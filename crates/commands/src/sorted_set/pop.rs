@@ -7,7 +7,8 @@ use quorate_values::listpack::Item;
 use super::reply::Scores;
 use crate::exec::as_zset;
 use crate::{
-    Access, Args, Arity, Block, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, TimeoutReply,
+    Access, Args, Arity, Block, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Timeout,
+    TimeoutReply,
 };
 
 const POPPING: Spec = Spec {
@@ -231,16 +232,16 @@ fn zmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn bzmpop(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let request = Request::parse(args, 2)?;
-    let until = args.deadline(1, cx.now)?;
+    let timeout = Timeout::seconds(args, 1, cx.now)?;
     if !request.serve(cx)? {
-        wait(cx, request.keys, until);
+        wait(cx, request.keys, timeout);
     }
     Ok(())
 }
 
 fn bzpop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
     let last = args.len() - 1;
-    let until = args.deadline(last, cx.now)?;
+    let timeout = Timeout::seconds(args, last, cx.now)?;
     let keys = &args.words()[1..last];
     for key in keys {
         if available(cx, key)? == 0 {
@@ -252,17 +253,17 @@ fn bzpop(cx: &mut Exec<'_, '_>, args: Args<'_>, end: End) -> Outcome {
         cx.propagate(&[end.command(), key]);
         return Ok(());
     }
-    wait(cx, keys, until);
+    wait(cx, keys, timeout);
     Ok(())
 }
 
 /// Blocks the client on `keys`. A command that must not block replies as after a timeout.
-fn wait(cx: &mut Exec<'_, '_>, keys: &[&[u8]], until: Option<quorate_stdx::UnixMs>) {
+fn wait(cx: &mut Exec<'_, '_>, keys: &[&[u8]], timeout: Timeout) {
     if !cx.may_block() {
         cx.reply.null_array();
         return;
     }
-    cx.block = Some(Block::new(keys, until, TimeoutReply::NullArray));
+    cx.block = Some(Block::new(keys, timeout, TimeoutReply::NullArray));
 }
 
 #[cfg(test)]

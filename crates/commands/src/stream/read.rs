@@ -11,7 +11,7 @@ use quorate_values::Stream;
 use quorate_values::stream::{ConsumerNumber, Owner, Pending, StreamId};
 
 use super::{Reader, STREAM, delivered_again, ids, no_group, reply};
-use crate::block::{Block, TimeoutReply};
+use crate::block::{Block, Timeout, TimeoutReply};
 use crate::exec::as_stream;
 use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
 
@@ -44,8 +44,8 @@ pub(crate) static XREADGROUP: Spec = Spec {
 struct Request<'a> {
     /// Maximum number of entries from each stream.
     count: usize,
-    /// `None` doesn't block; `Some(None)` blocks without a timeout.
-    block: Option<Option<UnixMs>>,
+    /// `None` doesn't block.
+    block: Option<Timeout>,
     /// The group and the consumer; `None` for XREAD.
     group: Option<(&'a [u8], &'a [u8])>,
     no_ack: bool,
@@ -80,7 +80,7 @@ impl<'a> Request<'a> {
         while at < args.len() {
             let left = args.len() - at - 1;
             if args.is(at, "BLOCK") && left >= 1 {
-                request.block = Some(timeout(args.at(at + 1), now)?);
+                request.block = Some(Timeout::millis(args, at + 1, now)?);
                 at += 2;
             } else if args.is(at, "COUNT") && left >= 1 {
                 request.count = usize::try_from(args.int(at + 1)?).ok().filter(|&n| n > 0).unwrap_or(usize::MAX);
@@ -163,16 +163,6 @@ fn min_idle(args: Args<'_>, at: usize) -> Result<i64, CommandError> {
     }
 }
 
-/// Parses a timeout in milliseconds, and returns when it ends. `None` (0) is no timeout.
-fn timeout(text: &[u8], now: UnixMs) -> Result<Option<UnixMs>, CommandError> {
-    const NO_INTEGER: CommandError = CommandError::text("ERR timeout is not an integer or out of range");
-    match quorate_values::parse_i64(text).ok_or(NO_INTEGER)? {
-        ..0 => Err(CommandError::TimeoutNegative),
-        0 => Ok(None),
-        wait => now.0.checked_add(wait).map(|at| Some(UnixMs(at))).ok_or(CommandError::TimeoutOutOfRange),
-    }
-}
-
 fn read(cx: &mut Exec<'_, '_>, args: Args<'_>, by_group: bool) -> Outcome {
     let request = Request::parse(args, by_group, cx.now)?;
     let mut from = Vec::with_capacity(request.keys.len());
@@ -201,13 +191,13 @@ fn read(cx: &mut Exec<'_, '_>, args: Args<'_>, by_group: bool) -> Outcome {
     }
     cx.reply.truncate(start);
     match request.block {
-        Some(until) if cx.may_block() => wait(cx, args, &request, &from, until),
+        Some(timeout) if cx.may_block() => wait(cx, args, &request, &from, timeout),
         _ => cx.reply.null_array(),
     }
     Ok(())
 }
 
-fn wait(cx: &mut Exec<'_, '_>, args: Args<'_>, request: &Request<'_>, from: &[From], until: Option<UnixMs>) {
+fn wait(cx: &mut Exec<'_, '_>, args: Args<'_>, request: &Request<'_>, from: &[From], timeout: Timeout) {
     let mut words: Vec<Vec<u8>> = args.words().iter().map(|word| word.to_vec()).collect();
     let ids_at = words.len() - from.len();
     for (word, from) in words[ids_at..].iter_mut().zip(from) {
@@ -217,7 +207,7 @@ fn wait(cx: &mut Exec<'_, '_>, args: Args<'_>, request: &Request<'_>, from: &[Fr
     }
     cx.block = Some(Block {
         keys: request.keys.iter().map(|key| Box::from(*key)).collect(),
-        until,
+        timeout,
         reply: TimeoutReply::NullArray,
         again: Some(words),
         wakes_on_loss: request.group.is_some(),

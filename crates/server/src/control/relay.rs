@@ -9,6 +9,9 @@
 //! The relay resolves no names. It connects to the address from which this server receives its replication stream. So it
 //! can't reach a server that has only inherited an address of the new primary.
 //!
+//! Many libraries close their connections as soon as a Sentinel names the new primary, and repeat there all requests without a reply.
+//! So no write is relayed until they have had time to leave.
+//!
 //! When this server stops, a request must not cross the end of its connection: the client could not know its outcome, and
 //! redis-py would repeat it at this address. So a connection ends in the same packet as a reply, when no other one is due.
 
@@ -149,7 +152,7 @@ struct Relayed {
 /// How far a batch has got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// The requests wait until [`Batch::time_to_leave`] has passed.
+    /// The requests may write, and wait while Sentinels announce the new primary.
     Held,
     /// The address of the new primary is unknown, because this server has no link to it.
     Unconnected,
@@ -206,8 +209,7 @@ impl RelayThread {
             self.server.relay.total.fetch_add(1, Ordering::Relaxed);
             Relayed { link: None, batch: None, since }
         });
-        let is_held = !batch.time_to_leave.is_zero() && self.server.lease.has_heard_sentinel(self.server.mono());
-        let stage = if is_held { Stage::Held } else { Stage::Unconnected };
+        let stage = if batch.may_write { Stage::Held } else { Stage::Unconnected };
         (client.batch, client.since) = (Some((batch, stage)), since);
         self.serve(id);
     }
@@ -249,7 +251,7 @@ impl Relayed {
             return self.link.as_mut().map_or(Ok(false), |(_, link)| link.advance(replies).map(|_| false));
         };
         if *stage == Stage::Held {
-            if self.since.elapsed() < batch.time_to_leave {
+            if server.lease.is_being_replaced(server.mono()) {
                 return Ok(false);
             }
             (*stage, self.since) = (Stage::Unconnected, Instant::now());

@@ -131,18 +131,15 @@ fn a_blocked_client_that_leaves_takes_no_element() {
     await_blocked("0");
 }
 
-/// node-redis repeats its open requests at the new primary as soon as a Sentinel names it.
+/// Many libraries repeat their open requests at the new primary as soon as a Sentinel names it.
 #[test]
-fn under_sentinels_node_redis_has_time_to_leave_before_its_requests_run() {
+fn under_sentinels_a_client_has_time_to_leave_before_its_writes_run() {
     let [old, new] = pair(LONG);
     let mut hellos = connect(&old);
     say(&mut hellos, "SUBSCRIBE __sentinel__:hello");
     let _sentinel = sentinel_of(&old, Make::Ours, "");
     assert!(shown(&hellos.receive().unwrap()).starts_with("message"));
     let [mut leaves, mut stays] = [(); 2].map(|()| connect(&old));
-    for client in [&mut leaves, &mut stays] {
-        assert_eq!(say(client, "CLIENT SETINFO LIB-NAME node-redis(tag)"), "OK");
-    }
     let (asked, time_to_leave) = (Instant::now(), Duration::from_secs(1));
     assert_eq!(ask(&old, &format!("FAILOVER TO 127.0.0.1 {}", new.port())), "OK");
     await_that("the failover has ended", || {
@@ -150,7 +147,7 @@ fn under_sentinels_node_redis_has_time_to_leave_before_its_requests_run() {
     });
     leaves.push(&["INCR", "repeated"]);
     leaves.flush().unwrap();
-    assert_eq!(ask(&old, "INCR other"), "1");
+    assert_eq!(ask(&old, "EXISTS other"), "0", "reads are relayed at once");
     drop(leaves);
     let has_left_early = asked.elapsed() < time_to_leave / 2;
     assert_eq!(say(&mut stays, "INCR once"), "1");

@@ -75,6 +75,11 @@ impl LeaseDriver {
         self.machine.lock().has_heard_sentinel(now)
     }
 
+    /// See [`Lease::is_being_replaced`].
+    pub fn is_being_replaced(&self, now: Mono) -> bool {
+        self.machine.lock().is_being_replaced(now)
+    }
+
     /// See [`Lease::term`].
     pub fn term(&self) -> std::time::Duration {
         self.machine.lock().term()

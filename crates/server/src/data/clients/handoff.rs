@@ -4,7 +4,6 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use quorate_replication::LinkId;
 use quorate_resp::{Protocol, encode_request};
@@ -82,8 +81,8 @@ pub struct Batch {
     pub leaves_watch: bool,
     /// The requests may select another database.
     pub selects: bool,
-    /// Under Sentinels, the requests wait for this long. Their client may leave meanwhile, and send them to the new primary itself.
-    pub time_to_leave: Duration,
+    /// It would do harm to run the requests twice.
+    pub may_write: bool,
 }
 
 /// What the relay does with a reply of the new primary.
@@ -109,7 +108,7 @@ impl Batch {
             needs_watch,
             leaves_watch: needs_watch,
             selects: false,
-            time_to_leave: Duration::ZERO,
+            may_write: false,
         }
     }
 

@@ -90,7 +90,7 @@ pub(super) fn slots(session: &Session, command: &Command, args: Args<'_>) -> Slo
 }
 
 /// Whether it is harmless to run a request again whose reply was lost.
-pub(super) fn is_repeatable(command: &Command) -> bool {
+pub fn is_repeatable(command: &Command) -> bool {
     let flags = command.spec.flags;
     let only_looks =
         !command.shows_data && !matches!(command.spec.name, "exec" | "publish") && !flags.has(Flags::ADMIN);

@@ -11,13 +11,14 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use quorate_acl::{Denied, Reason, User};
-use quorate_commands::{Args, Block, CommandError, Flags, Group, Origin, TimeoutReply};
+use quorate_commands::{Args, Block, CommandError, Flags, Group, Origin, Timeout, TimeoutReply};
 use quorate_keyspace::{Db, Exclusive, Holder, KeyView, Scope, SlotSet, Ticket};
 use quorate_resp::{Protocol, ReplyWriter};
+use quorate_stdx::UnixMs;
 use quorate_values::ValueRef;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Session};
@@ -26,7 +27,6 @@ use crate::data::clients::output_limit;
 use crate::data::published::Role;
 use crate::data::request::call::{Access, End, Job, Local, log_effects, log_notices, run_data};
 use crate::data::request::guard;
-use crate::data::request::route::relay;
 use crate::data::request::table::{Command, Runner};
 use crate::data::state::Data;
 use crate::data::stats::slot_load::Load;
@@ -49,6 +49,7 @@ pub struct Waiter {
     slots: SlotSet,
     /// The client uses TLS, so that redirections name TLS ports.
     is_encrypted: bool,
+    timeout: Timeout,
     /// The reply when the timeout has passed.
     on_timeout: TimeoutReply,
     /// It replies with an error when one of its keys is removed or changes its type.
@@ -71,11 +72,9 @@ impl Waiter {
     }
 
     /// The request in RESP, with the time that is left until its timeout.
-    pub fn request(&self, left: Option<Duration>) -> Vec<u8> {
+    pub fn request(&self, now: UnixMs) -> Vec<u8> {
         let mut words = self.words.clone();
-        if let Some(left) = left {
-            relay::set_time_left(self.command.spec.name, &mut words, left);
-        }
+        self.timeout.shorten(&mut words, now);
         let mut request = Vec::new();
         quorate_resp::encode_request(&mut request, &words);
         request
@@ -258,6 +257,7 @@ pub fn begin(
         words: block.again.clone().unwrap_or_else(|| args.words().iter().map(|word| word.to_vec()).collect()),
         slots,
         is_encrypted: session.socket.is_encrypted(),
+        timeout: block.timeout,
         on_timeout: block.reply,
         wakes_on_loss: block.wakes_on_loss,
         polls: block.polls,
@@ -281,7 +281,7 @@ pub fn begin(
     }
     session.blocked = Some(Blocked::OnKeys {
         ticket,
-        until: block.until.map(|at| at.0),
+        until: block.timeout.until.map(|at| at.0),
         slots: SlotSet::of_keys(block.keys.iter().map(|key| &**key)),
         keys: block.keys.iter().map(|key| (session.db, key.clone())).collect(),
     });

@@ -5,8 +5,6 @@
 
 mod batch;
 
-use std::time::Duration;
-
 use quorate_resp::RequestParser;
 
 use crate::data::clients::client::{Blocked, Client, ClientId, Closing, ReplyMode, Session};
@@ -61,8 +59,7 @@ impl Worker {
             Some(Blocked::OnKeys { ticket, until, slots, keys }) if ticket == waiter.ticket => {
                 self.thread.local.stats.gauges.blocked.add(-1);
                 self.leave_queues(&client, ticket, until, slots, &keys);
-                let left = until.map(|at| u64::try_from(at - self.thread.now.unix.0).unwrap_or(0));
-                self.put_first(&client, waiter.request(left.map(Duration::from_millis)));
+                self.put_first(&client, waiter.request(self.thread.now.unix));
                 self.go_on(&client);
             }
             other => session.blocked = other,

@@ -18,12 +18,12 @@
 //! | tracked keys | Clients with CLIENT TRACKING are not relayed |
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use quorate_commands::{Args, CommandError, Flags};
 use quorate_config::Config;
 use quorate_resp::Protocol;
 use quorate_stdx::Mono;
+use quorate_values::parse_u64_leniently;
 
 use crate::data::clients::client::{Kind, Session};
 use crate::data::clients::transaction::Transaction;
@@ -31,9 +31,6 @@ use crate::data::published::{Following, Published, Role};
 use crate::data::request::gates::Gate;
 use crate::data::request::table::Command;
 use crate::data::state::Data;
-
-/// Time after a handover in which Sentinels announce the new primary, and their clients follow.
-const ANNOUNCEMENT: Duration = Duration::from_secs(1);
 
 /// The server that runs a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,16 +102,6 @@ fn is_relayed(data: &Data, session: &Session, until: Mono) -> bool {
     state.map_or(data.mono() < until, |state| !state.is_refused) && may_leave(&data.config.load(), session)
 }
 
-/// For how long the requests of a relayed client must not run if Sentinels watch this server. When node-redis hears of the new
-/// primary, it closes its connection at once, and repeats there all requests that have no reply yet.
-pub fn time_to_leave(data: &Data, session: &Session, until: Mono) -> Duration {
-    if !session.library.name.starts_with(b"node-redis") {
-        return Duration::ZERO;
-    }
-    let since_handover = (data.mono() + data.config.load().replication.relay_time).since(until);
-    ANNOUNCEMENT.saturating_sub(since_handover)
-}
-
 /// The server that runs a request of a client that is relayed.
 pub fn destination(session: &Session, command: &Command, args: Args<'_>) -> Destination {
     let flags = command.spec.flags;
@@ -134,7 +121,7 @@ pub fn destination(session: &Session, command: &Command, args: Args<'_>) -> Dest
         "hscan" | "sscan" | "zscan" => args.at(2),
         _ => return Destination::Primary,
     };
-    if cursor == b"0" { Destination::HereCaughtUp } else { Destination::Here }
+    if parse_u64_leniently(cursor) == Some(0) { Destination::HereCaughtUp } else { Destination::Here }
 }
 
 /// A transaction goes to the new primary if it concerns data, and nothing about this server. Otherwise it runs here, where
@@ -169,45 +156,4 @@ pub fn login(config: &Config) -> &[u8] {
     let replication = &config.replication;
     let user = replication.user.as_ref().filter(|_| replication.password.is_some());
     user.map_or(b"default", |user| user.as_bytes())
-}
-
-/// Replaces the timeout in a blocked request by the time that is left. Zero would mean that it waits forever.
-pub fn set_time_left(name: &str, words: &mut [Vec<u8>], left: Duration) {
-    let millis = left.as_millis().max(1);
-    let block = || words.iter().position(|word| word.eq_ignore_ascii_case(b"block")).map(|at| at + 1);
-    let (at, text) = match name {
-        "xread" | "xreadgroup" => (block(), millis.to_string()),
-        "blmpop" | "bzmpop" => (Some(1), seconds(millis)),
-        _ => (words.len().checked_sub(1), seconds(millis)),
-    };
-    if let Some(word) = at.and_then(|at| words.get_mut(at)) {
-        *word = text.into_bytes();
-    }
-}
-
-fn seconds(millis: u128) -> String {
-    format!("{}.{:03}", millis / 1000, millis % 1000)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_blocked_request_goes_on_with_the_time_that_is_left() {
-        let table = [
-            ("blpop", "BLPOP a b 10", "BLPOP a b 2.050"),
-            ("blmove", "BLMOVE a b LEFT RIGHT 10", "BLMOVE a b LEFT RIGHT 2.050"),
-            ("bzmpop", "BZMPOP 10 1 a MIN", "BZMPOP 2.050 1 a MIN"),
-            ("xread", "XREAD COUNT 1 block 10000 STREAMS a $", "XREAD COUNT 1 block 2050 STREAMS a $"),
-        ];
-        for (name, before, after) in table {
-            let mut words: Vec<Vec<u8>> = before.split(' ').map(|word| word.as_bytes().to_vec()).collect();
-            set_time_left(name, &mut words, Duration::from_millis(2050));
-            assert_eq!(String::from_utf8(words.join(&b' ')).unwrap(), after);
-        }
-        let mut words = vec![b"BLPOP".to_vec(), b"a".to_vec(), b"1".to_vec()];
-        set_time_left("blpop", &mut words, Duration::ZERO);
-        assert_eq!(words[2], b"0.001");
-    }
 }

@@ -11,6 +11,7 @@ use quorate_scripting::ScriptId;
 use crate::data::clients::client::{Client, ReplyMode, Session};
 use crate::data::clients::handoff::{Batch, ReplyUse};
 use crate::data::clients::relay_state::{ConnectionSettings, RelayState, UnderWay};
+use crate::data::forward::placement::is_repeatable;
 use crate::data::published::{Following, Published, Role};
 use crate::data::request::dispatch::resolve;
 use crate::data::request::gates::Gate;
@@ -32,7 +33,6 @@ pub(super) fn collect(
 ) -> Option<Batch> {
     let Role::Replica(Following { relays_until: Some(handover), .. }) = published.role else { return None };
     let mut batch = Batch::new(client, settings_of(data, session), is_watching(session));
-    batch.time_to_leave = relay::time_to_leave(data, session, handover);
     let input = std::mem::take(&mut session.input);
     let (mut requests, mut done) = (Requests::new(&input), UnderWay::default());
     requests.limits = Limits::authenticated(published.settings.max_string);
@@ -99,6 +99,7 @@ fn add(data: &Data, batch: &mut Batch, command: &Command, words: &[&[u8]], reply
     };
     let ids = names.iter().filter_map(|name| ScriptId::parse(name));
     batch.scripts.extend(ids.filter_map(|id| Some((id, data.scripts.source(&id)?))));
+    batch.may_write |= !is_repeatable(command);
     encode_request(&mut batch.requests, words);
     batch.replies.push(reply);
 }
@@ -110,7 +111,7 @@ fn add_transaction(data: &Data, session: &Session, batch: &mut Batch, done: &mut
         let words = queued.words();
         add(data, batch, queued.command, &words, ReplyUse::Drop);
         if queued.command.spec.name == "select" {
-            let db = std::str::from_utf8(words[1]).ok().and_then(|db| db.parse().ok()).map(Db);
+            let db = Args::new(&words).int(1).ok().and_then(|db| db.try_into().ok()).map(Db);
             done.selects =
                 db.filter(|db| u64::from(db.0) < u64::from(data.config.load().general.databases)).or(done.selects);
         }
