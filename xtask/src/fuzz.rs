@@ -1,4 +1,4 @@
-//! `cargo xtask fuzz`: tests the decoders with libFuzzer.
+//! `cargo xtask fuzz`: tests the decoders and whole connections with libFuzzer.
 //!
 //! The targets are in `fuzz/`, a workspace of its own. Only a nightly compiler has a flag for the fuzzer's coverage. But the stable
 //! one has LLVM's pass for it, and libFuzzer needs nothing else; so cargo-fuzz is not needed either. The sanitizers are left out,
@@ -34,8 +34,8 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     for target in &options.targets {
         ensure!(known.contains(target), "there is no target {target}; choose one of {}", known.join(", "));
     }
-    let place = build()?;
     let chosen = if options.targets.is_empty() { &known } else { &options.targets };
+    let place = build(chosen)?;
     let mut found = Vec::new();
     for target in chosen {
         println!("== {target}");
@@ -66,7 +66,7 @@ fn targets() -> Result<Vec<String>> {
 }
 
 /// Builds the targets. Returns their directory.
-fn build() -> Result<PathBuf> {
+fn build(targets: &[String]) -> Result<PathBuf> {
     let version = workspace::output(Command::new("rustc").arg("-vV"))?;
     let host = version.lines().find_map(|line| line.strip_prefix("host: ")).context("rustc -vV names no host")?;
     let place = workspace::scratch("fuzz")?;
@@ -80,6 +80,9 @@ fn build() -> Result<PathBuf> {
         "--target",
         host,
     ]);
+    for target in targets {
+        command.args(["--bin", target]).args(["--features", target].iter().filter(|_| target == "connection"));
+    }
     let built = command.arg("--target-dir").arg(&place).status().context("can't start cargo")?.success();
     ensure!(built, "the build of the fuzz targets failed");
     Ok(place.join(host).join("release"))
