@@ -91,11 +91,14 @@ impl Nodes {
         crate::signal(self.node(index).pid(), &format!("-{signal}"));
     }
 
+    pub fn plain_address(&self, index: usize) -> SocketAddr {
+        SocketAddr::new(self.node(index).address().ip(), self.plain_ports[index])
+    }
+
     /// # Panics
     /// If the node doesn't accept the connection.
     pub fn connect(&self, index: usize) -> Talk {
-        let address = SocketAddr::new(self.node(index).address().ip(), self.plain_ports[index]);
-        Talk(Client::connect(address, TIMEOUT).expect("the plain port is open"))
+        Talk(Client::connect(self.plain_address(index), TIMEOUT).expect("the plain port is open"))
     }
 
     /// A number of INFO on the normal port; 0 if there is no such field.

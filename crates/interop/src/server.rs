@@ -178,6 +178,17 @@ impl Server {
         self.child.id()
     }
 
+    /// The most resident memory that the process has had, in bytes.
+    ///
+    /// # Panics
+    /// If it has ended.
+    pub fn peak_memory(&self) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();
+        let kib =
+            status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse::<u64>().ok());
+        kib.expect("the server runs") << 10
+    }
+
     pub fn port(&self) -> u16 {
         self.port
     }

@@ -5,6 +5,7 @@
 
 mod acl;
 mod applications;
+mod byte_streams;
 mod cluster;
 mod cluster_balance;
 mod cluster_bus;
@@ -49,6 +50,7 @@ mod helm;
 mod hostile_primary;
 mod http_requests;
 mod idle;
+mod idle_clients;
 mod jepsen;
 mod kubernetes;
 mod late_messages;
@@ -73,6 +75,7 @@ mod newer_formats;
 mod newer_losses;
 mod newer_migration;
 mod newer_server;
+mod output_limits;
 mod packaging;
 mod plain_cost;
 mod plain_faults;
