@@ -27,9 +27,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate_stdx::UnixMs;
 use quorate_values::dict::{Item, prefetch};
-use quorate_values::{
-    Hash, List, Set, StrRef, Stream, Value, ValueRef, ZSet, growth_class, long_string, parse_i64, size_class,
-};
+use quorate_values::{Hash, List, Set, StrRef, Stream, Value, ValueRef, ZSet, growth_class, parse_i64, size_class};
 
 use self::raw_string::RawString;
 pub use self::raw_string::SHARED;
@@ -104,14 +102,6 @@ fn embeds(key_len: usize, len: usize, expiry: Option<UnixMs>) -> bool {
     let own = |kind: Kind| HEADER + expiry.map_or(0, |_| EXPIRY) + kind.body_bytes() + key_len;
     len <= SHORT
         || len <= EMBED_MAX && size_class(own(Kind::Embedded) + len) <= size_class(own(Kind::Raw)) + size_class(len)
-}
-
-/// Copies a string that is not embedded into the allocation that suits it.
-#[inline]
-fn copy_of(bytes: &[u8]) -> Vec<u8> {
-    let mut copy = Vec::with_capacity(long_string::capacity_for(bytes.len()));
-    copy.extend_from_slice(bytes);
-    copy
 }
 
 /// An owned entry; see the module's text. [`Record`] has the methods that read it.
@@ -204,7 +194,9 @@ impl Entry {
         if embeds(key.len(), bytes.len(), expiry) {
             return Entry::embedded(key, bytes, expiry);
         }
-        Entry::raw(key, copy_of(bytes), expiry)
+        let mut copy = Vec::with_capacity(size_class(bytes.len()));
+        copy.extend_from_slice(bytes);
+        Entry::raw(key, copy, expiry)
     }
 
     fn int(key: &[u8], number: i64, expiry: Option<UnixMs>) -> Entry {
@@ -578,7 +570,7 @@ impl Record {
         let copy = match self.value() {
             ValueRef::Str(StrRef::Int(number)) => Entry::int(key, number, expiry),
             // A string that has grown once may grow again, so it stays raw.
-            ValueRef::Str(StrRef::Bytes(bytes)) if self.kind() == Kind::Raw => Entry::raw(key, copy_of(bytes), expiry),
+            ValueRef::Str(StrRef::Bytes(bytes)) if self.kind() == Kind::Raw => Entry::raw(key, bytes.to_vec(), expiry),
             ValueRef::Str(StrRef::Bytes(bytes)) => Entry::embedded(key, bytes, expiry),
             value => {
                 let mut copy = Entry::new(key, value.to_value());

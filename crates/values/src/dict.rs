@@ -31,7 +31,7 @@ use quorate_stdx::Rng;
 
 pub(crate) use self::key::are_equal;
 pub use self::key::hash_bytes;
-pub use self::pool::{prepare_compaction, spare_bytes};
+pub use self::pool::{prepare_compaction, spare_bytes, spare_bytes_added};
 use self::segment::{
     Header, POINTER, Segment, address_of, capacity, cell_of, cells_for, close_gap, home, next_cells, pointer_in,
     rebuilt, start_of, tag_in, tag_of,

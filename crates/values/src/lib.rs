@@ -11,9 +11,7 @@ mod intset;
 mod limits;
 pub mod list;
 pub mod listpack;
-pub mod long_string;
 mod number;
-mod pool;
 mod set;
 mod size_class;
 mod small_map;
@@ -33,7 +31,6 @@ pub use number::{
     LongDouble, double_as_integer, parse_double, parse_double_bound, parse_i64, parse_u64, parse_u64_leniently,
     write_double, write_double_17g, write_double_fixed, write_i64, write_u64,
 };
-pub use pool::spare_bytes_added;
 pub use set::{Set, SetView};
 pub use size_class::{growth_class, size_class};
 pub use stream::{Stream, StreamId};

@@ -3,7 +3,7 @@
 //! Our jemalloc has a class for each multiple of 8 bytes up to 64, then four classes per doubling, and from 16 KiB on a
 //! class for each page. With another allocator these sizes do no harm.
 
-pub(crate) const PAGE: usize = 4096;
+const PAGE: usize = 4096;
 
 /// The smallest size class that holds `bytes`; `bytes` itself if rounding would overflow.
 #[inline]

@@ -16,7 +16,7 @@
 
 use std::io::BufRead;
 
-use quorate_values::{long_string, parse_i64, write_i64};
+use quorate_values::{parse_i64, write_i64};
 
 use super::error::{Error, Malformed};
 use super::source::Source;
@@ -121,14 +121,8 @@ impl<R: BufRead> Source<R> {
 
     /// Reads the next string, as an integer if it is stored as one.
     pub(crate) fn text(&mut self) -> Result<Text, Error> {
-        let (form, mut bytes) = (self.form()?, Vec::new());
-        // The length is not trusted, but these are small enough.
-        if let Form::Raw { len } | Form::Compressed { len, .. } = form
-            && long_string::POOLED.contains(&(len as usize))
-        {
-            bytes.reserve_exact(long_string::capacity_for(len as usize));
-        }
-        match form {
+        let mut bytes = Vec::new();
+        match self.form()? {
             Form::Raw { len } => self.bytes(len, &mut bytes)?,
             Form::Compressed { block, len } => self.compressed(block, len, &mut bytes)?,
             Form::Int(int) => return Ok(Text::Int(int.into())),

@@ -1,7 +1,5 @@
 //! Tests the memory that data take, and that it comes back.
 
-use std::time::{Duration, Instant};
-
 use quorate_interop::cluster::call;
 use quorate_interop::{Server, await_that};
 
@@ -57,40 +55,10 @@ fn long_values_waste_less_than_a_page_and_leave_no_gaps() {
     let before = figure(&server, "allocator_resident");
     let mut client = server.connect();
     for number in 0..3000 {
-        assert_eq!(call(&mut client, &format!("SET key:{number} {}", "v".repeat(36_800))), "OK");
+        assert_eq!(call(&mut client, &format!("SET key:{number} {}", "v".repeat(33_000))), "OK");
     }
     let per_key = (figure(&server, "allocator_resident") - before) / 3000;
     assert!((36 << 10..38 << 10).contains(&per_key), "{per_key}");
-}
-
-#[test]
-fn a_long_string_takes_little_more_than_its_length_also_from_a_snapshot() {
-    let server = Server::start(&["--network-threads", "1", "--enable-debug-command", "yes"]);
-    let before = figure(&server, "used_memory");
-    let is_small = || (17_000..18_000).contains(&((figure(&server, "used_memory") - before) / 2000));
-    for_keys(&server, 0..2000, "SET", &[&"v".repeat(17_000)]);
-    await_that("the keys take less than five pages each", is_small);
-    assert_eq!(call(&mut server.connect(), "DEBUG RELOAD"), "OK");
-    await_that("the loaded keys take as little", is_small);
-}
-
-#[test]
-fn the_gaps_between_long_strings_return_to_the_system_by_order_and_by_themselves() {
-    let server = Server::start(&["--network-threads", "1", "--enable-debug-command", "yes"]);
-    let (before, value) = (figure(&server, "used_memory_rss"), "v".repeat(30_000));
-    let mut client = server.connect();
-    // A change of `activedefrag` lets the thread see the new interval.
-    let soon =
-        ["DEBUG MALLCTL arenas.dirty_decay_ms 1000", "CONFIG SET activedefrag yes", "CONFIG SET activedefrag no"];
-    for orders in [&["MEMORY PURGE"][..], &soon] {
-        for_keys(&server, 0..4000, "SET", &[&value]);
-        for_keys(&server, (0..4000).filter(|number| number % 10 != 0), "DEL", &[]);
-        orders.iter().for_each(|order| drop(call(&mut client, order)));
-        let began = Instant::now();
-        await_that("the gaps are released", || figure(&server, "used_memory_rss") < before + (60 << 20));
-        assert!(began.elapsed() < Duration::from_secs(30), "{orders:?} had no effect");
-    }
-    (0..4000).step_by(10).for_each(|number| assert!(call(&mut client, &format!("GET key:{number:012}")) == value));
 }
 
 /// The kernel fills up each huge page that is in use at all, but only in the course of minutes.

@@ -176,7 +176,7 @@ impl Meter {
     /// Bytes that the thread has allocated minus those it has freed, since it started.
     #[inline]
     fn net(&self) -> i64 {
-        let spare = quorate_values::spare_bytes_added() as i64;
+        let spare = quorate_values::dict::spare_bytes_added() as i64;
         self.counters.map_or(0, |(taken, given)| taken.get().wrapping_sub(given.get()) as i64 - spare)
     }
 

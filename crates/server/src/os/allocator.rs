@@ -2,11 +2,9 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ops::Range;
-use std::ptr::NonNull;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use quorate_values::{dict, growth_class, long_string, size_class};
+use quorate_values::{dict, growth_class, size_class};
 use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use tikv_jemalloc_ctl::{arenas, epoch, raw, stats};
 
@@ -16,94 +14,39 @@ use tikv_jemalloc_ctl::{arenas, epoch, raw, stats};
 /// without them. Their memory is aligned to 8 bytes, but `tikv_jemallocator` counts on 16. So each size is rounded up
 /// to a multiple of its alignment here: a class for such a size is aligned as well. Without the setting, this changes
 /// nothing.
-///
-/// The size classes of [`long_string`] come from its pool.
 pub struct Jemalloc;
 
-// SAFETY: it passes everything on to one of two allocators, and the layout alone decides which. A layout is always rounded in the
-// same way, also when its memory is freed, and never to less than was asked for.
+// SAFETY: it passes everything on to an allocator. A layout is always rounded in the same way, also when its memory is
+// freed, and never to less than was asked for.
 unsafe impl GlobalAlloc for Jemalloc {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller vouches that the layout is not empty.
-        unsafe {
-            if layout.size() >= *long_string::POOLED.start() {
-                return allocate_large(layout);
-            }
-            tikv_jemallocator::Jemalloc.alloc(layout.pad_to_align())
+        if LEAVES_GAP.contains(&layout.size()) {
+            close_gap(layout.pad_to_align());
         }
+        // SAFETY: the caller vouches that the layout is not empty.
+        unsafe { tikv_jemallocator::Jemalloc.alloc(layout.pad_to_align()) }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: as above. Only the bytes of a successful allocation are written.
-        unsafe {
-            if !long_string::serves(layout) {
-                return tikv_jemallocator::Jemalloc.alloc_zeroed(layout.pad_to_align());
-            }
-            let place = long_string::allocate(layout);
-            if !place.is_null() {
-                place.write_bytes(0, layout.size());
-            }
-            place
-        }
+        // SAFETY: as above.
+        unsafe { tikv_jemallocator::Jemalloc.alloc_zeroed(layout.pad_to_align()) }
     }
 
     #[inline]
     unsafe fn dealloc(&self, place: *mut u8, layout: Layout) {
         // SAFETY: the caller vouches that the memory was allocated with this layout.
-        unsafe {
-            if layout.size() >= *long_string::POOLED.start() {
-                return free_large(place, layout);
-            }
-            tikv_jemallocator::Jemalloc.dealloc(place, layout.pad_to_align());
-        }
+        unsafe { tikv_jemallocator::Jemalloc.dealloc(place, layout.pad_to_align()) }
     }
 
     #[inline]
     unsafe fn realloc(&self, place: *mut u8, layout: Layout, size: usize) -> *mut u8 {
         // SAFETY: the caller vouches that the memory was allocated with this layout, that the new size is not 0, and
-        // that it can be rounded up to the alignment. Both allocations have the bytes that are copied.
+        // that it can be rounded up to the alignment.
         unsafe {
-            let new = Layout::from_size_align_unchecked(size, layout.align());
-            if !long_string::serves(layout) && !long_string::serves(new) {
-                return tikv_jemallocator::Jemalloc.realloc(place, layout.pad_to_align(), new.pad_to_align().size());
-            }
-            let moved = self.alloc(new);
-            if !moved.is_null() {
-                moved.copy_from_nonoverlapping(place, size.min(layout.size()));
-                self.dealloc(place, layout);
-            }
-            moved
-        }
-    }
-}
-
-/// # Safety
-/// The layout is not empty.
-#[cold]
-unsafe fn allocate_large(layout: Layout) -> *mut u8 {
-    // SAFETY: the pool gets only the layouts that it serves.
-    unsafe {
-        if long_string::serves(layout) {
-            return long_string::allocate(layout);
-        }
-        if LEAVES_GAP.contains(&layout.size()) {
-            close_gap(layout.pad_to_align());
-        }
-        tikv_jemallocator::Jemalloc.alloc(layout.pad_to_align())
-    }
-}
-
-/// # Safety
-/// The memory was allocated with this layout, and is not used afterwards.
-#[cold]
-unsafe fn free_large(place: *mut u8, layout: Layout) {
-    // SAFETY: the layout tells where the memory came from.
-    unsafe {
-        match long_string::serves(layout) {
-            true => long_string::free(place),
-            false => tikv_jemallocator::Jemalloc.dealloc(place, layout.pad_to_align()),
+            let new = Layout::from_size_align_unchecked(size, layout.align()).pad_to_align();
+            tikv_jemallocator::Jemalloc.realloc(place, layout.pad_to_align(), new.size())
         }
     }
 }
@@ -143,11 +86,11 @@ pub fn take_own_arena() {
 /// Statistics of the allocator, in bytes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Allocator {
-    /// Allocated and not freed. Includes the caches of threads, but not the gaps in our own pools.
+    /// Allocated and not freed. Includes the caches of threads, but not the gaps between hash tables' segments.
     pub allocated: u64,
     /// Freed, and kept in the caches of threads.
     pub cached: u64,
-    /// Size of the pages that hold any of these. The gaps between long strings don't count: they return to the system unmoved.
+    /// Size of the pages that hold any of these.
     pub active: u64,
     /// Physical memory that the allocator has mapped.
     pub resident: u64,
@@ -157,17 +100,16 @@ impl Allocator {
     /// Reads the current statistics.
     pub fn sample() -> Allocator {
         let of = |value: Result<usize, _>| value.unwrap_or_default() as u64;
-        let (segments, strings) = (dict::spare_bytes(), long_string::usage().spare);
+        let spare = dict::spare_bytes();
         let _ = epoch::advance();
-        // A chunk may have come or gone meanwhile. Regular samples ignore a figure that is too high once.
-        let usage = long_string::usage();
-        let (segments, strings) = (segments.min(dict::spare_bytes()) as u64, strings.min(usage.spare) as u64);
+        // A chunk of segments may have come or gone meanwhile. Regular samples ignore a figure that is too high once.
+        let spare = spare.min(dict::spare_bytes());
         Allocator {
-            allocated: of(stats::allocated::read()).saturating_sub(segments + strings),
+            allocated: of(stats::allocated::read()).saturating_sub(spare as u64),
             // SAFETY: the name ends in a zero byte, and the value is of the control's type. 4096 stands for all arenas.
             cached: of(unsafe { raw::read::<usize>(b"stats.arenas.4096.tcache_bytes\0") }),
-            active: of(stats::active::read()).saturating_sub(strings),
-            resident: of(stats::resident::read()).saturating_sub(strings.min(usage.released as u64)),
+            active: of(stats::active::read()),
+            resident: of(stats::resident::read()),
         }
     }
 }
@@ -249,27 +191,8 @@ pub fn order(name: &[u8]) -> bool {
     unsafe { tikv_jemalloc_sys::mallctl(name.as_ptr(), nothing, no_length, nothing, 0) == 0 }
 }
 
-/// The time for which the allocator keeps free pages.
-pub fn decay_time() -> Duration {
-    // With -1, it keeps them for ever.
-    control(b"arenas.dirty_decay_ms", None).map_or(Duration::MAX, |millis| Duration::from_millis(millis as u64))
-}
-
-/// Returns the pages of one gap between long strings to the system. False if there is no such gap.
-pub fn release_gap() -> bool {
-    long_string::release_gap(|gap: NonNull<[u8]>| {
-        let (start, page) = (gap.cast::<u8>().as_ptr(), rustix::param::page_size());
-        let skipped = start.align_offset(page);
-        let len = gap.len().saturating_sub(skipped) / page * page;
-        // SAFETY: these pages lie within the gap, and nobody needs its content. If the call fails, they stay resident.
-        unsafe { libc::madvise(start.wrapping_add(skipped).cast(), len, libc::MADV_DONTNEED) };
-    })
-}
-
 /// Returns unused memory to the system (MEMORY PURGE).
 pub fn purge() {
-    // Other threads may go on making gaps. None has less than a page.
-    for _ in (0..long_string::usage().spare >> 12).take_while(|_| release_gap()) {}
     for arena in 0..arenas::narenas::read().unwrap_or(0) {
         // If dirty pages may stay for 0 ms, they are returned at once. Then the previous time is restored. An arena
         // without any allocation refuses, and has nothing to return.
@@ -306,30 +229,6 @@ mod tests {
                 }
             }
         }
-    }
-
-    #[test]
-    fn content_moves_between_the_pool_of_long_strings_and_jemalloc() {
-        let sizes = [16_000, 17_000, 1000, 40_000, 65_536, 15_000].map(long_string::capacity_for);
-        let mut layout = Layout::array::<u8>(sizes[0]).unwrap();
-        // SAFETY: no size is 0, each place is passed back with its latest layout, and only its own bytes are used.
-        unsafe {
-            let dirty = Jemalloc.alloc(layout);
-            dirty.write_bytes(1, layout.size());
-            Jemalloc.dealloc(dirty, layout);
-            let (mut place, mut expected) = (Jemalloc.alloc_zeroed(layout), vec![0; layout.size()]);
-            for (size, mark) in sizes.into_iter().zip(1..) {
-                place = Jemalloc.realloc(place, layout, size);
-                layout = Layout::array::<u8>(size).unwrap();
-                expected.truncate(size);
-                assert!(std::slice::from_raw_parts(place, expected.len()) == expected, "{size}");
-                place.write_bytes(mark, size);
-                expected = vec![mark; size];
-            }
-            Jemalloc.dealloc(place, layout);
-        }
-        let usage = long_string::usage();
-        assert!(usage.total > 0 && usage.spare == usage.total, "{usage:?}");
     }
 
     #[test]

@@ -7,8 +7,6 @@
 //!
 //! Neighbours in memory are not of the same slot. So the pages that entries leave become free only towards the end of a
 //! pass. Copies must therefore not take new pages: the dataset would need twice its memory.
-//!
-//! Also without `activedefrag`, the thread returns the gaps between long strings to the system, as often as the allocator returns its own.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -20,19 +18,15 @@ use parking_lot::{Condvar, Mutex};
 use quorate_config::Defrag as Limits;
 use quorate_keyspace::{Member, Moved, Record, Relocation, Scope, Slot, SlotSet};
 use quorate_stdx::Rng;
-use quorate_values::long_string;
 use tikv_jemalloc_ctl::raw;
 
 use crate::data::published::Loading;
 use crate::data::state::Data;
-use crate::os::allocator::{self, Allocator};
+use crate::os::allocator::Allocator;
 use crate::os::process;
 
 /// Interval at which the thread checks whether there is work.
 const LOOK: Duration = Duration::from_secs(1);
-/// The gaps between long strings that stay resident, percent of their pool. Strings that come and go always leave some, and each
-/// release splits a huge page.
-const KEPT_GAPS: usize = 6;
 /// Entries to move under a slot's lock before it is released.
 const ENTRIES: usize = 64;
 /// The next pass waits this many times as long as the last one took, unless over 10 % more is wasted by then.
@@ -157,13 +151,7 @@ struct Mover {
 
 impl Mover {
     fn run(mut self) {
-        let mut released_at = Instant::now();
         while !self.data.stopping.load(Ordering::Acquire) {
-            let decay = allocator::decay_time().max(LOOK);
-            if released_at.elapsed() >= decay {
-                self.release_gaps();
-                released_at = Instant::now();
-            }
             if let Some(effort) = self.look() {
                 self.data.defrag.running.store(effort, Ordering::Relaxed);
                 let began = Instant::now();
@@ -175,20 +163,10 @@ impl Mover {
             if self.data.stopping.load(Ordering::Acquire) {
                 return;
             }
-            let pause = if self.data.config.load().defrag.active { LOOK } else { decay };
-            self.data.defrag.changed.wait_for(&mut since, pause);
-        }
-    }
-
-    fn release_gaps(&self) {
-        let mut cycle = Cycle { worked: Duration::ZERO, effort: 25 };
-        let is_wasteful = |usage: long_string::Usage| (usage.spare - usage.released) * 100 > usage.total * KEPT_GAPS;
-        while is_wasteful(long_string::usage()) && !self.data.stopping.load(Ordering::Acquire) {
-            let began = Instant::now();
-            if !allocator::release_gap() {
-                break;
+            match self.data.config.load().defrag.active {
+                true => _ = self.data.defrag.changed.wait_for(&mut since, LOOK),
+                false => self.data.defrag.changed.wait(&mut since),
             }
-            cycle.add(began.elapsed());
         }
     }
 
