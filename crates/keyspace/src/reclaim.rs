@@ -13,6 +13,8 @@ use crate::space::Flushed;
 
 /// A value with more allocations than this is handed to the freeing thread.
 const LARGE: usize = 64;
+/// Elements of a value, or keys of a database, from which its size is estimated.
+const SAMPLES: usize = 64;
 
 /// Which removals leave large values to the freeing thread.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -26,10 +28,12 @@ pub struct Lazy {
 /// The queue of the freeing thread, and its counters.
 #[derive(Default)]
 pub struct Reclaim {
-    queue: Mutex<VecDeque<Garbage>>,
+    /// Each with the estimated bytes of one of its objects.
+    queue: Mutex<VecDeque<(Garbage, usize)>>,
     arrived: Condvar,
     running: AtomicBool,
     pending: AtomicUsize,
+    pending_bytes: AtomicUsize,
     freed: AtomicU64,
 }
 
@@ -46,17 +50,26 @@ impl Garbage {
             Garbage::Tables(flushed) => flushed.keys(),
         }
     }
+
+    /// Estimated bytes of each of these keys.
+    fn bytes_each(&self) -> usize {
+        match self {
+            Garbage::Entry(entry) => entry.sampled_bytes(SAMPLES),
+            Garbage::Tables(flushed) => {
+                let mut sizes = Vec::new();
+                for table in flushed.tables().iter().take(SAMPLES) {
+                    table.scan(0, 1, |entry| sizes.push(entry.weight()));
+                }
+                sizes.iter().sum::<usize>() / sizes.len().max(1)
+            }
+        }
+    }
 }
 
 impl Record {
     /// Whether freeing the entry takes too long for a thread that serves clients.
     pub(crate) fn is_large(&self) -> bool {
         self.is_collection() && self.value().allocations() > LARGE
-    }
-
-    /// Bytes that the freeing thread frees if the entry is discarded lazily; 0 if it is freed at once.
-    pub fn lazy_bytes(&self) -> usize {
-        if self.is_large() { self.heap_bytes() } else { 0 }
     }
 }
 
@@ -80,13 +93,20 @@ impl Reclaim {
             return;
         }
         self.pending.fetch_add(garbage.objects(), Ordering::Relaxed);
-        self.queue.lock().push_back(garbage);
+        let bytes_each = garbage.bytes_each();
+        self.pending_bytes.fetch_add(garbage.objects() * bytes_each, Ordering::Relaxed);
+        self.queue.lock().push_back((garbage, bytes_each));
         self.arrived.notify_one();
     }
 
     /// `lazyfree_pending_objects`: objects that wait to be freed.
     pub fn pending(&self) -> usize {
         self.pending.load(Ordering::Relaxed)
+    }
+
+    /// Estimated bytes of these objects.
+    pub fn pending_bytes(&self) -> usize {
+        self.pending_bytes.load(Ordering::Relaxed)
     }
 
     /// `lazyfreed_objects`: objects freed in this way.
@@ -117,15 +137,16 @@ impl Reclaim {
             }
             let garbage = queue.pop_front();
             drop(queue);
-            if let Some(garbage) = garbage {
-                self.free(garbage, &mut pause);
+            if let Some((garbage, bytes_each)) = garbage {
+                self.free(garbage, bytes_each, &mut pause);
             }
         }
         self.running.store(false, Ordering::Release);
     }
 
-    fn free(&self, garbage: Garbage, pause: &mut impl FnMut()) {
+    fn free(&self, garbage: Garbage, bytes_each: usize, pause: &mut impl FnMut()) {
         let count = |objects: usize| {
+            self.pending_bytes.fetch_sub(objects * bytes_each, Ordering::Relaxed);
             self.pending.fetch_sub(objects, Ordering::Relaxed);
             self.freed.fetch_add(objects as u64, Ordering::Relaxed);
         };

@@ -688,6 +688,10 @@ impl Flushed {
         self.keys
     }
 
+    pub(crate) fn tables(&self) -> &[Table] {
+        &self.tables
+    }
+
     /// Passes on the tables one by one, each with its number of keys.
     pub(crate) fn for_each_table(self, mut each: impl FnMut(usize, Table)) {
         self.tables.into_iter().for_each(|table| each(table.len(), table));

@@ -14,12 +14,15 @@
 //! So every entry that existed at the moment is passed on exactly once, with its value of that moment. Later entries
 //! are not.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use quorate_values::dict::position;
+use quorate_values::size_class;
 
 use crate::entry::Record;
+use crate::extras::Extras;
 use crate::slot::{SLOTS, Slot};
 use crate::slot_set::SlotSet;
 use crate::space::{Db, Exclusive, Member, SlotData};
@@ -51,6 +54,8 @@ pub struct Walk {
     db: AtomicUsize,
     position: AtomicU64,
     sink: Box<dyn Sink>,
+    /// See [`Walk::begin`].
+    bytes: Arc<AtomicUsize>,
 }
 
 /// The result of a walk's step.
@@ -65,11 +70,11 @@ pub enum Step {
 }
 
 impl Walk {
-    /// Begins a walk; the snapshot shows this moment.
+    /// Begins a walk; the snapshot shows this moment. While it walks, `bytes` includes the memory of the saved keys' names.
     ///
     /// # Panics
     /// If another walk is under way.
-    pub fn begin(exclusive: &mut Exclusive<'_>, sink: Box<dyn Sink>) -> Arc<Walk> {
+    pub fn begin(exclusive: &mut Exclusive<'_>, sink: Box<dyn Sink>, bytes: Arc<AtomicUsize>) -> Arc<Walk> {
         let space = exclusive.space();
         let walk = Arc::new(Walk {
             databases: space.databases(),
@@ -78,6 +83,7 @@ impl Walk {
             db: AtomicUsize::new(0),
             position: AtomicU64::new(0),
             sink,
+            bytes,
         });
         // SAFETY: `Exclusive` proves that no other thread is active.
         unsafe {
@@ -93,15 +99,12 @@ impl Walk {
         // SAFETY: `Exclusive` proves that no other thread is active.
         unsafe {
             // A finished walk has left no saved keys, and a search for them would delay every thread.
-            let reached = space.walk().map_or(0, |walk| walk.cursor.load(Ordering::Relaxed));
-            space.set_walk(None);
-            for slot in (reached..SLOTS).filter_map(Slot::new) {
-                let data = space.data_mut(slot);
-                if let Some(extras) = &mut data.extras {
-                    extras.saved.clear();
-                    data.trim_extras();
+            if let Some(walk) = space.walk() {
+                for slot in (walk.cursor.load(Ordering::Relaxed)..SLOTS).filter_map(Slot::new) {
+                    walk.forget_saved(space.data_mut(slot));
                 }
             }
+            space.set_walk(None);
         }
     }
 
@@ -171,14 +174,19 @@ impl Walk {
         }
         self.db.store(0, Ordering::Relaxed);
         self.position.store(0, Ordering::Relaxed);
-        if let Some(extras) = &mut data.extras {
-            extras.saved.clear();
-            data.trim_extras();
-        }
+        self.forget_saved(data);
         // A thread that locks the next slot and sees the cursor there also sees the position reset to the slot's
         // beginning.
         self.cursor.store(slot.index() + 1, Ordering::Release);
         left
+    }
+
+    fn forget_saved(&self, data: &mut SlotData) {
+        let Some(extras) = &mut data.extras else { return };
+        let saved = std::mem::take(&mut extras.saved);
+        let bytes = table_bytes(&saved) + saved.into_iter().map(|(_, key)| size_class(key.len())).sum::<usize>();
+        data.trim_extras();
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Called before `key` changes, under the lock of its slot.
@@ -195,11 +203,28 @@ impl Walk {
         if slot.index() == cursor && (db.index(), at) < within() {
             return;
         }
-        if !data.extras().saved.insert((db, key.into())) {
+        let saved = &mut data.extras().saved;
+        let before = table_bytes(saved);
+        let is_new = saved.insert((db, key.into()));
+        let name = if is_new { size_class(key.len()) } else { 0 };
+        self.bytes.fetch_add(table_bytes(saved) - before + name, Ordering::Relaxed);
+        if !is_new {
             return;
         }
         if let Some(entry) = data.table(db).and_then(|table| table.get(hash, key)) {
             self.sink.old(db, entry);
+        }
+    }
+}
+
+/// Bytes that a slot takes for its saved keys, without their names.
+fn table_bytes(saved: &HashSet<(Db, Box<[u8]>)>) -> usize {
+    match saved.capacity() {
+        0 => 0,
+        // The set has a power of two of buckets, each with a control byte.
+        keys => {
+            let buckets = keys.next_power_of_two() * (size_of::<(Db, Box<[u8]>)>() + 1);
+            size_class(size_of::<Extras>()) + size_class(buckets + 16)
         }
     }
 }

@@ -408,9 +408,6 @@ impl ReplicationLog {
 
     /// Bytes held in memory for readers, beyond the size of the backlog. They don't count for `maxmemory`.
     pub fn excess_bytes(&self) -> u64 {
-        if !self.is_on() {
-            return 0;
-        }
         let state = self.state.lock();
         (state.heap_bytes() as u64).saturating_sub(state.backlog.unwrap_or(0))
     }

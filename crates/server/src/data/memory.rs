@@ -11,7 +11,8 @@ pub mod own_expiries;
 pub mod ttl_clock;
 pub mod upkeep;
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -56,6 +57,10 @@ pub struct Memory {
     /// `used_memory_peak`: the most that any sample has found, bytes.
     peak: AtomicU64,
     surveyed: Mutex<Option<Surveyed>>,
+    /// Bytes of keys that were evicted since the last regular sample or [`Memory::recheck`].
+    evicted: AtomicU64,
+    /// Bytes that the current snapshot holds: its buffer, and the names of the keys that writers have saved.
+    pub snapshot: Arc<AtomicUsize>,
 }
 
 struct Surveyed {
@@ -114,8 +119,15 @@ impl Memory {
     /// reported it yet. So the smaller one of two successive samples counts.
     pub fn sample_regularly(&self, trackers: &Trackers) {
         self.settle(self.besides_now(trackers).0);
+        self.evicted.store(0, Ordering::Relaxed);
         // This sample is less exact than that of a survey.
         self.forget_survey();
+    }
+
+    /// Takes a sample that can only lower the figure. It finds memory that threads have freed without a report.
+    fn recheck(&self, trackers: &Trackers) {
+        self.besides.fetch_min(self.besides_now(trackers).0, Ordering::Relaxed);
+        self.evicted.store(0, Ordering::Relaxed);
     }
 
     fn settle(&self, besides: i64) {
@@ -150,11 +162,6 @@ impl Memory {
     /// Sets the peak to the present value (CONFIG RESETSTAT).
     pub fn reset_peak(&self) {
         self.peak.store(self.used(), Ordering::Relaxed);
-    }
-
-    /// Counts bytes as free that another thread is about to free.
-    pub fn forgive(&self, bytes: usize) {
-        self.told.fetch_sub(bytes as i64, Ordering::Relaxed);
     }
 }
 
@@ -216,7 +223,7 @@ mod tests {
         memory.told.store(1000, Ordering::Relaxed);
         memory.besides.store(500, Ordering::Relaxed);
         assert_eq!((memory.used(), memory.peak()), (1500, 1500));
-        memory.forgive(2000);
+        memory.told.store(-1000, Ordering::Relaxed);
         assert_eq!(memory.used(), 0, "never below nothing");
     }
 

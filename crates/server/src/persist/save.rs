@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   walker ──────────┐ entries, slot by slot          ┌──► take(): a file, or replicas' sockets
-//!                    ├──► buffer, at most `BOUND` ────┤
+//!                    ├──► buffer, up to its bound ────┤
 //!   writers ─────────┘ old values, before the change  └──  checksum
 //! ```
 //!
@@ -10,8 +10,8 @@
 //! it, and holds no lock meanwhile. The walker stops when the buffer holds a few megabytes. Writers save each key's
 //! value at most once. If the buffer still gets full, because the disk is slower than they are, they wait for room. If
 //! nothing is taken for [`TIMEOUT`] while a writer waits, the snapshot fails and the writers continue. So an unusable
-//! disk costs the snapshot, not the service. Memory is bounded by twice `BOUND` (data collected, and data being taken)
-//! and one value.
+//! disk costs the snapshot, not the service. Memory is bounded by `bound_for`, the data being taken, and one value
+//! for each writer. It does not count for `maxmemory`, because each evicted key may add to it.
 //!
 //! The buffer's lock is held only to add a small value or a complete piece. A longer hold would delay all writers: the
 //! kernel may interrupt the walker for milliseconds, and may take as long to find memory that is used for the first
@@ -21,8 +21,9 @@
 //! to the thread that has waited longest, for fairness. They then stay locked until the kernel has a processor for that
 //! thread.
 
+use std::collections::VecDeque;
 use std::io::{self, Write};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -40,6 +41,8 @@ use crate::persist::Storage;
 
 /// Entries in a step of the walk: few enough that a slot is never locked for long.
 const BITE: usize = 64;
+/// Bytes after which the taking thread stops taking pieces out of the buffer, and hands them on.
+const BATCH: usize = 512 << 10;
 /// Bytes that are worth a call of `take`, and the most that it gets at once.
 pub(super) const PIECE: usize = 64 << 10;
 /// Capacity of a piece's buffer, because the last entry may exceed `PIECE`.
@@ -48,9 +51,9 @@ const ROOM: usize = PIECE + PIECE / 4;
 const READY: usize = 4;
 /// Most bytes of a value that may be encoded under the pipe's lock.
 const SMALL: usize = 4 << 10;
-/// Bytes above which the walker waits.
+/// Bytes above which the walker waits; at most a quarter of the writers' bound.
 const AHEAD: usize = 4 << 20;
-/// Bytes above which writers wait.
+/// Bytes above which writers wait, without a low `maxmemory`.
 const BOUND: usize = 64 << 20;
 /// How long writers wait while nothing is taken from the buffer.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,9 +108,13 @@ impl Progress {
 #[derive(Default)]
 struct Collected {
     /// Complete pieces.
-    full: Vec<Vec<u8>>,
-    /// Bytes in them.
-    full_len: usize,
+    full: VecDeque<Vec<u8>>,
+    /// Their capacity in bytes.
+    full_bytes: usize,
+    /// The capacity of the pieces that are being handed on.
+    taken_bytes: usize,
+    /// Our share of [`Pipe::gauge`], bytes.
+    reported: usize,
     /// The piece to which writers add small values, and the database of its last entry.
     open: (Vec<u8>, Option<Db>),
     /// Buffers for the next open pieces. Every page of them has been used before.
@@ -128,18 +135,48 @@ struct Pipe {
     filled: Condvar,
     drained: Condvar,
     bound: AtomicU64,
+    /// Bytes above which the walker waits.
+    ahead: usize,
     timeout: Mutex<Duration>,
+    /// The memory of the snapshot in bytes, for eviction.
+    gauge: Arc<AtomicUsize>,
+}
+
+/// Bytes in the buffer above which writers wait, for this `maxmemory`.
+fn bound_for(maxmemory: u64) -> usize {
+    if maxmemory == 0 { BOUND } else { (maxmemory / 10).clamp(1 << 20, BOUND as u64) as usize }
+}
+
+/// The number of entries, at most `most`, that take about [`BATCH`] bytes on average.
+fn entries_in_batch(storage: &Storage, most: usize) -> usize {
+    let mean = storage.memory.used() / count_keys(storage).max(1);
+    (BATCH / mean.max(1) as usize).clamp(1, most)
+}
+
+fn count_keys(storage: &Storage) -> u64 {
+    (0..storage.space.databases() as u16).map(|number| storage.space.len(Db(number)) as u64).sum()
 }
 
 impl Pipe {
-    fn new() -> Pipe {
+    fn new(bound: usize, gauge: Arc<AtomicUsize>) -> Pipe {
         Pipe {
             collected: Mutex::default(),
             filled: Condvar::new(),
             drained: Condvar::new(),
-            bound: AtomicU64::new(BOUND as u64),
+            bound: AtomicU64::new(bound as u64),
+            ahead: AHEAD.min(bound / 4),
             timeout: Mutex::new(TIMEOUT),
+            gauge,
         }
+    }
+
+    /// Updates the gauge after the buffer has grown or shrunk.
+    fn report(&self, collected: &mut Collected) {
+        let buffers = collected.open.0.capacity() + collected.ready.len() * ROOM;
+        let bytes = collected.full_bytes + collected.taken_bytes + buffers;
+        // The sum wraps around if the buffer has shrunk.
+        self.gauge.fetch_add(bytes.wrapping_sub(collected.reported), Ordering::Relaxed);
+        collected.reported = bytes;
     }
 
     fn lock(&self) -> MutexGuard<'_, Collected> {
@@ -150,7 +187,7 @@ impl Pipe {
     /// may get this thread's processor at once. `was_empty` says whether there was no complete piece before.
     fn release(&self, collected: MutexGuard<'_, Collected>, was_empty: bool) {
         let has_news = was_empty && !collected.full.is_empty();
-        let walker_sleeps = collected.len() > AHEAD;
+        let walker_sleeps = collected.len() > self.ahead;
         let lacks_memory = collected.ready.len() < READY;
         drop(collected);
         if has_news {
@@ -171,13 +208,10 @@ impl Pipe {
             self.filled.notify_one();
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                collected.closed = true;
                 collected.stalled = true;
-                self.drained.notify_all();
-                self.filled.notify_all();
-            } else {
-                collected = self.drained.wait_timeout(collected, left).expect(SOUND).0;
+                return self.close_locked(collected);
             }
+            collected = self.drained.wait_timeout(collected, left).expect(SOUND).0;
         }
     }
 
@@ -191,7 +225,8 @@ impl Pipe {
                 let buffer = used_buffer();
                 collected = self.lock();
                 collected.ready.push(buffer);
-            } else if collected.len() > AHEAD {
+                self.report(&mut collected);
+            } else if collected.len() > self.ahead {
                 collected = self.drained.wait(collected).expect(SOUND);
             } else {
                 return true;
@@ -200,36 +235,49 @@ impl Pipe {
         false
     }
 
-    /// Waits for a complete piece or another reason to take data, and takes all. Returns nothing at the end of the
-    /// walk.
+    /// Waits for a complete piece or another reason to take data, and takes a batch. The caller has dropped the previous
+    /// one. Returns nothing at the end of the walk.
     fn take(&self) -> io::Result<Vec<Vec<u8>>> {
         let mut collected = self.lock();
+        collected.taken_bytes = 0;
         while collected.full.is_empty() && !collected.awaited && !collected.complete && !collected.closed {
             collected = self.filled.wait(collected).expect(SOUND);
         }
         if collected.closed {
             return Err(collected.why_closed());
         }
-        if (collected.awaited || collected.complete) && !collected.open.0.is_empty() {
+        if collected.full.is_empty() && !collected.open.0.is_empty() {
             collected.push_open();
         }
         collected.awaited = false;
-        collected.full_len = 0;
-        let taken = std::mem::take(&mut collected.full);
+        let mut taken = Vec::new();
+        while collected.taken_bytes < BATCH
+            && let Some(piece) = collected.full.pop_front()
+        {
+            collected.full_bytes -= piece.capacity();
+            collected.taken_bytes += piece.capacity();
+            taken.push(piece);
+        }
+        self.report(&mut collected);
         drop(collected);
         self.drained.notify_all();
         Ok(taken)
     }
 
     fn close(&self) {
-        let mut collected = self.lock();
-        collected.closed = true;
-        collected.full_len = 0;
-        let dropped = (std::mem::take(&mut collected.full), std::mem::take(&mut collected.open));
+        self.close_locked(self.lock());
+    }
+
+    /// Frees the buffer, and wakes all threads that wait for it.
+    fn close_locked(&self, mut collected: MutexGuard<'_, Collected>) {
+        let closed = Collected { closed: true, stalled: collected.stalled, ..Collected::default() };
+        let dropped = std::mem::replace(&mut *collected, closed);
         drop(collected);
         self.drained.notify_all();
         self.filled.notify_all();
+        let reported = dropped.reported;
         drop(dropped);
+        self.gauge.fetch_sub(reported, Ordering::Relaxed);
     }
 
     fn complete(&self) {
@@ -239,13 +287,14 @@ impl Pipe {
 }
 
 impl Collected {
+    /// Bytes that count for the bounds. A compressed value may fill little of its piece.
     fn len(&self) -> usize {
-        self.full_len + self.open.0.len()
+        self.full_bytes + self.open.0.len()
     }
 
     fn push(&mut self, piece: Vec<u8>) {
-        self.full_len += piece.len();
-        self.full.push(piece);
+        self.full_bytes += piece.capacity();
+        self.full.push_back(piece);
     }
 
     /// Completes the piece to which writers add.
@@ -359,6 +408,7 @@ impl Sink for Collector {
         if !collected.closed {
             let was_empty = collected.full.is_empty();
             collected.push(piece);
+            self.pipe.report(&mut collected);
             self.pipe.release(collected, was_empty);
         }
     }
@@ -372,10 +422,12 @@ impl Sink for Collector {
         if collected.closed {
             return;
         }
-        let (before, was_empty) = (collected.len(), collected.full.is_empty());
+        let (mut added, was_empty) = (large.len(), collected.full.is_empty());
         if large.is_empty() {
             let Collected { open: (bytes, selected), ready, .. } = &mut *collected;
+            let before = bytes.len();
             self.form.append(bytes, selected, db, entry);
+            added = bytes.len() - before;
             // The first buffer was not prepared by the walker, so it would have to grow. It is replaced when another
             // one is ready.
             let grows = bytes.capacity() < ROOM && !ready.is_empty();
@@ -386,7 +438,8 @@ impl Sink for Collector {
             collected.push(large);
         }
         self.progress.keys.fetch_add(1, Ordering::Relaxed);
-        self.progress.old_bytes.fetch_add((collected.len() - before) as u64, Ordering::Relaxed);
+        self.progress.old_bytes.fetch_add(added as u64, Ordering::Relaxed);
+        self.pipe.report(&mut collected);
         let bound = self.pipe.bound.load(Ordering::Relaxed) as usize;
         if collected.len() > bound {
             self.pipe.hold_writer(collected, bound);
@@ -458,17 +511,16 @@ impl Snapshot {
     fn begin_as(storage: &Storage, exclusive: &mut Exclusive<'_>, version: Version, base: Option<Base>) -> Snapshot {
         let config = storage.config.load();
         let options = WriteOptions { version, ..write_options(&config) };
-        let pipe = Arc::new(Pipe::new());
-        let databases = storage.space.databases() as u16;
-        let keys_total = (0..databases).map(|number| storage.space.len(Db(number)) as u64).sum();
-        let progress = Arc::new(Progress { keys_total, ..Progress::default() });
+        let gauge = &storage.memory.snapshot;
+        let pipe = Arc::new(Pipe::new(bound_for(config.memory.max), Arc::clone(gauge)));
+        let progress = Arc::new(Progress { keys_total: count_keys(storage), ..Progress::default() });
         let sink = Collector {
             pipe: Arc::clone(&pipe),
             progress: Arc::clone(&progress),
             form: Form::new(&storage.published(), options, unix_now(), base),
             walked: Mutex::default(),
         };
-        let walk = Walk::begin(exclusive, Box::new(sink));
+        let walk = Walk::begin(exclusive, Box::new(sink), Arc::clone(gauge));
         storage.persistence.walking.store(true, Ordering::Release);
         Snapshot {
             walk,
@@ -520,6 +572,8 @@ impl Snapshot {
             }
             taken
         });
+        // The walker has ended. Others may keep the walk, and with it the buffers for writers.
+        self.pipe.close();
         member.exclusively(|exclusive| {
             Walk::end(exclusive);
             storage.persistence.walking.store(false, Ordering::Release);
@@ -566,7 +620,7 @@ impl Snapshot {
     /// The work of the walking thread.
     fn walk_through(&self, storage: &Storage, member: &mut Member) {
         let scope = storage.published().scope(unix_now(), Rng::new(0));
-        let bite = if self.key_delay.is_zero() { BITE } else { 1 };
+        let bite = if self.key_delay.is_zero() { entries_in_batch(storage, BITE) } else { 1 };
         let mut yielder = Yielder::begin();
         loop {
             storage.replog.provide();
@@ -625,11 +679,11 @@ pub fn write_exclusively_as(
     let published = storage.published();
     let scope = published.scope(unix_now(), Rng::new(0));
     let form = Form::new(&published, options, scope.now, base);
-    let mut bytes = Vec::new();
+    let (mut bytes, batch) = (Vec::new(), entries_in_batch(storage, 1024));
     for number in 0..storage.space.databases() as u16 {
         let (db, mut selected, mut cursor) = (Db(number), None, 0);
         loop {
-            cursor = exclusive.view(&scope).scan_raw(db, cursor, 1024, |entry| {
+            cursor = exclusive.view(&scope).scan_raw(db, cursor, batch, |entry| {
                 form.append(&mut bytes, &mut selected, db, entry);
                 if !pause.is_zero() {
                     delay(pause, || storage.stopping.load(Ordering::Acquire));

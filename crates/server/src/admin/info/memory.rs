@@ -7,7 +7,7 @@ use super::parts::{Decimal, Human};
 use super::{Lines, Subject};
 use crate::control::cluster::Node;
 use crate::control::server::Server;
-use crate::data::memory::Survey;
+use crate::data::memory::{Survey, evict};
 use crate::os::allocator::Allocator;
 use crate::os::process;
 
@@ -40,7 +40,7 @@ pub(super) fn memory(lines: &mut Lines, subject: &Subject<'_>) {
     lines.word("maxmemory_policy", config.memory.policy_word());
     fragmentation(lines, &allocator, used, resident);
     let excess = server.replog.excess_bytes();
-    lines.field("mem_not_counted_for_evict", excess);
+    lines.field("mem_not_counted_for_evict", evict::uncounted(server));
     lines.field("mem_replication_backlog", server.replog.backlog().map_or(0, |_| replog));
     lines.field("mem_total_replication_buffers", replog);
     // The part of the log that is kept only because a replica has not read it yet.

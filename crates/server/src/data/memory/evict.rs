@@ -5,9 +5,9 @@
 //! the others wait for it. It stops after the time that `maxmemory-eviction-tenacity` allows, and the upkeep thread
 //! continues.
 //!
-//! The number of bytes to free is decided once, at the beginning. Evicting a key also takes memory, for the
-//! invalidation messages to clients that hold copies of it. If that counted, each eviction would cause the next one,
-//! until no key is left.
+//! Eviction answers only memory that it can free. An evicted key also takes memory: its copy for a snapshot, its DEL in
+//! the log, its invalidation messages. If that counted, each eviction would cause the next one, until no key is left.
+//! [`uncounted`] lists such memory. For the same reason, the number of bytes to free is decided once, at the beginning.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,6 +34,10 @@ const BATCH: usize = 16;
 const SHARED_BY: usize = 4;
 /// Draws without a victim before giving up.
 const DRAWS_MAX: usize = 64;
+/// The part of the limit that may be evicted before the allocator has to confirm the memory in use.
+const UNCHECKED_PART: u64 = 50;
+/// Least time between two such checks. Each takes some tens of microseconds.
+const RECHECK_PAUSE: Duration = Duration::from_millis(1);
 
 /// The keys that may be evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,6 +105,7 @@ struct State {
     drawn: Option<(UnixMs, usize)>,
     /// Since when memory has been over the limit.
     exceeded_since: Option<Instant>,
+    rechecked_at: Option<Instant>,
 }
 
 struct Candidate {
@@ -163,7 +168,7 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
     let time_limit = time_limit(published.memory.eviction_tenacity);
     let mut left = u64::MAX;
     let room = loop {
-        left = left.min(excess(data, local, &published));
+        left = left.min(checked_excess(data, local, &published, &mut state));
         if left == 0 {
             break Room::Enough;
         }
@@ -175,13 +180,14 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
         for _ in 0..BATCH {
             let Some(bytes) = evict_one(data, locker, local, scope, &published, &mut state) else { break };
             evicted = true;
+            data.memory.evicted.fetch_add(bytes as u64, Ordering::Relaxed);
             left = left.saturating_sub(bytes as u64).min(excess(data, local, &published));
             if left == 0 {
                 break;
             }
         }
         if !evicted && left > 0 {
-            // Memory that the freeing thread is about to free also counts as room.
+            // The freeing thread may free more than was estimated.
             break if data.space.reclaim().pending() > 0 { Room::Soon } else { Room::None };
         }
         if left > 0 && time_limit.is_some_and(|time_limit| began.elapsed() >= time_limit) {
@@ -202,12 +208,34 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
     room
 }
 
-/// Bytes in use over the limit. Output that replicas have not read does not count. Nor do unsent invalidation messages,
-/// because evicting keys makes more of them. Nor does the memory of running scripts, which is freed when they end.
+/// `mem_not_counted_for_evict`: bytes in use that don't count for the limit. They become free by themselves, and evictions
+/// would add to most of them.
+pub fn uncounted(data: &Data) -> u64 {
+    let snapshot = data.memory.snapshot.load(Ordering::Relaxed) as u64;
+    let invalidations = data.memory.waited().max(data.trackers.unsent() as u64);
+    let lazily_freed = data.space.reclaim().pending_bytes() as u64;
+    data.replog.excess_bytes() + snapshot + invalidations + lazily_freed + data.scripts.passing_bytes()
+}
+
+/// Bytes in use over the limit.
 fn excess(data: &Data, local: &mut Local, published: &Published) -> u64 {
-    let unsent = data.replog.excess_bytes() + data.memory.waited().max(data.trackers.unsent() as u64);
-    let passing = unsent + data.scripts.passing_bytes();
-    local.meter.used(&data.memory).saturating_sub(passing).saturating_sub(published.memory.max)
+    let uncounted = uncounted(data);
+    local.meter.used(&data.memory).saturating_sub(uncounted).saturating_sub(published.memory.max)
+}
+
+/// As [`excess`], but asks the allocator before much is evicted. Background threads free the uncounted memory without a
+/// report. So until the next sample, it would still seem to be in use, and would count.
+fn checked_excess(data: &Data, local: &mut Local, published: &Published, state: &mut State) -> u64 {
+    let bytes = excess(data, local, published);
+    let unchecked = data.memory.evicted.load(Ordering::Relaxed) + bytes;
+    let is_much = bytes > 0 && unchecked > published.memory.max / UNCHECKED_PART;
+    if !is_much || state.rechecked_at.is_some_and(|at| at.elapsed() < RECHECK_PAUSE) {
+        return bytes;
+    }
+    local.meter.tell(&data.memory);
+    data.memory.recheck(&data.trackers);
+    state.rechecked_at = Some(Instant::now());
+    excess(data, local, published)
 }
 
 /// Evicts one key. Returns its size in bytes, or `None` if there is no key to evict.
@@ -243,11 +271,8 @@ fn evict_one(
                     && (among == Among::AllKeys || entry.expiry().is_some())
             };
             let lazily = published.lazy_eviction;
-            let record = view.peek_raw(candidate.db, &candidate.key);
-            let bytes = record.map_or(0, |record| record.heap_bytes());
-            let freed_later = record.filter(|_| lazily).map_or(0, Record::lazy_bytes);
+            let bytes = view.peek_raw(candidate.db, &candidate.key).map_or(0, Record::heap_bytes);
             if view.evict(candidate.db, &candidate.key, lazily, still) {
-                data.memory.forgive(freed_later);
                 pass_on(data, local, published, candidate.db, &candidate.key);
                 return Some(bytes);
             }
