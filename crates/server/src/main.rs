@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use quorate_server::os::allocator;
 use quorate_server::os::allocator::Jemalloc;
 use quorate_server::os::clock::unix_now;
-use quorate_server::os::log;
+use quorate_server::os::{huge_pages, log};
 use quorate_server::persist;
 use quorate_server::program::command_line::{self, Invocation};
 use quorate_server::program::migration::ThisServer;
@@ -21,40 +21,54 @@ use quorate_stdx::printable;
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 /// Requests large pages from the kernel. An access to a key outside the processor's cache also reads page tables, which
-/// is most expensive on a virtual machine. The process never forks while it has data, so no write copies a whole page
-/// of 2 MiB.
+/// is most expensive on a virtual machine. The process never forks while it has data, so no write copies a whole
+/// huge page.
 ///
 /// Free memory returns to the kernel after a minute, not after the usual ten seconds. To return a part of a large page,
 /// the kernel must split it. If the process soon needs memory again, the kernel must clear each page. On a virtual
 /// machine, the host must often find a free page first. `MEMORY PURGE` returns the memory at once.
 ///
-/// The allocator needs 128 bytes to describe a slab, and by default some size classes have slabs of a single page. The
-/// classes of common values and of the nodes of lists and streams get larger ones.
-///
 /// By default, each allocation of 16 KiB or more gets another page, so that it can begin at a random offset.
 ///
 /// Threads share one arena, unless they call [`allocator::take_own_arena`].
+macro_rules! allocator_settings {
+    ($more:literal) => {
+        concat!("thp:always,dirty_decay_ms:60000,cache_oblivious:false,narenas:1", $more, "\0").as_bytes()
+    };
+}
+
+/// The allocator needs 128 bytes to describe a slab, and by default some size classes have slabs of a single page. With
+/// pages of 4 KiB, the classes of common values and of the nodes of lists and streams get larger ones. Other processors
+/// than x86-64 may have larger pages.
+const SETTINGS: &[u8] = if cfg!(target_arch = "x86_64") {
+    allocator_settings!(
+        ",slab_sizes:64-64:4|96-96:6|128-128:8|192-192:12|256-256:16|384-384:12|512-512:8|768-768:12|1024-1024:8|\
+         1536-1536:12|2048-2048:8|3072-3072:12|4096-4096:8|6144-6144:12|8192-8192:16"
+    )
+} else {
+    allocator_settings!("")
+};
+
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static ALLOCATOR_SETTINGS: &[u8; 243] = b"thp:always,dirty_decay_ms:60000,cache_oblivious:false,narenas:1,\
-    slab_sizes:64-64:4|96-96:6|128-128:8|192-192:12|256-256:16|384-384:12|512-512:8|768-768:12|1024-1024:8|1536-1536:12|\
-    2048-2048:8|3072-3072:12|4096-4096:8|6144-6144:12|8192-8192:16\0";
+static ALLOCATOR_SETTINGS: &[u8; SETTINGS.len()] = SETTINGS.first_chunk().expect("the length is the same");
 
 /// jemalloc starts before `main`, and would take a huge page there. A constructor with a priority runs before those without one.
 // SAFETY: the function only makes system calls and sets a flag, so it needs nothing that is initialized later.
 #[unsafe(link_section = ".init_array.00101")]
 #[used]
-static BEFORE_THE_ALLOCATOR: extern "C" fn() = allocator::postpone_huge_pages;
+static BEFORE_THE_ALLOCATOR: extern "C" fn() = huge_pages::postpone;
 
 /// The exit status if nobody reads the output any more: 128 + SIGPIPE, as shells report it for other programs.
 const OUTPUT_CLOSED: u8 = 141;
 
 fn main() -> ExitCode {
+    quorate_values::set_page_size(allocator::page_size());
     quorate_server::data::request::table::set_server_commands(quorate_server::admin::table());
     let arguments: Vec<Vec<u8>> = std::env::args_os().map(std::os::unix::ffi::OsStringExt::into_vec).collect();
     let invocation = command_line::read(&arguments);
     if !matches!(invocation, Invocation::Server(_)) {
         // The processes that it starts would inherit the setting.
-        allocator::allow_huge_pages();
+        huge_pages::allow(true);
     }
     match invocation {
         Invocation::Server(_) | Invocation::Sentinel(_) => abort_on_panic(),

@@ -4,6 +4,7 @@ pub mod allocator;
 pub mod clock;
 pub mod descriptors;
 pub mod dial;
+pub mod huge_pages;
 pub mod link;
 pub mod log;
 pub mod mappings;

@@ -32,7 +32,7 @@ pub use number::{
     write_double, write_double_17g, write_double_fixed, write_i64, write_u64,
 };
 pub use set::{Set, SetView};
-pub use size_class::{growth_class, size_class};
+pub use size_class::{growth_class, set_page_size, size_class};
 pub use stream::{Stream, StreamId};
 pub use value::{StrRef, Value, ValueRef};
 pub use zset::{LexBound, LexRange, Members, Ranking, ScoreBound, ScoreRange, ZSet, ZSetView};

@@ -1,14 +1,28 @@
 //! Size classes of the allocator.
 //!
-//! Our jemalloc has a class for each multiple of 8 bytes up to 64, then four classes per doubling, and from 16 KiB on a
+//! Our jemalloc has a class for each multiple of 8 bytes up to 64, then four classes per doubling, and from four pages on a
 //! class for each page. With another allocator these sizes do no harm.
 
-const PAGE: usize = 4096;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+const SMALLEST_PAGE: usize = 4096;
+/// Bytes of the allocator's page.
+static PAGE: AtomicUsize = AtomicUsize::new(SMALLEST_PAGE);
+
+/// Sets the bytes of the allocator's page, a power of two. Call it before the first value exists.
+pub fn set_page_size(bytes: usize) {
+    PAGE.store(bytes, Ordering::Relaxed);
+}
 
 /// The smallest size class that holds `bytes`; `bytes` itself if rounding would overflow.
 #[inline]
-pub const fn size_class(bytes: usize) -> usize {
-    round_up(bytes, if bytes <= 4 * PAGE { step(bytes) } else { PAGE })
+pub fn size_class(bytes: usize) -> usize {
+    if bytes <= 4 * SMALLEST_PAGE { growth_class(bytes) } else { large_class(bytes, PAGE.load(Ordering::Relaxed)) }
+}
+
+#[cold]
+fn large_class(bytes: usize, page: usize) -> usize {
+    round_up(bytes, step(bytes).min(page))
 }
 
 /// As [`size_class`], with only four classes per doubling at all sizes. A buffer that grows from one of these to the next
@@ -105,7 +119,7 @@ pub(crate) fn resize_gap(buffer: &mut Vec<u8>, at: usize, old: usize, new: usize
 
 #[cfg(test)]
 mod tests {
-    use super::{Growth, make_room, reserve, resize_gap, size_class};
+    use super::{Growth, large_class, make_room, reserve, resize_gap, size_class};
 
     #[test]
     fn classes_are_those_of_jemalloc() {
@@ -116,6 +130,12 @@ mod tests {
             1024, 1280, 1536, 1792, 2048, 2560, 3072, 3584, 4096, 5120,
         ];
         assert_eq!(classes, expected);
+    }
+
+    #[test]
+    fn large_classes_follow_the_page() {
+        let classes = |page| [17_000, 33_000, 530_000].map(|bytes| large_class(bytes, page) >> 10);
+        assert_eq!([classes(4 << 10), classes(64 << 10)], [[20, 36, 520], [20, 40, 576]]);
     }
 
     #[test]

@@ -345,7 +345,6 @@ pub(super) static TABLE: &[Spec] = &[
     .takes("name")
     .means("The zone of this server. INFO and HELLO show it, and a cluster places replicas in other zones."),
     kept("ignore-warnings", Form::Text, "", "warnings at the start are logged, and never stop the server"),
-    kept("disable-thp", Form::Switch, "yes", "the server never forks with data, so no write copies a huge page"),
     kept("server_cpulist", Form::Text, "", PLACED).is(Flags::IMMUTABLE).also(&["server-cpulist"]),
     kept("bio_cpulist", Form::Text, "", PLACED).is(Flags::IMMUTABLE).also(&["bio-cpulist"]),
     kept("aof_rewrite_cpulist", Form::Text, "", PLACED).is(Flags::IMMUTABLE).also(&["aof-rewrite-cpulist"]),

@@ -1,10 +1,10 @@
-//! The out-of-memory scores by which the kernel selects a process to kill.
+//! The out-of-memory scores by which the kernel selects a process to kill, and huge pages.
 
 use quorate_values::parse_i64;
 
 use crate::choice::Choice;
 use crate::config::Config;
-use crate::spec::{Apply, Flags, Form, How, Lines, Refusal, Spec, choice, kept, special};
+use crate::spec::{Apply, Flags, Form, How, Lines, Refusal, Spec, choice, kept, special, switch};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Process {
@@ -12,11 +12,13 @@ pub struct Process {
     pub oom_score: OomScore,
     /// `oom-score-adj-values`: the values for a primary, a replica and a background task, each from -2000 to 2000.
     pub oom_scores: [i32; 3],
+    /// `disable-thp`: use no transparent huge pages.
+    pub disables_huge_pages: bool,
 }
 
 impl Default for Process {
     fn default() -> Process {
-        Process { oom_score: OomScore::No, oom_scores: [0, 200, 800] }
+        Process { oom_score: OomScore::No, oom_scores: [0, 200, 800], disables_huge_pages: false }
     }
 }
 
@@ -57,6 +59,8 @@ pub(super) static TABLE: &[Spec] = &[
         .applies(Apply::OomScore)
         .takes("3 numbers from -2000 to 2000")
         .means("The scores of a primary, of a replica, and of a child process. The server has no child with data."),
+    switch("disable-thp", |c| c.process.disables_huge_pages, |c, on| c.process.disables_huge_pages = on)
+        .means("Use no transparent huge pages. After a change at runtime, those that exist stay."),
     kept("jemalloc-bg-thread", Form::Switch, "yes", "a background thread always returns unused memory"),
     kept("watchdog-period", Form::Number(crate::quantity::decimal(0, crate::quantity::INT)), "0", NO_WATCHDOG)
         .is(Flags::HIDDEN),

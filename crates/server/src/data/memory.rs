@@ -117,17 +117,21 @@ impl Memory {
 
     /// As [`Memory::sample`], at regular intervals. A sample counts memory twice if a thread has allocated it but not
     /// reported it yet. So the smaller one of two successive samples counts.
-    pub fn sample_regularly(&self, trackers: &Trackers) {
-        self.settle(self.besides_now(trackers).0);
+    pub fn sample_regularly(&self, trackers: &Trackers) -> Allocator {
+        let (besides, allocator) = self.besides_now(trackers);
+        self.settle(besides);
         self.evicted.store(0, Ordering::Relaxed);
         // This sample is less exact than that of a survey.
         self.forget_survey();
+        allocator
     }
 
     /// Takes a sample that can only lower the figure. It finds memory that threads have freed without a report.
-    fn recheck(&self, trackers: &Trackers) {
-        self.besides.fetch_min(self.besides_now(trackers).0, Ordering::Relaxed);
+    fn recheck(&self, trackers: &Trackers) -> Allocator {
+        let (besides, allocator) = self.besides_now(trackers);
+        self.besides.fetch_min(besides, Ordering::Relaxed);
         self.evicted.store(0, Ordering::Relaxed);
+        allocator
     }
 
     fn settle(&self, besides: i64) {

@@ -2,10 +2,9 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::LazyLock;
 
 use quorate_values::{dict, growth_class, size_class};
-use rustix::thread::{disable_transparent_huge_pages, transparent_huge_pages_are_disabled};
 use tikv_jemalloc_ctl::{arenas, epoch, raw, stats};
 
 /// The allocator of the program.
@@ -94,11 +93,16 @@ pub struct Allocator {
     pub active: u64,
     /// Physical memory that the allocator has mapped.
     pub resident: u64,
+    /// The part of it that is in use neither by allocations nor by the allocator itself.
+    pub free: u64,
+    /// Addresses without physical memory, as far as the allocator knows.
+    pub retained: u64,
 }
 
 impl Allocator {
     /// Reads the current statistics.
     pub fn sample() -> Allocator {
+        static PAGE: LazyLock<usize> = LazyLock::new(page_size);
         let of = |value: Result<usize, _>| value.unwrap_or_default() as u64;
         let spare = dict::spare_bytes();
         let _ = epoch::advance();
@@ -110,6 +114,9 @@ impl Allocator {
             cached: of(unsafe { raw::read::<usize>(b"stats.arenas.4096.tcache_bytes\0") }),
             active: of(stats::active::read()),
             resident: of(stats::resident::read()),
+            // SAFETY: as above.
+            free: of(unsafe { raw::read::<usize>(b"stats.arenas.4096.pdirty\0") }) * *PAGE as u64,
+            retained: of(stats::retained::read()),
         }
     }
 }
@@ -120,29 +127,21 @@ pub fn muzzy_bytes() -> i64 {
     number(b"stats.arenas.4096.pmuzzy") * number(b"arenas.page")
 }
 
-/// Whether [`postpone_huge_pages`] is in force.
-static SMALL_PAGES: AtomicBool = AtomicBool::new(false);
-
-/// Keeps the process on small pages while it has little data. Each thread's arena would otherwise take 2 MiB from its first byte on.
-pub extern "C" fn postpone_huge_pages() {
-    let is_postponed =
-        transparent_huge_pages_are_disabled() == Ok(false) && disable_transparent_huge_pages(true).is_ok();
-    SMALL_PAGES.store(is_postponed, Ordering::Relaxed);
+/// Bytes of the allocator's page. The build sets it, to at least the kernel's page.
+pub fn page_size() -> usize {
+    control(b"arenas.page", None).map_or(rustix::param::page_size(), |bytes| bytes as usize)
 }
 
-/// Allows huge pages for good once `used` bytes are more than the processor's cache of small pages covers.
-pub fn allow_huge_pages_for(used: u64) {
-    if used >= 16 << 20 {
-        allow_huge_pages();
-    }
-}
-
-/// Undoes [`postpone_huge_pages`].
-pub fn allow_huge_pages() {
-    if SMALL_PAGES.swap(false, Ordering::Relaxed) {
-        // With small pages the server is only slower.
-        let _ = disable_transparent_huge_pages(false);
-    }
+/// The number and the bytes of the unused ranges of addresses in each size class, at the last sample. Their pages have
+/// returned to the system, or were never used.
+pub fn unused_ranges() -> impl Iterator<Item = (u64, u64)> {
+    let read = |class: usize, name: &str| {
+        control(format!("stats.arenas.4096.extents.{class}.{name}").as_bytes(), None).map(|number| number as u64)
+    };
+    (0..).map_while(move |class| match read(class, "nretained")? {
+        0 => Some((0, 0)),
+        count => Some((count, read(class, "retained_bytes")?)),
+    })
 }
 
 /// Whether the allocator reads and writes this control as a number. To the others it would pass on our number as a

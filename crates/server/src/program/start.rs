@@ -163,10 +163,6 @@ fn network_threads(config: &Config) -> usize {
 
 fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> anyhow::Result<()> {
     let seed = rand::random();
-    if is_witness(&config) {
-        // Huge pages would be most of its memory. A kernel without them refuses.
-        let _ = rustix::thread::disable_transparent_huge_pages(true);
-    }
     let threads = network_threads(&config);
     let contexts = contexts(&config)?;
     let users = users_of(&config, user_lines, users::terms(&config)).map_err(anyhow::Error::msg)?;

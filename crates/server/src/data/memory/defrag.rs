@@ -7,22 +7,25 @@
 //!
 //! Neighbours in memory are not of the same slot. So the pages that entries leave become free only towards the end of a
 //! pass. Copies must therefore not take new pages: the dataset would need twice its memory.
+//!
+//! The thread also keeps the resident memory near `maxmemory`, with or without `activedefrag`. When the sizes of a cache's
+//! values change, new values don't fit where evicted ones were. Then it returns free pages at once, and moves entries.
 
 use std::cell::Cell;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
-use quorate_config::Defrag as Limits;
+use quorate_config::{Config, Defrag as Limits};
 use quorate_keyspace::{Member, Moved, Record, Relocation, Scope, Slot, SlotSet};
 use quorate_stdx::Rng;
 use tikv_jemalloc_ctl::raw;
 
 use crate::data::published::Loading;
 use crate::data::state::Data;
-use crate::os::allocator::Allocator;
+use crate::os::allocator::{self, Allocator};
 use crate::os::process;
 
 /// Interval at which the thread checks whether there is work.
@@ -33,6 +36,12 @@ const ENTRIES: usize = 64;
 const TRUST: u32 = 20;
 /// Time to work without a pause.
 const CYCLE: Duration = Duration::from_micros(500);
+/// Free pages may take this part of `maxmemory` beyond that limit. The gaps between entries may take as much.
+const SLACK_PART: u64 = 16;
+/// The least such slack, bytes. Each size class of each arena has pages that are not full.
+const SLACK_MIN: u64 = 2 << 20;
+/// The share of a processor's time for a pass that `maxmemory` demands, percent. It has to keep up with evictions.
+const URGENT_EFFORT: u32 = 75;
 
 /// State and figures of active defragmentation.
 #[derive(Default)]
@@ -47,6 +56,8 @@ pub struct Defrag {
     total: AtomicU64,
     since: Mutex<Option<Instant>>,
     changed: Condvar,
+    /// Whether a sample has found too much resident memory since the thread last looked.
+    is_alerted: AtomicBool,
 }
 
 impl Defrag {
@@ -70,6 +81,15 @@ impl Defrag {
         self.changed.notify_all();
     }
 
+    /// Alerts the thread if this sample shows too much resident memory for `maxmemory`.
+    pub fn on_sample(&self, maxmemory: u64, allocator: &Allocator) {
+        if (must_purge(maxmemory, allocator) || must_move(maxmemory, allocator))
+            && !self.is_alerted.swap(true, Ordering::Relaxed)
+        {
+            self.wake();
+        }
+    }
+
     fn note(&self, is_wasteful: bool) {
         let mut since = self.since.lock();
         match (*since, is_wasteful) {
@@ -81,6 +101,19 @@ impl Defrag {
             _ => {}
         }
     }
+}
+
+/// Whether `spare` bytes on top of `needed` ones exceed `maxmemory` by too much.
+fn exceeds(maxmemory: u64, needed: u64, spare: u64) -> bool {
+    maxmemory > 0 && (needed + spare).saturating_sub(maxmemory.max(needed)) > SLACK_MIN.max(maxmemory / SLACK_PART)
+}
+
+fn must_purge(maxmemory: u64, allocator: &Allocator) -> bool {
+    exceeds(maxmemory, allocator.active, allocator.free)
+}
+
+fn must_move(maxmemory: u64, allocator: &Allocator) -> bool {
+    exceeds(maxmemory, allocator.allocated, allocator.active.saturating_sub(allocator.allocated))
 }
 
 /// The share of a processor's time that defragmentation may use, percent, for this many bytes in use and wasted. `None`
@@ -152,11 +185,12 @@ struct Mover {
 impl Mover {
     fn run(mut self) {
         while !self.data.stopping.load(Ordering::Acquire) {
+            self.purge_if_alerted();
             if let Some(effort) = self.look() {
                 self.data.defrag.running.store(effort, Ordering::Relaxed);
                 let began = Instant::now();
                 let is_done = self.move_all(effort);
-                self.settled = is_done.then(|| (wasted().1, Instant::now() + TRUST * began.elapsed().max(LOOK)));
+                self.settled = is_done.then(|| (wasted(), Instant::now() + TRUST * began.elapsed().max(LOOK)));
                 self.data.defrag.running.store(0, Ordering::Relaxed);
             }
             let mut since = self.data.defrag.since.lock();
@@ -164,21 +198,32 @@ impl Mover {
                 return;
             }
             match self.data.config.load().defrag.active {
+                _ if self.data.defrag.is_alerted.load(Ordering::Relaxed) => {}
                 true => _ = self.data.defrag.changed.wait_for(&mut since, LOOK),
                 false => self.data.defrag.changed.wait(&mut since),
             }
         }
     }
 
+    fn purge_if_alerted(&self) {
+        if self.data.defrag.is_alerted.swap(false, Ordering::Relaxed)
+            && must_purge(self.data.config.load().memory.max, &Allocator::sample())
+        {
+            allocator::purge();
+        }
+    }
+
     /// The share of a processor's time to use now, percent; `None` if there is nothing to do.
     fn look(&mut self) -> Option<u32> {
         let config = self.data.config.load();
-        if !config.defrag.active || self.data.published().loading != Loading::No {
+        if !may_move(&config) || self.data.published().loading != Loading::No {
             self.data.defrag.note(false);
             return None;
         }
-        let (used, wasted) = wasted();
-        let effort = effort(&config.defrag, used, wasted);
+        let allocator = Allocator::sample();
+        let wasted = allocator.active.saturating_sub(allocator.allocated);
+        let urgent = must_move(config.memory.max, &allocator).then_some(URGENT_EFFORT);
+        let effort = effort(&config.defrag, allocator.allocated, wasted).max(urgent);
         self.data.defrag.note(effort.is_some());
         let settled = self.settled.filter(|(_, until)| Instant::now() < *until).map_or(0, |(bytes, _)| bytes);
         effort.filter(|_| wasted > settled + settled / 10)
@@ -187,11 +232,12 @@ impl Mover {
     /// Moves all slots' entries once. Returns false if it was told to stop.
     fn move_all(&mut self, effort: u32) -> bool {
         let data = Arc::clone(&self.data);
-        let goes_on = || data.config.load().defrag.active && !data.stopping.load(Ordering::Acquire);
+        let goes_on = || may_move(&data.config.load()) && !data.stopping.load(Ordering::Acquire);
         let mut cycle = Cycle { worked: Duration::ZERO, effort };
         let scope = data.published().scope(data.now().unix, Rng::new(0));
         quorate_values::dict::prepare_compaction();
         for slot in Slot::all().take_while(|_| goes_on()) {
+            self.purge_if_alerted();
             let mut relocation = Relocation::new(slot);
             while !self.bite(&mut relocation, &scope, &mut cycle).finished && goes_on() {}
         }
@@ -220,10 +266,14 @@ impl Mover {
     }
 }
 
-/// Bytes in use, and free bytes on the same pages.
-fn wasted() -> (u64, u64) {
+fn may_move(config: &Config) -> bool {
+    config.defrag.active || config.memory.max > 0
+}
+
+/// Free bytes on pages that are in use.
+fn wasted() -> u64 {
     let Allocator { allocated, active, .. } = Allocator::sample();
-    (allocated, active.saturating_sub(allocated))
+    active.saturating_sub(allocated)
 }
 
 /// Alternates work and pauses, so that work takes `effort` percent of the time.

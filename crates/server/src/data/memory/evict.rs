@@ -233,7 +233,7 @@ fn checked_excess(data: &Data, local: &mut Local, published: &Published, state: 
         return bytes;
     }
     local.meter.tell(&data.memory);
-    data.memory.recheck(&data.trackers);
+    data.defrag.on_sample(published.memory.max, &data.memory.recheck(&data.trackers));
     state.rechecked_at = Some(Instant::now());
     excess(data, local, published)
 }

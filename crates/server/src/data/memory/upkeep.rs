@@ -23,6 +23,7 @@ use crate::data::request::call::{Access, Local, log_notices};
 use crate::data::state::Data;
 use crate::data::stats::Statistics;
 use crate::os::clock::unix_now;
+use crate::os::huge_pages::HugePages;
 use crate::os::process::{self, Yielder};
 
 /// Longest time to work without a pause.
@@ -144,13 +145,15 @@ impl Upkeep {
     fn run(mut self) {
         let known = self.data.upkeep.set(std::thread::current());
         assert!(known.is_ok(), "the upkeep thread is started once");
+        let mut huge_pages = HugePages::ask_kernel();
         while !self.data.stopping.load(Ordering::Acquire) {
             let period = Duration::from_secs(1) / self.local.published.hz.max(1);
             self.data.idle.on_round();
             let began = Instant::now();
             self.local.meter.tell(&self.data.memory);
-            self.data.memory.sample_regularly(&self.data.trackers);
-            crate::os::allocator::allow_huge_pages_for(self.data.memory.used());
+            let allocator = self.data.memory.sample_regularly(&self.data.trackers);
+            self.data.defrag.on_sample(self.local.published.memory.max, &allocator);
+            huge_pages.follow(!self.data.config.load().process.disables_huge_pages, &allocator);
             self.data.migrations.close_idle();
             self.make_room();
             self.end_pause();
