@@ -104,6 +104,7 @@ fn values(spec: &Spec) -> String {
         }
         Kind::Choice { words, .. } => listed(&words().0),
         Kind::Kept { form: Form::Choice(words), .. } => listed(words),
+        Kind::Kept { form: Form::Empty, .. } => listed(&["\"\""]),
         Kind::Text { .. } | Kind::Special { .. } | Kind::Kept { .. } => spec.takes.unwrap_or("text").to_owned(),
     }
 }

@@ -35,6 +35,8 @@ pub struct Spec {
     pub(crate) summary: &'static str,
     /// The part of the value's description that `kind` lacks: the unit of a decimal number, or the form of a text.
     pub(crate) takes: Option<&'static str>,
+    /// Values of later versions of Redis or Valkey, each with the value that it stands for here.
+    pub(crate) synonyms: &'static [(&'static str, &'static str)],
 }
 
 /// The unit of a number that counts nothing, such as a port or a rank.
@@ -202,6 +204,8 @@ pub(crate) enum Form {
     Text,
     /// Any number of arguments, for directives with [`Flags::MANY`].
     Words,
+    /// Only the empty text, because any other would be dangerous to ignore.
+    Empty,
 }
 
 impl Spec {
@@ -262,6 +266,11 @@ impl Spec {
 
     /// Reads `arguments` as the value. After an error, discard `config`: it may have changed in part.
     pub(crate) fn set(&self, config: &mut Config, arguments: &[&[u8]], how: How) -> Result<(), Refusal> {
+        if let [argument] = arguments
+            && let Some((_, ours)) = self.synonyms.iter().find(|(word, _)| word.as_bytes().eq_ignore_ascii_case(argument))
+        {
+            return self.set(config, &[ours.as_bytes()], how);
+        }
         if let Kind::Special { set, .. } = &self.kind {
             return set(config, arguments, how);
         }
@@ -332,7 +341,8 @@ impl Form {
             (Form::Switch, &[argument]) => Ok(yes_or_no(parse_yes_or_no(argument)?).into()),
             (Form::Number(bounds), &[argument]) => Ok(bounds.show(bounds.parse(argument)?).into_bytes()),
             (Form::Choice(words), &[argument]) => Ok(choice::find(words, argument)?.into()),
-            (Form::Text, &[argument]) => Ok(argument.to_vec()),
+            (Form::Text, &[argument]) | (Form::Empty, &[argument @ []]) => Ok(argument.to_vec()),
+            (Form::Empty, [_]) => Err("Quorate lacks this feature, and can't ignore it safely. Remove the directive".into()),
             _ => Err("wrong number of arguments".into()),
         }
     }
@@ -365,6 +375,7 @@ const fn spec(name: &'static str, kind: Kind) -> Spec {
         kind,
         summary: "",
         takes: None,
+        synonyms: &[],
     }
 }
 
@@ -427,6 +438,11 @@ impl Spec {
 
     pub(crate) const fn takes(mut self, unit_or_form: &'static str) -> Spec {
         self.takes = Some(unit_or_form);
+        self
+    }
+
+    pub(crate) const fn reads(mut self, synonyms: &'static [(&'static str, &'static str)]) -> Spec {
+        self.synonyms = synonyms;
         self
     }
 

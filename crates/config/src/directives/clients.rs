@@ -6,7 +6,7 @@ use quorate_values::parse_u64;
 
 use crate::config::Config;
 use crate::quantity::{LONG, decimal, memory, memory_or_percent, parse_memory};
-use crate::spec::{Apply, Flags, How, Lines, Refusal, Spec, number, special};
+use crate::spec::{Apply, Flags, Form, How, Lines, Refusal, Spec, kept, number, special};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Clients {
@@ -136,7 +136,12 @@ pub(super) static TABLE: &[Spec] = &[
     )
     .takes("keys")
     .means("The most keys that CLIENT TRACKING remembers. Beyond that, it invalidates some. 0 is no limit."),
+    kept("priority-subnets", Form::Words, "", ALL_ALIKE).is(Flags::MANY).later(),
+    kept("maxclients-reserved", Form::Number(decimal(0, LONG)), "0", ALL_ALIKE).later(),
+    kept("priority-preemptive-poll-interval-us", Form::Number(decimal(0, LONG)), "2000", "the cluster bus has a thread of its own").later(),
 ];
+
+const ALL_ALIKE: &str = "all clients have the same priority";
 
 fn get_client_memory(config: &Config) -> i128 {
     match config.clients.memory_max {

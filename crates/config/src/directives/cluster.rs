@@ -299,7 +299,9 @@ pub(super) static TABLE: &[Spec] = &[
     switch("cluster-replica-no-failover", |c| c.cluster.no_failover, |c, on| c.cluster.no_failover = on)
         .also(&["cluster-slave-no-failover"])
         .applies(Apply::ClusterFailover)
-        .means("Never take over from the primary, except after CLUSTER FAILOVER."),
+        .reads(&[("if-empty", "no")])
+        .means("Never take over from the primary, except after CLUSTER FAILOVER. `if-empty` of Valkey means `no`."),
+    kept("cluster-replica-priority", Form::Number(decimal(0, LONG)), "0", "the replica with the most data asks for votes first").later(),
     switch("cluster-allow-reads-when-down", |c| c.cluster.reads_when_down, |c, on| c.cluster.reads_when_down = on)
         .means("Answer reads of this node's slots while the cluster is down."),
     switch(

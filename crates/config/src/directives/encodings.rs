@@ -145,7 +145,14 @@ pub(super) static TABLE: &[Spec] = &[
     kept("key-memory-histograms", Form::Switch, "no", "INFO has no histograms of the sizes of keys").later(),
     kept("vset-force-single-threaded-execution", Form::Switch, "no", "there are no vector sets").later(),
     kept("activerehashing", Form::Switch, "yes", "each slot has its own small table, which grows in steps"),
+    kept("hash-min-template-entries", Form::Number(decimal(0, LONG)), "0", NO_TEMPLATES).later(),
+    kept("hash-max-template-entries", Form::Number(decimal(0, LONG)), "0", NO_TEMPLATES).later(),
+    kept("hash-rdb-load-min-template-entries", Form::Number(decimal(0, LONG)), "0", NO_TEMPLATES).later(),
+    kept("hash-rdb-load-max-template-entries", Form::Number(decimal(0, LONG)), "0", NO_TEMPLATES).later(),
+    kept("hash-rdb-load-template-disassembly-threshold", Form::Number(decimal(0, LONG)), "0", NO_TEMPLATES).later(),
 ];
+
+const NO_TEMPLATES: &str = "each hash has its own field names";
 
 const NO_ARRAYS: &str = "there are no arrays";
 

@@ -6,7 +6,7 @@ use quorate_values::parse_double;
 
 use crate::config::{Config, from_millis, millis, unless_zero};
 use crate::quantity::{LONG, decimal};
-use crate::spec::{Flags, How, Lines, Refusal, Spec, number, special, switch};
+use crate::spec::{Flags, Form, How, Lines, Refusal, Spec, kept, number, special, switch};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Latency {
@@ -39,7 +39,12 @@ pub(super) static TABLE: &[Spec] = &[
         .is(Flags::MANY)
         .takes("numbers from 0 to 100")
         .means("The percentiles in INFO latencystats."),
+    kept("hotkeys-top-k", Form::Number(decimal(0, LONG)), "0", BY_COMMAND).later(),
+    kept("hotkeys-sampling-percentage", Form::Number(decimal(0, 100)), "1", BY_COMMAND).later(),
+    kept("hotkeys-window-seconds", Form::Number(decimal(0, LONG)), "1", BY_COMMAND).later(),
 ];
+
+const BY_COMMAND: &str = "HOTKEYS START measures keys, as in Redis";
 
 fn get_percentiles(config: &Config) -> Vec<u8> {
     let shown: Vec<String> = config.latency.percentiles.iter().map(f64::to_string).collect();

@@ -2,7 +2,7 @@
 
 use crate::choice::Choice;
 use crate::config::Config;
-use crate::quantity::{INT, decimal, memory};
+use crate::quantity::{INT, LONG, decimal, memory, memory_or_percent};
 use crate::spec::{Apply, Flags, Form, NO_UNIT, Spec, choice, kept, number, switch};
 
 #[derive(Debug, Clone, PartialEq)]
@@ -171,4 +171,5 @@ pub(super) static TABLE: &[Spec] = &[
     )
     .takes("minutes")
     .means("The idle time after which a key's LFU counter falls by one. 0 is never."),
+    kept("maxmemory-scripts", Form::Number(memory_or_percent(LONG)), "0", "the cache of scripts has no limit in bytes").later(),
 ];

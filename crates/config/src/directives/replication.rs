@@ -420,7 +420,13 @@ pub(super) static TABLE: &[Spec] = &[
     switch("import-mode", |c| c.replication.import_mode, |c, on| c.replication.import_mode = on)
         .later()
         .means("Neither expire nor evict keys, because a tool copies another server's writes to this primary."),
+    // Redis has a level here, and Valkey a word.
+    kept("repl-compression", Form::Text, "no", UNCOMPRESSED).later(),
+    kept("repl-compression-max-latency", Form::Number(decimal(0, INT)), "100", UNCOMPRESSED).later(),
+    kept("repl-throttling-enabled", Form::Switch, "no", "writes are not slowed down for a replica that lags").later(),
 ];
+
+const UNCOMPRESSED: &str = "the replication stream is never compressed";
 
 fn get_replicaof(config: &Config) -> Vec<u8> {
     match &config.replication.primary {

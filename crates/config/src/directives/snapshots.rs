@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_values::parse_u64;
 
 use crate::config::Config;
+use crate::quantity::{LONG, decimal};
 use crate::spec::{Flags, Form, How, Lines, Refusal, Spec, checked_text, kept, special, switch};
 use crate::text::Text;
 
@@ -59,7 +60,8 @@ pub(super) static TABLE: &[Spec] = &[
     )
     .means("Refuse writes after a failed snapshot, until one succeeds."),
     switch("rdbcompression", |c| c.snapshots.compression, |c, on| c.snapshots.compression = on)
-        .means("Compress strings in snapshots with LZF."),
+        .reads(&[("lzf", "yes"), ("lz4", "yes"), ("zstd", "yes")])
+        .means("Compress strings in snapshots with LZF. `lzf`, `lz4` and `zstd` of Valkey mean `yes`."),
     switch("rdbchecksum", |c| c.snapshots.checksum, |c, on| c.snapshots.checksum = on)
         .is(Flags::IMMUTABLE)
         .means("Write a checksum into snapshots, and check it when one is loaded."),
@@ -89,7 +91,16 @@ pub(super) static TABLE: &[Spec] = &[
         "the server always refuses files of unknown RDB versions",
     )
     .later(),
+    kept("forkless-infrastructure-enabled", Form::Switch, "no", NO_FORK).is(Flags::IMMUTABLE).later(),
+    kept("forkless-policy", Form::Text, "require-fork", NO_FORK).later(),
+    kept("bgsave-default-method", Form::Choice(&["fork", "forkless"]), "fork", NO_FORK).later(),
+    kept("backupdirname", Form::Text, "backupdir", NO_BACKUP).is(Flags::IMMUTABLE).later(),
+    kept("backup-sealed-ttl", Form::Number(decimal(0, LONG)), "0", NO_BACKUP).later(),
+    kept("preload-file", Form::Empty, "", "the server loads only its own files, so it refuses a name").is(Flags::IMMUTABLE).later(),
 ];
+
+const NO_FORK: &str = "no snapshot needs a fork";
+const NO_BACKUP: &str = "there is no command BACKUP";
 
 fn check_file_name(name: &[u8]) -> Result<(), Refusal> {
     if is_file_name(name) { Ok(()) } else { Err("dbfilename can't be a path, just a filename".into()) }

@@ -237,4 +237,10 @@ pub(super) static TABLE: &[Spec] = &[
     .means("Close a connection that has not completed its handshake in this time."),
     kept("tls-auto-reload-interval", Form::Number(decimal(0, INT)), "0", "CONFIG SET tls-cert-file reloads the files")
         .later(),
+    kept("tls-alt-cert-file", Form::Text, "", ONE_CERTIFICATE).later(),
+    kept("tls-alt-key-file", Form::Text, "", ONE_CERTIFICATE).later(),
+    kept("tls-alt-key-file-pass", Form::Text, "", ONE_CERTIFICATE).is(Flags::SENSITIVE).later(),
+    kept("tls-expected-peer-name", Form::Empty, "", "the server does not check the names of its peers, so it refuses a name").later(),
 ];
+
+const ONE_CERTIFICATE: &str = "the server presents only `tls-cert-file`";

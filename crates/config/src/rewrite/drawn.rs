@@ -85,6 +85,7 @@ impl Dice {
                 _ => spec.get(&Config::default()),
             },
             Kind::Kept { form: Form::Text, .. } => self.text(),
+            Kind::Kept { form: Form::Empty, .. } => Vec::new(),
             Kind::Kept { form: Form::Words, .. } => return self.special("bind"),
             Kind::Special { .. } => return self.special(spec.name),
         };

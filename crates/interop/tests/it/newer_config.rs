@@ -91,6 +91,25 @@ fn a_file_of_a_newer_server_means_the_same_here_and_loses_nothing_on_its_way_bac
     }
 }
 
+#[test]
+fn lines_of_redis_8_10_and_valkey_9_2_start_the_server_and_survive_a_rewrite() {
+    const LINES: &str = "hash-min-template-entries 4\nhash-max-template-entries 64\nhash-rdb-load-min-template-entries 4\n\
+        repl-compression 3\nrepl-compression lz4\nrdbcompression no\nrdbcompression lz4\nforkless-policy prefer-forkless\n\
+        cluster-replica-no-failover if-empty\nmaxmemory-scripts 5%\npriority-subnets \"10.0.0.0/8 ::1\"\npreload-file \"\"\n";
+    let mut server = Server::start(&[]);
+    let file = server.directory().join("newer.conf");
+    fs::write(&file, LINES).unwrap();
+    for _ in 0..2 {
+        server.kill_and_start(&[binary(), "server".into(), file.clone().into()], &[]);
+        let here = configuration(&server);
+        let shown = ["rdbcompression", "repl-compression", "cluster-replica-no-failover"].map(|name| &*here[name]);
+        assert_eq!(shown, ["yes", "lz4", "no"]);
+        must(&server, &["CONFIG", "REWRITE"]);
+    }
+    let refusal = call(&mut server.connect(), &["CONFIG", "SET", "tls-expected-peer-name", "db.example"]);
+    assert!(refusal.contains("can't ignore it safely"), "{refusal}");
+}
+
 const VALUES: [&str; 13] =
     ["", "abc", "-1", "3000000000", "99999999999999999999", "1.5", "10%", "yes", "1KB", "0", "a b", "70000", "NO"];
 
