@@ -327,6 +327,20 @@ pub fn notify(message: &str) {
     }
 }
 
+/// Gives the start or the shutdown five more minutes before systemd kills the process. Call it whenever a load or a save has made
+/// progress, so that a hung disk still ends in a timeout.
+pub fn extend_timeout() {
+    static SENT_AT: Mutex<Option<Instant>> = Mutex::new(None);
+    if Supervisor::current() != Supervisor::Systemd {
+        return;
+    }
+    let mut sent_at = SENT_AT.lock();
+    if sent_at.is_none_or(|at| at.elapsed() >= Duration::from_secs(1)) {
+        *sent_at = Some(Instant::now());
+        notify("EXTEND_TIMEOUT_USEC=300000000");
+    }
+}
+
 /// Tells upstart that the process is ready: the process stops itself, and upstart continues it.
 pub fn stop_for_upstart() {
     if Supervisor::current() == Supervisor::Upstart {

@@ -288,6 +288,7 @@ impl<'a, 'b> Loader<'a, 'b> {
         let storage = self.storage;
         self.loaded.keys += self.batch.len() as u64;
         storage.persistence.loading.loaded.store(at, Ordering::Relaxed);
+        crate::os::process::extend_timeout();
         if storage.stopping.load(Ordering::Acquire) {
             return Err(LoadError::Stopping);
         }

@@ -36,7 +36,7 @@ use quorate_stdx::{Rng, UnixMs};
 use super::{delay, replication, write_options};
 use crate::data::published::Published;
 use crate::os::clock::unix_now;
-use crate::os::process::Yielder;
+use crate::os::process::{self, Yielder};
 use crate::persist::Storage;
 
 /// Entries in a step of the walk: few enough that a slot is never locked for long.
@@ -673,6 +673,7 @@ pub fn write_exclusively_as(
         if let Some(digest) = &mut digest {
             digest.update(bytes);
         }
+        process::extend_timeout();
         output.write_all(bytes)
     };
     put(&head(storage, &options, base))?;

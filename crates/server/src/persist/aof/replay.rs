@@ -304,6 +304,7 @@ impl<'a, 'b> Player<'a, 'b> {
     /// Updates the progress, lets other threads have their turn, and checks whether the server is stopping.
     fn look_around(&mut self, at: u64) -> Result<(), Trouble> {
         self.storage.persistence.loading.loaded.store(self.standing.read + at, Ordering::Relaxed);
+        crate::os::process::extend_timeout();
         let stops = || self.storage.stopping.load(Ordering::Acquire);
         if let Place::Member(member) = &mut self.place {
             member.pause();
