@@ -267,7 +267,8 @@ impl Spec {
     /// Reads `arguments` as the value. After an error, discard `config`: it may have changed in part.
     pub(crate) fn set(&self, config: &mut Config, arguments: &[&[u8]], how: How) -> Result<(), Refusal> {
         if let [argument] = arguments
-            && let Some((_, ours)) = self.synonyms.iter().find(|(word, _)| word.as_bytes().eq_ignore_ascii_case(argument))
+            && let Some((_, ours)) =
+                self.synonyms.iter().find(|(word, _)| word.as_bytes().eq_ignore_ascii_case(argument))
         {
             return self.set(config, &[ours.as_bytes()], how);
         }
@@ -342,7 +343,9 @@ impl Form {
             (Form::Number(bounds), &[argument]) => Ok(bounds.show(bounds.parse(argument)?).into_bytes()),
             (Form::Choice(words), &[argument]) => Ok(choice::find(words, argument)?.into()),
             (Form::Text, &[argument]) | (Form::Empty, &[argument @ []]) => Ok(argument.to_vec()),
-            (Form::Empty, [_]) => Err("Quorate lacks this feature, and can't ignore it safely. Remove the directive".into()),
+            (Form::Empty, [_]) => {
+                Err("Quorate lacks this feature, and can't ignore it safely. Remove the directive".into())
+            }
             _ => Err("wrong number of arguments".into()),
         }
     }

@@ -138,7 +138,13 @@ pub(super) static TABLE: &[Spec] = &[
     .means("The most keys that CLIENT TRACKING remembers. Beyond that, it invalidates some. 0 is no limit."),
     kept("priority-subnets", Form::Words, "", ALL_ALIKE).is(Flags::MANY).later(),
     kept("maxclients-reserved", Form::Number(decimal(0, LONG)), "0", ALL_ALIKE).later(),
-    kept("priority-preemptive-poll-interval-us", Form::Number(decimal(0, LONG)), "2000", "the cluster bus has a thread of its own").later(),
+    kept(
+        "priority-preemptive-poll-interval-us",
+        Form::Number(decimal(0, LONG)),
+        "2000",
+        "the cluster bus has a thread of its own",
+    )
+    .later(),
 ];
 
 const ALL_ALIKE: &str = "all clients have the same priority";

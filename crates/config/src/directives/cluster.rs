@@ -301,7 +301,13 @@ pub(super) static TABLE: &[Spec] = &[
         .applies(Apply::ClusterFailover)
         .reads(&[("if-empty", "no")])
         .means("Never take over from the primary, except after CLUSTER FAILOVER. `if-empty` of Valkey means `no`."),
-    kept("cluster-replica-priority", Form::Number(decimal(0, LONG)), "0", "the replica with the most data asks for votes first").later(),
+    kept(
+        "cluster-replica-priority",
+        Form::Number(decimal(0, LONG)),
+        "0",
+        "the replica with the most data asks for votes first",
+    )
+    .later(),
     switch("cluster-allow-reads-when-down", |c| c.cluster.reads_when_down, |c, on| c.cluster.reads_when_down = on)
         .means("Answer reads of this node's slots while the cluster is down."),
     switch(

@@ -171,5 +171,6 @@ pub(super) static TABLE: &[Spec] = &[
     )
     .takes("minutes")
     .means("The idle time after which a key's LFU counter falls by one. 0 is never."),
-    kept("maxmemory-scripts", Form::Number(memory_or_percent(LONG)), "0", "the cache of scripts has no limit in bytes").later(),
+    kept("maxmemory-scripts", Form::Number(memory_or_percent(LONG)), "0", "the cache of scripts has no limit in bytes")
+        .later(),
 ];

@@ -91,12 +91,12 @@ pub(super) static TABLE: &[Spec] = &[
         "the server always refuses files of unknown RDB versions",
     )
     .later(),
-    kept("forkless-infrastructure-enabled", Form::Switch, "no", NO_FORK).is(Flags::IMMUTABLE).later(),
+    kept("forkless-infrastructure-enabled", Form::Switch, "no", NO_FORK).later(),
     kept("forkless-policy", Form::Text, "require-fork", NO_FORK).later(),
     kept("bgsave-default-method", Form::Choice(&["fork", "forkless"]), "fork", NO_FORK).later(),
-    kept("backupdirname", Form::Text, "backupdir", NO_BACKUP).is(Flags::IMMUTABLE).later(),
+    kept("backupdirname", Form::Text, "backupdir", NO_BACKUP).later(),
     kept("backup-sealed-ttl", Form::Number(decimal(0, LONG)), "0", NO_BACKUP).later(),
-    kept("preload-file", Form::Empty, "", "the server loads only its own files, so it refuses a name").is(Flags::IMMUTABLE).later(),
+    kept("preload-file", Form::Empty, "", "the server loads only its own files, so it refuses a name").later(),
 ];
 
 const NO_FORK: &str = "no snapshot needs a fork";

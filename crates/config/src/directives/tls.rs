@@ -240,7 +240,13 @@ pub(super) static TABLE: &[Spec] = &[
     kept("tls-alt-cert-file", Form::Text, "", ONE_CERTIFICATE).later(),
     kept("tls-alt-key-file", Form::Text, "", ONE_CERTIFICATE).later(),
     kept("tls-alt-key-file-pass", Form::Text, "", ONE_CERTIFICATE).is(Flags::SENSITIVE).later(),
-    kept("tls-expected-peer-name", Form::Empty, "", "the server does not check the names of its peers, so it refuses a name").later(),
+    kept(
+        "tls-expected-peer-name",
+        Form::Empty,
+        "",
+        "the server does not check the names of its peers, so it refuses a name",
+    )
+    .later(),
 ];
 
 const ONE_CERTIFICATE: &str = "the server presents only `tls-cert-file`";
