@@ -406,10 +406,10 @@ impl ReplicationLog {
         self.lock().heap_bytes()
     }
 
-    /// Bytes held in memory for readers, beyond the size of the backlog. They don't count for `maxmemory`.
-    pub fn excess_bytes(&self) -> u64 {
+    /// Bytes held in memory beyond the size of the backlog or `most`, whichever is less.
+    pub fn excess_bytes(&self, most: u64) -> u64 {
         let state = self.state.lock();
-        (state.heap_bytes() as u64).saturating_sub(state.backlog.unwrap_or(0))
+        (state.heap_bytes() as u64).saturating_sub(state.backlog.unwrap_or(0).min(most))
     }
 
     /// Starts a new history at `offset` and moves all readers there. No earlier byte can be read.

@@ -39,8 +39,8 @@ pub(super) fn memory(lines: &mut Lines, subject: &Subject<'_>) {
     lines.bytes("maxmemory", config.memory.max);
     lines.word("maxmemory_policy", config.memory.policy_word());
     fragmentation(lines, &allocator, used, resident);
-    let excess = server.replog.excess_bytes();
-    lines.field("mem_not_counted_for_evict", evict::uncounted(server));
+    let excess = server.replog.excess_bytes(u64::MAX);
+    lines.field("mem_not_counted_for_evict", evict::uncounted(server, config.memory.max));
     lines.field("mem_replication_backlog", server.replog.backlog().map_or(0, |_| replog));
     lines.field("mem_total_replication_buffers", replog);
     // The part of the log that is kept only because a replica has not read it yet.

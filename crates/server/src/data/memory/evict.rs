@@ -210,16 +210,18 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
 
 /// `mem_not_counted_for_evict`: bytes in use that don't count for the limit. They become free by themselves, and evictions
 /// would add to most of them.
-pub fn uncounted(data: &Data) -> u64 {
+pub fn uncounted(data: &Data, maxmemory: u64) -> u64 {
+    // The backlog stays, so keys make room for it. But a large one must not displace them all.
+    let log = data.replog.excess_bytes(if maxmemory == 0 { u64::MAX } else { maxmemory / 3 });
     let snapshot = data.memory.snapshot.load(Ordering::Relaxed) as u64;
     let invalidations = data.memory.waited().max(data.trackers.unsent() as u64);
     let lazily_freed = data.space.reclaim().pending_bytes() as u64;
-    data.replog.excess_bytes() + snapshot + invalidations + lazily_freed + data.scripts.passing_bytes()
+    log + snapshot + invalidations + lazily_freed + data.scripts.passing_bytes()
 }
 
 /// Bytes in use over the limit.
 fn excess(data: &Data, local: &mut Local, published: &Published) -> u64 {
-    let uncounted = uncounted(data);
+    let uncounted = uncounted(data, published.memory.max);
     local.meter.used(&data.memory).saturating_sub(uncounted).saturating_sub(published.memory.max)
 }
 
