@@ -238,6 +238,16 @@ mod tests {
     }
 
     #[test]
+    fn the_bytes_that_wait_are_known_until_they_are_free() {
+        let reclaim = Reclaim { running: AtomicBool::new(true), ..Reclaim::default() };
+        let (entry, bytes) = (large("k"), large("k").heap_bytes());
+        reclaim.entry(entry);
+        assert!(reclaim.pending_bytes().abs_diff(bytes) < bytes / 10, "{} of {bytes}", reclaim.pending_bytes());
+        reclaim.run(|| reclaim.pending() == 0, || assert!(reclaim.pending_bytes() > 0));
+        assert_eq!(reclaim.pending_bytes(), 0);
+    }
+
+    #[test]
     fn without_a_freeing_thread_nothing_waits() {
         let space = Keyspace::new(1);
         space.reclaim().entry(large("k"));

@@ -43,6 +43,7 @@ mod durability;
 mod durable;
 mod files;
 mod foreign_history;
+mod full_cache;
 mod growth;
 mod handover;
 mod held_writes;

@@ -61,6 +61,22 @@ fn long_values_waste_less_than_a_page_and_leave_no_gaps() {
     assert!((36 << 10..38 << 10).contains(&per_key), "{per_key}");
 }
 
+#[test]
+fn huge_pages_are_allowed_only_while_the_kernel_could_fill_few_gaps_and_the_directive_permits() {
+    let allows = |pid: u32| std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap().contains("THP_enabled:\t1");
+    let server = start();
+    for_keys(&server, 0..1000, "SET", &[&"v".repeat(64 << 10)]);
+    // The kernel may have none.
+    let is_possible = allows(std::process::id());
+    for (value, is_allowed) in [("no", is_possible), ("yes", false), ("no", is_possible)] {
+        assert_eq!(call(&mut server.connect(), &format!("CONFIG SET disable-thp {value}")), "OK");
+        await_that("the server obeys", || allows(server.pid()) == is_allowed);
+    }
+    for_keys(&server, (0..1000).step_by(2), "DEL", &[]);
+    assert_eq!(call(&mut server.connect(), "MEMORY PURGE"), "OK");
+    await_that("the returned pages stay returned", || !allows(server.pid()));
+}
+
 /// The kernel fills up each huge page that is in use at all, but only in the course of minutes.
 #[test]
 fn an_empty_server_has_begun_few_huge_pages() {

@@ -98,3 +98,25 @@ fn the_units_of_the_installed_package_rewrite_their_files_fail_over_and_restart(
     container.run("dpkg --purge quorate; test -s /var/lib/quorate/second/dump.rdb");
     assert_eq!(container.run("systemctl list-units --state active --no-legend 'quorate*.service'"), "");
 }
+
+#[test]
+fn a_last_save_and_a_load_ask_systemd_for_more_time() {
+    let mut server = quorate_interop::Server::start(&[]);
+    let path = server.directory().join("notify");
+    let systemd = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
+    systemd.set_nonblocking(true).unwrap();
+    let hears = |text: &str| {
+        let mut message = [0; 256];
+        quorate_interop::await_that(text, || {
+            systemd.recv(&mut message).is_ok_and(|len| message[..len].starts_with(text.as_bytes()))
+        });
+    };
+    let variable = format!("NOTIFY_SOCKET={}", path.display());
+    let program = ["env".into(), variable.into(), quorate_interop::binary(), "server".into()];
+    server.kill_and_start(&program, &["--supervised", "systemd"]);
+    server.connect().call(&["SET", "k", "v"]).unwrap();
+    assert!(server.connect().call(&["SHUTDOWN", "SAVE"]).is_err());
+    ["STATUS=Saving the final", "EXTEND_TIMEOUT_USEC="].into_iter().for_each(hears);
+    server.kill_and_start(&program, &["--supervised", "systemd"]);
+    ["STATUS=Redis is loading", "EXTEND_TIMEOUT_USEC="].into_iter().for_each(hears);
+}

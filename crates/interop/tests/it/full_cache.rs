@@ -1,0 +1,99 @@
+//! Tests a cache at its `maxmemory`: evictions stay in proportion to the writes, and the resident memory stays near the limit.
+
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use quorate_client::Reply;
+use quorate_interop::await_that;
+use quorate_interop::cluster::call;
+use quorate_interop::plain::Nodes;
+
+const LIMIT: u64 = 32 << 20;
+const CACHE: &str = "--maxmemory 32mb --maxmemory-policy allkeys-lru --rdbcompression no --network-threads 1";
+
+fn options(more: &str) -> Vec<&str> {
+    CACHE.split(' ').chain(more.split_whitespace()).collect()
+}
+
+/// Sets the keys with these numbers. Names and values have about the given lengths.
+fn write(cache: &Nodes, numbers: Range<u64>, name: usize, value: usize) {
+    let (mut client, value) = (cache.node(0).connect(), "v".repeat(value));
+    for numbers in Vec::from_iter(numbers).chunks(20) {
+        numbers.iter().for_each(|number| client.push(&["SET", &format!("{number:0name$}"), &value]));
+        client.flush().unwrap();
+        numbers.iter().for_each(|_| assert_eq!(client.receive().unwrap(), Reply::Simple(b"OK".to_vec())));
+    }
+}
+
+fn ask(cache: &Nodes, request: &str) -> String {
+    call(&mut cache.node(0).connect(), request)
+}
+
+/// Fills the cache, and returns the number of its keys.
+fn fill(cache: &Nodes, name: usize, value: usize) -> u64 {
+    write(cache, 0..LIMIT / (name + value) as u64, name, value);
+    await_that("the cache is at its limit", || {
+        cache.figure(0, "used_memory") < LIMIT + (1 << 20) + cache.figure(0, "mem_not_counted_for_evict")
+    });
+    ask(cache, "DBSIZE").parse().unwrap()
+}
+
+fn assert_keeps(cache: &Nodes, keys: u64) {
+    let left: u64 = ask(cache, "DBSIZE").parse().unwrap();
+    assert!(left * 10 >= keys * 9, "{left} of {keys} keys are left");
+}
+
+#[test]
+fn a_replica_that_stalls_in_its_full_sync_and_then_leaves_costs_no_keys() {
+    let cache = Nodes::replicated(0, &options("--repl-backlog-size 16kb"));
+    let keys = fill(&cache, 8, 10_000);
+    let mut replica = cache.node(0).connect();
+    assert_eq!(call(&mut replica, "REPLCONF capa eof"), "OK");
+    replica.push(&["PSYNC", "?", "-1"]);
+    replica.flush().unwrap();
+    await_that("the snapshot has begun", || cache.figure(0, "sync_full") > 0);
+    write(&cache, 100_000..102_000, 8, 10_000);
+    assert_keeps(&cache, keys);
+
+    // Other threads free the copies and the log, while a client goes on writing.
+    drop(replica);
+    write(&cache, 102_000..104_000, 8, 10_000);
+    assert_keeps(&cache, keys);
+    await_that("all memory counts again", || cache.figure(0, "mem_not_counted_for_evict") < 1 << 20);
+}
+
+#[test]
+fn a_backlog_as_large_as_the_limit_leaves_most_keys() {
+    let cache = Nodes::replicated(1, &options("--repl-backlog-size 32mb"));
+    assert!(fill(&cache, 8, 10_000) > LIMIT / 10_000 / 2);
+}
+
+#[test]
+fn the_names_that_a_slow_snapshot_remembers_cost_no_keys() {
+    for order in ["BGSAVE", "BGREWRITEAOF"] {
+        let cache = Nodes::replicated(0, &options("--rdb-key-save-delay 1000000"));
+        let keys = fill(&cache, 4000, 1);
+        assert!(ask(&cache, order).contains("started"));
+        write(&cache, 100_000..102_000, 4000, 1);
+        assert_keeps(&cache, keys);
+    }
+}
+
+#[test]
+fn the_resident_memory_stays_near_the_limit_when_values_change_their_size() {
+    for (first, second) in [(20_000, 6000), (20_000, 100_000), (1000, 20_000)] {
+        let cache = Nodes::replicated(0, &options("--maxmemory-policy allkeys-random"));
+        let resident = || {
+            let status = std::fs::read_to_string(format!("/proc/{}/status", cache.node(0).pid())).unwrap();
+            let kib = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next());
+            kib.unwrap().parse::<u64>().unwrap() << 10
+        };
+        let before = resident();
+        fill(&cache, 8, first);
+        // A third of the first values survive, scattered over their pages.
+        write(&cache, 100_000..100_000 + LIMIT / second as u64, 8, second);
+        let began = Instant::now();
+        await_that(&format!("the memory of {first} bytes serves {second}"), || resident() < before + LIMIT * 13 / 10);
+        assert!(began.elapsed() < Duration::from_secs(30), "only the allocator's timer has returned the memory");
+    }
+}
