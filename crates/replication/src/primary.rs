@@ -159,7 +159,7 @@ pub enum Output {
         replica: PeerId,
         framing: Framing,
     },
-    /// No replica needs the snapshot any more: stop taking it, and delete it.
+    /// The snapshot has failed, or no replica needs it any more: stop taking it, and delete it.
     EndSnapshot {
         id: SnapshotId,
     },
@@ -453,6 +453,7 @@ impl Primary {
     fn on_snapshot_failed(&mut self, cx: &mut Cx<'_>, id: SnapshotId) {
         let Some(snapshot) = self.snapshot.take_if(|snapshot| snapshot.id == id) else { return };
         cx.announce(PeerEvent::SnapshotFailed);
+        cx.push(Output::EndSnapshot { id });
         let begun = snapshot.at.is_some();
         let members = |peer: &Peer| match begun {
             true => peer.in_snapshot(),

@@ -67,3 +67,11 @@ fn replicas_are_asked_for_acknowledgements_only_by_a_primary_whose_offset_may_ch
     machine.handle(Now::default(), crate::Input::Ordered { by: crate::OrderId(1), order: follow });
     assert!(!asks(machine), "the stream of a replica comes from its primary");
 }
+
+#[test]
+fn a_snapshot_that_fails_is_ended_so_that_it_holds_no_log() {
+    let machine = &mut Replication::new(Config::default(), Start::default(), 1, Now::default());
+    let (id, _) = taken(&ask(machine, 1, "capa eof")).unwrap();
+    actions(machine, Input::SnapshotTaken { id, at: Offset(0) });
+    assert!(actions(machine, Input::SnapshotFailed { id }).contains(&Output::EndSnapshot { id }));
+}

@@ -545,7 +545,10 @@ impl World {
     }
 
     fn take_snapshot(&mut self, index: usize, id: SnapshotId, target: Target, later: &mut VecDeque<Input>) {
-        if self.snapshot_failures > 0 && self.rng.below(self.snapshot_failures) == 0 {
+        assert!(self.nodes[index].taking.is_empty(), "an earlier snapshot still holds the log");
+        let fails = self.snapshot_failures > 0 && self.rng.below(self.snapshot_failures) == 0;
+        // Every other failure comes after the snapshot has begun.
+        if fails && id.0.is_multiple_of(2) {
             later.push_back(Input::Primary(primary::Input::SnapshotFailed { id }));
             return;
         }
@@ -562,7 +565,9 @@ impl World {
         node.taking.insert(id, Taking { image: Rc::new(image), at });
         let boot = node.boot;
         later.push_back(Input::Primary(primary::Input::SnapshotTaken { id, at }));
-        if target == Target::Disk {
+        if fails {
+            later.push_back(Input::Primary(primary::Input::SnapshotFailed { id }));
+        } else if target == Target::Disk {
             let at = self.now + self.pace.snapshot;
             self.at(at, Due::Written { node: index, boot, id });
         }
