@@ -97,3 +97,13 @@ fn the_resident_memory_stays_near_the_limit_when_values_change_their_size() {
         assert!(began.elapsed() < Duration::from_secs(30), "only the allocator's timer has returned the memory");
     }
 }
+
+#[test]
+fn it_also_does_while_small_values_are_replaced_as_fast_as_possible() {
+    let cache = Nodes::replicated(0, &options("--maxmemory-policy allkeys-random"));
+    let before = cache.node(0).peak_memory();
+    fill(&cache, 8, 200);
+    write(&cache, 1_000_000..1_000_000 + LIMIT / 2000, 8, 2000);
+    let grown = cache.node(0).peak_memory() - before;
+    assert!(grown < LIMIT * 13 / 10, "{grown} bytes");
+}

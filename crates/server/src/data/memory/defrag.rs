@@ -10,6 +10,7 @@
 //!
 //! The thread also keeps the resident memory near `maxmemory`, with or without `activedefrag`. When the sizes of a cache's
 //! values change, new values don't fit where evicted ones were. Then it returns free pages at once, and moves entries.
+//! Writes can open gaps faster than a pass closes them. So far above the limit, evictions keep step with the pass ([`Defrag::pace`]).
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Condvar, Mutex};
 use quorate_config::{Config, Defrag as Limits};
-use quorate_keyspace::{Member, Moved, Record, Relocation, Scope, Slot, SlotSet};
+use quorate_keyspace::{Member, Moved, Record, Relocation, SLOTS, Scope, Slot, SlotSet};
 use quorate_stdx::Rng;
 use tikv_jemalloc_ctl::raw;
 
@@ -42,6 +43,10 @@ const SLACK_PART: u64 = 16;
 const SLACK_MIN: u64 = 2 << 20;
 /// The share of a processor's time for a pass that `maxmemory` demands, percent. It has to keep up with evictions.
 const URGENT_EFFORT: u32 = 75;
+/// Evictions wait for the pass while the resident memory exceeds `maxmemory` by this part of it.
+const FAR_PART: u64 = 7;
+/// Longest such wait of one command. A busy script may hold the pass up.
+const PACE_MAX: Duration = Duration::from_millis(10);
 
 /// State and figures of active defragmentation.
 #[derive(Default)]
@@ -58,6 +63,12 @@ pub struct Defrag {
     changed: Condvar,
     /// Whether a sample has found too much resident memory since the thread last looked.
     is_alerted: AtomicBool,
+    /// Whether the last sample has found far too much.
+    is_far: AtomicBool,
+    /// Bytes that were evicted meanwhile, since the end of the last pass.
+    paced: AtomicU64,
+    /// Slots that the current pass has finished.
+    passed: AtomicU64,
 }
 
 impl Defrag {
@@ -83,10 +94,30 @@ impl Defrag {
 
     /// Alerts the thread if this sample shows too much resident memory for `maxmemory`.
     pub fn on_sample(&self, maxmemory: u64, allocator: &Allocator) {
+        let over = (allocator.active + allocator.free).saturating_sub(maxmemory.max(allocator.allocated));
+        self.is_far.store(maxmemory > 0 && over > SLACK_MIN.max(maxmemory / FAR_PART), Ordering::Relaxed);
         if (must_purge(maxmemory, allocator) || must_move(maxmemory, allocator))
             && !self.is_alerted.swap(true, Ordering::Relaxed)
         {
             self.wake();
+        }
+    }
+
+    /// Delays a thread that has evicted `bytes`, if the resident memory is far above `maxmemory`. Each evicted byte may leave a gap,
+    /// so a whole pass then allows only as many as the usual slack.
+    pub fn pace(&self, maxmemory: u64, bytes: u64) {
+        if bytes == 0 || !self.is_far.load(Ordering::Relaxed) {
+            return;
+        }
+        self.paced.fetch_add(bytes, Ordering::Relaxed);
+        let is_ahead = || {
+            let allowed = maxmemory / SLACK_PART / SLOTS as u64 * self.passed.load(Ordering::Relaxed);
+            let is_working = self.is_alerted.load(Ordering::Relaxed) || self.running.load(Ordering::Relaxed) > 0;
+            is_working && self.paced.load(Ordering::Relaxed) > allowed
+        };
+        let began = Instant::now();
+        while is_ahead() && began.elapsed() < PACE_MAX {
+            std::thread::sleep(CYCLE);
         }
     }
 
@@ -240,7 +271,9 @@ impl Mover {
             self.purge_if_alerted();
             let mut relocation = Relocation::new(slot);
             while !self.bite(&mut relocation, &scope, &mut cycle).finished && goes_on() {}
+            data.defrag.passed.fetch_add(1, Ordering::Relaxed);
         }
+        [&data.defrag.passed, &data.defrag.paced].iter().for_each(|count| count.store(0, Ordering::Relaxed));
         data.scripts.cache.relocate(|took| cycle.add(took));
         data.memory.forget_survey();
         goes_on()

@@ -166,7 +166,7 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
     let mut state = data.evictor.state.lock();
     let began = Instant::now();
     let time_limit = time_limit(published.memory.eviction_tenacity);
-    let mut left = u64::MAX;
+    let (mut left, mut freed) = (u64::MAX, 0);
     let room = loop {
         left = left.min(checked_excess(data, local, &published, &mut state));
         if left == 0 {
@@ -179,7 +179,7 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
         let mut evicted = false;
         for _ in 0..BATCH {
             let Some(bytes) = evict_one(data, locker, local, scope, &published, &mut state) else { break };
-            evicted = true;
+            (evicted, freed) = (true, freed + bytes as u64);
             data.memory.evicted.fetch_add(bytes as u64, Ordering::Relaxed);
             left = left.saturating_sub(bytes as u64).min(excess(data, local, &published));
             if left == 0 {
@@ -202,6 +202,7 @@ fn make_room_slowly(data: &Arc<Data>, locker: &mut Locker, local: &mut Local, sc
     }
     tracking::pass_on(data);
     drop(state);
+    data.defrag.pace(published.memory.max, freed);
     if room == Room::Soon {
         data.wake_upkeep();
     }
