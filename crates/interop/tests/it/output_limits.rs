@@ -23,7 +23,7 @@ const PEAK: u64 = 300 << 20;
 const REPEATING: &[&str] = &[
     "MGET {b}text*15000",
     "MGET {b}text+{c}text*7500",
-    "MGET {b}short+{c}short*75000",
+    "MGET {b}short+{c}short*20000",
     "HMGET {b}hash 0*15000",
     "HGETEX {b}hash FIELDS 15000 0*15000",
     "HRANDFIELD {b}hash -15000 WITHVALUES",

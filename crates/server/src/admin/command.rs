@@ -127,6 +127,9 @@ fn docs(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let mut reply = cx.reply();
     reply.map(commands.len());
     for command in commands {
+        if reply.is_cut() {
+            break;
+        }
         reply.bulk(command.full_name.as_bytes());
         describe::docs(&mut reply, command);
     }
