@@ -165,19 +165,19 @@ impl<'a, 'v> Exec<'a, 'v> {
         as_stream(self.keys.read(self.db, key))
     }
 
-    /// Runs `change` on the hash at `key`. A missing hash is created, unless `change` leaves it empty.
-    pub fn with_hash_or_new<R>(
+    /// Runs `change` on the hash at `key`. A missing hash is created, unless `change` leaves it empty. `fields` are those that
+    /// `change` reads or writes.
+    pub fn with_hash_or_new<'f, R>(
         &mut self,
         key: &[u8],
+        fields: impl IntoIterator<Item = &'f &'f [u8]>,
         change: impl FnOnce(&mut Hash, &Limits) -> R,
     ) -> Result<R, CommandError> {
+        let change = match self.change_hash(key, fields, change)? {
+            Ok(result) => return Ok(result),
+            Err(change) => change,
+        };
         let limits = &self.settings.limits;
-        if let Some(mut entry) = self.keys.modify(self.db, key) {
-            return match entry.value_mut() {
-                ValueMut::Hash(hash) => Ok(change(hash, limits)),
-                _ => Err(CommandError::WrongType),
-            };
-        }
         let mut hash = Hash::new();
         let result = change(&mut hash, limits);
         if !hash.is_empty() {
@@ -322,17 +322,34 @@ impl<'a, 'v> Exec<'a, 'v> {
         })
     }
 
-    /// Runs `change` on the hash at `key`; `None` if there is no such key.
-    pub fn with_hash<R>(
+    /// As [`Exec::with_hash_or_new`]; `None` if there is no such key.
+    pub fn with_hash<'f, R>(
         &mut self,
         key: &[u8],
+        fields: impl IntoIterator<Item = &'f &'f [u8]>,
         change: impl FnOnce(&mut Hash, &Limits) -> R,
     ) -> Result<Option<R>, CommandError> {
-        let limits = &self.settings.limits;
-        with(self.keys.modify(self.db, key), |value| match value {
-            ValueMut::Hash(hash) => Some(change(hash, limits)),
-            _ => None,
-        })
+        Ok(self.change_hash(key, fields, change)?.ok())
+    }
+
+    /// Runs `change` on the hash at `key`, or returns it if there is no such key. Expired ones among `fields` are removed first.
+    #[inline(always)]
+    fn change_hash<'f, R, F: FnOnce(&mut Hash, &Limits) -> R>(
+        &mut self,
+        key: &[u8],
+        fields: impl IntoIterator<Item = &'f &'f [u8]>,
+        change: F,
+    ) -> Result<Result<R, F>, CommandError> {
+        let mut unsettled = Some(fields);
+        loop {
+            let Some(mut entry) = self.keys.modify(self.db, key) else { return Ok(Err(change)) };
+            let ValueMut::Hash(hash) = entry.value_mut() else { return Err(CommandError::WrongType) };
+            let Some(fields) = unsettled.take_if(|_| hash.hides_any()) else {
+                return Ok(Ok(change(hash, &self.settings.limits)));
+            };
+            drop(entry);
+            self.keys.settle_fields(self.db, key, fields.into_iter().copied());
+        }
     }
 }
 

@@ -22,6 +22,10 @@ impl Bitmap {
         }
     }
 
+    pub(crate) fn has(&self, slot: Slot) -> bool {
+        self.0[slot.index() / 64].load(Ordering::Relaxed) & (1 << (slot.index() % 64)) != 0
+    }
+
     /// The first set slot from `from` on.
     #[inline]
     pub(crate) fn next(&self, from: usize) -> Option<Slot> {

@@ -64,6 +64,8 @@ pub struct Keyspace {
     reclaim: Reclaim,
     tracking: Tracking,
     intents: Intents,
+    /// See [`Keyspace::set_foreign`].
+    pub(crate) foreign: Bitmap,
     walking: AtomicBool,
     /// Changed only with exclusive access, read only while active.
     walk: UnsafeCell<Option<Arc<Walk>>>,
@@ -136,6 +138,7 @@ impl Keyspace {
             reclaim: Reclaim::default(),
             tracking: Tracking::default(),
             intents: Intents::default(),
+            foreign: Bitmap::new(),
             walking: AtomicBool::new(false),
             walk: UnsafeCell::new(None),
         }

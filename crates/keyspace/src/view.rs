@@ -7,6 +7,7 @@
 pub(crate) mod by_slot;
 mod changing;
 mod fields;
+mod ownership;
 mod prefetching;
 mod relocate;
 mod reverting;
@@ -43,6 +44,8 @@ pub use sweep::{Bite, Sweep};
 pub enum Expiry {
     /// Removes and reports them: on a primary.
     Remove,
+    /// Hides them, and removes only those that a write meets: on a primary that changes nothing by itself at the moment.
+    Defer,
     /// Hides them, but leaves their removal to the primary: on a replica.
     Hide,
     /// Treats them as alive: for the replication stream itself, and for loading.
@@ -86,6 +89,7 @@ pub enum Notice {
     Fields {
         db: Db,
         key: Box<[u8]>,
+        /// Empty if the hash was removed with all its fields in it.
         fields: Vec<Box<[u8]>>,
         /// Whether the hash was removed too, because these were its last fields.
         emptied: bool,
@@ -109,6 +113,8 @@ pub struct KeyView<'a> {
     known: Option<(&'a [u8], u64)>,
     /// State that only few views need; the other views are created and dropped with one word for it.
     rare: Option<Box<Rare>>,
+    /// See [`KeyView::set_writes`].
+    writes: bool,
 }
 
 #[derive(Default)]
@@ -140,7 +146,7 @@ impl Drop for KeyView<'_> {
 impl<'a> KeyView<'a> {
     #[inline]
     pub(crate) fn new(space: &'a Keyspace, held: Held, counters: &'a Counters, scope: &'a Scope) -> KeyView<'a> {
-        KeyView { space, held, counters, scope, known: None, rare: None }
+        KeyView { space, held, counters, scope, known: None, rare: None, writes: false }
     }
 
     /// Drops the view. This is fast if it holds one slot and nothing unusual has happened under it.
@@ -255,7 +261,7 @@ impl<'a> KeyView<'a> {
 
     /// Removes `key` if it has expired (on a primary).
     pub fn settle(&mut self, db: Db, key: &[u8]) {
-        if self.scope.expiry != Expiry::Remove {
+        if matches!(self.scope.expiry, Expiry::Hide | Expiry::Ignore) {
             return;
         }
         if self.peek_raw(db, key).is_some_and(|entry| self.is_due(entry)) {
@@ -269,14 +275,9 @@ impl<'a> KeyView<'a> {
         self.counters.expired.add(1);
     }
 
-    /// Whether an intent keeps `key` from expiring and from being evicted. The intent's owner tries commands under an undo.
-    fn is_reserved(&self, key: &[u8]) -> bool {
-        self.space.intents().any() && self.space.intents().has(self.slot_of(key)) && self.undo().is_none()
-    }
-
     #[cold]
     fn expire_now(&mut self, db: Db, key: &[u8]) {
-        if self.is_reserved(key) {
+        if !self.may_expire(key) {
             return;
         }
         if let Some(entry) = self.take_out(db, key, 0) {
@@ -326,9 +327,7 @@ impl<'a> KeyView<'a> {
         // SAFETY: the slot is held, and no mutable reference into it is alive.
         let entry = unsafe { self.space.data(slot) }.table(db)?.get(self.hash_of(key), key)?;
         if self.scope.expiry != Expiry::Ignore && self.is_due(entry) {
-            if self.scope.expiry == Expiry::Remove {
-                self.expire_now(db, key);
-            }
+            self.expire_now(db, key);
             return None;
         }
         if entry.field_expiry().is_some() && !self.look_after_fields(db, key) {

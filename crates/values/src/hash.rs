@@ -243,7 +243,10 @@ impl Hash {
 
     /// Whether there is no field, apart from hidden ones.
     pub fn is_empty(&self) -> bool {
-        self.len() == 0
+        match self.expiries() {
+            Some(expiries) => expiries.len() == self.len_of_all() && expiries.hides_all(),
+            None => self.len_of_all() == 0,
+        }
     }
 
     /// The name in the reply of OBJECT ENCODING.
@@ -366,8 +369,15 @@ impl Hash {
         }
     }
 
+    /// Whether any field is hidden.
     #[inline]
-    fn hides(&self, field: &[u8]) -> bool {
+    pub fn hides_any(&self) -> bool {
+        self.expiries().is_some_and(Expiries::hides_any)
+    }
+
+    /// Whether `field` exists, but is hidden.
+    #[inline]
+    pub fn hides(&self, field: &[u8]) -> bool {
         self.expiries().is_some_and(|expiries| expiries.hides(field))
     }
 
@@ -405,7 +415,7 @@ impl Hash {
 
     /// Draws a field with its value. All are practically equally likely; see [`Dict::random`].
     pub fn random(&self, rng: &mut Rng) -> Option<(Item<'_>, Item<'_>)> {
-        if self.expiries().is_some_and(|expiries| expiries.hides_any()) {
+        if self.hides_any() {
             let len = self.len();
             return if len == 0 { None } else { self.iter().nth(rng.below(len as u64) as usize) };
         }
@@ -417,8 +427,7 @@ impl Hash {
 
     /// See [`Dict::is_cheap_to_draw`].
     pub fn is_cheap_to_draw(&self, amount: usize) -> bool {
-        matches!(self.form(), Form::Table(table) if table.is_cheap_to_draw(amount))
-            && !self.expiries().is_some_and(|expiries| expiries.hides_any())
+        matches!(self.form(), Form::Table(table) if table.is_cheap_to_draw(amount)) && !self.hides_any()
     }
 
     /// Passes some of the fields to `each`; see [`Dict::scan`]. A small hash is passed whole.

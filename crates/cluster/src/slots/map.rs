@@ -182,6 +182,12 @@ impl Map {
         !self.is_ours(slot) && !self.is_moving(slot) && !is_imported && self.owner(slot).is_some()
     }
 
+    /// Whether another shard decides about the keys that this node has in `slot`: it is sending them, or it has got them.
+    pub fn is_foreign(&self, slot: u16) -> bool {
+        let has_owner = || self.owner(slot).is_some() || self.imports.values().any(|slots| slots.has(slot));
+        !self.is_held_here(slot) && !self.is_moving(slot) && has_owner()
+    }
+
     /// Where a request for keys of `slot` belongs, before its keys are looked up.
     #[inline]
     pub fn route(&self, slot: u16, asked: Asked) -> Route<'_> {

@@ -115,7 +115,10 @@ impl<'a> Pattern<'a> {
                     out.extend_from_slice(value.text(&mut text));
                     true
                 }
-                None => false,
+                None => {
+                    cx.keys.settle_fields(cx.db, key, std::iter::once(field));
+                    false
+                }
             },
             _ => false,
         }

@@ -172,7 +172,7 @@ fn hexpire(cx: &mut Exec<'_, '_>, args: Args<'_>, unit: Unit, name: &'static str
         Some(1)
     })?;
     let goes_at_once = cx.expires_at_once(at);
-    let outcomes = cx.with_hash(key, |hash, _| {
+    let outcomes = cx.with_hash(key, fields, |hash, _| {
         let outcomes = fields.iter().map(|field| {
             if !hash.contains(field) {
                 return ABSENT;
@@ -220,7 +220,7 @@ fn hpersist(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);
     cx.hash(key)?;
     let fields = fields::parse(args, 2, 1, WORDING)?;
-    let outcomes = cx.with_hash(key, |hash, _| {
+    let outcomes = cx.with_hash(key, fields, |hash, _| {
         let outcomes = fields.iter().map(|field| {
             let outcome = if hash.contains(field) { outcome_of_persist(hash.expiry(field)) } else { ABSENT };
             if outcome == SET {

@@ -84,7 +84,7 @@ fn hgetdel(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// Removes `fields` and replies with their values. A field that is named twice exists only the first time.
 fn take(cx: &mut Exec<'_, '_>, key: &[u8], fields: &[&[u8]]) -> Outcome {
-    let values = cx.with_hash(key, |hash, _| {
+    let values = cx.with_hash(key, fields, |hash, _| {
         let remove = |field: &&[u8]| {
             let value = hash.get(field).map(|value| value.to_vec());
             hash.remove(field);
@@ -129,7 +129,7 @@ fn hgetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
                 expiring.iter().for_each(|field| hash.set_expiry(field, None));
                 expiring
             };
-            let changed = cx.with_hash(key, |hash, _| persist(hash))?.unwrap_or_default();
+            let changed = cx.with_hash(key, fields, |hash, _| persist(hash))?.unwrap_or_default();
             if !changed.is_empty() {
                 cx.modified(key, changed.len());
                 cx.notify(Class::HASH, "hpersist", key);
@@ -144,7 +144,7 @@ fn hgetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 /// Sets the expiry of existing fields. If `at` has passed, they are removed at once.
 fn set_expiry(cx: &mut Exec<'_, '_>, key: &[u8], at: UnixMs, fields: &[&[u8]]) -> Outcome {
     let goes_at_once = cx.expires_at_once(at);
-    cx.with_hash(key, |hash, _| {
+    cx.with_hash(key, fields, |hash, _| {
         for field in fields {
             if goes_at_once {
                 hash.remove(field);
@@ -185,7 +185,7 @@ fn hsetex(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
         return Ok(());
     }
     let keeps = wish == Wish::Word;
-    cx.with_hash_or_new(key, |hash, limits| {
+    cx.with_hash_or_new(key, &names, |hash, limits| {
         for pair in pairs.chunks_exact(2) {
             if keeps {
                 hash.set_value(pair[0], pair[1], limits);

@@ -33,7 +33,7 @@ pub(crate) static HINCRBYFLOAT: Spec = Spec {
 fn hincrby(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, field) = (args.at(1), args.at(2));
     let by = args.int(3)?;
-    let sum = cx.with_hash_or_new(key, |hash, limits| {
+    let sum = cx.with_hash_or_new(key, [&field], |hash, limits| {
         let number = match hash.get(field) {
             None => 0,
             Some(item) => item.as_int().ok_or(CommandError::text("ERR hash value is not an integer"))?,
@@ -54,7 +54,7 @@ fn hincrbyfloat(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     if !by.is_finite() {
         return Err(CommandError::text("ERR value is NaN or Infinity"));
     }
-    let (text, expiry) = cx.with_hash_or_new(key, |hash, limits| {
+    let (text, expiry) = cx.with_hash_or_new(key, [&field], |hash, limits| {
         let number = match hash.get(field) {
             None => LongDouble::parse(b"0"),
             Some(item) => LongDouble::parse(item.text(&mut itoa::Buffer::new())),

@@ -72,7 +72,7 @@ fn set_fields(cx: &mut Exec<'_, '_>, args: Args<'_>, name: &str) -> Result<usize
     let key = args.at(1);
     let pairs = args.from(2).chunks_exact(2);
     let count = pairs.len();
-    let added = cx.with_hash_or_new(key, |hash, limits| {
+    let added = cx.with_hash_or_new(key, args.from(2).iter().step_by(2), |hash, limits| {
         if count > 1 {
             hash.reserve_for(args.from(2), limits);
         }
@@ -87,7 +87,7 @@ fn hsetnx(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let (key, field) = (args.at(1), args.at(2));
     let present = cx.hash(key)?.is_some_and(|hash| hash.contains(field));
     if !present {
-        cx.with_hash_or_new(key, |hash, limits| hash.insert(field, args.at(3), limits))?;
+        cx.with_hash_or_new(key, [&field], |hash, limits| hash.insert(field, args.at(3), limits))?;
         cx.modified(key, 1);
         cx.notify(Class::HASH, "hset", key);
     }
@@ -97,8 +97,9 @@ fn hsetnx(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 
 fn hdel(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let key = args.at(1);
-    let fields = args.from(2).iter();
-    let removed = cx.with_hash(key, |hash, _| fields.filter(|field| hash.remove(field)).count())?.unwrap_or(0);
+    let fields = args.from(2);
+    let removed = cx.with_hash(key, fields, |hash, _| fields.iter().filter(|field| hash.remove(field)).count())?;
+    let removed = removed.unwrap_or(0);
     if removed > 0 {
         cx.modified(key, removed);
         cx.notify(Class::HASH, "hdel", key);

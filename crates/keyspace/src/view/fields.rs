@@ -3,6 +3,9 @@
 //! They follow the rules for keys ([`Expiry`]). A node that may remove them does so when it looks up their hash, a
 //! bounded number at once. The rest stays hidden until the next lookup, or until the slot is swept. A node that may not
 //! remove them only hides them.
+//!
+//! The readers of the log still have the hidden fields, so no write may depend on their absence. A command removes those that it names
+//! first ([`KeyView::settle_fields`]), and a hash without a visible field is removed as a whole.
 
 use super::{EntryMut, Expiry, KeyView, Notice};
 use crate::entry::ValueMut;
@@ -16,16 +19,36 @@ impl KeyView<'_> {
     /// Removes or hides the expired fields of a hash, as [`Expiry`] says; false if no field is left to see.
     #[cold]
     pub(super) fn look_after_fields(&mut self, db: Db, key: &[u8]) -> bool {
-        if self.scope.expiry == Expiry::Remove {
-            self.expire_fields(db, key);
-        }
+        self.expire_fields(db, key);
         let until = (self.scope.expiry != Expiry::Ignore).then_some(self.scope.now);
-        match self.peek_raw(db, key).map(|entry| entry.value()) {
-            Some(ValueRef::Hash(hash)) => {
-                hash.hide_due(until);
-                !hash.is_empty()
-            }
-            _ => false,
+        let Some(hash) = self.hash_at(db, key) else { return false };
+        hash.hide_due(until);
+        if !hash.is_empty() {
+            return true;
+        }
+        let count = hash.len_of_all();
+        if self.may_expire(key) {
+            self.note_expired_fields(db, key, count, Vec::new());
+        }
+        false
+    }
+
+    fn hash_at(&self, db: Db, key: &[u8]) -> Option<&Hash> {
+        if let ValueRef::Hash(hash) = self.peek_raw(db, key)?.value() { Some(hash) } else { None }
+    }
+
+    /// Removes those of `fields` that are hidden, if this node may. The hash must have been looked up under this scope.
+    #[cold]
+    pub fn settle_fields<'f>(&mut self, db: Db, key: &[u8], fields: impl Iterator<Item = &'f [u8]>) {
+        let Some(hash) = self.hash_at(db, key) else { return };
+        let mut hidden: Vec<Box<[u8]>> = fields.filter(|field| hash.hides(field)).map(Box::from).collect();
+        hidden.sort_unstable();
+        hidden.dedup();
+        if !hidden.is_empty() {
+            self.remove_fields(db, key, |hash| {
+                hidden.iter().for_each(|field| _ = hash.remove(field));
+                hidden
+            });
         }
     }
 
@@ -33,10 +56,13 @@ impl KeyView<'_> {
     /// fields.
     pub(super) fn expire_fields(&mut self, db: Db, key: &[u8]) -> usize {
         let now = self.scope.now;
-        let is_due = |hash: &Hash| hash.soonest_expiry().is_some_and(|at| at <= now);
-        if !matches!(self.peek_raw(db, key).map(|entry| entry.value()), Some(ValueRef::Hash(hash)) if is_due(hash))
-            || self.is_reserved(key)
-        {
+        let is_due = self.hash_at(db, key).and_then(Hash::soonest_expiry).is_some_and(|at| at <= now);
+        if is_due { self.remove_fields(db, key, |hash| hash.remove_due(now, MOST)) } else { 0 }
+    }
+
+    /// Lets `remove` take expired fields out of a hash, if this node may. Returns their number.
+    fn remove_fields(&mut self, db: Db, key: &[u8], remove: impl FnOnce(&mut Hash) -> Vec<Box<[u8]>>) -> usize {
+        if !self.may_expire(key) {
             return 0;
         }
         let slot = self.slot_of(key);
@@ -48,18 +74,23 @@ impl KeyView<'_> {
         let Some(entry) = data.table_mut(db).get_mut(hash, key) else { return 0 };
         let mut entry = EntryMut::new(entry, space, counters, slot, db);
         let ValueMut::Hash(value) = entry.value_mut() else { return 0 };
-        let fields = value.remove_due(now, MOST);
-        let emptied = value.len_of_all() == 0;
+        let fields = remove(value);
         drop(entry);
         // SAFETY: as above; the entry, which held the earlier reference, is gone.
         self.announce(unsafe { space.data_mut(slot) }, slot, db, key, 0);
+        let count = fields.len();
+        self.note_expired_fields(db, key, count, fields);
+        count
+    }
+
+    /// Counts and reports expired fields, and removes their hash if no other field is left. No names stand for all fields.
+    fn note_expired_fields(&mut self, db: Db, key: &[u8], count: usize, fields: Vec<Box<[u8]>>) {
+        let emptied = fields.is_empty() || self.hash_at(db, key).is_some_and(|hash| hash.len_of_all() == 0);
         if emptied && let Some(entry) = self.take_out(db, key, 0) {
             self.discard(entry, self.scope.lazy.expire);
         }
-        let count = fields.len();
         self.counters.expired_fields.add(count as i64);
         self.rare().notices.push(Notice::Fields { db, key: key.into(), fields, emptied });
-        count
     }
 }
 

@@ -42,6 +42,9 @@ impl KeyView<'_> {
             self.held.visit_unless(self.space, slot, &gives_up, || {
                 // SAFETY: the slot is held for the time of the visit.
                 let Some(table) = (unsafe { self.space.data(slot) }).table(db) else { return };
+                if self.space.foreign.has(slot) {
+                    return;
+                }
                 sample_table(table, volatile, count - seen, rng.next_u64(), |entry| {
                     seen += 1;
                     each(entry);
@@ -57,7 +60,7 @@ impl KeyView<'_> {
     /// Evicts an entry if it still exists and `still` returns true for it. Its slot must be held.
     pub fn evict(&mut self, db: Db, key: &[u8], lazily: bool, still: impl FnOnce(&Record) -> bool) -> bool {
         debug_assert!(matches!(self.held, Held::Slots(_)), "eviction runs beside other threads");
-        if !self.peek_raw(db, key).is_some_and(still) || self.is_reserved(key) {
+        if !self.peek_raw(db, key).is_some_and(still) || !self.may_evict(key) {
             return false;
         }
         let Some(entry) = self.take_out(db, key, 0) else { return false };

@@ -64,6 +64,9 @@ impl KeyView<'_> {
         let (space, now, slot) = (self.space, self.scope.now, sweep.slot);
         self.require(slot);
         if !sweep.begun {
+            if space.foreign.has(slot) {
+                return Bite { looked: 0, removed: 0, finished: true };
+            }
             sweep.begun = true;
             space.soonest(slot).store(i64::MAX, Ordering::Relaxed);
         }
@@ -89,7 +92,7 @@ impl KeyView<'_> {
         }
         let mut removed = 0;
         for (db, key) in due {
-            if self.peek_raw(db, &key).is_some_and(|entry| self.is_due(entry)) && !self.is_reserved(&key) {
+            if self.peek_raw(db, &key).is_some_and(|entry| self.is_due(entry)) && self.may_expire(&key) {
                 self.expire_now(db, &key);
                 removed += 1;
             } else {

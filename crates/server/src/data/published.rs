@@ -331,7 +331,8 @@ impl Published {
             // While writes wait, nothing may change, so that a replica can catch up.
             // During an import, its source decides when keys expire.
             Role::Primary if !self.is_paused(true) && !self.imports => Expiry::Remove,
-            Role::Primary | Role::Replica(_) => Expiry::Hide,
+            Role::Primary => Expiry::Defer,
+            Role::Replica(_) => Expiry::Hide,
         }
     }
 

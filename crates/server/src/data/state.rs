@@ -227,6 +227,12 @@ impl Data {
         let mut next = Published::clone(&self.published.load());
         change(&mut next);
         next.settle();
+        let map_of = |published: &Published| published.cluster.as_ref().map(|routing| Arc::as_ptr(&routing.map));
+        if let Some(routing) = next.cluster.as_ref().filter(|_| map_of(&next) != map_of(&self.published.load())) {
+            // The target of a slot whose writes wait may have got our last changes already.
+            let is_foreign = |slot| routing.map.is_foreign(slot) || routing.map.is_held(slot);
+            self.space.set_foreign(|slot| is_foreign(slot.index() as u16));
+        }
         self.memory.forget_survey();
         if next.memory.max > 0 {
             // Eviction must not begin with the figure of an old sample.

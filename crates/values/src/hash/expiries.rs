@@ -102,6 +102,10 @@ impl Expiries {
         self.soonest().is_some_and(|at| at <= self.hidden_until())
     }
 
+    pub(super) fn hides_all(&self) -> bool {
+        self.in_order.last().is_none_or(|(at, _)| *at <= self.hidden_until())
+    }
+
     pub(super) fn hides(&self, field: &[u8]) -> bool {
         self.hides_any() && self.get(field).is_some_and(|at| at <= self.hidden_until())
     }

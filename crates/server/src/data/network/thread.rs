@@ -12,7 +12,6 @@ use quorate_stdx::{Now, Rng};
 use crate::data::clients::client::{Client, ClientId};
 use crate::data::clients::sessions::{Everyone, Presence};
 use crate::data::network::net::Net;
-use crate::data::published::Published;
 use crate::data::replication::appender::Appender;
 use crate::data::request::call::{Local, Parts};
 use crate::data::state::Data;
@@ -104,7 +103,7 @@ impl Thread {
         let (data, now) = (&self.data, self.now.mono);
         let holds = data.fence.holds(now, || data.drivers().renew_fence(now));
         if holds != self.local.published.held {
-            self.hold_or_release();
+            self.local.hold_or_release(&mut self.scope);
         }
     }
 
@@ -124,16 +123,6 @@ impl Thread {
             self.step_aside();
         }
         self.keep_up();
-    }
-
-    /// Starts or stops holding writes back, as the leader lease or the cluster demands.
-    #[cold]
-    fn hold_or_release(&mut self) {
-        let mut published = Published::clone(&self.local.published);
-        published.held = !published.held;
-        published.settle();
-        published.update(&mut self.scope);
-        self.local.adopt(Arc::new(published));
     }
 
     /// Runs `work` with exclusive access to the keyspace and to all sessions. The thread is active before and after it.

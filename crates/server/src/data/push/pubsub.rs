@@ -294,8 +294,13 @@ pub fn publish_events(data: &Data, events: &mut Events) {
     }
 }
 
-/// Publishes one keyspace notification to the kinds of channels that `mask` enables.
+/// Publishes one keyspace notification to the kinds of channels that `mask` enables. In a cluster, only the shard that
+/// has the key's slot does that, so that a slot's move causes no events.
 pub fn publish_event(data: &Data, mask: Class, name: &str, db: quorate_keyspace::Db, key: &[u8]) {
+    let slot = || quorate_keyspace::Slot::of(key).index() as u16;
+    if data.is_clustered && data.published().cluster.as_ref().is_some_and(|routing| routing.map.is_foreign(slot())) {
+        return;
+    }
     if mask.intersects(Class::KEYSPACE) {
         let channel = [format!("__keyspace@{}__:", db.0).as_bytes(), key].concat();
         data.pubsub.publish_from(Source::Event, data, &channel, name.as_bytes());

@@ -135,6 +135,15 @@ impl Local {
         self.events.mask = published.notify;
         self.published = published;
     }
+
+    /// Starts or stops holding writes back, as the write fence demands.
+    #[cold]
+    pub fn hold_or_release(&mut self, scope: &mut Scope) {
+        let mut published = Published { held: !self.published.held, ..Published::clone(&self.published) };
+        published.settle();
+        published.update(scope);
+        self.adopt(Arc::new(published));
+    }
 }
 
 /// The part of the data that a command may use.
@@ -338,6 +347,7 @@ pub enum End {
 /// Runs a data command on a view that covers its keys. Afterwards `local.effects` has its effects.
 #[inline(always)]
 pub fn run_data(view: &mut KeyView<'_>, local: &mut Local, job: &Job<'_>, out: &mut Vec<u8>) -> End {
+    view.set_writes(job.spec.flags.has(Flags::WRITE));
     let end = run_lending(view, local, job, out, None);
     if local.by_slot {
         crate::data::forward::by_slot::rewrite(view, &mut local.effects, job.spec, job.db, job.args);
