@@ -207,7 +207,7 @@ fn set(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
 pub(super) fn store(cx: &mut Exec<'_, '_>, key: &[u8], value: &[u8], lifetime: Lifetime) {
     let expiry = match lifetime {
         Lifetime::Forever => None,
-        Lifetime::Keep => cx.keys.peek(cx.db, key).and_then(|entry| entry.expiry()),
+        Lifetime::Keep => cx.keys.find(cx.db, key).and_then(|entry| entry.expiry()),
         Lifetime::Until(at) => Some(at),
     };
     cx.keys.set_str(cx.db, key, value, expiry);
