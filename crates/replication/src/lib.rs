@@ -32,6 +32,7 @@
 //! 4. Outputs about the role, the log and the pause of writes take effect before the next output is performed.
 
 mod backlog;
+pub mod clock;
 mod config;
 mod event;
 mod handover;

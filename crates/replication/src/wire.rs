@@ -24,7 +24,7 @@ pub enum Request {
     ListeningPort(u16),
     /// `REPLCONF ip-address`
     IpAddress(String),
-    /// `REPLCONF capa eof capa psync2`
+    /// `REPLCONF capa eof capa psync2 capa clock`
     Capabilities,
     /// `REPLCONF version`
     Version(String),
@@ -69,7 +69,7 @@ impl Request {
             Request::Auth { user: None, password } => words(out, &["AUTH", &password.0]),
             Request::ListeningPort(port) => words(out, &["REPLCONF", "listening-port", &port.to_string()]),
             Request::IpAddress(ip) => words(out, &["REPLCONF", "ip-address", ip]),
-            Request::Capabilities => words(out, &["REPLCONF", "capa", "eof", "capa", "psync2"]),
+            Request::Capabilities => words(out, &["REPLCONF", "capa", "eof", "capa", "psync2", "capa", "clock"]),
             Request::Version(version) => words(out, &["REPLCONF", "version", version]),
             Request::Member(id, None) => words(out, &["REPLCONF", "sync-member", id.as_str(), "capa", "sync-disk"]),
             Request::Member(id, Some(shard)) => {
@@ -307,7 +307,7 @@ mod tests {
             (auth(Some("u")), "AUTH u pw".into()),
             (Request::ListeningPort(1234), "REPLCONF listening-port 1234".into()),
             (Request::IpAddress("9.9.9.9".into()), "REPLCONF ip-address 9.9.9.9".into()),
-            (Request::Capabilities, "REPLCONF capa eof capa psync2".into()),
+            (Request::Capabilities, "REPLCONF capa eof capa psync2 capa clock".into()),
             (Request::Member(id(b'a'), None), format!("REPLCONF sync-member {a} capa sync-disk")),
             (
                 Request::Member(id(b'a'), Some(id(b'a'))),

@@ -382,6 +382,17 @@ fn complaints(info: &Info) -> Vec<String> {
     if info.number("sync_repl_members") == 1 {
         complaints.push("no replica has its acknowledged writes: it is alone in its sync set".to_owned());
     }
+    if let Some(skew) = info.get("clock_skew_ms").and_then(|text| text.parse::<i64>().ok()).filter(|skew| *skew != 0) {
+        let (seconds, side) = ((skew.unsigned_abs() + 500) / 1000, if skew > 0 { "ahead of" } else { "behind" });
+        complaints.push(format!(
+            "its clock is {seconds} s {side} the time of its group, by which keys expire. Correct the clock, and run NTP"
+        ));
+    }
+    if info.get("clock_source") == Some("unconfirmed") {
+        let text = "no majority has confirmed its clock since its machine booted, so it keeps expired keys. Start the other \
+                    servers, and check their clocks";
+        complaints.push(text.to_owned());
+    }
     complaints.extend(info.get("sync_repl_obstacle").map(str::to_owned));
     complaints.extend(info.numbered("cluster_problem").take(MOST_TEXTS).map(|(_, text)| text.to_owned()));
     if let Some(error) = info.get("master_link_error") {

@@ -369,7 +369,7 @@ impl Cluster {
                 Extension::ClientIpv6(ip) => client.ipv6 = Some(*ip),
                 Extension::ClientPort(port) => client.port = *port,
                 Extension::ClientTlsPort(port) => client.tls_port = *port,
-                Extension::Forgotten { .. } | Extension::Unknown(..) => {}
+                Extension::Forgotten { .. } | Extension::Clocks { .. } | Extension::Unknown(..) => {}
                 Extension::Zone(_) | Extension::AcceptorState(_) | Extension::AbsentVoters(_) => {}
             }
         }

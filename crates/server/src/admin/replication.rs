@@ -15,6 +15,7 @@ use quorate_replication::{
 use quorate_resp::ReplyWriter;
 use quorate_stdx::Offset;
 
+use crate::control::replication::clock;
 use crate::control::server::Server;
 use crate::data::clients::client::{Blocked, Kind, Peer};
 use crate::data::published::Role;
@@ -280,12 +281,16 @@ fn replconf(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.is(1, "cluster-primary") {
         return confirm_node(cx, args);
     }
+    if args.is(1, "clock") {
+        return clock::answer(cx, args);
+    }
     let introduction = cx.session.introduction.get_or_insert_default();
     match introduction.replconf(args.from(1)) {
         // This error tells a member of a sync set that it must not load our snapshot.
         Ok(Replconf::Introduced) if args.len() > 3 && args.is(3, "sync-shard") && !cx.data.commit_point.is_on() => {
             return Err(CommandError::text("ERR sync-replication is off on this server"));
         }
+        Ok(Replconf::Introduced) if args.from(1).ends_with(&[b"capa", b"clock"]) => cx.reply().simple(clock::OFFER),
         Ok(Replconf::Introduced) => cx.reply().ok(),
         Ok(Replconf::Acked { applied, fsynced }) => {
             let Some(link) = cx.data.replicas.get(cx.client.id) else { return Ok(()) };

@@ -20,6 +20,7 @@
 
 mod authentication;
 mod bus;
+mod clock;
 mod drops;
 mod export;
 mod file;

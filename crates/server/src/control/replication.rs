@@ -16,6 +16,7 @@
 //!
 //! [`quorate_node::replication`] orders the inputs, and tells the other machines of the outputs.
 
+pub mod clock;
 mod drain;
 mod host;
 pub mod lease;

@@ -7,6 +7,7 @@ use quorate_acl::Users;
 use quorate_commands::{Args, Class, Settings, Spec};
 use quorate_config::{Config, EventClasses, Memory, Permission};
 use quorate_keyspace::{AccessPolicy, Expiry, Lazy, Scope};
+use quorate_replication::clock::Trust;
 use quorate_stdx::{Mono, Rng, UnixMs};
 use quorate_values::Limits;
 
@@ -74,6 +75,8 @@ pub struct Published {
     /// primary may be cut off. Each thread sets this in its own copy; see `control/replication/lease.rs`, `control/sync_set.rs` and
     /// `control/cluster/isolation.rs`.
     pub held: bool,
+    /// How far this server relies on the time by which keys expire.
+    pub clock: Trust,
     /// Maximum length of a request in bytes.
     pub query_limit: usize,
     /// Seconds without a request after which a client is closed; 0 for never.
@@ -204,6 +207,7 @@ impl Published {
             pause: None,
             handover: false,
             held: false,
+            clock: Trust::Alone,
             query_limit: 0,
             timeout: 0,
             output_limits: [OutputLimit::default(); 3],
@@ -287,8 +291,18 @@ impl Published {
 
     /// Whether a command must wait now. `writes` says whether it is a write.
     pub fn is_paused(&self, writes: bool) -> bool {
-        ((self.handover || self.held) && writes)
+        ((self.handover || self.held || self.awaits_clock()) && writes)
             || self.pause.is_some_and(|pause| (pause.all || writes) && unix_now() < pause.until)
+    }
+
+    /// Whether this primary lets commands on keys wait until other servers have confirmed its clock.
+    pub fn awaits_clock(&self) -> bool {
+        self.clock == Trust::Waiting && self.role == Role::Primary
+    }
+
+    /// Whether the clock may be wrong, so that it must not remove keys.
+    pub fn doubts_clock(&self) -> bool {
+        matches!(self.clock, Trust::Waiting | Trust::Guessing)
     }
 
     /// Recomputes the fields that follow from others. Call this before the state is published.
@@ -300,6 +314,7 @@ impl Published {
             && self.pause.is_none()
             && !self.handover
             && !self.held
+            && !self.doubts_clock()
             && self.append_failure.is_none()
             && !self.refuses_writes_after_failed_save();
         self.measures_keys = self.hot_keys.as_ref().is_some_and(|session| session.is_active());
@@ -330,7 +345,7 @@ impl Published {
         match self.role {
             // While writes wait, nothing may change, so that a replica can catch up.
             // During an import, its source decides when keys expire.
-            Role::Primary if !self.is_paused(true) && !self.imports => Expiry::Remove,
+            Role::Primary if !self.is_paused(true) && !self.imports && !self.doubts_clock() => Expiry::Remove,
             Role::Primary => Expiry::Defer,
             Role::Replica(_) => Expiry::Hide,
         }

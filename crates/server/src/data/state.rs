@@ -6,9 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU16, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::{Mutex, MutexGuard};
-use quorate_config::{Change, Config};
+use quorate_config::{Change, Config, TtlClock};
 use quorate_keyspace::{Db, Keyspace, WriteFence};
 use quorate_replication::History;
+use quorate_replication::clock::{Facts, GroupClock};
 use quorate_replog::ReplicationLog;
 use quorate_stdx::{Mono, Now, Offset, ReplId, Rng, UnixMs};
 
@@ -26,7 +27,7 @@ use crate::data::memory::ttl_clock;
 use crate::data::memory::upkeep::ActiveExpiry;
 use crate::data::network::idle::IdleBackoff;
 use crate::data::network::progress::{Pace, Progress};
-use crate::data::published::{Following, Published, Role};
+use crate::data::published::{Following, Loading, Published, Role};
 use crate::data::push::maintenance::Maintenance;
 use crate::data::push::monitors::Monitors;
 use crate::data::push::pubsub::PubSub;
@@ -332,6 +333,20 @@ impl Data {
     pub fn now(&self) -> Now {
         let mono = self.mono();
         Now { mono, unix: self.ttl_clock.unix(mono) }
+    }
+
+    /// Applies `change` to the clock by which keys expire, and moves its time. The upkeep thread publishes a new trust.
+    pub fn change_clock(&self, change: impl FnOnce(&mut GroupClock)) {
+        let published = self.published();
+        let is_loaded = published.loading == Loading::No;
+        let facts = Facts {
+            is_steady: self.config.load().locks.clock == TtlClock::Steady,
+            leads: is_loaded && published.role == Role::Primary,
+            has_keys: !is_loaded || !self.space.is_empty(),
+        };
+        if self.ttl_clock.tick(self.started, facts, change) != published.clock {
+            self.wake_upkeep();
+        }
     }
 
     /// The monotonic clock: microseconds since the server started.

@@ -19,6 +19,11 @@ impl Uptime {
         Uptime { start: since_boot() }
     }
 
+    /// Microseconds from the boot of the machine to the beginning of this clock.
+    pub fn since_boot(&self) -> i64 {
+        self.start.as_micros() as i64
+    }
+
     #[inline]
     pub fn elapsed(&self) -> Duration {
         since_boot().saturating_sub(self.start)
@@ -36,6 +41,15 @@ fn since_boot() -> Duration {
     // SAFETY: The call writes only to `time`. It can't fail, because Linux has had this clock since 2.6.39.
     unsafe { libc::clock_gettime(libc::CLOCK_BOOTTIME, &raw mut time) };
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+/// A text that stays the same as long as `CLOCK_BOOTTIME` has the same beginning; `None` if the kernel doesn't tell.
+pub fn boot_id() -> Option<String> {
+    let read = |path: &str| quorate_stdx::file::read_text(path.as_ref()).ok();
+    // A container may have a clock of its own.
+    let text =
+        [read("/proc/sys/kernel/random/boot_id")?, read("/proc/self/timens_offsets").unwrap_or_default()].concat();
+    Some(String::from_utf8_lossy(&text).split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
 /// The wall clock, including the offset of `wall-clock-offset`.

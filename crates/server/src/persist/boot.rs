@@ -133,7 +133,7 @@ fn finish_snapshot(storage: &Storage, file: File, bytes: u64, path: &Path) -> Re
     let mut member = storage.space.join();
     // A cluster node's role is in nodes.conf, and takes effect only after loading.
     let follows = storage.drivers().is_cluster_replica();
-    let drop_expired = storage.published().role == Role::Primary && !follows;
+    let drop_expired = storage.published().role == Role::Primary && !follows && !storage.published().doubts_clock();
     let result = load(storage, &mut member, BufReader::with_capacity(1 << 20, file), drop_expired);
     let loaded = result.map_err(|error| explain(&error, &path.display().to_string(), bytes))?;
     storage.took_over(&loaded);

@@ -15,7 +15,6 @@ use quorate_stdx::{Offset, ReplId, Rng, UnixMs};
 
 use super::delay;
 use crate::data::scripts::functions::{self, LibrarySet};
-use crate::os::clock::unix_now;
 use crate::os::log;
 use crate::os::process::Yielder;
 use crate::persist::Storage;
@@ -170,7 +169,7 @@ struct Loader<'a, 'b> {
 
 impl<'a, 'b> Loader<'a, 'b> {
     fn new(storage: &'a Storage, place: Place<'a, 'b>, conflict: Conflict) -> Loader<'a, 'b> {
-        let mut scope = storage.published().scope(unix_now(), Rng::new(0));
+        let mut scope = storage.published().scope(storage.now().unix, Rng::new(0));
         scope.expiry = Expiry::Ignore;
         Loader {
             storage,

@@ -517,7 +517,7 @@ impl Snapshot {
         let sink = Collector {
             pipe: Arc::clone(&pipe),
             progress: Arc::clone(&progress),
-            form: Form::new(&storage.published(), options, unix_now(), base),
+            form: Form::new(&storage.published(), options, storage.now().unix, base),
             walked: Mutex::default(),
         };
         let walk = Walk::begin(exclusive, Box::new(sink), Arc::clone(gauge));
@@ -619,7 +619,7 @@ impl Snapshot {
 
     /// The work of the walking thread.
     fn walk_through(&self, storage: &Storage, member: &mut Member) {
-        let scope = storage.published().scope(unix_now(), Rng::new(0));
+        let scope = storage.published().scope(storage.now().unix, Rng::new(0));
         let bite = if self.key_delay.is_zero() { entries_in_batch(storage, BITE) } else { 1 };
         let mut yielder = Yielder::begin();
         loop {
@@ -678,7 +678,7 @@ pub fn write_exclusively_as(
     };
     put(&head(storage, &options, base))?;
     let published = storage.published();
-    let scope = published.scope(unix_now(), Rng::new(0));
+    let scope = published.scope(storage.now().unix, Rng::new(0));
     let form = Form::new(&published, options, scope.now, base);
     let (mut bytes, batch) = (Vec::new(), entries_in_batch(storage, 1024));
     for number in 0..storage.space.databases() as u16 {

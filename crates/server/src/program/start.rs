@@ -223,7 +223,9 @@ fn protect_locks(data: &Data) {
     let config = data.config.load();
     set_wall_offset(config.testing.wall_offset);
     data.on_config_change(|change| set_wall_offset(change.config.testing.wall_offset));
-    data.ttl_clock.tick(config.locks.clock, data.mono());
+    data.ttl_clock.resume(data.started);
+    data.change_clock(|_| ());
+    data.publish(|published| published.clock = data.ttl_clock.trust());
     if data.lock_quarantine.begin(&config, &persist::path(&config), data.mono()) {
         data.publish(|published| published.settings.refuses_locks = true);
     }

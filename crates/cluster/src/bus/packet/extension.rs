@@ -5,6 +5,8 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
+use quorate_stdx::UnixMs;
+
 use super::Malformed;
 use super::bytes::{Reader, Writer, until_zero};
 use crate::membership::bootstrap::AcceptorState;
@@ -24,6 +26,7 @@ const CLIENT_TLS_PORT: u16 = 7;
 const ZONE: u16 = 0x5101;
 const ACCEPTOR_STATE: u16 = 0x5102;
 const ABSENT_VOTERS: u16 = 0x5103;
+const CLOCKS: u16 = 0x5110;
 
 /// Size of the length, the type and two unused bytes.
 const PREFIX: usize = 8;
@@ -60,6 +63,11 @@ pub enum Extension {
     AcceptorState(AcceptorState),
     /// The voters that the sender can't reach.
     AbsentVoters(AbsentVoters),
+    /// The wall clock of the sender, and the time by which it expires keys if it has that from its cluster.
+    Clocks {
+        wall: UnixMs,
+        time: Option<UnixMs>,
+    },
     /// An extension that is ignored: its type, and its padded value.
     Unknown(u16, Vec<u8>),
 }
@@ -101,6 +109,10 @@ impl Extension {
             ZONE => text::node_name(until_zero(value)?).map(|zone| Extension::Zone(zone.to_owned())),
             ACCEPTOR_STATE => AcceptorState::parse(until_zero(value)?).map(Extension::AcceptorState),
             ABSENT_VOTERS => AbsentVoters::parse(until_zero(value)?).map(Extension::AbsentVoters),
+            CLOCKS => {
+                let mut times = value.as_chunks::<8>().0.iter().map(|bytes| UnixMs(i64::from_be_bytes(*bytes)));
+                Some(Extension::Clocks { wall: times.next()?, time: times.next() })
+            }
             _ => None,
         }
     }
@@ -118,6 +130,9 @@ impl Extension {
             Extension::AcceptorState(acceptor_state) => (ACCEPTOR_STATE, terminated(&acceptor_state.to_word())),
             Extension::Forgotten { node, seconds } => {
                 (FORGOTTEN, [&node.digits()[..], &seconds.to_be_bytes()].concat())
+            }
+            Extension::Clocks { wall, time } => {
+                (CLOCKS, std::iter::once(wall).chain(time).flat_map(|time| time.0.to_be_bytes()).collect())
             }
             Extension::Shard(shard) => (SHARD, shard.digits().to_vec()),
             Extension::Unknown(kind, value) => (*kind, value.clone()),

@@ -75,6 +75,7 @@ fn samples() -> Vec<Packet> {
         Extension::ClientPort(7002),
         Extension::ClientTlsPort(7003),
         Extension::Zone("eu-1b".into()),
+        Extension::Clocks { wall: quorate_stdx::UnixMs(7), time: Some(quorate_stdx::UnixMs(5)) },
         Extension::AcceptorState(acceptor_state),
         Extension::AbsentVoters(crate::AbsentVoters { absent: vec![id(7)], due: Vec::new(), unknown: vec![id(8)] }),
         Extension::Unknown(999, vec![1; 16]),

@@ -7,6 +7,7 @@ use crate::data::clients::client::{ClientId, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::published::Pause;
 use crate::data::request::call::Cx;
+use crate::os::clock::unix_now;
 
 pub(super) fn pause(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.len() > 4 {
@@ -22,7 +23,7 @@ pub(super) fn pause(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if millis < 0 {
         return Err(CommandError::text("ERR timeout is negative"));
     }
-    let until = cx.now.unix.0.checked_add(millis).ok_or(CommandError::text("ERR timeout is out of range"))?;
+    let until = unix_now().0.checked_add(millis).ok_or(CommandError::text("ERR timeout is out of range"))?;
     cx.data.publish(|published| published.pause = Some(Pause { until: UnixMs(until), all }));
     cx.reply().ok();
     Ok(())

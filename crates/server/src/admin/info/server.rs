@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::LazyLock;
 
 use quorate_config::Config;
+use quorate_replication::clock::Trust;
 use quorate_stdx::{Mono, UnixMs};
 use rustix::system::uname;
 
@@ -76,6 +77,13 @@ pub(super) fn server(lines: &mut Lines, &Subject { server, ref config, now: mome
     lines.word("data_plane", if progress.hangs(moment) { "hangs" } else { "ok" });
     lines.field("data_plane_rests_ms", progress.rests_for(moment).as_millis());
     drop(progress);
+    let trust = match server.ttl_clock.trust() {
+        Trust::Alone => "alone",
+        Trust::Member => "group",
+        Trust::Waiting | Trust::Guessing => "unconfirmed",
+    };
+    lines.word("clock_source", trust);
+    lines.field("clock_skew_ms", server.ttl_clock.skew(moment));
     if !config.general.availability_zone.is_empty() {
         lines.field("availability_zone", config.general.availability_zone.to_string());
     }

@@ -16,6 +16,7 @@ use quorate_cluster::packet::{self, Packet};
 use quorate_cluster::{CloseReason, ExportNews, Input, Level, LinkId, NodeId, NodesConf, Output, TransferId};
 use quorate_stdx::Machine as _;
 
+use super::clock::ClockExchange;
 use super::{Node, Waiting, export, import, isolation, load, lock, seeds, settings};
 use crate::control::server::Server;
 use crate::data::network::listen;
@@ -54,6 +55,7 @@ struct Peer {
     link: Link,
     since: Instant,
     input: Vec<u8>,
+    clocks: ClockExchange,
 }
 
 /// Starts the bus thread.
@@ -282,7 +284,10 @@ impl Bus {
         let token = Token(self.next_token);
         self.next_token += 1;
         let link = Link::new(socket, is_open, self.poll.registry(), token)?;
-        self.links.insert(token, Peer { id, link, since: Instant::now(), input: Vec::new() });
+        self.links.insert(
+            token,
+            Peer { id, link, since: Instant::now(), input: Vec::new(), clocks: ClockExchange::default() },
+        );
         self.tokens.insert(id, token);
         Ok(())
     }
@@ -295,9 +300,9 @@ impl Bus {
 
     fn send(&mut self, link: LinkId, packet: &Packet) {
         let Some(token) = self.tokens.get(&link).copied() else { return };
-        let Some(Peer { link, .. }) = self.links.get_mut(&token) else { return };
+        let Some(Peer { link, clocks, .. }) = self.links.get_mut(&token) else { return };
         let start = link.output.len();
-        packet.encode(&mut link.output);
+        clocks.on_send(&self.server, packet).as_ref().unwrap_or(packet).encode(&mut link.output);
         Bus::node(&self.server).authenticator.load().put(&mut link.output[start..]);
         let limit = self.server.config.load().cluster.link_limit;
         if limit > 0 && link.unsent() as u64 > limit {
@@ -414,6 +419,7 @@ impl Bus {
                     at += length;
                     let link = peer.id;
                     if let Some(packet) = packet.filter(|_| !is_dropped) {
+                        peer.clocks.on_received(&self.server, &packet);
                         self.hand(Input::Received { link, packet });
                     }
                 }

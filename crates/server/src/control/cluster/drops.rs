@@ -12,7 +12,6 @@ use quorate_stdx::Rng;
 
 use crate::control::server::Server;
 use crate::data::published::Role;
-use crate::os::clock::unix_now;
 use crate::os::log;
 use crate::os::process::{self, Yielder};
 
@@ -77,7 +76,7 @@ fn run(server: &Arc<Server>) {
 /// Deletes some keys of a slot if it belongs to another node. Returns whether there may be more.
 fn drop_some(server: &Arc<Server>, member: &mut Member, slot: Slot) -> bool {
     let published = server.published();
-    let scope: Scope = published.scope(unix_now(), Rng::new(0));
+    let scope: Scope = published.scope(server.now().unix, Rng::new(0));
     if member.space().next_occupied_in_any(slot.index()) != Some(slot) {
         return false;
     }

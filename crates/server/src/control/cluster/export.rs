@@ -44,7 +44,6 @@ use tail::{Progress, Tail, Unmovable};
 use valkey::Stage;
 
 use crate::control::server::Server;
-use crate::os::clock::unix_now;
 use crate::os::log;
 use crate::os::process::{self, Yielder};
 
@@ -684,6 +683,6 @@ impl Work<'_> {
 
 /// Expired entries are copied too: when they are removed, the log says so.
 fn scope(server: &Server) -> quorate_keyspace::Scope {
-    let scope = server.published().scope(unix_now(), Rng::new(0));
+    let scope = server.published().scope(server.now().unix, Rng::new(0));
     quorate_keyspace::Scope { expiry: Expiry::Ignore, ..scope }
 }

@@ -10,7 +10,6 @@ use quorate_stdx::{Mono, Rng};
 
 use crate::control::server::Server;
 use crate::data::stats::slot_load::{Load, SlotLoad};
-use crate::os::clock::unix_now;
 use crate::os::log;
 use crate::os::process;
 
@@ -97,7 +96,7 @@ fn of_slots(server: &Server, loads: &SlotLoad, total: impl Fn(Load) -> u64) -> N
 fn count_keys(server: &Server, member: &mut Member) -> Vec<u64> {
     let mut weights = Vec::with_capacity(usize::from(SLOTS));
     while weights.len() < usize::from(SLOTS) {
-        let scope: Scope = server.published().scope(unix_now(), Rng::new(0));
+        let scope: Scope = server.published().scope(server.now().unix, Rng::new(0));
         member.enter();
         let mut view = member.view(SlotSet::None, &scope);
         let slots = (weights.len()..usize::from(SLOTS)).filter_map(Slot::new).take(BITE);
@@ -111,7 +110,7 @@ fn count_keys(server: &Server, member: &mut Member) -> Vec<u64> {
 /// The weight of a slot's heaviest key, in bytes. Of many keys, only the first ones are looked at.
 fn size_of(server: &Server, member: &mut Member, slot: u16) -> u64 {
     let Some(slot) = Slot::new(slot.into()) else { return 0 };
-    let scope: Scope = server.published().scope(unix_now(), Rng::new(0));
+    let scope: Scope = server.published().scope(server.now().unix, Rng::new(0));
     member.enter();
     let (mut view, mut heaviest, mut from) = (member.view(SlotSet::One(slot), &scope), 0, 0);
     while let Some(db) = view.next_database(slot, from) {

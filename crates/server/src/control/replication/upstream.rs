@@ -27,6 +27,7 @@ use quorate_replication::wire::{Framing, Origin, PsyncReply, Reply, Request};
 use quorate_replication::{Addr, Input, LinkId, replica};
 use rustix::event::{PollFd, PollFlags};
 
+use super::clock;
 use crate::control::server::Server;
 use crate::data::clients::client::{Closing, Socket};
 use crate::data::clients::handoff::UpstreamHandle;
@@ -70,6 +71,8 @@ pub struct Upstream {
     streams: AtomicBool,
     /// The reply to INFO is due, so the next bulk string is not a snapshot.
     awaits_info: AtomicBool,
+    /// The thread that compares clocks with the primary, if that has offered it.
+    clock: OnceLock<std::thread::Thread>,
 }
 
 /// Starts the thread of a link.
@@ -85,6 +88,7 @@ pub(super) fn connect(server: &Arc<Server>, link: LinkId, to: Addr) -> io::Resul
         handle: Arc::new(UpstreamHandle::new(link)),
         streams: AtomicBool::new(false),
         awaits_info: AtomicBool::new(false),
+        clock: OnceLock::new(),
     });
     let (server, shared) = (Arc::clone(server), Arc::clone(&upstream));
     let work = move || {
@@ -117,6 +121,7 @@ impl Upstream {
     pub(super) fn go(&self, go: Go) {
         if let Go::Stream = go {
             self.streams.store(true, Ordering::Release);
+            self.clock.get().inspect(|thread| thread.unpark());
         }
         if let Some(sender) = &*self.go.lock() {
             // The thread may have ended with an error, which is on its way to the machine.
@@ -206,6 +211,14 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
         let reply = read_reply(&mut input, upstream)?;
         if let PsyncReply::FullResync { id, .. } = PsyncReply::parse(&reply) {
             related = server.history.load().knows(id);
+        }
+        if matches!(&reply, Reply::Status(text) if text == clock::OFFER) && upstream.clock.get().is_none() {
+            let weak = Arc::downgrade(upstream);
+            let state = move || {
+                let upstream = weak.upgrade().filter(|upstream| !upstream.has_ended())?;
+                Some((upstream.address()?, upstream.streams()))
+            };
+            let _ = upstream.clock.set(clock::start(&server.data, state)?);
         }
         let decides = match &reply {
             Reply::Snapshot(_) => true,

@@ -16,7 +16,7 @@ use quorate_stdx::{Rng, UnixMs};
 
 use crate::data::clients::mail::Mail;
 use crate::data::memory::evict::{self, Room};
-use crate::data::published::Loading;
+use crate::data::published::{Loading, Role};
 use crate::data::push::tracking;
 use crate::data::request::blocked;
 use crate::data::request::call::{Access, Local, log_notices};
@@ -180,6 +180,7 @@ impl Upkeep {
         let has_due = self.volatile() > 0
             || !data.own_expiries.is_empty()
             || published.pause.is_some()
+            || published.awaits_clock()
             || data.waiters.anybody_polls();
         !has_due
             && !published.measures_keys
@@ -194,8 +195,9 @@ impl Upkeep {
             return;
         }
         self.active(|this| {
-            // Claiming is a write, so it waits whenever expiry does.
-            if this.scope.expiry == Expiry::Remove && !this.data.scripts.is_busy() {
+            // Claiming is a write.
+            let published = &this.local.published;
+            if published.role == Role::Primary && !published.is_paused(true) && !this.data.scripts.is_busy() {
                 let (access, polling) = (Access::Active(&mut this.member), this.data.waiters.polling());
                 blocked::serve_later(&this.data, &mut this.local, access, &this.scope, polling);
             }
@@ -230,7 +232,12 @@ impl Upkeep {
     fn look_after_locks(&mut self) {
         let data = &self.data;
         let config = data.config.load();
-        data.ttl_clock.tick(config.locks.clock, data.mono());
+        data.change_clock(|_| ());
+        let trust = data.ttl_clock.trust();
+        if trust != data.published().clock {
+            self.member.exclusively(|_| data.publish(|published| published.clock = trust));
+            data.mail_all(|| Mail::Resume);
+        }
         if data.lock_quarantine.is_over(&config, data.mono()) {
             self.member.exclusively(|_| data.publish(|published| published.settings.refuses_locks = false));
             data.lock_quarantine.end();
@@ -290,6 +297,11 @@ impl Upkeep {
             let published = self.data.published();
             published.update(&mut self.scope);
             self.local.adopt(published);
+        }
+        // A primary that may have been replaced removes no keys.
+        let (data, now) = (&self.data, self.data.mono());
+        if data.fence.holds(now, || data.drivers().renew_fence(now)) != self.local.published.held {
+            self.local.hold_or_release(&mut self.scope);
         }
     }
 

@@ -273,7 +273,8 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     let may_be_held = published.handover && reads && session.waits.unwrap_or(data.commit_point.is_on());
     // A primary that has returned empty would deny keys that its replicas have.
     let may_lack_data = published.held && reads && data.is_unconfirmed.load(Ordering::Relaxed) && data.space.is_empty();
-    if published.is_paused(may_write || may_be_held || may_lack_data)
+    let may_hide_keys = published.awaits_clock() && has(Flags::READONLY);
+    if published.is_paused(may_write || may_be_held || may_lack_data || may_hide_keys)
         && session.kind != Kind::Replica
         && !is_hello
         && !is_awaited(data, published, session)

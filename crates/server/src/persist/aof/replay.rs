@@ -25,7 +25,6 @@ use crate::data::request::ahead::{Ahead, TOGETHER, Words};
 use crate::data::request::call::{Access, After, Cx, Local};
 use crate::data::request::dispatch;
 use crate::data::stats::Statistics;
-use crate::os::clock::unix_now;
 use crate::os::log;
 use crate::persist::Storage;
 use crate::persist::delay;
@@ -128,7 +127,7 @@ impl<'a, 'b> Player<'a, 'b> {
         session.kind = Kind::Primary;
         session.trust();
         session.replies = ReplyMode::Off;
-        let mut scope = storage.published().scope(unix_now(), Rng::new(0));
+        let mut scope = storage.published().scope(storage.now().unix, Rng::new(0));
         scope.expiry = stream::EXPIRY;
         Ok(Player {
             storage,

@@ -1,0 +1,117 @@
+//! Compares the clocks of a replica and its primary, on a short connection of its own. The stream can't carry them: it may lag, and
+//! it is replayed later.
+//!
+//! ```text
+//!   REPLCONF capa clock                   +OK clock               in the handshake; other primaries answer +OK
+//!   REPLCONF clock                        [stamp, time, agreed]   only the stamp while the primary has no time to share
+//!   REPLCONF clock port stamp wall time   the same
+//! ```
+//!
+//! The stamp is the primary's monotonic clock. The replica says what its clocks showed at that stamp, so no delay falsifies a reading.
+//! Times are Unix milliseconds, and the replica's `time` is `-` unless it has one from a group.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::thread::Thread;
+use std::time::Duration;
+
+use quorate_client::Client;
+use quorate_commands::{Args, CommandError, Outcome};
+use quorate_replication::clock::{Distance, LONGEST_ROUND_TRIP, PERIOD, Reading, VALIDITY};
+use quorate_resp::Reply;
+use quorate_stdx::{Mono, UnixMs};
+
+use super::settings;
+use crate::data::clients::client::Peer;
+use crate::data::published::Role;
+use crate::data::request::call::Cx;
+use crate::data::state::Data;
+use crate::os::clock::unix_now;
+use crate::os::{dial, log};
+
+/// The reply to `REPLCONF capa clock`.
+pub const OFFER: &str = "OK clock";
+/// Time for connecting, and for each reply.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Answers REPLCONF CLOCK.
+pub fn answer(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    let (data, clock) = (cx.data, &cx.data.ttl_clock);
+    match (args.len(), &cx.session.peer) {
+        (2, _) => {}
+        (6, Peer::Inet { remote, .. }) => {
+            let stamp = Mono(u64::try_from(args.int(3)?).map_err(|_| CommandError::NotInteger)?);
+            let at = |index| args.int(index).map(|time| Distance::of(UnixMs(time), stamp));
+            let reading = Reading { wall: at(4)?, time: at(5).ok(), until: data.mono() + VALIDITY };
+            // The bus brings the clocks of a cluster.
+            if !data.is_clustered {
+                let name = format!("{} {}", remote.ip(), args.int(2)?);
+                data.change_clock(|clock| clock.on_reading(data.mono(), name, reading));
+            }
+        }
+        _ => return Err(CommandError::Syntax),
+    }
+    let now = data.mono();
+    let times = clock.shared(now).into_iter().flat_map(|time| [time.0, clock.agreed(now).0]);
+    let numbers: Vec<i64> = std::iter::once(now.0 as i64).chain(times).collect();
+    let mut reply = cx.reply();
+    reply.array(numbers.len());
+    numbers.into_iter().for_each(|number| reply.int(number));
+    Ok(())
+}
+
+/// Starts a thread that compares clocks. `link` returns the address of our primary and whether its stream flows, and `None` to end
+/// the thread. Unparking the thread causes a comparison.
+pub(super) fn start(
+    data: &Arc<Data>,
+    link: impl Fn() -> Option<(SocketAddr, bool)> + Send + 'static,
+) -> io::Result<Thread> {
+    let data = Arc::clone(data);
+    let work = move || {
+        let link = || link().filter(|_| data.published().role != Role::Primary);
+        while let Some((address, _)) = link() {
+            if let Err(error) = compare(&data, address, || link().is_some_and(|(_, streams)| streams)) {
+                log::verbose(&format!("Can't compare clocks with the primary: {error}"));
+            }
+            std::thread::park_timeout(PERIOD);
+        }
+    };
+    std::thread::Builder::new().name("clock".to_owned()).spawn(work).map(|handle| handle.thread().clone())
+}
+
+fn compare(data: &Data, address: SocketAddr, streams: impl Fn() -> bool) -> io::Result<()> {
+    let (config, contexts) = (data.config.load_full(), data.tls.load_full());
+    let tls = contexts.as_ref().filter(|_| config.tls.replication).map(|contexts| contexts.outgoing());
+    let stream = dial::connect(&config, &address.ip().to_string(), address.port(), TIMEOUT)?;
+    let mut client = Client::over(stream, tls, TIMEOUT)?;
+    if let Some(password) = &config.replication.password {
+        let user = config.replication.user.as_ref().map(quorate_config::Text::as_bytes);
+        client.call(&[b"AUTH".as_slice()].into_iter().chain(user).chain([password.reveal()]).collect::<Vec<_>>())?;
+    }
+    let (stamp, _, now) = ask(data, &mut client, &[])?;
+    let time = data.ttl_clock.shared(now).map_or("-".to_owned(), |time| time.0.to_string());
+    let port = settings::of(&config, None).port;
+    let (_, times, now) = ask(data, &mut client, &[&port.to_string(), &stamp, &unix_now().0.to_string(), &time])?;
+    // A primary whose data we have refused has not set our expiries.
+    if let Some([time, agreed]) = times.filter(|_| streams()) {
+        data.change_clock(|clock| clock.on_primary(now, Distance::of(time, now), Distance::of(agreed, now)));
+    }
+    Ok(())
+}
+
+/// Returns the primary's stamp and times, and when they arrived.
+fn ask(data: &Data, client: &mut Client, words: &[&str]) -> io::Result<(String, Option<[UnixMs; 2]>, Mono)> {
+    let sent = data.mono();
+    let reply = client.call(&[&["REPLCONF", "clock"], words].concat())?;
+    let now = data.mono();
+    let Reply::Array(items) = &reply else { return Err(io::Error::other(format!("it answers {reply:?}"))) };
+    match items[..] {
+        _ if now.since(sent) > LONGEST_ROUND_TRIP => Err(io::ErrorKind::TimedOut.into()),
+        [Reply::Int(stamp), Reply::Int(time), Reply::Int(agreed), ..] => {
+            Ok((stamp.to_string(), Some([UnixMs(time), UnixMs(agreed)]), now))
+        }
+        [Reply::Int(stamp), ..] => Ok((stamp.to_string(), None, now)),
+        _ => Err(io::ErrorKind::InvalidData.into()),
+    }
+}
