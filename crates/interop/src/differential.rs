@@ -16,6 +16,7 @@ mod comparison;
 mod grammar;
 mod known;
 mod lacking;
+mod replay;
 mod replicas;
 mod report;
 mod requests;
@@ -35,6 +36,7 @@ use crate::plain::Nodes;
 use crate::server::Server;
 
 pub use self::lacking::lacking;
+pub use self::replay::compare_replays;
 pub use self::replicas::compare_replicas;
 pub use self::report::{Difference, Report};
 

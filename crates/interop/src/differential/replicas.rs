@@ -20,7 +20,7 @@ const ROUND: usize = 100;
 const ROUNDS: usize = 5;
 
 /// The requests that read the whole of a key (`@`), whatever its type.
-const READS: &[(&str, Rule)] = &[
+pub(super) const READS: &[(&str, Rule)] = &[
     ("TYPE @", Rule::Exact),
     ("PEXPIRETIME @", Rule::Exact),
     ("GET @", Rule::Exact),

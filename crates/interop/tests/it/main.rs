@@ -41,6 +41,7 @@ mod descriptors;
 mod differential;
 mod durability;
 mod durable;
+mod expiry;
 mod files;
 mod foreign_history;
 mod full_cache;
