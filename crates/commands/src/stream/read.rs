@@ -301,15 +301,18 @@ fn read_history(cx: &mut Exec<'_, '_>, reader: Reader<'_>, consumer: u32, id: St
     } else {
         cx.reply.array(0);
     }
+    let mut repeated = Vec::new();
     super::with_stream(cx, reader.key, |stream, _| {
         let Some(group) = stream.group_mut(reader.group) else { return };
         for id in found {
             if let Some(pending) = group.pending(id) {
-                let deliveries = delivered_again(pending.deliveries);
-                group.set_pending(id, Pending { delivered: now, deliveries, ..pending });
+                let pending = Pending { delivered: now, deliveries: delivered_again(pending.deliveries), ..pending };
+                group.set_pending(id, pending);
+                repeated.push((id, pending, group.last_id));
             }
         }
     })?;
+    repeated.into_iter().for_each(|(id, pending, last_id)| reader.propagate_claim(cx, id, pending, last_id));
     Ok(())
 }
 
@@ -500,7 +503,8 @@ mod tests {
         bench.propagates("XGROUP SETID {s}a g 2-1 ENTRIESREAD 2; XGROUP CREATECONSUMER {s}a g bob");
         bench.check("XREADGROUP GROUP g bob STREAMS {s}a >", "nil").propagates("");
         bench.check("XREADGROUP GROUP g bob STREAMS {s}a 0", "[[{s}a []]]").propagates("");
-        bench.check("XREADGROUP GROUP g alice STREAMS {s}a 0", "[[{s}a [[1-1 [f 1]]]]]").propagates("");
+        bench.check("XREADGROUP GROUP g alice STREAMS {s}a 0", "[[{s}a [[1-1 [f 1]]]]]");
+        bench.propagates("XCLAIM {s}a g alice 0 1-1 TIME 1000005 RETRYCOUNT 2 FORCE JUSTID LASTID 2-1");
         bench.check("XPENDING {s}a g - + 9", "[[1-1 alice 0 2]]").check("XDEL {s}a 1-1", "1");
         bench.check("XREADGROUP GROUP g alice STREAMS {s}a 0", "[[{s}a [[1-1 nil]]]]");
         bench.check(

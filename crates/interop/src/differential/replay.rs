@@ -95,7 +95,10 @@ impl Run {
             }
             13 => self.say(&format!("XGROUP CREATE x{number} readers 0 MKSTREAM")),
             14 => self.say(&format!("XADD x{number} * {field} 1")),
-            15 => self.say(&format!("XREADGROUP GROUP readers alice STREAMS x{number} >")),
+            15 => {
+                let from = if self.rng.below(3) == 0 { "0" } else { ">" };
+                self.say(&format!("XREADGROUP GROUP readers alice STREAMS x{number} {from}"));
+            }
             16 | 17 => {
                 self.say("MULTI");
                 (0..3).for_each(|_| self.draw());
