@@ -107,9 +107,4 @@ pub(crate) static OTHER_DEFAULTS: &[OtherDefault] = &[
               backlog is a part of the log that replicas read anyway, and takes no memory before the first replica \
               connects",
     },
-    OtherDefault {
-        name: "disable-thp",
-        redis: "yes",
-        why: "huge pages make lookups faster, and the server never forks with data, so no write copies one",
-    },
 ];

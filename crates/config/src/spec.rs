@@ -355,7 +355,7 @@ fn yes_or_no(value: bool) -> &'static str {
     if value { "yes" } else { "no" }
 }
 
-fn parse_yes_or_no(argument: &[u8]) -> Result<bool, Refusal> {
+pub(crate) fn parse_yes_or_no(argument: &[u8]) -> Result<bool, Refusal> {
     if argument.eq_ignore_ascii_case(b"yes") {
         Ok(true)
     } else if argument.eq_ignore_ascii_case(b"no") {

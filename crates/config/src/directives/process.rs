@@ -4,7 +4,7 @@ use quorate_values::parse_i64;
 
 use crate::choice::Choice;
 use crate::config::Config;
-use crate::spec::{Apply, Flags, Form, How, Lines, Refusal, Spec, choice, kept, special, switch};
+use crate::spec::{Apply, Flags, Form, How, Lines, Refusal, Spec, choice, kept, parse_yes_or_no, special};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Process {
@@ -12,13 +12,14 @@ pub struct Process {
     pub oom_score: OomScore,
     /// `oom-score-adj-values`: the values for a primary, a replica and a background task, each from -2000 to 2000.
     pub oom_scores: [i32; 3],
-    /// `disable-thp`: use no transparent huge pages.
-    pub disables_huge_pages: bool,
+    /// `disable-thp`: use no transparent huge pages. `None` unless it was set. CONFIG GET shows Redis' default `yes` then, but that is
+    /// meant for a process that forks.
+    pub disables_huge_pages: Option<bool>,
 }
 
 impl Default for Process {
     fn default() -> Process {
-        Process { oom_score: OomScore::No, oom_scores: [0, 200, 800], disables_huge_pages: false }
+        Process { oom_score: OomScore::No, oom_scores: [0, 200, 800], disables_huge_pages: None }
     }
 }
 
@@ -59,14 +60,29 @@ pub(super) static TABLE: &[Spec] = &[
         .applies(Apply::OomScore)
         .takes("3 numbers from -2000 to 2000")
         .means("The scores of a primary, of a replica, and of a child process. The server has no child with data."),
-    switch("disable-thp", |c| c.process.disables_huge_pages, |c, on| c.process.disables_huge_pages = on)
-        .means("Use no transparent huge pages. After a change at runtime, those that exist stay."),
+    special("disable-thp", get_thp, set_thp, Lines::As(thp_lines)).takes("`yes`, `no`").means(
+        "Use no transparent huge pages. Only a `yes` that you have set counts. Huge pages that exist by then stay.",
+    ),
     kept("jemalloc-bg-thread", Form::Switch, "yes", "a background thread always returns unused memory"),
     kept("watchdog-period", Form::Number(crate::quantity::decimal(0, crate::quantity::INT)), "0", NO_WATCHDOG)
         .is(Flags::HIDDEN),
 ];
 
 const NO_WATCHDOG: &str = "the server does not interrupt slow commands to log their stack";
+
+fn get_thp(config: &Config) -> Vec<u8> {
+    if config.process.disables_huge_pages == Some(false) { "no" } else { "yes" }.into()
+}
+
+fn set_thp(config: &mut Config, arguments: &[&[u8]], _: How) -> Result<(), Refusal> {
+    let &[argument] = arguments else { return Err("wrong number of arguments".into()) };
+    config.process.disables_huge_pages = Some(parse_yes_or_no(argument)?);
+    Ok(())
+}
+
+fn thp_lines(config: &Config) -> Vec<Vec<Vec<u8>>> {
+    config.process.disables_huge_pages.map(|_| vec![get_thp(config)]).into_iter().collect()
+}
 
 fn get_scores(config: &Config) -> Vec<u8> {
     let scores: Vec<String> = config.process.oom_scores.iter().map(i32::to_string).collect();

@@ -110,6 +110,7 @@ impl Dice {
             "sync-witnesses" => &["", "10.0.0.1:7000", "w.example:26379 [::1]:7000"],
             "cluster-join" => &["", "10.0.0.1", "nodes.example h:7000", "[::1]:7001@17001"],
             "latency-tracking-info-percentiles" => &["", "50", "0.1 99.99 100", "33.333333333333336"],
+            "disable-thp" => &["yes", "no"],
             "oom-score-adj-values" => &["0 200 800", "-2000 5 2000"],
             _ => panic!("{name} has no values here"),
         };

@@ -153,7 +153,7 @@ impl Upkeep {
             self.local.meter.tell(&self.data.memory);
             let allocator = self.data.memory.sample_regularly(&self.data.trackers);
             self.data.defrag.on_sample(self.local.published.memory.max, &allocator);
-            huge_pages.follow(!self.data.config.load().process.disables_huge_pages, &allocator);
+            huge_pages.follow(self.data.config.load().process.disables_huge_pages != Some(true), &allocator);
             self.data.migrations.close_idle();
             self.make_room();
             self.end_pause();
