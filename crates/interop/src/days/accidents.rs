@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use quorate_stdx::Rng;
 
+use super::clients::LIMITS;
 use super::day::{Action, Setting, Step};
 use super::oracles::Truth;
 use super::site::{Done, Interruption, Site, TIMEOUT};
@@ -15,6 +16,11 @@ use crate::router::Discovery;
 
 /// How long a quick accident lasts.
 const MOMENT: Duration = Duration::from_millis(300);
+/// The additional time of an fsync on a slow disk, and on a hung one.
+const SLOW: Duration = Duration::from_millis(200);
+const HUNG: Duration = Duration::from_secs(3600);
+/// The error of a wrong clock in seconds. It is longer than the life of each key with an expiry.
+const CLOCK_ERROR: i64 = 2 * 86_400;
 
 impl Site {
     /// Schedules the accident in the middle of a planned step, at most 315 ms after its beginning.
@@ -61,6 +67,83 @@ impl Site {
             self.deployment.say(host, "BGREWRITEAOF")?;
         }
         Ok(())
+    }
+
+    fn delay_syncs(&self, hosts: &[usize], delay: Duration) -> Done {
+        self.note(format!("# Left out: each fsync of the hosts {hosts:?} takes {delay:?} longer."));
+        Ok(hosts.iter().try_for_each(|host| self.deployment.hosts.hardware.slow_disk(*host, delay))?)
+    }
+
+    /// backup.md: a server takes a snapshot, which the operator moves away. Its disk is slow meanwhile, or all disks are.
+    pub(super) fn slow_disk(&mut self, step: Step) -> Done {
+        let server = self.target(step, true)?;
+        let hosts = if step.is_quick() { vec![server] } else { self.deployment.nodes.keys().copied().collect() };
+        self.delay_syncs(&hosts, SLOW)?;
+        self.wait("a server begins a snapshot", |site| site.deployment.order(server, "BGSAVE"))?;
+        self.wait_out(TIMEOUT)?;
+        self.await_persistence(server)?;
+        self.delay_syncs(&hosts, Duration::ZERO)?;
+        Ok(self.deployment.remove_files(server, |name| name == "dump.rdb" && !self.model.has(Setting::Rdb))?)
+    }
+
+    pub(super) fn hang_disk(&mut self, step: Step) -> Done {
+        if self.model.is_about_sentinels(step) {
+            return self.hang_disks_of_sentinels();
+        }
+        let host = self.target(step, false)?;
+        let replicas = self.heal()?.remove(&host);
+        self.delay_syncs(&[host], HUNG)?;
+        self.wait_out(TIMEOUT)?;
+        // Such a primary can't answer writes.
+        if let Some(replicas) = replicas.filter(|_| self.model.has(Setting::Always)) {
+            let flaw = format!("the disk of the primary on host {host} hangs");
+            let violation = self.await_status(Truth::Broken(&flaw), &self.entry(host))?;
+            self.violations.extend(violation);
+            if self.model.topology.discovery() != Discovery::Configured {
+                self.await_successor(&replicas)?;
+            }
+        }
+        self.delay_syncs(&[host], Duration::ZERO)
+    }
+
+    /// The Sentinels try to save their state for longer than a client waits. Their primary is healthy, and must go on.
+    fn hang_disks_of_sentinels(&mut self) -> Done {
+        let sentinels = self.deployment.sentinels();
+        self.delay_syncs(&sentinels, HUNG)?;
+        for host in &sentinels {
+            // The reply may wait for the disk.
+            self.deployment.with_client(*host, |client| {
+                client.push(&["SENTINEL", "FLUSHCONFIG"]);
+                client.flush().and_then(|()| client.receive_within(MOMENT))
+            });
+        }
+        self.wait_out(LIMITS.reply + TIMEOUT / 2)?;
+        self.delay_syncs(&sentinels, Duration::ZERO)
+    }
+
+    fn set_clock(&self, host: usize, seconds: i64) -> Done {
+        self.note(format!("# Left out: the clock of host {host} is {seconds} s ahead."));
+        Ok(self.deployment.hosts.hardware.set_clock(host, seconds)?)
+    }
+
+    /// The clock of a host jumps, or the host boots with a wrong one. Some seconds later it is corrected.
+    pub(super) fn wrong_clock(&mut self, step: Step) -> Done {
+        let (host, boots) = (self.target(step, false)?, !step.is_quick());
+        if boots {
+            self.deployment.hosts.kill(host);
+        }
+        self.set_clock(host, step.choose(&[CLOCK_ERROR, -CLOCK_ERROR]).unwrap_or_default())?;
+        if boots {
+            self.start(&[host])?;
+        }
+        self.wait_out(2 * TIMEOUT)?;
+        // A steady clock does not follow a jump, so the server's time stays right.
+        if self.deployment.role(host) == Role::Server && (boots || !self.model.has(Setting::SteadyClock)) {
+            let flaw = format!("the clock of host {host} is wrong");
+            let violation = self.await_status(Truth::Broken(&flaw), &self.entry(host))?;
+            self.violations.extend(violation);
+        }
+        self.set_clock(host, 0)
     }
 
     /// Stops one process by accident. Unless it is back at once, a replica takes over first.

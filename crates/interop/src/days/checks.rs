@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Reply;
 
 use super::clients::{LIMITS, first_error, transaction};
-use super::dataset::{self, LIBRARY, TAGS, key, words};
+use super::dataset::{self, CACHE_TAGS, FIRST_VALUES, LIBRARY, TAGS, cached, key, words};
 use super::day::Setting;
 use super::model::{Loss, Promise};
 use super::oracles::{self, Copy, Notice, Oracle, Truth, Usage, Violation, Write};
@@ -201,20 +201,49 @@ impl Site {
         items.iter().for_each(|item| self.note(format!("cli {primary} {}", quoted(&item.write))));
         let groups: Vec<_> = items.into_iter().map(|item| (item.key, vec![item.write, item.read])).collect();
         self.expected = self.wait("the deployment takes the dataset", |site| site.query(&groups))?;
+        if self.model.has(Setting::Cache) { self.fill_cache() } else { Ok(()) }
+    }
+
+    /// Writes in portions that fit into the backlog. memory.md: the log for replicas that lag further needs room of its own.
+    fn fill_cache(&mut self) -> Done {
+        const PORTION: u64 = 100;
+        let (size, count) = FIRST_VALUES;
+        self.note("# Left out: the values that fill the cache.");
+        for first in (0..count).step_by(PORTION as usize) {
+            let set = |tag, n| (key(tag, ""), vec![words(&cached(tag, &format!("first{n}"), size))]);
+            let groups: Vec<_> =
+                (first..first + PORTION).flat_map(|n| (0..CACHE_TAGS).map(move |tag| set(tag, n))).collect();
+            self.wait("the cache takes its values", |site| site.query(&groups))?;
+            self.await_replicas()?;
+        }
         Ok(())
+    }
+
+    /// Judges how much the primaries have kept of a cache.
+    fn judge_evictions(&mut self) -> Done {
+        let primaries = self.heal()?.into_keys();
+        let infos: Vec<_> = primaries.map(|host| self.deployment.info(host, "INFO memory stats")).collect();
+        let sum = |field| infos.iter().filter_map(|info| info.number(field)).sum::<i64>() as u64;
+        oracles::evictions(sum("used_memory_dataset"), sum("evicted_keys")).map_or(Ok(()), Err)
     }
 
     /// Judges the data, and what clients have noticed, after a step.
     pub(super) fn judge_step(&mut self, promise: Promise, begun: Instant) -> Done {
-        let (writes, mut notices) = {
+        let (writes, mut notices, permanent) = {
             let mut record = self.clients.record();
-            (std::mem::take(&mut record.writes), std::mem::take(&mut record.notices))
+            (std::mem::take(&mut record.writes), std::mem::take(&mut record.notices), record.permanent.clone())
         };
         let items = dataset::items(&self.model);
-        let of_tag = |tag| {
-            let sets = ["left", "right", "written"].map(|name| format!("SMEMBERS {}", key(tag, name)));
+        let of_tag = |tag: usize| {
+            let sets = ["left", "right", "written", "session"].map(|name| format!("SMEMBERS {}", key(tag, name)));
             let lists = ["queue", "done"].map(|name| format!("LRANGE {} 0 -1", key(tag, name)));
-            (key(tag, ""), transaction(sets.into_iter().chain(lists)).iter().map(|line| words(line)).collect())
+            let keys: String =
+                permanent.iter().filter(|key| key.starts_with(&TAGS[tag])).flat_map(|key| [" ", key]).collect();
+            let others = [format!("HVALS {}", key(tag, "fields")), format!("MGET {}{keys}", TAGS[tag])];
+            (
+                key(tag, ""),
+                transaction(sets.into_iter().chain(lists).chain(others)).iter().map(|line| words(line)).collect(),
+            )
         };
         let groups: Vec<_> = (0..TAGS.len())
             .map(of_tag)
@@ -253,7 +282,7 @@ impl Site {
             self.await_clients()?;
             self.clients.record().notices.clear();
         }
-        Ok(())
+        if self.model.has(Setting::Cache) { self.judge_evictions() } else { Ok(()) }
     }
 
     /// Judges the memory, the descriptors and the log of each process.
@@ -262,11 +291,13 @@ impl Site {
         let judge = |host: &usize| {
             let folder = format!("/proc/{}", hosts.pid(*host)?);
             let status = std::fs::read_to_string(format!("{folder}/status")).ok()?;
-            let kibibytes = status
-                .lines()
-                .find_map(|line| line.strip_prefix("VmRSS:")?.split_whitespace().next()?.parse::<u64>().ok())?;
+            let kibibytes = |name| {
+                status.lines().find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse::<u64>().ok())
+            };
+            let memory = kibibytes("VmHWM:")?.saturating_sub(kibibytes("RssFile:")?) << 10;
             let descriptors = std::fs::read_dir(format!("{folder}/fd")).ok()?.count();
-            oracles::process(*host, &Usage { memory: kibibytes << 10, descriptors, log: hosts.log(*host) }, age)
+            oracles::process(*host, &Usage { memory, descriptors, log: hosts.log(*host) }, age)
+                .or_else(|| oracles::resident(*host, memory).filter(|_| self.model.has(Setting::Cache)))
         };
         self.deployment.nodes.keys().find_map(judge).map_or(Ok(()), Err)
     }

@@ -2,8 +2,11 @@
 //!
 //! Each write adds a new number to a set or a list. So one read of each tag shows which writes are missing.
 
+mod pressure;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::thread::JoinHandle;
@@ -30,7 +33,7 @@ const SCRIPT_SHA1: &str = "f4d24541261242fd1be161c98c2e7d1a6910a6dc";
 type Turn = fn(&mut Player, usize) -> Option<()>;
 
 /// The clients beside the writer, with the settings that start them.
-const CLIENTS: [(Setting, Turn); 11] = [
+const CLIENTS: [(Setting, Turn); 18] = [
     (Setting::Readers, Player::read),
     (Setting::Transactions, Player::transact),
     (Setting::Scripts, |player, tag| {
@@ -45,13 +48,25 @@ const CLIENTS: [(Setting, Turn); 11] = [
     (Setting::Subscribers, Player::publish),
     (Setting::Subscribers, Player::listen),
     (Setting::Expiries, |player, tag| player.ask(tag, &[format!("SET {} 1 PX 100", key(tag, "brief"))]).map(drop)),
+    (Setting::Expiries, |player, tag| {
+        let key = key(tag, "session");
+        player.store(tag, |n| transaction([format!("SADD {key} {n}"), format!("EXPIRE {key} 3600")]))
+    }),
     (Setting::BusyList, |player, _| player.ask(0, &[format!("LMOVE {0} {0} LEFT RIGHT", key(0, "busy"))]).map(drop)),
+    (Setting::Cache, Player::use_cache),
+    (Setting::IdleTimeout, Player::work),
+    (Setting::OutputLimit, |player, tag| player.now_and_then(tag, Player::ask_for_too_much)),
+    (Setting::ExpiringFields, |player, tag| player.now_and_then(tag, Player::write_to_expired_field)),
+    (Setting::PermanentKeys, Player::make_permanent),
+    (Setting::Pipes, |player, tag| player.now_and_then(tag, Player::pipe)),
 ];
 
 #[derive(Default)]
 pub(super) struct Record {
     pub(super) writes: Vec<Write>,
     pub(super) notices: BTreeMap<Notice, usize>,
+    /// The keys that were made permanent. Each holds its number.
+    pub(super) permanent: Vec<String>,
     /// The writer's last acknowledged number with its tag, and the same for the request that is under way.
     latest: [Option<(usize, u64)>; 2],
     /// For each client, the turns that have succeeded since the last failure or [`Clients::begin_round`].
@@ -94,6 +109,10 @@ impl Clients {
                 directory,
                 router,
                 has_script,
+                has_plain_port: model.has(Setting::PlainClient),
+                turns: 0,
+                workers: BTreeMap::new(),
+                expiring: None,
                 scan: None,
                 subscription: None,
                 gateway: None,
@@ -144,6 +163,13 @@ struct Player {
     directory: SharedDirectory,
     router: Router,
     has_script: bool,
+    has_plain_port: bool,
+    /// The number of turns that have ended.
+    turns: usize,
+    /// The workers that wait for a job, by the index of its tag.
+    workers: BTreeMap<usize, pressure::Worker>,
+    /// The tag and the number of the key that becomes permanent in the next turn.
+    expiring: Option<(usize, u64)>,
     /// The cursor of the scan that is under way, and the members so far.
     scan: Option<(String, BTreeSet<String>)>,
     subscription: Option<Client>,
@@ -157,6 +183,7 @@ impl Player {
             let open = shared.gate.read();
             let has_succeeded = turn(&mut self, tag).is_some();
             drop(open);
+            self.turns += 1;
             let mut record = shared.record();
             record.streaks[index] = if has_succeeded { record.streaks[index] + 1 } else { 0 };
             drop(record);
@@ -181,10 +208,8 @@ impl Player {
                 None => return replies.pop(),
                 Some(error) => Notice::Error(error),
             },
-            Err(Unanswered::Broken(ErrorKind::WouldBlock | ErrorKind::TimedOut) | Unanswered::NotSent(_)) => {
-                Notice::Timeout
-            }
-            Err(Unanswered::Broken(_)) => Notice::ClosedConnection,
+            Err(Unanswered::NotSent(_)) => Notice::Timeout,
+            Err(Unanswered::Broken(kind)) => notice_of(kind),
         };
         self.notice(notice);
         None
@@ -261,8 +286,8 @@ impl Player {
         Some(())
     }
 
-    /// Connects to the plain port of a replica, or of a primary that has none.
-    fn connect_to_gateway(&mut self) -> Option<Client> {
+    /// Finds the plain port of a replica, or of a primary that has none.
+    fn find_gateway(&mut self) -> Option<SocketAddr> {
         self.ask(0, &[format!("EXISTS {}", TAGS[0])])?;
         let (directory, mut address) = (self.directory.get(), self.router.route(TAGS[0].as_bytes())?);
         let Reply::Array(mut role) = directory.connect(address, LIMITS).ok()?.call(&["ROLE"]).ok()? else {
@@ -274,12 +299,17 @@ impl Player {
             address = directory.resolve(host, port)?;
         }
         address.set_port(PLAIN_PORT);
-        directory.connect(address, LIMITS).ok()
+        Some(address)
+    }
+
+    fn connect(&self, address: SocketAddr) -> Option<Client> {
+        self.directory.get().connect(address, LIMITS).ok()
     }
 
     /// Sends requests to a plain port, and returns the last reply. After a failure, the client looks for another node.
     fn ask_gateway(&mut self, lines: &[String]) -> Option<Reply> {
-        let mut client = self.gateway.take().or_else(|| self.connect_to_gateway())?;
+        let mut client =
+            self.gateway.take().or_else(|| self.find_gateway().and_then(|address| self.connect(address)))?;
         let notice = match lines.iter().map(|line| client.call(&words(line))).collect::<Result<Vec<_>, _>>() {
             Ok(mut replies) => match first_error(&replies) {
                 None => {
@@ -288,8 +318,7 @@ impl Player {
                 }
                 Some(error) => Notice::Error(error),
             },
-            Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => Notice::Timeout,
-            Err(_) => Notice::ClosedConnection,
+            Err(error) => notice_of(error.kind()),
         };
         self.notice(notice);
         None
@@ -322,6 +351,14 @@ impl Player {
             _ => {}
         }
         Some(())
+    }
+}
+
+fn notice_of(error: ErrorKind) -> Notice {
+    if matches!(error, ErrorKind::WouldBlock | ErrorKind::TimedOut) {
+        Notice::Timeout
+    } else {
+        Notice::ClosedConnection
     }
 }
 

@@ -16,6 +16,12 @@ pub(super) static TAGS: LazyLock<[String; 8]> = LazyLock::new(|| {
 
 /// Members of the set that clients scan.
 pub(super) const SCANNED: usize = 300;
+/// `maxmemory` of a cache.
+pub(super) const CACHE_BYTES: u64 = 64 << 20;
+/// The cache has only the first tags, so that one shard of a cluster is full.
+pub(super) const CACHE_TAGS: usize = 3;
+/// The size in bytes of the values that fill the cache, and their number for each tag.
+pub(super) const FIRST_VALUES: (usize, u64) = (20_000, 1000);
 pub(super) const LIBRARY: &str =
     "#!lua name=numbers\nredis.register_function('twice', function(keys, args) return args[1] * 2 end)";
 
@@ -25,6 +31,11 @@ pub(super) fn key(tag: usize, name: &str) -> String {
 
 pub(super) fn words(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
+}
+
+/// The request that puts `size` bytes into the cache.
+pub(super) fn cached(tag: usize, name: &str, size: usize) -> String {
+    format!("SET {} {} EX 86400", key(tag, name), "x".repeat(size))
 }
 
 /// A key, the script that creates it, and a request whose reply must never change.
@@ -84,6 +95,10 @@ pub(super) fn items(model: &Model) -> Vec<Item> {
             ],
             Setting::BusyList => vec![item(0, "busy", 3000, "'RPUSH', K, string.rep('x', 300) .. i", "LLEN K")],
             Setting::Scans => vec![item(0, "scanned", SCANNED, "'SADD', K, 'm' .. i", "SCARD K")],
+            Setting::OutputLimit => vec![
+                item(0, "wide", 1, "'SET', K, string.rep('x', 200000)", "STRLEN K"),
+                item(0, "wide-hash", 1, "'HSET', K, 'f', string.rep('x', 200000)", "HSTRLEN K f"),
+            ],
             Setting::Databases => (0..TAGS.len()).map(in_other_database).collect(),
             _ => continue,
         });

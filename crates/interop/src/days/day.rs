@@ -83,6 +83,26 @@ pub enum Setting {
     Databases,
     /// `primary-lease-wait 90`, as in the chart.
     LongLeaseWait,
+    /// A cache at `maxmemory`. A client keeps writing to it, with values of changing sizes.
+    Cache,
+    /// `timeout 2`, and workers that wait longer for their jobs.
+    IdleTimeout,
+    /// An output limit for clients, and a client that asks for far more.
+    OutputLimit,
+    /// Many fields of a hash expire at once, and a client writes to one of them just then.
+    ExpiringFields,
+    /// A client makes keys permanent just before they expire.
+    PermanentKeys,
+    /// A client sends inline commands and empty lines, as `redis-cli --pipe` does.
+    Pipes,
+    /// `ttl-clock steady`
+    SteadyClock,
+}
+
+impl Setting {
+    pub fn is_pressure(self) -> bool {
+        self >= Setting::Cache
+    }
 }
 
 /// What the operator does, or what happens to the deployment.
@@ -146,11 +166,21 @@ pub enum Action {
     Partition,
     /// A server's disk is full.
     FullDisk,
+    /// Each fsync of one host, or of all, takes 200 ms longer, and a server takes a snapshot.
+    SlowDisk,
+    /// No fsync of a server ends, or none of any Sentinel.
+    HungDisk,
+    /// The clock of one host jumps by two days, or the host boots with such a clock.
+    WrongClock,
 }
 
 impl Action {
     pub(super) fn is_accident(self) -> bool {
         self >= Action::Kill
+    }
+
+    pub fn is_pressure(self) -> bool {
+        self >= Action::SlowDisk
     }
 }
 
@@ -174,6 +204,7 @@ pub struct Step {
 
 impl Step {
     pub(super) const PICKS: u8 = 64;
+    pub(super) const QUICK: u8 = 4;
 
     pub(super) fn target(self) -> Target {
         [Target::Primary, Target::Primary, Target::Replica, Target::Other][usize::from(self.pick % 4)]
@@ -181,7 +212,7 @@ impl Step {
 
     /// Chooses between the two manners of an action. A quick accident is over before a failover can end.
     pub(super) fn is_quick(self) -> bool {
-        self.pick & 4 != 0
+        self.pick & Step::QUICK != 0
     }
 
     /// Chooses one of several things; `None` if there are none.

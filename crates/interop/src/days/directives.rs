@@ -1,7 +1,9 @@
 //! Turns the settings of a day into the directives that the manual names for them.
 
 use std::path::Path;
+use std::time::Duration;
 
+use super::dataset::CACHE_BYTES;
 use super::day::Setting::{self, *};
 use super::model::Model;
 use crate::deployment::NAME;
@@ -11,6 +13,8 @@ use crate::faults::deployment::{Role, SENTINEL_PORT, SERVER_PORT};
 pub(super) const ADMIN: &str = "admin";
 pub(super) const PLAIN_PORT: u16 = 6400;
 pub(super) const SENTINEL_PASSWORD: &str = "password-of-sentinels";
+/// The directive `timeout`.
+pub(super) const IDLE: Duration = Duration::from_secs(2);
 
 /// The directives of a kind of persistence, as names and values.
 pub(super) fn persistence(kind: Option<Setting>) -> [(&'static str, &'static str); 3] {
@@ -74,6 +78,11 @@ impl Process<'_> {
                 Databases if is_clustered => "cluster-databases 16".to_owned(),
                 LongLeaseWait => "primary-lease-wait 90".to_owned(),
                 Maxmemory => "maxmemory 100mb\nmaxmemory-policy allkeys-lru".to_owned(),
+                // The values are all the same letter, and real ones can't be compressed so well.
+                Cache => format!("maxmemory {CACHE_BYTES}\nmaxmemory-policy volatile-lru\nrdbcompression no"),
+                IdleTimeout => format!("timeout {}", IDLE.as_secs()),
+                OutputLimit => "client-output-buffer-limit normal 2mb 0 0".to_owned(),
+                SteadyClock => "ttl-clock steady".to_owned(),
                 VotingReplicas if self.role == Role::Server => "cluster-vote always".to_owned(),
                 // With these limits, some MiB and some hundred keys behave like a large dataset.
                 LargeValue => "proto-max-bulk-len 1mb\nrdbcompression no".to_owned(),

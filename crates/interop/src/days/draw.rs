@@ -46,6 +46,9 @@ pub struct Restrictions {
         help_heading = "What is drawn"
     )]
     pub except: Vec<Action>,
+    /// Put every day under pressure: a full cache, limits for clients, slow and hung disks, or wrong clocks.
+    #[arg(long, help_heading = "What is drawn")]
+    pub pressure: bool,
     /// Number of steps of a day.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..), help_heading = "What is drawn")]
     pub steps: u16,
@@ -53,7 +56,8 @@ pub struct Restrictions {
 
 impl Default for Restrictions {
     fn default() -> Restrictions {
-        Restrictions { topology: vec![], with: vec![], without: vec![], only: vec![], except: vec![], steps: 6 }
+        let (topology, with, without, only, except) = Default::default();
+        Restrictions { topology, with, without, only, except, pressure: false, steps: 6 }
     }
 }
 
@@ -93,8 +97,13 @@ fn one_of<T: Copy>(rng: &mut Rng, things: &[T]) -> T {
 }
 
 /// The percentage of days that have a setting, if it fits. The alternatives of a group share one draw.
-fn percent(setting: Setting) -> u64 {
+fn percent(setting: Setting, has_pressure: bool) -> u64 {
     match setting {
+        // A cache takes the most processor time.
+        Setting::Cache if has_pressure => 30,
+        Setting::Always | Setting::Expiries | Setting::Databases if has_pressure => 45,
+        _ if setting.is_pressure() && has_pressure => 40,
+        _ if setting.is_pressure() => 10,
         Setting::Durable => 50,
         Setting::Rdb | Setting::Everysec | Setting::Always => 25,
         Setting::Password | Setting::Users | Setting::Ipv6 | Setting::SlowLoad | Setting::LargeValue => 20,
@@ -118,10 +127,13 @@ fn deployment(rng: &mut Rng, restrictions: &Restrictions) -> Option<Model> {
     }
     let is_single = |setting: &&Setting| !ALTERNATIVES.iter().any(|group| group.contains(setting));
     let singles = Setting::value_variants().iter().filter(is_single).map(std::slice::from_ref);
-    for group in singles.chain(ALTERNATIVES) {
+    let mut groups: Vec<&[Setting]> = singles.chain(ALTERNATIVES).collect();
+    // Of two settings that exclude each other, the earlier one stays.
+    groups.sort_by_key(|group| group[0].is_pressure() != restrictions.pressure);
+    for group in groups {
         let (point, mut bound) = (rng.below(100), 0);
         let drawn = group.iter().copied().find(|setting| {
-            bound += percent(*setting);
+            bound += percent(*setting, restrictions.pressure);
             point < bound
         });
         if let Some(setting) = drawn.filter(|setting| !restrictions.without.contains(setting))
@@ -131,7 +143,7 @@ fn deployment(rng: &mut Rng, restrictions: &Restrictions) -> Option<Model> {
             model.settings.remove(&setting);
         }
     }
-    Some(model)
+    (model.has_pressure() || !restrictions.pressure).then_some(model)
 }
 
 fn steps(rng: &mut Rng, mut model: Model, restrictions: &Restrictions) -> Option<Vec<Step>> {
@@ -139,8 +151,10 @@ fn steps(rng: &mut Rng, mut model: Model, restrictions: &Restrictions) -> Option
     let is_rare = |action: Action| {
         !Model::new(Topology::Sentinel, BTreeSet::new()).allows(Step { action, pick: 0, accident: None })
     };
+    let percent =
+        |action: Action| if is_rare(action) || restrictions.pressure && action.is_pressure() { 60 } else { 25 };
     let mut swarm = Action::value_variants().to_vec();
-    swarm.retain(|action| rng.below(100) < if is_rare(*action) { 60 } else { 25 } && restrictions.permit(*action));
+    swarm.retain(|action| rng.below(100) < percent(*action) && restrictions.permit(*action));
     let has_interruptions = rng.below(3) == 0;
     let count = usize::from(restrictions.steps);
     let upgrade_at = model.has(Setting::AllReleased).then_some(0);
@@ -225,6 +239,18 @@ mod tests {
             assert!(day.settings.contains(&Setting::Durable) && !day.settings.contains(&Setting::Names), "{day}");
             assert!(day.has_action(Action::Upgrade) && !day.has_action(Action::Kill), "{day}");
             assert!(day.steps.iter().all(|step| step.accident != Some(Action::Kill)), "{day}");
+        }
+    }
+
+    #[test]
+    fn days_with_pressure_all_have_some_and_draw_each_kind_often() {
+        let all = days(&Restrictions { pressure: true, ..Restrictions::default() });
+        assert!(all.iter().all(|day| day.settings.iter().any(|setting| setting.is_pressure())));
+        for setting in Setting::value_variants().iter().filter(|setting| setting.is_pressure()) {
+            assert!(all.iter().filter(|day| day.settings.contains(setting)).count() > 60, "{setting:?}");
+        }
+        for action in Action::value_variants().iter().filter(|action| action.is_pressure()) {
+            assert!(all.iter().filter(|day| day.has_action(*action)).count() > 40, "{action:?}");
         }
     }
 

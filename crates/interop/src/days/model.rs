@@ -103,6 +103,10 @@ impl Model {
         !BUILDS.iter().any(|setting| self.has(*setting))
     }
 
+    pub(super) fn has_pressure(&self) -> bool {
+        self.settings.iter().any(|setting| setting.is_pressure())
+    }
+
     fn has_released_servers(&self) -> bool {
         self.has(SomeReleased) || self.has(AllReleased)
     }
@@ -142,6 +146,10 @@ impl Model {
                 self.has(Databases) && topology.is_cluster() && !self.has_only_this_build(),
                 "the last release and Redis have one database in a cluster",
             ),
+            (self.has_pressure() && !self.has_only_this_build(), "only this build promises to bear pressure"),
+            (self.has(Cache) && self.has(Maxmemory), "a cache has its own maxmemory"),
+            (self.has(Cache) && self.has(Expiries), "a cache may evict each key with an expiry"),
+            (self.has(Cache) && self.has(SlowLoad), "a cache has too many keys for a delay after each"),
             (topology == Topology::Witness && !self.has(Durable), "a witness serves durable writes"),
             (self.has(VotingReplicas) && !topology.is_cluster(), "only a cluster has voting replicas"),
             (self.has(SentinelPassword) && topology.discovery() != Discovery::Sentinels, "there are no Sentinels"),
@@ -189,6 +197,8 @@ impl Model {
             LoseData => topology.is_cluster() || !self.has(Durable),
             // protocols/cluster.md: only nodes with `cluster-join` find each other again.
             NewAddresses => !is_by_hand,
+            SlowDisk | HungDisk => self.has_only_this_build(),
+            WrongClock => self.has_only_this_build() && (self.has(Expiries) || self.has(Cache)),
             _ => true,
         }
     }
@@ -232,7 +242,9 @@ impl Model {
                 | RemoveShard
         );
         // durable.md: a CPU limit is a short interruption, which only delays replies.
-        let is_gentle = action == CpuLimit || !action.is_accident() && !matches!(action, RestartAll | Restore);
+        let is_gentle = matches!(action, CpuLimit | SlowDisk)
+            || action == HungDisk && self.is_about_sentinels(step)
+            || !action.is_accident() && !matches!(action, RestartAll | Restore);
         // durable.md: with only two servers, writes wait while one of them has the directive and the other does not.
         let stops_writes = action == SwitchDurable && !self.has_three_copies();
         Promise {
@@ -241,7 +253,9 @@ impl Model {
             // upgrade.md: the last release gives errors in a handover.
             is_unnoticed: is_gentle && !stops_writes && step.accident.is_none() && !self.has_released_servers(),
             // maintenance.md: connections end with their server. Sentinels also close them when a role changes.
+            // With `timeout`, a client's other connections become idle while it waits for one.
             may_close_connections: stops_a_server
+                || self.has(IdleTimeout)
                 || action == Handover
                     && (self.topology.discovery() == Discovery::Sentinels || self.has_foreign_servers()),
             // maintenance.md: only clients with the user of replication are relayed.
@@ -251,12 +265,19 @@ impl Model {
         }
     }
 
+    pub(super) fn is_about_sentinels(&self, step: Step) -> bool {
+        step.target() == Target::Other && self.topology.discovery() == Discovery::Sentinels
+    }
+
     fn loss(&self, step: Step) -> Loss {
         let is_in_memory = self.persistence().is_none();
         match step.action {
             RestartAll | NewAddresses if is_in_memory => Loss::Everything,
             KillAll | PowerLoss => self.loss_of_all_memory(),
-            NewAddresses | CpuLimit => Loss::Nothing,
+            NewAddresses | CpuLimit | SlowDisk => Loss::Nothing,
+            WrongClock if step.is_quick() => Loss::Nothing,
+            // The clock adds nothing to the loss of a process that is killed and back at once.
+            WrongClock => self.loss(Step { action: Kill, pick: step.pick | Step::QUICK, ..step }),
             action if !action.is_accident() || self.has(Durable) => Loss::Nothing,
             // A partition may separate any hosts.
             Partition => Loss::Recent,
@@ -320,6 +341,10 @@ mod tests {
             ("sentinel - pause:0", Loss::Recent),
             ("sentinel - pause:2", Loss::Nothing),
             ("sentinel durable partition", Loss::Nothing),
+            ("sentinel always slow-disk:0", Loss::Nothing),
+            ("sentinel always hung-disk:0", Loss::Recent),
+            ("sentinel rdb,expiries wrong-clock:4", Loss::Nothing),
+            ("sentinel rdb,expiries wrong-clock:0", Loss::Recent),
             ("sentinel durable,everysec power-loss", Loss::Recent),
             ("sentinel durable,always power-loss", Loss::Nothing),
             ("sentinel always power-loss", Loss::Recent),

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 
+use super::dataset::CACHE_BYTES;
 use super::model::{Loss, Promise};
 
 /// Limits for one process, far above the needs of a day's data and clients.
@@ -28,6 +29,8 @@ pub enum Oracle {
     Status,
     /// No process crashes, and none grows without bounds.
     Process,
+    /// A cache evicts only what its writes need, and `maxmemory` bounds its resident memory.
+    Cache,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,6 +107,8 @@ pub(super) enum Notice {
     /// Only a part of a transaction took effect.
     HalfTransaction,
     IncompleteScan,
+    /// A job has left its list, but the worker that waited for it got no reply.
+    LostJob,
     Error(String),
     /// No server answered a request in time.
     Timeout,
@@ -117,6 +122,9 @@ pub(super) fn disturbance(promise: Promise, notices: &BTreeMap<Notice, usize>) -
     if let Some(count) = notices.get(&Notice::StaleRead).filter(|_| promise.loss == Loss::Nothing && !may_be_stale) {
         return violated(Oracle::Loss, format!("{count} reads lacked a write that was acknowledged before"));
     }
+    if let Some(count) = notices.get(&Notice::LostJob).filter(|_| promise.is_unnoticed) {
+        return violated(Oracle::Loss, format!("{count} jobs were popped, but did not reach their workers"));
+    }
     let is_allowed = |notice: &Notice| match notice {
         Notice::HalfTransaction => false,
         _ if !promise.is_unnoticed => true,
@@ -124,7 +132,7 @@ pub(super) fn disturbance(promise: Promise, notices: &BTreeMap<Notice, usize>) -
         Notice::Error(text) => promise.may_refuse && ["READONLY", "UNBLOCKED"].iter().any(|code| text.contains(code)),
         Notice::IncompleteScan => promise.may_break_scans,
         Notice::StaleRead => may_be_stale,
-        Notice::Timeout => false,
+        Notice::Timeout | Notice::LostJob => false,
     };
     let seen = notices.iter().filter(|(notice, _)| !is_allowed(notice));
     let seen: Vec<String> = seen.take(4).map(|(notice, count)| format!("{count} × {notice:?}")).collect();
@@ -188,7 +196,7 @@ pub(super) fn status(truth: Truth<'_>, code: Option<i32>, problems: &[String]) -
 /// What a process uses.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Usage {
-    /// Resident memory in bytes.
+    /// The peak of resident memory in bytes, without the pages of files.
     pub(super) memory: u64,
     pub(super) descriptors: usize,
     /// All that the host's processes have printed during the day.
@@ -207,6 +215,21 @@ pub(super) fn process(host: usize, usage: &Usage, age: Duration) -> Option<Viola
         None => return None,
     };
     violated(Oracle::Process, format!("the process on host {host} {text}"))
+}
+
+/// Judges the peak of a server's resident memory, in bytes, in a day with a cache.
+pub(super) fn resident(host: usize, memory: u64) -> Option<Violation> {
+    let factor = memory as f64 / CACHE_BYTES as f64;
+    violated(Oracle::Cache, format!("the resident memory on host {host} has reached {factor:.2} × maxmemory"))
+        .filter(|_| factor >= 1.3)
+}
+
+/// Judges the bytes of data in a cache that was full. They stay the same if each write evicts as much as it adds.
+pub(super) fn evictions(data: u64, evicted_keys: u64) -> Option<Violation> {
+    // The backlog and the buffers take about a fifth of a full cache.
+    let percent = data * 100 / CACHE_BYTES;
+    violated(Oracle::Cache, format!("the data fill only {percent} % of maxmemory, after {evicted_keys} evictions"))
+        .filter(|_| percent < 60)
 }
 
 #[cfg(test)]
@@ -263,6 +286,7 @@ mod tests {
         }
         assert_eq!(judge(accident, Notice::HalfTransaction), Some(Oracle::Disturbance));
         assert_eq!((judge(STRICT, Notice::StaleRead), judge(accident, Notice::StaleRead)), (Some(Oracle::Loss), None));
+        assert_eq!((judge(lenient, Notice::LostJob), judge(accident, Notice::LostJob)), (Some(Oracle::Loss), None));
         assert_eq!(halves(&[1, 2].into(), &[2, 3].into()), [1, 3].into());
     }
 
@@ -292,6 +316,13 @@ mod tests {
         ] {
             assert_eq!(oracle(wrong), Some(Oracle::Status));
         }
+    }
+
+    #[test]
+    fn a_cache_must_stay_full_and_near_its_limit() {
+        let part = |percent: u64| CACHE_BYTES * percent / 100;
+        assert_eq!((resident(0, part(129)), evictions(part(75), 5000)), (None, None));
+        assert_eq!([resident(0, part(131)), evictions(part(50), 5000)].map(oracle), [Some(Oracle::Cache); 2]);
     }
 
     #[test]

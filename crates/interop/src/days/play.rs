@@ -200,6 +200,9 @@ fn act(site: &mut Site, step: Step) -> Done {
             site.restart_all(step, |site| site.renumber(&site.deployment.nodes.keys().copied().collect::<Vec<_>>()))
         }
         Action::CpuLimit | Action::Partition | Action::FullDisk => site.disturb(step),
+        Action::SlowDisk => site.slow_disk(step),
+        Action::HungDisk => site.hang_disk(step),
+        Action::WrongClock => site.wrong_clock(step),
         Action::Kill
         | Action::Pause
         | Action::LoseData

@@ -42,7 +42,7 @@ retry() {
 says() { "${@:2}" | grep -q "$1"; }
 
 # disk HOST gives a server a file system of its own.
-disk() { truncate -s 256M "disk$1" && mkfs.ext4 -q -F "disk$1" && mkdir -p "data$1" && mount -o loop "disk$1" "data$1"; }
+disk() { truncate -s 512M "disk$1" && mkfs.ext4 -q -F "disk$1" && mkdir -p "data$1" && mount -o loop "disk$1" "data$1"; }
 
 # write HOST... adds numbers to a set, through the first of these servers that accepts them.
 write() {

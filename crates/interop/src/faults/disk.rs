@@ -12,7 +12,7 @@ use rustix::ioctl::{Setter, ioctl, opcode};
 use crate::deadline::comes_true;
 
 /// In bytes. The file takes only the space that is used.
-const SIZE: u64 = 256 << 20;
+const SIZE: u64 = 512 << 20;
 /// Ends all input and output of a file system at once, and writes nothing more (`EXT4_IOC_SHUTDOWN`).
 const SHUT_DOWN: rustix::ioctl::Opcode = opcode::read::<u32>(b'X', 125);
 /// `EXT4_GOING_FLAGS_NOLOGFLUSH`: neither data nor the journal are written first.

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use clap::ValueEnum as _;
 use quorate_interop::binary;
-use quorate_interop::days::{Builds, Oracle, Outcome, Restrictions, Setting, draw, play, seed_of_commit};
+use quorate_interop::days::{Action, Builds, Oracle, Outcome, Restrictions, Setting, draw, play, seed_of_commit};
 use quorate_interop::faults::{Topology, are_possible};
 
 fn outcome(day: &str, server: &Path, logs: &Path) -> Outcome {
@@ -89,8 +90,10 @@ fn files_that_an_operator_has_just_copied_survive_a_power_failure() {
 fn the_days_that_follow_from_the_commit_end_well() {
     use Setting::{AllReleased, LongDelay, SlowLoad, SomeRedis, SomeReleased, SomeValkey};
     let topology = vec![Topology::Replication, Topology::Sentinel, Topology::Witness, Topology::Cluster];
-    let without = vec![SomeReleased, AllReleased, SomeRedis, SomeValkey, LongDelay, SlowLoad];
-    let restrictions = Restrictions { topology, without, steps: 1, ..Restrictions::default() };
+    let mut without = vec![SomeReleased, AllReleased, SomeRedis, SomeValkey, LongDelay, SlowLoad];
+    without.extend(Setting::value_variants().iter().filter(|setting| setting.is_pressure()));
+    let except = Action::value_variants().iter().copied().filter(|action| action.is_pressure()).collect();
+    let restrictions = Restrictions { topology, without, except, steps: 1, ..Restrictions::default() };
     // An unpacked archive has no commit.
     let first = seed_of_commit().unwrap_or(0);
     (first..first + 3).for_each(|seed| ends_well(&draw(seed, &restrictions).unwrap().to_string()));
