@@ -5,6 +5,7 @@
 //! memory is missing there: that of threads which don't report, and some that only the allocator's own statistics
 //! count. The upkeep thread samples this rest.
 
+pub mod active_expiry;
 pub mod defrag;
 pub mod evict;
 pub mod own_expiries;

@@ -137,6 +137,16 @@ pub enum Closing {
     Now,
 }
 
+/// How a client's pending output compares with its limits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Excess {
+    None,
+    /// It has exceeded the soft limit since then.
+    Soft(Mono),
+    /// The client is being closed for it.
+    Fatal,
+}
+
 /// The mode set by CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplyMode {
@@ -253,10 +263,7 @@ pub struct Session {
     pub queued_for_write: bool,
     /// The socket is full; epoll reports when it takes more.
     pub write_blocked: bool,
-    /// Since when the pending output exceeds the soft limit.
-    pub over_soft_limit: Option<Mono>,
-    /// Its output has exceeded a limit, so it is being closed.
-    pub has_overflowed: bool,
+    pub excess: Excess,
     /// What its replies wait for.
     pub held: Option<Held>,
     /// Its unsent replies may show data, or confirm a change.
@@ -376,8 +383,7 @@ impl Session {
             lent: Lent::default(),
             queued_for_write: false,
             write_blocked: false,
-            over_soft_limit: None,
-            has_overflowed: false,
+            excess: Excess::None,
             held: None,
             shows_data: false,
             has_changed: false,

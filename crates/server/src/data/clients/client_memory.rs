@@ -13,9 +13,10 @@ use std::sync::atomic::Ordering;
 use quorate_resp::RequestParser;
 use quorate_stdx::Now;
 
-use crate::data::clients::client::{Client, Closing, Kind, Session};
+use crate::data::clients::client::{Client, Closing, Session};
 use crate::data::clients::client_list::describe;
 use crate::data::clients::mail::Mail;
+use crate::data::clients::output_limit;
 use crate::data::clients::sessions::Everyone;
 use crate::data::published::Published;
 use crate::data::state::Data;
@@ -24,14 +25,12 @@ use crate::os::log;
 /// Growth of a thread's clients after which it compares the sum of all with the limit, bytes.
 pub const STEP: usize = 16 << 10;
 
-/// Whether a client's memory counts. Replicas, our primary and other nodes have limits of their own.
-pub fn counts(session: &Session) -> bool {
-    matches!(session.kind, Kind::Normal | Kind::Monitor) && !session.is_peer
-}
-
 /// Whether the client may be closed to make room.
 fn is_evictable(client: &Client, session: &Session) -> bool {
-    counts(session) && !session.no_evict && session.closing.is_none() && !client.condemned.load(Ordering::Acquire)
+    output_limit::applies(session)
+        && !session.no_evict
+        && session.closing.is_none()
+        && !client.condemned.load(Ordering::Acquire)
 }
 
 /// Memory of all clients as last reported by their threads, bytes.
@@ -82,7 +81,8 @@ fn evict(data: &Data, client: &Arc<Client>, session: &mut Session, now: Now) {
 /// Updates the client's weight and the sum of its thread. Called by that thread, or by one with exclusive access.
 pub fn weigh(data: &Data, client: &Client, session: &mut Session) {
     let Some(worker) = data.workers.get().and_then(|workers| workers.get(client.worker)) else { return };
-    let weight = if counts(session) && session.closing != Some(Closing::Now) { session.heap_bytes() } else { 0 };
+    let weight =
+        if output_limit::applies(session) && session.closing != Some(Closing::Now) { session.heap_bytes() } else { 0 };
     worker.stats.gauges.client_bytes.add(weight as i64 - session.weight as i64);
     session.weight = weight;
 }

@@ -8,13 +8,18 @@ use std::sync::atomic::Ordering;
 use quorate_resp::Lent;
 use quorate_stdx::Now;
 
-use crate::data::clients::client::{Client, Closing, Session};
+use crate::data::clients::client::{Client, Closing, Excess, Kind, Session};
 use crate::data::clients::client_list::describe;
-use crate::data::clients::client_memory;
 use crate::data::published::{OutputLimit, Published};
 use crate::data::request::call::Local;
 use crate::data::state::Data;
 use crate::os::log;
+
+/// Whether the limits for clients apply. Replicas, our primary and other nodes have limits of their own.
+#[inline]
+pub fn applies(session: &Session) -> bool {
+    matches!(session.kind, Kind::Normal | Kind::Monitor) && !session.is_peer
+}
 
 /// The limit of the client's class. Another node has none: it asks for many clients, and a bounded amount for each.
 pub fn of_class(published: &Published, session: &Session) -> OutputLimit {
@@ -27,7 +32,7 @@ pub fn of_class(published: &Published, session: &Session) -> OutputLimit {
 /// Most bytes of output that may be pending for a client; `usize::MAX` without a limit.
 #[inline]
 pub fn most_pending(published: &Published, session: &Session) -> usize {
-    if !client_memory::counts(session) {
+    if !applies(session) {
         usize::MAX
     } else if session.is_subscriber() {
         of_class(published, session).at_once(published.client_memory.filter(|_| !session.no_evict))
@@ -55,7 +60,7 @@ pub fn on_cut(session: &mut Session, kept: usize) {
     session.lent = Lent::default();
     session.out.truncate(kept.max(session.sent));
     session.out.shrink_to_fit();
-    (session.closing, session.has_overflowed) = (Some(Closing::Now), true);
+    (session.closing, session.excess) = (Some(Closing::Now), Excess::Fatal);
 }
 
 /// Counts and logs a client that is closed for its output.

@@ -8,7 +8,7 @@ use quorate_resp::Protocol;
 use quorate_route::{Policy, is_about_one_node};
 use quorate_scripting::ScriptId;
 
-use crate::data::clients::client::{Client, Kind, ReplyMode};
+use crate::data::clients::client::{Client, Excess, Kind, ReplyMode};
 use crate::data::forward::gateway::{self, Gateway};
 use crate::data::forward::links::Reach;
 use crate::data::forward::placement::{self, Placement, policy};
@@ -121,7 +121,7 @@ impl Worker {
         let step = self.run_here(client, words, None, None);
         let mut session = self.thread.presence.session(client);
         session.replies = mode;
-        if step == Step::Postponed || session.has_overflowed {
+        if step == Step::Postponed || session.excess == Excess::Fatal {
             return step;
         }
         // The request counts when it is answered.

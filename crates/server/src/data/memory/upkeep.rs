@@ -4,13 +4,11 @@
 //! between. So its share of a CPU is limited (a quarter, or more as `active-expire-effort` says), and it does not
 //! noticeably delay clients. It locks one slot at a time, for as long as it takes to check a few dozen keys.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use quorate_keyspace::{Counters, Db, Expiry, Member, Scope, SlotSet, Sweep};
 use quorate_stdx::{Rng, UnixMs};
 
@@ -32,62 +30,6 @@ const BITE: Duration = Duration::from_millis(1);
 const ENTRIES: usize = 64;
 /// Keys per database whose time to live is sampled in a round.
 const TTLS: usize = 20;
-
-pub struct ActiveExpiry {
-    /// `expire_cycle_cpu_milliseconds`, but in nanoseconds.
-    pub nanos: AtomicU64,
-    /// `expired_time_cap_reached_count`: rounds that ended because their time was used up.
-    pub cut_short: AtomicU64,
-    /// Estimated share of the keys with an expiry that have expired but are not removed yet, in millionths.
-    stale_millionths: AtomicU64,
-    /// Average time to live of the keys with an expiry, milliseconds, by database. Moving averages of samples.
-    ttls: Mutex<BTreeMap<Db, i64>>,
-}
-
-impl Default for ActiveExpiry {
-    fn default() -> ActiveExpiry {
-        ActiveExpiry {
-            nanos: AtomicU64::new(0),
-            cut_short: AtomicU64::new(0),
-            stale_millionths: AtomicU64::new(0),
-            ttls: Mutex::default(),
-        }
-    }
-}
-
-impl ActiveExpiry {
-    /// `expired_stale_perc`: a moving average, percent.
-    pub fn stale_percent(&self) -> f64 {
-        self.stale_millionths.load(Ordering::Relaxed) as f64 / 1e4
-    }
-
-    /// `avg_ttl` of a database, milliseconds; 0 if no key in it has an expiry.
-    pub fn average_ttl(&self, db: Db) -> i64 {
-        self.ttls.lock().get(&db).copied().unwrap_or(0)
-    }
-
-    /// Adds a sample's mean to a database's average. `None` means that no key has an expiry.
-    fn note_ttl(&self, db: Db, mean: Option<i64>) {
-        let mut ttls = self.ttls.lock();
-        match mean {
-            Some(mean) => _ = ttls.entry(db).and_modify(|average| *average += (mean - *average) / 50).or_insert(mean),
-            None => _ = ttls.remove(&db),
-        }
-    }
-
-    /// Resets the figures (CONFIG RESETSTAT).
-    pub fn reset(&self) {
-        self.stale_millionths.store(0, Ordering::Relaxed);
-        self.cut_short.store(0, Ordering::Relaxed);
-    }
-
-    /// Adds one round's estimate to the average.
-    fn estimate(&self, share: f64) {
-        let before = self.stale_millionths.load(Ordering::Relaxed) as f64;
-        let after = share.clamp(0.0, 1.0) * 1e6 * 0.05 + before * 0.95;
-        self.stale_millionths.store(after as u64, Ordering::Relaxed);
-    }
-}
 
 /// Starts the thread. It ends soon after the server's `stopping` is set.
 pub fn start(data: &Arc<Data>, seed: u64) -> std::io::Result<JoinHandle<()>> {
@@ -446,24 +388,5 @@ mod tests {
         assert_eq!(Round { due_slots: 10, swept: 5, removed: 20 }.stale_share(100), 0.4);
         assert_eq!(Round { due_slots: 0, swept: 1, removed: 1 }.stale_share(10), 0.1);
         assert_eq!(Round::default().stale_share(10), 0.0);
-    }
-
-    #[test]
-    fn the_average_time_to_live_follows_slowly_and_goes_with_the_last_key() {
-        let figures = ActiveExpiry::default();
-        let shown = [Some(1000), Some(2000), Some(1020), None].map(|mean| {
-            figures.note_ttl(Db(3), mean);
-            figures.average_ttl(Db(3))
-        });
-        assert_eq!(shown, [1000, 1020, 1020, 0]);
-    }
-
-    #[test]
-    fn the_stale_average_follows_slowly() {
-        let figures = ActiveExpiry::default();
-        figures.estimate(1.0);
-        assert_eq!(figures.stale_percent(), 5.0);
-        figures.estimate(0.0);
-        assert_eq!(figures.stale_percent(), 4.75);
     }
 }

@@ -237,8 +237,7 @@ fn run(
         return send_elsewhere(local, &mut session, command, &error);
     }
     let mut out = std::mem::take(&mut session.out);
-    let first = out.len();
-    let (start, mode) = (first, session.replies);
+    let (start, mode) = (out.len(), session.replies);
     let imported;
     // The source of slots or of an import reports when one of its keys has expired.
     let scope = if session.kind == Kind::Importer || (local.published.imports && session.is_import_source) {
@@ -248,35 +247,31 @@ fn run(
         scope
     };
     let (origin, limit) = (Origin::Client, output_limit::of(&local.published, &session));
-    let own = session.reborrow();
-    Cx {
-        data,
-        client,
-        session: own,
-        access,
-        scope,
-        local: &mut *local,
-        net,
-        out: &mut out,
-        limit,
-        now,
-        origin,
-        command,
+    {
+        let (session, local, out) = (session.reborrow(), &mut *local, &mut out);
+        Cx { data, client, session, access, scope, local, net, out, limit, now, origin, command }
+            .call_at(args, raw, place);
     }
-    .call_at(args, raw, place);
-    if local.after == After::Again {
-        session.out = out;
-        return;
+    if local.after != After::Again {
+        drop_unwanted_reply(&mut session, command, mode, &mut out, start);
     }
+    session.out = out;
+    if session.out.len() > limit {
+        output_limit::on_cut(&mut session, start);
+    }
+}
+
+/// Removes the reply behind `start` if the client must not get it. `mode` is that from before the command.
+#[inline(always)]
+fn drop_unwanted_reply(session: &mut Session, command: &Command, mode: ReplyMode, out: &mut Vec<u8>, start: usize) {
     if session.kind == Kind::Replica {
         // A replica's output goes through its link. SYNC has moved earlier replies there.
         if out.len() > start {
-            answered_replica(&mut session, Some(command), &out[start..]);
+            answered_replica(session, Some(command), &out[start..]);
         }
         out.truncate(start.min(out.len()));
     }
-    let start =
-        if session.kind == Kind::Importer { answered_importer(&mut session, command, &out, start) } else { start };
+    let start = if session.kind == Kind::Importer { answered_importer(session, command, out, start) } else { start };
     // Subscription messages are no replies, and are always sent.
     let start = if command.spec.name.ends_with("subscribe") { out.len() } else { start };
     match (mode, session.replies) {
@@ -288,10 +283,6 @@ fn run(
             session.replies = ReplyMode::On;
         }
         (ReplyMode::Off, _) => out.truncate(start),
-    }
-    session.out = out;
-    if session.out.len() > limit {
-        output_limit::on_cut(&mut session, first);
     }
 }
 

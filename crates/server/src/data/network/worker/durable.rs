@@ -19,7 +19,7 @@ use quorate_cluster::packet::Published;
 use quorate_replication::{Input, primary};
 use quorate_resp::{Protocol, Reply, parse_reply};
 
-use crate::data::clients::client::{Blocked, Closing, Session};
+use crate::data::clients::client::{Blocked, Closing, Excess, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
@@ -170,7 +170,7 @@ impl Worker {
             match held.map(|held| data.commit_point.judge(&data, held)) {
                 Some(Fate::Wait) => {
                     latest = latest.max(held.and_then(|held| held.disk));
-                    if session.over_soft_limit.is_none() || self.keeps_limits(&client) {
+                    if session.excess == Excess::None || self.keeps_limits(&client) {
                         self.held.push(client);
                     }
                     continue;

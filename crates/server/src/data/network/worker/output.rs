@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use crate::data::clients::client::{Client, Closing, Kind, Session};
+use crate::data::clients::client::{Client, Closing, Excess, Kind, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::clients::output_limit;
 use crate::data::network::thread::Thread;
@@ -177,15 +177,16 @@ impl Worker {
         let mut session = presence.session(client);
         let limit = output_limit::of_class(&local.published, &session);
         let pending = session.pending();
-        if limit.soft > 0 && pending > limit.soft {
-            session.over_soft_limit.get_or_insert(now.mono);
-        } else {
-            session.over_soft_limit = None;
-        }
-        let soft = session.over_soft_limit.is_some_and(|since| now.mono.since(since).as_secs() >= limit.seconds);
+        session.excess = match session.excess {
+            Excess::Fatal => Excess::Fatal,
+            _ if limit.soft == 0 || pending <= limit.soft => Excess::None,
+            Excess::None => Excess::Soft(now.mono),
+            soft => soft,
+        };
+        let soft = matches!(session.excess, Excess::Soft(since) if now.mono.since(since).as_secs() >= limit.seconds);
         let is_stranger = session.is_stranger(&local.published);
         if soft || (limit.hard > 0 && pending > limit.hard) || (is_stranger && pending > STRANGERS_OUTPUT) {
-            session.has_overflowed = true;
+            session.excess = Excess::Fatal;
             self.close(client);
             return false;
         }

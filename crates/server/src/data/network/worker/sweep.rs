@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_replication::{Input, primary, replica};
 use quorate_stdx::{Mono, Now};
 
-use crate::data::clients::client::{Blocked, Client, Closing, Kind, Session};
+use crate::data::clients::client::{Blocked, Client, Closing, Excess, Kind, Session};
 use crate::data::clients::output_limit;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::{SWEEP, Worker};
@@ -80,7 +80,7 @@ impl Worker {
         }
         self.thread.data.clients.lock().remove(&client.id);
         let Thread { data, presence, local, now, .. } = &mut self.thread;
-        let has_overflowed = presence.session(client).has_overflowed;
+        let has_overflowed = presence.session(client).excess == Excess::Fatal;
         if has_overflowed {
             output_limit::report(data, local, client, &presence.session(client), *now);
         }
