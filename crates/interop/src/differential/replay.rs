@@ -90,7 +90,7 @@ impl Run {
                 self.set_clock(self.passed);
             }
             9..=12 => {
-                let form = ON_EXPIRED[self.rng.below(ON_FIELDS.len() as u64) as usize];
+                let form = ON_EXPIRED[self.rng.below(ON_EXPIRED.len() as u64) as usize];
                 self.say(&form.replace('@', &number.to_string()).replace('#', field));
             }
             13 => self.say(&format!("XGROUP CREATE x{number} readers 0 MKSTREAM")),
