@@ -109,6 +109,8 @@ pub enum Planted {
     KeepsDeadVoters,
     /// The members of a working cluster don't greet their seeds.
     IgnoresSeeds,
+    /// Heartbeats don't report failed nodes, so a node that has missed the FAIL message never learns of the failure.
+    TellsFailuresOnce,
 }
 
 impl Default for Config {

@@ -7,6 +7,7 @@
 //! - `keys.rs`: single keys and their replication;
 //! - `reshards.rs`: keys that move one by one, with a failover at every step;
 //! - `isolation.rs`: writes to a primary that is cut off;
+//! - `takeover.rs`: primaries that must be replaced;
 //! - `joining.rs`: clusters that form by themselves;
 //! - `upgrade.rs`: a cluster of the first release that is upgraded node by node;
 //! - `balance.rs`: nodes that get their work from a coordinator;
@@ -24,6 +25,7 @@ mod large;
 mod membership;
 mod reshards;
 mod swarm;
+mod takeover;
 mod transfers;
 mod upgrade;
 mod voters;
@@ -38,7 +40,7 @@ mod tests {
 
     use super::reshards::{STEPS, TROUBLES, Trouble};
     use super::swarm::{
-        run, run_isolation, run_joining, run_merger, run_reshard, run_traced, run_transfers, run_upgrade,
+        run, run_isolation, run_joining, run_merger, run_missed_failure, run_reshard, run_traced, run_transfers, run_upgrade,
         time_to_recover,
     };
     use super::voters::run_with_voters;
@@ -114,6 +116,16 @@ mod tests {
     #[test]
     fn a_primary_that_is_cut_off_loses_little_and_one_that_is_not_accepts_every_write() {
         play_all(seeds(), |seed| run_isolation(seed, None));
+    }
+
+    #[test]
+    fn a_replica_takes_over_although_it_was_cut_off_when_its_primary_died() {
+        play_all(quorate_stdx::seeds(20), |seed| run_missed_failure(seed, None));
+    }
+
+    #[test]
+    fn nodes_that_tell_of_a_failure_only_once_are_caught() {
+        assert_caught(Planted::TellsFailuresOnce, 50, "a replica to take over", run_missed_failure);
     }
 
     /// Proves that the loss of writes is noticed.

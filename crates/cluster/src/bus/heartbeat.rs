@@ -128,16 +128,19 @@ impl Cluster {
         extensions
     }
 
-    /// Selects the gossip entries: late nodes, a few random nodes, some that have just answered, and all suspected nodes. Most
-    /// nodes already know of older answers. News of suspected nodes must travel fast. The receiver is among the entries
-    /// only if it is suspected or has failed.
+    /// Selects the gossip entries: late nodes, a few random nodes, some that have just answered, all suspected nodes, and all
+    /// failed ones with slots. Most nodes already know of older answers. News of suspected nodes must travel fast, and a replica
+    /// may have missed the FAIL message. The receiver is among the entries only if it is suspected or has failed.
     fn entries(&mut self, to: Option<NodeId>) -> Vec<Gossip> {
         let (now, fresh) = (self.now.mono, self.config.freshness());
+        let tells_failures = !self.config.has(crate::config::Planted::TellsFailuresOnce);
         let Cluster { nodes, rng, me, .. } = self;
+        let is_reported =
+            |node: &Node| node.health == Health::Suspected || (node.is_failed() && node.leads_shard() && tells_failures);
         let is_news = |node: &Node| !node.is_in_handshake() && node.id != *me && Some(node.id) != to;
         let is_worth_it = |node: &Node| {
             let is_reachable = node.address.ip.is_some() && (node.is_linked() || !node.slots.is_empty());
-            node.health != Health::Suspected && is_reachable
+            !is_reported(node) && is_reachable
         };
         let wanted = FEWEST_ENTRIES.max(nodes.len() / 10);
         let mut entries = Vec::with_capacity(wanted + nodes.count(Count::Suspected));
@@ -156,9 +159,10 @@ impl Cluster {
                 }
             }
         }
-        if nodes.count(Count::Suspected) > 0 {
-            let suspected = nodes.iter().filter(|node| node.health == Health::Suspected && is_news(node));
-            entries.extend(suspected.map(|node| node.gossip(*me)));
+        // This node always counts as unwell, because it has no link to itself.
+        if nodes.count(Count::Unwell) > 1 {
+            let reported = nodes.iter().filter(|node| is_reported(node) && is_news(node));
+            entries.extend(reported.map(|node| node.gossip(*me)));
         }
         // A node must know that others consider it down: see `isolation`. DIFFERS: Redis tells it only of a suspicion.
         let receiver = to.and_then(|to| nodes.get(to)).filter(|node| !node.is_fine() && !node.is_in_handshake());
@@ -511,6 +515,10 @@ impl Cluster {
         }
         if entry.ping_sent != 0 && !node.is_doubted {
             self.node_mut(entry.node).is_doubted = true;
+            return;
+        }
+        // A replica that suspects its primary needs the reports of a majority, so it asks the voters itself.
+        if node.is_voter() && self.lead().health == Health::Suspected {
             return;
         }
         // An answer to another node proves that this one is alive, so we needn't ping it. A later failure report cancels that.

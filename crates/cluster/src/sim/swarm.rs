@@ -82,6 +82,13 @@ pub(super) fn run_isolation(seed: u64, planted: Option<Planted>) -> Result<(), S
     swarm.play_isolation()
 }
 
+/// The primary dies while its replicas are cut off.
+pub(super) fn run_missed_failure(seed: u64, planted: Option<Planted>) -> Result<(), String> {
+    let mut swarm = Swarm::new(seed, planted);
+    let (primaries, replicas) = (3 + swarm.rng.below(4) as usize, 1 + swarm.rng.below(2) as usize);
+    swarm.of(primaries, replicas).play_missed_failure()
+}
+
 /// Two clusters form by themselves, and get each other's addresses.
 pub(super) fn run_joining(seed: u64, planted: Option<Planted>) -> Result<(), String> {
     let mut swarm = Swarm::new(seed, planted);

@@ -1,0 +1,33 @@
+//! A primary that can't serve is replaced, whatever its replicas have missed.
+
+use std::time::Duration;
+
+use super::swarm::Swarm;
+use super::world::Fault;
+
+impl Swarm {
+    /// The replicas of the first host.
+    fn successors(&self) -> Vec<usize> {
+        (1..=self.replicas).map(|row| row * self.primaries).collect()
+    }
+
+    /// Whether all running nodes work, and give the slots of the first host to one of `hosts`.
+    fn is_led_by(&self, hosts: &[usize]) -> bool {
+        let machines = || (0..self.hosts()).filter_map(|host| self.world.machine(host));
+        let leads = |host: &usize| machines().all(|it| it.is_ok() && it.owner(0) == Some(self.world.id(*host)));
+        hosts.iter().any(leads)
+    }
+
+    /// The replicas are cut off when their primary dies. They return before their data are too old.
+    pub(super) fn play_missed_failure(&mut self) -> Result<(), String> {
+        self.form()?;
+        let (successors, timeout) = (self.successors(), self.world.config().node_timeout.as_millis() as u64);
+        self.world.fault_at(self.world.now, Fault::Partition(successors.iter().copied().collect()));
+        let death = self.world.now + Duration::from_millis(self.rng.below(2 * timeout));
+        self.world.fault_at(death, if self.rng.below(2) == 0 { Fault::Crash(0) } else { Fault::PowerOff(0) });
+        let healing = death + Duration::from_millis(self.rng.below(5 * timeout));
+        self.world.fault_at(healing, Fault::Heal);
+        self.world.run_until(healing)?;
+        self.await_lasting("a replica to take over", |swarm| swarm.is_led_by(&successors))
+    }
+}
