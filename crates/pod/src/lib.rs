@@ -13,6 +13,7 @@
 extern crate quorate_stdx;
 
 mod api;
+mod deadline;
 mod directives;
 mod log;
 mod password;

@@ -1,8 +1,9 @@
 //! The servers and Sentinels of a deployment as Kubernetes lists them: those that should run, and those that do.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use serde_json::Value;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -53,6 +54,8 @@ pub(crate) struct Member {
     pub(crate) since: Timestamp,
     /// When the pod was told to end, in whole seconds.
     pub(crate) deleted: Option<Timestamp>,
+    /// The time from `deleted` until the kubelet kills it. A deletion may allow less than the pod's specification.
+    pub(crate) grace: Option<Duration>,
 }
 
 impl Roster {
@@ -93,14 +96,15 @@ impl Member {
         let mut conditions = status["conditions"].as_array().into_iter().flatten();
         let ready = conditions.find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null);
         // The API names the end of the grace period.
-        let grace = SignedDuration::from_secs(metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0));
+        let grace = metadata["deletionGracePeriodSeconds"].as_u64().map(Duration::from_secs);
         Some(Member {
             name: metadata["name"].as_str()?.to_owned(),
             component: Component::of(pod)?,
             ip: status["podIP"].as_str().and_then(|ip| ip.parse().ok()),
             is_ready: ready["status"] == "True",
             since: time(&ready["lastTransitionTime"]).or_else(|| time(&metadata["creationTimestamp"]))?,
-            deleted: time(&metadata["deletionTimestamp"]).and_then(|end| end.checked_sub(grace).ok()),
+            deleted: time(&metadata["deletionTimestamp"]).and_then(|end| end.checked_sub(grace.unwrap_or_default()).ok()),
+            grace,
         })
     }
 }
@@ -127,5 +131,6 @@ mod tests {
         assert_eq!(roster.wanted(Component::Server).collect::<Vec<_>>(), ["db-0", "db-1"]);
         let [pod] = &roster.pods[..] else { panic!("{roster:?}") };
         assert_eq!((pod.is_ready, pod.since.as_second(), pod.deleted.map(Timestamp::as_second)), (false, 5, Some(9)));
+        assert_eq!(pod.grace, Some(Duration::from_secs(3600)));
     }
 }

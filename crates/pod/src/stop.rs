@@ -17,7 +17,7 @@ use crate::roster::{Component, Roster};
 use crate::shard::{Place, Server, Step};
 use crate::turn::{self, Fate};
 use crate::volume::Volume;
-use crate::{password, retire};
+use crate::{deadline, password, retire};
 
 /// The delay before each look. Times of deletion are whole seconds, so the first look sees all pods that may be ahead of this one.
 const POLL: Duration = Duration::from_secs(1);
@@ -37,6 +37,8 @@ struct Hook {
     pod: Pod,
     log: Log,
     begun: Instant,
+    /// The time from `begun` until the hook must end.
+    limit: Duration,
     /// The last answer of Kubernetes.
     heard: Instant,
     /// When this pod's turn has come.
@@ -49,9 +51,10 @@ struct Hook {
 pub(crate) fn run(pod: Pod) -> Result<()> {
     let (begun, log) = (Instant::now(), Log::of_hook());
     let limit = Duration::from_secs(pod.options.within.into());
-    let mut hook = Hook { pod, log, begun, heard: begun, turn: None, is_password_current: false, is_leaving: false };
+    let mut hook =
+        Hook { pod, log, begun, limit, heard: begun, turn: None, is_password_current: false, is_leaving: false };
     let mut pause = POLL;
-    while begun.elapsed() < limit {
+    while begun.elapsed() < hook.limit {
         sleep(pause);
         let asked = Instant::now();
         let roster = hook.pod.roster();
@@ -67,13 +70,19 @@ pub(crate) fn run(pod: Pod) -> Result<()> {
         }
     }
     hook.stay(&mut hook.pod.access.own(hook.pod.options.component)?)?;
-    bail!("the deployment still needs this pod after {} s; its log has the reason", limit.as_secs())
+    bail!("the deployment still needs this pod after {} s; its log has the reason", hook.limit.as_secs())
 }
 
 impl Hook {
     fn look(&mut self, roster: Result<Roster>) -> Result<Outcome> {
         let (options, name) = (&self.pod.options, &self.pod.name);
-        let mut own = match self.pod.access.own(options.component) {
+        let mut own = self.pod.access.own(options.component);
+        if let Some(pod) = roster.as_ref().ok().and_then(|roster| roster.pod(name)) {
+            let has_keys = |own: &mut Peer| own.info(&["INFO"]).is_ok_and(|info| has_keys(&info));
+            let would_lose_keys = options.no_volume && own.as_mut().is_ok_and(has_keys);
+            self.limit = deadline::limit(pod, Duration::from_secs(options.within.into()), would_lose_keys);
+        }
+        let mut own = match own {
             Ok(own) => own,
             Err(error) if is_not_listening(&error) => return Ok(Outcome::Stop("its process has not started")),
             Err(_) if self.begun.elapsed() >= PATIENCE => return Ok(Outcome::Stop("its process does not answer")),
@@ -91,7 +100,6 @@ impl Hook {
         };
         let roster = roster.as_ref().ok();
         match (fate, options.mode, options.component) {
-            (Fate::Restarts, ..) => return Ok(Outcome::Stop("only its container restarts")),
             (Fate::AllStop, ..) => return self.stay(&mut own).map(|()| Outcome::Stop("the whole deployment stops")),
             // The balance lets any number of nodes leave at once.
             (Fate::Leaves, Mode::Cluster, _) => return self.leave(&mut own),
@@ -110,7 +118,7 @@ impl Hook {
 
     /// Returns the event to wait for. The queue gets only half of the time, so that the rest is left for the data.
     fn await_turn(&mut self, roster: &Roster) -> Result<Option<String>> {
-        if self.begun.elapsed().as_secs() >= u64::from(self.pod.options.within / 2) {
+        if self.begun.elapsed() >= self.limit / 2 {
             return Ok(None);
         }
         self.update_password(roster)?;
@@ -183,10 +191,11 @@ impl Hook {
         })
     }
 
-    /// Runs `quorate handover`, which holds back writes for at most 10 s.
+    /// Runs `quorate handover`, which holds back writes for at most 10 s, or for the time that the hook has left.
     fn hand_over(&self) -> Result<()> {
+        let seconds = self.limit.saturating_sub(self.begun.elapsed()).as_secs().clamp(1, 10).to_string();
         let mut command = Command::new(std::env::current_exe()?);
-        command.args(["handover", "--within", "10", &format!("127.0.0.1:{}", Component::Server.port())]);
+        command.args(["handover", "--within", &seconds, &format!("127.0.0.1:{}", Component::Server.port())]);
         let tls = &self.pod.options.encryption;
         command.args(tls.tls.then_some("--tls"));
         for (option, file) in [("--cacert", &tls.cacert), ("--cert", &tls.cert), ("--key", &tls.key)] {

@@ -14,18 +14,17 @@ const HOPELESS: SignedDuration = SignedDuration::from_secs(120);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
-    /// Only the container ends, as after a failed probe.
-    Restarts,
     /// No pod of its kind stays, so none could take over.
     AllStop,
-    /// A new pod gets its name and its volume.
+    /// A new pod or a new container gets its name and its volume.
     Returns,
     Leaves,
 }
 
 pub(crate) fn fate(roster: &Roster, name: &str, component: Component) -> Fate {
+    // The kubelet ends a pod without deleting it: after a failed probe, to evict it, or because its node shuts down.
     if roster.pod(name).is_some_and(|pod| pod.deleted.is_none()) {
-        Fate::Restarts
+        Fate::Returns
     } else if roster.wanted(component).next().is_none() {
         Fate::AllStop
     } else if roster.wanted(component).any(|wanted| wanted == name) {
@@ -89,7 +88,7 @@ mod tests {
         let set = |name: &&str| StatefulSet { name: (*name).into(), component: component(name), replicas: 2 };
         let pod = |name: String| {
             let deleted = deleted.iter().find(|(other, _)| *other == name).map(|(_, second)| at(*second));
-            Member { component: component(&name), name, ip: None, is_ready: true, since: at(0), deleted }
+            Member { component: component(&name), name, ip: None, is_ready: true, since: at(0), deleted, grace: None }
         };
         let names = sets.iter().flat_map(|set| [0, 1].map(|ordinal| format!("{set}-{ordinal}")));
         Roster { sets: sets.iter().map(set).collect(), pods: names.map(pod).collect() }
@@ -99,13 +98,13 @@ mod tests {
     fn a_zone_leaves_unless_the_whole_cluster_stops() {
         let mut roster = roster(&["db", "db-b"], &[("db-1", 5), ("db-b-0", 5)]);
         let fates = |roster: &Roster| ["db-0", "db-1", "db-b-0"].map(|name| fate(roster, name, Component::Server));
-        assert_eq!(fates(&roster), [Fate::Restarts, Fate::Returns, Fate::Returns]);
+        assert_eq!(fates(&roster), [Fate::Returns, Fate::Returns, Fate::Returns]);
         roster.sets.pop();
-        assert_eq!(fates(&roster), [Fate::Restarts, Fate::Returns, Fate::Leaves]);
+        assert_eq!(fates(&roster), [Fate::Returns, Fate::Returns, Fate::Leaves]);
         roster.sets[0].replicas = 1;
-        assert_eq!(fates(&roster), [Fate::Restarts, Fate::Leaves, Fate::Leaves]);
+        assert_eq!(fates(&roster), [Fate::Returns, Fate::Leaves, Fate::Leaves]);
         roster.sets[0].replicas = 0;
-        assert_eq!(fates(&roster), [Fate::Restarts, Fate::AllStop, Fate::AllStop]);
+        assert_eq!(fates(&roster), [Fate::Returns, Fate::AllStop, Fate::AllStop]);
     }
 
     #[test]
