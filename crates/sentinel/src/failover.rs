@@ -237,7 +237,9 @@ impl Primary {
                 run_id: server.run_id,
             }
         };
-        self.replicas.iter().map(candidate).collect()
+        // A second address of the primary is a successor only if the first one no longer leads to it.
+        let is_primary = |addr: &Addr| self.server.node.is_reachable() && self.is_same_server(addr, &self.server.node.addr);
+        self.replicas.iter().filter(|(addr, _)| !is_primary(addr)).map(candidate).collect()
     }
 
     pub(crate) fn limits(&self, core: &Core) -> Limits {
@@ -305,12 +307,16 @@ impl Primary {
         }
     }
 
+    /// Whether two known addresses lead to one process.
+    fn is_same_server(&self, one: &Addr, other: &Addr) -> bool {
+        let run_id = |addr: &Addr| self.servers().find(|server| server.node.addr == *addr)?.run_id;
+        one == other || (run_id(one).is_some() && run_id(one) == run_id(other))
+    }
+
     /// Tells a server to follow `to`, or to become a primary, and requests its INFO. Returns false if there is no
     /// connection.
     pub(crate) fn tell(&mut self, core: &mut Core, who: &Addr, to: Option<&Addr>) -> bool {
-        let run_id = |addr: &Addr| self.servers().find(|server| server.node.addr == *addr)?.run_id;
-        if to.is_some_and(|to| run_id(to).is_some() && run_id(to) == run_id(who)) {
-            // Two addresses lead to one server, which must not follow itself.
+        if to.is_some_and(|to| self.is_same_server(to, who)) {
             return false;
         }
         let watch = self.watch.clone();
@@ -373,7 +379,9 @@ impl Primary {
             }
         }
         let is_open = |(addr, server): (&Addr, &crate::primary::Server)| {
-            addr != promoted && server.reconfiguration != Reconfiguration::Done && server.node.down.is_none()
+            !self.is_same_server(addr, promoted)
+                && server.reconfiguration != Reconfiguration::Done
+                && server.node.down.is_none()
         };
         let is_done = !self.replicas.iter().any(is_open);
         let is_late = core.due(since + self.watch.failover_timeout, Timer::Failover);
