@@ -176,7 +176,8 @@ pub struct Followers {
 /// An action that the machine wants. The driver performs the actions in order.
 #[derive(Debug, Clone)]
 pub enum Output {
-    /// Write nodes.conf. It must be on disk before the next output is performed.
+    /// Write nodes.conf. It must be on disk before later outputs are performed. Those that promise nothing need to wait only if
+    /// the node's own state has changed; see [`NodesConf::own_state`].
     Persist(Box<NodesConf>),
     /// Open a link.
     Connect {

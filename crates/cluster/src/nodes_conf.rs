@@ -125,6 +125,15 @@ pub enum ConfError {
 }
 
 impl NodesConf {
+    /// The part that heartbeats and slot maps may show only when it is on disk. It lacks the news of other nodes, and the epochs
+    /// of elections: only requests for votes and their answers rely on these.
+    #[must_use]
+    pub fn own_state(&self) -> NodesConf {
+        let mut own = NodesConf { current_epoch: Epoch(0), last_vote_epoch: Epoch(0), ..self.clone() };
+        own.nodes.retain(|node| node.flags.any(NodeFlags::MYSELF));
+        own
+    }
+
     /// Parses a file. Returns `None` if it is empty, like a file that was just created.
     ///
     /// # Errors

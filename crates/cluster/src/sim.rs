@@ -40,8 +40,8 @@ mod tests {
 
     use super::reshards::{STEPS, TROUBLES, Trouble};
     use super::swarm::{
-        run, run_isolation, run_joining, run_merger, run_missed_failure, run_reshard, run_traced, run_transfers, run_upgrade,
-        time_to_recover,
+        run, run_isolation, run_joining, run_merger, run_missed_failure, run_reshard, run_traced, run_transfers,
+        run_upgrade, time_to_recover,
     };
     use super::voters::run_with_voters;
     use super::world::Fault;

@@ -1,11 +1,15 @@
 //! The cluster's machine, with the two queues of its outputs, and with its view of replication and of the sync set.
 //!
-//! The *bus* queue never waits for the data plane. *Tasks* need the data plane to stand still, and each waits until the `Persist`
-//! outputs before it are on disk.
+//! The *bus* queue never waits for the data plane. *Tasks* need the data plane to stand still.
+//!
+//! The driver writes nodes.conf while both queues go on. `Persist` outputs are numbered, and each other output names the one that
+//! must be on disk first. Votes and the steps of migrations wait for all earlier ones. Heartbeats and tasks wait only for changes of
+//! this node's own state. So a slow disk lets no node look dead while it votes or hears of the failures of others.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use quorate_cluster::packet::Body;
 use quorate_cluster::{
     Answer, Cluster, Followers, Input, MemoryUse, NodeId, NodesConf, Order, OrderId, Output, ReplicaStatus,
 };
@@ -42,11 +46,20 @@ pub struct Facts {
 
 pub struct ClusterPart {
     machine: Cluster,
-    bus: VecDeque<Output>,
-    /// Each with the number of `Persist` outputs before it.
+    /// By the `Persist` that each waits for, and then in their order.
+    bus: BTreeMap<(u64, u64), Output>,
+    /// Number of outputs for the bus so far.
+    sequence: u64,
+    /// Each with the `Persist` that it waits for.
     tasks: VecDeque<(u64, Output)>,
     /// Number of `Persist` outputs so far.
     barriers: u64,
+    /// The last of these, until the driver takes it.
+    unsaved: Option<Box<NodesConf>>,
+    /// This node's own state, with the first `Persist` that had it.
+    own: (u64, NodesConf),
+    /// The last `Persist` that is known to be on disk.
+    persisted: u64,
     answers: BTreeMap<OrderId, Answer>,
     orders: u64,
     /// Set once a primary's stream has reached us, or once we hold keys.
@@ -63,7 +76,11 @@ impl ClusterPart {
             machine,
             bus,
             tasks,
+            sequence: 0,
             barriers: 0,
+            unsaved: None,
+            own: Default::default(),
+            persisted: 0,
             answers,
             orders: 0,
             has_data: false,
@@ -146,44 +163,49 @@ impl ClusterPart {
                 | Output::DropEverything
                 | Output::ReleaseWrites => {
                     self.turns += usize::from(is_turn(&output));
-                    self.tasks.push_back((self.barriers, output));
+                    self.tasks.push_back((self.own.0, output));
                 }
-                Output::Persist(_) => {
+                Output::Persist(conf) => {
                     self.barriers += 1;
-                    self.bus.push_back(output);
+                    let own = conf.own_state();
+                    if own != self.own.1 {
+                        self.own = (self.barriers, own);
+                    }
+                    self.unsaved = Some(conf);
                 }
+                Output::Deliver(_) => self.queue(0, output),
+                Output::Send { ref packet, .. } if !is_promise(&packet.body) => self.queue(self.own.0, output),
                 Output::Connect { .. }
                 | Output::Disconnect { .. }
-                | Output::Send { .. }
+                | Output::FindSeeds
+                | Output::AskReplicas
+                | Output::MeasureLoad(..)
+                | Output::Announce(_) => self.queue(self.own.0, output),
+                Output::Send { .. }
                 | Output::StartExport { .. }
                 | Output::Drain { .. }
                 | Output::Grant { .. }
                 | Output::AskVerdict { .. }
-                | Output::EndExport { .. }
-                | Output::FindSeeds
-                | Output::AskReplicas
-                | Output::MeasureLoad(..)
-                | Output::Deliver(_)
-                | Output::Announce(_) => self.bus.push_back(output),
+                | Output::EndExport { .. } => self.queue(self.barriers, output),
             }
         }
     }
 
-    pub fn next_for_bus(&mut self) -> Option<Output> {
-        self.bus.pop_front()
+    fn queue(&mut self, barrier: u64, output: Output) {
+        self.sequence += 1;
+        // Outputs that need not wait keep their order.
+        self.bus.insert((barrier.max(self.persisted), self.sequence), output);
     }
 
-    /// Replaces `conf` by that of the last waiting `Persist`, which includes all others. Heartbeats must not wait for several
-    /// writes. Returns the number of outputs that `conf` stands for.
-    pub fn merge_persists(&mut self, conf: &mut NodesConf) -> u64 {
-        let mut count = 1;
-        self.bus.retain_mut(|output| {
-            let Output::Persist(later) = output else { return true };
-            std::mem::swap(conf, later);
-            count += 1;
-            false
-        });
-        count
+    /// The next output for the bus that is due once the `Persist` with the number `persisted` is on disk.
+    pub fn next_for_bus(&mut self, persisted: u64) -> Option<Output> {
+        self.persisted = persisted;
+        self.bus.first_entry().filter(|first| first.key().0 <= persisted).map(|first| first.remove())
+    }
+
+    /// Takes the last `Persist` with its number, unless it was taken before. It includes all earlier ones.
+    pub fn take_unsaved(&mut self) -> Option<(u64, Box<NodesConf>)> {
+        self.unsaved.take().map(|conf| (self.barriers, conf))
     }
 
     /// The tasks that are due once `persisted` outputs of the kind `Persist` are on disk.
@@ -207,6 +229,14 @@ impl ClusterPart {
             Some((_, Output::Publish(map))) => map,
             _ => unreachable!("a new machine publishes a map"),
         }
+    }
+}
+
+/// Whether the receiver of a packet may rely on more of nodes.conf than the sender's own state.
+fn is_promise(body: &Body) -> bool {
+    match body {
+        Body::AuthRequest | Body::AuthAck | Body::ManualStart | Body::Module(_) => true,
+        Body::Heartbeat { .. } | Body::Fail(_) | Body::Update { .. } | Body::Publish(_) => false,
     }
 }
 

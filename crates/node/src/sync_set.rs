@@ -2,6 +2,9 @@
 //!
 //! The machine asks for durable state before some outputs. If that can't be written, these outputs wait. So this server neither
 //! votes nor answers clients until the disk works again.
+//!
+//! A leader renews its lease while its own memberships are written. So it does while it votes for other shards as their witness:
+//! only the answers to these wait.
 
 mod witnesses;
 
@@ -12,8 +15,8 @@ use quorate_cluster::Cluster;
 use quorate_replication::{self as replication, History};
 use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId};
 use quorate_syncset::{
-    Addr, BEAT, Event, IDLE_BEAT, Input, Output, Position, Replica, Reply, Report, Request, RequestId, Rule, Saved,
-    SyncSet, Verdict, View,
+    Addr, BEAT, Event, HeldAnswers, IDLE_BEAT, Input, Output, Position, Replica, Reply, Report, Request, RequestId,
+    Rule, Saved, SyncSet, Verdict, View,
 };
 
 use crate::leadership::Leadership;
@@ -44,8 +47,12 @@ pub trait Host {
     /// `None` outside of a cluster.
     fn cluster<R>(&self, look: impl FnOnce(&Cluster) -> R) -> Option<R>;
     fn leadership<R>(&mut self, change: impl FnOnce(&mut Leadership) -> R) -> R;
-    /// Makes the state durable. Returns whether that worked.
-    fn store(&mut self, saved: &Saved) -> bool;
+    /// Makes the state durable. Returns whether that worked. States are numbered, and none may replace a later one.
+    fn store(&mut self, number: u64, saved: &Saved) -> bool;
+    /// Begins to make the state durable. An input must follow when it is.
+    fn save(&mut self, number: u64, saved: Saved);
+    /// The number of the last durable state.
+    fn saved(&self) -> u64;
     fn perform(&mut self, action: Action);
 }
 
@@ -95,6 +102,13 @@ pub struct SyncSetPart {
     machine: SyncSet,
     /// Outputs that wait for the file.
     blocked: VecDeque<Output>,
+    /// The number of the last state that the host has got.
+    states: u64,
+    /// The machine's last [`Output::Save`] until it is durable: the number of its state, and the machine's number for it.
+    saving: Option<(u64, u64)>,
+    /// The shard of each request that has no answer yet.
+    asked: BTreeMap<RequestId, ReplId>,
+    held: HeldAnswers<Output>,
     /// Where each request of another member says that our primary's data are committed.
     committed: BTreeMap<RequestId, Position>,
     witnesses: Witnesses,
@@ -119,6 +133,10 @@ impl SyncSetPart {
         SyncSetPart {
             machine,
             blocked: VecDeque::new(),
+            states: 0,
+            saving: None,
+            asked: BTreeMap::new(),
+            held: HeldAnswers::default(),
             committed: BTreeMap::new(),
             witnesses: Witnesses::default(),
             reported_at: Mono(0),
@@ -276,16 +294,15 @@ impl SyncSetPart {
             }
             _ => {}
         }
-        self.machine.handle(host.now(), input);
-        while let Some(output) = self.machine.poll_output() {
-            // While the file can't be written, messages are lost as on a bad network.
-            let is_message = matches!(output, Output::Send { .. } | Output::Answer { .. } | Output::Lease { .. });
-            if self.blocked.is_empty() || !is_message {
-                self.blocked.push_back(output);
-            }
-            self.perform_all(host);
+        let mut about = None;
+        if let Input::Asked { by, request } = &input {
+            self.asked.insert(*by, request.shard());
+            about = Some(request.shard());
         }
+        self.machine.handle(host.now(), input);
+        self.sort(host, about);
         self.perform_all(host);
+        self.collect_saved(host);
         // Like REPLICAOF, this has to wait until the dataset is loaded.
         if let Some(at) = self.leader.take_if(|_| !host.state().is_loading) {
             let to = replication::Addr::new(at.host, at.port);
@@ -293,12 +310,67 @@ impl SyncSetPart {
         }
     }
 
+    /// Takes the machine's outputs. `about` is the shard of the request that has caused them.
+    fn sort(&mut self, host: &mut impl Host, about: Option<ReplId>) {
+        while let Some(output) = self.machine.poll_output() {
+            let output = match output {
+                Output::Store(saved) => match about.filter(|shard| self.is_only_witness(host, *shard, &saved)) {
+                    Some(shard) => {
+                        let number = self.save(host, saved);
+                        self.held.on_changed(shard, number);
+                        None
+                    }
+                    None => Some(Output::Store(saved)),
+                },
+                Output::Answer { by, .. } => match self.asked.remove(&by) {
+                    Some(shard) => self.held.pass(shard, output),
+                    None => Some(output),
+                },
+                _ => Some(output),
+            };
+            output.into_iter().for_each(|output| self.queue(host, output));
+        }
+    }
+
+    /// Whether a request about `shard` has left this server's own shard as it was.
+    fn is_only_witness(&self, host: &mut impl Host, shard: ReplId, saved: &Saved) -> bool {
+        let own = host.leadership(|own| own.identity()).and_then(|(_, own)| own);
+        self.blocked.is_empty() && own != Some(shard) && saved.shard == own
+    }
+
+    fn save(&mut self, host: &mut impl Host, saved: Saved) -> u64 {
+        self.states += 1;
+        host.save(self.states, saved);
+        self.states
+    }
+
+    /// Goes on with everything that has waited for a state which is durable now.
+    fn collect_saved(&mut self, host: &mut impl Host) {
+        while let Some((_, number)) = self.saving.take_if(|(state, _)| *state <= host.saved()) {
+            self.machine.handle(host.now(), Input::Saved { number });
+            self.sort(host, None);
+        }
+        for answer in self.held.on_saved(host.saved()) {
+            self.queue(host, answer);
+        }
+    }
+
+    fn queue(&mut self, host: &mut impl Host, output: Output) {
+        // While the file can't be written, messages are lost as on a bad network.
+        let is_message = matches!(output, Output::Send { .. } | Output::Answer { .. } | Output::Lease { .. });
+        if self.blocked.is_empty() || !is_message {
+            self.blocked.push_back(output);
+        }
+        self.perform_all(host);
+    }
+
     fn perform_all(&mut self, host: &mut impl Host) {
         while let Some(output) = self.blocked.pop_front() {
-            if let Output::Store(saved) | Output::Save { saved, .. } = &output
-                && !host.store(saved)
-            {
-                return self.blocked.push_front(output);
+            if let Output::Store(saved) = &output {
+                self.states += 1;
+                if !host.store(self.states, saved) {
+                    return self.blocked.push_front(output);
+                }
             }
             if let Some(action) = self.relay(host, output) {
                 host.perform(action);
@@ -309,8 +381,8 @@ impl SyncSetPart {
     fn relay(&mut self, host: &mut impl Host, output: Output) -> Option<Action> {
         match output {
             Output::Store(saved) => host.leadership(|own| own.set_shard(saved.shard)).then_some(Action::Reconfigure),
-            Output::Save { number, .. } => {
-                self.machine.handle(host.now(), Input::Saved { number });
+            Output::Save { number, saved } => {
+                self.saving = Some((self.save(host, saved), number));
                 None
             }
             Output::Send { to, mut request } => {

@@ -103,7 +103,8 @@ impl Member {
             ip: status["podIP"].as_str().and_then(|ip| ip.parse().ok()),
             is_ready: ready["status"] == "True",
             since: time(&ready["lastTransitionTime"]).or_else(|| time(&metadata["creationTimestamp"]))?,
-            deleted: time(&metadata["deletionTimestamp"]).and_then(|end| end.checked_sub(grace.unwrap_or_default()).ok()),
+            deleted: time(&metadata["deletionTimestamp"])
+                .and_then(|end| end.checked_sub(grace.unwrap_or_default()).ok()),
             grace,
         })
     }

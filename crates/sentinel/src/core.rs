@@ -1,7 +1,8 @@
 //! The state that all primaries of a Sentinel share: the clock, the random numbers, the epoch, the disk and the
 //! outputs.
 //!
-//! **The disk.** [`Core::save`] marks the state as changed. At the end of the turn, one [`Output::Persist`] saves it. A
+//! **The disk.** [`Core::save`] marks the state as changed. At the end of the turn, one [`Output::Persist`] saves it,
+//! unless a write is under way. Then the next one has all changes since. The machine goes on meanwhile. A
 //! vote or a candidacy must be durable before another process learns of it. [`Core::once_saved`] holds such outputs
 //! back until the driver reports success. After a failure, waiting replies are sent without the vote, or as errors.
 //!
@@ -46,6 +47,8 @@ pub struct Failpoints {
 struct Disk {
     /// The number of the last state that was handed to the driver.
     asked: u64,
+    /// The number of the last state about which the driver has reported.
+    reported: u64,
     /// The number of the last durable state.
     done: u64,
     retry_at: Option<Mono>,
@@ -65,6 +68,8 @@ pub(crate) struct Core {
     pub(crate) is_new: bool,
     pub(crate) periods: Periods,
     pub(crate) epoch: u64,
+    /// The latest epoch in which this Sentinel has voted, and the time of its first vote in it.
+    pub(crate) round: Option<(u64, Mono)>,
     pub(crate) rng: Rng,
     pub(crate) names: Names,
     pub(crate) scripts: Scripts,
@@ -96,6 +101,7 @@ impl Core {
             is_new: false,
             periods: Periods::default(),
             epoch: 0,
+            round: None,
             rng: Rng::new(seed),
             names: Names::default(),
             scripts: Scripts::default(),
@@ -216,11 +222,17 @@ impl Core {
         self.disk.done >= point
     }
 
-    /// Holds this output back until all changes so far are durable.
-    pub(crate) fn once_saved(&mut self, output: Output) {
-        let point = self.save_point();
+    /// Whether the driver has tried to save the state with this number.
+    pub(crate) fn was_written(&self, point: u64) -> bool {
+        self.disk.reported >= point
+    }
+
+    /// Holds this output back until the state with the number `point` is durable.
+    pub(crate) fn once_saved(&mut self, point: u64, output: Output) {
         if self.is_saved(point) {
             self.push(output);
+        } else if self.was_written(point) {
+            self.without_vote(output);
         } else {
             self.acted = true;
             self.disk.held.push((point, output));
@@ -230,7 +242,7 @@ impl Core {
     /// The number of the state that must be saved now; `None` if there is nothing to save.
     pub(crate) fn take_dirty(&mut self) -> Option<u64> {
         let retry = self.disk.retry_at.is_some_and(|at| at <= self.now.mono);
-        if !self.disk.is_dirty && !retry {
+        if (!self.disk.is_dirty && !retry) || self.disk.reported < self.disk.asked {
             return None;
         }
         self.disk.is_dirty = false;
@@ -248,7 +260,7 @@ impl Core {
     pub(crate) fn persisted(&mut self, number: u64, error: Option<String>) {
         let held = std::mem::take(&mut self.disk.held);
         let (ready, waiting): (Vec<_>, Vec<_>) = held.into_iter().partition(|(point, _)| *point <= number);
-        self.disk.held = waiting;
+        (self.disk.held, self.disk.reported) = (waiting, number);
         match error {
             None => {
                 self.disk.done = self.disk.done.max(number);

@@ -66,6 +66,8 @@ pub(crate) enum Failover {
     Preparing {
         epoch: u64,
         since: Mono,
+        /// The save point of the epoch.
+        saved: u64,
         /// The longest time for which the primary may hold writes.
         timeout: Duration,
     },
@@ -174,7 +176,9 @@ impl Primary {
             }
             Failover::Selecting { epoch, since } => self.select(core, epoch, since),
             Failover::Promoting { epoch, replica, since } => self.promote(core, epoch, &replica, since),
-            Failover::Preparing { epoch, since, timeout } => self.prepare_handover(core, epoch, since, timeout),
+            Failover::Preparing { epoch, since, saved, timeout } => {
+                self.prepare_handover(core, epoch, since, saved, timeout)
+            }
             Failover::HandingOver { .. } => self.watch_handover(core),
             Failover::Awaiting { replica, since, .. } => {
                 let is_down = self.replicas.get(&replica).is_none_or(|server| server.node.down.is_some());
@@ -238,7 +242,8 @@ impl Primary {
             }
         };
         // A second address of the primary is a successor only if the first one no longer leads to it.
-        let is_primary = |addr: &Addr| self.server.node.is_reachable() && self.is_same_server(addr, &self.server.node.addr);
+        let is_primary =
+            |addr: &Addr| self.server.node.is_reachable() && self.is_same_server(addr, &self.server.node.addr);
         self.replicas.iter().filter(|(addr, _)| !is_primary(addr)).map(candidate).collect()
     }
 

@@ -81,7 +81,8 @@ impl Primary {
         self.announce_self(core, Level::Warning, "+try-failover");
         // Priorities and links may have changed since the last INFO.
         self.servers_mut().for_each(|server| server.node.link.want_info());
-        self.failover = Failover::Preparing { epoch: core.epoch, since: core.mono(), timeout };
+        self.failover =
+            Failover::Preparing { epoch: core.epoch, since: core.mono(), saved: core.save_point(), timeout };
         Ok(())
     }
 
@@ -101,7 +102,14 @@ impl Primary {
     }
 
     /// Chooses the replica by fresh INFO, and sends FAILOVER.
-    pub(crate) fn prepare_handover(&mut self, core: &mut Core, epoch: u64, since: Mono, timeout: Duration) {
+    pub(crate) fn prepare_handover(&mut self, core: &mut Core, epoch: u64, since: Mono, saved: u64, timeout: Duration) {
+        // After a crash, this Sentinel must not use the epoch again.
+        if !core.was_written(saved) {
+            if core.due(since + timeout, Timer::Failover) {
+                self.end_handover(core, "the disk of this Sentinel is too slow");
+            }
+            return;
+        }
         let is_fresh = self.server.info_at.is_some_and(|at| at >= since);
         if !self.server.node.is_reachable() || (!is_fresh && core.due(since + timeout, Timer::Failover)) {
             return self.end_handover(core, "the primary does not answer");

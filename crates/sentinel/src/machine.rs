@@ -14,7 +14,6 @@ use crate::primary::Primary;
 use crate::saved::{Saved, SavedPrimary};
 use crate::scripts::{JobId, ScriptEnd, Verdict};
 use crate::settings::{Globals, Periods, Secret, Watch};
-use crate::vote::reply_when_saved;
 use crate::wire::{Answer, Tag};
 
 /// A connection that the machine has requested. Numbers are never reused.
@@ -104,7 +103,8 @@ pub enum Input {
 /// A task for the driver. Tasks must be performed in order.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Output {
-    /// Save this state, sync it to disk and report the result ([`Input::Persisted`]). Perform no later output before.
+    /// Save this state, sync it to disk and report the result ([`Input::Persisted`]). Later outputs don't wait for
+    /// that, and the next state comes only after the report.
     Persist {
         /// The number for the report.
         number: u64,
@@ -130,7 +130,7 @@ pub enum Output {
         /// The words of the request.
         words: Vec<Vec<u8>>,
     },
-    /// Send a reply to a client.
+    /// Send a reply to a client. It may wait for the disk, and the client's next requests must wait for it.
     Answer {
         /// The client that waits for it.
         by: u64,
@@ -452,12 +452,14 @@ impl Sentinel {
         let Sentinel { core, primaries } = self;
         let found = primaries.values_mut().find(|primary| core.names.same_place(&primary.server.node.addr, addr));
         let Some(primary) = found else {
-            reply_when_saved(core, by, false, None);
+            core.answer(by, Reply::Opinion { is_down: false, vote: None });
             return Scope::All;
         };
         let is_down = primary.server.node.down.is_some() && core.tilt.is_none();
         let vote = candidate.and_then(|candidate| primary.on_vote_asked(core, epoch, candidate));
-        reply_when_saved(core, by, is_down, vote);
+        // The reply must not wait for the votes about other primaries.
+        let point = if vote.is_some() { primary.vote_saved } else { 0 };
+        core.once_saved(point, Output::Answer { by, reply: Reply::Opinion { is_down, vote } });
         Scope::One(primary.name.clone())
     }
 
@@ -478,7 +480,7 @@ impl Sentinel {
 
     fn on_order(&mut self, by: u64, order: Order) {
         match self.carry_out(order) {
-            Ok(reply) => self.core.once_saved(Output::Answer { by, reply }),
+            Ok(reply) => self.core.once_saved(self.core.save_point(), Output::Answer { by, reply }),
             Err(error) => self.core.answer(by, Reply::Error(error)),
         }
     }
@@ -561,6 +563,11 @@ impl Sentinel {
         let addr = primary.current();
         let shown = self.core.names.shown(&addr.host, self.core.globals.announce_hostnames);
         Ok((!waits).then(|| Addr::new(shown, addr.port)))
+    }
+
+    /// Whether the driver still has to report about an [`Output::Persist`].
+    pub fn is_saving(&self) -> bool {
+        !self.core.was_written(self.core.save_point())
     }
 
     /// The id of this Sentinel.

@@ -109,6 +109,7 @@ impl Primary {
             self.hold(core, core.periods.election.min(self.watch.failover_timeout * 2));
         }
         core.save();
+        self.vote_saved = core.save_point();
         core.acted();
     }
 

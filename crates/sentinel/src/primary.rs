@@ -141,6 +141,8 @@ pub(crate) struct Primary {
     /// This Sentinel's last vote. After a restart only its epoch is known, which suffices to prevent a second vote.
     pub(crate) leader: Option<ReplId>,
     pub(crate) leader_epoch: u64,
+    /// The save point of that vote.
+    pub(crate) vote_saved: u64,
     /// Set while this Sentinel may have forgotten votes: the latest end of its abstention.
     pub(crate) newcomer_until: Option<Mono>,
     /// The start of the objective down state; `None` if the quorum does not find the primary down.
@@ -158,6 +160,8 @@ pub(crate) struct Primary {
     pub(crate) candidacy: Option<Mono>,
     /// Number of consecutive elections and failovers that have failed.
     pub(crate) failures: u32,
+    /// The duration of the last of these elections in which the votes were split.
+    pub(crate) split_took: std::time::Duration,
     /// Earlier primaries, the latest first.
     pub(crate) former: Vec<Addr>,
     /// The start of monitoring, or of the last TILT mode. It limits the time for which an unconfirmed address is
@@ -188,6 +192,8 @@ impl Primary {
             config_saved: 0,
             leader: None,
             leader_epoch,
+            vote_saved: 0,
+            split_took: std::time::Duration::ZERO,
             newcomer_until: forgets.then(|| core.mono() + core.periods.election),
             o_down: None,
             failover: Failover::None,

@@ -41,7 +41,7 @@ pub(crate) type Play = fn(u64, Option<Planted>, bool) -> quorate_sim::Outcome;
 mod tests {
     use quorate_sim::assert_all_pass;
 
-    use super::newcomers::{fail_early, lose_disk};
+    use super::newcomers::{fail_early, fail_with_slow_disks, lose_disk};
     use super::outage::lose_data;
     use super::swarm::play;
     use super::{Planted, Play};
@@ -54,6 +54,11 @@ mod tests {
     #[test]
     fn a_failover_right_after_the_start_takes_no_longer_than_a_later_one() {
         assert_all_pass(quorate_stdx::seeds(200), |seed, is_traced| fail_early(seed, None, is_traced));
+    }
+
+    #[test]
+    fn slow_disks_split_an_election_only_once() {
+        assert_all_pass(quorate_stdx::seeds(50), fail_with_slow_disks);
     }
 
     #[test]

@@ -14,6 +14,12 @@
 //! unreachable Sentinel could decide, if the others can elect a leader without it. It is repeated after a short random
 //! time, which grows with each failure. A Sentinel that has voted for another one waits for its failover, but at most
 //! for the maximum time of an election.
+//!
+//! **Slow disks** delay the request for a vote, so that the next Sentinel stands before it is asked. After such a split,
+//! the intervals grow by twice the duration of that election.
+//!
+//! **Many primaries.** A later epoch ends all elections in earlier ones, also those for other primaries. Votes are
+//! counted for each primary, so elections at about the same time share one epoch. DIFFERS: Redis begins one for each.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,11 +30,13 @@ use crate::core::Core;
 use crate::event::Level;
 use crate::failover::Failover;
 use crate::lease::Backing;
-use crate::machine::{Output, Reply, Timer};
+use crate::machine::{Output, Timer};
 use crate::primary::{Peer, Primary};
 
 /// Delay between the candidacies of two Sentinels with successive ids.
 const STAGGER: Duration = Duration::from_millis(80);
+/// Maximum time that a split election adds to this.
+const STAGGER_MAX: Duration = Duration::from_secs(5);
 /// Maximum delay before the first retry of a failed attempt. It doubles with each failure.
 const RETRY_MIN: Duration = Duration::from_millis(100);
 /// Maximum delay before any retry.
@@ -83,6 +91,10 @@ impl Primary {
     fn vote_for(&mut self, core: &mut Core, candidate: ReplId, epoch: u64) {
         (self.leader, self.leader_epoch) = (Some(candidate), epoch);
         core.save();
+        self.vote_saved = core.save_point();
+        if core.round.is_none_or(|(round, _)| round < epoch) {
+            core.round = Some((epoch, core.mono()));
+        }
         self.announce(core, Level::Warning, "+vote-for-leader", format!("{candidate} {epoch}"));
     }
 
@@ -121,7 +133,8 @@ impl Primary {
             Some(at) => at,
             None => {
                 let rank = self.peers.iter().filter(|(id, peer)| **id < core.my_id && peer.node.is_reachable()).count();
-                let at = core.mono() + STAGGER * u32::try_from(rank).unwrap_or(u32::MAX);
+                let slowness = if self.failures > 0 { STAGGER_MAX.min(self.split_took * 2) } else { Duration::ZERO };
+                let at = core.mono() + (STAGGER + slowness) * u32::try_from(rank).unwrap_or(u32::MAX);
                 *self.candidacy.insert(at)
             }
         };
@@ -140,13 +153,21 @@ impl Primary {
         }
     }
 
-    /// Begins an epoch, votes for this Sentinel and asks the others for their votes. A forced failover needs no votes.
+    /// Whether the current epoch is one of recent elections for other primaries only.
+    fn may_share_epoch(&self, core: &Core) -> bool {
+        let Some((epoch, since)) = core.round else { return false };
+        let is_recent = since > self.since && core.mono().since(since) < core.periods.election;
+        is_recent && epoch == core.epoch && self.leader_epoch < epoch && self.config_epoch < epoch
+    }
+
+    /// Begins an epoch or shares one, votes for this Sentinel and asks the others for their votes. A forced failover
+    /// needs no votes.
     pub(crate) fn begin(&mut self, core: &mut Core, is_forced: bool) {
         self.timeline.begin(core.now);
-        core.epoch += 1;
+        if is_forced || !self.may_share_epoch(core) {
+            self.see_epoch(core, core.epoch + 1);
+        }
         let epoch = core.epoch;
-        core.save();
-        self.announce(core, Level::Warning, "+new-epoch", epoch.to_string());
         self.announce_self(core, Level::Warning, "+try-failover");
         self.vote_for(core, core.my_id, epoch);
         self.replicas.values_mut().for_each(|replica| replica.node.link.want_info());
@@ -201,7 +222,10 @@ impl Primary {
                 self.announce_self(core, Level::Warning, "+failover-state-select-slave");
                 self.failover = Failover::Selecting { epoch, since: core.mono() };
             }
-            Standing::Lost { by } => self.lose(core, by),
+            Standing::Lost { by } => {
+                self.split_took = core.mono().since(since);
+                self.lose(core, by);
+            }
             Standing::Open => {
                 let time = core.periods.election.min(self.watch.failover_timeout);
                 if core.due(since + time, Timer::Election) {
@@ -214,20 +238,11 @@ impl Primary {
     fn lose(&mut self, core: &mut Core, by: Option<ReplId>) {
         self.announce_self(core, Level::Warning, "-failover-abort-not-elected");
         self.failover = Failover::None;
-        match by {
+        // This Sentinel may have voted for a later candidate meanwhile. A quick retry would end that election, too.
+        match by.or(self.leader.filter(|leader| *leader != core.my_id)) {
             Some(_) => self.hold(core, core.periods.election.min(self.watch.failover_timeout * 2)),
             None => self.retry_later(core),
         }
-    }
-}
-
-/// Answers IS-MASTER-DOWN-BY-ADDR, as soon as the vote in the reply is durable.
-pub(crate) fn reply_when_saved(core: &mut Core, by: u64, is_down: bool, vote: Option<(ReplId, u64)>) {
-    let reply = Reply::Opinion { is_down, vote };
-    if vote.is_some() {
-        core.once_saved(Output::Answer { by, reply });
-    } else {
-        core.answer(by, reply);
     }
 }
 

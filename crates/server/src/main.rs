@@ -130,6 +130,7 @@ fn abort_on_panic() {
         } else {
             report(panic)
         }
+        log::flush();
         std::process::abort();
     }));
 }

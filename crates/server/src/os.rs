@@ -12,3 +12,4 @@ pub mod partition;
 pub mod process;
 pub mod socket;
 pub mod ticks;
+pub mod writer;

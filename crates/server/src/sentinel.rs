@@ -1,14 +1,15 @@
 //! `quorate sentinel`: the driver of the Sentinel machine, and the commands of its clients.
 //!
 //! One thread with one epoll loop owns everything: the machine, the links that it requests, and the clients. So outputs
-//! are performed in order, and `Persist` is a barrier, because the loop waits for the disk. Slow work runs elsewhere:
-//! threads resolve host names and store votes, and processes run scripts. Their results are sent to the loop.
+//! are performed in order. Slow work runs elsewhere: threads write the files and the log and resolve host names, and
+//! processes run scripts. Their results are sent to the loop.
 //!
 //! Read in this order: `shell` (the loop), `links` (connections that we open), `clients` (connections that others
 //! open), `commands` (their requests).
 
 mod clients;
 mod commands;
+mod file;
 mod links;
 mod scripts;
 mod shell;

@@ -72,6 +72,7 @@
 //! | file | content |
 //! | --- | --- |
 //! | `voter.rs` | the acceptor, which a witness uses alone |
+//! | `held.rs` | the answers that wait for the disk |
 //! | `machine.rs`, `core.rs` | the machine, and the parts that its roles share |
 //! | `follower.rs`, `candidate.rs`, `leader.rs` | the roles |
 //! | `answers.rs`, `survey.rs` | what a candidate, and a replica without a link, learn from other servers |
@@ -84,6 +85,7 @@ mod candidate;
 mod codec;
 mod core;
 mod follower;
+mod held;
 mod interface;
 mod leader;
 mod machine;
@@ -100,6 +102,7 @@ mod voter;
 use std::time::Duration;
 
 pub use codec::Unreadable;
+pub use held::HeldAnswers;
 pub use interface::{
     Closed, Config, Event, Input, Output, Replica, Report, RequestId, Rule, Saved, Source, Timer, View, Vote, VoterView,
 };

@@ -135,8 +135,9 @@ impl Cluster {
         let (now, fresh) = (self.now.mono, self.config.freshness());
         let tells_failures = !self.config.has(crate::config::Planted::TellsFailuresOnce);
         let Cluster { nodes, rng, me, .. } = self;
-        let is_reported =
-            |node: &Node| node.health == Health::Suspected || (node.is_failed() && node.leads_shard() && tells_failures);
+        let is_reported = |node: &Node| {
+            node.health == Health::Suspected || (node.is_failed() && node.leads_shard() && tells_failures)
+        };
         let is_news = |node: &Node| !node.is_in_handshake() && node.id != *me && Some(node.id) != to;
         let is_worth_it = |node: &Node| {
             let is_reachable = node.address.ip.is_some() && (node.is_linked() || !node.slots.is_empty());

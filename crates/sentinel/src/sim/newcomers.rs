@@ -122,6 +122,24 @@ fn fail_in(world: &mut World, dice: &mut Rng) -> Result<(), String> {
     Ok(())
 }
 
+/// Plays the crash of a primary just after the disks of all Sentinels have become slow.
+pub(crate) fn fail_with_slow_disks(seed: u64, traced: bool) -> Outcome {
+    let mut dice = Rng::new(seed ^ 0x510D_15C5);
+    let mut world = deploy(&mut dice, None);
+    world.trace = Trace::new(traced);
+    (0..world.sentinels.len()).for_each(|host| world.start(host, true));
+    world.run_until(world.now + 4 * SECOND);
+    let write = 100 * MS + dice.below(300 * MS);
+    world.disk = (write..=write, 0);
+    world.stop_server(0, false);
+    // All may stand before they are asked. After that split, they must wait for each other.
+    let outcome = await_successor(&mut world).and_then(|_| match world.candidacies <= world.sentinels.len() + 1 {
+        true => Ok(()),
+        false => Err(format!("a failover needs {} candidacies if a write takes {} ms", world.candidacies, write / MS)),
+    });
+    (outcome, world.trace.take())
+}
+
 /// Whether each Sentinel knows all others and the replicas. Before that, a failover may be impossible.
 fn have_met(world: &World) -> bool {
     let others = world.sentinels.len() - 1;

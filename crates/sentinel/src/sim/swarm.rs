@@ -57,7 +57,7 @@ fn deploy(dice: &mut Rng, planted: Option<Planted>) -> World {
     let mut world = World::new(dice.next_u64(), Periods::default(), planted);
     let (least, jitter) = [(100, 300), (500, 3 * MS), (MS, 40 * MS)][dice.below(3) as usize];
     world.delay = Delay { least, jitter };
-    world.disk = ([MS, 10 * MS, 150 * MS][dice.below(3) as usize], [0, 0, 0, 20][dice.below(4) as usize]);
+    world.disk = (0..=[MS, 10 * MS, 150 * MS][dice.below(3) as usize], [0, 0, 0, 20][dice.below(4) as usize]);
     let sentinels = [3, 3, 3, 5][dice.below(4) as usize];
     let servers = 2 + dice.below(3) as usize;
     let addr = |kind: u8, index: usize| Addr::new(format!("10.0.{kind}.{}", index + 1), 6379);

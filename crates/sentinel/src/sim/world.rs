@@ -1,6 +1,6 @@
 //! The queue of events, the network, and the drivers of the machines.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use quorate_resp::Reply as Wire;
 use quorate_sim::{Delay, Paths, Queue, Trace};
@@ -36,8 +36,6 @@ pub(crate) struct Node {
     pub(crate) frozen_until: u64,
     /// The number of starts. Events from before a restart are ignored.
     pub(crate) life: u64,
-    /// Outputs that wait until the state is durable.
-    held: VecDeque<Output>,
     pub(crate) is_writing: bool,
     wake: Option<u64>,
     /// The error of the wall clock, in milliseconds.
@@ -87,7 +85,7 @@ pub(crate) struct World {
     pub(crate) paths: Paths,
     pub(crate) delay: Delay,
     /// The duration of a write to a disk in microseconds, and the share of failed writes in percent.
-    pub(crate) disk: (u64, u64),
+    pub(crate) disk: (std::ops::RangeInclusive<u64>, u64),
     pub(crate) periods: Periods,
     pub(crate) planted: Option<Planted>,
     pub(crate) checks: Checks,
@@ -96,6 +94,8 @@ pub(crate) struct World {
     next_question: u64,
     /// The number of replication IDs so far.
     histories: u64,
+    /// The number of candidacies so far.
+    pub(crate) candidacies: usize,
     pub(crate) trace: Trace,
 }
 
@@ -110,13 +110,14 @@ impl World {
             conns: BTreeMap::new(),
             paths: Paths::default(),
             delay: Delay { least: 200, jitter: 500 },
-            disk: (2 * MS, 0),
+            disk: (0..=2 * MS, 0),
             periods,
             planted,
             checks: Checks::default(),
             asked: BTreeMap::new(),
             next_question: 0,
             histories: 0,
+            candidacies: 0,
             trace: Trace::default(),
         };
         world.at(SECOND, Event::Replicate);
@@ -132,7 +133,6 @@ impl World {
             origin,
             frozen_until: 0,
             life: 0,
-            held: VecDeque::new(),
             is_writing: false,
             wake: None,
             skew: 0,
@@ -271,7 +271,7 @@ impl World {
             node.disk = node.origin.clone();
         }
         node.life += 1;
-        (node.held, node.is_writing, node.wake, node.frozen_until) = (VecDeque::new(), false, None, 0);
+        (node.is_writing, node.wake, node.frozen_until) = (false, None, 0);
         let (saved, port) = (node.disk.clone(), node.addr.port);
         let setup = Setup { port, own_password: None, periods: self.periods.clone() };
         let mut machine = Sentinel::new(saved, setup, seed, self.clock(host));
@@ -298,16 +298,7 @@ impl World {
     }
 
     fn drain(&mut self, host: Host) {
-        loop {
-            let node = &mut self.sentinels[host];
-            let Some(machine) = &mut node.machine else { return };
-            while let Some(output) = machine.poll_output() {
-                node.held.push_back(output);
-            }
-            if node.is_writing {
-                break;
-            }
-            let Some(output) = node.held.pop_front() else { break };
+        while let Some(output) = self.sentinels[host].machine.as_mut().and_then(|machine| machine.poll_output()) {
             self.perform(host, output);
         }
         let node = &mut self.sentinels[host];
@@ -324,11 +315,11 @@ impl World {
     fn perform(&mut self, host: Host, output: Output) {
         match output {
             Output::Persist { number, saved } => {
-                let (time, failing) = self.disk;
+                let (time, failing) = self.disk.clone();
                 let fails = self.dice.below(100) < failing;
-                let at = self.now + 1 + self.dice.below(time + 1);
+                let at = self.now + 1 + time.start() + self.dice.below(time.end() - time.start() + 1);
                 let node = &mut self.sentinels[host];
-                node.is_writing = true;
+                assert!(!std::mem::replace(&mut node.is_writing, true), "a Sentinel saves one state at a time");
                 let life = node.life;
                 self.at(at, Event::Written(host, life, number, saved, !fails));
             }
@@ -345,6 +336,7 @@ impl World {
             }
             Output::Answer { by, reply } => self.on_answer(host, by, reply),
             Output::Announce(event) => {
+                self.candidacies += usize::from(event.name == "+try-failover");
                 self.tell(|| format!("s{host} {event}"));
             }
             Output::Resolve { .. } | Output::Run { .. } | Output::Kill { .. } | Output::Die => {}

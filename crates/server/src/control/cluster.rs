@@ -12,8 +12,8 @@
 //! primary, a pause of writes. A thread with exclusive access performs all of these that are due, in order. The control
 //! thread makes sure that this happens soon.
 //!
-//! **The barrier.** An output for the data plane that follows a `Persist` waits until the bus thread has written that
-//! to disk. An operator's command doesn't wait: as in Redis, it answers when it is in force, and nodes.conf is written
+//! **The barrier.** An output for the data plane that follows a change of this node's own state waits until nodes.conf
+//! has it. An operator's command doesn't wait: as in Redis, it answers when it is in force, and nodes.conf is written
 //! afterwards.
 //!
 //! [`quorate_node::cluster`] keeps both queues.

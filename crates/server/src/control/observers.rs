@@ -112,6 +112,7 @@ struct Observers {
 
 impl Observers {
     fn run(mut self) {
+        crate::os::log::never_wait();
         let mut events = Events::with_capacity(256);
         while !self.server.stopping.load(Ordering::Acquire) {
             if let Err(error) = self.poll.poll(&mut events, Some(self.timeout())) {

@@ -13,6 +13,7 @@ mod events;
 mod file;
 mod host;
 mod proof;
+mod store;
 mod voters;
 pub mod witness;
 
@@ -183,11 +184,15 @@ impl SyncSetThread {
 
 /// Starts the thread; returns `None` if `sync-replication` is off.
 pub fn start(server: &Arc<Server>, seed: u64) -> Option<std::io::Result<JoinHandle<()>>> {
-    server.sync_set.as_ref()?;
+    let (file, saved) = server.sync_set.as_ref()?.saved.lock().take().expect("the thread starts once");
+    let store = match store::Store::start(server, file) {
+        Ok(store) => store,
+        Err(error) => return Some(Err(error)),
+    };
     let server = Arc::clone(server);
     let run = move || {
         if let Some(thread) = &server.sync_set {
-            driver::run(&server, thread, seed);
+            driver::run(&server, thread, store, saved, seed);
         }
     };
     Some(std::thread::Builder::new().name("sync-set".to_owned()).spawn(run))

@@ -1,6 +1,8 @@
 //! The server's log file. Its lines have Redis' format: `pid:role dd Mon yyyy hh:mm:ss.mmm level message`. `log-format`
 //! can select Valkey's `logfmt` or one JSON object per line instead. In each format, no message can end its line or control a terminal.
 
+mod queue;
+
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::net::UnixDatagram;
@@ -11,6 +13,8 @@ use jiff::ZonedDateTime;
 use parking_lot::RwLock;
 use quorate_config::{LogFormat, LogTime};
 use quorate_stdx::printable;
+
+pub use queue::{flush, never_wait};
 
 /// The importance of a line. Lines below `loglevel` are not written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -146,11 +150,10 @@ pub fn write(level: Level, message: &str) {
     if (level as u8) < LEVEL.load(Ordering::Relaxed) {
         return;
     }
-    if let Some(syslog) = SYSLOG.get() {
-        syslog.send(level, &printable::line(message));
-    }
+    let for_syslog = SYSLOG.get().map(|_| (level, printable::line(message).to_string()));
     let role = ROLE.load(Ordering::Relaxed);
-    raw(&line(FORM.load(Ordering::Relaxed), &ZonedDateTime::now(), role, level, message));
+    let text = line(FORM.load(Ordering::Relaxed), &ZonedDateTime::now(), role, level, message);
+    queue::add(Entry { text, for_syslog });
 }
 
 /// Formats a line, including its line end.
@@ -193,13 +196,27 @@ fn line(form: u8, now: &ZonedDateTime, role: u8, level: Level, message: &str) ->
 
 /// Writes text without a format.
 pub fn raw(text: &str) {
-    let path = FILE.read();
-    // Each line is one call, so lines of several threads don't mix.
-    let _ = if path.is_empty() {
-        std::io::stdout().lock().write_all(text.as_bytes())
-    } else {
-        OpenOptions::new().append(true).create(true).open(&*path).and_then(|mut file| file.write_all(text.as_bytes()))
-    };
+    queue::add(Entry { text: text.to_owned(), for_syslog: None });
+}
+
+struct Entry {
+    text: String,
+    for_syslog: Option<(Level, String)>,
+}
+
+impl Entry {
+    fn write(&self) {
+        if let Some((syslog, (level, message))) = SYSLOG.get().zip(self.for_syslog.as_ref()) {
+            syslog.send(*level, message);
+        }
+        let (path, text) = (FILE.read().clone(), self.text.as_bytes());
+        // Each line is one call, so lines of several threads don't mix.
+        let _ = if path.is_empty() {
+            std::io::stdout().lock().write_all(text)
+        } else {
+            OpenOptions::new().append(true).create(true).open(path).and_then(|mut file| file.write_all(text))
+        };
+    }
 }
 
 pub fn debug(message: &str) {

@@ -40,7 +40,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_config::Fsync;
 use quorate_stdx::{Mono, Offset};
 
@@ -68,6 +68,9 @@ pub struct Aof {
     pub flush_sleep: AtomicU64,
     writer: Mutex<Option<Writer>>,
     state: Mutex<State>,
+    /// Held while the manifest of a new base is stored. The phase must not change meanwhile. `state` is not locked for that
+    /// long, because INFO and the sync set read it.
+    storing: Mutex<()>,
     /// Wakes the rewriting thread.
     wake: Condvar,
     /// The last write error; None if writing works.
@@ -136,6 +139,12 @@ pub struct Figures {
 impl Aof {
     pub fn new(marks: Arc<DiskMarks>) -> Aof {
         Aof { marks, ..Aof::default() }
+    }
+
+    /// Locks the state for a change of the phase.
+    fn lock_phase(&self) -> MutexGuard<'_, State> {
+        let _stored = self.storing.lock();
+        self.state.lock()
     }
 
     /// The offset up to which the log is on disk; `None` while the files do not hold the dataset.
@@ -263,7 +272,7 @@ impl Aof {
     /// Stops writing to the files because the dataset is about to be replaced. Their content stays. The calling thread
     /// has exclusive access.
     pub fn suspend(&self, storage: &Storage) {
-        let mut state = self.state.lock();
+        let mut state = self.lock_phase();
         if matches!(state.phase, Phase::Begun | Phase::On) {
             state.phase = Phase::Awaited;
             drop(state);
@@ -288,7 +297,7 @@ impl Aof {
 
     /// Starts to keep the dataset in files. The first base is written as soon as possible.
     fn begin(&self, storage: &Storage) {
-        let mut state = self.state.lock();
+        let mut state = self.lock_phase();
         // A primary without a log soon opens one, and the base waits for that. A replica's dataset already belongs to a
         // history.
         let is_counted = storage.replog.backlog().is_some() || storage.published().role != Role::Primary;
@@ -323,7 +332,7 @@ impl Aof {
                     self.write(storage);
                     self.sync(storage);
                 }
-                let mut state = self.state.lock();
+                let mut state = self.lock_phase();
                 state.phase = Phase::Off;
                 (state.wanted, state.scheduled) = (false, false);
                 drop(state);

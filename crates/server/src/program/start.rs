@@ -39,13 +39,9 @@ pub fn run(options: &Options) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match serve(options, config, &user_lines) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            log::fatal(&format!("{error:#}"));
-            ExitCode::FAILURE
-        }
-    }
+    let ended = serve(options, config, &user_lines).inspect_err(|error| log::fatal(&format!("{error:#}")));
+    log::flush();
+    if ended.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Reads the configuration, and performs the steps whose errors belong on the terminal: it renames commands, changes to

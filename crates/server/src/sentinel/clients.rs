@@ -20,6 +20,9 @@ const OUTPUT_MAX: usize = 32 << 20;
 /// Maximum number of bytes of a client's input. Requests to a Sentinel are short.
 const INPUT_MAX: usize = 1 << 20;
 
+/// A client that hangs up this long after its last request has stopped waiting for the reply.
+const GIVEN_UP: Duration = Duration::from_millis(400);
+
 /// Interval at which the figures per second are updated.
 const SAMPLE: Duration = Duration::from_millis(100);
 
@@ -49,8 +52,10 @@ pub(super) struct Client {
     pub(super) bytes_out: u64,
     /// The connection is closed as soon as all waiting replies are sent.
     pub(super) is_closing: bool,
-    /// The reply to SYNCSET VOTE is still missing. The next requests wait for it, so that replies keep their order.
-    pub(super) awaits_vote: bool,
+    /// A reply waits for the disk. The next requests wait for it, so that replies keep their order.
+    pub(super) awaits_answer: bool,
+    /// No more input comes. The connection is closed when its requests have run.
+    pub(super) has_hung_up: bool,
 }
 
 /// The result of a search for the next request.
@@ -69,9 +74,15 @@ impl Client {
         self.channels.len() + self.patterns.len()
     }
 
+    /// Whether the connection may be closed, once no complete request is left. With a hung disk, other Sentinels give up
+    /// one connection after the other. A client that hangs up long after its request wants no reply.
+    pub(super) fn is_done(&self) -> bool {
+        self.has_hung_up && (!self.awaits_answer || self.last.elapsed() > GIVEN_UP || self.input.len() > INPUT_MAX)
+    }
+
     /// Returns the next request that has arrived completely.
     pub(super) fn next_request(&mut self) -> Found {
-        if self.is_closing || self.awaits_vote {
+        if self.is_closing || self.awaits_answer {
             return Found::Nothing;
         }
         let limits = if self.is_authenticated { Limits::authenticated(INPUT_MAX) } else { Limits::unauthenticated() };
@@ -171,7 +182,8 @@ impl Clients {
             bytes_in: 0,
             bytes_out: 0,
             is_closing: false,
-            awaits_vote: false,
+            awaits_answer: false,
+            has_hung_up: false,
         };
         self.open.insert(id, client);
         self.next = id + 1;

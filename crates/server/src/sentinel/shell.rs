@@ -10,7 +10,6 @@ use crossbeam_channel::{Receiver, Sender};
 use mio::net::{TcpListener, UnixStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 use quorate_config::Config;
-use quorate_sentinel::settings::Periods;
 use quorate_sentinel::{ConnId, Event, Input, Level, Output, Reply, Sentinel};
 use quorate_stdx::{Machine as _, Now};
 use quorate_tls::Contexts;
@@ -18,6 +17,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::clients::{Clients, Found};
 use super::commands;
+use super::file::{self, Content};
 use super::links::Links;
 use super::scripts::Scripts;
 use super::users::Doors;
@@ -30,6 +30,7 @@ use crate::os::dial;
 use crate::os::log;
 use crate::os::process::plain;
 use crate::os::socket;
+use crate::os::writer::Writer;
 
 /// The lowest two bits of a token say what kind of source it has.
 const KINDS: usize = 4;
@@ -97,6 +98,7 @@ pub(super) struct Shell {
     signals: [UnixStream; 2],
     received: Receiver<Input>,
     mail: Mail,
+    file: Writer<Content>,
     pub(super) machine: Sentinel,
     links: Links,
     pub(super) clients: Clients,
@@ -106,6 +108,8 @@ pub(super) struct Shell {
     pub(super) context: Context,
     /// Inputs that the machine has not handled yet.
     inputs: VecDeque<Input>,
+    /// Clients that the machine has answered, and whose next requests may have waited for that.
+    answered: Vec<u64>,
     /// Time at which to accept again; `None` if no accept has failed.
     accept_at: Option<Instant>,
 }
@@ -135,6 +139,7 @@ impl Shell {
             listeners,
             signals,
             received,
+            file: file::start(context.file.clone(), mail.clone())?,
             mail,
             machine,
             scripts: Scripts::default(),
@@ -142,6 +147,7 @@ impl Shell {
             votes,
             context,
             inputs: VecDeque::new(),
+            answered: Vec::new(),
             accept_at: None,
         })
     }
@@ -155,8 +161,11 @@ impl Shell {
     /// # Errors
     /// Waiting for events fails.
     pub(super) fn run(&mut self) -> io::Result<()> {
+        log::never_wait();
         let mut events = Events::with_capacity(256);
         self.settle();
+        // Nobody may learn an id that a crash could change.
+        self.finish_saving();
         while !self.context.is_ending {
             if let Err(error) = self.poll.poll(&mut events, self.timeout())
                 && error.kind() != io::ErrorKind::Interrupted
@@ -173,10 +182,7 @@ impl Shell {
                 self.on_event(event.token());
             }
             while let Ok(input) = self.received.try_recv() {
-                if let Input::ScriptEnded { job, .. } = &input {
-                    self.scripts.ended(*job);
-                }
-                self.inputs.push_back(input);
+                self.on_mail(input);
             }
             while let Some((client, answer)) = self.votes.take() {
                 self.on_voted(client, answer);
@@ -191,8 +197,27 @@ impl Shell {
             self.settle();
             self.clients.counts.turned(began);
         }
-        self.clients.flush();
+        self.finish_saving();
         Ok(())
+    }
+
+    /// Waits until the file has all changes.
+    fn finish_saving(&mut self) {
+        self.clients.flush();
+        while self.machine.is_saving()
+            && let Ok(input) = self.received.recv()
+        {
+            self.on_mail(input);
+            self.settle_machine();
+        }
+        self.clients.flush();
+    }
+
+    fn on_mail(&mut self, input: Input) {
+        if let Input::ScriptEnded { job, .. } = &input {
+            self.scripts.ended(*job);
+        }
+        self.inputs.push_back(input);
     }
 
     fn timeout(&self) -> Option<Duration> {
@@ -252,17 +277,16 @@ impl Shell {
 
     fn on_client(&mut self, id: u64) {
         let is_over = self.clients.read(id);
-        self.serve(id);
-        if is_over {
-            self.clients.flush();
-            self.clients.close(id);
+        if let Some(client) = self.clients.get_mut(id) {
+            client.has_hung_up |= is_over;
         }
+        self.serve(id);
     }
 
     fn on_voted(&mut self, id: u64, answer: Answer) {
         self.clients.counts.error_replies += i64::from(answer.is_err());
         let Some(client) = self.clients.get_mut(id) else { return };
-        client.awaits_vote = false;
+        client.awaits_answer = false;
         match answer {
             Ok(text) => client.reply().bulk(text.as_bytes()),
             Err(error) => client.reply().error(error.as_bytes()),
@@ -291,6 +315,10 @@ impl Shell {
                 }
             }
         }
+        if self.clients.get_mut(id).is_some_and(|client| client.is_done()) {
+            self.clients.flush();
+            self.clients.close(id);
+        }
     }
 
     /// Queues an input for the machine.
@@ -298,8 +326,19 @@ impl Shell {
         self.inputs.push_back(input);
     }
 
+    /// Queues an input that the machine answers to the client `by`.
+    pub(super) fn ask(&mut self, by: u64, input: Input) {
+        if let Some(client) = self.clients.get_mut(by) {
+            client.awaits_answer = true;
+        }
+        self.tell(input);
+    }
+
     fn settle(&mut self) {
         self.settle_machine();
+        while let Some(id) = self.answered.pop() {
+            self.serve(id);
+        }
         self.clients.flush();
     }
 
@@ -320,21 +359,8 @@ impl Shell {
     fn perform(&mut self, output: Output) {
         match output {
             Output::Persist { number, saved } => {
-                // SENTINEL DEBUG may have changed the periods of this process. The next process starts with the
-                // defaults.
-                let lines = saved.lines(&Periods::default());
-                let Context { config, doors, file, .. } = &self.context;
-                let error = quorate_config::rewrite_sentinel(file, config, &lines, doors.kept(config).lines()).err();
-                match &error {
-                    None => log::notice("Sentinel new configuration saved on disk"),
-                    Some(error) => log::warning(&format!(
-                        "WARNING: Sentinel was not able to save the new configuration on disk!!!: {}",
-                        plain(error)
-                    )),
-                }
-                // The outputs after this one had to wait for the write, but not for its success. The machine handles a
-                // failure.
-                self.inputs.push_front(Input::Persisted { number, error: error.map(|error| plain(&error)) });
+                let (config, users) = (self.context.config.clone(), self.context.doors.users.clone());
+                self.file.write(Content { number, saved, config, users });
             }
             Output::Connect { conn, to, .. } => self.links.connect(conn, to, &mut self.inputs),
             Output::Disconnect { conn } => self.links.disconnect(conn),
@@ -346,6 +372,7 @@ impl Shell {
             Output::Kill { job } => self.scripts.kill(job),
             Output::Die => {
                 log::warning("Sentinel CRASH because of SENTINEL simulate-failure");
+                log::flush();
                 std::process::exit(99);
             }
         }
@@ -354,6 +381,8 @@ impl Shell {
     fn answer(&mut self, by: u64, reply: &Reply) {
         self.clients.counts.error_replies += i64::from(matches!(reply, Reply::Error(_)));
         let Some(client) = self.clients.get_mut(by) else { return };
+        client.awaits_answer = false;
+        self.answered.push(by);
         let mut writer = client.reply();
         match reply {
             Reply::Ok => writer.ok(),

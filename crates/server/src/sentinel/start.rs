@@ -30,13 +30,9 @@ pub fn run(options: &Options) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    match serve(options, loaded, saved) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            log::fatal(&format!("{error:#}"));
-            ExitCode::FAILURE
-        }
-    }
+    let ended = serve(options, loaded, saved).inspect_err(|error| log::fatal(&format!("{error:#}")));
+    log::flush();
+    if ended.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn configuration(options: &Options) -> Result<(Loaded, Saved), ParseError> {

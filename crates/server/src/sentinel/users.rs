@@ -9,7 +9,6 @@ use quorate_config::{Config, DefaultChannels};
 use super::clients::{Client, Clients};
 use super::commands;
 use crate::control::sync_set::SERVER_USER;
-use crate::data::clients::users::KeptLines;
 use crate::program::metrics::OWN_USER;
 
 /// The users, and the log of denied requests.
@@ -64,11 +63,6 @@ impl Doors {
     /// Whether clients must authenticate.
     pub(super) fn need_auth(&self) -> bool {
         !self.users.default_user().needs_no_login()
-    }
-
-    /// The users as lines of the configuration file.
-    pub(super) fn kept<'a>(&'a self, config: &'a Config) -> KeptLines<'a> {
-        KeptLines::of(config, &self.users, terms(config))
     }
 }
 

@@ -3,7 +3,7 @@
 //!
 //! The votes are in a file of their own, beside the configuration file. The configuration file doesn't suit them:
 //!
-//! - The loop writes it, so each vote would delay the loop. Votes have a thread instead.
+//! - Each vote would wait for the elections of Sentinels, which write it, too.
 //! - Operators copy it to set up further Sentinels. Two voters with the same id could elect two leaders.
 //! - Redis' Sentinel doesn't start with lines that it doesn't know.
 

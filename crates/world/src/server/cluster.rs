@@ -26,8 +26,8 @@ pub(super) struct ClusterNode {
     pub(super) map: Arc<Map>,
     /// The connections of the links that this node has made.
     links: BTreeMap<LinkId, u64>,
-    /// The file that is being written, and the number of outputs that it stands for. The bus waits meanwhile.
-    writing: Option<(Box<NodesConf>, u64)>,
+    /// The file that is being written, with its number.
+    writing: Option<(u64, Box<NodesConf>)>,
     persisted: u64,
     wants_occupied: bool,
     /// The write fence holds writes, because this primary may be cut off.
@@ -167,8 +167,8 @@ impl Server {
     }
 
     pub(super) fn on_persisted(&mut self) {
-        let (conf, count) = self.node().writing.take().expect("the timer was set with it");
-        self.node().persisted += count;
+        let (number, conf) = self.node().writing.take().expect("the timer was set with it");
+        self.node().persisted = number;
         self.data.folder.nodes = Some(*conf);
     }
 
@@ -176,9 +176,13 @@ impl Server {
     pub(super) fn run_cluster(&mut self, env: &mut Env) -> bool {
         let Some(persisted) = self.cluster.as_ref().map(|node| node.persisted) else { return false };
         let mut has_acted = false;
-        while self.node().writing.is_none()
-            && let Some(output) = self.node().part.next_for_bus()
+        if self.node().writing.is_none()
+            && let Some(unsaved) = self.node().part.take_unsaved()
         {
+            self.node().writing = Some(unsaved);
+            env.within(3 * MS, Timer::Persisted);
+        }
+        while let Some(output) = self.node().part.next_for_bus(persisted) {
             has_acted |= !matches!(output, Output::Send { .. });
             self.perform_on_bus(env, output);
         }
@@ -189,11 +193,6 @@ impl Server {
     fn perform_on_bus(&mut self, env: &mut Env, output: Output) {
         let node = self.node();
         match output {
-            Output::Persist(mut conf) => {
-                let count = node.part.merge_persists(&mut conf);
-                node.writing = Some((conf, count));
-                env.within(3 * MS, Timer::Persisted);
-            }
             Output::Connect { link, ip, .. } => {
                 node.links.insert(link, env.dial(host_at(&ip), Purpose::Bus(link)));
             }

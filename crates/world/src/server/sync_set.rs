@@ -206,9 +206,18 @@ impl Host for Turn<'_> {
         change(&mut self.server.data.commit_point.leadership)
     }
 
-    fn store(&mut self, saved: &Saved) -> bool {
-        self.server.data.folder.votes = Some((self.id, saved.clone()));
+    fn store(&mut self, number: u64, saved: &Saved) -> bool {
+        self.save(number, saved.clone());
         true
+    }
+
+    fn save(&mut self, _: u64, saved: Saved) {
+        self.server.data.folder.votes = Some((self.id, saved));
+    }
+
+    /// Here, each state is durable at once.
+    fn saved(&self) -> u64 {
+        u64::MAX
     }
 
     fn perform(&mut self, action: Action) {

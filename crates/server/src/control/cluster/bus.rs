@@ -1,5 +1,5 @@
-//! The bus thread reads and writes the sockets of the cluster bus. It decides nothing, and blocks only to write
-//! nodes.conf.
+//! The bus thread reads and writes the sockets of the cluster bus. It decides nothing, and never blocks: another thread
+//! writes nodes.conf.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read as _};
@@ -23,6 +23,7 @@ use crate::data::network::listen;
 use crate::os::link::Link;
 use crate::os::process::plain;
 use crate::os::socket::Socket;
+use crate::os::writer::Writer;
 use crate::os::{dial, log};
 
 const WAKE: Token = Token(0);
@@ -43,6 +44,8 @@ pub struct Bus {
     next_inbound: u64,
     /// Results of name lookups, which run on threads of their own.
     resolved: (Sender<Resolved>, Receiver<Resolved>),
+    /// Writes nodes.conf. Each content has the number of its `Persist`.
+    file: Writer<(u64, Box<NodesConf>)>,
 }
 
 struct Resolved {
@@ -91,7 +94,9 @@ impl Bus {
         let node = server.node().expect("the node is made before its bus");
         let waker = Waker::new(poll.registry(), WAKE)?;
         assert!(node.waker.set(waker).is_ok(), "a node has one bus");
+        let writing = Arc::clone(server);
         Ok(Bus {
+            file: Writer::start("nodes-conf", move |(number, conf): (u64, Box<_>)| persist(&writing, number, &conf))?,
             server: Arc::clone(server),
             poll,
             listeners,
@@ -109,6 +114,7 @@ impl Bus {
 
     /// Runs until the server stops.
     fn run(&mut self) {
+        log::never_wait();
         let mut events = Events::with_capacity(256);
         let server = Arc::clone(&self.server);
         self.perform();
@@ -161,8 +167,8 @@ impl Bus {
         }
     }
 
-    /// Gives the machine an input. The bus thread performs the outputs after all inputs that have arrived. So it writes
-    /// nodes.conf once for all of them, and packets don't wait for one write after the other.
+    /// Gives the machine an input. The bus thread performs the outputs after all inputs that have arrived. So
+    /// nodes.conf is written once for all of them.
     fn hand(&mut self, input: Input) {
         let mut inner = lock(Bus::node(&self.server));
         if matches!(input, Input::Received { .. } | Input::Closed { .. }) {
@@ -175,7 +181,13 @@ impl Bus {
 
     fn perform(&mut self) {
         loop {
-            let output = lock(Bus::node(&self.server)).part.next_for_bus();
+            let node = Bus::node(&self.server);
+            let mut inner = lock(node);
+            if let Some(unsaved) = inner.part.take_unsaved() {
+                self.file.write(unsaved);
+            }
+            let output = inner.part.next_for_bus(node.persisted.load(Ordering::Acquire));
+            drop(inner);
             let Some(output) = output else { break };
             self.perform_one(output);
         }
@@ -186,7 +198,6 @@ impl Bus {
 
     fn perform_one(&mut self, output: Output) {
         match output {
-            Output::Persist(conf) => self.persist(*conf),
             Output::Connect { link, ip, port } => self.resolve(link, ip, port),
             Output::Disconnect { link } => self.forget(link),
             Output::Send { link, packet } => self.send(link, &packet),
@@ -238,18 +249,6 @@ impl Bus {
         if let Some(export) = Bus::node(&self.server).exports.lock().get(&id) {
             order(export);
         }
-    }
-
-    /// Writes nodes.conf. If more `Persist` outputs wait, it writes only the last.
-    fn persist(&self, mut conf: NodesConf) {
-        let node = Bus::node(&self.server);
-        let count = lock(node).part.merge_persists(&mut conf);
-        if let Err(error) = node.saved.lock().write(&conf.to_text(self.server.config.load().tls.cluster)) {
-            // A vote must be on disk before it is given, so a node that can't write must stop.
-            log::warning(&format!("Fatal: can't update cluster config file: {}", plain(&error)));
-            std::process::exit(1);
-        }
-        node.persisted.fetch_add(count, Ordering::Release);
     }
 
     /// Finds the address and connects. A name is looked up by a separate thread, because that may take long.
@@ -433,6 +432,18 @@ impl Bus {
             }
         }
     }
+}
+
+/// Writes nodes.conf, and lets the outputs go on that have waited for it.
+fn persist(server: &Server, number: u64, conf: &NodesConf) {
+    let (node, text) = (Bus::node(server), conf.to_text(server.config.load().tls.cluster));
+    if let Err(error) = node.saved.lock().write(&text) {
+        // A vote must be on disk before it is given, so a node that can't write must stop.
+        log::warning(&format!("Fatal: can't update cluster config file: {}", plain(&error)));
+        std::process::exit(1);
+    }
+    node.persisted.store(number, Ordering::Release);
+    node.wake();
 }
 
 fn reason(error: &io::Error) -> CloseReason {

@@ -5,17 +5,18 @@ use std::sync::atomic::Ordering;
 
 use quorate_node::sync_set::SyncSetPart;
 use quorate_stdx::ReplId;
-use quorate_syncset::{Addr, SyncSet};
+use quorate_syncset::{Addr, Saved, SyncSet};
 
 use super::host::ServerHost;
+use super::store::Store;
 use super::{SyncSetThread, UNKNOWN_HOST};
 use crate::control::replication::settings;
 use crate::control::server::Server;
 
-pub(super) fn run(server: &Arc<Server>, thread: &SyncSetThread, seed: u64) {
-    let (file, saved) = thread.saved.lock().take().expect("the thread starts once");
+pub(super) fn run(server: &Arc<Server>, thread: &SyncSetThread, store: Store, saved: Saved, seed: u64) {
+    crate::os::log::never_wait();
     let mut part = SyncSetPart::new(SyncSet::new(settings_of(server, thread.member), saved, seed, server.now()));
-    let host = &mut ServerHost::new(server, thread, file);
+    let host = &mut ServerHost::new(server, thread, store);
     while !server.stopping.load(Ordering::Acquire) {
         let now = server.mono();
         let input = thread.inputs.recv_timeout(part.wakes_at(now).since(now));

@@ -12,10 +12,10 @@ use quorate_replication as replication;
 use quorate_stdx::{Now, Offset, ReplId};
 use quorate_syncset::{Addr, Replica, Saved};
 
+use super::SyncSetThread;
 use super::events::announce;
-use super::file::VotesFile;
+use super::store::Store;
 use super::voters::Voters;
-use super::{FILE, SyncSetThread};
 use crate::control::replication::settings;
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
@@ -24,15 +24,13 @@ use crate::data::clients::sessions::Everyone;
 use crate::data::replication::replicas::Link;
 use crate::os::log;
 
-/// Time between two attempts to write the file.
-const RETRY: Duration = Duration::from_millis(100);
 /// A Sentinel is a witness for this time after its last hello.
 const WITNESS_FOR: Duration = Duration::from_secs(10);
 
 pub(super) struct ServerHost<'a> {
     server: &'a Arc<Server>,
     thread: &'a SyncSetThread,
-    file: VotesFile,
+    store: Store,
     member: Member,
     voters: Voters,
     /// The steps of each network thread at the last report.
@@ -40,9 +38,9 @@ pub(super) struct ServerHost<'a> {
 }
 
 impl<'a> ServerHost<'a> {
-    pub(super) fn new(server: &'a Arc<Server>, thread: &'a SyncSetThread, file: VotesFile) -> ServerHost<'a> {
+    pub(super) fn new(server: &'a Arc<Server>, thread: &'a SyncSetThread, store: Store) -> ServerHost<'a> {
         let voters = Voters::new(server, thread.sender.clone());
-        ServerHost { server, thread, file, member: server.space.join(), voters, steps: Vec::new() }
+        ServerHost { server, thread, store, member: server.space.join(), voters, steps: Vec::new() }
     }
 
     fn order(&mut self, order: replication::Order) {
@@ -122,12 +120,16 @@ impl Host for ServerHost<'_> {
         change(&mut self.server.commit_point.leadership())
     }
 
-    fn store(&mut self, saved: &Saved) -> bool {
-        let Err(error) = self.file.write(saved) else { return true };
-        let error = crate::os::process::plain(&error);
-        log::warning(&format!("Can't write {FILE}: {error}. This server can't vote or lead until that works"));
-        std::thread::sleep(RETRY);
-        false
+    fn store(&mut self, number: u64, saved: &Saved) -> bool {
+        self.store.store(number, saved)
+    }
+
+    fn save(&mut self, number: u64, saved: Saved) {
+        self.store.save(number, saved);
+    }
+
+    fn saved(&self) -> u64 {
+        self.store.saved()
     }
 
     fn perform(&mut self, action: Action) {

@@ -117,6 +117,7 @@ impl From<io::Error> for Failure {
 
 /// Sends the requests to one voter until there are none for a while.
 fn talk(server: &Server, to: &Addr, requests: &Receiver<Request>, replies: &Sender<Input>) {
+    log::never_wait();
     let (mut rests_until, mut told, mut login) = (Mono(0), String::new(), None);
     while let Ok(request) = requests.recv_timeout(IDLE) {
         if server.stopping.load(Ordering::Acquire) {

@@ -1,27 +1,32 @@
 //! A voter without data: a Sentinel, or a server with `sync-replication no`.
 //!
-//! A vote must be durable before the reply leaves, and the disk may be slow. So a thread of its own answers. It starts
-//! with the first request, because few processes are asked.
+//! A vote must be durable before the reply leaves, and the disk may be slow. So one thread answers, and another
+//! writes. They start with the first request, because few processes are asked.
 
 use std::path::{Path, PathBuf};
 
-use crossbeam_channel::{Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded, never, select, unbounded};
 use parking_lot::Mutex;
 use quorate_stdx::Mono;
-use quorate_syncset::{Request, Saved, Voter};
+use quorate_syncset::{HeldAnswers, Request, Saved, Voter};
 
 use super::QUEUE_MAX;
 use super::file::VotesFile;
 use crate::os::clock::Uptime;
 use crate::os::log;
 use crate::os::process::plain;
+use crate::os::writer::Writer;
 
 /// The text of the reply, or the error for the client.
 pub type Answer = Result<String, String>;
 
+/// The function that gets an answer.
+type Asker = Box<dyn FnOnce(Answer) + Send>;
+/// The number of a state, and the error for clients if it could not be written.
+type Written = (u64, Result<(), String>);
+
 enum Job {
-    /// With the function that gets the answer.
-    Answer(Box<Request>, Box<dyn FnOnce(Answer) + Send>),
+    Answer(Box<Request>, Asker),
     LeaveShard,
 }
 
@@ -66,77 +71,117 @@ impl Witness {
 }
 
 fn start(file: &Path) -> Result<Sender<Job>, String> {
-    let (sender, requests) = bounded(QUEUE_MAX);
+    let (sender, jobs) = bounded(QUEUE_MAX);
     let file = file.to_owned();
-    let run = move || {
-        let mut ballot = Ballot::open(&file);
-        while let Ok(job) = requests.recv() {
-            ballot = ballot.or_else(|_| Ballot::open(&file));
-            let ballot = ballot.as_mut().map_err(|error| format!("ERR {error}"));
-            match job {
-                Job::Answer(request, reply) => reply(ballot.and_then(|ballot| ballot.answer(&request))),
-                Job::LeaveShard => ballot.into_iter().for_each(Ballot::leave_shard),
+    std::thread::Builder::new().name("witness".to_owned()).spawn(move || run(&file, &jobs)).map_err(no_thread)?;
+    Ok(sender)
+}
+
+fn no_thread(error: std::io::Error) -> String {
+    format!("ERR Can't start the thread for votes: {}", plain(&error))
+}
+
+fn run(file: &Path, jobs: &Receiver<Job>) {
+    log::never_wait();
+    let mut ballot = Ballot::open(file);
+    loop {
+        let results = ballot.as_ref().map_or_else(|_| never(), |ballot| ballot.results.clone());
+        select! {
+            recv(results) -> written => {
+                if let (Ok(ballot), Ok(written)) = (&mut ballot, written) {
+                    ballot.on_written(written);
+                }
+            }
+            recv(jobs) -> job => {
+                let Ok(job) = job else { return };
+                ballot = ballot.or_else(|_| Ballot::open(file));
+                match (job, &mut ballot) {
+                    (Job::Answer(request, asker), Ok(ballot)) => ballot.answer(&request, asker),
+                    (Job::Answer(_, asker), Err(error)) => asker(Err(error.clone())),
+                    (Job::LeaveShard, ballot) => ballot.iter_mut().for_each(Ballot::leave_shard),
+                }
             }
         }
-    };
-    match std::thread::Builder::new().name("witness".to_owned()).spawn(run) {
-        Ok(_) => Ok(sender),
-        Err(error) => Err(format!("ERR Can't start the thread for votes: {}", plain(&error))),
     }
 }
 
-/// The votes, in memory and on disk.
+/// The votes in memory, and the answers that wait for the disk.
 struct Ballot {
-    file: VotesFile,
     voter: Voter,
     started: Uptime,
-    /// The file lacks a vote, so nothing may be answered.
-    is_unsaved: bool,
+    writer: Writer<(u64, Saved)>,
+    results: Receiver<Written>,
+    /// The number of the last state that the writer has got.
+    states: u64,
+    /// That state could not be written, so the next request tries again.
+    has_failed: bool,
+    held: HeldAnswers<(String, Asker)>,
+}
+
+impl Ballot {
+    fn open(path: &Path) -> Result<Ballot, String> {
+        let (file, mut saved) = VotesFile::open(path, rand::random()).map_err(|error| format!("ERR {error}"))?;
+        // If this server had data of a shard, it doesn't note any more what happens to them.
+        saved.is_complete = false;
+        let voter = Voter::new(file.member(), saved, Mono(0));
+        let ((report, results), mut disk) = (unbounded(), Disk { file, has_failed: false, has_left: false });
+        // Sending fails only after the end of the witness.
+        let write = move |(number, saved)| drop(report.send((number, disk.write(saved))));
+        let (writer, held) = (Writer::start("witness-file", write).map_err(no_thread)?, HeldAnswers::default());
+        Ok(Ballot { voter, started: Uptime::start(), writer, results, states: 0, has_failed: false, held })
+    }
+
+    fn answer(&mut self, request: &Request, asker: Asker) {
+        let (reply, must_store) = self.voter.handle(self.started.now(), request, None);
+        if must_store || self.has_failed {
+            self.save();
+        }
+        if must_store {
+            self.held.on_changed(request.shard(), self.states);
+        }
+        if let Some((text, asker)) = self.held.pass(request.shard(), (reply.to_text(), asker)) {
+            asker(Ok(text));
+        }
+    }
+
+    fn leave_shard(&mut self) {
+        if let Some(shard) = self.voter.leave_shard() {
+            self.save();
+            self.held.on_changed(shard, self.states);
+        }
+    }
+
+    fn save(&mut self) {
+        (self.states, self.has_failed) = (self.states + 1, false);
+        self.writer.write((self.states, self.voter.saved().clone()));
+    }
+
+    fn on_written(&mut self, (number, result): Written) {
+        self.has_failed = result.is_err() && number == self.states;
+        match result {
+            Ok(()) => self.held.on_saved(number).into_iter().for_each(|(text, asker)| asker(Ok(text))),
+            Err(error) => self.held.on_failed(number).into_iter().for_each(|(_, asker)| asker(Err(error.clone()))),
+        }
+    }
+}
+
+/// The votes on disk.
+struct Disk {
+    file: VotesFile,
     /// The last attempt to write the file has failed.
     has_failed: bool,
     /// The file was deleted, so only the votes are written again.
     has_left: bool,
 }
 
-impl Ballot {
-    fn open(path: &Path) -> Result<Ballot, String> {
-        let (file, mut saved) = VotesFile::open(path, rand::random())?;
-        // If this server had data of a shard, it doesn't note any more what happens to them.
-        saved.is_complete = false;
-        let voter = Voter::new(file.member(), saved, Mono(0));
-        Ok(Ballot { file, voter, started: Uptime::start(), is_unsaved: false, has_failed: false, has_left: false })
-    }
-
-    fn answer(&mut self, request: &Request) -> Answer {
-        let (reply, must_store) = self.voter.handle(self.started.now(), request, None);
-        self.is_unsaved |= must_store;
-        if self.is_unsaved {
-            self.save()?;
-        }
-        Ok(reply.to_text())
-    }
-
-    fn leave_shard(&mut self) {
-        if self.voter.leave_shard().is_some() {
-            self.is_unsaved = true;
-            // A failure is logged, and the next answer tries again.
-            let _ = self.save();
-        }
-    }
-
-    fn save(&mut self) -> Result<(), String> {
+impl Disk {
+    fn write(&mut self, saved: Saved) -> Result<(), String> {
         // An operator may have deleted the file. It must not come back with the old shard.
         self.has_left |= !self.file.path().exists();
-        let saved = self.voter.saved();
-        let written = match self.has_left {
-            true => self.file.write(&Saved { votes: saved.votes.clone(), ..Saved::default() }),
-            false => self.file.write(saved),
-        };
+        let saved = if self.has_left { Saved { votes: saved.votes, ..Saved::default() } } else { saved };
+        let written = self.file.write(&saved);
         let had_failed = std::mem::replace(&mut self.has_failed, written.is_err());
-        let Err(error) = written else {
-            self.is_unsaved = false;
-            return Ok(());
-        };
+        let Err(error) = written else { return Ok(()) };
         let text = format!("Can't write {}: {}", self.file.path().display(), plain(&error));
         if !had_failed {
             log::warning(&format!("{text}. This process doesn't vote until that works"));
@@ -226,7 +271,7 @@ mod tests {
         drop(file);
         let mut ballot = Ballot::open(&path).unwrap();
         std::fs::remove_file(&path).unwrap();
-        (1..3).for_each(|term| drop(ballot.answer(&elect(term, 1)).unwrap()));
+        (1..3).for_each(|term| ballot.answer(&elect(term, 1), Box::new(drop)));
         drop(ballot);
         let (_, saved) = VotesFile::open(&path, 1).unwrap();
         assert_eq!((saved.shard, saved.votes[&id(0)].term), (None, 2));

@@ -461,8 +461,8 @@ impl Aof {
         }
         {
             // Meanwhile CONFIG SET may have changed `appendonly`, or the dataset is being replaced.
-            let mut state = self.state.lock();
-            if state.phase != phase {
+            let _storing = self.storing.lock();
+            if self.phase() != phase {
                 return Err(ErrorKind::Interrupted.into());
             }
             if let (Phase::Begun, Some(part)) = (phase, manifest.increments.last()) {
@@ -470,6 +470,7 @@ impl Aof {
                 folder.sync()?;
             }
             folder.store(&manifest)?;
+            let mut state = self.state.lock();
             state.manifest = manifest.clone();
             if phase == Phase::Begun {
                 state.phase = Phase::On;

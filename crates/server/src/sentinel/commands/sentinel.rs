@@ -62,7 +62,7 @@ pub(super) fn sentinel(cx: &mut Cx<'_>) -> Outcome {
 /// Passes an order to the machine, which answers it.
 pub(super) fn order(cx: &mut Cx<'_>, order: Order) -> Outcome {
     let by = cx.id;
-    cx.shell.tell(Input::Ordered { by, order });
+    cx.shell.ask(by, Input::Ordered { by, order });
     Ok(())
 }
 
@@ -81,7 +81,7 @@ fn is_down(cx: &mut Cx<'_>) -> Outcome {
         id => Some(RunId::parse(id).ok_or("ERR Invalid run ID: expected 40 hexadecimal digits")?),
     };
     let by = cx.id;
-    cx.shell.tell(Input::Asked { by, primary, epoch, candidate });
+    cx.shell.ask(by, Input::Asked { by, primary, epoch, candidate });
     Ok(())
 }
 

@@ -26,6 +26,6 @@ pub(super) fn syncset(cx: &mut Cx<'_>) -> Outcome {
 fn vote(cx: &mut Cx<'_>) -> Outcome {
     let request = Request::parse(&cx.text(2)).map_err(|error| format!("ERR invalid request for a vote: {error}"))?;
     cx.shell.votes.ask(cx.id, request)?;
-    cx.client().awaits_vote = true;
+    cx.client().awaits_answer = true;
     Ok(())
 }

@@ -1,0 +1,79 @@
+//! Writes the states of the sync set to its file, with or without waiting for the disk.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_syncset::Saved;
+
+use super::FILE;
+use super::file::VotesFile;
+use crate::control::server::Server;
+use crate::os::log;
+use crate::os::process::plain;
+use crate::os::writer::Writer;
+
+/// Time between two attempts to write the file.
+const RETRY: Duration = Duration::from_millis(100);
+
+pub(super) struct Store {
+    shared: Arc<Shared>,
+    writer: Writer<(u64, Saved)>,
+}
+
+struct Shared {
+    server: Arc<Server>,
+    file: Mutex<VotesFile>,
+    /// The number of the state in the file.
+    saved: AtomicU64,
+}
+
+impl Store {
+    /// # Errors
+    /// The operating system has no thread left.
+    pub(super) fn start(server: &Arc<Server>, file: VotesFile) -> io::Result<Store> {
+        let shared = Arc::new(Shared { server: Arc::clone(server), file: Mutex::new(file), saved: AtomicU64::new(0) });
+        let own = Arc::clone(&shared);
+        let writer = Writer::start("sync-set-conf", move |(number, saved)| {
+            while !own.write(number, &saved) && !own.server.stopping.load(Ordering::Acquire) {}
+            own.server.sync_set.iter().for_each(super::SyncSetThread::wake);
+        })?;
+        Ok(Store { shared, writer })
+    }
+
+    /// Returns whether the state is durable.
+    pub(super) fn store(&self, number: u64, saved: &Saved) -> bool {
+        self.shared.write(number, saved)
+    }
+
+    /// Returns at once. The sync set's thread is woken when the state is durable.
+    pub(super) fn save(&self, number: u64, saved: Saved) {
+        self.writer.write((number, saved));
+    }
+
+    pub(super) fn saved(&self) -> u64 {
+        self.shared.saved.load(Ordering::Acquire)
+    }
+}
+
+impl Shared {
+    fn write(&self, number: u64, saved: &Saved) -> bool {
+        let mut file = self.file.lock();
+        if self.saved.load(Ordering::Acquire) >= number {
+            return true;
+        }
+        let Err(error) = file.write(saved) else {
+            self.saved.store(number, Ordering::Release);
+            return true;
+        };
+        drop(file);
+        log::warning(&format!(
+            "Can't write {FILE}: {}. This server can't vote or lead until that works",
+            plain(&error)
+        ));
+        std::thread::sleep(RETRY);
+        false
+    }
+}
