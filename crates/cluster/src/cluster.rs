@@ -639,6 +639,7 @@ impl Cluster {
         self.myself_mut().offset = offset;
         self.note_syncs(status.syncs);
         self.note_rest(status.rests_for);
+        self.note_disk();
         self.note_followers();
         self.note_own_keys();
         self.tend_manual();

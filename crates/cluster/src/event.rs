@@ -51,6 +51,7 @@ pub enum Event {
     Impostor { expected: NodeId, found: NodeId },
     DataPlaneHangs,
     DataPlaneGetsOn,
+    DiskStopsWrites,
     CameBackEmpty,
     CameBackBehind,
     LeadsNothing,
@@ -149,10 +150,9 @@ impl std::fmt::Display for Event {
             Event::ManualCanStart => f.write_str("All master replication stream processed, manual failover can start."),
             Event::ManualTimedOut => f.write_str("Manual failover timed out."),
             Event::Migrating { to } => write!(f, "Migrating to orphaned master {to}"),
-            Event::DataPlaneHangs | Event::DataPlaneGetsOn | Event::CameBackEmpty | Event::LeadsNothing => {
-                f.write_str(self.health_check())
-            }
-            Event::CameBackBehind | Event::WritesWait | Event::WritesGoOn => f.write_str(self.health_check()),
+            Event::DataPlaneHangs | Event::DataPlaneGetsOn | Event::DiskStopsWrites => f.write_str(self.health_check()),
+            Event::CameBackEmpty | Event::CameBackBehind | Event::LeadsNothing => f.write_str(self.health_check()),
+            Event::WritesWait | Event::WritesGoOn => f.write_str(self.health_check()),
             Event::Forgotten { node, by } => write!(f, "Node {node} is forgotten at the request of node {by}"),
             Event::ExportBegins { .. } | Event::ImportBegins { .. } => self.fmt_transfer(f),
             Event::TransferInDoubt { .. } | Event::TransferEnded { .. } => self.fmt_transfer(f),
@@ -184,6 +184,7 @@ impl Event {
         match self {
             Event::DataPlaneHangs => "No command progressed for the node timeout: this node reports itself as failed",
             Event::DataPlaneGetsOn => "Commands make progress again: this node answers the cluster again",
+            Event::DiskStopsWrites => "The disk has stopped writes for the node timeout: a replica should take over",
             Event::CameBackEmpty => "This primary has restarted without its data: it waits for a replica to take over",
             Event::CameBackBehind => {
                 "This primary has restarted with older data than a replica, which should take over"

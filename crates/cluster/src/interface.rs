@@ -132,6 +132,7 @@ pub struct ReplicaStatus {
     pub memory: MemoryUse,
     /// How long no network thread has made progress. An idle thread counts as progress.
     pub rests_for: Duration,
+    pub disk: DiskHealth,
     /// This node has `sync-replication`.
     pub is_durable: bool,
     /// With `sync-replication`: this node has all acknowledged writes, as far as it knows, or more of them than its primary.
@@ -146,6 +147,17 @@ pub struct ReplicaStatus {
     pub syncs: u64,
     /// For a primary: how far its replicas are.
     pub followers: Followers,
+}
+
+/// The state of a node's disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum DiskHealth {
+    #[default]
+    Works,
+    /// It hangs, but clients don't wait for it.
+    Hangs,
+    /// Writes wait because it hangs, or are refused because it has failed.
+    StopsWrites,
 }
 
 /// The memory of a node, in bytes.

@@ -302,6 +302,11 @@ impl Node {
         }
     }
 
+    /// Whether the node has said that its disk hangs or has failed.
+    pub(crate) fn has_bad_disk(&self) -> bool {
+        self.identity.is_some_and(|identity| identity.has_bad_disk)
+    }
+
     pub(crate) fn to_saved(&self, me: NodeId) -> SavedNode {
         let Address { ip, port, second_port, bus_port } = self.address.clone();
         let unix = |moment: Option<Now>| moment.map_or(0, |moment| moment.unix.0);

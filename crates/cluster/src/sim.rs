@@ -40,8 +40,8 @@ mod tests {
 
     use super::reshards::{STEPS, TROUBLES, Trouble};
     use super::swarm::{
-        run, run_isolation, run_joining, run_merger, run_missed_failure, run_reshard, run_traced, run_transfers,
-        run_upgrade, time_to_recover,
+        run, run_bad_disks, run_isolation, run_joining, run_merger, run_missed_failure, run_reshard, run_traced,
+        run_transfers, run_upgrade, time_to_recover,
     };
     use super::voters::run_with_voters;
     use super::world::Fault;
@@ -126,6 +126,11 @@ mod tests {
     #[test]
     fn nodes_that_tell_of_a_failure_only_once_are_caught() {
         assert_caught(Planted::TellsFailuresOnce, 50, "a replica to take over", run_missed_failure);
+    }
+
+    #[test]
+    fn a_primary_with_a_bad_disk_is_replaced_only_by_a_replica_with_a_good_one() {
+        play_all(quorate_stdx::seeds(20), run_bad_disks);
     }
 
     /// Proves that the loss of writes is noticed.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quorate_cluster::packet::Body;
 use quorate_cluster::{
-    Answer, Cluster, Followers, Input, MemoryUse, NodeId, NodesConf, Order, OrderId, Output, ReplicaStatus,
+    Answer, Cluster, DiskHealth, Followers, Input, MemoryUse, NodeId, NodesConf, Order, OrderId, Output, ReplicaStatus,
 };
 use quorate_replication as replication;
 use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId};
@@ -39,6 +39,7 @@ pub struct Facts {
     pub memory: MemoryUse,
     /// How long no network thread has made progress.
     pub rests_for: Duration,
+    pub disk: DiskHealth,
     /// Number of full and partial syncs of replicas with this server.
     pub syncs: u64,
     pub followers: Followers,
@@ -118,7 +119,7 @@ impl ClusterPart {
 
     /// Tells the machine the state of our data.
     pub fn report(&mut self, now: Now, facts: &Facts) {
-        let Facts { state, memory, lacks_writes, rests_for, syncs, followers, .. } = *facts;
+        let Facts { state, memory, lacks_writes, rests_for, disk, syncs, followers, .. } = *facts;
         let link = state.link();
         let linked_at = if link.up { Some(now.mono) } else { facts.streamed_at };
         self.has_data |= linked_at.is_some() || facts.has_keys;
@@ -138,6 +139,7 @@ impl ClusterPart {
             is_stuck: link.is_stuck,
             memory,
             rests_for,
+            disk,
             lacks_writes,
             syncs,
             followers,

@@ -6,6 +6,8 @@
 //! same holds for a replica that lacks acknowledged writes, whatever its priority is. It would refuse to lead.
 //!
 //! A replica that has started empty and got no write since gives way to one that has keys or is loading its files.
+//!
+//! A replica with a bad disk comes last. It never replaces a primary that has only the same fault, or failovers would not end.
 
 use std::cmp::{Ordering, Reverse};
 use std::time::Duration;
@@ -31,6 +33,7 @@ pub(crate) struct Candidate {
     /// Whether it has synced with the primary; `None` if unknown.
     pub(crate) has_synced: Option<bool>,
     pub(crate) content: Content,
+    pub(crate) has_bad_disk: bool,
     pub(crate) offset: u64,
     /// Decides between equal offsets, for example of replicas that have restarted.
     pub(crate) log_end: u64,
@@ -51,12 +54,14 @@ pub(crate) enum Content {
     Other,
 }
 
-/// The maximum ages with which a replica can be chosen.
+/// The maximum ages and other conditions with which a replica can be chosen.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
     pub(crate) unheard: Duration,
     pub(crate) info_age: Duration,
     pub(crate) cut_off: Duration,
+    /// The primary still answers, and has a bad disk.
+    pub(crate) needs_good_disk: bool,
 }
 
 /// The reason why a replica can't be chosen, independent of the others.
@@ -71,6 +76,8 @@ fn disqualified(candidate: &Candidate, limits: &Limits) -> Option<&'static str> 
         Some("its priority is 0")
     } else if candidate.content == Content::Loading {
         Some("it is loading its data")
+    } else if candidate.has_bad_disk && limits.needs_good_disk {
+        Some("its disk is no better than the primary's")
     } else if candidate.info_age.is_none_or(|age| age > limits.info_age) {
         Some("its INFO is too old")
     } else if candidate.cut_off > limits.cut_off {
@@ -108,6 +115,7 @@ fn compare(left: &Candidate, right: &Candidate) -> Ordering {
     // Only very old servers have no run id. They come last.
     let key = |candidate: &Candidate| {
         (
+            candidate.has_bad_disk,
             candidate.priority,
             Reverse((candidate.offset, candidate.log_end)),
             candidate.run_id.is_none(),
@@ -122,8 +130,12 @@ fn compare(left: &Candidate, right: &Candidate) -> Ordering {
 mod tests {
     use super::*;
 
-    const LIMITS: Limits =
-        Limits { unheard: Duration::from_secs(5), info_age: Duration::from_secs(5), cut_off: Duration::from_secs(300) };
+    const LIMITS: Limits = Limits {
+        unheard: Duration::from_secs(5),
+        info_age: Duration::from_secs(5),
+        cut_off: Duration::from_secs(300),
+        needs_good_disk: false,
+    };
 
     fn candidate(port: u16, priority: u32, offset: u64) -> Candidate {
         Candidate {
@@ -132,6 +144,7 @@ mod tests {
             is_connected: true,
             unheard: Duration::ZERO,
             content: Content::Other,
+            has_bad_disk: false,
             info_age: Some(Duration::ZERO),
             cut_off: Duration::ZERO,
             priority,
@@ -157,6 +170,14 @@ mod tests {
         assert_eq!(chosen(Candidate { content: Content::Other, ..with_keys.clone() }), Some(1));
         assert_eq!(chosen(Candidate { is_down: true, ..with_keys.clone() }), Some(1));
         assert_eq!(chosen(Candidate { priority: 0, ..with_keys }), Some(1));
+    }
+
+    #[test]
+    fn a_replica_with_a_bad_disk_comes_last_and_replaces_no_primary_with_one() {
+        let bad = Candidate { has_bad_disk: true, ..candidate(1, 10, 9) };
+        assert_eq!(chosen(&[bad.clone(), candidate(2, 100, 5)]), Some(2));
+        assert_eq!(chosen(std::slice::from_ref(&bad)), Some(1));
+        assert_eq!(best(&[bad], &Limits { needs_good_disk: true, ..LIMITS }), None);
     }
 
     #[test]

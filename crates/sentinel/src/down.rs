@@ -63,7 +63,8 @@ impl Primary {
         self.judge_peers(core);
     }
 
-    /// Starts the timeline of a failure, and requests fresh INFO from the replicas. One of them may be promoted soon.
+    /// Starts the timeline of a failure, and requests fresh INFO. A replica may be promoted soon, and the primary may say what
+    /// it lacks.
     fn suspect(&mut self, core: &mut Core) {
         self.timeline.begin(core.now);
         let why = match self.server.node.link.refused {
@@ -73,7 +74,7 @@ impl Primary {
             None => format!("it has been silent for {} ms", self.watch.down_after.as_millis()),
         };
         self.timeline.tell(core.now, format!("this Sentinel sees the primary as down: {why}"));
-        self.replicas.values_mut().for_each(|replica| replica.node.link.want_info());
+        self.servers_mut().for_each(|server| server.node.link.want_info());
         self.peers.values_mut().for_each(|peer| peer.asked = None);
     }
 

@@ -234,6 +234,7 @@ impl Primary {
                 priority: following.map_or(100, |following| following.priority),
                 has_synced,
                 content,
+                has_bad_disk: info.is_some_and(|info| info.has_bad_disk),
                 offset: info.map_or(0, |info| self.lineage.offset(info)),
                 log_end: info.map_or(0, |info| info.log_end),
                 // While the primary writes, the reports of its replicas can't be compared: they are of different moments.
@@ -255,6 +256,8 @@ impl Primary {
             info_age: if self.server.node.down.is_some() { core.periods.ping } else { core.periods.info }
                 * info_periods,
             cut_off: self.watch.down_after * 10 + down_for,
+            needs_good_disk: self.server.info.as_ref().is_some_and(|info| info.has_bad_disk)
+                && self.server.info_at.is_some_and(|at| core.mono().since(at) <= core.periods.ping * 5),
         }
     }
 

@@ -33,6 +33,8 @@ pub struct Info {
     /// Whether a FAILOVER is under way.
     pub is_failing_over: bool,
     pub has_keys: bool,
+    /// Whether its disk hangs, or has failed so that a primary refuses writes.
+    pub has_bad_disk: bool,
     /// Whether it reports that no write has changed its data since its start.
     pub is_unchanged: bool,
 }
@@ -127,6 +129,7 @@ struct Fields<'a> {
     is_failing_over: bool,
     refuses: bool,
     has_keys: bool,
+    has_bad_disk: bool,
     changes: &'a [u8],
     saves: &'a [u8],
 }
@@ -144,6 +147,8 @@ impl<'a> Fields<'a> {
             b"master_link_status" => self.is_linked = value == b"up",
             b"master_link_error" => self.refuses = value.starts_with(b"full resync refused"),
             b"rdb_changes_since_last_save" => self.changes = value,
+            b"disk_status" | b"aof_last_write_status" => self.has_bad_disk |= value != b"ok",
+            b"writes_refused" => self.has_bad_disk |= value == b"1",
             b"rdb_saves" => self.saves = value,
             [b'd', b'b', b'0'..=b'9', ..] => self.has_keys = true,
             // -1 means that the link was never up.
@@ -198,6 +203,7 @@ impl<'a> Fields<'a> {
             has_lease: self.has_lease,
             is_loading: self.is_loading,
             is_failing_over: self.is_failing_over,
+            has_bad_disk: self.has_bad_disk,
             has_keys: self.has_keys,
             // A save resets the count of changes.
             is_unchanged: self.changes == b"0" && self.saves == b"0",
@@ -276,6 +282,7 @@ mod tests {
             is_loading,
             is_failing_over,
             has_keys: false,
+            has_bad_disk: false,
             is_unchanged: false,
         };
         assert_eq!(parse(text), Ok(expected));

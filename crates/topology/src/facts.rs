@@ -374,6 +374,9 @@ fn complaints(info: &Info) -> Vec<String> {
             complaints.push(what.to_owned());
         }
     }
+    if info.get("disk_status").is_some_and(|status| status != "ok") {
+        complaints.push("its disk hangs. Repair the disk, or move this server to another one".to_owned());
+    }
     let (used, most) = (info.number("used_memory"), info.number("maxmemory"));
     // A cache that evicts keys is always nearly full.
     if most > 0 && used > most / 10 * 9 && info.get("maxmemory_policy") == Some("noeviction") {

@@ -10,6 +10,7 @@ use crate::info::Info;
 pub enum Refusal {
     Loads,
     CannotSave,
+    DiskHangs,
     /// An operator holds its clients back (CLIENT PAUSE). The short pauses of a failover don't count.
     Paused,
     /// It may have been replaced without its knowledge.
@@ -35,6 +36,7 @@ impl Refusal {
         let reasons = [
             (info.flag("loading"), Refusal::Loads),
             (says("aof_last_write_status", "err") || info.flag("writes_refused"), Refusal::CannotSave),
+            (says("disk_status", "blocks_writes"), Refusal::DiskHangs),
             (says("paused_reason", "client_pause"), Refusal::Paused),
             (says("tenure", "held"), Refusal::Unconfirmed),
             (waits("needs_replica"), Refusal::NeedsReplica),
@@ -54,6 +56,7 @@ impl fmt::Display for Refusal {
         f.write_str(match self {
             Refusal::Loads => "loads its dataset",
             Refusal::CannotSave => "can't save them to its disk",
+            Refusal::DiskHangs => "waits for a disk that hangs",
             Refusal::Paused => "is paused (CLIENT PAUSE)",
             Refusal::Unconfirmed => "waits for a majority of its Sentinels",
             Refusal::NeedsReplica => "needs a replica for durable writes",
@@ -77,6 +80,8 @@ mod tests {
             ("aof_last_write_status:err", Some(Refusal::CannotSave)),
             ("rdb_last_bgsave_status:err", None),
             ("writes_refused:1", Some(Refusal::CannotSave)),
+            ("disk_status:hangs", None),
+            ("disk_status:blocks_writes", Some(Refusal::DiskHangs)),
             ("paused_reason:client_pause", Some(Refusal::Paused)),
             ("paused_reason:failover_in_progress", None),
             ("tenure:held", Some(Refusal::Unconfirmed)),

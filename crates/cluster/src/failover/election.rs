@@ -221,12 +221,13 @@ impl Cluster {
 
     /// Number of replicas of our primary with more data than this node. With equal data, smaller IDs come first.
     ///
-    /// A stuck replica comes behind all others, because the offsets that they last reported may be old.
+    /// A stuck replica comes behind all others, because the offsets that they last reported may be old. So does one with a bad disk.
     fn rank(&self, primary: NodeId) -> usize {
         let ours = (self.status.offset, std::cmp::Reverse(self.me));
-        let ahead = self.rivals(primary).filter(|node| (node.offset, std::cmp::Reverse(node.id)) > ours).count();
+        let is_ahead = |node: &&Node| (node.offset, std::cmp::Reverse(node.id)) > ours && !node.has_bad_disk();
+        let ahead = self.rivals(primary).filter(is_ahead).count();
         match self.rivals(primary).count() {
-            rivals @ 1.. if self.status.is_stuck => ahead + rivals + 1,
+            rivals @ 1.. if self.status.is_stuck || self.health_check.has_bad_disk => ahead + rivals + 1,
             _ => ahead,
         }
     }

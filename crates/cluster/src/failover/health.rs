@@ -6,6 +6,10 @@
 //! commands make progress again. DIFFERS: from Redis, whose bus stops together with its commands, so that other nodes notice after
 //! their own timeout.
 //!
+//! **The disk stops writes** for the node timeout. The node asks for its replacement only if a replica has a working disk: otherwise a
+//! failover gains nothing, and a failed primary would stop the other shards, too. It holds new writes back from then on, because it
+//! may be unable to store the news of its successor. A replica with a bad disk asks for votes after all others.
+//!
 //! **The node restarted with less data than one of its replicas**; see `restart`.
 //!
 //! **The node was elected without all acknowledged writes** (`sync-replication`). The sync set has other voters than the
@@ -20,7 +24,7 @@ use crate::NodeId;
 use crate::bus::packet::{Body, Heartbeat};
 use crate::cluster::Cluster;
 use crate::event::Event;
-use crate::interface::LinkId;
+use crate::interface::{DiskHealth, LinkId};
 use crate::node::Node;
 
 /// A busy machine may explain shorter pauses.
@@ -34,7 +38,13 @@ pub(crate) struct HealthCheck {
     pub(crate) hangs: bool,
     /// Links with heartbeats that this node has not answered because it hangs.
     owing: BTreeSet<LinkId>,
-    /// When this node last reported that it lacks data.
+    /// The disk hangs or has failed. Heartbeats say so.
+    pub(crate) has_bad_disk: bool,
+    /// Since when the disk stops writes.
+    stopped_since: Option<Mono>,
+    /// This primary asks for its replacement because of its disk.
+    pub(crate) gives_up: bool,
+    /// When this node last reported itself as failed.
     said: Option<Mono>,
 }
 
@@ -57,6 +67,27 @@ impl Cluster {
         }
     }
 
+    /// Processes the state of the disk, which the driver has just reported.
+    pub(crate) fn note_disk(&mut self) {
+        let (now, disk) = (self.now.mono, self.status.disk);
+        let is_bad = disk != DiskHealth::Works;
+        if std::mem::replace(&mut self.health_check.has_bad_disk, is_bad) != is_bad {
+            let primary = self.lead().id;
+            self.tell(|node| node.id == primary || node.primary() == Some(primary));
+        }
+        let since = (disk == DiskHealth::StopsWrites).then(|| self.health_check.stopped_since.unwrap_or(now));
+        self.health_check.stopped_since = since;
+        let is_successor = |node: &Node| node.is_fine() && node.offset > 0 && !node.has_bad_disk();
+        // A replica without a link may be too old to take over. But the one that takes over ends its link.
+        let gives_up = since.is_some_and(|since| now.since(since) >= self.config.node_timeout)
+            && self.myself().leads_shard()
+            && (self.status.followers.count > 0 || self.health_check.gives_up)
+            && self.able_replicas(self.me).any(is_successor);
+        if !std::mem::replace(&mut self.health_check.gives_up, gives_up) && gives_up {
+            self.announce(Event::DiskStopsWrites);
+        }
+    }
+
     /// Answers a heartbeat, or postpones the answer while this node hangs: the other node does not ask twice.
     pub(crate) fn answer_heartbeat(&mut self, link: LinkId, from: Option<NodeId>, knows_extensions: bool) {
         if self.health_check.hangs {
@@ -71,10 +102,12 @@ impl Cluster {
         self.answer(link, answer);
     }
 
-    /// Whether this primary wants to be replaced, because a replica has data that it lacks.
+    /// Whether this primary wants to be replaced, because a replica has data that it lacks, or a disk that works.
     pub(crate) fn resigns(&self) -> bool {
         let has_successor = || self.replicas(self.me).any(|node| node.is_fine() && node.offset > 0);
-        (self.status.lacks_writes && self.myself().leads_shard() && has_successor()) || self.yields()
+        (self.status.lacks_writes && self.myself().leads_shard() && has_successor())
+            || self.health_check.gives_up
+            || self.yields()
     }
 
     /// Runs at each tick.

@@ -160,7 +160,8 @@ impl Cluster {
         }
         let now = self.now.mono;
         let is_silent = self.isolation.silent_since.is_some_and(|since| now >= since + self.timeout());
-        (is_silent || self.isolation.unsure_at.is_some()) && self.state.is_ok && self.backed_until() <= now
+        let is_doubtful = is_silent || self.isolation.unsure_at.is_some();
+        self.health_check.gives_up || (is_doubtful && self.state.is_ok && self.backed_until() <= now)
     }
 
     // ---- inputs -----------------------------------------------------------------------------------------
@@ -264,7 +265,7 @@ impl Cluster {
             if std::mem::take(&mut self.isolation.is_told) {
                 self.announce(Event::WritesGoOn);
             }
-        } else if !self.isolation.is_told && now.since(held_at) >= NOTABLE {
+        } else if !self.isolation.is_told && !self.health_check.gives_up && now.since(held_at) >= NOTABLE {
             self.isolation.is_told = true;
             self.announce(Event::WritesWait);
         }

@@ -74,6 +74,7 @@ impl Cluster {
             is_preparing: self.is_preparing(),
             has_saved_keys: self.restart.has_saved_keys,
             rejoins: self.rejoins(),
+            has_bad_disk: self.health_check.has_bad_disk,
             ..Identity::default()
         }
     }

@@ -46,7 +46,11 @@ impl World {
     pub(super) fn replicate(&mut self, host: usize) {
         let now = self.now;
         let is_linked = self.sync(host);
-        let followers = self.followers(host);
+        let mut followers = self.followers(host);
+        if self.process(host).disk != crate::DiskHealth::Works {
+            // Only the simulation of isolation follows the acknowledgements.
+            followers.count = self.in_sync(host).len();
+        }
         let process = self.process(host);
         let hangs_since = process.hangs_since;
         if process.following.is_none() && hangs_since.is_none() && process.machine.is_ok() && !process.is_paused {
@@ -62,6 +66,7 @@ impl World {
             linked_at: process.linked_at,
             has_data: process.has_data,
             rests_for: hangs_since.map_or(Duration::ZERO, |since| now.since(since)),
+            disk: process.disk,
             has_history: is_linked,
             syncs: process.syncs,
             followers,

@@ -89,6 +89,13 @@ pub(super) fn run_missed_failure(seed: u64, planted: Option<Planted>) -> Result<
     swarm.of(primaries, replicas).play_missed_failure()
 }
 
+/// Disks of one shard stop its writes.
+pub(super) fn run_bad_disks(seed: u64) -> Result<(), String> {
+    let mut swarm = Swarm::new(seed, None);
+    let (primaries, replicas) = (1 + swarm.rng.below(3) as usize, 1 + swarm.rng.below(2) as usize);
+    swarm.of(primaries, replicas).play_bad_disks()
+}
+
 /// Two clusters form by themselves, and get each other's addresses.
 pub(super) fn run_joining(seed: u64, planted: Option<Planted>) -> Result<(), String> {
     let mut swarm = Swarm::new(seed, planted);

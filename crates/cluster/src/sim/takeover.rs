@@ -1,9 +1,10 @@
-//! A primary that can't serve is replaced, whatever its replicas have missed.
+//! A primary that can't serve is replaced, whatever its replicas have missed, but only by one that can.
 
 use std::time::Duration;
 
 use super::swarm::Swarm;
 use super::world::Fault;
+use crate::DiskHealth;
 
 impl Swarm {
     /// The replicas of the first host.
@@ -16,6 +17,26 @@ impl Swarm {
         let machines = || (0..self.hosts()).filter_map(|host| self.world.machine(host));
         let leads = |host: &usize| machines().all(|it| it.is_ok() && it.owner(0) == Some(self.world.id(*host)));
         hosts.iter().any(leads)
+    }
+
+    /// The disk of a primary stops writes, and so may those of its replicas.
+    pub(super) fn play_bad_disks(&mut self) -> Result<(), String> {
+        self.form()?;
+        let successors = self.successors();
+        self.await_all("the replicas to sync", |swarm| swarm.world.in_sync(0).len() == successors.len())?;
+        let timeout = self.world.config().node_timeout;
+        self.pass(timeout * 2)?;
+        let (bad, good): (Vec<usize>, Vec<usize>) = successors.iter().partition(|_| self.rng.below(2) == 0);
+        for host in [0].into_iter().chain(bad) {
+            self.world.process(host).disk = DiskHealth::StopsWrites;
+        }
+        self.pass(timeout / 2)?;
+        if !self.is_led_by(&[0]) {
+            return Err("a primary is replaced before the node timeout".to_owned());
+        }
+        self.pass(timeout * 2)?;
+        let leaders = if good.is_empty() { vec![0] } else { good };
+        self.await_lasting("a primary with a good disk, or else the old one", |swarm| swarm.is_led_by(&leaders))
     }
 
     /// The replicas are cut off when their primary dies. They return before their data are too old.

@@ -146,6 +146,7 @@ pub(crate) struct Process {
     pub(super) is_paused: bool,
     /// Since when no command has made progress.
     pub(super) hangs_since: Option<Mono>,
+    pub(super) disk: crate::DiskHealth,
     pub(super) map: Option<Arc<Map>>,
     pub(super) exports: BTreeMap<TransferId, Export>,
     pub(super) answer: Option<Answer>,
@@ -368,6 +369,7 @@ impl World {
             syncs: 0,
             is_paused: false,
             hangs_since: None,
+            disk: crate::DiskHealth::Works,
             map: None,
             exports: BTreeMap::new(),
             answer: None,

@@ -12,6 +12,7 @@ use crate::admin::{info, lease, replication, script};
 use crate::control::observers::{Asked, refuse};
 use crate::control::server::Server;
 use crate::data::published::{Loading, Role};
+use crate::data::replication::disk_watch::DiskState;
 use crate::data::request::dispatch::resolve;
 use crate::data::request::gates::refuse_write;
 use crate::data::request::guard;
@@ -119,6 +120,9 @@ fn ailment(server: &Server, args: Args<'_>) -> Option<CommandError> {
         return Some(error);
     }
     let now = server.mono();
+    if server.disk.state(now) == DiskState::BlocksWrites {
+        return Some(CommandError::text("HUNG Writes wait for a disk that does not answer"));
+    }
     let (hangs, rests_for) = {
         let progress = server.progress();
         (progress.hangs(now), progress.rests_for(now))

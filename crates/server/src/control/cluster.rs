@@ -39,7 +39,7 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_cluster::packet::Published;
 use quorate_cluster::{
-    Answer, Cluster, Input, LinkId, MemoryUse, NodesConf, Order, Output, SlotStates, Slots, TransferId,
+    Answer, Cluster, DiskHealth, Input, LinkId, MemoryUse, NodesConf, Order, Output, SlotStates, Slots, TransferId,
 };
 use quorate_keyspace::{Db, Slot, WriteFence};
 use quorate_node::cluster::{ClusterPart, Facts, follow_order, is_turn};
@@ -52,6 +52,7 @@ use crate::data::clients::sessions::Everyone;
 use crate::data::published::Loading;
 use crate::data::published::Role;
 use crate::data::push::maintenance::Event;
+use crate::data::replication::disk_watch::DiskState;
 use crate::data::request::route::Routing;
 use crate::os::log;
 
@@ -351,10 +352,23 @@ impl Inner {
             lacks_writes,
             memory: memory_use(server),
             rests_for: server.progress().rests_for(now.mono),
+            disk: disk_health(server),
             syncs: counts.full.load(Ordering::Relaxed) + counts.partial.load(Ordering::Relaxed),
             followers: isolation::followers(server),
         };
         self.change(|part| part.report(now, &facts));
+    }
+}
+
+fn disk_health(server: &Server) -> DiskHealth {
+    let published = server.published();
+    match server.disk.state(server.mono()) {
+        _ if published.append_failure.is_some() || published.refuses_writes_after_failed_save() => {
+            DiskHealth::StopsWrites
+        }
+        DiskState::BlocksWrites => DiskHealth::StopsWrites,
+        DiskState::Hangs => DiskHealth::Hangs,
+        DiskState::Works => DiskHealth::Works,
     }
 }
 

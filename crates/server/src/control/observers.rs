@@ -14,7 +14,8 @@
 //! and the few parts of the session that the answers depend on. For any other request, the connection goes back to its
 //! network thread, which runs the request as usual. Afterwards the connection is set aside again.
 //!
-//! This thread also watches the data plane ([`crate::data::network::progress`]). While the data plane hangs, PING returns an error.
+//! This thread also watches the data plane ([`crate::data::network::progress`]) and the disk ([`disk_watch`]). While either
+//! keeps writes from being answered, PING returns an error.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -37,8 +38,10 @@ use crate::data::clients::handoff::{ObserverHandoff, ReturnHandoff};
 use crate::data::clients::mail::Mail;
 use crate::data::network::worker::Worker;
 use crate::data::push::pubsub::Message;
+use crate::data::replication::disk_watch::{self, DiskState};
 use crate::data::state::WorkerHandle;
 use crate::data::stats::Statistics;
+use crate::os::log;
 
 /// How often to check the data plane while connections are set aside.
 const TICK: Duration = Duration::from_millis(100);
@@ -61,7 +64,7 @@ pub fn start(server: &Arc<Server>, answer: Answer) -> std::io::Result<JoinHandle
     let handle = WorkerHandle { mailbox, stats: Arc::new(Statistics::default()) };
     assert!(server.observers.set(handle).is_ok(), "the thread is started once");
     let server = Arc::clone(server);
-    let run = move || Observers { server, poll, answer, connections: BTreeMap::new() }.run();
+    let run = move || Observers { server, poll, answer, connections: BTreeMap::new(), disk_hangs: false }.run();
     std::thread::Builder::new().name("observers".to_owned()).spawn(run)
 }
 
@@ -108,11 +111,13 @@ struct Observers {
     poll: Poll,
     answer: Answer,
     connections: BTreeMap<ClientId, Connection>,
+    /// The log says that the disk hangs.
+    disk_hangs: bool,
 }
 
 impl Observers {
     fn run(mut self) {
-        crate::os::log::never_wait();
+        log::never_wait();
         let mut events = Events::with_capacity(256);
         while !self.server.stopping.load(Ordering::Acquire) {
             if let Err(error) = self.poll.poll(&mut events, Some(self.timeout())) {
@@ -120,6 +125,7 @@ impl Observers {
                 continue;
             }
             drop(self.server.progress());
+            self.watch_disk();
             if self.server.lease.poll_timeout().is_some_and(|(at, _)| at <= self.server.mono()) {
                 self.server.lease.submit(&self.server, lease::Input::Timeout);
             }
@@ -133,6 +139,18 @@ impl Observers {
                 }
                 self.serve(id);
             }
+        }
+    }
+
+    fn watch_disk(&mut self) {
+        let hangs = self.server.disk.state(self.server.mono()) != DiskState::Works;
+        match (std::mem::replace(&mut self.disk_hangs, hangs), hangs) {
+            (false, true) => log::warning(&format!(
+                "The disk has not ended a write for {} s. Check the device and the kernel's log",
+                disk_watch::TIMEOUT.as_secs()
+            )),
+            (true, false) => log::notice("The disk works again"),
+            _ => {}
         }
     }
 

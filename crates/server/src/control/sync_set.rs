@@ -185,7 +185,7 @@ impl SyncSetThread {
 /// Starts the thread; returns `None` if `sync-replication` is off.
 pub fn start(server: &Arc<Server>, seed: u64) -> Option<std::io::Result<JoinHandle<()>>> {
     let (file, saved) = server.sync_set.as_ref()?.saved.lock().take().expect("the thread starts once");
-    let store = match store::Store::start(server, file) {
+    let store = match store::Store::start(&server.data, file) {
         Ok(store) => store,
         Err(error) => return Some(Err(error)),
     };

@@ -4,5 +4,6 @@ pub mod appender;
 pub mod apply_buffer;
 pub mod commit_point;
 pub mod disk_marks;
+pub mod disk_watch;
 pub mod replicas;
 pub mod stream;

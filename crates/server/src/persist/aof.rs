@@ -49,6 +49,7 @@ use self::writer::Writer;
 use crate::data::clients::mail::Mail;
 use crate::data::published::Role;
 use crate::data::replication::disk_marks::DiskMarks;
+use crate::data::replication::disk_watch::DiskCall;
 use crate::os::log;
 use crate::persist::Storage;
 use quorate_formats::aof::Manifest;
@@ -184,12 +185,14 @@ impl Aof {
     fn write(&self, storage: &Storage) -> bool {
         let mut writer = self.writer.lock();
         let Some(writer) = &mut *writer else { return true };
-        let sleep = self.flush_sleep.load(Ordering::Relaxed);
-        if sleep > 0 {
-            std::thread::sleep(Duration::from_micros(sleep));
-        }
         let timestamps = storage.config.load().append_only.timestamps;
-        let result = writer.write(&storage.replog, timestamps.then(crate::os::clock::unix_now));
+        let result = self.marks.watch.during(DiskCall::Append, || {
+            let sleep = self.flush_sleep.load(Ordering::Relaxed);
+            if sleep > 0 {
+                std::thread::sleep(Duration::from_micros(sleep));
+            }
+            writer.write(&storage.replog, timestamps.then(crate::os::clock::unix_now))
+        });
         let shift = self.marks.shift.load(Ordering::Relaxed);
         self.marks.written.store(writer.upto().0.wrapping_add(shift), Ordering::Release);
         self.size.store(writer.total_size(), Ordering::Relaxed);

@@ -114,6 +114,7 @@ impl Server {
             lacks_writes: data.commit_point.leadership.lacks_writes(env.mono()),
             memory: MemoryUse::default(),
             rests_for: Duration::ZERO,
+            disk: quorate_cluster::DiskHealth::Works,
             syncs: self.links.syncs,
             followers: followers(reports, data.written, data.is_idle(env.mono())),
         };

@@ -24,6 +24,7 @@ const STARTS: u8 = 8;
 const PREPARES: u8 = 16;
 const SAVED_KEYS: u8 = 32;
 const REJOINS: u8 = 64;
+const BAD_DISK: u8 = 128;
 const MAC: Range<usize> = START + 18..START + SIZE;
 
 /// The cluster of a packet's sender. Redis, Valkey and the first release of Quorate send none.
@@ -48,6 +49,8 @@ pub struct Identity {
     pub has_saved_keys: bool,
     /// The cluster has forgotten the sender, which joins it again.
     pub rejoins: bool,
+    /// The sender's disk hangs or has failed.
+    pub has_bad_disk: bool,
     /// The result of the receiver's check. It is not a part of the packet.
     pub proof: Proof,
 }
@@ -82,6 +85,7 @@ impl Identity {
             is_preparing: has(PREPARES),
             has_saved_keys: has(SAVED_KEYS),
             rejoins: has(REJOINS),
+            has_bad_disk: has(BAD_DISK),
             proof: Proof::None,
         }))
     }
@@ -98,6 +102,7 @@ pub(super) fn encode(identity: Option<Identity>, writer: &mut Writer<'_>) {
             (identity.is_preparing, PREPARES),
             (identity.has_saved_keys, SAVED_KEYS),
             (identity.rejoins, REJOINS),
+            (identity.has_bad_disk, BAD_DISK),
         ];
         bytes[0] = VERSION;
         bytes[1] = flags.into_iter().map(|(is_set, flag)| u8::from(is_set) * flag).sum();

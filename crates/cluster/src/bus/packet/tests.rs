@@ -33,6 +33,7 @@ fn header() -> Header {
             is_preparing: false,
             has_saved_keys: true,
             rejoins: true,
+            has_bad_disk: true,
             cluster: ClusterId::of(0x0a0b),
             to: Some(0x0c0d),
             has_vote: true,
@@ -130,7 +131,7 @@ fn each_field_has_its_place() {
     assert_eq!((bytes[80], bytes[2127]), (3, 128));
     assert_eq!(bytes[2128..2168], id(5).digits());
     assert_eq!(&bytes[2168..2177], b"10.0.0.1\0");
-    assert_eq!(bytes[2216..2234], [1, 0b110_1101, 0, 0, 0, 0, 0, 0, 10, 11, 0, 0, 0, 0, 0, 0, 12, 13]);
+    assert_eq!(bytes[2216..2234], [1, 0b1110_1101, 0, 0, 0, 0, 0, 0, 10, 11, 0, 0, 0, 0, 0, 0, 12, 13]);
     assert_eq!(bytes[2234..2246], [0; 12]);
     assert_eq!(bytes[2248..2250], 16379u16.to_be_bytes());
     assert_eq!(bytes[2250..2252], [0, 0x11]);

@@ -3,6 +3,7 @@
 use super::parts::Decimal;
 use super::{Lines, Subject};
 use crate::data::published::Loading;
+use crate::data::replication::disk_watch::DiskState;
 use crate::os::clock::unix_now;
 
 pub(super) fn persistence(lines: &mut Lines, Subject { server, .. }: &Subject<'_>) {
@@ -14,6 +15,12 @@ pub(super) fn persistence(lines: &mut Lines, Subject { server, .. }: &Subject<'_
     lines.flag("loading", loading == Loading::Blocking);
     lines.flag("async_loading", loading == Loading::Async);
     lines.flag("writes_refused", published.refuses_writes_after_failed_save());
+    let disk = match server.disk.state(server.mono()) {
+        DiskState::Works => "ok",
+        DiskState::Hangs => "hangs",
+        DiskState::BlocksWrites => "blocks_writes",
+    };
+    lines.word("disk_status", disk);
     lines.field("current_cow_peak", figures.current_cow_size);
     lines.field("current_cow_size", figures.current_cow_size);
     lines.field("current_cow_size_age", 0);

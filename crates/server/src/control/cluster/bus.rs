@@ -20,6 +20,7 @@ use super::clock::ClockExchange;
 use super::{Node, Waiting, export, import, isolation, load, lock, seeds, settings};
 use crate::control::server::Server;
 use crate::data::network::listen;
+use crate::data::replication::disk_watch::DiskCall;
 use crate::os::link::Link;
 use crate::os::process::plain;
 use crate::os::socket::Socket;
@@ -437,7 +438,7 @@ impl Bus {
 /// Writes nodes.conf, and lets the outputs go on that have waited for it.
 fn persist(server: &Server, number: u64, conf: &NodesConf) {
     let (node, text) = (Bus::node(server), conf.to_text(server.config.load().tls.cluster));
-    if let Err(error) = node.saved.lock().write(&text) {
+    if let Err(error) = server.disk.watch.during(DiskCall::Save, || node.saved.lock().write(&text)) {
         // A vote must be on disk before it is given, so a node that can't write must stop.
         log::warning(&format!("Fatal: can't update cluster config file: {}", plain(&error)));
         std::process::exit(1);

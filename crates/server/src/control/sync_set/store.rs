@@ -8,9 +8,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_syncset::Saved;
 
-use super::FILE;
 use super::file::VotesFile;
-use crate::control::server::Server;
+use crate::data::replication::disk_watch::DiskCall;
+use crate::data::state::Data;
 use crate::os::log;
 use crate::os::process::plain;
 use crate::os::writer::Writer;
@@ -24,7 +24,7 @@ pub(super) struct Store {
 }
 
 struct Shared {
-    server: Arc<Server>,
+    data: Arc<Data>,
     file: Mutex<VotesFile>,
     /// The number of the state in the file.
     saved: AtomicU64,
@@ -33,19 +33,19 @@ struct Shared {
 impl Store {
     /// # Errors
     /// The operating system has no thread left.
-    pub(super) fn start(server: &Arc<Server>, file: VotesFile) -> io::Result<Store> {
-        let shared = Arc::new(Shared { server: Arc::clone(server), file: Mutex::new(file), saved: AtomicU64::new(0) });
+    pub(super) fn start(data: &Arc<Data>, file: VotesFile) -> io::Result<Store> {
+        let shared = Arc::new(Shared { data: Arc::clone(data), file: Mutex::new(file), saved: AtomicU64::new(0) });
         let own = Arc::clone(&shared);
         let writer = Writer::start("sync-set-conf", move |(number, saved)| {
-            while !own.write(number, &saved) && !own.server.stopping.load(Ordering::Acquire) {}
-            own.server.sync_set.iter().for_each(super::SyncSetThread::wake);
+            while !own.write(DiskCall::Save, number, &saved) && !own.data.stopping.load(Ordering::Acquire) {}
+            own.data.drivers().wake_sync_set();
         })?;
         Ok(Store { shared, writer })
     }
 
     /// Returns whether the state is durable.
     pub(super) fn store(&self, number: u64, saved: &Saved) -> bool {
-        self.shared.write(number, saved)
+        self.shared.write(DiskCall::Store, number, saved)
     }
 
     /// Returns at once. The sync set's thread is woken when the state is durable.
@@ -59,20 +59,18 @@ impl Store {
 }
 
 impl Shared {
-    fn write(&self, number: u64, saved: &Saved) -> bool {
-        let mut file = self.file.lock();
-        if self.saved.load(Ordering::Acquire) >= number {
-            return true;
-        }
-        let Err(error) = file.write(saved) else {
-            self.saved.store(number, Ordering::Release);
-            return true;
-        };
-        drop(file);
-        log::warning(&format!(
-            "Can't write {FILE}: {}. This server can't vote or lead until that works",
-            plain(&error)
-        ));
+    fn write(&self, call: DiskCall, number: u64, saved: &Saved) -> bool {
+        let written = self.data.disk.watch.during(call, || {
+            let mut file = self.file.lock();
+            if self.saved.load(Ordering::Acquire) < number {
+                file.write(saved)?;
+                self.saved.store(number, Ordering::Release);
+            }
+            io::Result::Ok(())
+        });
+        let Err(error) = written else { return true };
+        let (name, error) = (self.file.lock().path().display().to_string(), plain(&error));
+        log::warning(&format!("Can't write {name}: {error}. This server can't vote or lead until that works"));
         std::thread::sleep(RETRY);
         false
     }

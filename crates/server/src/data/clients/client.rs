@@ -276,8 +276,9 @@ pub struct Session {
     pub export_deadline: Option<Mono>,
     /// Whether its replies wait for replicas (CLIENT SYNC-REPLICATION); `None` does as the directive says.
     pub waits: Option<bool>,
-    /// Unsent replies from before its last choice wait all the same.
-    pub still_waits: bool,
+    /// Whether unsent replies from before its last choice wait for replicas all the same. They wait for the disk in any case.
+    /// `None` if none of them may show data.
+    pub still_waits: Option<bool>,
     /// Number of changes of our role when it connected or last got data (`CommitPoint::may_serve`).
     pub roles: u64,
     /// The client has closed its side, which no further event will report. Its input and its socket may hold requests to run.
@@ -390,7 +391,7 @@ impl Session {
             cleared: 0,
             export_deadline: None,
             waits: None,
-            still_waits: false,
+            still_waits: None,
             roles: 0,
             has_ended: false,
             closing: None,
@@ -565,20 +566,22 @@ impl Session {
     /// Whether its unsent replies wait for replicas. `by_default` is `sync-replication`.
     #[inline]
     pub fn awaits_replicas(&self, by_default: bool) -> bool {
-        self.shows_data && (self.still_waits || self.waits.unwrap_or(by_default))
+        self.shows_data && (self.still_waits == Some(true) || self.waits.unwrap_or(by_default))
     }
 
     /// Chooses whether its replies wait for replicas. Earlier requests of the same pipeline are answered as before.
     pub fn choose_waits(&mut self, waits: Option<bool>, by_default: bool) {
-        self.still_waits = self.awaits_replicas(by_default);
-        self.shows_data = self.still_waits;
+        if self.shows_data {
+            self.shows_data = self.awaits_replicas(by_default);
+            self.still_waits = Some(self.shows_data);
+        }
         self.waits = waits;
     }
 
     /// Records that all present output may be sent.
     pub fn clear_output(&mut self) {
         self.cleared = self.traffic.bytes_out + self.pending() as u64;
-        (self.shows_data, self.still_waits, self.has_changed) = (false, false, false);
+        (self.shows_data, self.still_waits, self.has_changed) = (false, None, false);
     }
 
     /// Removes the output that has come since [`Session::clear_output`], and returns it.

@@ -23,7 +23,7 @@ const SOON: Duration = Duration::from_millis(100);
 /// How often to check while all threads idle.
 const LATER: Duration = Duration::from_millis(500);
 /// If the last check was longer ago, the checking thread stood still itself. Then a missing step proves nothing.
-const LOOKED_AWAY: Duration = Duration::from_millis(900);
+pub const LOOKED_AWAY: Duration = Duration::from_millis(900);
 
 /// The counters of a thread.
 #[derive(Debug, Clone, Copy)]

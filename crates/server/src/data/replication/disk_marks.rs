@@ -10,6 +10,9 @@ use std::thread::Thread;
 
 use parking_lot::Mutex;
 use quorate_replog::ReplicationLog;
+use quorate_stdx::Mono;
+
+use super::disk_watch::{DiskState, DiskWatch};
 
 /// See the module's text.
 #[derive(Default)]
@@ -26,6 +29,7 @@ pub struct DiskMarks {
     pub shift: AtomicU64,
     /// The thread that syncs the file.
     pub syncer: OnceLock<Thread>,
+    pub watch: DiskWatch,
     /// Network threads that keep replies until more of the log is on disk.
     waiting: Mutex<Vec<usize>>,
 }
@@ -40,6 +44,11 @@ impl DiskMarks {
     #[inline]
     pub fn holds(&self) -> bool {
         self.holds.load(Ordering::Relaxed)
+    }
+
+    /// Whether the disk hangs. The observers' thread asks often enough for all others.
+    pub fn state(&self, now: Mono) -> DiskState {
+        self.watch.look(now, self.holds())
     }
 
     /// The mark of the log's end.

@@ -11,6 +11,7 @@ use quorate_config::Fsync;
 use quorate_keyspace::Member;
 
 use super::Aof;
+use crate::data::replication::disk_watch::DiskCall;
 use crate::os::log;
 use crate::persist::Storage;
 
@@ -108,7 +109,7 @@ impl Aof {
         };
         self.syncing_since.store(storage.mono().0.max(1), Ordering::Release);
         drop(writer);
-        let result = files.iter().try_for_each(|file| file.sync_data());
+        let result = files.iter().try_for_each(|file| self.marks.watch.during(DiskCall::Sync, || file.sync_data()));
         self.syncing_since.store(0, Ordering::Release);
         match result {
             Ok(()) => {

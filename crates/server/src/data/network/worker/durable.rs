@@ -78,8 +78,8 @@ impl Worker {
             }
             // A reply without data may be part of what the replicas need to come back.
             let end = if may_wait && session.awaits_replicas(by_default) { *end } else { None };
-            // So may a vote. It must not wait for a slow disk, or the primary's lease would expire.
-            let mark = mark.filter(|_| !by_default || session.shows_data || session.waits.is_some());
+            // Nor does it wait for the disk: a late vote lets a lease expire, and operators must be able to ask about a hung disk.
+            let mark = mark.filter(|_| session.shows_data || session.still_waits.is_some() || session.waits.is_some());
             let must_wait = mark.is_some() || end.is_some();
             if must_wait && session.closing == Some(Closing::Now) {
                 session.take_uncleared();

@@ -38,7 +38,7 @@ impl Worker {
             let interest = session.interest();
             subscribers += i64::from(interest.listens);
             watchers += i64::from(interest.watches);
-            cautious += i64::from(session.waits == Some(true) || session.still_waits);
+            cautious += i64::from(session.waits == Some(true) || session.still_waits == Some(true));
             session.counted = interest;
             client_memory::weigh(data, client, &mut session);
         }

@@ -1,0 +1,82 @@
+//! Detects a disk that hangs. A call that the kernel never ends gives no error, so other threads count the calls that begin and end.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quorate_stdx::Mono;
+
+use crate::data::network::progress::LOOKED_AWAY;
+
+/// A call that takes this long hangs. After each call of a slow disk, a Sentinel has this time for a good PING, and it asks once a
+/// second.
+pub const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The work for which a thread calls the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiskCall {
+    /// A write to the append-only file.
+    Append,
+    /// An fsync of that file.
+    Sync,
+    /// The sync set's thread waits for its file, and renews no lease meanwhile.
+    Store,
+    /// A write of nodes.conf or of the sync set's file that no client waits for.
+    Save,
+}
+
+const CALLS: [DiskCall; 4] = [DiskCall::Append, DiskCall::Sync, DiskCall::Store, DiskCall::Save];
+
+/// The state of the disk, from best to worst.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskState {
+    Works,
+    /// A call hangs, but writes are still answered.
+    Hangs,
+    /// A call hangs, and replies wait for it.
+    BlocksWrites,
+}
+
+#[derive(Default)]
+pub struct DiskWatch {
+    begun: [AtomicU64; CALLS.len()],
+    ended: [AtomicU64; CALLS.len()],
+    seen: Mutex<Seen>,
+}
+
+#[derive(Default)]
+struct Seen {
+    /// For each kind with a call under way: the number of ended calls, and since when it is the same.
+    pending: [Option<(u64, Mono)>; CALLS.len()],
+    looked_at: Mono,
+}
+
+impl DiskWatch {
+    /// Counts `work` as one call.
+    pub fn during<R>(&self, call: DiskCall, work: impl FnOnce() -> R) -> R {
+        self.begun[call as usize].fetch_add(1, Ordering::Relaxed);
+        let result = work();
+        self.ended[call as usize].fetch_add(1, Ordering::Relaxed);
+        result
+    }
+
+    /// Must be called at least twice a second. `syncs_each_write` is whether replies wait for an fsync.
+    pub fn look(&self, now: Mono, syncs_each_write: bool) -> DiskState {
+        let mut seen = self.seen.lock();
+        let looked_away = now.since(seen.looked_at) > LOOKED_AWAY;
+        seen.looked_at = now.max(seen.looked_at);
+        let mut state = DiskState::Works;
+        for (call, pending) in CALLS.into_iter().zip(&mut seen.pending) {
+            let ended = self.ended[call as usize].load(Ordering::Relaxed);
+            let before = pending.filter(|(before, _)| *before == ended && !looked_away);
+            *pending =
+                (self.begun[call as usize].load(Ordering::Relaxed) > ended).then(|| before.unwrap_or((ended, now)));
+            if pending.is_some_and(|(_, since)| now.since(since) >= TIMEOUT) {
+                let blocks =
+                    matches!(call, DiskCall::Append | DiskCall::Store) || (call == DiskCall::Sync && syncs_each_write);
+                state = state.max(if blocks { DiskState::BlocksWrites } else { DiskState::Hangs });
+            }
+        }
+        state
+    }
+}
