@@ -123,6 +123,15 @@ impl Process {
         self.child = Some(command.spawn().expect("the program can be started"));
     }
 
+    /// Restarts the process, from now on with `prefix` before its command.
+    #[must_use]
+    pub fn under(mut self, prefix: Vec<OsString>) -> Process {
+        self.kill();
+        self.argv.splice(..0, prefix);
+        self.start();
+        self
+    }
+
     /// Kills the process, as `kill -9` does.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {

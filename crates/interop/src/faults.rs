@@ -24,6 +24,7 @@ mod written;
 
 pub use cases::{CLUSTER_CASES, Case, SENTINEL_CASES};
 pub use deployment::Topology;
+pub use hardware::SlowDisk;
 pub use lan::Lan;
 pub(crate) use lan::run as run_program;
 pub use suite::{Plan, Row, run};

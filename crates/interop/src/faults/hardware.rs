@@ -76,3 +76,37 @@ impl Hardware {
         self.slow_disk(host, Duration::ZERO)
     }
 }
+
+/// The disk of one process in a test without namespaces.
+pub struct SlowDisk {
+    hardware: Hardware,
+    _folder: tempfile::TempDir,
+}
+
+impl Default for SlowDisk {
+    fn default() -> SlowDisk {
+        let folder = tempfile::tempdir().expect("a temporary directory can be created");
+        SlowDisk { hardware: Hardware::create(folder.path(), 1).expect("there is a C compiler"), _folder: folder }
+    }
+}
+
+impl SlowDisk {
+    /// The words before a command that let it use this disk.
+    pub fn prefix(&self) -> Vec<std::ffi::OsString> {
+        let (library, dials) = (self.hardware.library.display(), self.hardware.dials(0));
+        vec!["env".into(), format!("LD_PRELOAD={library}").into(), format!("QUORATE_DIALS={}", dials.display()).into()]
+    }
+
+    /// Lets each fsync take longer by `delay`, also one that is under way.
+    ///
+    /// # Panics
+    /// If the dials can't be written.
+    pub fn delay(&self, delay: Duration) {
+        self.hardware.slow_disk(0, delay).expect("the dials can be written");
+    }
+
+    /// Lets no fsync end until the next [`SlowDisk::delay`].
+    pub fn hang(&self) {
+        self.delay(Duration::from_secs(3600));
+    }
+}

@@ -39,6 +39,7 @@ mod days;
 mod demo;
 mod descriptors;
 mod differential;
+mod disks;
 mod durability;
 mod durable;
 mod expiry;

@@ -379,3 +379,20 @@ fn a_replica_that_is_gone_for_good_can_be_forgotten() {
     assert_eq!(sentinel.field("num-slaves").as_deref(), Some("1"));
     assert_eq!(error_of(sentinel.call(&forget)), "ERR No such replica");
 }
+
+#[test]
+fn a_failover_to_a_server_with_two_addresses_ends() {
+    let primary = Process::server(Ours, "repl-diskless-sync-delay 0");
+    let lines = format!("bind 127.0.0.1 127.0.0.2\nreplicaof 127.0.0.1 {}", primary.port());
+    let replica = Process::server(Ours, &lines);
+    await_that("the replica follows", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
+    let (first, second) = (primary.port(), replica.port());
+    let lines =
+        format!("sentinel monitor {NAME} 127.0.0.1 {first} 1\nsentinel known-replica {NAME} 127.0.0.2 {second}");
+    let sentinel = Process::sentinel(Ours, &lines);
+    await_that("the Sentinel knows both addresses", || sentinel.field("num-slaves").as_deref() == Some("2"));
+    await_that("it begins", || matches!(sentinel.call(&["SENTINEL", "FAILOVER", NAME]), Some(Reply::Simple(_))));
+    await_that("the failover ends", || {
+        sentinel.field("port") == Some(second.to_string()) && sentinel.log().contains("+failover-end ")
+    });
+}
