@@ -2,74 +2,34 @@
 
 use std::net::SocketAddr;
 
-use quorate_client::{Client, Reply};
-
 pub use crate::router::Router;
-use crate::server::{Server, await_that, free_port};
-use crate::shards::ask;
+use crate::{Make, Server, await_that, free_port};
 
-pub struct Cluster {
-    /// Primaries first, then replicas: with N primaries, the node at `index` follows the one at `index % N`. `None` if
-    /// a test has killed the node.
-    pub nodes: Vec<Option<Server>>,
+/// The slots of three primaries with equal shares.
+pub const EVEN: [&str; 3] = ["0 5460", "5461 10922", "10923 16383"];
+
+/// Starts a node that knows no other node, and returns it with its bus port. `None` as for [`Server::of`].
+pub fn start(make: Make, options: &[&str]) -> Option<(Server, u16)> {
+    let bus = free_port();
+    Some((
+        Server::of(make, &[&["--cluster-enabled", "yes", "--cluster-port", &bus.to_string()], options].concat())?,
+        bus,
+    ))
 }
 
-impl Cluster {
-    /// Starts `primaries` primaries with equal shares of the slots, and `replicas` replicas of each. Every node gets
-    /// `options`.
-    ///
-    /// # Panics
-    /// If the cluster does not form.
-    pub fn form(primaries: usize, replicas: usize, options: &[&str]) -> Cluster {
-        let start = |_| {
-            let bus = free_port();
-            (Server::start(&[&["--cluster-enabled", "yes", "--cluster-port", &bus.to_string()], options].concat()), bus)
-        };
-        let nodes = join((0..primaries * (1 + replicas)).map(start).collect(), &shares(primaries));
-        Cluster { nodes: nodes.into_iter().map(Some).collect() }
-    }
-
-    /// Returns a running node.
-    ///
-    /// # Panics
-    /// If the node does not run.
-    pub fn node(&self, index: usize) -> &Server {
-        self.nodes[index].as_ref().expect("the process runs")
-    }
-
-    pub fn running(&self) -> impl Iterator<Item = &Server> {
-        self.nodes.iter().flatten()
-    }
-
-    pub fn id(&self, index: usize) -> String {
-        call(&mut self.node(index).connect(), "CLUSTER MYID")
-    }
-
-    /// Waits until `is_so` is true for every running node.
-    ///
-    /// # Panics
-    /// If that takes more than 60 s.
-    pub fn await_all(&self, what: &str, is_so: impl Fn(&Server) -> bool) {
-        await_that(what, || self.running().all(&is_so));
-    }
-
-    /// Creates a client that asks this node first.
-    pub fn router(&self, index: usize) -> Router {
-        Router::new(self.node(index).address(), None)
-    }
+/// The same with one thread, and a node timeout of 5 s.
+pub fn node(make: Make) -> Option<(Server, u16)> {
+    let threads: &[&str] = if make == Make::Ours { &["--network-threads", "1"] } else { &[] };
+    start(make, &[&["--cluster-node-timeout", "5000"], threads].concat())
 }
 
-/// Sends the words of `line` and returns the reply as text.
+/// Forms a cluster of such nodes: a primary for each element of `slots`, then a replica of each in the same order.
 ///
 /// # Panics
-/// If the node does not answer, or the reply is neither text nor a number.
-pub fn call(client: &mut Client, line: &str) -> String {
-    let words: Vec<&str> = line.split(' ').collect();
-    match client.call(&words).expect("the node answers") {
-        Reply::Simple(text) | Reply::Bulk(text) | Reply::Error(text) => String::from_utf8_lossy(&text).into_owned(),
-        Reply::Int(number) => number.to_string(),
-        other => panic!("{line}: {other:?}"),
-    }
+/// If the cluster does not form.
+pub fn form<const N: usize>(make: Make, slots: [&str; N]) -> Option<Vec<Server>> {
+    let started = (0..2 * N).map(|_| node(make)).collect::<Option<_>>()?;
+    Some(join(started, &slots))
 }
 
 /// Equal shares of the slots, as arguments of CLUSTER ADDSLOTSRANGE.
@@ -90,14 +50,14 @@ pub fn join(started: Vec<(Server, u16)>, slots: &[impl AsRef<str>]) -> Vec<Serve
         await_that(what, holds);
         Ok(())
     };
-    let formed = form(nodes.len(), slots, first, |index, line| ask(&nodes[index], line), wait);
+    let formed = assemble(nodes.len(), slots, first, |index, line| nodes[index].ask(line), wait);
     formed.unwrap_or_else(|why| panic!("{why}"));
     nodes
 }
 
 /// Like [`join`], for `count` nodes that run anywhere. `ask` sends a line to a node, and `wait` waits for a condition.
 /// `first` has the address and the bus port of node 0.
-pub(crate) fn form(
+pub(crate) fn assemble(
     count: usize,
     slots: &[impl AsRef<str>],
     (first, bus): (SocketAddr, u16),

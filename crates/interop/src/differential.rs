@@ -31,9 +31,8 @@ use quorate_client::{Client, Reply};
 use self::comparison::Rule;
 use self::grammar::Grammar;
 use self::requests::{Request, Requests};
-use crate::peers::Newer;
-use crate::plain::Nodes;
 use crate::server::Server;
+use crate::{Make, Nodes};
 
 pub use self::lacking::lacking;
 pub use self::replay::compare_replays;
@@ -48,7 +47,7 @@ pub enum Source {
     /// The lines of `differential/cases.txt`.
     Cases,
     /// The commands and options for data that this reference has and the other one lacks.
-    Only(Newer),
+    Only(Make),
     /// As `Syntax`, but the references are two standalone servers of Quorate. They are compared with the plain port of a cluster.
     Plain,
 }
@@ -74,8 +73,8 @@ const CLEAN: &[&[&str]] = &[
 /// If a server does not start, or does not answer a new client.
 pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
     let options: &[&str] = if source == Source::Cases { &[] } else { OPTIONS };
-    let start = |version| Server::start_newer(version, options, None);
-    let (valkey, redis, ours) = (start(Newer::Valkey9)?, start(Newer::Redis88)?, Server::start(options));
+    let start = |version| Server::of(version, options);
+    let (valkey, redis, ours) = (start(Make::Valkey)?, start(Make::Redis88)?, Server::start(options));
     let (syntaxes, servers) = match source {
         Source::Syntax | Source::Cases => {
             (syntax::common(&mut valkey.connect(), &mut redis.connect()), [valkey, redis, ours])
@@ -85,7 +84,7 @@ pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
             [Server::start(options), Server::start(options), ours],
         ),
         Source::Only(version) => {
-            let (own, other) = if version == Newer::Valkey9 { (valkey, redis) } else { (redis, valkey) };
+            let (own, other) = if version == Make::Valkey { (valkey, redis) } else { (redis, valkey) };
             let syntaxes = syntax::of_data(&mut own.connect(), &mut other.connect(), &mut ours.connect());
             (syntaxes, [own, start(version)?, ours])
         }
@@ -102,7 +101,7 @@ pub fn run(source: Source, replies: usize, seed: u64) -> Option<Report> {
     while report.replies < replies {
         // Each session chooses the version of the protocol anew. Values grow beyond their compact encodings only in a long one.
         let mut session = Session::begin(addresses, requests.begin());
-        session.ignores_wording = source == Source::Only(Newer::Valkey9);
+        session.ignores_wording = source == Source::Only(Make::Valkey);
         let last = replies.min(report.replies + if grammar.is_some() { 5000 } else { 300 });
         while report.replies < last {
             let request = grammar.as_mut().map_or_else(|| requests.draw(session.transaction.is_some()), Grammar::draw);

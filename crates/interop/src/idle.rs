@@ -7,12 +7,10 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{join, shares};
-use crate::deployment::Make;
+use crate::cluster::{join, shares, start};
 use crate::faults::Lan;
-use crate::peers::Newer;
-use crate::server::{Server, free_port};
-use crate::shards::ask;
+use crate::server::Server;
+use crate::{Make, Talk};
 
 /// Pause between the forming of a cluster and its measurement.
 const SETTLE: Duration = Duration::from_secs(20);
@@ -79,16 +77,7 @@ fn measure_one(make: Make, count: usize, time: Duration, is_alone: bool) -> Opti
 
 /// Forms a cluster of one make, at default settings; `None` if that make is not installed.
 fn form(make: Make, count: usize) -> Option<Vec<Server>> {
-    let start = |_| {
-        let bus = free_port();
-        let options = ["--cluster-enabled", "yes", "--cluster-port", &bus.to_string()];
-        let node = match make {
-            Make::Ours => Server::start(&options),
-            Make::Redis => Server::start_redis(&options, None)?,
-            Make::Valkey => Server::start_newer(Newer::Valkey9, &options, None)?,
-        };
-        Some((node, bus))
-    };
+    let start = |_| start(make, &[]);
     Some(join((0..count).map(start).collect::<Option<_>>()?, &shares(count / 2)))
 }
 
@@ -109,7 +98,7 @@ fn resident(pid: u32) -> u64 {
 }
 
 fn packets(node: &Server) -> u64 {
-    let info = ask(node, "CLUSTER INFO");
+    let info = node.ask("CLUSTER INFO");
     let count = info.lines().find_map(|line| line.strip_prefix("cluster_stats_messages_sent:"));
     count.and_then(|count| count.trim().parse().ok()).unwrap_or(0)
 }
@@ -130,7 +119,7 @@ pub fn table(costs: &[Cost]) -> String {
     for Cost { make, cpu, packets, bytes, memory } in costs {
         let name = match make {
             Make::Ours => "Quorate",
-            Make::Redis => "Redis",
+            Make::Redis | Make::Redis86 | Make::Redis88 => "Redis",
             Make::Valkey => "Valkey",
         };
         let bytes = bytes.map_or("-".to_owned(), |bytes| format!("{bytes:.0}"));

@@ -7,7 +7,7 @@ use quorate_client::Reply;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::binary::binary;
-use crate::cluster::{Router, call};
+use crate::cluster::Router;
 use crate::deadline::{await_data, await_that};
 use crate::server::{Server, free_port};
 
@@ -100,13 +100,13 @@ impl Joined {
 
     /// Sends the words of `line` to a node, and returns the reply as text.
     pub fn ask(&self, host: usize, line: &str) -> String {
-        call(&mut self.running[&host].connect(), line)
+        self.running[&host].ask(line)
     }
 
     /// A field of CLUSTER INFO or INFO replication; empty if there is none.
     pub fn field(&self, host: usize, name: &str) -> String {
         let text = self.ask(host, if name.starts_with("cluster_") { "CLUSTER INFO" } else { "INFO replication" });
-        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().to_owned()
+        crate::field(&text, name).to_owned()
     }
 
     pub fn has_slots(&self, host: usize) -> bool {

@@ -1,6 +1,9 @@
 //! Runs the server as a separate process, for tests that see it from outside: with many connections at once, and with
 //! the client libraries that people use. Only tests and the tools in `bin/` use this crate.
 //!
+//! The fixture of all tests has three parts: [`Server`] is one process of any [`Make`], and [`Talk`] sends requests and reads INFO.
+//! [`Nodes`], [`deployment::Deployment`] and [`joined::Joined`] are deployments of such processes.
+//!
 //! The tests start the binary that was last built in the same profile, so run `cargo build -p quorate` first.
 //! They refuse one that is older than its sources. `QUORATE_BINARY` selects another one.
 
@@ -28,19 +31,21 @@ pub mod joined;
 pub mod kubernetes;
 pub mod libraries;
 pub mod local;
+mod nodes;
 pub mod peers;
-pub mod plain;
 pub mod pseudo_terminal;
 pub mod router;
 mod server;
-pub mod shards;
 mod signal;
 pub mod soak;
 pub mod steady;
 pub mod systemd;
+mod talk;
 
 pub use binary::binary;
 pub use checker::{Model, Record, linearize};
 pub use deadline::{TIMEOUT, await_data, await_that, pause};
-pub use server::{Server, free_port, is_measurement, is_redis_installed};
+pub use nodes::Nodes;
+pub use server::{Make, Server, free_port, is_measurement, is_redis_installed};
 pub use signal::signal;
+pub use talk::{Talk, field, shown, text};

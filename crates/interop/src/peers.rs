@@ -29,26 +29,6 @@ pub(crate) fn conda_program(environment: &str, name: &str) -> Option<PathBuf> {
     program
 }
 
-/// The program of a newer server, which has TLS. Its tools are in the same folder. If it is not installed, the test is skipped.
-pub fn newer_server(version: Newer) -> Option<PathBuf> {
-    match version {
-        Newer::Valkey9 => conda_program("valkey-9.1", "valkey-server"),
-        Newer::Redis8 => conda_program("redis-8.6", "redis-server"),
-        Newer::Redis88 => conda_program("redis-8.8", "redis-server"),
-    }
-}
-
-/// The newer servers that Quorate is compared with.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Newer {
-    /// Valkey 9.1.
-    Valkey9,
-    /// Redis 8.6.
-    Redis8,
-    /// Redis 8.8.
-    Redis88,
-}
-
 fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(name)
 }

@@ -1,8 +1,8 @@
-//! Runs a server under test as a process on a free port. It ends with the test.
+//! Runs a server or a Sentinel, ours or a peer's, as a process on a free port. It ends with the test.
 
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
@@ -10,7 +10,8 @@ use quorate_client::{Client, Reply};
 pub use quorate_stdx::free_port;
 
 use crate::deadline::ended_at_start;
-use crate::peers::{Newer, has_program, newer_server};
+use crate::peers::{conda_program, has_program};
+use crate::talk::{Talk, field, shown};
 pub(crate) use crate::{TIMEOUT, await_that, binary, pause};
 use crate::{assert_in_time, crash};
 
@@ -20,153 +21,223 @@ pub fn is_measurement() -> bool {
     std::env::var_os("QUORATE_MEASURE").is_some()
 }
 
-#[derive(Debug)]
-pub struct Server {
-    child: Child,
-    port: u16,
-    directory: tempfile::TempDir,
-}
-
 /// Whether Debian's Redis is installed. If not, the test is skipped.
 pub fn is_redis_installed() -> bool {
     has_program("redis-server")
 }
 
-fn spawn(program: &[OsString], port: u16, options: &[&str], directory: &Path) -> Child {
-    let log = std::fs::File::options().create(true).append(true).open(directory.join("log"));
-    Command::new(&program[0])
-        .args(&program[1..])
-        .args(["--port", &port.to_string(), "--save", "", "--dir"])
-        .arg(directory)
-        .args(options)
-        .stdin(Stdio::null())
-        .stdout(log.expect("the log can be opened"))
-        .spawn()
-        .expect("the binary can be started")
+/// The implementation that a process runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Make {
+    /// Quorate.
+    Ours,
+    /// Redis 7.0, as Debian packages it.
+    Redis,
+    Redis86,
+    Redis88,
+    /// Valkey 9.1.
+    Valkey,
 }
 
-fn read_log(directory: &Path) -> String {
-    std::fs::read_to_string(directory.join("log")).unwrap_or_default()
+impl Make {
+    /// The program of the server. A peer's tools are in the same folder. If it is not installed, the test is skipped.
+    pub fn program(self) -> Option<PathBuf> {
+        match self {
+            Make::Ours => Some(binary().into()),
+            Make::Redis => is_redis_installed().then(|| "redis-server".into()),
+            Make::Redis86 => conda_program("redis-8.6", "redis-server"),
+            Make::Redis88 => conda_program("redis-8.8", "redis-server"),
+            Make::Valkey => conda_program("valkey-9.1", "valkey-server"),
+        }
+    }
+
+    /// The words that start a server, before its options.
+    fn server(self) -> Option<Vec<OsString>> {
+        let program = self.program()?.into();
+        Some(if self == Make::Ours { vec![program, "server".into()] } else { vec![program] })
+    }
 }
 
+/// # Panics
+/// The functions that start a process panic if it ends, or does not answer within 30 s. Those that need its reply panic without one.
+#[derive(Debug)]
+pub struct Server {
+    /// `None` while a test has killed it.
+    child: Option<Child>,
+    argv: Vec<OsString>,
+    address: SocketAddr,
+    directory: tempfile::TempDir,
+}
+
+const INSTALLED: &str = "the test has looked for the program";
+
+fn local(port: u16) -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, port))
+}
+
+/// Starting.
 impl Server {
-    /// Starts a server with these options, and waits until it answers.
-    ///
-    /// # Panics
-    /// If it ends, or does not answer within 30 s.
+    /// Starts our server with these options on its command line, and waits until it answers.
     pub fn start(options: &[&str]) -> Server {
-        let program = [binary(), "server".into()];
-        Server::launch(&program, options, None)
+        Server::start_at(free_port(), options)
     }
 
     /// Like [`Server::start`], on a port of [`free_port`].
-    ///
-    /// # Panics
-    /// If it does not answer.
     pub fn start_at(port: u16, options: &[&str]) -> Server {
-        Server::launch_at(port, &[binary(), "server".into()], options, None)
-    }
-
-    /// Like [`Server::start`], with a copy of an RDB file that the server loads.
-    ///
-    /// # Panics
-    /// If it does not answer.
-    pub fn start_with(options: &[&str], snapshot: &Path) -> Server {
-        let program = [binary(), "server".into()];
-        Server::launch(&program, options, Some(snapshot))
-    }
-
-    /// Starts a Redis server, with an RDB file to load if there is one. Without Redis, prints a line and returns
-    /// `None`.
-    ///
-    /// # Panics
-    /// If it does not answer.
-    pub fn start_redis(options: &[&str], snapshot: Option<&Path>) -> Option<Server> {
-        if !is_redis_installed() {
-            return None;
-        }
-        Some(Server::launch(&["redis-server".into()], options, snapshot))
-    }
-
-    /// As [`Server::start_redis`], with a newer server.
-    ///
-    /// # Panics
-    /// If it does not answer.
-    pub fn start_newer(version: Newer, options: &[&str], snapshot: Option<&Path>) -> Option<Server> {
-        let program = newer_server(version)?;
-        Some(Server::launch(&[program.into_os_string()], options, snapshot))
-    }
-
-    /// Kills the server and starts an empty one on the same port.
-    ///
-    /// # Panics
-    /// If the new one does not answer.
-    pub fn replace(self, options: &[&str]) -> Server {
-        let port = self.port;
-        drop(self);
-        Server::launch_at(port, &[binary(), "server".into()], options, None)
-    }
-
-    /// Kills the server and starts `program` with the same port and files.
-    ///
-    /// # Panics
-    /// If the new process does not answer.
-    pub fn kill_and_start(&mut self, program: &[OsString], options: &[&str]) {
-        self.stop();
-        self.child = spawn(program, self.port, options, self.directory.path());
-        self.await_ready();
-    }
-
-    /// Kills the server and starts it with the same files on another port.
-    ///
-    /// # Panics
-    /// If the new process does not answer.
-    pub fn move_to(&mut self, port: u16, options: &[&str]) {
-        self.port = port;
-        self.kill_and_start(&[binary(), "server".into()], options);
-    }
-
-    /// Everything that the server has printed.
-    pub fn log(&self) -> String {
-        read_log(self.directory.path())
-    }
-
-    fn stop(&mut self) {
-        crash::stop(&mut self.child, &format!("port {}", self.port), || read_log(self.directory.path()));
-    }
-
-    fn launch(program: &[OsString], options: &[&str], snapshot: Option<&Path>) -> Server {
-        Server::launch_at(free_port(), program, options, snapshot)
-    }
-
-    fn launch_at(port: u16, program: &[OsString], options: &[&str], snapshot: Option<&Path>) -> Server {
-        let directory = tempfile::tempdir().expect("a temporary directory can be created");
-        if let Some(snapshot) = snapshot {
-            std::fs::copy(snapshot, directory.path().join("dump.rdb")).expect("the file can be copied");
-        }
-        let child = spawn(program, port, options, directory.path());
-        let mut server = Server { child, port, directory };
-        server.await_ready();
+        let mut server = Server::prepare(local(port));
+        server.restart_as(Make::Ours, options);
         server
     }
 
-    fn await_ready(&mut self) {
+    /// Like [`Server::start`], of any make. If that is not installed, prints a line and returns `None`.
+    pub fn of(make: Make, options: &[&str]) -> Option<Server> {
+        make.program()?;
+        let mut server = Server::prepare(local(free_port()));
+        server.restart_as(make, options);
+        Some(server)
+    }
+
+    /// Like [`Server::start`], with a copy of an RDB file that the server loads.
+    pub fn start_with(options: &[&str], snapshot: &Path) -> Server {
+        Server::loading(Make::Ours, options, snapshot).expect("our server is built")
+    }
+
+    /// The same of any make.
+    pub fn loading(make: Make, options: &[&str], snapshot: &Path) -> Option<Server> {
+        make.program()?;
+        let mut server = Server::prepare(local(free_port()));
+        std::fs::copy(snapshot, server.directory().join("dump.rdb")).expect("the file can be copied");
+        server.restart_as(make, options);
+        Some(server)
+    }
+
+    /// Starts a server with `lines` in a configuration file, which it may rewrite. The make must be installed.
+    pub fn configured(make: Make, lines: &str) -> Server {
+        Server::configured_at(local(free_port()), make, lines)
+    }
+
+    /// Like [`Server::configured`], at an address of the loopback interface.
+    pub fn configured_at(address: SocketAddr, make: Make, lines: &str) -> Server {
+        Server::prepare(address).with_file(make.server().expect(INSTALLED), &format!("save \"\"\n{lines}"), None)
+    }
+
+    /// Like [`Server::configured`], for a Sentinel.
+    pub fn sentinel(make: Make, lines: &str) -> Server {
+        let (server, program) = (Server::prepare(local(free_port())), make.program().expect(INSTALLED).into());
+        match make {
+            Make::Ours => server.with_file(vec![program, "sentinel".into()], lines, None),
+            _ => server.with_file(vec![program], lines, Some("--sentinel")),
+        }
+    }
+
+    fn prepare(address: SocketAddr) -> Server {
+        let directory = tempfile::tempdir().expect("a temporary directory can be created");
+        Server { child: None, argv: Vec::new(), address, directory }
+    }
+
+    fn with_file(mut self, program: Vec<OsString>, lines: &str, option: Option<&str>) -> Server {
+        let text =
+            format!("port {}\nbind {}\ndir {}\n{lines}\n", self.port(), self.address.ip(), self.directory().display());
+        std::fs::write(self.file(), text).expect("the file can be written");
+        self.argv = program.into_iter().chain([self.file().into()]).chain(option.map(OsString::from)).collect();
+        self.restart();
+        self
+    }
+
+    /// Kills the process if it runs, starts it with its files, and waits until it answers.
+    pub fn restart(&mut self) {
+        self.spawn();
         let deadline = Instant::now() + TIMEOUT;
-        let is_ready = |address| {
-            let mut client = Client::connect(address, TIMEOUT).ok()?;
-            client.call(&["PING"]).ok().filter(|reply| *reply == Reply::Simple(b"PONG".to_vec()))
-        };
-        while is_ready(self.address()).is_none() {
-            if !matches!(self.child.try_wait(), Ok(None)) {
-                ended_at_start(self.port, &self.log());
+        while self.call(&["PING"]) != Some(Reply::Simple(b"PONG".to_vec())) {
+            if self.ended().is_some() {
+                ended_at_start(self.port(), &self.log());
             }
-            assert_in_time!(Instant::now() < deadline, "the server does not answer");
+            assert_in_time!(Instant::now() < deadline, "the process on port {} does not answer", self.port());
             pause();
         }
     }
 
+    /// The same with another make or other options.
+    pub fn restart_as(&mut self, make: Make, options: &[&str]) {
+        self.kill_and_start(&make.server().expect(INSTALLED), options);
+    }
+
+    /// The same with any words before the options.
+    pub fn kill_and_start(&mut self, program: &[OsString], options: &[&str]) {
+        let own = ["--port".into(), self.port().to_string().into(), "--save".into(), "".into(), "--dir".into()];
+        self.argv = [program, &own, &[self.directory().into()]].concat();
+        self.argv.extend(options.iter().map(OsString::from));
+        self.restart();
+    }
+
+    /// Restarts our server with its files on another port.
+    pub fn move_to(&mut self, port: u16, options: &[&str]) {
+        self.address.set_port(port);
+        self.restart_as(Make::Ours, options);
+    }
+
+    /// Kills the server and starts an empty one on the same port.
+    pub fn replace(self, options: &[&str]) -> Server {
+        let port = self.port();
+        drop(self);
+        Server::start_at(port, options)
+    }
+
+    /// Restarts the process, from now on with `prefix` before its command.
+    #[must_use]
+    pub fn under(mut self, prefix: Vec<OsString>) -> Server {
+        self.argv.splice(..0, prefix);
+        self.restart();
+        self
+    }
+
+    /// Like [`Server::restart`], but does not wait.
+    pub fn spawn(&mut self) {
+        self.kill();
+        let log = std::fs::File::options().create(true).append(true).open(self.directory().join("log"));
+        let log = log.expect("the log can be opened");
+        let errors = log.try_clone().expect("a descriptor can be duplicated");
+        let mut command = Command::new(&self.argv[0]);
+        command.args(&self.argv[1..]).stdin(Stdio::null()).stdout(log).stderr(errors);
+        self.child = Some(command.spawn().expect("the program can be started"));
+    }
+}
+
+/// The process and its files.
+impl Server {
+    /// Kills the process, as `kill -9` does.
+    pub fn kill(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            crash::stop(&mut child, &format!("port {}", self.port()), || self.log());
+        }
+    }
+
+    /// Whether the process has ended with success; `None` if it runs or a test has killed it.
+    pub fn ended(&mut self) -> Option<bool> {
+        Some(self.child.as_mut()?.try_wait().ok()??.success())
+    }
+
+    /// Sends a signal, such as `-STOP`.
+    pub fn signal(&self, signal: &str) {
+        crate::signal(self.pid(), signal);
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.child.as_ref().expect("the process runs").id()
+    }
+
+    /// The most resident memory that the process has had, in bytes.
+    pub fn peak_memory(&self) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();
+        field(&status, "VmHWM").trim_end_matches("kB").trim().parse::<u64>().expect("the process runs") << 10
+    }
+
     pub fn address(&self) -> SocketAddr {
-        SocketAddr::from((Ipv4Addr::LOCALHOST, self.port))
+        self.address
+    }
+
+    pub fn port(&self) -> u16 {
+        self.address.port()
     }
 
     /// The directory of its data and its log.
@@ -174,34 +245,65 @@ impl Server {
         self.directory.path()
     }
 
-    pub fn pid(&self) -> u32 {
-        self.child.id()
+    /// Its configuration file, if it was started with one.
+    pub fn file(&self) -> PathBuf {
+        self.directory().join("conf")
     }
 
-    /// The most resident memory that the process has had, in bytes.
-    ///
-    /// # Panics
-    /// If it has ended.
-    pub fn peak_memory(&self) -> u64 {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap_or_default();
-        let kib =
-            status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse::<u64>().ok());
-        kib.expect("the server runs") << 10
+    /// Everything that the process has printed since its first start.
+    pub fn log(&self) -> String {
+        std::fs::read_to_string(self.directory().join("log")).unwrap_or_default()
     }
+}
 
-    pub fn port(&self) -> u16 {
-        self.port
-    }
-
-    /// # Panics
-    /// If the server refuses the connection.
+/// Requests, each on a new connection.
+impl Server {
     pub fn connect(&self) -> Client {
-        Client::connect(self.address(), TIMEOUT).expect("the server accepts connections")
+        Client::connect(self.address, TIMEOUT).expect("the server accepts connections")
+    }
+
+    /// `None` if there is no reply.
+    pub fn call(&self, words: &[&str]) -> Option<Reply> {
+        Client::connect(self.address, TIMEOUT).ok()?.call(words).ok()
+    }
+
+    /// See [`Talk::ask`].
+    pub fn ask(&self, requests: &str) -> String {
+        self.connect().ask(requests)
+    }
+
+    /// A field of INFO; empty if there is none, or no reply.
+    pub fn info(&self, name: &str) -> String {
+        field(&self.call(&["INFO", "everything"]).as_ref().map(shown).unwrap_or_default(), name).to_owned()
+    }
+
+    /// See [`Talk::figure`].
+    #[track_caller]
+    pub fn figure(&self, name: &str) -> u64 {
+        self.connect().figure(name)
+    }
+
+    /// A field of CLUSTER INFO; empty if there is none.
+    pub fn cluster_info(&self, name: &str) -> String {
+        field(&self.ask("CLUSTER INFO"), name).to_owned()
+    }
+
+    /// Whether it is a replica with a working link to its primary.
+    pub fn is_linked(&self) -> bool {
+        self.info("master_link_status") == "up"
+    }
+
+    #[track_caller]
+    pub fn await_link(&self) {
+        await_that("the replica is linked", || self.is_linked());
     }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.stop();
+        if self.child.is_none() && std::thread::panicking() {
+            crash::show_log(&format!("port {}", self.port()), &self.log());
+        }
+        self.kill();
     }
 }

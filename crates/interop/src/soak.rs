@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use quorate_client::Reply;
 use quorate_stdx::Rng;
 
+use crate::Talk;
 use crate::server::{Server, TIMEOUT, await_that};
 
 pub use flatness::{FlatnessReport, Sample};
@@ -55,13 +56,6 @@ pub struct Outcome {
 
 /// Options of all servers. With `repl-timeout` at 60 s, replicas do not leave a busy primary.
 const OF_ALL: &[&str] = &["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0", "--repl-timeout", "60"];
-
-fn info(server: &Server, field: &str) -> u64 {
-    let Ok(Reply::Bulk(text)) = server.connect().call(&["INFO", "everything"]) else { return 0 };
-    let text = String::from_utf8_lossy(&text).into_owned();
-    let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':').map(str::to_owned));
-    value.and_then(|value| value.trim().parse().ok()).unwrap_or(0)
-}
 
 fn ask(server: &Server, words: &[&str]) -> String {
     match server.connect().call(words) {
@@ -117,9 +111,9 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Sample)) -> Outcome {
         std::thread::sleep(until.saturating_duration_since(Instant::now()));
         let sample = Sample {
             at: began.elapsed(),
-            used: info(&primary, "used_memory"),
-            resident: info(&primary, "used_memory_rss"),
-            of_replica: info(&stays, "used_memory_rss"),
+            used: primary.figure("used_memory"),
+            resident: primary.figure("used_memory_rss"),
+            of_replica: stays.figure("used_memory_rss"),
             keys: match primary.connect().call(&["DBSIZE"]) {
                 Ok(Reply::Int(keys)) => u64::try_from(keys).unwrap_or(0),
                 _ => 0,
@@ -139,13 +133,13 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Sample)) -> Outcome {
         "aof_rewrites",
         "total_commands_processed",
     ];
-    let figures = figures.map(|field| (field.to_owned(), info(&primary, field))).into_iter().collect();
+    let figures = figures.map(|field| (field.to_owned(), primary.figure(field))).into_iter().collect();
     let guest = guest.unwrap_or_else(|| follow(&primary));
     // Without a limit, the buffers of the last replica can't cause evictions. The deletions of evicted and expired keys
     // may not be in the file yet when the process is killed.
     ask(&primary, &["CONFIG", "SET", "maxmemory", "0"]);
     let mut digests = equal_digests(&primary, &[&stays, &guest]);
-    await_that("the append-only file has the whole log", || info(&primary, "aof_buffer_length") == 0);
+    await_that("the append-only file has the whole log", || primary.figure("aof_buffer_length") == 0);
     // The restarted server has no limit either, because the same data can take more memory after loading.
     let program = [crate::server::binary(), "server".into()];
     primary.kill_and_start(&program, &[OF_ALL, &own].concat());

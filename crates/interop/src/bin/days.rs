@@ -9,8 +9,7 @@ use clap::Parser;
 use quorate_interop::days::{Builds, Day, Outcome, Restrictions, Setting, draw, play, seed_of_commit, shrink, tally};
 use quorate_interop::faults::are_possible;
 use quorate_interop::jobs::in_parallel;
-use quorate_interop::peers::{Newer, newer_server};
-use quorate_interop::{binary, is_redis_installed};
+use quorate_interop::{Make, binary, is_redis_installed};
 
 /// Draw deployments and the steps of their operators from seeds, play them with real processes, and check what the
 /// manual promises. Each process gets a temporary network namespace, which needs root.
@@ -69,7 +68,7 @@ fn run(mut options: Options) -> Result<bool, String> {
         server: existing(&options.server.clone().unwrap_or_else(|| binary().into()))?,
         release: options.release.as_ref().map(existing).transpose()?,
         redis: is_redis_installed().then(|| "redis-server".into()),
-        valkey: newer_server(Newer::Valkey9),
+        valkey: Make::Valkey.program(),
     };
     let days = choose(&mut options, &builds)?;
     let all: Vec<Day> = days.iter().map(|(_, day)| day.clone()).collect();

@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use clap::Parser;
+use quorate_interop::Make;
 use quorate_interop::differential::{Source, run};
-use quorate_interop::peers::Newer;
 
 /// Send random requests to Quorate, Valkey and Redis, and show the differences between their replies.
 #[derive(Parser)]
@@ -31,6 +31,6 @@ fn main() -> ExitCode {
     if plain {
         return if is_good(Source::Plain) { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     }
-    let sources = [Source::Syntax, Source::Cases, Source::Only(Newer::Redis88), Source::Only(Newer::Valkey9)];
+    let sources = [Source::Syntax, Source::Cases, Source::Only(Make::Redis88), Source::Only(Make::Valkey)];
     if sources.map(is_good) == [true; 4] { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quorate_client::Reply;
 
 use super::syntax::{self, items, text};
-use crate::peers::Newer;
+use crate::Make;
 use crate::server::Server;
 
 /// One line for each thing that Quorate lacks: `command NAME`, `option COMMAND WORD` or `directive NAME`. If the
@@ -13,8 +13,8 @@ use crate::server::Server;
 ///
 /// # Panics
 /// If a server does not answer.
-pub fn lacking(version: Newer) -> Option<BTreeSet<String>> {
-    let (reference, server) = (Server::start_newer(version, &[], None)?, Server::start(&[]));
+pub fn lacking(version: Make) -> Option<BTreeSet<String>> {
+    let (reference, server) = (Server::of(version, &[])?, Server::start(&[]));
     let (mut theirs, mut ours) = (reference.connect(), server.connect());
     let (known, mut lines) = (syntax::read(&mut ours), BTreeSet::new());
     for syntax in syntax::read(&mut theirs) {

@@ -11,8 +11,7 @@ use super::report::shown;
 use super::requests::Requests;
 use super::values::{LETTERS, LIBRARY};
 use super::{OPTIONS, expect_success, syntax};
-use crate::Server;
-use crate::cluster::call;
+use crate::{Server, Talk};
 
 /// Requests between two comparisons.
 const ROUND: usize = 60;
@@ -63,7 +62,7 @@ pub fn compare_replays(rounds: usize, seed: u64) {
         (0..ROUND).for_each(|_| run.step());
         let before = run.data();
         run.set_clock(if round % 2 == 0 { LATER } else { run.passed });
-        assert_eq!(call(&mut run.client, "DEBUG LOADAOF"), "OK");
+        assert_eq!(run.client.ask("DEBUG LOADAOF"), "OK");
         for ((read, before), (_, after)) in before.iter().zip(&run.data()) {
             let rule = READS.iter().find(|(form, _)| form.split(' ').next() == read.split(' ').next());
             let are_alike = before == after || rule.is_some_and(|(_, rule)| rule.are_alike(before, after));
@@ -132,7 +131,7 @@ impl Run {
     }
 
     fn set_clock(&mut self, offset: i64) {
-        assert_eq!(call(&mut self.client, &format!("CONFIG SET wall-clock-offset {offset}")), "OK");
+        assert_eq!(self.client.ask(&format!("CONFIG SET wall-clock-offset {offset}")), "OK");
     }
 
     /// Reads all data, at a time at which none has expired. The digest lacks the times of expiry and the groups of streams.

@@ -11,8 +11,7 @@ use super::requests::{Request, Requests};
 use super::syntax::{self, items};
 use super::values::LETTERS;
 use super::{CLEAN, OPTIONS, expect_success};
-use crate::cluster::call;
-use crate::{Server, await_that};
+use crate::{Server, Talk, await_that};
 
 /// Requests between two comparisons.
 const ROUND: usize = 100;
@@ -59,15 +58,15 @@ pub fn compare_replicas(start: impl Fn(&[&str]) -> Option<Server>, count: usize,
             }
         }
         await_that("the replicas have all writes", || {
-            let info = call(&mut clients[2], "INFO replication");
+            let info = clients[2].ask("INFO replication");
             assert!(!info.contains("master_link_error"), "{info}");
-            call(&mut clients[0], "WAIT 2 100") == "2"
+            clients[0].ask("WAIT 2 100") == "2"
         });
         for key in LETTERS.iter().flat_map(|(_, letter)| [format!("{letter}1"), format!("{letter}2")]) {
             compare_key(&mut clients, &key, &past);
         }
     }
-    assert!(call(&mut clients[0], "INFO stats").contains("sync_full:2\r"), "{}", servers[2].log());
+    assert!(clients[0].ask("INFO stats").contains("sync_full:2\r"), "{}", servers[2].log());
     Some(())
 }
 

@@ -14,7 +14,7 @@ use quorate_client::{Client, Reply};
 use super::disk::Disk;
 use super::hosts::Hosts;
 use super::journal::quoted;
-use crate::cluster::{form, shares};
+use crate::cluster::{assemble, shares};
 use crate::deployment::NAME;
 use crate::router::{Directory, Discovery, Limits, SharedDirectory, text};
 use crate::{binary, is_redis_installed};
@@ -174,7 +174,7 @@ impl Deployment {
             let first = (deployment.address(0), SERVER_PORT + 10_000);
             let ask = |host, line: &str| deployment.say(host, line).unwrap_or_else(|why| why);
             let wait = |what: &str, holds: &dyn Fn() -> bool| deployment.hosts.await_that(what, holds);
-            form(deployment.servers().len(), &shares(3), first, ask, wait)?;
+            assemble(deployment.servers().len(), &shares(3), first, ask, wait)?;
         }
         let is_ready = || deployment.check_sentinels().and_then(|()| deployment.check_roles()).is_ok();
         deployment.hosts.await_that("the servers and Sentinels know each other", is_ready)?;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::deployment::Make::{Ours, Redis};
-use quorate_interop::deployment::{Deployment, NAME, Process};
-use quorate_interop::{Server, TIMEOUT, await_data, await_that};
+use quorate_interop::Make::{Ours, Redis};
+use quorate_interop::deployment::{Deployment, NAME};
+use quorate_interop::{Make, Server, TIMEOUT, await_data, await_that};
 
 fn text(reply: &Reply) -> String {
     match reply {
@@ -94,7 +94,7 @@ const RULES: &[&str] = &[
 
 #[test]
 fn users_are_told_as_redis_tells_them() {
-    let Some(theirs) = Server::start_redis(&[], None) else { return };
+    let Some(theirs) = Server::of(Make::Redis, &[]) else { return };
     let ours = Server::start(&[]);
     let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
     for rules in RULES {
@@ -112,7 +112,7 @@ fn users_are_told_as_redis_tells_them() {
 
 #[test]
 fn wrong_rules_are_refused_in_redis_words() {
-    let Some(theirs) = Server::start_redis(&[], None) else { return };
+    let Some(theirs) = Server::of(Make::Redis, &[]) else { return };
     let ours = Server::start(&[]);
     let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
     for request in [
@@ -180,7 +180,7 @@ fn wrong_rules_are_refused_in_redis_words() {
 
 #[test]
 fn categories_have_the_commands_that_they_have_in_redis() {
-    let Some(theirs) = Server::start_redis(&[], None) else { return };
+    let Some(theirs) = Server::of(Make::Redis, &[]) else { return };
     let ours = Server::start(&[]);
     let (mut ours, mut theirs) = (ours.connect(), theirs.connect());
     let list = |client: &mut Client, words: &[&str]| -> Vec<String> {
@@ -295,7 +295,7 @@ fn whoever_waits_or_listens_loses_it_with_the_right_to() {
 #[test]
 fn users_outlive_a_restart_in_either_file() {
     let lines = "user u on >p ~a:* (%R~b_+get) +set\nuser default on nopass ~* &* +@all -flushall".replace('_', " ");
-    let mut server = Process::server(Ours, &lines);
+    let mut server = Server::configured(Ours, &lines);
     let flush = ["FLUSHALL"];
     let denied = "-NOPERM User default has no permissions to run the 'flushall' command";
     assert_eq!(text(&server.call(&flush).unwrap()), denied);
@@ -303,7 +303,7 @@ fn users_outlive_a_restart_in_either_file() {
     assert_eq!(text(&server.call(&["CONFIG", "REWRITE"]).unwrap()), "OK");
     let list = text(&server.call(&["ACL", "LIST"]).unwrap());
     server.kill();
-    server.start();
+    server.restart();
     assert_eq!(text(&server.call(&["ACL", "LIST"]).unwrap()), list);
     assert_eq!(text(&server.call(&flush).unwrap()), denied);
     let directory = server.file().parent().unwrap().to_owned();
@@ -313,7 +313,7 @@ fn users_outlive_a_restart_in_either_file() {
     let kept: Vec<&str> = old.lines().filter(|line| !line.starts_with("user ")).collect();
     std::fs::write(&conf, format!("{}\naclfile users.acl\n", kept.join("\n"))).unwrap();
     server.kill();
-    server.start();
+    server.restart();
     assert_eq!(text(&server.call(&flush).unwrap()), denied);
     let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
     assert_eq!(call(&mut client, "AUTH u p"), "OK");
@@ -339,10 +339,10 @@ fn replicas_follow_as_a_user_that_may_do_no_more() {
         if !quorate_interop::is_redis_installed() {
             return;
         }
-        let leader = Process::server(primary, &format!("repl-diskless-sync-delay 0\n{REPLICA_USER}"));
+        let leader = Server::configured(primary, &format!("repl-diskless-sync-delay 0\n{REPLICA_USER}"));
         assert_eq!(text(&leader.call(&["SET", "k", "v"]).unwrap()), "OK");
         let lines = format!("replicaof 127.0.0.1 {}\nmasteruser rep\nmasterauth sync", leader.port());
-        let follower = Process::server(replica, &lines);
+        let follower = Server::configured(replica, &lines);
         await_data("the replica has the data", || {
             follower.call(&["GET", "k"]).is_some_and(|reply| text(&reply) == "v")
         });
@@ -354,7 +354,7 @@ fn replicas_follow_as_a_user_that_may_do_no_more() {
 
 #[test]
 fn keys_are_handed_over_as_a_user() {
-    let Some(theirs) = Server::start_redis(&[], None) else { return };
+    let Some(theirs) = Server::of(Make::Redis, &[]) else { return };
     let ours = Server::start(&[]);
     for (here, there) in [(&ours, &theirs), (&theirs, &ours)] {
         let (mut from, mut to) = (here.connect(), there.connect());
@@ -439,7 +439,7 @@ fn sentinels_of_either_make_talk_to_each_other_as_a_user() {
 #[test]
 fn a_sentinel_has_users_too() {
     let lines = "sentinel monitor mymaster 127.0.0.1 1 1\nuser ops on >p +sentinel|masters +ping &+odown";
-    let mut sentinel = Process::sentinel(Ours, lines);
+    let mut sentinel = Server::sentinel(Ours, lines);
     let mut client = Client::connect(sentinel.address(), TIMEOUT).unwrap();
     for (request, expected) in [
         ("AUTH ops wrong", "-WRONGPASS invalid username-password pair or user is disabled."),
@@ -465,7 +465,7 @@ fn a_sentinel_has_users_too() {
     let list = text(&sentinel.call(&["ACL", "LIST"]).unwrap());
     assert!(list.contains("user ops on #") && list.contains("+acl|whoami"), "{list}");
     sentinel.kill();
-    sentinel.start();
+    sentinel.restart();
     assert_eq!(text(&sentinel.call(&["ACL", "LIST"]).unwrap()), list);
     assert_eq!(text(&sentinel.call(&["ACL", "DELUSER", "ops"]).unwrap()), "1");
 }

@@ -5,25 +5,20 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, Reply};
-use quorate_interop::{Server, TIMEOUT, assert_in_time, await_that};
+use quorate_client::Reply;
+use quorate_interop::{Make, Server, TIMEOUT, Talk, assert_in_time, await_that};
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Maker {
-    Ours,
-    Real,
-}
-use Maker::{Ours, Real};
+use quorate_interop::Make::{Ours, Redis};
 
 struct Nodes(Vec<Option<Server>>);
 
 impl Nodes {
-    fn form(makers: &[Maker], options: &[&str]) -> Option<Nodes> {
+    fn form(makes: &[Make], options: &[&str]) -> Option<Nodes> {
         let mut nodes = Vec::new();
-        for maker in makers {
-            nodes.push(Some(start(*maker, options)?));
+        for make in makes {
+            nodes.push(Some(start(*make, options)?));
         }
-        let replicas = (makers.len() / 3 - 1).to_string();
+        let replicas = (makes.len() / 3 - 1).to_string();
         let nodes = Nodes(nodes);
         let mut command = Command::new("redis-cli");
         command.args(["--cluster", "create"]).args(nodes.running().map(|node| node.address().to_string()));
@@ -33,11 +28,9 @@ impl Nodes {
         };
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(text.contains("[OK] All 16384 slots covered."), "{text}");
-        nodes.await_all("the cluster works", |node| {
-            call(&mut node.connect(), "CLUSTER INFO").contains("cluster_state:ok")
-        });
+        nodes.await_all("the cluster works", |node| node.ask("CLUSTER INFO").contains("cluster_state:ok"));
         nodes.await_all("replicas follow", |node| {
-            let text = call(&mut node.connect(), "INFO replication");
+            let text = node.ask("INFO replication");
             text.contains("role:master") || text.contains("master_link_status:up")
         });
         // A Redis node gives a replica no vote before it knows that it is one.
@@ -59,7 +52,7 @@ impl Nodes {
             assert_in_time!(
                 Instant::now() < deadline,
                 "timed out waiting until {what}\n{}",
-                call(&mut self.node_alive().connect(), "CLUSTER NODES")
+                self.node_alive().ask("CLUSTER NODES")
             );
             quorate_interop::pause();
         }
@@ -100,28 +93,13 @@ impl Nodes {
     }
 }
 
-fn start(maker: Maker, options: &[&str]) -> Option<Server> {
-    let bus = quorate_interop::free_port().to_string();
-    let mut all = vec!["--cluster-enabled", "yes", "--cluster-port", &bus];
-    all.extend(options);
-    match maker {
-        Ours => Some(Server::start(&all)),
-        Real => Server::start_redis(&all, None),
-    }
-}
-
-fn call(client: &mut Client, line: &str) -> String {
-    let words: Vec<&str> = line.split(' ').collect();
-    match client.call(&words).unwrap() {
-        Reply::Simple(text) | Reply::Bulk(text) | Reply::Error(text) => String::from_utf8(text).unwrap(),
-        Reply::Int(number) => number.to_string(),
-        other => panic!("{line}: {other:?}"),
-    }
+fn start(make: Make, options: &[&str]) -> Option<Server> {
+    quorate_interop::cluster::start(make, options).map(|(node, _)| node)
 }
 
 /// Removes the parts of CLUSTER NODES that differ from node to node: `myself`, and the times of the last heartbeats.
 fn told_by(node: &Server) -> BTreeSet<String> {
-    let text = call(&mut node.connect(), "CLUSTER NODES");
+    let text = node.ask("CLUSTER NODES");
     let line = |line: &str| {
         let mut words: Vec<String> = line.replace("myself,", "").split(' ').map(str::to_owned).collect();
         words.drain(4..6);
@@ -132,11 +110,11 @@ fn told_by(node: &Server) -> BTreeSet<String> {
 
 #[test]
 fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
-    let Some(mut nodes) = Nodes::form(&[Ours, Real, Ours, Real, Ours, Real], &[]) else { return };
+    let Some(mut nodes) = Nodes::form(&[Ours, Redis, Ours, Redis, Ours, Redis], &[]) else { return };
     nodes.await_agreement();
     let keys: Vec<String> = (0..100).map(|number| format!("key:{number}")).collect();
     assert!(keys.iter().all(|key| nodes.set(key, "1")));
-    nodes.await_all("the replicas have the keys", |node| call(&mut node.connect(), "DBSIZE") != "0");
+    nodes.await_all("the replicas have the keys", |node| node.ask("DBSIZE") != "0");
 
     // Our replica must take over long before the node timeout of 15 s.
     nodes.0[1] = None;
@@ -147,7 +125,7 @@ fn our_nodes_and_real_ones_are_one_cluster_and_replace_each_other() {
     }
     assert_in_time!(killed.elapsed() < Duration::from_secs(10), "took over after {:?}", killed.elapsed());
     assert!(keys.iter().all(|key| nodes.get(key).as_deref() == Some("2")));
-    let leads = |node: &&Server| call(&mut node.connect(), "INFO replication").contains("role:master");
+    let leads = |node: &&Server| node.ask("INFO replication").contains("role:master");
     assert_eq!(nodes.running().filter(leads).count(), 3);
     nodes.await_agreement();
 }
@@ -158,20 +136,18 @@ fn a_replica_whose_primary_dies_as_soon_as_it_has_its_data_takes_over() {
     let Some(mut nodes) = Nodes::form(&[Ours; 3], &[]) else { return };
     let keys: Vec<String> = (0..100).map(|number| format!("key:{number}")).collect();
     assert!(keys.iter().all(|key| nodes.set(key, "1")));
-    let (replica, primary) = (start(Ours, &[]).unwrap(), call(&mut nodes.node(0).connect(), "CLUSTER MYID"));
+    let (replica, primary) = (start(Ours, &[]).unwrap(), nodes.node(0).ask("CLUSTER MYID"));
     let mut client = replica.connect();
     let meet = format!("CLUSTER MEET 127.0.0.1 {} {}", nodes.node(0).address().port(), bus_port(nodes.node(0)));
-    assert_eq!(call(&mut client, &meet), "OK");
+    assert_eq!(client.ask(&meet), "OK");
     nodes.0.push(Some(replica));
-    nodes.await_all("all know each other", |node| {
-        call(&mut node.connect(), "CLUSTER INFO").contains("cluster_known_nodes:4")
-    });
+    nodes.await_all("all know each other", |node| node.ask("CLUSTER INFO").contains("cluster_known_nodes:4"));
     let deadline = Instant::now() + TIMEOUT;
-    while call(&mut client, &format!("CLUSTER REPLICATE {primary}")) != "OK" {
+    while client.ask(&format!("CLUSTER REPLICATE {primary}")) != "OK" {
         assert_in_time!(Instant::now() < deadline, "{}", nodes.node(3).log());
         quorate_interop::pause();
     }
-    while !call(&mut client, "INFO replication").contains("master_link_status:up") {
+    while !client.ask("INFO replication").contains("master_link_status:up") {
         assert_in_time!(Instant::now() < deadline, "{}", nodes.node(3).log());
     }
     nodes.0[0] = None;
@@ -190,7 +166,7 @@ fn a_primary_that_is_back_at_once_with_nothing_yields_to_a_replica_that_has_ever
     assert!(keys.iter().all(|key| nodes.set(key, "1")));
     // Acknowledged writes may still be on their way to the replicas, which must have them before the primary dies.
     for primary in 0..3 {
-        assert_eq!(call(&mut nodes.node(primary).connect(), "WAIT 1 30000"), "1");
+        assert_eq!(nodes.node(primary).ask("WAIT 1 30000"), "1");
     }
     let bus = bus_port(nodes.node(0));
     let options = ["--cluster-enabled", "yes", "--cluster-port", &bus];
@@ -206,7 +182,7 @@ fn a_primary_that_is_back_at_once_with_nothing_yields_to_a_replica_that_has_ever
         quorate_interop::pause();
     }
     let follows = |node: &Server| {
-        let text = call(&mut node.connect(), "INFO replication");
+        let text = node.ask("INFO replication");
         text.contains("role:slave") && text.contains("master_link_status:up")
     };
     while !follows(nodes.node(0)) {
@@ -217,7 +193,7 @@ fn a_primary_that_is_back_at_once_with_nothing_yields_to_a_replica_that_has_ever
 }
 
 fn bus_port(node: &Server) -> String {
-    let text = call(&mut node.connect(), "CLUSTER NODES");
+    let text = node.ask("CLUSTER NODES");
     let own = text.lines().find(|line| line.contains("myself")).unwrap();
     let address = own.split(' ').nth(1).unwrap().split(',').next().unwrap();
     address.split_once('@').unwrap().1.to_owned()
@@ -225,13 +201,13 @@ fn bus_port(node: &Server) -> String {
 
 #[test]
 fn a_manual_failover_swaps_our_node_and_a_real_one_and_loses_nothing() {
-    let Some(nodes) = Nodes::form(&[Ours, Real, Ours, Real, Ours, Real], &[]) else { return };
+    let Some(nodes) = Nodes::form(&[Ours, Redis, Ours, Redis, Ours, Redis], &[]) else { return };
     let keys: Vec<String> = (0..50).map(|number| format!("key:{number}")).collect();
     assert!(keys.iter().all(|key| nodes.set(key, "1")));
     for replica in [3, 4] {
-        assert_eq!(call(&mut nodes.node(replica).connect(), "CLUSTER FAILOVER"), "OK");
+        assert_eq!(nodes.node(replica).ask("CLUSTER FAILOVER"), "OK");
         let deadline = Instant::now() + TIMEOUT;
-        while !call(&mut nodes.node(replica).connect(), "INFO replication").contains("role:master") {
+        while !nodes.node(replica).ask("INFO replication").contains("role:master") {
             assert_in_time!(Instant::now() < deadline, "{}", nodes.node(replica).log());
             quorate_interop::pause();
         }
@@ -243,10 +219,10 @@ fn a_manual_failover_swaps_our_node_and_a_real_one_and_loses_nothing() {
 
 #[test]
 fn redis_cli_moves_slots_between_our_node_and_a_real_one_both_ways() {
-    let Some(nodes) = Nodes::form(&[Ours, Real, Ours, Real, Ours, Real], &[]) else { return };
+    let Some(nodes) = Nodes::form(&[Ours, Redis, Ours, Redis, Ours, Redis], &[]) else { return };
     let keys: Vec<String> = (0..300).map(|number| format!("key:{number}")).collect();
     assert!(keys.iter().all(|key| nodes.set(key, key)));
-    let id = |index: usize| call(&mut nodes.node(index).connect(), "CLUSTER MYID");
+    let id = |index: usize| nodes.node(index).ask("CLUSTER MYID");
     for (from, to) in [(0, 1), (1, 2), (2, 0)] {
         nodes.await_clean_check();
         let mut command = Command::new("redis-cli");

@@ -3,43 +3,35 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorate_interop::cluster::{Cluster, call};
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port, is_measurement};
+use quorate_interop::{Make, Nodes, Server, TIMEOUT, Talk, await_that, binary, free_port, is_measurement};
 
 const OPTIONS: [&str; 6] = ["--cluster-balance", "yes", "--cluster-node-timeout", "3000", "--network-threads", "1"];
 /// The new nodes must have work after this time.
 const LIMIT: Duration = Duration::from_secs(10);
 
 /// Lets a node meet the first one of the cluster.
-fn join(cluster: &Cluster, node: &Server) {
-    let known = call(&mut cluster.node(0).connect(), "CLUSTER NODES");
+fn join(cluster: &Nodes, node: &Server) {
+    let known = cluster.node(0).ask("CLUSTER NODES");
     let myself = known.lines().find(|line| line.contains("myself")).unwrap();
     let bus = myself.split(['@', ' ', ',']).nth(2).unwrap();
     let line = format!("CLUSTER MEET 127.0.0.1 {} {bus}", cluster.node(0).port());
-    assert_eq!(call(&mut node.connect(), &line), "OK");
+    assert_eq!(node.ask(&line), "OK");
 }
 
-/// A field of CLUSTER INFO.
-fn info(node: &Server, name: &str) -> String {
-    let text = call(&mut node.connect(), "CLUSTER INFO");
-    let field = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    field.unwrap_or_default().to_owned()
-}
-
-fn has_state(cluster: &Cluster, state: &str) -> bool {
-    cluster.running().any(|node| info(node, "cluster_balance_state") == state)
+fn has_state(cluster: &Nodes, state: &str) -> bool {
+    cluster.running().any(|node| node.cluster_info("cluster_balance_state") == state)
 }
 
 /// Whether the node has slots, or a primary.
 fn has_work(node: &Server) -> bool {
-    let known = call(&mut node.connect(), "CLUSTER NODES");
+    let known = node.ask("CLUSTER NODES");
     let myself = known.lines().find(|line| line.contains("myself")).unwrap();
     myself.contains("slave") || myself.split(' ').count() > 8
 }
 
 /// Adds two nodes, and removes one of them. Returns the time until both had work.
-fn grow_and_shrink(cluster: &mut Cluster) -> Duration {
+fn grow_and_shrink(cluster: &mut Nodes) -> Duration {
     let begun = Instant::now();
     for _ in 0..2 {
         let bus = free_port().to_string();
@@ -58,10 +50,10 @@ fn grow_and_shrink(cluster: &mut Cluster) -> Duration {
 
 #[test]
 fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client() {
-    let mut cluster = Cluster::form(3, 0, &OPTIONS);
+    let mut cluster = Nodes::form(3, 0, &OPTIONS);
     // A Redis node must not notice the balance, which leaves it alone.
     let bus = free_port().to_string();
-    let redis = Server::start_redis(&["--cluster-enabled", "yes", "--cluster-port", &bus], None);
+    let redis = Server::of(Make::Redis, &["--cluster-enabled", "yes", "--cluster-port", &bus]);
     redis.iter().for_each(|redis| join(&cluster, redis));
     await_that("the balance has a coordinator", || has_state(&cluster, "balanced"));
     let rate = if is_measurement() { 20_000 } else { 2000 };
@@ -69,7 +61,9 @@ fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client(
     let took = grow_and_shrink(&mut cluster);
     cluster.nodes[3] = None;
     let known = (4 + usize::from(redis.is_some())).to_string();
-    cluster.await_all("the others forget the node that has left", |node| info(node, "cluster_known_nodes") == known);
+    cluster.await_all("the others forget the node that has left", |node| {
+        node.cluster_info("cluster_known_nodes") == known
+    });
     let report = client.finish();
     println!("both nodes had work after {took:.1?}; {rate} requests a second: {report}");
     assert!(took < LIMIT && report.errors.is_empty() && report.lost == 0);
@@ -81,9 +75,9 @@ fn new_nodes_get_work_and_one_that_leaves_loses_it_without_an_error_at_a_client(
 
 #[test]
 fn an_operator_can_pause_the_balance_at_any_node() {
-    let cluster = Cluster::form(1, 1, &OPTIONS);
+    let cluster = Nodes::form(1, 1, &OPTIONS);
     await_that("the balance has a coordinator", || has_state(&cluster, "balanced"));
-    let say = |line: &str| call(&mut cluster.node(1).connect(), line);
+    let say = |line: &str| cluster.node(1).ask(line);
     assert_eq!(say("CLUSTER SETBALANCE PAUSE"), "OK");
     await_that("the coordinator pauses", || has_state(&cluster, "paused"));
     assert_eq!(say("CLUSTER SETBALANCE RESUME"), "OK");

@@ -6,10 +6,9 @@ use std::net::{TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
-use quorate_client::{Client, Reply};
 use quorate_cluster::packet::{self, Body, Header, Heartbeat, Packet};
 use quorate_cluster::{Epoch, NodeFlags, NodeId, Slots};
-use quorate_interop::{Server, TIMEOUT, assert_in_time, await_that, binary, free_port};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, assert_in_time, await_that, binary, free_port};
 use quorate_stdx::Rng;
 
 struct Link(TcpStream);
@@ -63,15 +62,6 @@ fn is_ping(packet: &Packet) -> bool {
     matches!(packet.body, Body::Heartbeat { kind: Heartbeat::Ping | Heartbeat::Meet, .. })
 }
 
-fn call(client: &mut Client, line: &str) -> String {
-    let words: Vec<&str> = line.split(' ').collect();
-    match client.call(&words).unwrap() {
-        Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8(text).unwrap(),
-        Reply::Int(number) => number.to_string(),
-        other => panic!("{line}: {other:?}"),
-    }
-}
-
 fn introduction(bus_port: u16, primary: Option<NodeId>) -> Header {
     let role = if primary.is_some() { NodeFlags::REPLICA } else { NodeFlags::PRIMARY };
     Header {
@@ -99,12 +89,12 @@ fn a_real_node_takes_us_for_one_and_all_that_it_sends_is_encoded_alike() {
     let free = || TcpListener::bind("127.0.0.1:0").unwrap();
     let bus = quorate_interop::free_port().to_string();
     let options = ["--cluster-enabled", "yes", "--cluster-port", &bus, "--cluster-announce-hostname", "real.example"];
-    let Some(real) = Server::start_redis(&options, None) else { return };
+    let Some(real) = Server::of(Make::Redis, &options) else { return };
     let mut client = real.connect();
-    call(&mut client, "CLUSTER ADDSLOTSRANGE 0 16383");
-    call(&mut client, "CLUSTER BUMPEPOCH");
+    client.ask("CLUSTER ADDSLOTSRANGE 0 16383");
+    client.ask("CLUSTER BUMPEPOCH");
     let listener = free();
-    let real_id = NodeId::parse(call(&mut client, "CLUSTER MYID").as_bytes()).unwrap();
+    let real_id = NodeId::parse(client.ask("CLUSTER MYID").as_bytes()).unwrap();
 
     // After a MEET, the node opens a link of its own. It knows us when we have answered there.
     let mut us = introduction(listener.local_addr().unwrap().port(), Some(real_id));
@@ -119,11 +109,11 @@ fn a_real_node_takes_us_for_one_and_all_that_it_sends_is_encoded_alike() {
     from_it.await_packet(&us, is_ping);
     from_it.send(&us, heartbeat(Heartbeat::Pong));
     let line = format!("{} 127.0.0.1:1@{} slave {real_id}", us.sender, us.bus_port);
-    let nodes = call(&mut client, "CLUSTER NODES");
+    let nodes = client.ask("CLUSTER NODES");
     assert!(nodes.contains(&line), "{nodes}\nlacks {line}");
 
     for (command, sharded) in [("PUBLISH", false), ("SPUBLISH", true)] {
-        call(&mut client, &format!("{command} news hello"));
+        client.ask(&format!("{command} news hello"));
         let is_message = |packet: &Packet| matches!(packet.body, Body::Publish(_));
         let Body::Publish(published) = from_it.await_packet(&us, is_message).body else { unreachable!() };
         assert_eq!(
@@ -169,7 +159,7 @@ fn what_is_no_other_node_is_not_met_and_the_log_says_so() {
     let options = ["--cluster-enabled", "yes", "--cluster-port", &bus_text, "--cluster-node-timeout", "1000"];
     let node = Server::start(&options);
     let mut client = node.connect();
-    let mut meet = |port: u16| assert_eq!(call(&mut client, &format!("CLUSTER MEET 127.0.0.1 {port} {port}")), "OK");
+    let mut meet = |port: u16| assert_eq!(client.ask(&format!("CLUSTER MEET 127.0.0.1 {port} {port}")), "OK");
 
     meet(bus);
     await_that("the node notices that it has met itself", || {
@@ -196,5 +186,5 @@ fn what_is_no_other_node_is_not_met_and_the_log_says_so() {
     let before = expired();
     meet(port);
     await_that("the handshake with the Sentinel times out", || expired() > before);
-    await_that("the node knows only itself", || call(&mut node.connect(), "CLUSTER NODES").lines().count() == 1);
+    await_that("the node knows only itself", || node.ask("CLUSTER NODES").lines().count() == 1);
 }

@@ -3,19 +3,9 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, Reply};
-use quorate_interop::{Server, TIMEOUT, assert_in_time};
+use quorate_interop::{Server, TIMEOUT, Talk, assert_in_time};
 use redis::cluster::ClusterClient;
 use redis::{Commands, RedisResult};
-
-fn call(node: &Server, line: &str) -> String {
-    let mut client: Client = node.connect();
-    let words: Vec<&str> = line.split(' ').collect();
-    match client.call(&words).unwrap() {
-        Reply::Simple(text) | Reply::Bulk(text) | Reply::Error(text) => String::from_utf8(text).unwrap(),
-        other => panic!("{line}: {other:?}"),
-    }
-}
 
 fn form() -> Option<Vec<Option<Server>>> {
     let start = |_| {
@@ -32,12 +22,12 @@ fn form() -> Option<Vec<Option<Server>>> {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     let deadline = Instant::now() + TIMEOUT;
     let is_well = |node: &Server| {
-        let replication = call(node, "INFO replication");
+        let replication = node.ask("INFO replication");
         let follows = replication.contains("role:master") || replication.contains("master_link_status:up");
-        follows && call(node, "CLUSTER INFO").contains("cluster_state:ok")
+        follows && node.ask("CLUSTER INFO").contains("cluster_state:ok")
     };
     while !nodes.iter().all(is_well) {
-        assert_in_time!(Instant::now() < deadline, "{}", call(&nodes[0], "CLUSTER NODES"));
+        assert_in_time!(Instant::now() < deadline, "{}", nodes[0].ask("CLUSTER NODES"));
         quorate_interop::pause();
     }
     Some(nodes.into_iter().map(Some).collect())
@@ -64,7 +54,7 @@ fn redis_rs_rides_through_a_failover_and_through_slots_that_move() {
     assert_eq!(total, 2);
 
     let first = nodes[0].as_ref().unwrap();
-    let (from, to) = (call(first, "CLUSTER MYID"), call(nodes[1].as_ref().unwrap(), "CLUSTER MYID"));
+    let (from, to) = (first.ask("CLUSTER MYID"), nodes[1].as_ref().unwrap().ask("CLUSTER MYID"));
     let mut reshard = Command::new("redis-cli");
     reshard.args(["--cluster", "reshard", &first.address().to_string(), "--cluster-from", &from, "--cluster-to", &to]);
     reshard.args(["--cluster-slots", "500", "--cluster-yes"]).stdout(std::process::Stdio::null());

@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::process::{Command, Output};
 
 use quorate_client::Reply;
-use quorate_interop::deployment::Make;
-use quorate_interop::shards::{ask, node};
-use quorate_interop::{Server, assert_in_time, await_that, binary, free_port};
+use quorate_interop::cluster::node;
+use quorate_interop::{Make, Server, Talk, assert_in_time, await_that, binary, free_port};
 
 fn create(nodes: &[Server]) -> Output {
     let addresses = nodes.iter().map(|node| node.address().to_string());
@@ -15,7 +14,7 @@ fn create(nodes: &[Server]) -> Output {
 
 /// The config epochs of all nodes, as this node sees them.
 fn epochs(node: &Server) -> Vec<String> {
-    let lines = ask(node, "CLUSTER NODES");
+    let lines = node.ask("CLUSTER NODES");
     lines.lines().map(|line| line.split(' ').nth(6).unwrap().to_owned()).collect()
 }
 
@@ -23,7 +22,7 @@ fn create_from_a_removed_node(make: Make) {
     let Some(nodes) = (0..3).map(|_| node(make)).collect::<Option<Vec<_>>>() else { return };
     let nodes: Vec<Server> = nodes.into_iter().map(|(node, _)| node).collect();
     // del-node sends CLUSTER RESET SOFT, which keeps the epoch. The first new node must not get the same one.
-    assert_eq!(ask(&nodes[1], "CLUSTER SET-CONFIG-EPOCH 1"), "OK");
+    assert_eq!(nodes[1].ask("CLUSTER SET-CONFIG-EPOCH 1"), "OK");
     let output = create(&nodes);
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     await_that("all nodes have different epochs", || epochs(&nodes[0]).iter().collect::<BTreeSet<_>>().len() == 3);
@@ -43,18 +42,18 @@ fn a_real_node_that_was_removed_from_a_cluster_can_join_a_new_one() {
 #[test]
 fn a_node_with_slots_is_refused_before_any_node_is_changed() {
     let nodes = [0; 3].map(|_| node(Make::Ours).unwrap().0);
-    assert_eq!(ask(&nodes[2], "CLUSTER ADDSLOTS 16000"), "OK");
+    assert_eq!(nodes[2].ask("CLUSTER ADDSLOTS 16000"), "OK");
     let output = create(&nodes);
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && errors.contains("is not empty"), "{errors}");
-    assert!(ask(&nodes[0], "CLUSTER INFO").contains("cluster_slots_assigned:0\r"));
+    assert!(nodes[0].ask("CLUSTER INFO").contains("cluster_slots_assigned:0\r"));
 }
 
 #[test]
 fn a_node_accepts_writes_as_soon_as_it_reports_a_working_cluster() {
     let bus = free_port().to_string();
     let node = Server::start(&["--cluster-enabled", "yes", "--cluster-port", &bus, "--enable-debug-command", "yes"]);
-    assert_eq!(ask(&node, "CLUSTER ADDSLOTSRANGE 0 16383"), "OK");
+    assert_eq!(node.ask("CLUSTER ADDSLOTSRANGE 0 16383"), "OK");
     // A new node waits for 2 s. No new map can be published during the transaction in which that time ends.
     let mut client = node.connect();
     for line in ["MULTI", "DEBUG SLEEP 3", "CLUSTER INFO", "EXEC", "SET key value"] {

@@ -5,45 +5,28 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::cluster::{call, join, shares};
-use quorate_interop::peers::Newer;
-use quorate_interop::shards::ask;
-use quorate_interop::{Server, await_data, await_that, binary, free_port};
+use quorate_interop::cluster::{join, shares};
+use quorate_interop::{Make, Server, Talk, await_data, await_that, binary, cluster};
 use quorate_stdx::Rng;
 
 /// The slot of the tag `{b}`, which the first node owns.
 const SLOT: u16 = 3300;
 const DATABASES: u64 = 4;
 
-#[derive(Clone, Copy)]
-enum Kind {
-    Ours,
-    Valkey,
-    Redis,
-}
-
-fn start(kind: Kind, databases: &str) -> Option<(Server, u16)> {
-    let bus = free_port();
-    let port = bus.to_string();
-    let common = ["--cluster-enabled", "yes", "--cluster-port", &port, "--repl-diskless-sync-delay", "0"];
-    let options = [&common[..], &["--cluster-databases", databases]].concat();
-    let server = match kind {
-        Kind::Ours => Server::start(&options),
-        Kind::Valkey => Server::start_newer(Newer::Valkey9, &options, None)?,
-        Kind::Redis => Server::start_redis(&common, None)?,
-    };
-    Some((server, bus))
+fn start(make: Make, databases: &str) -> Option<(Server, u16)> {
+    let databases: &[&str] = if make == Make::Redis { &[] } else { &["--cluster-databases", databases] };
+    cluster::start(make, &[&["--repl-diskless-sync-delay", "0"], databases].concat())
 }
 
 fn connect(node: &Server, db: u64) -> Client {
     let mut client = node.connect();
-    assert_eq!(call(&mut client, &format!("SELECT {db}")), "OK");
+    assert_eq!(client.ask(&format!("SELECT {db}")), "OK");
     client
 }
 
 fn begin_migration(from: &Server, to: &Server) {
-    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {}", ask(to, "CLUSTER MYID"));
-    assert_eq!(ask(from, &order), "OK");
+    let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {SLOT} {SLOT} NODE {}", to.ask("CLUSTER MYID"));
+    assert_eq!(from.ask(&order), "OK");
 }
 
 /// Counters by database and key.
@@ -56,17 +39,17 @@ fn work(nodes: &[Server], counters: &mut Counters, done: &AtomicUsize, stop: &At
     while !stop.load(Ordering::Relaxed) {
         let (db, key) = (rng.below(DATABASES), format!("{{b}}{}", rng.below(1000)));
         let other = (db + 1 + rng.below(DATABASES - 1)) % DATABASES;
-        let kinds =
+        let makes =
             [format!("INCR {key}"), format!("MOVE {key} {other}"), format!("COPY {key} {key} DB {other} REPLACE")];
-        let kind = rng.below(3) as usize;
-        let reply = call(&mut clients[owner][db as usize], &kinds[kind]);
+        let make = rng.below(3) as usize;
+        let reply = clients[owner][db as usize].ask(&makes[make]);
         if reply.starts_with("MOVED") {
             owner = 1 - owner;
             continue;
         }
-        let number: i64 = reply.parse().unwrap_or_else(|_| panic!("{}: {reply}", kinds[kind]));
+        let number: i64 = reply.parse().unwrap_or_else(|_| panic!("{}: {reply}", makes[make]));
         let (here, there) = ((db, key.clone()), (other, key));
-        let (changed, value) = match (kind, number) {
+        let (changed, value) = match (make, number) {
             (0, _) => (here.clone(), counters.get(&here).map_or(1, |value| value + 1)),
             (_, 0) => continue,
             (1, _) => (there, counters.remove(&here).unwrap()),
@@ -86,9 +69,9 @@ impl Drop for Stop<'_> {
     }
 }
 
-/// Moves a slot under writes, from a node of the first kind to one of the second. Each has a replica of the other kind.
-fn migrate(kinds: [Kind; 2]) {
-    let Some(started) = [0, 1, 1, 0].map(|at| start(kinds[at], "4")).into_iter().collect() else { return };
+/// Moves a slot under writes, from a node of the first make to one of the second. Each has a replica of the other make.
+fn migrate(makes: [Make; 2]) {
+    let Some(started) = [0, 1, 1, 0].map(|at| start(makes[at], "4")).into_iter().collect() else { return };
     let nodes = join(started, &shares(2));
     let mut counters = Counters::new();
     // Database 2 gets its first key during the migration.
@@ -104,7 +87,7 @@ fn migrate(kinds: [Kind; 2]) {
         let _stop = Stop(&stop);
         let writer = scope.spawn(|| work(&nodes, &mut counters, &done, &stop));
         begin_migration(&nodes[0], &nodes[1]);
-        await_that("the slot has moved", || ask(&nodes[1], "EXISTS {b}list") == "1");
+        await_that("the slot has moved", || nodes[1].ask("EXISTS {b}list") == "1");
         let goal = done.load(Ordering::Relaxed) + 20;
         await_that("the client goes on", || writer.is_finished() || done.load(Ordering::Relaxed) >= goal);
     });
@@ -112,82 +95,79 @@ fn migrate(kinds: [Kind; 2]) {
         let mut client = connect(&nodes[1], db);
         let expected = Vec::from_iter(counters.iter().filter(|((of, _), _)| *of == db));
         for ((_, key), value) in &expected {
-            assert_eq!(call(&mut client, &format!("GET {key}")), value.to_string(), "{key} in database {db}");
+            assert_eq!(client.ask(&format!("GET {key}")), value.to_string(), "{key} in database {db}");
         }
         if db != 2 {
-            assert_eq!(
-                ["LLEN {b}list", "LINDEX {b}list -1"].map(|line| call(&mut client, line)),
-                ["3000", &db.to_string()]
-            );
+            assert_eq!(["LLEN {b}list", "LINDEX {b}list -1"].map(|line| client.ask(line)), ["3000", &db.to_string()]);
         }
         let keys = (expected.len() + usize::from(db != 2)).to_string();
-        assert_eq!(call(&mut client, &format!("CLUSTER COUNTKEYSINSLOT {SLOT}")), keys);
+        assert_eq!(client.ask(&format!("CLUSTER COUNTKEYSINSLOT {SLOT}")), keys);
         for (node, wanted) in [(0, "0"), (2, "0"), (3, &keys)] {
-            await_data("each node has its keys", || call(&mut connect(&nodes[node], db), "DBSIZE") == wanted);
+            await_data("each node has its keys", || connect(&nodes[node], db).ask("DBSIZE") == wanted);
         }
     }
 }
 
 #[test]
 fn a_slot_moves_with_all_databases() {
-    migrate([Kind::Ours; 2]);
+    migrate([Make::Ours; 2]);
 }
 
 #[test]
 fn a_slot_moves_to_valkey_with_all_databases() {
-    migrate([Kind::Ours, Kind::Valkey]);
+    migrate([Make::Ours, Make::Valkey]);
 }
 
 #[test]
 fn a_slot_moves_from_valkey_with_all_databases() {
-    migrate([Kind::Valkey, Kind::Ours]);
+    migrate([Make::Valkey, Make::Ours]);
 }
 
 #[test]
 fn a_slot_stays_if_the_target_lacks_its_databases() {
-    let nodes = join(["4", "1"].map(|databases| start(Kind::Ours, databases).unwrap()).into(), &shares(2));
-    assert_eq!(call(&mut connect(&nodes[0], 1), "SET {b}key one"), "OK");
+    let nodes = join(["4", "1"].map(|databases| start(Make::Ours, databases).unwrap()).into(), &shares(2));
+    assert_eq!(connect(&nodes[0], 1).ask("SET {b}key one"), "OK");
     begin_migration(&nodes[0], &nodes[1]);
     await_that("the source names the directive", || nodes[0].log().contains("same cluster-databases"));
-    assert_eq!(call(&mut connect(&nodes[0], 1), "GET {b}key"), "one");
+    assert_eq!(connect(&nodes[0], 1).ask("GET {b}key"), "one");
 }
 
 #[test]
 fn no_request_uses_two_databases_while_its_slot_moves_key_by_key() {
-    let nodes = join([(); 2].map(|()| start(Kind::Ours, "2").unwrap()).into(), &shares(2));
+    let nodes = join([(); 2].map(|()| start(Make::Ours, "2").unwrap()).into(), &shares(2));
     let mut client = nodes[0].connect();
-    let open = format!("CLUSTER SETSLOT {SLOT} MIGRATING {}", ask(&nodes[1], "CLUSTER MYID"));
+    let open = format!("CLUSTER SETSLOT {SLOT} MIGRATING {}", nodes[1].ask("CLUSTER MYID"));
     for line in ["SET {b}key zero", &open, "MULTI"] {
-        assert_eq!(call(&mut client, line), "OK");
+        assert_eq!(client.ask(line), "OK");
     }
-    assert_eq!(["SELECT 1", "INCR {b}key"].map(|line| call(&mut client, line)), ["QUEUED"; 2]);
+    assert_eq!(["SELECT 1", "INCR {b}key"].map(|line| client.ask(line)), ["QUEUED"; 2]);
     let scripts =
         ["redis.call('SELECT',1)", "redis.call('MOVE',KEYS[1],1)"].map(|code| format!("EVAL {code} 1 {{b}}key"));
     for line in ["EXEC", "MOVE {b}key 1", "COPY {b}key {b}key DB 1", &scripts[0], &scripts[1]] {
-        let reply = call(&mut client, line);
+        let reply = client.ask(line);
         assert!(reply.starts_with("TRYAGAIN"), "{line}: {reply}");
     }
-    assert_eq!(call(&mut connect(&nodes[0], 1), "DBSIZE"), "0");
+    assert_eq!(connect(&nodes[0], 1).ask("DBSIZE"), "0");
 }
 
 #[test]
 fn a_replica_of_redis_is_refused_because_it_would_mix_the_databases() {
-    let (Some((ours, bus)), Some((redis, _))) = (start(Kind::Ours, "2"), start(Kind::Redis, "1")) else { return };
-    assert_eq!(ask(&ours, "CLUSTER ADDSLOTSRANGE 0 16383"), "OK");
-    assert_eq!(ask(&redis, &format!("CLUSTER MEET 127.0.0.1 {} {bus}", ours.port())), "OK");
-    let follow = format!("CLUSTER REPLICATE {}", ask(&ours, "CLUSTER MYID"));
-    await_that("the replica knows its primary", || ask(&redis, &follow) == "OK");
+    let (Some((ours, bus)), Some((redis, _))) = (start(Make::Ours, "2"), start(Make::Redis, "1")) else { return };
+    assert_eq!(ours.ask("CLUSTER ADDSLOTSRANGE 0 16383"), "OK");
+    assert_eq!(redis.ask(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", ours.port())), "OK");
+    let follow = format!("CLUSTER REPLICATE {}", ours.ask("CLUSTER MYID"));
+    await_that("the replica knows its primary", || redis.ask(&follow) == "OK");
     await_that("its log has the reason", || redis.log().contains("With cluster-databases"));
-    assert!(ask(&ours, "INFO replication").contains("connected_slaves:0"));
+    assert!(ours.ask("INFO replication").contains("connected_slaves:0"));
 }
 
 #[test]
 fn an_import_keeps_the_databases_or_changes_nothing() {
     let source = Server::start(&[]);
     let keys = || [0, 2].into_iter().flat_map(|db| ["a", "b"].map(|key| (db, key)));
-    keys().for_each(|(db, key)| assert_eq!(call(&mut connect(&source, db), &format!("SET {key} {db}")), "OK"));
+    keys().for_each(|(db, key)| assert_eq!(connect(&source, db).ask(&format!("SET {key} {db}")), "OK"));
     let import = |databases: [&str; 2]| {
-        let nodes = join(databases.map(|databases| start(Kind::Ours, databases).unwrap()).into(), &shares(2));
+        let nodes = join(databases.map(|databases| start(Make::Ours, databases).unwrap()).into(), &shares(2));
         let (to, from) = (nodes[0].address().to_string(), source.address().to_string());
         let output =
             Command::new(binary()).args(["cluster", "import", &to, "--from", &from, "--yes"]).output().unwrap();
@@ -195,12 +175,12 @@ fn an_import_keeps_the_databases_or_changes_nothing() {
     };
     let (nodes, said) = import(["3", "2"]);
     assert!(said.contains("start all nodes with cluster-databases 3"), "{said}");
-    assert!(nodes.iter().all(|node| ask(node, "DBSIZE") == "0"));
+    assert!(nodes.iter().all(|node| node.ask("DBSIZE") == "0"));
 
     let (nodes, said) = import(["3", "3"]);
     assert!(said.contains("[OK] 4 keys moved"), "{said}");
     for (db, key) in keys() {
         let owner = &nodes[usize::from(key == "a")];
-        assert_eq!(call(&mut connect(owner, db), &format!("GET {key}")), db.to_string());
+        assert_eq!(connect(owner, db).ask(&format!("GET {key}")), db.to_string());
     }
 }

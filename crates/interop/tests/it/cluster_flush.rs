@@ -1,22 +1,20 @@
 //! Tests CLUSTER FLUSHSLOT, and compares its replies with those of Valkey 9.
 
-use quorate_interop::cluster::{Cluster, call};
-use quorate_interop::peers::Newer;
-use quorate_interop::{Server, free_port};
+use quorate_interop::{Make, Nodes, Server, Talk, free_port};
 
 #[test]
 fn a_flushed_slot_is_empty_here_and_at_replicas() {
-    let cluster = Cluster::form(1, 1, &[]);
+    let cluster = Nodes::form(1, 1, &[]);
     let (mut primary, mut replica) = (cluster.node(0).connect(), cluster.node(1).connect());
     for option in ["", " ASYNC", " SYNC"] {
         for line in ["SET a 1", "SADD {a}b x y", "SET b 1"] {
-            call(&mut primary, line);
+            primary.ask(line);
         }
-        assert_eq!(call(&mut primary, &format!("CLUSTER FLUSHSLOT 15495{option}")), "OK");
-        assert_eq!(call(&mut primary, "DBSIZE"), "1", "{option}");
-        assert_eq!(call(&mut primary, "SET b 2"), "OK");
-        assert_eq!(call(&mut primary, "WAIT 1 30000"), "1");
-        assert_eq!(call(&mut replica, "DBSIZE"), "1", "{option}");
+        assert_eq!(primary.ask(&format!("CLUSTER FLUSHSLOT 15495{option}")), "OK");
+        assert_eq!(primary.ask("DBSIZE"), "1", "{option}");
+        assert_eq!(primary.ask("SET b 2"), "OK");
+        assert_eq!(primary.ask("WAIT 1 30000"), "1");
+        assert_eq!(replica.ask("DBSIZE"), "1", "{option}");
     }
 }
 
@@ -27,7 +25,7 @@ fn its_replies_are_those_of_valkey() {
     let ours = Server::start(&options);
     let bus = free_port().to_string();
     let options = ["--cluster-enabled", "yes", "--cluster-port", &bus];
-    let theirs = Server::start_newer(Newer::Valkey9, &options, None);
+    let theirs = Server::of(Make::Valkey, &options);
     for server in [Some(ours), theirs].iter().flatten() {
         let mut client = server.connect();
         for (line, expected) in [
@@ -42,10 +40,10 @@ fn its_replies_are_those_of_valkey() {
                 "ERR unknown subcommand or wrong number of arguments for 'flushslot'. Try CLUSTER HELP.",
             ),
         ] {
-            assert_eq!(call(&mut client, line), expected, "{line}");
+            assert_eq!(client.ask(line), expected, "{line}");
         }
     }
     let alone = Server::start(&[]);
     let refusal = "ERR This instance has cluster support disabled";
-    assert_eq!(call(&mut alone.connect(), "cluster flushslot 1"), refusal);
+    assert_eq!(alone.ask("cluster flushslot 1"), refusal);
 }

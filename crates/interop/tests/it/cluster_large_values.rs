@@ -4,11 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::cluster::{Router, slot};
-use quorate_interop::deployment::Make;
+use quorate_interop::cluster::{Router, node, slot};
 use quorate_interop::joined::Joined;
-use quorate_interop::shards::node;
-use quorate_interop::{Server, await_that, is_measurement};
+use quorate_interop::{Make, Server, Talk, await_that, is_measurement};
 use quorate_stdx::Rng;
 
 const TWO: &str = "--cluster-shards 2 --cluster-replicas 0 --proto-max-bulk-len 1mb";

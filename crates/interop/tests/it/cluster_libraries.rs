@@ -6,17 +6,17 @@
 use std::process::Command;
 
 use quorate_client::Reply;
-use quorate_interop::cluster::{Cluster, call, slot};
+use quorate_interop::cluster::slot;
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{Server, await_that};
+use quorate_interop::{Nodes, Server, Talk, await_that};
 
-fn migrate(cluster: &Cluster, from: usize, to: usize) {
+fn migrate(cluster: &Nodes, from: usize, to: usize) {
     let mut client = cluster.node(from).connect();
     let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 1000 3000 NODE {}", cluster.id(to));
-    assert_eq!(call(&mut client, &order), "OK");
+    assert_eq!(client.ask(&order), "OK");
     await_that("the slots have moved", || {
         let key = (0..).map(|number: u32| number.to_string()).find(|key| slot(key.as_bytes()) == 1000).unwrap();
-        call(&mut cluster.node(from).connect(), &format!("EXISTS {key}")).starts_with("MOVED")
+        cluster.node(from).ask(&format!("EXISTS {key}")).starts_with("MOVED")
     });
     let all = || cluster.running().map(writes).sum::<u64>();
     let before = all();
@@ -36,15 +36,13 @@ fn writes(node: &Server) -> u64 {
 }
 
 fn ride_through(program: Command) {
-    let mut cluster = Cluster::form(3, 1, &["--network-threads", "1"]);
+    let mut cluster = Nodes::form(3, 1, &["--network-threads", "1"]);
     let writer = BackgroundWriter::start(program, cluster.running().map(Server::port));
     if writer.writes() {
         migrate(&cluster, 0, 1);
         migrate(&cluster, 1, 0);
         cluster.nodes[2] = None;
-        await_that("its replica leads", || {
-            call(&mut cluster.node(5).connect(), "INFO replication").contains("role:master")
-        });
+        await_that("its replica leads", || cluster.node(5).ask("INFO replication").contains("role:master"));
         let before = writes(cluster.node(5));
         await_that("the client writes to it", || writes(cluster.node(5)) > before + 10);
         migrate(&cluster, 0, 1);

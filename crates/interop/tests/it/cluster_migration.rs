@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::cluster::{Cluster, Router, call};
-use quorate_interop::{await_data, await_that};
+use quorate_interop::cluster::Router;
+use quorate_interop::{Nodes, Talk, await_data, await_that};
 
 fn states(client: &mut Client) -> Vec<String> {
     let Reply::Array(migrations) = client.call(&["CLUSTER", "GETSLOTMIGRATIONS"]).unwrap() else { panic!("no list") };
@@ -76,12 +76,12 @@ fn digests(router: &mut Router, keys: &[String]) -> Vec<String> {
     keys.iter().map(digest).collect()
 }
 
-fn migrate(cluster: &Cluster, from: usize, to: usize, range: &str) {
+fn migrate(cluster: &Nodes, from: usize, to: usize, range: &str) {
     let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {range} NODE {}", cluster.id(to));
-    assert_eq!(call(&mut cluster.node(from).connect(), &order), "OK");
+    assert_eq!(cluster.node(from).ask(&order), "OK");
 }
 
-fn await_state(cluster: &Cluster, index: usize, state: &str) {
+fn await_state(cluster: &Nodes, index: usize, state: &str) {
     const ENDS: [&str; 3] = ["success", "failed", "cancelled"];
     await_that(&format!("node {index} says {state}"), || {
         let mut client = cluster.node(index).connect();
@@ -102,7 +102,7 @@ fn is_empty(client: &mut Client, first: u16, last: u16) -> bool {
 
 #[test]
 fn what_slots_hold_goes_with_them_and_nothing_stays() {
-    let cluster = Cluster::form(3, 1, &[]);
+    let cluster = Nodes::form(3, 1, &[]);
     let mut router = cluster.router(0);
     let keys = fill(&mut router, 40);
     let before = digests(&mut router, &keys);
@@ -115,11 +115,11 @@ fn what_slots_hold_goes_with_them_and_nothing_stays() {
     for index in [0, 3] {
         await_data("the source has deleted the keys", || is_empty(&mut cluster.node(index).connect(), 0, 5000));
     }
-    let size = |index: usize| call(&mut cluster.node(index).connect(), "DBSIZE");
+    let size = |index: usize| cluster.node(index).ask("DBSIZE");
     await_data("the replica has the keys", || size(1) == size(4) && size(1) != "0");
     let (to, order) = (cluster.id(0), "CLUSTER MIGRATESLOTS SLOTSRANGE 0 100 200 2000 NODE");
     let order = format!("{order} {to} SLOTSRANGE 101 199 2001 5000 NODE {to}");
-    assert_eq!(call(&mut cluster.node(1).connect(), &order), "OK");
+    assert_eq!(cluster.node(1).ask(&order), "OK");
     await_that("both migrations succeed", || {
         states(&mut cluster.node(1).connect()).iter().take(2).all(|state| state == "success")
     });
@@ -155,7 +155,7 @@ fn write(router: &mut Router, tag: u32, round: u32) {
 
 #[test]
 fn writers_go_on_while_slots_move_and_lose_nothing() {
-    let cluster = Cluster::form(3, 1, &[]);
+    let cluster = Nodes::form(3, 1, &[]);
     fill(&mut cluster.router(0), 20);
     let stop = AtomicBool::new(false);
     let rounds: Vec<u32> = std::thread::scope(|scope| {
@@ -201,7 +201,7 @@ fn writers_go_on_while_slots_move_and_lose_nothing() {
 
 #[test]
 fn what_operators_must_not_ask_for_is_refused_in_valkeys_words() {
-    let cluster = Cluster::form(3, 1, &[]);
+    let cluster = Nodes::form(3, 1, &[]);
     let (zero, one, two) = (cluster.id(0), cluster.id(1), cluster.id(2));
     let nobody = "a".repeat(40);
     let cases: Vec<(usize, String, &str)> = vec![
@@ -225,17 +225,16 @@ fn what_operators_must_not_ask_for_is_refused_in_valkeys_words() {
         (0, "CANCELSLOTMIGRATIONS".into(), "No migrations ongoing"),
     ];
     for (node, order, error) in cases {
-        let answer = call(&mut cluster.node(node).connect(), &format!("CLUSTER {order}"));
+        let answer = cluster.node(node).ask(&format!("CLUSTER {order}"));
         assert!(answer.contains(error), "{order}: {answer}");
     }
 }
 
 fn dies(victim: usize, at: &str) {
-    let mut cluster = Cluster::form(3, 1, &["--repl-diskless-sync-delay", "0"]);
+    let mut cluster = Nodes::form(3, 1, &["--repl-diskless-sync-delay", "0"]);
     let keys = fill(&mut cluster.router(0), 30);
     let before = digests(&mut cluster.router(0), &keys);
-    let size =
-        |cluster: &Cluster, index: usize| call(&mut cluster.node(index).connect(), "DBSIZE").parse::<usize>().unwrap();
+    let size = |cluster: &Nodes, index: usize| cluster.node(index).ask("DBSIZE").parse::<usize>().unwrap();
     await_data("the replicas have the keys", || (0..3).all(|index| size(&cluster, index) == size(&cluster, index + 3)));
     migrate(&cluster, 0, 1, "0 5000");
     await_that("the migration has reached this state", || {
@@ -245,15 +244,14 @@ fn dies(victim: usize, at: &str) {
     cluster.nodes[victim] = None;
     cluster.await_all("the cluster works again", |node| {
         let mut client = node.connect();
-        let nodes = call(&mut client, "CLUSTER NODES");
+        let nodes = client.ask("CLUSTER NODES");
         let leading = nodes.lines().filter(|line| line.contains("master") && !line.contains("fail")).count();
-        leading == 3 && call(&mut client, "CLUSTER INFO").contains("cluster_state:ok")
+        leading == 3 && client.ask("CLUSTER INFO").contains("cluster_state:ok")
     });
     assert_eq!(digests(&mut cluster.router(2), &keys), before, "{victim} died when {at}");
     await_data("each key exists once", || {
-        let leads =
-            |node: &&quorate_interop::Server| call(&mut node.connect(), "INFO replication").contains("role:master");
-        let sizes = cluster.running().filter(leads).map(|node| call(&mut node.connect(), "DBSIZE"));
+        let leads = |node: &&quorate_interop::Server| node.ask("INFO replication").contains("role:master");
+        let sizes = cluster.running().filter(leads).map(|node| node.ask("DBSIZE"));
         sizes.map(|size| size.parse::<usize>().unwrap()).sum::<usize>() == keys.len()
     });
 }
@@ -275,25 +273,25 @@ fn the_target_may_die_when_it_may_take_over_and_its_replica_has_everything() {
 
 #[test]
 fn what_is_called_off_leaves_nothing_behind() {
-    let cluster = Cluster::form(3, 0, &[]);
+    let cluster = Nodes::form(3, 0, &[]);
     let mut router = cluster.router(0);
     let keys = fill(&mut router, 30);
     let before = digests(&mut router, &keys);
-    let own: usize = call(&mut cluster.node(1).connect(), "DBSIZE").parse().unwrap();
+    let own: usize = cluster.node(1).ask("DBSIZE").parse().unwrap();
     migrate(&cluster, 0, 1, "0 5000");
-    let answer = call(&mut cluster.node(0).connect(), "CLUSTER CANCELSLOTMIGRATIONS");
+    let answer = cluster.node(0).ask("CLUSTER CANCELSLOTMIGRATIONS");
     // The migration may have ended before this.
     if answer == "OK" {
         await_state(&cluster, 0, "cancelled");
         await_state(&cluster, 1, "failed");
-        await_data("the target deleted the keys", || call(&mut cluster.node(1).connect(), "DBSIZE") == own.to_string());
+        await_data("the target deleted the keys", || cluster.node(1).ask("DBSIZE") == own.to_string());
     }
     assert_eq!(digests(&mut router, &keys), before);
 }
 
 #[test]
 fn slots_tell_what_they_hold_and_cost_and_links_what_waits_on_them() {
-    let cluster = Cluster::form(3, 0, &[]);
+    let cluster = Nodes::form(3, 0, &[]);
     let mut client = cluster.node(0).connect();
     for number in 0..7 {
         let key = format!("{{0}}{number}");
@@ -310,12 +308,12 @@ fn slots_tell_what_they_hold_and_cost_and_links_what_waits_on_them() {
     assert_eq!(holder.call(&words).unwrap(), Reply::Array(vec![stat(tag, 7)]));
     let range = holder.call(&["CLUSTER", "SLOT-STATS", "SLOTSRANGE", &tag.to_string(), &(tag + 1).to_string()]);
     assert_eq!(range.unwrap(), Reply::Array(vec![stat(tag, 7), stat(tag + 1, 0)]));
-    let error = call(&mut client, "CLUSTER SLOT-STATS ORDERBY fame");
+    let error = client.ask("CLUSTER SLOT-STATS ORDERBY fame");
     assert_eq!(error, "ERR Unrecognized sort metric for ORDERBY.");
     let by_cost = ["CLUSTER", "SLOT-STATS", "ORDERBY", "network-bytes-in", "LIMIT", "1"];
     assert!(matches!(holder.call(&by_cost), Ok(Reply::Error(_))), "the server does not count this yet");
-    assert_eq!(call(&mut holder, "CONFIG SET cluster-slot-stats-enabled yes"), "OK");
-    assert_eq!(call(&mut holder, "SET {0}0 1234567890"), "OK");
+    assert_eq!(holder.ask("CONFIG SET cluster-slot-stats-enabled yes"), "OK");
+    assert_eq!(holder.ask("SET {0}0 1234567890"), "OK");
     let Reply::Array(rows) = holder.call(&by_cost).unwrap() else { panic!("no list") };
     let Reply::Array(row) = &rows[0] else { panic!("no row") };
     let Reply::Array(counts) = &row[1] else { panic!("no counts") };

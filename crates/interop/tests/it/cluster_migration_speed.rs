@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::cluster::{Cluster, call, slot};
-use quorate_interop::{Server, TIMEOUT, assert_in_time, await_data, await_that, free_port};
+use quorate_interop::cluster::slot;
+use quorate_interop::{Make, Nodes, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, free_port};
 
 const SLOTS: u16 = 1000;
 const WRITERS: usize = 4;
@@ -115,7 +115,7 @@ fn slots_move_under_load_and_no_write_is_lost() {
     let figures = number("MIGRATION_KEYS");
     let rate = number("MIGRATION_RATE").unwrap_or(if figures.is_some() { 30_000 } else { 2000 });
     let keys = keys(figures.unwrap_or(5000));
-    let cluster = Cluster::form(2, 0, &["--network-threads", "1"]);
+    let cluster = Nodes::form(2, 0, &["--network-threads", "1"]);
     fill(cluster.node(0).address(), &keys);
     let places = [cluster.node(0).address(), cluster.node(1).address()];
     let calm = Duration::from_secs(if figures.is_some() { 3 } else { 0 });
@@ -130,7 +130,7 @@ fn slots_move_under_load_and_no_write_is_lost() {
                 Some(time) => std::thread::park_timeout(time),
                 None => {
                     let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 {} NODE {}", SLOTS - 1, cluster.id(1));
-                    assert_eq!(call(&mut cluster.node(0).connect(), &order), "OK");
+                    assert_eq!(cluster.node(0).ask(&order), "OK");
                     await_that("the migration succeeds", || has_succeeded(&mut cluster.node(0).connect()));
                 }
             }
@@ -151,9 +151,9 @@ fn slots_move_under_load_and_no_write_is_lost() {
     }
     let mut client = cluster.node(1).connect();
     for (key, count) in keys.iter().zip(counts) {
-        assert_eq!(call(&mut client, &format!("GET {key}")), count.to_string(), "{key}");
+        assert_eq!(client.ask(&format!("GET {key}")), count.to_string(), "{key}");
     }
-    await_data("the source has deleted the keys", || call(&mut cluster.node(0).connect(), "DBSIZE") == "0");
+    await_data("the source has deleted the keys", || cluster.node(0).ask("DBSIZE") == "0");
     let sorted = |seen: &[Seen]| {
         let mut waits: Vec<Duration> = seen.iter().flat_map(|seen| seen.waits.iter().copied()).collect();
         waits.sort_unstable();
@@ -179,21 +179,21 @@ fn slots_move_under_load_and_no_write_is_lost() {
 fn by_redis_cli(keys: &[String], ours: Duration) {
     let start = || {
         let bus = free_port().to_string();
-        Server::start_redis(&["--cluster-enabled", "yes", "--cluster-port", &bus], None).map(|node| (node, bus))
+        Server::of(Make::Redis, &["--cluster-enabled", "yes", "--cluster-port", &bus]).map(|node| (node, bus))
     };
     let nodes: Option<Vec<_>> = (0..2).map(|_| start()).collect();
     let Some(nodes) = nodes else { return };
     let (first, second) = (&nodes[0].0, &nodes[1].0);
-    assert_eq!(call(&mut first.connect(), "CLUSTER ADDSLOTSRANGE 0 8191"), "OK");
-    assert_eq!(call(&mut second.connect(), "CLUSTER ADDSLOTSRANGE 8192 16383"), "OK");
-    assert_eq!(call(&mut second.connect(), "CLUSTER SET-CONFIG-EPOCH 2"), "OK");
+    assert_eq!(first.ask("CLUSTER ADDSLOTSRANGE 0 8191"), "OK");
+    assert_eq!(second.ask("CLUSTER ADDSLOTSRANGE 8192 16383"), "OK");
+    assert_eq!(second.ask("CLUSTER SET-CONFIG-EPOCH 2"), "OK");
     let meet = format!("CLUSTER MEET 127.0.0.1 {} {}", first.port(), nodes[0].1);
-    assert_eq!(call(&mut second.connect(), &meet), "OK");
+    assert_eq!(second.ask(&meet), "OK");
     await_that("both nodes work", || {
-        [first, second].iter().all(|node| call(&mut node.connect(), "CLUSTER INFO").contains("cluster_state:ok"))
+        [first, second].iter().all(|node| node.ask("CLUSTER INFO").contains("cluster_state:ok"))
     });
     fill(first.address(), keys);
-    let id = |node: &Server| call(&mut node.connect(), "CLUSTER MYID");
+    let id = |node: &Server| node.ask("CLUSTER MYID");
     let mut command = Command::new("redis-cli");
     command.args(["--cluster", "reshard"]).arg(first.address().to_string());
     command.args(["--cluster-from", &id(first), "--cluster-to", &id(second), "--cluster-slots", &SLOTS.to_string()]);
@@ -201,7 +201,7 @@ fn by_redis_cli(keys: &[String], ours: Duration) {
     let output = command.arg("--cluster-yes").output().unwrap();
     let took = begun.elapsed();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-    assert_eq!(call(&mut second.connect(), "DBSIZE"), keys.len().to_string());
+    assert_eq!(second.ask("DBSIZE"), keys.len().to_string());
     println!(
         "redis-cli between two real nodes without load: {took:?}, {:.1} times as long",
         took.as_secs_f64() / ours.as_secs_f64()
@@ -220,7 +220,7 @@ fn go_first() {
 fn a_huge_value_moves_and_nobody_waits_for_it() {
     let figures = number("MIGRATION_KEYS");
     let fields = if figures.is_some() { 3_000_000 } else { 20_000 };
-    let cluster = Cluster::form(2, 0, &["--network-threads", "1"]);
+    let cluster = Nodes::form(2, 0, &["--network-threads", "1"]);
     let keys = keys(1000);
     fill(cluster.node(0).address(), &keys);
     let mut client = cluster.node(0).connect();
@@ -242,12 +242,12 @@ fn a_huge_value_moves_and_nobody_waits_for_it() {
         go_first();
     }
     let begun = Instant::now();
-    assert_eq!(call(&mut cluster.node(from).connect(), &order), "OK");
+    assert_eq!(cluster.node(from).ask(&order), "OK");
     let mut ask = cluster.node(from).connect();
     let mut round = 0;
     loop {
         let at = Instant::now();
-        let reply = call(&mut client, &format!("INCR {}", others[round % others.len()]));
+        let reply = client.ask(&format!("INCR {}", others[round % others.len()]));
         assert!(reply.parse::<u64>().is_ok(), "{reply}");
         waits.push(at.elapsed());
         round += 1;
@@ -257,7 +257,7 @@ fn a_huge_value_moves_and_nobody_waits_for_it() {
         assert_in_time!(begun.elapsed() < 3 * TIMEOUT, "the migration does not end");
     }
     let took = begun.elapsed();
-    assert_eq!(call(&mut cluster.node(to).connect(), &format!("HLEN {huge}")), fields.to_string());
+    assert_eq!(cluster.node(to).ask(&format!("HLEN {huge}")), fields.to_string());
     waits.sort_unstable();
     let [half, most, worst] = [0.5, 0.99, 1.0].map(|part| percentile(&waits, part));
     println!(
@@ -268,19 +268,19 @@ fn a_huge_value_moves_and_nobody_waits_for_it() {
 /// A source that took a refusal behind its grant for a failure would accept writes again, although the target owns the slots.
 #[test]
 fn keys_that_expire_while_their_slot_changes_hands_do_not_fail_the_move() {
-    let cluster = Cluster::form(2, 0, &["--network-threads", "1", "--enable-debug-command", "yes"]);
+    let cluster = Nodes::form(2, 0, &["--network-threads", "1", "--enable-debug-command", "yes"]);
     let (mut source, number) = (cluster.node(0).connect(), slot(b"b"));
     // The source must not hear of the target's claim.
     for line in ["DEBUG SET-ACTIVE-EXPIRE 0", "DEBUG DROP-CLUSTER-PACKET-FILTER -2"] {
-        assert_eq!(call(&mut source, line), "OK");
+        assert_eq!(source.ask(line), "OK");
     }
     let fill = "for i = 0, 1999 do redis.call('SET', '{b}' .. i, 1, 'PX', 1) end return 0";
     assert_eq!(source.call(&["EVAL", fill, "1", "{b}"]).unwrap(), Reply::Int(0));
     let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {number} {number} NODE {}", cluster.id(1));
-    assert_eq!(call(&mut source, &order), "OK");
-    await_that("the target owns the slot", || call(&mut cluster.node(1).connect(), "EXISTS {b}") == "0");
+    assert_eq!(source.ask(&order), "OK");
+    await_that("the target owns the slot", || cluster.node(1).ask("EXISTS {b}") == "0");
     // Each read removes a key.
-    (0..2000).for_each(|key| drop(call(&mut source, &format!("EXISTS {{b}}{key}"))));
+    (0..2000).for_each(|key| drop(source.ask(&format!("EXISTS {{b}}{key}"))));
     await_that("the migration succeeds", || has_succeeded(&mut source));
-    assert!(call(&mut source, "SET {b} late").starts_with("MOVED"));
+    assert!(source.ask("SET {b} late").starts_with("MOVED"));
 }

@@ -3,23 +3,12 @@
 use std::process::{Command, Output};
 
 use quorate_client::Reply;
-use quorate_interop::cluster::call;
-use quorate_interop::{Server, await_data, await_that, binary, free_port};
+use quorate_interop::{Make, Server, Talk, await_data, await_that, binary};
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Maker {
-    Ours,
-    Real,
-}
-use Maker::{Ours, Real};
+use quorate_interop::Make::{Ours, Redis};
 
-fn start(maker: Maker) -> Option<Server> {
-    let bus = free_port().to_string();
-    let options = ["--cluster-enabled", "yes", "--cluster-port", &bus];
-    match maker {
-        Ours => Some(Server::start(&options)),
-        Real => Server::start_redis(&options, None),
-    }
+fn start(make: Make) -> Option<Server> {
+    quorate_interop::cluster::start(make, &[]).map(|(node, _)| node)
 }
 
 fn run(words: &[&str]) -> Output {
@@ -34,8 +23,8 @@ fn succeed(words: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn form(makers: &[Maker], replicas: usize) -> Option<(Vec<Server>, Vec<String>)> {
-    let nodes: Vec<Server> = makers.iter().map(|maker| start(*maker)).collect::<Option<_>>()?;
+fn form(makes: &[Make], replicas: usize) -> Option<(Vec<Server>, Vec<String>)> {
+    let nodes: Vec<Server> = makes.iter().map(|make| start(*make)).collect::<Option<_>>()?;
     let places: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();
     let mut words = vec!["create"];
     words.extend(places.iter().map(String::as_str));
@@ -89,7 +78,7 @@ fn nodes_come_and_go_by_one_command_each_and_leave_the_cluster_balanced() {
     let follower = nodes[7].address().to_string();
     succeed(&["add-node", &follower, first, "--replica-of"]);
     await_that("the node follows the primary without a replica", || {
-        call(&mut nodes[6].connect(), "INFO replication").contains("connected_slaves:1")
+        nodes[6].ask("INFO replication").contains("connected_slaves:1")
     });
     succeed(&["del-node", first, &new, "--yes"]);
     let mut all = sizes(first);
@@ -97,7 +86,7 @@ fn nodes_come_and_go_by_one_command_each_and_leave_the_cluster_balanced() {
     assert_eq!(all.iter().sum::<usize>(), 16384);
     assert!(all.len() == 3 && all[2] - all[0] <= 2, "{all:?}");
     assert_all_there(&nodes[..6]);
-    assert_eq!(call(&mut nodes[6].connect(), "CLUSTER INFO").lines().nth(5), Some("cluster_known_nodes:1"));
+    assert_eq!(nodes[6].ask("CLUSTER INFO").lines().nth(5), Some("cluster_known_nodes:1"));
 }
 
 #[test]
@@ -116,7 +105,7 @@ fn a_dry_run_shows_and_changes_nothing() {
 }
 
 fn counts(nodes: &[Server]) -> Vec<i64> {
-    nodes.iter().map(|node| call(&mut node.connect(), "DBSIZE").parse().unwrap()).collect()
+    nodes.iter().map(|node| node.ask("DBSIZE").parse().unwrap()).collect()
 }
 
 #[test]
@@ -139,7 +128,7 @@ fn what_slots_weigh_is_shared_out_as_their_number_is() {
     let refused = run(&["rebalance", &places[0], "--by", "load", "--yes"]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("cluster-slot-stats-enabled yes"));
     for node in &nodes {
-        assert_eq!(call(&mut node.connect(), "CONFIG SET cluster-slot-stats-enabled yes"), "OK");
+        assert_eq!(node.ask("CONFIG SET cluster-slot-stats-enabled yes"), "OK");
     }
     let stop = std::sync::atomic::AtomicBool::new(false);
     let told = std::thread::scope(|scope| {
@@ -160,8 +149,8 @@ fn what_slots_weigh_is_shared_out_as_their_number_is() {
 
 #[test]
 fn real_nodes_are_managed_alike() {
-    let Some((mut nodes, places)) = form(&[Real; 3], 0) else { return };
-    nodes.push(start(Real).unwrap());
+    let Some((mut nodes, places)) = form(&[Redis; 3], 0) else { return };
+    nodes.push(start(Redis).unwrap());
     let new = nodes[3].address().to_string();
     succeed(&["add-node", &new, &places[0], "--no-rebalance"]);
     let told = succeed(&["reshard", &places[0], "--to", &new, "--slots", "100", "--yes"]);
@@ -170,15 +159,15 @@ fn real_nodes_are_managed_alike() {
     all.sort_unstable();
     assert_eq!(all[0], 100);
     // A Redis node that has just joined reports the cluster as down for two seconds. `reshard` must wait for that.
-    nodes.push(start(Real).unwrap());
+    nodes.push(start(Redis).unwrap());
     let newest = nodes[4].address();
-    let known = call(&mut nodes[0].connect(), "CLUSTER NODES");
+    let known = nodes[0].ask("CLUSTER NODES");
     let myself = known.lines().find(|line| line.contains("myself")).unwrap();
     let bus = myself.split(['@', ' ']).nth(2).unwrap();
     let place = nodes[0].address();
-    let met = call(&mut nodes[4].connect(), &format!("CLUSTER MEET {} {} {bus}", place.ip(), place.port()));
+    let met = nodes[4].ask(&format!("CLUSTER MEET {} {} {bus}", place.ip(), place.port()));
     assert_eq!(met, "OK");
-    let known = |node: &Server| call(&mut node.connect(), "CLUSTER INFO").contains("cluster_known_nodes:5\r");
+    let known = |node: &Server| node.ask("CLUSTER INFO").contains("cluster_known_nodes:5\r");
     await_that("all nodes know the new one", || nodes.iter().all(known));
     succeed(&["reshard", &places[0], "--to", &newest.to_string(), "--slots", "900", "--yes"]);
     assert_all_there(&nodes);
@@ -186,7 +175,7 @@ fn real_nodes_are_managed_alike() {
 
 #[test]
 fn slots_move_between_our_node_and_a_real_one_key_by_key() {
-    let Some((nodes, places)) = form(&[Ours, Real, Ours], 0) else { return };
+    let Some((nodes, places)) = form(&[Ours, Redis, Ours], 0) else { return };
     for (from, to) in [(0, 1), (1, 2)] {
         let words = ["reshard", &places[0], "--from", &places[from], "--to", &places[to], "--slots", "200", "--yes"];
         let told = succeed(&words);
@@ -201,8 +190,8 @@ fn slots_move_between_our_node_and_a_real_one_key_by_key() {
 #[test]
 fn what_was_broken_off_is_finished_and_what_nobody_has_is_given_to_somebody() {
     let (nodes, places) = form(&[Ours; 3], 0).unwrap();
-    let id = |index: usize| call(&mut nodes[index].connect(), "CLUSTER MYID");
-    let say = |index: usize, line: &str| call(&mut nodes[index].connect(), line);
+    let id = |index: usize| nodes[index].ask("CLUSTER MYID");
+    let say = |index: usize, line: &str| nodes[index].ask(line);
     // Slot 0 is moving, slot 1 is marked on one side only, and slot 2 has no owner.
     assert_eq!(say(1, &format!("CLUSTER SETSLOT 0 IMPORTING {}", id(0))), "OK");
     assert_eq!(say(0, &format!("CLUSTER SETSLOT 0 MIGRATING {}", id(1))), "OK");
@@ -231,9 +220,9 @@ fn every_node_is_restarted_in_its_turn_and_no_write_is_lost() {
             continue;
         };
         let index = places.iter().position(|known| known == place).unwrap();
-        assert!(call(&mut nodes[index].connect(), "INFO replication").contains("role:slave"), "{place} still leads");
+        assert!(nodes[index].ask("INFO replication").contains("role:slave"), "{place} still leads");
         let options = ["--cluster-enabled", "yes", "--cluster-port", &buses[index]];
-        nodes[index].kill_and_start(&[binary(), "server".into()], &options);
+        nodes[index].restart_as(Make::Ours, &options);
         restarted.push(index);
     }
     assert!(upgrade.wait().unwrap().success());
@@ -244,15 +233,15 @@ fn every_node_is_restarted_in_its_turn_and_no_write_is_lost() {
 }
 
 fn bus_of(node: &Server) -> String {
-    let known = call(&mut node.connect(), "CLUSTER NODES");
+    let known = node.ask("CLUSTER NODES");
     let myself = known.lines().find(|line| line.contains("myself")).unwrap();
     myself.split(['@', ' ', ',']).nth(2).unwrap().to_owned()
 }
 
 #[test]
 fn a_backup_is_a_snapshot_of_each_shard() {
-    for maker in [Ours, Real] {
-        let Some((_nodes, places)) = form(&[maker; 3], 0) else { return };
+    for make in [Ours, Redis] {
+        let Some((_nodes, places)) = form(&[make; 3], 0) else { return };
         let place = tempfile::tempdir().unwrap();
         std::fs::write(place.path().join("redis-node-of-a-former-primary.rdb"), "").unwrap();
         succeed(&["backup", &places[0], &place.path().display().to_string()]);
@@ -260,9 +249,8 @@ fn a_backup_is_a_snapshot_of_each_shard() {
         let files = std::fs::read_dir(place.path()).unwrap().map(|entry| entry.unwrap().path());
         let snapshots: Vec<_> = files.filter(|path| path.extension().is_some_and(|end| end == "rdb")).collect();
         assert_eq!(snapshots.len(), 3);
-        let count = |path: &std::path::PathBuf| -> usize {
-            call(&mut Server::start_with(&[], path).connect(), "DBSIZE").parse().unwrap()
-        };
+        let count =
+            |path: &std::path::PathBuf| -> usize { Server::start_with(&[], path).ask("DBSIZE").parse().unwrap() };
         assert_eq!(snapshots.iter().map(count).sum::<usize>(), 500);
         let listed: serde_json::Value =
             serde_json::from_slice(&std::fs::read(place.path().join("nodes.json")).unwrap()).unwrap();
@@ -273,17 +261,11 @@ fn a_backup_is_a_snapshot_of_each_shard() {
 #[test]
 fn the_keys_of_a_server_that_stands_alone_are_taken_over() {
     let (nodes, places) = form(&[Ours; 3], 0).unwrap();
-    for maker in [Ours, Real] {
-        let alone = match maker {
-            Ours => Server::start(&[]),
-            Real => match Server::start_redis(&[], None) {
-                Some(server) => server,
-                None => return,
-            },
-        };
+    for make in [Ours, Redis] {
+        let Some(alone) = Server::of(make, &[]) else { return };
         let mut client = alone.connect();
         for number in 0..1000 {
-            assert_eq!(call(&mut client, &format!("SET alone:{number} {number}")), "OK");
+            assert_eq!(client.ask(&format!("SET alone:{number} {number}")), "OK");
         }
         let from = alone.address().to_string();
         let copy = succeed(&["import", &places[0], "--from", &from, "--copy", "--yes", "--replace"]);
@@ -291,8 +273,8 @@ fn the_keys_of_a_server_that_stands_alone_are_taken_over() {
         let refused = run(&["import", &places[0], "--from", &from, "--yes"]);
         assert!(!refused.status.success(), "the import must not replace existing keys");
         succeed(&["import", &places[0], "--from", &from, "--replace", "--yes"]);
-        assert_eq!(call(&mut client, "DBSIZE"), "0");
-        let count = |node: &Server| call(&mut node.connect(), "DBSIZE").parse::<usize>().unwrap();
+        assert_eq!(client.ask("DBSIZE"), "0");
+        let count = |node: &Server| node.ask("DBSIZE").parse::<usize>().unwrap();
         assert_eq!(nodes.iter().map(count).sum::<usize>(), 1500);
     }
 }
@@ -302,7 +284,7 @@ fn the_server_that_gives_its_keys_does_not_get_the_password_of_the_cluster() {
     let node = start(Ours).unwrap();
     let source = Server::start(&[]);
     for line in ["CLUSTER ADDSLOTSRANGE 0 16383", "CONFIG SET requirepass secret"] {
-        assert_eq!(call(&mut node.connect(), line), "OK");
+        assert_eq!(node.ask(line), "OK");
     }
     let [to, from] = [&node, &source].map(|server| server.address().to_string());
     let imports = |password: Option<&str>| {
@@ -314,14 +296,14 @@ fn the_server_that_gives_its_keys_does_not_get_the_password_of_the_cluster() {
     };
     // A server without a password refuses any password.
     assert!(imports(None));
-    assert_eq!(call(&mut source.connect(), "CONFIG SET requirepass other"), "OK");
+    assert_eq!(source.ask("CONFIG SET requirepass other"), "OK");
     assert!(!imports(None) && imports(Some("other")));
 }
 
 #[test]
 fn a_dead_replica_is_deleted_before_redis_suspects_it() {
-    let Some((mut nodes, places)) = form(&[Real; 6], 1) else { return };
-    let say = |node: &Server, line| call(&mut node.connect(), line);
+    let Some((mut nodes, places)) = form(&[Redis; 6], 1) else { return };
+    let say = |node: &Server, line| node.ask(line);
     let replica = nodes.iter().rposition(|node| say(node, "INFO replication").contains("role:slave")).unwrap();
     for node in &nodes {
         assert_eq!(say(node, "CONFIG SET cluster-node-timeout 600000"), "OK");

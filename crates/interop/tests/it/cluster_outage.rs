@@ -11,28 +11,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::cluster::Cluster;
-use quorate_interop::{Server, TIMEOUT, assert_in_time};
+use quorate_interop::{Nodes, Server, TIMEOUT, Talk, assert_in_time};
 
 const PRIMARIES: usize = 3;
 const SLOTS: usize = 16384;
 const AROUND: Duration = Duration::from_secs(2);
 
-fn call(client: &mut Client, line: &str) -> String {
-    let words: Vec<&str> = line.split(' ').collect();
-    match client.call(&words).unwrap() {
-        Reply::Simple(text) | Reply::Bulk(text) | Reply::Error(text) => String::from_utf8(text).unwrap(),
-        Reply::Int(number) => number.to_string(),
-        other => panic!("{line}: {other:?}"),
-    }
-}
-
-fn ask(node: &Server, line: &str) -> String {
-    call(&mut node.connect(), line)
-}
-
 fn form() -> Vec<Server> {
-    Cluster::form(PRIMARIES, 1, &["--network-threads", "1"]).nodes.into_iter().flatten().collect()
+    Nodes::form(PRIMARIES, 1, &["--network-threads", "1"]).nodes.into_iter().flatten().collect()
 }
 
 struct Seen {
@@ -100,7 +86,7 @@ fn kill_once() -> Outcome {
     let addresses: Vec<SocketAddr> = nodes.iter().map(Server::address).collect();
     let key = |index: usize| {
         (0..).map(|n| format!("list:{n}")).find(|key| {
-            let slot: usize = ask(&nodes[0], &format!("CLUSTER KEYSLOT {key}")).parse().unwrap();
+            let slot: usize = nodes[0].ask(&format!("CLUSTER KEYSLOT {key}")).parse().unwrap();
             slot * PRIMARIES / SLOTS == index
         })
     };
@@ -119,9 +105,9 @@ fn kill_once() -> Outcome {
     }
     let killed = Instant::now();
     drop(nodes.remove(1));
-    let settled = || nodes.iter().all(|node| ask(node, "CLUSTER INFO").contains("cluster_slots_ok:16384"));
+    let settled = || nodes.iter().all(|node| node.ask("CLUSTER INFO").contains("cluster_slots_ok:16384"));
     while !settled() {
-        assert_in_time!(killed.elapsed() < TIMEOUT, "{}", ask(&nodes[0], "CLUSTER NODES"));
+        assert_in_time!(killed.elapsed() < TIMEOUT, "{}", nodes[0].ask("CLUSTER NODES"));
     }
     let rest = Instant::now();
     while rest.elapsed() < AROUND {

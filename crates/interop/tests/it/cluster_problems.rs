@@ -1,8 +1,8 @@
 //! Tests that a cluster which waits or fails names the node, the reason and the remedy.
 
 use quorate_client::Reply;
-use quorate_interop::await_that;
 use quorate_interop::joined::Joined;
+use quorate_interop::{Talk, await_that};
 
 const ALONE: &str = "--cluster-shards 1 --cluster-replicas 0";
 
@@ -48,8 +48,8 @@ fn a_password_without_a_secret_gets_a_warning() {
     let cluster = Joined::form(1, ALONE);
     let mut client = cluster.running[&0].connect();
     let mut warns_after = |line: &str| {
-        assert_eq!(quorate_interop::cluster::call(&mut client, line), "OK");
-        quorate_interop::cluster::call(&mut client, "INFO cluster").contains("Set cluster-secret")
+        assert_eq!(client.ask(line), "OK");
+        client.ask("INFO cluster").contains("Set cluster-secret")
     };
     assert!(warns_after("CONFIG SET requirepass example"));
     assert!(!warns_after("CONFIG SET cluster-secret one-long-secret-for-all"));

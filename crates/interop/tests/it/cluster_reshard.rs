@@ -2,9 +2,8 @@
 //! another one just before its primary fails. No key may be lost, and every slot must be served.
 
 use quorate_client::Reply;
-use quorate_interop::cluster::{self, Cluster};
-use quorate_interop::deployment::Make;
-use quorate_interop::shards::form;
+use quorate_interop::cluster::form;
+use quorate_interop::{Make, Nodes, Talk, cluster};
 use quorate_interop::{Server, await_data, await_that};
 
 /// The slot of `{b}`, which the first of three primaries owns.
@@ -16,7 +15,7 @@ fn get(nodes: &[&Server], key: &str) -> String {
     for _ in 0..10 {
         let mut client = to.connect();
         if asks {
-            assert_eq!(cluster::call(&mut client, "ASKING"), "OK");
+            assert_eq!(client.ask("ASKING"), "OK");
         }
         let reply = match client.call(&["GET", key]).unwrap() {
             Reply::Null => return "(nothing)".to_owned(),
@@ -31,19 +30,15 @@ fn get(nodes: &[&Server], key: &str) -> String {
     "redirected forever".to_owned()
 }
 
-fn ask(node: &Server, line: &str) -> String {
-    cluster::call(&mut node.connect(), line)
-}
-
 fn expect_ok(node: &Server, line: &str) {
-    assert_eq!(ask(node, line), "OK", "{line}");
+    assert_eq!(node.ask(line), "OK", "{line}");
 }
 
 fn leads(node: &Server) -> bool {
-    ask(node, "INFO replication").contains("role:master")
+    node.ask("INFO replication").contains("role:master")
 }
 
-fn begin_to_move(cluster: &Cluster, from: usize, to: usize) {
+fn begin_to_move(cluster: &Nodes, from: usize, to: usize) {
     let (source, target) = (cluster.node(from), cluster.node(to));
     let mut router = cluster.router(from);
     for key in KEYS {
@@ -56,7 +51,7 @@ fn begin_to_move(cluster: &Cluster, from: usize, to: usize) {
     }
 }
 
-fn find_all(cluster: &Cluster) {
+fn find_all(cluster: &Nodes) {
     let nodes: Vec<&Server> = cluster.running().collect();
     for start in 0..nodes.len() {
         let mut way = nodes.clone();
@@ -67,13 +62,13 @@ fn find_all(cluster: &Cluster) {
     }
 }
 
-fn await_failover(cluster: &Cluster, replica: usize) {
+fn await_failover(cluster: &Nodes, replica: usize) {
     await_that("the replica leads, and all nodes know it", || {
         let id = cluster.id(replica);
         let knows = |node: &Server| {
-            let nodes = ask(node, "CLUSTER NODES");
+            let nodes = node.ask("CLUSTER NODES");
             let line = nodes.lines().find(|line| line.starts_with(&id)).unwrap_or_default();
-            line.contains("master") && line.contains('-') && ask(node, "CLUSTER INFO").contains("cluster_state:ok")
+            line.contains("master") && line.contains('-') && node.ask("CLUSTER INFO").contains("cluster_state:ok")
         };
         leads(cluster.node(replica)) && cluster.running().all(knows)
     });
@@ -82,34 +77,34 @@ fn await_failover(cluster: &Cluster, replica: usize) {
 #[test]
 fn keys_that_have_moved_survive_a_failover_of_their_new_primary() {
     for dies in [false, true] {
-        let mut cluster = Cluster::form(3, 1, &["--cluster-node-timeout", "2000"]);
+        let mut cluster = Nodes::form(3, 1, &["--cluster-node-timeout", "2000"]);
         begin_to_move(&cluster, 0, 1);
-        await_data("the replica has the keys", || ask(cluster.node(4), "DBSIZE") == "2");
+        await_data("the replica has the keys", || cluster.node(4).ask("DBSIZE") == "2");
         match dies {
             true => drop(cluster.nodes[1].take()),
             false => expect_ok(cluster.node(4), "CLUSTER FAILOVER"),
         }
         await_failover(&cluster, 4);
         find_all(&cluster);
-        assert_eq!(ask(cluster.node(4), "DBSIZE"), "2");
+        assert_eq!(cluster.node(4).ask("DBSIZE"), "2");
     }
 }
 
 #[test]
 fn clients_find_keys_that_have_moved_after_a_failover_of_their_old_primary() {
-    let mut cluster = Cluster::form(3, 1, &["--cluster-node-timeout", "2000"]);
+    let mut cluster = Nodes::form(3, 1, &["--cluster-node-timeout", "2000"]);
     begin_to_move(&cluster, 0, 1);
-    await_data("the replica has deleted the same keys", || ask(cluster.node(3), "DBSIZE") == "2");
+    await_data("the replica has deleted the same keys", || cluster.node(3).ask("DBSIZE") == "2");
     drop(cluster.nodes[0].take());
     await_failover(&cluster, 3);
     find_all(&cluster);
     // A primary that imports one slot must still serve the others.
-    assert!(ask(cluster.node(1), "CLUSTER INFO").contains("cluster_state:ok"));
+    assert!(cluster.node(1).ask("CLUSTER INFO").contains("cluster_state:ok"));
 }
 
 #[test]
 fn a_restart_keeps_keys_that_have_moved_although_their_move_was_called_off() {
-    let mut cluster = Cluster::form(2, 0, &["--appendonly", "yes", "--appendfsync", "always"]);
+    let mut cluster = Nodes::form(2, 0, &["--appendonly", "yes", "--appendfsync", "always"]);
     begin_to_move(&cluster, 0, 1);
     for node in [0, 1] {
         expect_ok(cluster.node(node), &format!("CLUSTER SETSLOT {SLOT} STABLE"));
@@ -124,13 +119,13 @@ fn a_restart_keeps_keys_that_have_moved_although_their_move_was_called_off() {
     let options = ["--cluster-enabled", "yes", "--cluster-port", &port, "--appendonly", "yes"];
     cluster.nodes[1].as_mut().unwrap().kill_and_start(&program, &options);
     await_that("the log says where the keys are", || cluster.node(1).log().contains("It keeps the keys"));
-    assert_eq!(ask(cluster.node(1), "DBSIZE"), "2");
-    assert!(ask(cluster.node(1), "CLUSTER NODES").contains(&format!("[{SLOT}-<-")));
+    assert_eq!(cluster.node(1).ask("DBSIZE"), "2");
+    assert!(cluster.node(1).ask("CLUSTER NODES").contains(&format!("[{SLOT}-<-")));
 }
 
 #[test]
 fn a_slot_whose_old_owner_alone_was_told_is_served_by_the_new_one() {
-    let cluster = Cluster::form(2, 0, &[]);
+    let cluster = Nodes::form(2, 0, &[]);
     begin_to_move(&cluster, 0, 1);
     for key in &KEYS[2..] {
         expect_ok(cluster.node(0), &format!("MIGRATE 127.0.0.1 {} {key} 0 5000", cluster.node(1).port()));
@@ -141,13 +136,13 @@ fn a_slot_whose_old_owner_alone_was_told_is_served_by_the_new_one() {
 
 #[test]
 fn a_slot_goes_to_a_node_with_a_lower_epoch_when_both_are_told() {
-    let cluster = Cluster::form(2, 0, &[]);
+    let cluster = Nodes::form(2, 0, &[]);
     // The second node owns this slot and has the greater epoch.
     let slot = 9000;
     expect_ok(cluster.node(0), &format!("CLUSTER SETSLOT {slot} NODE {}", cluster.id(0)));
     // The old owner still claims the slot, with the greater epoch. The new one must hear that before the old one is told.
     let count_heard = || {
-        let info = ask(cluster.node(0), "CLUSTER INFO");
+        let info = cluster.node(0).ask("CLUSTER INFO");
         let count = info.lines().find_map(|line| line.strip_prefix("cluster_stats_messages_received:"));
         count.unwrap().trim().parse::<u64>().unwrap()
     };
@@ -155,7 +150,7 @@ fn a_slot_goes_to_a_node_with_a_lower_epoch_when_both_are_told() {
     await_that("the nodes have exchanged messages", || count_heard() >= before + 3);
     expect_ok(cluster.node(1), &format!("CLUSTER SETSLOT {slot} NODE {}", cluster.id(0)));
     cluster.await_all("all know the new owner", |node| {
-        let nodes = ask(node, "CLUSTER NODES");
+        let nodes = node.ask("CLUSTER NODES");
         let line = nodes.lines().find(|line| line.starts_with(&cluster.id(0))).unwrap().to_owned();
         line.split(' ').any(|word| word == slot.to_string())
     });
@@ -179,23 +174,23 @@ fn merge_and_fail(fail: impl Fn(&mut Vec<Option<Server>>)) {
     }
     // No replica gets a full sync during the test.
     expect_ok(&nodes[0], "CONFIG SET repl-diskless-sync-delay 600");
-    let (target, source) = (ask(&nodes[0], "CLUSTER MYID"), ask(&nodes[3], "CLUSTER MYID"));
+    let (target, source) = (nodes[0].ask("CLUSTER MYID"), nodes[3].ask("CLUSTER MYID"));
     expect_ok(&nodes[0], &format!("CLUSTER SETSLOT 16383 IMPORTING {source}"));
     expect_ok(&nodes[3], &format!("CLUSTER SETSLOT 16383 MIGRATING {target}"));
     expect_ok(&nodes[3], &format!("MIGRATE 127.0.0.1 {} {many} 0 5000", nodes[0].port()));
     expect_ok(&nodes[0], &format!("CLUSTER SETSLOT 16383 NODE {target}"));
     let port = format!("master_port:{}", nodes[0].port());
     await_that("the last shard follows the first", || {
-        [3, 7].iter().all(|node: &usize| ask(&nodes[*node], "INFO replication").contains(&port))
+        [3, 7].iter().all(|node: &usize| nodes[*node].ask("INFO replication").contains(&port))
     });
-    await_data("the replica has the key", || ask(&nodes[4], "DBSIZE") == "2");
+    await_data("the replica has the key", || nodes[4].ask("DBSIZE") == "2");
     let mut nodes: Vec<Option<Server>> = nodes.into_iter().map(Some).collect();
     fail(&mut nodes);
     let running = || nodes.iter().enumerate().filter(|(index, _)| *index != 0).filter_map(|(_, node)| node.as_ref());
     await_that("a replica leads the first shard", || running().filter(|node| leads(node)).count() == 3);
     let heir = nodes[4].as_ref().unwrap();
     assert!(leads(heir), "a replica without the shard's data took over");
-    await_that("the cluster works", || running().all(|node| ask(node, "CLUSTER INFO").contains("cluster_state:ok")));
+    await_that("the cluster works", || running().all(|node| node.ask("CLUSTER INFO").contains("cluster_state:ok")));
     let known: Vec<&Server> = running().collect();
     assert_eq!((get(&known, few), get(&known, &many)), ("1".to_owned(), "1999".to_owned()));
     for node in [3, 7] {

@@ -5,8 +5,8 @@ use std::io::Write as _;
 use std::process::{Command, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::cluster::{Cluster, call, slot};
-use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port};
+use quorate_interop::cluster::slot;
+use quorate_interop::{Make, Nodes, Server, TIMEOUT, Talk, await_that, binary, free_port};
 
 fn manage(words: &[&str]) -> Option<(bool, String)> {
     let mut command = Command::new("redis-cli");
@@ -22,25 +22,25 @@ fn manage(words: &[&str]) -> Option<(bool, String)> {
     Some((output.status.success(), text))
 }
 
-fn join(cluster: &mut Cluster) -> usize {
+fn join(cluster: &mut Nodes) -> usize {
     let bus = free_port().to_string();
     let new = Server::start(&["--cluster-enabled", "yes", "--cluster-port", &bus]);
     let to = cluster.node(0).address();
-    assert_eq!(call(&mut cluster.node(0).connect(), &format!("CLUSTER MEET {} {} {bus}", to.ip(), new.port())), "OK");
+    assert_eq!(cluster.node(0).ask(&format!("CLUSTER MEET {} {} {bus}", to.ip(), new.port())), "OK");
     cluster.nodes.push(Some(new));
     let count = cluster.nodes.iter().flatten().count();
     cluster.await_all("all know the new node", |node| {
-        let lines = call(&mut node.connect(), "CLUSTER NODES");
+        let lines = node.ask("CLUSTER NODES");
         lines.lines().count() == count && !lines.contains("handshake")
     });
     cluster.nodes.len() - 1
 }
 
 fn knows(node: &Server, id: &str) -> bool {
-    call(&mut node.connect(), "CLUSTER NODES").contains(id)
+    node.ask("CLUSTER NODES").contains(id)
 }
 
-fn fill(cluster: &Cluster) -> Vec<String> {
+fn fill(cluster: &Nodes) -> Vec<String> {
     let keys: Vec<String> = (0..200).map(|number| format!("key:{number}")).collect();
     let mut router = cluster.router(0);
     for key in &keys {
@@ -50,7 +50,7 @@ fn fill(cluster: &Cluster) -> Vec<String> {
     keys
 }
 
-fn assert_all_there(cluster: &Cluster, keys: &[String]) {
+fn assert_all_there(cluster: &Nodes, keys: &[String]) {
     let mut router = cluster.router(0);
     for key in keys {
         assert_eq!(router.call(key.as_bytes(), &[b"GET", key.as_bytes()]), Reply::Bulk(key.clone().into_bytes()));
@@ -59,31 +59,31 @@ fn assert_all_there(cluster: &Cluster, keys: &[String]) {
 
 #[test]
 fn a_node_that_gossip_has_removed_can_be_forgotten_again() {
-    let mut cluster = Cluster::form(3, 0, &[]);
+    let mut cluster = Nodes::form(3, 0, &[]);
     let spare = join(&mut cluster);
     let id = cluster.id(spare);
-    assert_eq!(call(&mut cluster.node(0).connect(), &format!("CLUSTER FORGET {id}")), "OK");
+    assert_eq!(cluster.node(0).ask(&format!("CLUSTER FORGET {id}")), "OK");
     await_that("gossip removes the node elsewhere", || (1..3).all(|index| !knows(cluster.node(index), &id)));
     for index in 0..3 {
-        assert_eq!(call(&mut cluster.node(index).connect(), &format!("CLUSTER FORGET {id}")), "OK");
+        assert_eq!(cluster.node(index).ask(&format!("CLUSTER FORGET {id}")), "OK");
     }
     let unknown = "0123456789012345678901234567890123456789";
-    let answer = call(&mut cluster.node(0).connect(), &format!("CLUSTER FORGET {unknown}"));
+    let answer = cluster.node(0).ask(&format!("CLUSTER FORGET {unknown}"));
     assert_eq!(answer, format!("ERR Unknown node {unknown}"));
 }
 
 #[test]
 fn redis_cli_removes_nodes_without_and_with_replicas() {
-    let mut cluster = Cluster::form(3, 1, &[]);
+    let mut cluster = Nodes::form(3, 1, &[]);
     let keys = fill(&cluster);
     for with_replica in [false, true, false] {
         let spare = join(&mut cluster);
         let id = cluster.id(spare);
         if with_replica {
             let replica = join(&mut cluster);
-            assert_eq!(call(&mut cluster.node(replica).connect(), &format!("CLUSTER REPLICATE {id}")), "OK");
+            assert_eq!(cluster.node(replica).ask(&format!("CLUSTER REPLICATE {id}")), "OK");
             cluster.await_all("all nodes know the replica's primary", |node| {
-                call(&mut node.connect(), "CLUSTER NODES").lines().any(|line| line.contains(&format!("slave {id}")))
+                node.ask("CLUSTER NODES").lines().any(|line| line.contains(&format!("slave {id}")))
             });
         }
         let entry = cluster.node(1).address().to_string();
@@ -97,15 +97,14 @@ fn redis_cli_removes_nodes_without_and_with_replicas() {
 
 #[test]
 fn redis_cli_moves_the_last_slots_of_a_node_away() {
-    let cluster = Cluster::form(3, 1, &[]);
+    let cluster = Nodes::form(3, 1, &[]);
     let keys = fill(&cluster);
     let entry = cluster.node(0).address().to_string();
     // Each slot takes redis-cli a write of every nodes.conf, so it gets only the last 384.
     let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 10922 15999 NODE {}", cluster.id(1));
-    assert_eq!(call(&mut cluster.node(2).connect(), &order), "OK");
-    cluster
-        .await_all("most slots have moved", |node| call(&mut node.connect(), "CLUSTER NODES").contains(" 16000-16383"));
-    let count = call(&mut cluster.node(2).connect(), "CLUSTER NODES");
+    assert_eq!(cluster.node(2).ask(&order), "OK");
+    cluster.await_all("most slots have moved", |node| node.ask("CLUSTER NODES").contains(" 16000-16383"));
+    let count = cluster.node(2).ask("CLUSTER NODES");
     let own = count.lines().find(|line| line.contains("myself")).unwrap().rsplit_once(' ').unwrap().1.to_owned();
     let (first, last) = own.split_once('-').unwrap();
     let count = (last.parse::<u32>().unwrap() - first.parse::<u32>().unwrap() + 1).to_string();
@@ -121,9 +120,9 @@ fn redis_cli_moves_the_last_slots_of_a_node_away() {
 
 #[test]
 fn redis_cli_finishes_what_was_broken_off() {
-    let cluster = Cluster::form(3, 0, &[]);
+    let cluster = Nodes::form(3, 0, &[]);
     let keys = fill(&cluster);
-    let say = |index: usize, line: &str| assert_eq!(call(&mut cluster.node(index).connect(), line), "OK", "{line}");
+    let say = |index: usize, line: &str| assert_eq!(cluster.node(index).ask(line), "OK", "{line}");
     let (a, b) = (cluster.id(0), cluster.id(1));
     // One slot with keys is moving, one is marked on one side only, and one has no owner.
     let moving = keys.iter().map(|key| slot(key.as_bytes())).find(|slot| *slot < 5000).unwrap();
@@ -145,7 +144,7 @@ fn redis_cli_finishes_what_was_broken_off() {
 }
 
 fn both(options: &[&str]) -> Vec<Server> {
-    std::iter::once(Server::start(options)).chain(Server::start_redis(options, None)).collect()
+    std::iter::once(Server::start(options)).chain(Server::of(Make::Redis, options)).collect()
 }
 
 fn error(client: &mut Client, words: &[&str]) -> String {
@@ -178,14 +177,14 @@ fn errors_that_tools_compare_are_those_of_redis() {
         let buses = [free_port().to_string(), free_port().to_string()];
         let nodes = buses.each_ref().map(|bus| {
             let options = ["--cluster-enabled", "yes", "--cluster-port", bus];
-            if is_ours { Some(Server::start(&options)) } else { Server::start_redis(&options, None) }
+            if is_ours { Some(Server::start(&options)) } else { Server::of(Make::Redis, &options) }
         });
         let [Some(replica), Some(primary)] = nodes else { return };
-        let (mut client, id) = (replica.connect(), call(&mut primary.connect(), "CLUSTER MYID"));
+        let (mut client, id) = (replica.connect(), primary.ask("CLUSTER MYID"));
         let meet = format!("CLUSTER MEET 127.0.0.1 {} {}", primary.port(), buses[1]);
-        assert_eq!(call(&mut client, &meet), "OK");
-        await_that("the replica knows its primary", || call(&mut client, &format!("CLUSTER REPLICATE {id}")) == "OK");
-        let text = call(&mut client, &format!("CLUSTER SETSLOT 0 NODE {id}"));
+        assert_eq!(client.ask(&meet), "OK");
+        await_that("the replica knows its primary", || client.ask(&format!("CLUSTER REPLICATE {id}")) == "OK");
+        let text = client.ask(&format!("CLUSTER SETSLOT 0 NODE {id}"));
         assert_eq!(text, "ERR Please use SETSLOT only with masters.");
     }
 }
@@ -193,7 +192,7 @@ fn errors_that_tools_compare_are_those_of_redis() {
 /// valkey-cli finds its migration by the text of the ranges.
 #[test]
 fn a_migration_is_listed_with_its_ranges_as_tools_write_them() {
-    let cluster = Cluster::form(2, 0, &[]);
+    let cluster = Nodes::form(2, 0, &[]);
     let to = cluster.id(1);
     let mut client = Client::connect(cluster.node(0).address(), TIMEOUT).unwrap();
     let words = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", "0", "5", "7", "7", "NODE", &to];
@@ -218,7 +217,7 @@ fn quorate(words: &[&str]) {
 fn real_nodes_can_give_their_last_slots_away_and_go() {
     let start = || {
         let bus = free_port().to_string();
-        Server::start_redis(&["--cluster-enabled", "yes", "--cluster-port", &bus], None)
+        Server::of(Make::Redis, &["--cluster-enabled", "yes", "--cluster-port", &bus])
     };
     let Some(nodes) = (0..3).map(|_| start()).collect::<Option<Vec<_>>>() else { return };
     let places: Vec<String> = nodes.iter().map(|node| node.address().to_string()).collect();

@@ -4,8 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::Server;
-use quorate_interop::peers::Newer;
+use quorate_interop::{Make, Server, text};
 
 const ANSWERS: &str = "it answers while a snapshot is loaded";
 const OF_8_8: &str = "it has AGGREGATE COUNT of Redis 8.8";
@@ -50,14 +49,6 @@ fn items(reply: &Reply) -> &[Reply] {
     match reply {
         Reply::Array(items) | Reply::Set(items) => items,
         other => panic!("an array was expected, not {other:?}"),
-    }
-}
-
-fn text(reply: &Reply) -> String {
-    match reply {
-        Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
-        Reply::Int(number) => number.to_string(),
-        other => panic!("a text was expected, not {other:?}"),
     }
 }
 
@@ -163,8 +154,8 @@ fn differences(expected: &Told, ours: &Told) -> Vec<String> {
 
 /// Starts our server and both newer ones.
 fn start() -> Option<(Server, [Server; 2])> {
-    let valkey = Server::start_newer(Newer::Valkey9, &[], None)?;
-    let redis = Server::start_newer(Newer::Redis8, &[], None)?;
+    let valkey = Server::of(Make::Valkey, &[])?;
+    let redis = Server::of(Make::Redis86, &[])?;
     Some((Server::start(&[]), [valkey, redis]))
 }
 

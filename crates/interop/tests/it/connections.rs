@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Instant;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Server, TIMEOUT, assert_in_time};
+use quorate_interop::{Server, TIMEOUT, Talk, assert_in_time};
 
 #[test]
 fn an_end_right_behind_the_last_request_is_noticed_at_once() {
@@ -35,13 +35,6 @@ fn a_greeting_names_the_zone_if_there_is_one() {
     assert_eq!(greeting().len(), 14);
 }
 
-fn info(client: &mut Client, field: &str) -> u64 {
-    let Ok(Reply::Bulk(text)) = client.call(&["INFO", "everything"]) else { panic!("INFO returns no text") };
-    let text = String::from_utf8(text).unwrap();
-    let line = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    line.unwrap_or_else(|| panic!("INFO has no {field}")).parse().unwrap()
-}
-
 #[test]
 fn the_largest_clients_go_when_all_hold_too_much_and_no_others() {
     let server = Server::start(&["--network-threads", "4", "--maxmemory-clients", "10mb"]);
@@ -58,7 +51,7 @@ fn the_largest_clients_go_when_all_hold_too_much_and_no_others() {
     };
     let held = |observer: &mut Client, megabytes: u64| {
         let deadline = Instant::now() + TIMEOUT;
-        while info(observer, "mem_clients_normal") < megabytes << 20 {
+        while observer.figure("mem_clients_normal") < megabytes << 20 {
             assert_in_time!(Instant::now() < deadline, "the server does not read what was sent");
         }
     };
@@ -66,12 +59,12 @@ fn the_largest_clients_go_when_all_hold_too_much_and_no_others() {
     held(&mut observer, 4);
     let mut large = begin(3);
     held(&mut observer, 7);
-    assert_eq!(info(&mut observer, "evicted_clients"), 0);
+    assert_eq!(observer.figure("evicted_clients"), 0);
     small.push(begin(2));
     let mut byte = [0];
     assert!(matches!(large.read(&mut byte), Ok(0) | Err(_)), "the server must close the largest one");
-    assert_eq!(info(&mut observer, "evicted_clients"), 1);
-    assert_eq!(info(&mut observer, "evicted_keys"), 0);
+    assert_eq!(observer.figure("evicted_clients"), 1);
+    assert_eq!(observer.figure("evicted_keys"), 0);
     for mut stream in small {
         stream.write_all(b"x\r\n").unwrap();
         stream.read_exact(&mut byte).expect("the others are still served");

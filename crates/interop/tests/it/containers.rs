@@ -6,9 +6,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::deployment::{Make, Process};
 use quorate_interop::local::Local;
-use quorate_interop::{TIMEOUT, await_that, binary, free_port, peers};
+use quorate_interop::{Make, Server, TIMEOUT, await_that, binary, free_port, peers};
 use rustix::process::{Pid, Signal, kill_process};
 
 fn deploy(path: &str) -> PathBuf {
@@ -94,7 +93,7 @@ fn the_health_check_tests_only_its_own_process() {
         check.args([option, script]).env("PORT", port.to_string()).status().unwrap().success()
     };
     // The primary of this replica is gone.
-    let server = Process::server(Make::Ours, &format!("replicaof 127.0.0.1 {}", free_port()));
+    let server = Server::configured(Make::Ours, &format!("replicaof 127.0.0.1 {}", free_port()));
     assert!(is_healthy(server.port()));
     assert!(server.call(&["CONFIG", "SET", "requirepass", "secret"]).is_some());
     assert!(is_healthy(server.port()), "a password must not make it unhealthy");
@@ -107,7 +106,7 @@ fn the_health_check_tests_only_its_own_process() {
 fn a_sentinel_that_restarts_keeps_its_identity_and_its_vote() {
     let Some(all) = peers::manifests() else { return };
     let script = all["docker/compose.yml"][0]["services"]["sentinel-1"]["command"][0].as_str().unwrap();
-    let (server, port) = (Process::server(Make::Ours, ""), free_port());
+    let (server, port) = (Server::configured(Make::Ours, ""), free_port());
     let script = script.replace("26379", &port.to_string()).replace("$$(hostname)", "127.0.0.1");
     // A new Sentinel votes only when it knows a quorum.
     let script = script.replace("primary 6379 2", &format!("127.0.0.1 {} 1", server.port()));

@@ -10,9 +10,8 @@ use quorate_interop::browser::Browser;
 use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::slot;
 use quorate_interop::dashboard::{Dashboard, TOKEN, barriers, picture};
-use quorate_interop::deployment::{Deployment, Make, NAME};
-use quorate_interop::shards::{self, ask};
-use quorate_interop::{Server, await_that, free_port};
+use quorate_interop::deployment::{Deployment, NAME};
+use quorate_interop::{Make, Server, Talk, await_that, cluster, free_port};
 use serde_json::{Value, json};
 
 fn remove_dead_node(browser: &Browser, dashboard: &Dashboard, killed: SocketAddr) {
@@ -54,7 +53,7 @@ fn fill(primaries: &[Server], keys: usize) {
 
 fn follow_a_cluster(make: Make) {
     let Some(browser) = Browser::start(1440, 1100) else { return };
-    let Some(mut nodes) = shards::form(make, UNEVEN) else { return };
+    let Some(mut nodes) = cluster::form(make, UNEVEN) else { return };
     fill(&nodes[..3], 300);
     let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
     browser.open(&dashboard.url());
@@ -105,7 +104,7 @@ fn follow_a_cluster(make: Make) {
         slots.sort_unstable();
         slots.ends_with(&[5461, 5461, 5462])
     });
-    let primaries = nodes.iter().filter(|node| ask(node, "INFO replication").contains("role:master"));
+    let primaries = nodes.iter().filter(|node| node.ask("INFO replication").contains("role:master"));
     let count = |node: &Server| match node.connect().call(&["DBSIZE"]).unwrap() {
         Reply::Int(keys) => keys,
         other => panic!("{other:?}"),
@@ -376,7 +375,7 @@ fn expect_no_load_since(dashboard: &Dashboard, begun: i64) {
 }
 
 fn rebalance_servers(make: Make, how: &str) -> Option<Vec<Server>> {
-    let nodes = shards::form(make, UNEVEN)?;
+    let nodes = cluster::form(make, UNEVEN)?;
     // The slots that move are at either end of the second range.
     let moves = |key: &String| matches!(slot(key.as_bytes()), 5401..=5460 | 10863..=10922);
     let mut owner = nodes[1].connect();
@@ -417,16 +416,16 @@ fn slots_move_in_a_cluster_that_is_watched_over_tls() {
     authority.issue("client");
     let nodes = [0; 3].map(|_| node_with_tls(&authority));
     for (index, (node, ..)) in nodes.iter().enumerate() {
-        assert_eq!(ask(node, &format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1)), "OK");
-        assert_eq!(ask(node, &format!("CLUSTER ADDSLOTSRANGE {}", UNEVEN[index])), "OK");
+        assert_eq!(node.ask(&format!("CLUSTER SET-CONFIG-EPOCH {}", index + 1)), "OK");
+        assert_eq!(node.ask(&format!("CLUSTER ADDSLOTSRANGE {}", UNEVEN[index])), "OK");
         if index > 0 {
             let (_, tls, bus) = &nodes[0];
-            assert_eq!(ask(node, &format!("CLUSTER MEET 127.0.0.1 {tls} {bus}")), "OK");
+            assert_eq!(node.ask(&format!("CLUSTER MEET 127.0.0.1 {tls} {bus}")), "OK");
         }
     }
     await_that("the cluster works", || {
         nodes.iter().all(|(node, ..)| {
-            let info = ask(node, "CLUSTER INFO");
+            let info = node.ask("CLUSTER INFO");
             info.contains("cluster_state:ok") && info.contains("cluster_known_nodes:3")
         })
     });
@@ -443,8 +442,8 @@ fn a_deployment_that_vanishes_and_returns_is_followed() {
     let is = |verdict: &str| dashboard.state().is_some_and(|state| state["verdict"] == verdict);
     await_that("the deployment is healthy", || is("healthy"));
     await_that("the Sentinels are found", || dashboard.state().is_some_and(|state| state["groups"][0]["name"] == NAME));
-    all.servers.iter_mut().chain(&mut all.sentinels).for_each(quorate_interop::deployment::Process::kill);
+    all.servers.iter_mut().chain(&mut all.sentinels).for_each(Server::kill);
     await_that("no node answers", || is("unreachable"));
-    all.servers.iter_mut().chain(&mut all.sentinels).for_each(quorate_interop::deployment::Process::start);
+    all.servers.iter_mut().chain(&mut all.sentinels).for_each(Server::restart);
     await_that("the deployment is healthy again", || is("healthy"));
 }

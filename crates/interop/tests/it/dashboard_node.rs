@@ -1,16 +1,15 @@
 //! Tests the dashboard on a primary and its replica: the primary's panel, the page on a phone, and the slow log.
 
 use quorate_interop::browser::Browser;
-use quorate_interop::cluster::call;
 use quorate_interop::dashboard::Dashboard;
-use quorate_interop::{Server, await_that};
+use quorate_interop::{Server, Talk, await_that};
 use serde_json::json;
 
 #[test]
 fn a_primary_is_failed_over_from_its_panel_and_a_dead_node_fits_on_a_phone() {
     let primary = Server::start(&["--repl-diskless-sync-delay", "0"]);
     let replica = Server::start(&["--replicaof", "127.0.0.1", &primary.port().to_string()]);
-    call(&mut primary.connect(), "SET only key");
+    primary.ask("SET only key");
     let dashboard = Dashboard::watch(&[primary.address(), replica.address()], &["--actions"]);
     await_that("both servers are healthy", || {
         let state = dashboard.state().unwrap();
@@ -29,7 +28,7 @@ fn a_primary_is_failed_over_from_its_panel_and_a_dead_node_fits_on_a_phone() {
         browser.run("document.querySelector('#drawer header button').click()");
     }
     dashboard.carry_out(&json!({ "action": "failover", "node": address }));
-    assert!(call(&mut replica.connect(), "INFO replication").contains("role:master"));
+    assert!(replica.ask("INFO replication").contains("role:master"));
     drop(primary);
     let Some(browser) = browser else { return };
     browser.await_that("return document.querySelector('#table').textContent.includes('down since')");
@@ -45,9 +44,9 @@ fn the_dashboard_s_questions_displace_no_entry_of_the_slow_log() {
     await_that("the dashboard has reached the server", || dashboard.state().unwrap()["nodes"][0]["state"] == "up");
     let mut client = server.connect();
     // The name hides only questions about the server.
-    call(&mut client, "CLIENT SETNAME quorate-observer");
-    call(&mut client, "SET hidden no");
-    call(&mut server.connect(), "INCR mine");
+    client.ask("CLIENT SETNAME quorate-observer");
+    client.ask("SET hidden no");
+    server.ask("INCR mine");
     let first = samples();
     await_that("the dashboard has asked for two seconds", || {
         dashboard.json("/api/slowlog").is_some() && samples() > first + 2

@@ -2,11 +2,9 @@
 //! failover under Sentinels in a few sentences.
 
 use quorate_interop::browser::Browser;
-use quorate_interop::cluster::Cluster;
 use quorate_interop::dashboard::{Dashboard, barriers, picture};
-use quorate_interop::deployment::{Deployment, Make, NAME, Process};
-use quorate_interop::shards::{self, ask};
-use quorate_interop::{Server, await_that, free_port};
+use quorate_interop::deployment::{Deployment, NAME};
+use quorate_interop::{Make, Nodes, Server, Talk, await_that, cluster, free_port};
 use serde_json::{Value, json};
 
 const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
@@ -21,7 +19,7 @@ fn await_nodes(dashboard: &Dashboard, count: usize) {
 
 #[test]
 fn a_node_that_can_t_join_is_refused_and_one_that_joins_is_known_to_all() {
-    let Some(nodes) = shards::form(Make::Ours, shards::EVEN) else { return };
+    let Some(nodes) = cluster::form(Make::Ours, cluster::EVEN) else { return };
     let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
     await_nodes(&dashboard, nodes.len());
     let add = |node: String| json!({ "action": "add", "node": node });
@@ -33,10 +31,10 @@ fn a_node_that_can_t_join_is_refused_and_one_that_joins_is_known_to_all() {
         let (status, answer) = dashboard.order("/api/plan", &add(node));
         assert_eq!((status, answer["error"].to_string().contains(said)), (409, true), "{answer}");
     }
-    let (new, _) = shards::node(Make::Ours).unwrap();
+    let (new, _) = cluster::node(Make::Ours).unwrap();
     dashboard.carry_out(&add(new.address().to_string()));
     for node in &nodes {
-        let view = ask(node, "CLUSTER NODES");
+        let view = node.ask("CLUSTER NODES");
         assert!(view.lines().count() == nodes.len() + 1 && !view.contains("handshake"), "{view}");
     }
 }
@@ -47,7 +45,7 @@ fn a_failover_is_done_when_all_sentinels_name_the_new_primary() {
     let dashboard = Dashboard::watch(&[all.sentinels[0].address()], &["--actions"]);
     await_nodes(&dashboard, 5);
     dashboard.carry_out(&json!({ "action": "failover", "name": NAME }));
-    let named: Vec<Option<u16>> = all.sentinels.iter().map(Process::named_primary).collect();
+    let named: Vec<Option<u16>> = all.sentinels.iter().map(Server::named_primary).collect();
     assert_eq!(named, [Some(all.servers[1].port()); 3]);
 }
 
@@ -102,7 +100,7 @@ fn a_failover_under_sentinels_is_explained_in_a_few_sentences() {
 #[test]
 fn the_balance_is_paused_read_and_limited_on_the_page() {
     let Some(browser) = Browser::start(1440, 1100) else { return };
-    let cluster = Cluster::form(1, 0, &["--cluster-balance", "yes"]);
+    let cluster = Nodes::form(1, 0, &["--cluster-balance", "yes"]);
     let dashboard = Dashboard::watch(&[cluster.node(0).address()], &["--actions"]);
     browser.open(&dashboard.url());
     let shows = |text: &str| {
@@ -112,9 +110,9 @@ fn the_balance_is_paused_read_and_limited_on_the_page() {
     shows("Pause…");
     assert_eq!(dashboard.order("/api/plan", &order("pause 1 FLUSHALL")).0, 409);
     dashboard.carry_out(&order("pause"));
-    let (new, bus) = shards::node(Make::Ours).unwrap();
-    assert_eq!(ask(&new, "CONFIG SET cluster-balance yes"), "OK");
-    assert_eq!(ask(cluster.node(0), &format!("CLUSTER MEET 127.0.0.1 {} {bus}", new.port())), "OK");
+    let (new, bus) = cluster::node(Make::Ours).unwrap();
+    assert_eq!(new.ask("CONFIG SET cluster-balance yes"), "OK");
+    assert_eq!(cluster.node(0).ask(&format!("CLUSTER MEET 127.0.0.1 {} {bus}", new.port())), "OK");
     shows(&format!("Next: {} gives slots to {}", cluster.node(0).address(), new.address()));
     shows("Resume…");
     browser.save_screenshot(&picture("balance.png"));
@@ -127,9 +125,9 @@ fn the_balance_is_paused_read_and_limited_on_the_page() {
 #[test]
 fn a_durable_primary_shows_its_sync_set_and_the_delay_of_replies() {
     let Some(browser) = Browser::start(1440, 1100) else { return };
-    let primary = Process::server(Make::Ours, "sync-replication yes");
+    let primary = Server::configured(Make::Ours, "sync-replication yes");
     let _replica =
-        Process::server(Make::Ours, &format!("sync-replication yes\nreplicaof 127.0.0.1 {}", primary.port()));
+        Server::configured(Make::Ours, &format!("sync-replication yes\nreplicaof 127.0.0.1 {}", primary.port()));
     let dashboard = Dashboard::watch(&[primary.address()], &[]);
     await_nodes(&dashboard, 2);
     browser.open(&dashboard.url());

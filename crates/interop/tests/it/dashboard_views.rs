@@ -11,11 +11,9 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::browser::Browser;
-use quorate_interop::cluster::slot;
+use quorate_interop::cluster::{EVEN, slot};
 use quorate_interop::dashboard::{Dashboard, TOKEN, barriers, picture};
-use quorate_interop::deployment::Make;
-use quorate_interop::shards::{self, EVEN};
-use quorate_interop::{Server, assert_in_time, await_that, binary};
+use quorate_interop::{Make, Nodes, Server, Talk, assert_in_time, await_that, binary, cluster};
 use quorate_stdx::Rng;
 use serde_json::{Value, json};
 
@@ -113,7 +111,7 @@ fn the_slow_log_finds_hot_keys_for_a_user_with_the_token() {
 #[test]
 fn with_a_plain_port_the_views_show_the_whole_cluster_and_its_spanning_keys() {
     let Some(browser) = Browser::start(1280, 900) else { return };
-    let nodes = quorate_interop::plain::Nodes::cluster(3, 0, &[]);
+    let nodes = Nodes::cluster(3, 0, &[]);
     let dashboard = Dashboard::watch(&[nodes.node(0).address()], &["--actions"]);
     let mut client = nodes.connect(1);
     await_that("the dashboard counts the slot, and hides the key", || {
@@ -343,7 +341,7 @@ const READABLE: &str = "
 #[test]
 fn a_cluster_at_work_is_readable_on_a_desktop_and_a_phone() {
     let Some(browser) = Browser::start(1440, 1000) else { return };
-    let Some(nodes) = shards::form(Make::Ours, EVEN) else { return };
+    let Some(nodes) = cluster::form(Make::Ours, EVEN) else { return };
     let dashboard = Dashboard::watch(&[nodes[0].address()], &["--actions"]);
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {

@@ -4,9 +4,7 @@ use std::ffi::OsString;
 use std::process::{Child, Command, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::cluster::call;
-use quorate_interop::shards::ask;
-use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port};
+use quorate_interop::{Server, TIMEOUT, Talk, await_that, binary, free_port};
 
 const LIMIT: usize = 256;
 
@@ -35,10 +33,10 @@ fn fill(connect: impl Fn() -> Client) -> Vec<Client> {
 }
 
 fn require_files(client: &mut Client) {
-    assert_eq!(call(client, "SAVE"), "OK");
-    assert_eq!(call(client, "CONFIG SET appendonly yes"), "OK");
+    assert_eq!(client.ask("SAVE"), "OK");
+    assert_eq!(client.ask("CONFIG SET appendonly yes"), "OK");
     await_that("the append-only file is written", || {
-        let info = call(client, "INFO persistence");
+        let info = client.ask("INFO persistence");
         assert!(info.contains("aof_last_bgrewrite_status:ok"), "{info}");
         info.contains("aof_rewrite_in_progress:0") && info.contains("aof_rewrite_scheduled:0")
     });
@@ -53,7 +51,7 @@ fn the_reserve_follows_the_threads_and_the_features() {
         let mut clients = fill(|| server.connect());
         require_files(&mut clients[0]);
         // A connection of the start may still have held its place.
-        let info = call(&mut clients[0], "INFO clients");
+        let info = clients[0].ask("INFO clients");
         let most: usize = info.lines().find_map(|line| line.strip_prefix("maxclients:")).unwrap().parse().unwrap();
         assert!(most > 100 && (most - 3..=most).contains(&clients.len()), "{options}: {} of {most}", clients.len());
         assert!(server.log().contains(&format!("maxclients has been reduced to {most} ")));
@@ -85,10 +83,10 @@ fn a_sentinel_with_all_its_clients_still_writes_its_file_and_watches_a_new_prima
     let connect = || Client::connect(([127, 0, 0, 1], port).into(), TIMEOUT);
     await_that("the Sentinel listens", || connect().is_ok());
     let mut clients = fill(|| connect().unwrap());
-    assert_eq!(call(&mut clients[0], &format!("SENTINEL MONITOR m 127.0.0.1 {} 1", primary.port())), "OK");
-    assert_eq!(call(&mut clients[0], "SENTINEL FLUSHCONFIG"), "OK");
+    assert_eq!(clients[0].ask(&format!("SENTINEL MONITOR m 127.0.0.1 {} 1", primary.port())), "OK");
+    assert_eq!(clients[0].ask("SENTINEL FLUSHCONFIG"), "OK");
     await_that("it has both links to the primary", || {
-        ask(&primary, "CLIENT LIST").matches("name=sentinel-").count() == 2
+        primary.ask("CLIENT LIST").matches("name=sentinel-").count() == 2
     });
 }
 

@@ -5,9 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use quorate_interop::Server;
 use quorate_interop::differential::{Source, compare_replicas, lacking, run};
-use quorate_interop::peers::Newer;
+use quorate_interop::{Make, Server};
 
 /// `DIFFERENTIAL_SEED`, or 1.
 fn seed() -> u64 {
@@ -34,42 +33,42 @@ fn so_are_the_replies_to_the_written_cases() {
 
 #[test]
 fn what_only_redis_has_replies_as_there() {
-    compare(Source::Only(Newer::Redis88), 1500);
+    compare(Source::Only(Make::Redis88), 1500);
 }
 
 #[test]
 fn what_only_valkey_has_replies_as_there() {
-    compare(Source::Only(Newer::Valkey9), 300);
+    compare(Source::Only(Make::Valkey), 300);
 }
 
-fn follow(version: Newer) {
-    compare_replicas(|options| Server::start_newer(version, options, None), 3000, seed());
+fn follow(version: Make) {
+    compare_replicas(|options| Server::of(version, options), 3000, seed());
 }
 
 #[test]
 fn drawn_writes_of_redis_7_arrive_equal_at_a_replica() {
-    compare_replicas(|options| Server::start_redis(options, None), 3000, seed());
+    compare_replicas(|options| Server::of(Make::Redis, options), 3000, seed());
 }
 
 #[test]
 fn drawn_writes_of_redis_8_6_arrive_equal_at_a_replica() {
-    follow(Newer::Redis8);
+    follow(Make::Redis86);
 }
 
 #[test]
 fn drawn_writes_of_redis_8_8_arrive_equal_at_a_replica() {
-    follow(Newer::Redis88);
+    follow(Make::Redis88);
 }
 
 #[test]
 fn drawn_writes_of_valkey_arrive_equal_at_a_replica() {
-    follow(Newer::Valkey9);
+    follow(Make::Valkey);
 }
 
 /// With a newer reference, this test fails and shows what there is to do.
 #[test]
 fn everything_that_a_reference_has_and_we_lack_is_listed_with_a_reason() {
-    let (Some(redis), Some(valkey)) = (lacking(Newer::Redis88), lacking(Newer::Valkey9)) else { return };
+    let (Some(redis), Some(valkey)) = (lacking(Make::Redis88), lacking(Make::Valkey)) else { return };
     let found: BTreeSet<&str> = redis.union(&valkey).map(String::as_str).collect();
     let mut listed = BTreeSet::new();
     for group in include_str!("lacking.txt").split("\n\n").skip(1) {

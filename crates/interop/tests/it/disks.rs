@@ -6,19 +6,17 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_interop::cluster::{join, shares};
-use quorate_interop::deployment::Make::{self, Ours, Redis};
-use quorate_interop::deployment::{Deployment, NAME, Process};
+use quorate_interop::Make::{self, Ours, Redis};
+use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::faults::SlowDisk;
-use quorate_interop::plain::Talk;
-use quorate_interop::shards::ask;
-use quorate_interop::{Server, TIMEOUT, await_data, await_that, binary, free_port, is_redis_installed};
+use quorate_interop::{Server, TIMEOUT, await_data, await_that, binary, free_port, is_redis_installed, Make, Talk};
 
 const ALWAYS: &str = "appendonly yes\nappendfsync always\nrepl-diskless-sync-delay 0";
 /// A key of the first of up to three shards.
 const KEY: &str = "b";
 
-fn talk(address: SocketAddr) -> Talk {
-    Talk(Client::connect(address, TIMEOUT).unwrap())
+fn talk(address: SocketAddr) -> Client {
+    Client::connect(address, TIMEOUT).unwrap()
 }
 
 fn says(address: SocketAddr, line: &str) -> bool {
@@ -26,31 +24,31 @@ fn says(address: SocketAddr, line: &str) -> bool {
 }
 
 /// A primary and its replicas, each on its own disk.
-fn servers(disks: &[SlowDisk], lines: &str) -> Vec<Process> {
-    let primary = Process::server(Ours, lines).under(disks[0].prefix());
+fn servers(disks: &[SlowDisk], lines: &str) -> Vec<Server> {
+    let primary = Server::configured(Ours, lines).under(disks[0].prefix());
     let lines = format!("{lines}\nreplicaof 127.0.0.1 {}", primary.port());
-    let replicas = disks[1..].iter().map(|disk| Process::server(Ours, &lines).under(disk.prefix()));
-    let servers: Vec<Process> = [primary].into_iter().chain(replicas).collect();
+    let replicas = disks[1..].iter().map(|disk| Server::configured(Ours, &lines).under(disk.prefix()));
+    let servers: Vec<Server> = [primary].into_iter().chain(replicas).collect();
     await_that("all replicas follow", || servers[1..].iter().all(|it| says(it.address(), "master_link_status:up")));
     servers
 }
 
-fn monitor(name: &str, primary: &Process, down_after: u32) -> String {
+fn monitor(name: &str, primary: &Server, down_after: u32) -> String {
     format!(
         "sentinel monitor {name} 127.0.0.1 {} 2\nsentinel down-after-milliseconds {name} {down_after}\n",
         primary.port()
     )
 }
 
-fn sentinel(make: Make, number: usize, lines: &str) -> Process {
-    Process::sentinel(make, &format!("sentinel myid {number:040x}\n{lines}"))
+fn sentinel(make: Make, number: usize, lines: &str) -> Server {
+    Server::sentinel(make, &format!("sentinel myid {number:040x}\n{lines}"))
 }
 
 /// The disks of the primary and of its preferred replica hang.
 fn sentinels_replace_a_primary_whose_disk_hangs(make: Make, lines: &str) {
     let disks: [SlowDisk; 3] = Default::default();
     let servers = servers(&disks, &format!("{ALWAYS}\n{lines}"));
-    let addresses: Vec<SocketAddr> = servers.iter().map(Process::address).collect();
+    let addresses: Vec<SocketAddr> = servers.iter().map(Server::address).collect();
     // Redis' Sentinels may find the primary down a moment before the replica.
     let hanging = if make == Ours { 2 } else { 1 };
     let priority = if make == Ours { 1 } else { 200 };
@@ -122,8 +120,8 @@ fn an_fsync_that_no_reply_waits_for_is_no_failure() {
 #[test]
 fn sentinels_renew_leases_while_their_disks_and_logs_hang_and_then_elect_with_slow_disks() {
     let pair = || {
-        let primary = Process::server(Ours, "repl-diskless-sync-delay 0");
-        let replica = Process::server(Ours, &format!("replicaof 127.0.0.1 {}", primary.port()));
+        let primary = Server::configured(Ours, "repl-diskless-sync-delay 0");
+        let replica = Server::configured(Ours, &format!("replicaof 127.0.0.1 {}", primary.port()));
         await_that("the replica follows", || says(replica.address(), "master_link_status:up"));
         [primary, replica]
     };
@@ -172,7 +170,7 @@ fn cluster(disk: &SlowDisk, options: &str) -> Vec<Server> {
         (node, bus)
     };
     let nodes = join((0..6).map(start).collect(), &shares(3));
-    await_that("the first shard takes writes", || ask(&nodes[0], &format!("SET {KEY} kept")) == "OK");
+    await_that("the first shard takes writes", || nodes[0].ask(&format!("SET {KEY} kept")) == "OK");
     await_saved(&nodes, " cluster ");
     nodes
 }
@@ -188,7 +186,7 @@ fn await_saved(nodes: &[Server], text: &str) {
 fn assert_bus_works(nodes: &[Server]) {
     let mut subscriber = talk(nodes[1].address());
     subscriber.ask("SUBSCRIBE news");
-    ask(&nodes[0], "PUBLISH news heard");
+    nodes[0].ask("PUBLISH news heard");
     assert!(subscriber.hear().contains("heard"), "the bus works");
 }
 
@@ -202,7 +200,7 @@ fn a_cluster_replaces_a_primary_whose_disk_hangs(is_durable: &str) {
     let mut waiting = talk(nodes[0].address());
     waiting.send(&format!("SET {{{KEY}}}late 1"));
     await_that("INFO tells of the disk", || says(nodes[0].address(), "disk_status:blocks_writes"));
-    await_that("the replica takes writes", || ask(&nodes[3], &format!("APPEND {KEY} !")) == "5");
+    await_that("the replica takes writes", || nodes[3].ask(&format!("APPEND {KEY} !")) == "5");
     disk.delay(Duration::ZERO);
     await_that("the old primary follows", || says(nodes[0].address(), "master_link_status:up"));
     await_data("it has the write", || talk(nodes[0].address()).ask(&format!("READONLY; STRLEN {KEY}")) == "OK; 5");
@@ -229,8 +227,8 @@ fn a_node_serves_while_it_cannot_store_the_news_and_votes_of_other_shards() {
     });
     disk.hang();
     drop(nodes.pop());
-    await_that("the other shard goes on alone", || ask(&nodes[2], "SET a 1") == "OK");
+    await_that("the other shard goes on alone", || nodes[2].ask("SET a 1") == "OK");
     await_that("INFO tells of the disk", || says(nodes[0].address(), "disk_status:hangs"));
-    assert_eq!(ask(&nodes[0], &format!("SET {KEY} again")), "OK");
+    assert_eq!(nodes[0].ask(&format!("SET {KEY} again")), "OK");
     assert_bus_works(&nodes);
 }

@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{Server, TIMEOUT, assert_in_time, await_data, binary, dataset};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, assert_in_time, await_data, binary, dataset, text};
 use quorate_stdx::Rng;
 
 const WRITERS: u64 = 4;
@@ -27,25 +26,12 @@ fn ask(server: &Server, words: &[&str]) -> Reply {
     server.connect().call(words).expect("the server answers")
 }
 
-fn text(reply: Reply) -> String {
-    match reply {
-        Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8_lossy(&text).into_owned(),
-        other => panic!("a text was expected, not {other:?}"),
-    }
-}
-
 fn number(reply: Reply) -> u64 {
     match reply {
         Reply::Int(number) => u64::try_from(number).unwrap(),
         Reply::Null => 0,
-        other => text(other).parse().unwrap(),
+        other => text(&other).parse().unwrap(),
     }
-}
-
-fn info(server: &Server, section: &str, field: &str) -> String {
-    let info = text(ask(server, &["INFO", section]));
-    let found = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':').map(str::to_owned));
-    found.unwrap_or_else(|| panic!("INFO {section} has no {field}:\n{info}"))
 }
 
 fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
@@ -149,23 +135,23 @@ fn replies_of_writes_leave_only_when_the_disk_has_them() {
     let options = ["--appendonly", "yes", "--appendfsync", "always", "--enable-debug-command", "yes"];
     let server = Server::start(&options);
     let delay = Duration::from_millis(300);
-    assert_eq!(text(ask(&server, &["DEBUG", "AOF-FLUSH-SLEEP", &delay.as_micros().to_string()])), "OK");
+    assert_eq!(text(&ask(&server, &["DEBUG", "AOF-FLUSH-SLEEP", &delay.as_micros().to_string()])), "OK");
     let mut client = server.connect();
     let began = Instant::now();
-    assert_eq!(text(client.call(&["SET", "a", "1"]).unwrap()), "OK");
+    assert_eq!(text(&client.call(&["SET", "a", "1"]).unwrap()), "OK");
     assert!(began.elapsed() >= delay, "the reply came after {:?}", began.elapsed());
     // A client that reads data which is not on disk must wait too. Its later requests are answered in order.
     for words in [&["SET", "a", "2"][..], &["GET", "a"], &["INCR", "a"]] {
         client.push(words);
     }
     client.flush().unwrap();
-    assert_eq!(text(client.receive().unwrap()), "OK");
-    assert_eq!(text(client.receive().unwrap()), "2");
+    assert_eq!(text(&client.receive().unwrap()), "OK");
+    assert_eq!(text(&client.receive().unwrap()), "2");
     assert_eq!(number(client.receive().unwrap()), 3);
 }
 
 fn digest(server: &Server) -> String {
-    text(ask(server, &["DEBUG", "DIGEST"]))
+    text(&ask(server, &["DEBUG", "DIGEST"]))
 }
 
 #[test]
@@ -174,7 +160,7 @@ fn real_redis_goes_on_with_our_files_and_we_with_its() {
     let options = ["--appendonly", "yes", "--appendfsync", "always", "--enable-debug-command", "yes"];
     for preamble in ["yes", "no"] {
         let options = [&options[..], &["--aof-use-rdb-preamble", preamble]].concat();
-        let Some(mut server) = Server::start_redis(&options, None) else { return };
+        let Some(mut server) = Server::of(Make::Redis, &options) else { return };
         dataset::fill(&mut server.connect(), 2000, 7).unwrap();
         dataset::fill_large(&mut server.connect()).unwrap();
         let expected = digest(&server);
@@ -185,8 +171,7 @@ fn real_redis_goes_on_with_our_files_and_we_with_its() {
             ask(&server, &["BGREWRITEAOF"]);
             // Redis counts a rewrite when it begins.
             wait_until("the file is rewritten", || {
-                ["aof_rewrites", "aof_rewrite_in_progress"].map(|field| info(&server, "persistence", field))
-                    == ["1", "0"]
+                ["aof_rewrites", "aof_rewrite_in_progress"].map(|field| server.info(field)) == ["1", "0"]
             });
             ask(&server, &["RPUSH", "behind the base", "1"]);
             ask(&server, &["LPOP", "behind the base"]);
@@ -211,8 +196,7 @@ fn a_file_that_grows_is_rewritten_after_each_start() {
     for size in [20_000, 100_000] {
         ask(&server, &["SET", "key", &"v".repeat(size)]);
         wait_until("the file is rewritten", || {
-            let [count, is_busy] =
-                ["aof_rewrites", "aof_rewrite_in_progress"].map(|field| info(&server, "persistence", field));
+            let [count, is_busy] = ["aof_rewrites", "aof_rewrite_in_progress"].map(|field| server.info(field));
             count != "0" && is_busy == "0"
         });
         server.kill_and_start(&ours(), &options);
@@ -241,30 +225,28 @@ fn after_a_crash_both_sides_go_on_where_they_were() {
     let port = primary.port().to_string();
     let mut replica = Server::start(&[&options[..], &["--replicaof", "127.0.0.1", &port]].concat());
     let replicating = [&options[..], &["--replicaof", "127.0.0.1", &port]].concat();
-    let is_up = |replica: &Server| info(replica, "replication", "master_link_status") == "up";
-    let offset = |server: &Server| info(server, "replication", "master_repl_offset").parse::<u64>().unwrap();
+    let is_up = |replica: &Server| replica.is_linked();
+    let offset = |server: &Server| server.info("master_repl_offset").parse::<u64>().unwrap();
     wait_until("the replica is up", || is_up(&replica));
-    wait_until("the replica's file has its dataset", || info(&replica, "persistence", "aof_rewrites") == "1");
+    wait_until("the replica's file has its dataset", || replica.info("aof_rewrites") == "1");
     for number in 0..200 {
         ask(&primary, &["SET", &format!("key:{number}"), "value"]);
     }
     await_data("the replica has all writes", || offset(&replica) >= offset(&primary));
-    let full = info(&primary, "stats", "sync_full");
+    let full = primary.info("sync_full");
     await_data("the replica's disk has all writes", || {
-        text(ask(&primary, &["SET", "mark", "1"])) == "OK"
+        text(&ask(&primary, &["SET", "mark", "1"])) == "OK"
             && matches!(&ask(&primary, &["WAITAOF", "1", "1", "1000"]), Reply::Array(both) if both[1] == Reply::Int(1))
     });
     replica.kill_and_start(&ours(), &replicating);
     wait_until("the replica is up again", || is_up(&replica));
-    assert_eq!(info(&primary, "stats", "sync_full"), full, "a replica must need no snapshot after a crash");
+    assert_eq!(primary.info("sync_full"), full, "a replica must need no snapshot after a crash");
     assert_eq!(number(ask(&replica, &["DBSIZE"])), 201);
     await_data("the replica has all writes", || offset(&replica) >= offset(&primary));
     primary.kill_and_start(&ours(), &options);
-    wait_until("the replica is up with the new primary", || {
-        is_up(&replica) && info(&primary, "replication", "connected_slaves") == "1"
-    });
-    assert_eq!(info(&primary, "stats", "sync_full"), "0", "a primary must send no snapshot after a crash");
-    assert_eq!(info(&primary, "stats", "sync_partial_ok"), "1");
+    wait_until("the replica is up with the new primary", || is_up(&replica) && primary.info("connected_slaves") == "1");
+    assert_eq!(primary.info("sync_full"), "0", "a primary must send no snapshot after a crash");
+    assert_eq!(primary.info("sync_partial_ok"), "1");
     ask(&primary, &["SET", "after", "1"]);
     await_data("the replica gets new writes", || number(ask(&replica, &["EXISTS", "after"])) == 1);
 }
@@ -274,14 +256,14 @@ fn a_signal_to_stop_lets_a_script_finish() {
     let script = "redis.call('SET', KEYS[1], 1); redis.log(redis.LOG_WARNING, 'halfway'); local start = os.clock(); \
                   while os.clock() - start < 1 do end; redis.call('SET', KEYS[2], 1)";
     for lines in ["appendonly yes\nsave \"\"", "appendonly yes\nsave 3600 1"] {
-        let mut server = Process::server(Make::Ours, lines);
+        let mut server = Server::configured(Make::Ours, lines);
         let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
         client.push(&["EVAL", script, "2", "first", "second"]);
         client.flush().unwrap();
         wait_until("the script has written", || server.log().contains("halfway"));
         server.signal("-TERM");
         wait_until("the server has ended", || server.ended().is_some());
-        server.start();
+        server.restart();
         assert_eq!(server.call(&["EXISTS", "first", "second"]), Some(Reply::Int(2)), "{lines}");
     }
 }
@@ -294,8 +276,8 @@ fn a_script_that_a_shutdown_stops_leaves_none_of_its_writes() {
     for requests in [&[&declared[..]][..], &[&undeclared[..]], &transaction] {
         for is_signal in [false, true] {
             let lines = "appendonly yes\nsave \"\"\nbusy-reply-threshold 10\nshutdown-timeout 1";
-            let mut server = Process::server(Make::Ours, lines);
-            let replica = Process::server(Make::Ours, &format!("replicaof 127.0.0.1 {}", server.port()));
+            let mut server = Server::configured(Make::Ours, lines);
+            let replica = Server::configured(Make::Ours, &format!("replicaof 127.0.0.1 {}", server.port()));
             let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
             client.call(&["SET", "count", "7"]).unwrap();
             assert_eq!(client.call(&["WAIT", "1", "0"]).unwrap(), Reply::Int(1));
@@ -309,10 +291,10 @@ fn a_script_that_a_shutdown_stops_leaves_none_of_its_writes() {
                 false => assert_eq!(server.call(&["SHUTDOWN", "NOSAVE"]), None),
             }
             wait_until("the server has ended", || server.ended().is_some());
-            wait_until("the link is down", || replica.info("replication", "master_link_status").unwrap() == "down");
+            wait_until("the link is down", || replica.info("master_link_status") == "down");
             let before = Some(Reply::Array(vec![Reply::Bulk(b"7".to_vec()), Reply::Null]));
             assert_eq!(replica.call(&["MGET", "count", "half"]), before, "{requests:?}, {is_signal}");
-            server.start();
+            server.restart();
             assert_eq!(server.call(&["MGET", "count", "half"]), before, "{requests:?}, {is_signal}");
         }
     }
@@ -320,8 +302,8 @@ fn a_script_that_a_shutdown_stops_leaves_none_of_its_writes() {
 
 #[test]
 fn a_shutdown_that_waits_for_a_replica_and_a_script_still_accepts_clients() {
-    let mut server = Process::server(Make::Ours, "save 900 1\nbusy-reply-threshold 10\nnetwork-threads 2");
-    let replica = Process::server(Make::Ours, &format!("replicaof 127.0.0.1 {}", server.port()));
+    let mut server = Server::configured(Make::Ours, "save 900 1\nbusy-reply-threshold 10\nnetwork-threads 2");
+    let replica = Server::configured(Make::Ours, &format!("replicaof 127.0.0.1 {}", server.port()));
     let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
     assert_eq!(client.call(&["WAIT", "1", "0"]).unwrap(), Reply::Int(1));
     replica.signal("-STOP");

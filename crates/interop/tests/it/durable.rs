@@ -9,9 +9,8 @@ mod timing;
 
 use std::path::PathBuf;
 
-use quorate_client::{Client, Reply};
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{TIMEOUT, await_data, await_that};
+use quorate_client::Reply;
+use quorate_interop::{Make, Server, Talk, await_data, await_that};
 
 const DURABLE: &str = "sync-replication yes\nrepl-diskless-sync-delay 0\nnetwork-threads 1";
 const ALWAYS: &str = "appendonly yes\nappendfsync always";
@@ -26,37 +25,29 @@ fn text(reply: &Reply) -> String {
     }
 }
 
-fn ask(server: &Process, line: &str) -> String {
+fn ask(server: &Server, line: &str) -> String {
     server.call(&line.split(' ').collect::<Vec<_>>()).as_ref().map_or(String::new(), text)
 }
 
-fn connect(server: &Process) -> Client {
-    Client::connect(server.address(), TIMEOUT).unwrap()
-}
-
-fn info(server: &Process, field: &str) -> String {
-    server.info("everything", field).unwrap_or_default()
-}
-
 /// The number of keys. INFO never waits for replicas.
-fn keys(server: &Process) -> u64 {
-    info(server, "db0").split(['=', ',']).nth(1).map_or(0, |count| count.parse().unwrap())
+fn keys(server: &Server) -> u64 {
+    server.info("db0").split(['=', ',']).nth(1).map_or(0, |count| count.parse().unwrap())
 }
 
-fn folder(server: &Process) -> PathBuf {
+fn folder(server: &Server) -> PathBuf {
     server.file().parent().unwrap().to_owned()
 }
 
-fn durable(lines: &str) -> Process {
-    Process::server(Make::Ours, &format!("{DURABLE}\n{lines}"))
+fn durable(lines: &str) -> Server {
+    Server::configured(Make::Ours, &format!("{DURABLE}\n{lines}"))
 }
 
-fn following(primary: &Process) -> String {
+fn following(primary: &Server) -> String {
     format!("replicaof {} {}", primary.address().ip(), primary.port())
 }
 
 /// A primary and its replicas, after all have become complete members.
-fn shard<const N: usize>(lines: &str) -> [Process; N] {
+fn shard<const N: usize>(lines: &str) -> [Server; N] {
     let mut servers = vec![durable(lines)];
     for _ in 1..N {
         servers.push(durable(&format!("{lines}\n{}", following(&servers[0]))));
@@ -66,47 +57,47 @@ fn shard<const N: usize>(lines: &str) -> [Process; N] {
     servers.try_into().unwrap()
 }
 
-fn await_members(primary: &Process, count: usize) {
+fn await_members(primary: &Server, count: usize) {
     await_that(&format!("{} leads {count} members", primary.port()), || {
-        info(primary, "sync_repl_wait_reason") == "none" && info(primary, "sync_repl_members") == count.to_string()
+        primary.info("sync_repl_wait_reason") == "none" && primary.info("sync_repl_members") == count.to_string()
     });
 }
 
 /// A field of SYNCSET INFO.
-fn sync_set(server: &Process, field: &str) -> String {
+fn sync_set(server: &Server, field: &str) -> String {
     let Some(Reply::Array(items)) = server.call(&["SYNCSET", "INFO"]) else { return String::new() };
     items.chunks(2).find(|pair| text(&pair[0]) == field).map_or(String::new(), |pair| text(&pair[1]))
 }
 
-fn voters(server: &Process) -> usize {
+fn voters(server: &Server) -> usize {
     sync_set(server, "voters").split_whitespace().count()
 }
 
 /// What a server tells a candidate about its data.
-fn answer_to_candidate(server: &Process) -> String {
+fn answer_to_candidate(server: &Server) -> String {
     let question = format!("ask {}", sync_set(server, "shard"));
     server.call(&["SYNCSET", "VOTE", &question]).as_ref().map_or(String::new(), text)
 }
 
-pub(crate) fn is_complete(server: &Process) -> bool {
+pub(crate) fn is_complete(server: &Server) -> bool {
     answer_to_candidate(server).contains(" complete ")
 }
 
-fn set(primary: &Process, key: &str, value: &str) {
+fn set(primary: &Server, key: &str, value: &str) {
     await_that("a write is accepted", || ask(primary, &format!("SET {key} {value}")) == "OK");
 }
 
-fn await_value(server: &Process, key: &str, value: &str) {
+fn await_value(server: &Server, key: &str, value: &str) {
     await_data(&format!("{key} is {value}"), || ask(server, &format!("GET {key}")) == value);
 }
 
 /// Adds lines to the configuration of the next start.
-fn configure(server: &Process, lines: &str) {
+fn configure(server: &Server, lines: &str) {
     let before = std::fs::read_to_string(server.file()).unwrap();
     std::fs::write(server.file(), format!("{before}\n{lines}\n")).unwrap();
 }
 
-fn shut_down(server: &mut Process) {
+fn shut_down(server: &mut Server) {
     server.signal("-TERM");
     await_that("the server ends", || server.ended().is_some());
 }
@@ -119,10 +110,10 @@ fn tool(words: &[&str]) -> String {
 
 /// A cluster with this many replicas in each shard. Its nodes are the primaries, and then the replicas. The key `b` belongs to the
 /// first shard, and `a` to the last.
-fn cluster<const N: usize>(replicas: [usize; N], lines: &str) -> Vec<Process> {
+fn cluster<const N: usize>(replicas: [usize; N], lines: &str) -> Vec<Server> {
     let buses: Vec<u16> = (0..N + replicas.iter().sum::<usize>()).map(|_| quorate_interop::free_port()).collect();
     let start = |bus| durable(&format!("cluster-enabled yes\ncluster-port {bus}\n{lines}"));
-    let nodes: Vec<Process> = buses.iter().map(start).collect();
+    let nodes: Vec<Server> = buses.iter().map(start).collect();
     for (index, primary) in nodes[..N].iter().enumerate() {
         let (first, end) = (index * 16384 / N, (index + 1) * 16384 / N);
         assert_eq!(ask(primary, &format!("CLUSTER ADDSLOTSRANGE {first} {}", end - 1)), "OK");

@@ -1,23 +1,21 @@
 //! Tests who removes keys, and by which clock: the log gives the same data at any time, only the owner of a slot removes its keys, and
 //! one wrong clock removes none.
 
-use quorate_interop::cluster::{Cluster, call, slot};
-use quorate_interop::plain::{Nodes, Talk};
-use quorate_interop::shards::ask;
-use quorate_interop::{Server, await_that, binary};
+use quorate_interop::cluster::slot;
+use quorate_interop::{Server, await_that, binary, Make, Nodes, Talk};
 
 const DAY: i64 = 86_400_000;
 
 fn talk(server: &Server, requests: &str) -> String {
-    Talk(server.connect()).ask(requests)
+    server.connect().ask(requests)
 }
 
 fn await_info(server: &Server, line: &str) {
-    await_that(line, || ask(server, "INFO").contains(line));
+    await_that(line, || server.ask("INFO").contains(line));
 }
 
 fn set_clock(server: &Server, offset: i64) {
-    assert_eq!(ask(server, &format!("CONFIG SET wall-clock-offset {offset}")), "OK");
+    assert_eq!(server.ask(&format!("CONFIG SET wall-clock-offset {offset}")), "OK");
 }
 
 #[test]
@@ -31,7 +29,7 @@ fn a_transaction_over_shards_counts_in_an_expired_field_from_zero() {
     let nodes = Nodes::cluster(2, 0, &["--enable-debug-command", "yes"]);
     let (mut client, pairs) = (nodes.connect(0), (0..3000).map(|index| format!(" f{index} 5")).collect::<String>());
     assert!(slot(b"h") >= 8192 && slot(b"b") < 8192);
-    assert_eq!(ask(nodes.node(1), "DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
+    assert_eq!(nodes.node(1).ask("DEBUG SET-ACTIVE-EXPIRE 0"), "OK");
     assert_eq!(client.ask(&format!("HSET h stays 1; HSETEX h PX 1 FIELDS 3000{pairs}")), "1; 1");
     await_that("the fields expire", || client.ask("HLEN h") == "1");
     assert_eq!(client.ask("MULTI; HINCRBY h f999 1; INCR b; EXEC; HGET h f999"), "OK; QUEUED; QUEUED; [1 1]; 1");
@@ -40,20 +38,20 @@ fn a_transaction_over_shards_counts_in_an_expired_field_from_zero() {
 /// The test plays the source of the move, so that it can delay a PERSIST.
 #[test]
 fn the_target_of_a_slot_move_neither_expires_nor_evicts_nor_announces_its_keys() {
-    let cluster = Cluster::form(2, 1, &["--notify-keyspace-events", "EA", "--repl-diskless-sync-delay", "0"]);
+    let cluster = Nodes::form(2, 1, &["--notify-keyspace-events", "EA", "--repl-diskless-sync-delay", "0"]);
     let (target, replica, moved) = (cluster.node(0), cluster.node(2), slot(b"h"));
-    let mut listeners = [target, replica].map(|node| Talk(node.connect()));
+    let mut listeners = [target, replica].map(|node| node.connect());
     for listener in &mut listeners {
         listener.ask("PSUBSCRIBE __keyevent*");
     }
-    let (mut source, name) = (Talk(target.connect()), "1".repeat(40));
+    let (mut source, name) = (target.connect(), "1".repeat(40));
     let offer = format!("CLUSTER SYNCSLOTS ESTABLISH {name} {} SLOTSRANGE {moved} {moved}", cluster.id(1));
     assert_eq!(source.ask(&offer), "OK");
     source.send("SET {h}key v PXAT 1; HSETEX {h}hash PXAT 1 FIELDS 1 f v; CLUSTER SYNCSLOTS MARK");
     assert_eq!(source.hear(), "OK");
     // The second key expires in a later round than the first, so the sweep has passed all slots.
     for _ in 0..2 {
-        assert_eq!(ask(target, "SET b v PX 1"), "OK");
+        assert_eq!(target.ask("SET b v PX 1"), "OK");
         for (listener, last) in listeners.iter_mut().zip(["expired", "del"]) {
             for event in ["set", "expire", last] {
                 assert_eq!(listener.hear(), format!("[pmessage __keyevent* __keyevent@0__:{event} b]"));
@@ -62,7 +60,7 @@ fn the_target_of_a_slot_move_neither_expires_nor_evicts_nor_announces_its_keys()
     }
     let evict = "SET b v; CONFIG SET maxmemory-policy allkeys-random maxmemory 1; EXISTS b; CONFIG SET maxmemory 0";
     assert_eq!(talk(target, evict), "OK; OK; 0; OK");
-    assert_eq!(ask(target, &format!("CLUSTER COUNTKEYSINSLOT {moved}")), "2");
+    assert_eq!(target.ask(&format!("CLUSTER COUNTKEYSINSLOT {moved}")), "2");
 }
 
 const KEYS: &str = "SET {b}key v EX 3600; HSETEX {b}hash EX 3600 FIELDS 1 f v";
@@ -71,7 +69,7 @@ const KEYS: &str = "SET {b}key v EX 3600; HSETEX {b}hash EX 3600 FIELDS 1 f v";
 fn assert_true_time(primary: &Server) {
     assert_eq!(talk(primary, "GET {b}key; HGET {b}hash f; SET {b}new v PX 3600000"), "v; v; OK", "{}", primary.log());
     let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
-    let left = ask(primary, "PEXPIRETIME {b}new").parse::<i64>().unwrap() - now;
+    let left = primary.ask("PEXPIRETIME {b}new").parse::<i64>().unwrap() - now;
     assert!((3_000_000..3_700_000).contains(&left), "{left}");
 }
 
@@ -109,7 +107,7 @@ fn a_jump_of_one_clock_ends_no_key_and_status_names_the_server() {
     assert_eq!(talk(&primary, "CLIENT PAUSE 1; PING"), "OK; PONG");
     drop(primary);
     set_clock(&replica, DAY);
-    assert_eq!(ask(&replica, "REPLICAOF NO ONE"), "OK");
+    assert_eq!(replica.ask("REPLICAOF NO ONE"), "OK");
     assert_true_time(&replica);
 }
 
@@ -120,13 +118,13 @@ fn a_primary_that_starts_with_a_wrong_clock_ends_no_key() {
     {
         let options = ["--repl-diskless-sync-delay", "0", "--ttl-clock", clock, "--appendonly", appends];
         let [mut primary, _one, _other] = group(&options);
-        assert_eq!(ask(&primary, "SAVE"), "OK");
+        assert_eq!(primary.ask("SAVE"), "OK");
         if has_booted {
             std::fs::write(primary.directory().join("group-clock.conf"), "distance 0\nboot earlier\n").unwrap();
         }
         let offset = offset.to_string();
         primary
-            .kill_and_start(&[binary(), "server".into()], &[&options[..], &["--wall-clock-offset", &offset]].concat());
+            .restart_as(Make::Ours, &[&options[..], &["--wall-clock-offset", &offset]].concat());
         assert_true_time(&primary);
     }
 }
@@ -136,7 +134,7 @@ fn the_time_follows_when_most_clocks_are_set() {
     let servers = group(&["--repl-diskless-sync-delay", "0"]);
     servers.iter().for_each(|server| set_clock(server, DAY));
     servers.iter().for_each(|server| await_info(server, "clock_skew_ms:0\r"));
-    assert_eq!(ask(&servers[0], "EXISTS {b}key"), "0");
+    assert_eq!(servers[0].ask("EXISTS {b}key"), "0");
 }
 
 #[test]
@@ -148,7 +146,7 @@ fn a_new_replica_takes_the_steady_time_of_its_primary() {
     let replica = Server::start(&[&options[..], &follow].concat());
     assert_eq!(talk(&primary, &format!("{KEYS}; WAIT 1 0")), "OK; 1; 1");
     await_info(&replica, "clock_source:group");
-    assert_eq!(ask(&replica, "REPLICAOF NO ONE"), "OK");
+    assert_eq!(replica.ask("REPLICAOF NO ONE"), "OK");
     assert_true_time(&replica);
 }
 
@@ -160,12 +158,12 @@ fn a_cluster_outvotes_the_clock_of_a_primary_without_replicas() {
             ["--cluster-enabled", "yes", "--cluster-port", &bus.to_string(), "--cluster-node-timeout", "5000"];
         (Server::start(&[&options[..], &["--wall-clock-offset", &offset.to_string()]].concat()), bus)
     };
-    let nodes = quorate_interop::cluster::join([-DAY, 0, 0].map(node).into(), &quorate_interop::shards::EVEN);
+    let nodes = quorate_interop::cluster::join([-DAY, 0, 0].map(node).into(), &quorate_interop::cluster::EVEN);
     await_info(&nodes[0], "clock_skew_ms:-86");
     assert_eq!(talk(&nodes[0], KEYS), "OK; 1");
     set_clock(&nodes[0], DAY);
     assert_true_time(&nodes[0]);
     await_that("the others find their clocks right", || {
-        nodes[1..].iter().all(|node| call(&mut node.connect(), "INFO server").contains("clock_skew_ms:0\r"))
+        nodes[1..].iter().all(|node| node.ask("INFO server").contains("clock_skew_ms:0\r"))
     });
 }

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::deployment::Make::Ours;
-use quorate_interop::deployment::{NAME, Process};
-use quorate_interop::{TIMEOUT, await_that, binary, free_port};
+use quorate_interop::Make::Ours;
+use quorate_interop::deployment::NAME;
+use quorate_interop::{Server, TIMEOUT, Talk, await_that, binary, free_port};
 
 /// Mounts each file before `--` on itself, as containers do. It can then be written but not replaced.
 const MOUNT: &str = "while [ \"$1\" != -- ]; do mount --bind \"$1\" \"$1\" || exit 9; shift; done; shift; exec \"$@\"";
@@ -93,10 +93,10 @@ fn has_temporary(folder: &Path) -> bool {
     names(folder).iter().any(|name| name.starts_with("temp-"))
 }
 
-fn watched(folder: &Path) -> (Process, Process, u16, PathBuf) {
-    let primary = Process::server(Ours, "");
-    let replica = Process::server(Ours, &format!("replicaof 127.0.0.1 {}", primary.port()));
-    await_that("the replica is linked", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
+fn watched(folder: &Path) -> (Server, Server, u16, PathBuf) {
+    let primary = Server::configured(Ours, "");
+    let replica = Server::configured(Ours, &format!("replicaof 127.0.0.1 {}", primary.port()));
+    replica.await_link();
     let (port, file) = (free_port(), folder.join("sentinel.conf"));
     let id = "ab".repeat(20);
     let text = format!(
@@ -108,13 +108,13 @@ fn watched(folder: &Path) -> (Process, Process, u16, PathBuf) {
     (primary, replica, port, file)
 }
 
-fn fail_over(sentinel: &Node, mut primary: Process, replica: &Process, file: &Path) {
+fn fail_over(sentinel: &Node, mut primary: Server, replica: &Server, file: &Path) {
     await_that(
         "the Sentinel knows the replica",
         || matches!(sentinel.ask(&["SENTINEL", "REPLICAS", NAME]), Some(Reply::Array(replicas)) if replicas.len() == 1),
     );
     primary.kill();
-    await_that("the replica leads", || replica.info("replication", "role").as_deref() == Some("master"));
+    await_that("the replica leads", || replica.info("role") == "master");
     let text = fs::read_to_string(file).unwrap();
     assert!(text.contains(&format!("sentinel leader-epoch {NAME} 1\n")), "the vote is not on disk:\n{text}");
 }
@@ -192,7 +192,7 @@ fn mounted_files_of_a_server_hold_what_was_saved() {
     assert_eq!(found[1], Reply::Bulk((123 << 20).to_string().into_bytes()));
 }
 
-fn state(process: &Process) -> [Option<Reply>; 3] {
+fn state(process: &Server) -> [Option<Reply>; 3] {
     [&["CONFIG", "GET", "*"][..], &["ACL", "LIST"], &["ROLE"]].map(|words| process.call(words))
 }
 
@@ -207,7 +207,7 @@ fn a_promoted_server_with_included_files_starts_again_as_it_was() {
     };
     let users = included("users.conf", "# ours\r\nuser alice on >secret ~* +@all\r\nrequirepass \"\"\r\n");
     let replication = included("replica.conf", "replicaof 127.0.0.1 1\nsave 900 1\nmaxclients 100");
-    let mut server = Process::server(Ours, &format!("{users}maxclients 200\n{replication}"));
+    let mut server = Server::configured(Ours, &format!("{users}maxclients 200\n{replication}"));
     assert_eq!(server.call(&["REPLICAOF", "NO", "ONE"]), Some(Reply::Simple(b"OK".to_vec())));
     for change in [&["CONFIG", "SET", "maxclients", "300"][..], &["ACL", "SETUSER", "alice", "-get"], &["PING"]] {
         assert!(matches!(server.call(change), Some(Reply::Simple(_))), "{change:?}");
@@ -215,7 +215,7 @@ fn a_promoted_server_with_included_files_starts_again_as_it_was() {
         assert_eq!(server.call(&["CONFIG", "REWRITE"]), Some(Reply::Simple(b"OK".to_vec())));
         let before = state(&server);
         server.kill();
-        server.start();
+        server.restart();
         assert_eq!(state(&server), before, "after {change:?}:\n{}", fs::read_to_string(server.file()).unwrap());
     }
     let mode = fs::metadata(server.file()).unwrap().permissions().mode() & 0o777;
@@ -224,7 +224,7 @@ fn a_promoted_server_with_included_files_starts_again_as_it_was() {
 
 #[test]
 fn a_sentinel_with_included_files_starts_again_as_it_was() {
-    let server = Process::server(Ours, "");
+    let server = Server::configured(Ours, "");
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("common.conf");
     let text = format!(
@@ -232,7 +232,7 @@ fn a_sentinel_with_included_files_starts_again_as_it_was() {
         server.port()
     );
     fs::write(&path, text).unwrap();
-    let mut sentinel = Process::sentinel(Ours, &format!("include {}", path.display()));
+    let mut sentinel = Server::sentinel(Ours, &format!("include {}", path.display()));
     for change in [
         &["SENTINEL", "SET", NAME, "failover-timeout", "5000"][..],
         &["SENTINEL", "CONFIG", "SET", "loglevel", "verbose"],
@@ -241,14 +241,14 @@ fn a_sentinel_with_included_files_starts_again_as_it_was() {
         for words in [change, &["SENTINEL", "FLUSHCONFIG"]] {
             assert_eq!(sentinel.call(words), Some(Reply::Simple(b"OK".to_vec())), "{words:?}");
         }
-        let state = |sentinel: &Process| {
+        let state = |sentinel: &Server| {
             let level = sentinel.call(&["SENTINEL", "CONFIG", "GET", "*"]);
             let fields = ["down-after-milliseconds", "failover-timeout", "quorum"].map(|name| sentinel.field(name));
             (sentinel.call(&["SENTINEL", "MYID"]), level, fields, sentinel.call(&["ACL", "LIST"]))
         };
         let before = state(&sentinel);
         sentinel.kill();
-        sentinel.start();
+        sentinel.restart();
         assert_eq!(state(&sentinel), before, "after {change:?}:\n{}", fs::read_to_string(sentinel.file()).unwrap());
     }
 }

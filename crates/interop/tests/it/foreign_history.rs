@@ -2,36 +2,36 @@
 //! there. It must not replace that primary while another replica has the data.
 
 use quorate_client::Reply;
-use quorate_interop::deployment::Make::{Ours, Redis};
-use quorate_interop::deployment::{Deployment, Make, Process};
-use quorate_interop::{await_data, await_that};
+use quorate_interop::Make::{Ours, Redis};
+use quorate_interop::deployment::Deployment;
+use quorate_interop::{Make, Server, Talk, await_data, await_that};
 
 /// With these settings, Redis' Sentinels fail over within seconds.
 const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
 
-fn number(server: &Process, field: &str) -> u64 {
-    server.info("replication", field).and_then(|text| text.parse().ok()).unwrap_or(0)
+fn number(server: &Server, field: &str) -> u64 {
+    server.info(field).parse().unwrap_or(0)
 }
 
-fn role_offset(server: &Process) -> Option<Reply> {
+fn role_offset(server: &Server) -> Option<Reply> {
     let Some(Reply::Array(mut items)) = server.call(&["ROLE"]) else { return None };
     items.pop()
 }
 
 #[test]
 fn a_replica_reports_an_offset_only_in_the_history_of_its_primary() {
-    let mut primary = Process::server(Ours, "repl-diskless-sync-delay 0");
+    let mut primary = Server::configured(Ours, "repl-diskless-sync-delay 0");
     let port = primary.port().to_string();
-    let replica = Process::server(Ours, "repl-diskless-sync-delay 0");
+    let replica = Server::configured(Ours, "repl-diskless-sync-delay 0");
     replica.call(&["REPLICAOF", "127.0.0.1", &port]);
-    await_that("the replica is linked", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
+    replica.await_link();
     primary.call(&["SET", "key", "value"]);
     await_data("the replica has the key", || replica.call(&["GET", "key"]) == Some(Reply::Bulk(b"value".to_vec())));
     let offset = number(&replica, "slave_repl_offset");
     assert!(offset > 0);
 
     primary.kill();
-    await_that("the link is down", || replica.info("replication", "master_link_status").as_deref() == Some("down"));
+    await_that("the link is down", || replica.info("master_link_status") == "down");
     assert!(number(&replica, "slave_repl_offset") >= offset);
     assert!(matches!(role_offset(&replica), Some(Reply::Int(at)) if at as u64 >= offset));
 
@@ -56,7 +56,7 @@ fn the_replica_with_the_data_is_promoted(servers: Make, sentinels: Make) {
     let port = primary.port();
     foreign.call(&["REPLICAOF", "127.0.0.1", &port.to_string()]);
     await_that("the replica waits for its first sync", || {
-        let waits = |index| primary.info("replication", index).is_some_and(|text| text.contains("state=wait_bgsave"));
+        let waits = |index| primary.info(index).contains("state=wait_bgsave");
         waits("slave0") || waits("slave1")
     });
     for key in 0..100 {

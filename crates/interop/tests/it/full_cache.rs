@@ -4,9 +4,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
-use quorate_interop::await_that;
-use quorate_interop::cluster::call;
-use quorate_interop::plain::Nodes;
+use quorate_interop::{await_that, Nodes, Talk};
 
 const LIMIT: u64 = 32 << 20;
 const CACHE: &str = "--maxmemory 32mb --maxmemory-policy allkeys-lru --rdbcompression no --network-threads 1";
@@ -26,7 +24,7 @@ fn write(cache: &Nodes, numbers: Range<u64>, name: usize, value: usize) {
 }
 
 fn ask(cache: &Nodes, request: &str) -> String {
-    call(&mut cache.node(0).connect(), request)
+    cache.node(0).ask(request)
 }
 
 /// Fills the cache, and returns the number of its keys.
@@ -48,7 +46,7 @@ fn a_replica_that_stalls_in_its_full_sync_and_then_leaves_costs_no_keys() {
     let cache = Nodes::replicated(0, &options("--repl-backlog-size 16kb"));
     let keys = fill(&cache, 8, 10_000);
     let mut replica = cache.node(0).connect();
-    assert_eq!(call(&mut replica, "REPLCONF capa eof"), "OK");
+    assert_eq!(replica.ask("REPLCONF capa eof"), "OK");
     replica.push(&["PSYNC", "?", "-1"]);
     replica.flush().unwrap();
     await_that("the snapshot has begun", || cache.figure(0, "sync_full") > 0);

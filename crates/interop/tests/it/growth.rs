@@ -8,7 +8,7 @@ use std::ops::Range;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::peers::has_program;
-use quorate_interop::{Server, await_that, binary};
+use quorate_interop::{Server, Talk, await_that, binary};
 
 /// The most that ten times the size may multiply the cost of a request by. A tree grows by a few levels.
 const GROWTH_MAX: f64 = 1.85;
@@ -129,7 +129,7 @@ impl Meter {
 
 fn await_blocked(client: &mut Client, count: usize) {
     let line = format!("\nblocked_clients:{count}\r");
-    await_that(&line, || quorate_interop::cluster::call(client, "INFO clients").contains(&line));
+    await_that(&line, || client.ask("INFO clients").contains(&line));
 }
 
 fn users(meter: &mut Meter) {

@@ -9,8 +9,7 @@ mod table;
 use std::process::{Command, Output, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{TIMEOUT, await_that, binary};
+use quorate_interop::{Make, Server, Talk, await_that, binary};
 
 const SERVER: &str = "repl-diskless-sync-delay 0\nnetwork-threads 1";
 
@@ -32,10 +31,6 @@ fn shown(reply: &Reply) -> String {
     }
 }
 
-fn connect(server: &Process) -> Client {
-    Client::connect(server.address(), TIMEOUT).unwrap()
-}
-
 /// Sends the requests of a line at once, and returns their replies. Both are separated by `; `.
 fn say(client: &mut Client, line: &str) -> String {
     line.split("; ").for_each(|request| client.push(&request.split(' ').collect::<Vec<_>>()));
@@ -43,40 +38,34 @@ fn say(client: &mut Client, line: &str) -> String {
     line.split("; ").map(|_| shown(&client.receive().unwrap())).collect::<Vec<_>>().join("; ")
 }
 
-fn ask(server: &Process, line: &str) -> String {
-    say(&mut connect(server), line)
+fn ask(server: &Server, line: &str) -> String {
+    say(&mut server.connect(), line)
 }
 
-fn replication(server: &Process, field: &str) -> String {
-    server.info("replication", field).unwrap_or_default()
-}
-
-fn leads(server: &Process) -> bool {
-    replication(server, "role") == "master"
+fn leads(server: &Server) -> bool {
+    server.info("role") == "master"
 }
 
 /// Starts a replica, and waits until it receives the stream.
-fn replica_of(primary: &Process, lines: &str) -> Process {
-    let replica = Process::server(Make::Ours, &format!("{SERVER}\nreplicaof 127.0.0.1 {}\n{lines}", primary.port()));
+fn replica_of(primary: &Server, lines: &str) -> Server {
+    let replica = Server::configured(Make::Ours, &format!("{SERVER}\nreplicaof 127.0.0.1 {}\n{lines}", primary.port()));
     let online = format!("port={},state=online", replica.port());
-    await_that("the replica is linked", || {
-        replication(&replica, "master_link_status") == "up" && ask(primary, "INFO replication").contains(&online)
-    });
+    await_that("the replica is linked", || replica.is_linked() && ask(primary, "INFO replication").contains(&online));
     replica
 }
 
-fn pair(lines: &str) -> [Process; 2] {
-    let primary = Process::server(Make::Ours, &format!("{SERVER}\n{lines}"));
+fn pair(lines: &str) -> [Server; 2] {
+    let primary = Server::configured(Make::Ours, &format!("{SERVER}\n{lines}"));
     let replica = replica_of(&primary, lines);
     [primary, replica]
 }
 
 /// Starts one Sentinel, and waits until it could promote a replica.
-fn sentinel_of(primary: &Process, make: Make, lines: &str) -> Process {
+fn sentinel_of(primary: &Server, make: Make, lines: &str) -> Server {
     let id = format!("{:040x}", primary.port());
     let text = format!("sentinel myid {id}\nsentinel monitor mymaster 127.0.0.1 {} 1\n{lines}", primary.port());
-    let sentinel = Process::sentinel(make, &text);
-    let replicas: usize = replication(primary, "connected_slaves").parse().unwrap();
+    let sentinel = Server::sentinel(make, &text);
+    let replicas: usize = primary.info("connected_slaves").parse().unwrap();
     await_that("the Sentinel knows the replicas", || {
         ask(&sentinel, "SENTINEL REPLICAS mymaster").matches("master-link-status ok").count() == replicas
     });
@@ -96,7 +85,7 @@ fn run(command: &mut Command) -> (bool, String) {
     (status.success(), String::from_utf8_lossy(&[stdout, stderr].concat()).into_owned())
 }
 
-fn hand_over(server: &Process) {
+fn hand_over(server: &Server) {
     let (is_done, said) = run(&mut tool(&server.address(), 60));
     assert!(is_done, "{said}");
 }

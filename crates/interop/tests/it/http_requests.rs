@@ -4,8 +4,7 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
 use quorate_client::Reply;
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{Server, TIMEOUT, await_that};
+use quorate_interop::{Make, Server, TIMEOUT, await_that};
 
 fn answer_until_closed(to: SocketAddr, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(to).unwrap();
@@ -97,7 +96,7 @@ fn the_words_of_http_may_be_keys_and_unknown_commands_are_only_errors() {
 
 #[test]
 fn an_http_request_gives_a_sentinel_no_orders() {
-    let sentinel = Process::sentinel(Make::Ours, "");
+    let sentinel = Server::sentinel(Make::Ours, "");
     for request in ["POST / HTTP/1.1\r\n", "GET / HTTP/1.1\r\nHost: localhost\r\n", "*1\r\n$4\r\npost\r\n"] {
         let body = format!("{request}\r\nSENTINEL MONITOR smuggled 127.0.0.1 1 1\r\n");
         answer_until_closed(sentinel.address(), body.as_bytes());

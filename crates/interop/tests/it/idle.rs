@@ -4,8 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use quorate_interop::idle::cpu;
-use quorate_interop::plain::Nodes;
-use quorate_interop::{Server, await_that, is_measurement};
+use quorate_interop::{Nodes, Server, Talk, await_that, is_measurement};
 
 fn sleeps(pid: u32) -> u64 {
     let of_thread = |status: String| {

@@ -3,14 +3,14 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use quorate_interop::plain::{Nodes, Talk};
-use quorate_interop::{Server, TIMEOUT, await_that};
+use quorate_client::Client;
+use quorate_interop::{Nodes, Server, TIMEOUT, Talk, await_that};
 
 const ONE_SECOND: [&str; 2] = ["--timeout", "1"];
 
 /// Returns when a client that connects now has been closed as idle.
 fn outlast_the_timeout(server: &Server) {
-    assert_eq!(Talk(server.connect()).hear(), "closed");
+    assert_eq!(server.connect().hear(), "closed");
 }
 
 #[test]
@@ -20,14 +20,14 @@ fn a_worker_that_has_been_blocked_for_longer_gets_its_job() {
         &[&ONE_SECOND[..], &["--sync-replication", "yes", "--enable-debug-command", "yes"]].concat(),
     );
     assert_eq!(nodes.connect(1).ask("SET ready 1"), "OK");
-    let connect = |number| if number % 2 == 0 { Talk(nodes.node(0).connect()) } else { nodes.connect(1) };
-    let mut workers: Vec<Talk> = (0..6).map(connect).collect();
+    let connect = |number| if number % 2 == 0 { nodes.node(0).connect() } else { nodes.connect(1) };
+    let mut workers: Vec<Client> = (0..6).map(connect).collect();
     workers.iter_mut().enumerate().for_each(|(number, worker)| worker.send(&format!("BLPOP jobs{number} 0")));
     await_that("all workers are blocked", || nodes.figure(0, "blocked_clients") == 6);
     outlast_the_timeout(nodes.node(0));
     for (number, worker) in workers.iter_mut().enumerate() {
         // A sweep is due between this push and the worker's reply.
-        let mut producer = Talk(nodes.node(0).connect());
+        let mut producer = nodes.node(0).connect();
         assert_eq!(producer.ask(&format!("DEBUG SLEEP 0.11; RPUSH jobs{number} job")), "OK; 1");
         assert_eq!(worker.hear(), format!("[jobs{number} job]"));
     }
@@ -40,8 +40,8 @@ fn a_worker_that_has_been_blocked_for_longer_gets_its_job() {
 fn a_client_that_reads_a_long_reply_slowly_is_not_idle() {
     const LEN: usize = 64 << 20;
     let server = Server::start(&ONE_SECOND);
-    assert_eq!(Talk(server.connect()).ask(&format!("SETRANGE long {} x", LEN - 1)), LEN.to_string());
-    let (mut reader, mut other) = (TcpStream::connect(server.address()).unwrap(), Talk(server.connect()));
+    assert_eq!(server.connect().ask(&format!("SETRANGE long {} x", LEN - 1)), LEN.to_string());
+    let (mut reader, mut other) = (TcpStream::connect(server.address()).unwrap(), server.connect());
     reader.set_read_timeout(Some(TIMEOUT)).unwrap();
     reader.write_all(b"GET long\r\n").unwrap();
     for _ in 0..16 {

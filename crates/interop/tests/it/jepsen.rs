@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_interop::Make;
 use quorate_interop::faults::are_possible;
 use quorate_interop::jepsen::{Fault, Mistake, Plan, Run, Topology, run};
-use quorate_interop::peers::{Newer, newer_server};
 
 fn plan(topology: Topology, faults: Vec<Fault>) -> Plan {
     let (length, has_disks) = (Duration::from_secs(1), faults.contains(&Fault::PowerOffAll));
@@ -39,7 +39,7 @@ fn durable_writes_stay_strictly_serializable_in_a_kill_a_partition_and_a_clock_j
 
 #[test]
 fn a_server_without_durable_writes_is_caught() {
-    let Some(valkey) = newer_server(Newer::Valkey9) else { return };
+    let Some(valkey) = Make::Valkey.program() else { return };
     // The primary comes back without data before the operator replaces it.
     if let Some(run) = play(&Plan { server: Some(valkey), ..plan(Topology::Replication, vec![Fault::Kill]) }, 1) {
         assert!(!run.report.is_clean() && !run.second_opinion.is_empty(), "{run}");

@@ -1,7 +1,6 @@
 //! Messages that are still on their way to a client's thread when the client stops listening.
 
-use quorate_interop::Server;
-use quorate_interop::plain::{Nodes, Talk};
+use quorate_interop::{Nodes, Server, Talk};
 
 /// The client causes the message itself, so the message is under way when the next request runs.
 #[test]
@@ -13,7 +12,7 @@ fn no_message_takes_the_place_of_a_reply() {
         "HELLO 3; SSUBSCRIBE c; SPUBLISH c 1; SUNSUBSCRIBE; HELLO 2",
         "MONITOR; PING; RESET",
     ] {
-        let mut talk = Talk(server.connect());
+        let mut talk = server.connect();
         talk.send(&format!("{requests}; ECHO last"));
         assert!((0..10).any(|_| talk.hear() == "last"), "{requests}");
         assert_eq!(talk.ask("ECHO next"), "next", "{requests}");
@@ -23,7 +22,7 @@ fn no_message_takes_the_place_of_a_reply() {
 #[test]
 fn a_shard_channel_ends_behind_its_last_message() {
     let nodes = Nodes::cluster(1, 0, &["--network-threads", "1"]);
-    let [mut listener, mut other] = [(); 2].map(|()| Talk(nodes.node(0).connect()));
+    let [mut listener, mut other] = [(); 2].map(|()| nodes.node(0).connect());
     assert_eq!(listener.ask("SSUBSCRIBE b"), "[ssubscribe b 1]");
     assert_eq!(other.ask("SPUBLISH b 1; CLUSTER DELSLOTS 3300"), "1; OK");
     assert_eq!([listener.hear(), listener.hear()], ["[smessage b 1]", "[sunsubscribe b 0]"]);

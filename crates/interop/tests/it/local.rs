@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::deployment::{Deployment, Make, NAME, Process};
+use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::local::Local;
-use quorate_interop::{TIMEOUT, await_data, await_that, binary, free_port, http, is_redis_installed};
+use quorate_interop::{Make, Server, TIMEOUT, await_data, await_that, binary, free_port, http, is_redis_installed};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -77,7 +77,7 @@ fn servers_and_sentinels_serve_the_dashboard_of_what_they_belong_to() {
     let port = free_port();
     let Some(all) = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 2], "") else { return };
     let watch = format!("sentinel monitor {NAME} 127.0.0.1 {} 2\ndashboard {port}", all.servers[0].port());
-    let _third = Process::sentinel(Make::Ours, &watch);
+    let _third = Server::sentinel(Make::Ours, &watch);
     await_that("the page of a Sentinel shows all nodes", || {
         let state = state(port);
         count(&state) == 5 && state["groups"][0]["name"] == NAME

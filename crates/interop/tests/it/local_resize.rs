@@ -1,7 +1,7 @@
 //! Tests `quorate up add` and `remove`, the self-forming cluster of `quorate up`, and the views without an address.
 
 use quorate_interop::local::Local;
-use quorate_interop::{await_data, await_that, free_port, http};
+use quorate_interop::{Talk, await_data, await_that, free_port, http};
 use serde_json::Value;
 
 /// The names of all nodes that `quorate status` finds without an address.
@@ -19,7 +19,7 @@ fn call(mut port: u16, line: &str) -> String {
     for _ in 0..3 {
         let client = quorate_client::Client::connect(([127, 0, 0, 1], port).into(), quorate_interop::TIMEOUT);
         let Ok(mut client) = client else { break };
-        reply = quorate_interop::cluster::call(&mut client, line);
+        reply = client.ask(line);
         let Some((_, next)) = reply.rsplit_once(':').filter(|_| reply.contains("MOVED")) else { break };
         port = next.parse().unwrap();
     }

@@ -4,8 +4,7 @@
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{Server, assert_in_time, await_that, binary};
+use quorate_interop::{Make, Server, Talk, assert_in_time, await_that, binary};
 
 fn nodes(servers: &[Server]) -> String {
     servers.iter().map(|server| server.address().to_string()).collect::<Vec<_>>().join(",")
@@ -88,11 +87,11 @@ fn a_command_whose_lock_is_lost_is_ended() {
 #[test]
 fn a_lock_on_a_durable_shard_outlives_its_primary() {
     const DURABLE: &str = "sync-replication yes\nrepl-diskless-sync-delay 0";
-    let mut primary = Process::server(Make::Ours, DURABLE);
+    let mut primary = Server::configured(Make::Ours, DURABLE);
     let lines = format!("{DURABLE}\nreplicaof 127.0.0.1 {}", primary.port());
-    let replicas = [(); 2].map(|()| Process::server(Make::Ours, &lines));
-    let members = || primary.info("replication", "sync_repl_members");
-    await_that("both replicas are in the sync set", || members().as_deref() == Some("3"));
+    let replicas = [(); 2].map(|()| Server::configured(Make::Ours, &lines));
+    let members = || primary.info("sync_repl_members");
+    await_that("both replicas are in the sync set", || members() == "3");
     await_that("the successor knows that it has all writes", || crate::durable::is_complete(&replicas[0]));
     let shard = [&replicas[0], &primary, &replicas[1]].map(|server| server.address().to_string()).join(",");
     let lock = |words: &[&str]| {

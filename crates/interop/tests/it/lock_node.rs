@@ -6,11 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Server, TIMEOUT, assert_in_time, binary};
-
-fn ask(client: &mut Client, line: &str) -> Reply {
-    client.call(&line.split(' ').collect::<Vec<_>>()).unwrap()
-}
+use quorate_interop::{Server, TIMEOUT, Talk, assert_in_time, binary};
 
 fn is_refused(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(text) if text.starts_with(b"QUARANTINE "))
@@ -25,21 +21,21 @@ fn after_a_start_without_proof_locks_are_refused_until_the_longest_is_over() {
     let started = Instant::now();
     let server = Server::start(&["--lock-quarantine", "1500"]);
     let mut client = server.connect();
-    assert!(is_refused(&ask(&mut client, "SET r token NX PX 100")));
+    assert!(is_refused(&client.reply("SET r token NX PX 100")));
     // Some libraries take the lock in a script.
     let script = "return redis.call('set', KEYS[1], 'token', 'PX', 100)";
     assert!(matches!(client.call(&["EVAL", script, "1", "r"]).unwrap(), Reply::Error(text) if
         text.windows(10).any(|part| part == b"QUARANTINE")));
-    assert_eq!(ask(&mut client, "SET other value"), ok());
-    while ask(&mut client, "SET r token NX PX 60000") != ok() {
+    assert_eq!(client.reply("SET other value"), ok());
+    while client.reply("SET r token NX PX 60000") != ok() {
         assert_in_time!(started.elapsed() < TIMEOUT, "the quarantine does not end");
     }
     assert!(started.elapsed() >= Duration::from_millis(1500));
     let server = Server::start(&["--lock-quarantine", "600000"]);
     let mut client = server.connect();
-    assert!(is_refused(&ask(&mut client, "SET r token NX PX 100")));
-    assert_eq!(ask(&mut client, "CONFIG SET lock-quarantine 0"), ok());
-    while ask(&mut client, "SET r token NX PX 60000") != ok() {
+    assert!(is_refused(&client.reply("SET r token NX PX 100")));
+    assert_eq!(client.reply("CONFIG SET lock-quarantine 0"), ok());
+    while client.reply("SET r token NX PX 60000") != ok() {
         assert_in_time!(started.elapsed() < TIMEOUT, "CONFIG SET does not end the quarantine");
     }
 }
@@ -70,7 +66,7 @@ impl Stay {
     }
 
     fn refuses_locks(&mut self) -> bool {
-        is_refused(&ask(&mut self.client, "SET r token NX PX 1000"))
+        is_refused(&self.client.reply("SET r token NX PX 1000"))
     }
 }
 
@@ -104,20 +100,20 @@ fn a_jump_of_the_wall_clock_frees_no_lock_with_the_steady_clock() {
     for (clock, is_kept) in [("steady", true), ("wall", false)] {
         let server = Server::start(&["--ttl-clock", clock]);
         let mut client = server.connect();
-        assert_eq!(ask(&mut client, "SET r token NX PX 60000"), ok());
-        assert_eq!(ask(&mut client, &format!("CONFIG SET wall-clock-offset {hour}")), ok());
+        assert_eq!(client.reply("SET r token NX PX 60000"), ok());
+        assert_eq!(client.reply(&format!("CONFIG SET wall-clock-offset {hour}")), ok());
         let exists = Reply::Int(i64::from(is_kept));
         let deadline = Instant::now() + TIMEOUT;
-        while !is_kept && ask(&mut client, "EXISTS r") != exists {
+        while !is_kept && client.reply("EXISTS r") != exists {
             assert_in_time!(Instant::now() < deadline, "the server does not notice the jump");
         }
-        assert_eq!(ask(&mut client, "EXISTS r"), exists, "{clock}");
+        assert_eq!(client.reply("EXISTS r"), exists, "{clock}");
         // A jump back must not keep a lock for longer either.
-        assert_eq!(ask(&mut client, "DEL r").clone(), Reply::Int(i64::from(is_kept)));
-        assert_eq!(ask(&mut client, &format!("CONFIG SET wall-clock-offset -{hour}")), ok());
-        assert_eq!(ask(&mut client, "SET r token NX PX 300"), ok());
+        assert_eq!(client.reply("DEL r").clone(), Reply::Int(i64::from(is_kept)));
+        assert_eq!(client.reply(&format!("CONFIG SET wall-clock-offset -{hour}")), ok());
+        assert_eq!(client.reply("SET r token NX PX 300"), ok());
         let begun = Instant::now();
-        while ask(&mut client, "EXISTS r") != Reply::Int(0) {
+        while client.reply("EXISTS r") != Reply::Int(0) {
             assert_in_time!(begun.elapsed() < TIMEOUT, "the lock does not expire");
         }
         assert!(begun.elapsed() >= Duration::from_millis(290), "{clock}: {:?}", begun.elapsed());

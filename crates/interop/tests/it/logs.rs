@@ -1,11 +1,10 @@
 //! Tests `log-format json` of a server and a Sentinel: each line must be one object, whatever is logged.
 
 use quorate_client::Reply;
-use quorate_interop::await_that;
-use quorate_interop::deployment::{Make, Process};
+use quorate_interop::{Make, Server, await_that};
 use serde_json::Value;
 
-fn messages(process: &Process) -> Vec<String> {
+fn messages(process: &Server) -> Vec<String> {
     // The last line may be incomplete.
     let log = process.log();
     let whole = log.rfind('\n').map_or("", |end| &log[..end]);
@@ -20,7 +19,7 @@ fn messages(process: &Process) -> Vec<String> {
 
 #[test]
 fn every_line_is_an_object_whatever_is_logged() {
-    let server = Process::server(Make::Ours, "log-format json\nenable-debug-command yes");
+    let server = Server::configured(Make::Ours, "log-format json\nenable-debug-command yes");
     let hostile = "\"}\n{\"level\":\"owned\"}\r\n\u{1b}[2J\u{2028}\\";
     assert_eq!(server.call(&["DEBUG", "LOG", hostile]), Some(Reply::Simple(b"OK".to_vec())));
     await_that("the log has the message", || messages(&server).iter().any(|message| message.contains(hostile)));
@@ -29,7 +28,7 @@ fn every_line_is_an_object_whatever_is_logged() {
         messages(&server).iter().any(|message| message == "Ready to accept connections tcp")
     });
     let watch = format!("log-format json\nsentinel monitor m 127.0.0.1 {} 1", server.port());
-    let sentinel = Process::sentinel(Make::Ours, &watch);
+    let sentinel = Server::sentinel(Make::Ours, &watch);
     await_that("the Sentinel logs its primary", || {
         messages(&sentinel).iter().any(|message| message.starts_with("+monitor master m"))
     });

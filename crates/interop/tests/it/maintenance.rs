@@ -25,10 +25,10 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::slot;
-use quorate_interop::deployment::{Deployment, Make, NAME, Process};
+use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::peers::{self, BackgroundWriter};
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{TIMEOUT, await_that, binary, free_port, is_measurement};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that, binary, free_port, is_measurement};
 use tempfile::NamedTempFile;
 
 const SERVER: &str = "repl-diskless-sync-delay 0\nenable-debug-command yes";
@@ -62,7 +62,7 @@ struct Clients {
 }
 
 impl Clients {
-    fn start(mode: &str, kind: Kind, seeds: &[Process], servers: &[Process]) -> Clients {
+    fn start(mode: &str, kind: Kind, seeds: &[Server], servers: &[Server]) -> Clients {
         let of_node = |library: &str, module: &str| {
             let mut program = peers::node(module, "maintenance.js")?;
             program.env("LIBRARY", library);
@@ -82,10 +82,10 @@ impl Clients {
                 ("CONNECTIONS", &connections.to_string()),
                 ("LISTENS", &(kind == Kind::Libraries).to_string()),
             ]);
-            Some(BackgroundWriter::start(program, seeds.iter().map(Process::port)))
+            Some(BackgroundWriter::start(program, seeds.iter().map(Server::port)))
         };
         let libraries = programs.into_iter().zip(connections).filter_map(start).collect();
-        let seeds = servers.iter().map(Process::address).collect();
+        let seeds = servers.iter().map(Server::address).collect();
         let plan = Plan { seeds, rate: 2000, timeout: TIMEOUT, password: None };
         Clients { libraries, bare: (kind == Kind::Bare).then(|| Steady::start(plan)), operations }
     }
@@ -98,11 +98,11 @@ impl Clients {
     }
 
     /// Restarts a server as an operator does.
-    fn restart(&self, server: &mut Process) {
+    fn restart(&self, server: &mut Server) {
         self.rest();
         server.signal("-TERM");
         await_that("the server has ended", || server.ended() == Some(true));
-        server.start();
+        server.restart();
     }
 
     fn end(self) {
@@ -123,31 +123,27 @@ fn ok() -> Option<Reply> {
 }
 
 /// A primary and a replica. As on two machines, they have the same port.
-fn pair() -> [Process; 2] {
+fn pair() -> [Server; 2] {
     let port = free_port();
     let start = |ip: &str, lines: &str| {
-        Process::server_at(
+        Server::configured_at(
             SocketAddr::new(ip.parse().unwrap(), port),
             make(),
             &format!("{SERVER}\nreplica-announce-ip {ip}\n{lines}"),
         )
     };
     let servers = [start("127.0.0.1", ""), start("127.0.0.2", &format!("replicaof 127.0.0.1 {port}"))];
-    await_link(&servers[1]);
+    servers[1].await_link();
     servers
 }
 
-fn await_link(replica: &Process) {
-    await_that("the replica is linked", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
-}
-
-fn hand_over(from: &Process, to: &Process) {
+fn hand_over(from: &Server, to: &Server) {
     // The replica may need a moment to be online.
     await_that("the failover begins", || {
         from.call(&["FAILOVER", "TO", &to.address().ip().to_string(), &to.port().to_string()]) == ok()
     });
-    await_that("the replica leads", || to.info("replication", "role").as_deref() == Some("master"));
-    await_link(from);
+    await_that("the replica leads", || to.info("role") == "master");
+    from.await_link();
 }
 
 #[test]
@@ -165,14 +161,14 @@ fn maintain_pair(kind: Kind) {
     let clients = Clients::start("plain", kind, &servers[..1], &servers);
     let [mut first, mut second] = servers;
     clients.restart(&mut second);
-    await_link(&second);
+    second.await_link();
     clients.rest();
     hand_over(&first, &second);
     // The libraries know no address but that of this server.
     if kind == Kind::Bare {
         assert_eq!(first.call(&["CONFIG", "REWRITE"]), ok());
         clients.restart(&mut first);
-        await_link(&first);
+        first.await_link();
     }
     clients.rest();
     hand_over(&second, &first);
@@ -198,7 +194,7 @@ fn maintain_sentinels(kind: Kind) {
         let order = || deployment.sentinels[0].call(&["SENTINEL", "FAILOVER", NAME, "COORDINATED"]);
         await_that("the Sentinel starts the failover", || order() == ok());
         let new = &deployment.servers[deployment.await_successor(old)];
-        let follows = |server: &Process| std::fs::read_to_string(server.file()).unwrap().contains("replicaof 127");
+        let follows = |server: &Server| std::fs::read_to_string(server.file()).unwrap().contains("replicaof 127");
         await_that("all servers have stored their roles", || {
             deployment.servers.iter().all(|server| follows(server) == (server.port() != new.port()))
         });
@@ -216,19 +212,19 @@ fn maintain_sentinels(kind: Kind) {
     clients.end();
 }
 
-fn leads(node: &Process) -> bool {
-    node.info("replication", "role").as_deref() == Some("master")
+fn leads(node: &Server) -> bool {
+    node.info("role") == "master"
 }
 
 /// Starts a cluster of `primaries` primaries with one replica each.
-fn cluster(primaries: usize) -> Vec<Process> {
+fn cluster(primaries: usize) -> Vec<Server> {
     let node = |_| {
-        Process::server(
+        Server::configured(
             make(),
             &format!("{SERVER}\nshutdown-on-sigterm failover\ncluster-enabled yes\ncluster-port {}", free_port()),
         )
     };
-    let nodes: Vec<Process> = (0..2 * primaries).map(node).collect();
+    let nodes: Vec<Server> = (0..2 * primaries).map(node).collect();
     let addresses = nodes.iter().map(|node| node.address().to_string());
     let mut create = Command::new(binary());
     create.args(["cluster", "create", "--yes", "--replicas", "1"]).args(addresses);
@@ -239,21 +235,21 @@ fn cluster(primaries: usize) -> Vec<Process> {
 }
 
 /// Waits until all nodes work, and each primary has its replica.
-fn await_cluster(nodes: &[Process]) {
-    let works = |node: &Process| match node.call(&["CLUSTER", "INFO"]) {
+fn await_cluster(nodes: &[Server]) {
+    let works = |node: &Server| match node.call(&["CLUSTER", "INFO"]) {
         Some(Reply::Bulk(text) | Reply::Verbatim(_, text)) => {
             String::from_utf8_lossy(&text).contains("cluster_state:ok")
         }
         _ => false,
     };
-    let is_whole = |node: &Process| {
-        let info = |field| node.info("replication", field);
-        info("master_link_status").as_deref() == Some("up") || info("connected_slaves").as_deref() == Some("1")
+    let is_whole = |node: &Server| {
+        let info = |field| node.info(field);
+        info("master_link_status") == "up" || info("connected_slaves") == "1"
     };
     await_that("the cluster works", || nodes.iter().all(|node| works(node) && is_whole(node)));
 }
 
-fn move_slots(source: &Process, target: &Process, (first, last): (u16, u16)) {
+fn move_slots(source: &Server, target: &Server, (first, last): (u16, u16)) {
     let key = (0..).map(|number: u32| number.to_string()).find(|key| slot(key.as_bytes()) == first).unwrap();
     let Some(Reply::Bulk(id)) = target.call(&["CLUSTER", "MYID"]) else { panic!("the node has no ID") };
     let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", id.escape_ascii());

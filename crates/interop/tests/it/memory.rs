@@ -1,15 +1,9 @@
 //! Tests the memory that data take, and that it comes back.
 
-use quorate_interop::cluster::call;
-use quorate_interop::{Server, await_that};
+use quorate_interop::{Server, await_that, Talk};
 
 fn start() -> Server {
     Server::start(&["--network-threads", "1"])
-}
-
-fn figure(server: &Server, name: &str) -> u64 {
-    let info = call(&mut server.connect(), "INFO memory");
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap().parse().unwrap()
 }
 
 /// Sends a command for each of these keys of 16 bytes.
@@ -26,38 +20,38 @@ fn for_keys(server: &Server, numbers: impl Iterator<Item = u64>, command: &str, 
 fn keys_keep_their_budget_and_defragmentation_returns_the_memory_of_their_tables() {
     const KEYS: u64 = 500_000;
     let server = start();
-    let [active, used] = ["allocator_active", "used_memory"].map(|name| figure(&server, name));
+    let [active, used] = ["allocator_active", "used_memory"].map(|name| server.figure(name));
     for_keys(&server, 0..KEYS, "SET", &[&"v".repeat(64)]);
-    let per_key = (figure(&server, "allocator_active") - active) / KEYS;
+    let per_key = (server.figure("allocator_active") - active) / KEYS;
     assert!((96..=108).contains(&per_key), "{per_key}");
 
     for_keys(&server, (0..KEYS).filter(|number| number % 100 != 0), "DEL", &[]);
     // The tables had more than 4 MiB.
-    await_that("their gaps count as free", || figure(&server, "used_memory") < used + (2 << 20));
+    await_that("their gaps count as free", || server.figure("used_memory") < used + (2 << 20));
     let order = "CONFIG SET active-defrag-ignore-bytes 1 active-defrag-cycle-min 25 activedefrag yes";
-    assert_eq!(call(&mut server.connect(), order), "OK");
-    await_that("their pages are free", || figure(&server, "allocator_active") < active + (4 << 20));
-    assert_eq!(call(&mut server.connect(), "DBSIZE"), (KEYS / 100).to_string());
+    assert_eq!(server.ask(order), "OK");
+    await_that("their pages are free", || server.figure("allocator_active") < active + (4 << 20));
+    assert_eq!(server.ask("DBSIZE"), (KEYS / 100).to_string());
 }
 
 #[test]
 fn a_long_value_takes_no_extra_page() {
     let server = start();
-    let before = figure(&server, "allocator_active");
+    let before = server.figure("allocator_active");
     for_keys(&server, 0..2000, "SET", &[&"v".repeat(16 << 10)]);
-    let per_key = (figure(&server, "allocator_active") - before) / 2000;
+    let per_key = (server.figure("allocator_active") - before) / 2000;
     assert!((16 << 10..18 << 10).contains(&per_key), "{per_key}");
 }
 
 #[test]
 fn long_values_waste_less_than_a_page_and_leave_no_gaps() {
     let server = start();
-    let before = figure(&server, "allocator_resident");
+    let before = server.figure("allocator_resident");
     let mut client = server.connect();
     for number in 0..3000 {
-        assert_eq!(call(&mut client, &format!("SET key:{number} {}", "v".repeat(33_000))), "OK");
+        assert_eq!(client.ask(&format!("SET key:{number} {}", "v".repeat(33_000))), "OK");
     }
-    let per_key = (figure(&server, "allocator_resident") - before) / 3000;
+    let per_key = (server.figure("allocator_resident") - before) / 3000;
     assert!((36 << 10..38 << 10).contains(&per_key), "{per_key}");
 }
 
@@ -69,11 +63,11 @@ fn huge_pages_are_allowed_only_while_the_kernel_could_fill_few_gaps_and_the_dire
     // The kernel may have none.
     let is_possible = allows(std::process::id());
     for (value, is_allowed) in [("no", is_possible), ("yes", false), ("no", is_possible)] {
-        assert_eq!(call(&mut server.connect(), &format!("CONFIG SET disable-thp {value}")), "OK");
+        assert_eq!(server.ask(&format!("CONFIG SET disable-thp {value}")), "OK");
         await_that("the server obeys", || allows(server.pid()) == is_allowed);
     }
     for_keys(&server, (0..1000).step_by(2), "DEL", &[]);
-    assert_eq!(call(&mut server.connect(), "MEMORY PURGE"), "OK");
+    assert_eq!(server.ask("MEMORY PURGE"), "OK");
     await_that("the returned pages stay returned", || !allows(server.pid()));
 }
 

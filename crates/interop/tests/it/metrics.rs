@@ -5,8 +5,8 @@ use std::path::Path;
 use std::process::Stdio;
 
 use quorate_client::Reply;
-use quorate_interop::deployment::{Deployment, Make, Process};
-use quorate_interop::{Server, await_that, free_port, http, peers};
+use quorate_interop::deployment::Deployment;
+use quorate_interop::{Make, Server, await_that, free_port, http, peers};
 use serde_json::Value;
 
 fn fetch(port: u16, accept: &str) -> Option<(u16, String, String)> {
@@ -56,7 +56,7 @@ fn a_sentinel_tells_what_it_watches() {
     let port = free_port();
     let Some(all) = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 2], "") else { return };
     let watch = format!("sentinel monitor m 127.0.0.1 {} 2\nmetrics-port {port}", all.servers[0].port());
-    let _sentinel = Process::sentinel(Make::Ours, &watch);
+    let _sentinel = Server::sentinel(Make::Ours, &watch);
     let labels = format!("{{master_name=\"m\",master_address=\"127.0.0.1:{}\"}}", all.servers[0].port());
     await_that("the metrics have the primary and its replica", || {
         let Some((200, _, text)) = fetch(port, "*/*") else { return false };
@@ -70,7 +70,7 @@ fn a_sentinel_tells_what_it_watches() {
 #[test]
 fn a_sentinel_that_lets_only_named_users_in_tells_its_figures() {
     let port = free_port();
-    let sentinel = Process::sentinel(Make::Ours, &format!("metrics-port {port}"));
+    let sentinel = Server::sentinel(Make::Ours, &format!("metrics-port {port}"));
     for rules in [&["admin", "on", ">secret", "+@all"][..], &["default", "off"]] {
         let words = [&["ACL", "SETUSER"][..], rules].concat();
         assert_eq!(sentinel.call(&words), Some(Reply::Simple(b"OK".to_vec())));
@@ -125,14 +125,14 @@ fn samples(port: u16) -> Option<Vec<String>> {
 #[test]
 fn prometheus_reads_all_that_dashboards_for_redis_exporter_ask_for() {
     let [metrics, of_replica, of_node, of_sentinel, bus] = [0; 5].map(|_| free_port());
-    let server = Process::server(Make::Ours, &format!("metrics-port {metrics}"));
+    let server = Server::configured(Make::Ours, &format!("metrics-port {metrics}"));
     let replica =
-        Process::server(Make::Ours, &format!("metrics-port {of_replica}\nreplicaof 127.0.0.1 {}", server.port()));
+        Server::configured(Make::Ours, &format!("metrics-port {of_replica}\nreplicaof 127.0.0.1 {}", server.port()));
     let _node =
-        Process::server(Make::Ours, &format!("metrics-port {of_node}\ncluster-enabled yes\ncluster-port {bus}"));
+        Server::configured(Make::Ours, &format!("metrics-port {of_node}\ncluster-enabled yes\ncluster-port {bus}"));
     let watch = format!("metrics-port {of_sentinel}\nsentinel monitor m 127.0.0.1 {} 1", server.port());
-    let _sentinel = Process::sentinel(Make::Ours, &watch);
-    await_that("the replica is linked", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
+    let _sentinel = Server::sentinel(Make::Ours, &watch);
+    replica.await_link();
     // Series of errors and databases exist only when there are some. An error can contain any text.
     for request in [
         &["SET", "a", "1", "EX", "100"][..],

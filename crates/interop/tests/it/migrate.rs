@@ -1,8 +1,7 @@
 //! Tests MIGRATE while clients write to the key, after the target has restarted, and to Redis 8 and Valkey 9.
 
 use quorate_client::{Client, Reply};
-use quorate_interop::Server;
-use quorate_interop::peers::Newer;
+use quorate_interop::{Make, Server};
 
 fn run(client: &mut Client, line: &str) -> Reply {
     client.call(&line.split(' ').map(|word| if word == "''" { "" } else { word }).collect::<Vec<_>>()).unwrap()
@@ -76,8 +75,8 @@ fn a_kept_connection_that_was_closed_is_made_anew() {
 
 #[test]
 fn hashes_with_expiring_fields_move_to_both_newer_servers() {
-    for version in [Newer::Valkey9, Newer::Redis8] {
-        let Some(there) = Server::start_newer(version, &[], None) else { continue };
+    for version in [Make::Valkey, Make::Redis86] {
+        let Some(there) = Server::of(version, &[]) else { continue };
         let here = Server::start(&[]);
         let (mut here_client, mut there_client) = (here.connect(), there.connect());
         run(&mut here_client, "MSET a 1 taken 1 b 2");

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::cluster::{Cluster, call};
-use quorate_interop::{Server, await_data, await_that, binary};
+use quorate_interop::{Make, Nodes, Server, Talk, await_data, await_that};
 
 fn eval(client: &mut Client, script: &str, rest: &[&str]) -> Reply {
     client.call(&[&["EVAL", script], rest].concat()).unwrap()
@@ -45,25 +44,25 @@ fn every_cursor_fits_a_double() {
 fn the_cache_keeps_500_scripts_of_eval_and_all_that_were_loaded() {
     let server = Server::start(&[]);
     let mut client = server.connect();
-    let loaded = call(&mut client, "SCRIPT LOAD return(0)");
+    let loaded = client.ask("SCRIPT LOAD return(0)");
     for number in 1..=700 {
         assert_eq!(eval(&mut client, &format!("return {number}"), &["0"]), Reply::Int(number));
     }
-    let info = call(&mut client, "INFO");
+    let info = client.ask("INFO");
     assert!(info.contains("number_of_cached_scripts:501\r") && info.contains("evicted_scripts:200\r"), "{info}");
-    assert_eq!(call(&mut client, &format!("EVALSHA {loaded} 0")), "0");
-    assert!(call(&mut client, "EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0").starts_with("NOSCRIPT"));
+    assert_eq!(client.ask(&format!("EVALSHA {loaded} 0")), "0");
+    assert!(client.ask("EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0").starts_with("NOSCRIPT"));
 }
 
 #[test]
 fn waitaof_ends_when_the_file_is_switched_off() {
     let server = Server::start(&["--appendonly", "yes", "--appendfsync", "no"]);
     let (mut waiter, mut operator) = (server.connect(), server.connect());
-    call(&mut waiter, "SET a 1");
+    waiter.ask("SET a 1");
     waiter.push(&["WAITAOF", "1", "1", "0"]);
     waiter.flush().unwrap();
-    await_that("the client waits", || call(&mut operator, "INFO clients").contains("blocked_clients:1"));
-    assert_eq!(call(&mut operator, "CONFIG SET appendonly no"), "OK");
+    await_that("the client waits", || operator.ask("INFO clients").contains("blocked_clients:1"));
+    assert_eq!(operator.ask("CONFIG SET appendonly no"), "OK");
     assert!(matches!(waiter.receive().unwrap(), Reply::Error(text) if text.ends_with(b"appendonly is disabled.")));
 }
 
@@ -72,9 +71,9 @@ fn a_script_tracks_only_the_keys_that_it_reads() {
     let server = Server::start(&[]);
     let mut client = server.connect();
     client.call(&["HELLO", "3"]).unwrap();
-    call(&mut client, "CLIENT TRACKING ON");
+    client.ask("CLIENT TRACKING ON");
     client.call(&["EVAL_RO", "return redis.call('GET', KEYS[1])", "2", "read", "declared"]).unwrap();
-    assert!(call(&mut server.connect(), "INFO stats").contains("tracking_total_keys:1\r"));
+    assert!(server.ask("INFO stats").contains("tracking_total_keys:1\r"));
 }
 
 #[test]
@@ -83,33 +82,30 @@ fn a_script_can_write_to_the_file_alone() {
     let mut server = Server::start(&options);
     let replica = Server::start(&["--replicaof", "127.0.0.1", &server.port().to_string()]);
     let (mut client, mut copy) = (server.connect(), replica.connect());
-    await_that("the replica is linked", || call(&mut copy, "INFO replication").contains("link_status:up"));
+    await_that("the replica is linked", || copy.ask("INFO replication").contains("link_status:up"));
     let script = "for _, to in ipairs{'AOF', 'NONE', 'ALL'} do redis.set_repl(redis['REPL_' .. to]) redis.call('SET', to, 1) end";
     eval(&mut client, script, &["0"]);
-    await_data("the replica has the last write", || call(&mut copy, "EXISTS ALL") == "1");
-    assert_eq!(call(&mut copy, "DBSIZE"), "1");
-    server.kill_and_start(&[binary(), "server".into()], &options);
-    assert_eq!(
-        ["AOF", "NONE", "ALL"].map(|key| call(&mut server.connect(), &format!("EXISTS {key}"))),
-        ["1", "0", "1"]
-    );
+    await_data("the replica has the last write", || copy.ask("EXISTS ALL") == "1");
+    assert_eq!(copy.ask("DBSIZE"), "1");
+    server.restart_as(Make::Ours, &options);
+    assert_eq!(["AOF", "NONE", "ALL"].map(|key| server.ask(&format!("EXISTS {key}"))), ["1", "0", "1"]);
 }
 
 #[test]
 fn hotkeys_names_the_key_with_the_most_traffic() {
     let server = Server::start(&[]);
     let mut client = server.connect();
-    assert_eq!(call(&mut client, "HOTKEYS START METRICS 2 CPU NET COUNT 1"), "OK");
+    assert_eq!(client.ask("HOTKEYS START METRICS 2 CPU NET COUNT 1"), "OK");
     for number in 0..200 {
-        call(&mut client, &format!("SET cold{number} 1"));
-        call(&mut client, "INCR hot");
+        client.ask(&format!("SET cold{number} 1"));
+        client.ask("INCR hot");
     }
-    assert_eq!(call(&mut client, "HOTKEYS STOP"), "OK");
+    assert_eq!(client.ask("HOTKEYS STOP"), "OK");
     let Reply::Array(nodes) = client.call(&["HOTKEYS", "GET"]).unwrap() else { panic!() };
     let [Reply::Array(fields)] = &nodes[..] else { panic!("{nodes:?}") };
     let [.., name, Reply::Array(keys)] = &fields[..] else { panic!("{fields:?}") };
     assert_eq!((name, &keys[0]), (&Reply::Bulk(b"by-net-bytes".to_vec()), &Reply::Bulk(b"hot".to_vec())));
-    assert_eq!(call(&mut client, "HOTKEYS RESET"), "OK");
+    assert_eq!(client.ask("HOTKEYS RESET"), "OK");
     assert_eq!(client.call(&["HOTKEYS", "GET"]).unwrap(), Reply::Null);
 }
 
@@ -117,58 +113,58 @@ fn hotkeys_names_the_key_with_the_most_traffic() {
 fn an_import_source_sees_and_writes_expired_keys() {
     let server = Server::start(&["--import-mode", "yes"]);
     let (mut source, mut other) = (server.connect(), server.connect());
-    assert_eq!(call(&mut source, "CLIENT IMPORT-SOURCE ON"), "OK");
+    assert_eq!(source.ask("CLIENT IMPORT-SOURCE ON"), "OK");
     for line in ["SET a 1", "PEXPIREAT a 1", "INCR a"] {
-        call(&mut source, line);
+        source.ask(line);
     }
-    assert_eq!([call(&mut other, "EXISTS a"), call(&mut source, "GET a")], ["0", "2"]);
-    call(&mut other, "CONFIG SET import-mode no");
-    await_data("the key expires", || call(&mut other, "DBSIZE") == "0");
+    assert_eq!([other.ask("EXISTS a"), source.ask("GET a")], ["0", "2"]);
+    other.ask("CONFIG SET import-mode no");
+    await_data("the key expires", || other.ask("DBSIZE") == "0");
 }
 
 #[test]
 fn a_snapshot_can_be_cancelled() {
     let server = Server::start(&["--rdb-key-save-delay", "100000"]);
     let mut client = server.connect();
-    assert!(call(&mut client, "BGSAVE CANCEL").starts_with("ERR Background saving is currently not in progress"));
+    assert!(client.ask("BGSAVE CANCEL").starts_with("ERR Background saving is currently not in progress"));
     eval(&mut client, "for n = 1, 1000 do redis.call('SET', n, 1) end", &["0"]);
-    call(&mut client, "BGSAVE");
-    assert_eq!(call(&mut client, "BGSAVE CANCEL"), "Background saving cancelled");
-    await_that("the snapshot ends", || call(&mut client, "INFO persistence").contains("rdb_bgsave_in_progress:0"));
+    client.ask("BGSAVE");
+    assert_eq!(client.ask("BGSAVE CANCEL"), "Background saving cancelled");
+    await_that("the snapshot ends", || client.ask("INFO persistence").contains("rdb_bgsave_in_progress:0"));
     assert!(!server.directory().join("dump.rdb").exists());
 }
 
 #[test]
 fn a_cluster_takes_the_orders_of_valkey_and_counts_transactions() {
-    let cluster = Cluster::form(1, 1, &["--cluster-slot-stats-enabled", "yes"]);
+    let cluster = Nodes::form(1, 1, &["--cluster-slot-stats-enabled", "yes"]);
     let (mut primary, mut replica) = (cluster.node(0).connect(), cluster.node(1).connect());
     for line in ["MULTI", "SET {b}1 value"] {
-        call(&mut primary, line);
+        primary.ask(line);
     }
     primary.call(&["EXEC"]).unwrap();
     let stats = primary.call(&["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "3300", "3300"]).unwrap();
     // The bytes of the three requests, as Valkey counts them.
     assert!(format!("{stats:?}").contains("Int(63)"), "{stats:?}");
-    assert_eq!(call(&mut primary, "CLUSTER SETSLOT 3300 STABLE TIMEOUT 1000"), "OK");
-    assert!(call(&mut primary, "SHUTDOWN NOSAVE SAFE").starts_with("ERR Errors trying to SHUTDOWN"));
-    await_data("the replica has the key", || call(&mut replica, "DBSIZE") == "1");
-    assert_eq!(call(&mut replica, "CLUSTER REPLICATE NO ONE"), "OK");
+    assert_eq!(primary.ask("CLUSTER SETSLOT 3300 STABLE TIMEOUT 1000"), "OK");
+    assert!(primary.ask("SHUTDOWN NOSAVE SAFE").starts_with("ERR Errors trying to SHUTDOWN"));
+    await_data("the replica has the key", || replica.ask("DBSIZE") == "1");
+    assert_eq!(replica.ask("CLUSTER REPLICATE NO ONE"), "OK");
     await_data("the replica is an empty primary", || {
-        call(&mut replica, "INFO replication").contains("role:master") && call(&mut replica, "DBSIZE") == "0"
+        replica.ask("INFO replication").contains("role:master") && replica.ask("DBSIZE") == "0"
     });
-    assert_eq!(call(&mut primary, "GET {b}1"), "value");
+    assert_eq!(primary.ask("GET {b}1"), "value");
 }
 
 #[test]
 fn a_cluster_refuses_patterns_of_sort_that_may_lead_to_other_nodes() {
-    let cluster = Cluster::form(1, 0, &[]);
+    let cluster = Nodes::form(1, 0, &[]);
     let mut client = cluster.node(0).connect();
-    call(&mut client, "RPUSH {a}list 1 2");
+    client.ask("RPUSH {a}list 1 2");
     for (options, refused) in [("BY weight*", "BY"), ("BY *{a}", "BY"), ("BY {a}* GET {b}*", "GET")] {
-        let reply = call(&mut client, &format!("SORT {{a}}list {options} STORE {{a}}sorted"));
+        let reply = client.ask(&format!("SORT {{a}}list {options} STORE {{a}}sorted"));
         assert!(reply.starts_with(&format!("ERR {refused} option of SORT denied in Cluster mode")), "{reply}");
     }
-    assert_eq!(call(&mut client, "SORT {a}list BY {a}*->field GET # GET {a}* STORE {a}sorted"), "4");
+    assert_eq!(client.ask("SORT {a}list BY {a}*->field GET # GET {a}* STORE {a}sorted"), "4");
 }
 
 #[test]
@@ -177,12 +173,12 @@ fn the_values_and_rules_of_redis_8_8_load_and_lrm_ignores_reads() {
                    --notify-keyspace-events KEhaSTIV --user app on nopass +@all -hotkeys -@array -json.set";
     let server = Server::start(&options.split(' ').collect::<Vec<_>>());
     let mut client = server.connect();
-    call(&mut client, "SET key 1");
+    client.ask("SET key 1");
     let Reply::Bulk(payload) = client.call(&["DUMP", "key"]).unwrap() else { panic!("no payload") };
     client.call(&[&b"RESTORE"[..], b"old", b"0", &payload, b"IDLETIME", b"5000"]).unwrap();
     let mut idle_after = |line| {
-        call(&mut client, line);
-        call(&mut client, "OBJECT IDLETIME old").parse::<u64>().unwrap()
+        client.ask(line);
+        client.ask("OBJECT IDLETIME old").parse::<u64>().unwrap()
     };
     assert!(idle_after("GET old") > 4000);
     assert!(idle_after("INCR old") < 1000);
@@ -217,19 +213,19 @@ fn touch_counts_as_an_access_under_no_touch() {
     let server =
         Server::start(&["--maxmemory-policy", "allkeys-lfu", "--lfu-log-factor", "0", "--lfu-decay-time", "0"]);
     let mut client = server.connect();
-    assert_eq!(["SET key value", "CLIENT NO-TOUCH ON"].map(|line| call(&mut client, line)), ["OK"; 2]);
+    assert_eq!(["SET key value", "CLIENT NO-TOUCH ON"].map(|line| client.ask(line)), ["OK"; 2]);
     let frequencies = ["GET key", "TOUCH key"].map(|line| {
-        call(&mut client, line);
-        call(&mut client, "OBJECT FREQ key")
+        client.ask(line);
+        client.ask("OBJECT FREQ key")
     });
     assert_eq!(frequencies, ["5", "6"]);
 }
 
 #[test]
 fn a_replica_publishes_to_its_shard_in_a_transaction_and_in_a_script() {
-    let cluster = Cluster::form(1, 1, &[]);
+    let cluster = Nodes::form(1, 1, &[]);
     let mut client = cluster.node(1).connect();
-    assert_eq!(["MULTI", "SPUBLISH channel 1"].map(|line| call(&mut client, line)), ["OK", "QUEUED"]);
+    assert_eq!(["MULTI", "SPUBLISH channel 1"].map(|line| client.ask(line)), ["OK", "QUEUED"]);
     assert_eq!(client.call(&["EXEC"]).unwrap(), Reply::Array(vec![Reply::Int(0)]));
     assert_eq!(eval(&mut client, "return redis.call('SPUBLISH', 'channel', 1)", &["0"]), Reply::Int(0));
 }

@@ -6,40 +6,20 @@ use std::ops::Range;
 use std::process::Command;
 
 use quorate_client::Reply;
-use quorate_interop::cluster::{call, join, slot};
-use quorate_interop::peers::Newer;
-use quorate_interop::shards::EVEN;
-use quorate_interop::{Server, await_data, await_that, binary, free_port, is_redis_installed};
+use quorate_interop::cluster::{EVEN, join, slot};
+use quorate_interop::{Make, Server, Talk, await_data, await_that, binary, cluster, is_redis_installed};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
-    Ours,
-    Theirs(Newer),
-}
-use Kind::{Ours, Theirs};
+use quorate_interop::Make::Ours;
 
-const NEWER: [Newer; 2] = [Newer::Valkey9, Newer::Redis8];
+const NEWER: [Make; 2] = [Make::Valkey, Make::Redis86];
 
-fn ask(node: &Server, line: &str) -> String {
-    call(&mut node.connect(), line)
-}
-
-fn start(kind: Kind, options: &[&str]) -> Option<(Server, u16)> {
-    let bus = free_port();
-    let text = bus.to_string();
-    let mut all = vec!["--cluster-enabled", "yes", "--cluster-port", &text, "--cluster-node-timeout", "2000"];
-    all.extend(["--repl-diskless-sync-delay", "0"]);
-    all.extend(options);
-    let server = match kind {
-        Ours => Server::start(&all),
-        Theirs(newer) => Server::start_newer(newer, &all, None)?,
-    };
-    Some((server, bus))
+fn start(make: Make, options: &[&str]) -> Option<(Server, u16)> {
+    cluster::start(make, &[&["--cluster-node-timeout", "2000", "--repl-diskless-sync-delay", "0"], options].concat())
 }
 
 /// Forms a cluster in which the first three nodes have a third of the slots each. `None` if a server is not installed.
-fn form(kinds: Vec<(Kind, Vec<&str>)>) -> Option<Vec<Server>> {
-    let started = kinds.into_iter().map(|(kind, options)| start(kind, &options)).collect::<Option<_>>()?;
+fn form(makes: Vec<(Make, Vec<&str>)>) -> Option<Vec<Server>> {
+    let started = makes.into_iter().map(|(make, options)| start(make, &options)).collect::<Option<_>>()?;
     Some(join(started, &EVEN))
 }
 
@@ -58,38 +38,38 @@ fn clients_learn_the_addresses_that_valkey_nodes_announce_for_them() {
         "--cluster-announce-client-port",
         "7777",
     ];
-    let kinds = vec![(Ours, Vec::new()), (Theirs(Newer::Valkey9), announced), (Ours, Vec::new())];
-    let Some(nodes) = form(kinds) else { return };
+    let makes = vec![(Ours, Vec::new()), (Make::Valkey, announced), (Ours, Vec::new())];
+    let Some(nodes) = form(makes) else { return };
     let slots = |node: &Server| node.connect().call(&["CLUSTER", "SLOTS"]).unwrap();
-    await_that("both kinds of nodes tell clients the same", || slots(&nodes[0]) == slots(&nodes[1]));
+    await_that("both makes of nodes tell clients the same", || slots(&nodes[0]) == slots(&nodes[1]));
     let tag = tags(5461..10923).next().unwrap();
-    assert_eq!(ask(&nodes[0], &format!("GET {tag}")), format!("MOVED {} 127.0.0.7:7777", slot(tag.as_bytes())));
-    let lines = ask(&nodes[0], "CLUSTER NODES");
+    assert_eq!(nodes[0].ask(&format!("GET {tag}")), format!("MOVED {} 127.0.0.7:7777", slot(tag.as_bytes())));
+    let lines = nodes[0].ask("CLUSTER NODES");
     assert!(lines.contains(" 127.0.0.7:7777@"), "{lines}");
 }
 
 #[test]
-fn replicas_of_each_kind_take_over_from_primaries_of_the_other() {
+fn replicas_of_each_make_take_over_from_primaries_of_the_other() {
     for newer in NEWER {
-        let kinds = [Theirs(newer), Ours, Theirs(newer), Ours, Theirs(newer)];
-        let Some(nodes) = form(kinds.map(|kind| (kind, Vec::new())).to_vec()) else { continue };
-        // The first two nodes get a replica of the other kind each.
+        let makes = [newer, Ours, newer, Ours, newer];
+        let Some(nodes) = form(makes.map(|make| (make, Vec::new())).to_vec()) else { continue };
+        // The first two nodes get a replica of the other make each.
         let keys = [0..5461, 5461..10923].map(|slots| tags(slots).next().unwrap());
         for (index, key) in keys.iter().enumerate() {
-            assert_eq!(ask(&nodes[index], &format!("SET {key} kept")), "OK");
-            let order = format!("CLUSTER REPLICATE {}", ask(&nodes[index], "CLUSTER MYID"));
-            assert_eq!(ask(&nodes[index + 3], &order), "OK");
+            assert_eq!(nodes[index].ask(&format!("SET {key} kept")), "OK");
+            let order = format!("CLUSTER REPLICATE {}", nodes[index].ask("CLUSTER MYID"));
+            assert_eq!(nodes[index + 3].ask(&order), "OK");
         }
         await_data("the replicas have the keys", || {
-            let follows = |node: &Server| ask(node, "INFO replication").contains("master_link_status:up");
-            nodes[3..].iter().all(|node| follows(node) && ask(node, "DBSIZE") == "1")
+            let follows = |node: &Server| node.ask("INFO replication").contains("master_link_status:up");
+            nodes[3..].iter().all(|node| follows(node) && node.ask("DBSIZE") == "1")
         });
         let mut nodes: Vec<Option<Server>> = nodes.into_iter().map(Some).collect();
         for (index, key) in keys.iter().enumerate() {
             nodes[index] = None;
             let replica = nodes[index + 3].as_ref().unwrap();
-            await_that("the replica leads", || ask(replica, "INFO replication").contains("role:master"));
-            await_that("the cluster works again", || ask(replica, &format!("GET {key}")) == "kept");
+            await_that("the replica leads", || replica.ask("INFO replication").contains("role:master"));
+            await_that("the cluster works again", || replica.ask(&format!("GET {key}")) == "kept");
         }
     }
 }
@@ -156,19 +136,19 @@ fn contents(nodes: &[Server], tags: &[String]) -> BTreeMap<String, Reply> {
 #[test]
 fn slots_move_to_newer_nodes_and_back_with_all_their_keys() {
     for newer in NEWER {
-        let Some(nodes) = form([Ours, Theirs(newer), Ours].map(|kind| (kind, Vec::new())).to_vec()) else { continue };
+        let Some(nodes) = form([Ours, newer, Ours].map(|make| (make, Vec::new())).to_vec()) else { continue };
         let tags = fill(&nodes);
         let before = contents(&nodes, &tags);
         let told = reshard(&nodes[0], &nodes[1], 50);
-        let how = if newer == Newer::Valkey9 { "as a whole" } else { "key by key" };
+        let how = if newer == Make::Valkey { "as a whole" } else { "key by key" };
         assert!(told.lines().any(|line| line.starts_with("[1/1]") && line.ends_with(how)), "{newer:?}: {told}");
         assert_eq!(contents(&nodes, &tags), before, "{newer:?}");
-        await_data("the keys are only there", || ask(&nodes[0], "DBSIZE") == "0");
+        await_data("the keys are only there", || nodes[0].ask("DBSIZE") == "0");
         reshard(&nodes[1], &nodes[0], 50);
         assert_eq!(contents(&nodes, &tags), before, "{newer:?}, and back");
         let ttl = |tag: &String| route(&nodes, &format!("TTL {{{tag}}}string"));
         assert!(tags.iter().all(|tag| matches!(ttl(tag), Reply::Int(9000..=10000))), "{newer:?}");
-        await_data("the keys are only here", || ask(&nodes[1], "DBSIZE") == "0");
+        await_data("the keys are only here", || nodes[1].ask("DBSIZE") == "0");
     }
 }
 
@@ -181,7 +161,7 @@ fn redis_7_0_reads_our_nodes_conf() {
     let named = vec!["--cluster-announce-hostname", "b.example", "--cluster-announce-human-nodename", "b"];
     let mut nodes = form(vec![(Ours, host.clone()), (Ours, named), (Ours, Vec::new())]).unwrap();
     let places = |node: &Server| -> BTreeMap<String, String> {
-        let lines = ask(node, "CLUSTER NODES");
+        let lines = node.ask("CLUSTER NODES");
         let words = lines.lines().map(|line| line.split(' ').collect::<Vec<&str>>());
         words.map(|words| (words[0].to_owned(), words[1].to_owned())).collect()
     };
@@ -195,6 +175,6 @@ fn redis_7_0_reads_our_nodes_conf() {
     let bus = before.values().find_map(|place| place.strip_suffix(",a.example")?.split('@').nth(1)).unwrap();
     let mut options = vec!["--cluster-enabled", "yes", "--cluster-port", bus];
     options.extend(host);
-    nodes[0].kill_and_start(&["redis-server".into()], &options);
+    nodes[0].restart_as(Make::Redis, &options);
     assert_eq!(places(&nodes[0]), before);
 }

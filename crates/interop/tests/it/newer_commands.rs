@@ -2,8 +2,7 @@
 //! them.
 
 use quorate_client::{Client, Reply};
-use quorate_interop::peers::Newer;
-use quorate_interop::{Server, await_data, await_that};
+use quorate_interop::{Make, Server, Talk, await_data, await_that};
 
 const OPTIONS: &[&str] = &["--repl-diskless-sync-delay", "0"];
 
@@ -85,12 +84,8 @@ const FIELDS: Example = Example {
     reads: &["HGETALL hash", "HPEXPIRETIME hash FIELDS 1 f"],
 };
 
-fn ask(client: &mut Client, line: &str) -> Reply {
-    client.call(&line.split(' ').collect::<Vec<_>>()).unwrap()
-}
-
 fn must(client: &mut Client, line: &str) -> Reply {
-    match ask(client, line) {
+    match client.reply(line) {
         Reply::Error(error) => panic!("{line}: {}", String::from_utf8_lossy(&error)),
         reply => reply,
     }
@@ -100,7 +95,7 @@ fn must(client: &mut Client, line: &str) -> Reply {
 fn compare(primary: &Server, replica: &Server, examples: [Example; 2]) {
     let (mut above, mut below) = (primary.connect(), replica.connect());
     must(&mut below, &format!("REPLICAOF 127.0.0.1 {}", primary.port()));
-    await_that("the replica is linked", || match ask(&mut below, "INFO replication") {
+    await_that("the replica is linked", || match below.reply("INFO replication") {
         Reply::Bulk(info) => String::from_utf8_lossy(&info).contains("master_link_status:up"),
         _ => false,
     });
@@ -108,34 +103,34 @@ fn compare(primary: &Server, replica: &Server, examples: [Example; 2]) {
         must(&mut above, line);
     }
     must(&mut above, "SET last 1");
-    await_data("the last write has arrived", || ask(&mut below, "GET last") == Reply::Bulk(b"1".to_vec()));
+    await_data("the last write has arrived", || below.reply("GET last") == Reply::Bulk(b"1".to_vec()));
     for line in examples.iter().flat_map(|example| example.reads) {
-        assert_eq!(ask(&mut below, line), must(&mut above, line), "{line}\n{}", replica.log());
+        assert_eq!(below.reply(line), must(&mut above, line), "{line}\n{}", replica.log());
     }
 }
 
 #[test]
 fn replies_follow_the_newer_servers() {
-    for version in [Newer::Valkey9, Newer::Redis8] {
-        let Some(theirs) = Server::start_newer(version, OPTIONS, None) else { continue };
+    for version in [Make::Valkey, Make::Redis86] {
+        let Some(theirs) = Server::of(version, OPTIONS) else { continue };
         let ours = Server::start(OPTIONS);
         let (mut theirs, mut own) = (theirs.connect(), ours.connect());
         for line in AGREED {
-            assert_eq!(ask(&mut own, line), ask(&mut theirs, line), "{version:?}: {line}");
+            assert_eq!(own.reply(line), theirs.reply(line), "{version:?}: {line}");
         }
     }
 }
 
 #[test]
 fn our_replica_understands_what_newer_primaries_replicate() {
-    for (version, example) in [(Newer::Valkey9, FROM_VALKEY), (Newer::Redis8, FROM_REDIS)] {
-        let Some(primary) = Server::start_newer(version, OPTIONS, None) else { continue };
+    for (version, example) in [(Make::Valkey, FROM_VALKEY), (Make::Redis86, FROM_REDIS)] {
+        let Some(primary) = Server::of(version, OPTIONS) else { continue };
         compare(&primary, &Server::start(OPTIONS), [example, FIELDS]);
     }
 }
 
 #[test]
 fn an_older_replica_understands_what_we_replicate() {
-    let Some(replica) = Server::start_redis(OPTIONS, None) else { return };
+    let Some(replica) = Server::of(Make::Redis, OPTIONS) else { return };
     compare(&Server::start(OPTIONS), &replica, [FROM_VALKEY, FROM_REDIS]);
 }

@@ -7,10 +7,9 @@ use std::fs;
 use std::path::Path;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::peers::{Newer, newer_server};
-use quorate_interop::{Server, await_that, binary, free_port};
+use quorate_interop::{Make, Server, await_that, binary, free_port};
 
-const NEWER: [Newer; 2] = [Newer::Valkey9, Newer::Redis8];
+const NEWER: [Make; 2] = [Make::Valkey, Make::Redis86];
 
 fn text(reply: &Reply) -> String {
     match reply {
@@ -49,8 +48,8 @@ fn configuration(server: &Server) -> BTreeMap<String, String> {
 }
 
 /// The words that start a newer server with this file.
-fn with_file(version: Newer, file: &Path) -> [OsString; 2] {
-    [newer_server(version).unwrap().into(), file.into()]
+fn with_file(version: Make, file: &Path) -> [OsString; 2] {
+    [version.program().unwrap().into(), file.into()]
 }
 
 const COMMON: &str = "maxmemory 100mb\nlatency-tracking-info-percentiles 50 90.5\nmaxmemory-clients 5%\n\
@@ -64,8 +63,8 @@ const OF_REDIS: &str = "notify-keyspace-events Koc\nreplica-full-sync-buffer-lim
 
 #[test]
 fn a_file_of_a_newer_server_means_the_same_here_and_loses_nothing_on_its_way_back() {
-    for (version, lines) in [(Newer::Valkey9, OF_VALKEY), (Newer::Redis8, OF_REDIS)] {
-        let Some(mut theirs) = Server::start_newer(version, &[], None) else { continue };
+    for (version, lines) in [(Make::Valkey, OF_VALKEY), (Make::Redis86, OF_REDIS)] {
+        let Some(mut theirs) = Server::of(version, &[]) else { continue };
         let mut ours = Server::start(&[]);
         let [file, copy] = [&theirs, &ours].map(|server| server.directory().join("moved.conf"));
         fs::write(&file, format!("{COMMON}{lines}")).unwrap();
@@ -124,7 +123,7 @@ fn is_left_out(name: &str) -> bool {
 
 #[test]
 fn values_are_accepted_shown_and_refused_as_by_both_newer_servers() {
-    let [Some(valkey), Some(redis)] = NEWER.map(|version| Server::start_newer(version, &[], None)) else { return };
+    let [Some(valkey), Some(redis)] = NEWER.map(|version| Server::of(version, &[])) else { return };
     let ours = Server::start(&[]);
     let mut clients = [&valkey, &redis, &ours].map(Server::connect);
     let [of_valkey, of_redis, of_ours] = clients.each_mut().map(|client| values(client, &["CONFIG", "GET", "*"]));
@@ -204,7 +203,7 @@ const RULES: [&str; 18] = [
 #[test]
 fn users_are_shown_as_newer_servers_show_them() {
     let ours = Server::start(&[]);
-    for theirs in NEWER.into_iter().filter_map(|version| Server::start_newer(version, &[], None)) {
+    for theirs in NEWER.into_iter().filter_map(|version| Server::of(version, &[])) {
         for rules in RULES {
             let [our, their] = [&ours, &theirs].map(|server| {
                 let mut client = server.connect();
@@ -248,7 +247,7 @@ fn watched(server: &Server) -> [BTreeMap<String, String>; 2] {
 #[test]
 fn a_file_of_a_newer_sentinel_means_the_same_here() {
     for version in NEWER {
-        let Some(mut theirs) = Server::start_newer(version, &[], None) else { continue };
+        let Some(mut theirs) = Server::of(version, &[]) else { continue };
         let [primary, replica, sentinel] = [(); 3].map(|()| free_port());
         let file = theirs.directory().join("sentinel.conf");
         let lines = format!(

@@ -7,9 +7,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Command, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::deployment::{self, Process};
-use quorate_interop::peers::{Newer, newer_server};
-use quorate_interop::{Server, TIMEOUT, await_that, free_port};
+use quorate_interop::{Make, Talk};
+use quorate_interop::{Server, TIMEOUT, await_that, free_port, text};
 
 /// The beginnings of names that are missing on purpose, with the reason.
 const KNOWN: &[(&str, &str)] = &[
@@ -19,48 +18,13 @@ const KNOWN: &[(&str, &str)] = &[
     ("COMMAND module", "modules are not supported"),
 ];
 
-#[derive(Debug, Clone, Copy)]
-enum Make {
-    Ours,
-    Theirs(Newer),
-}
-
-const ALL: [Make; 3] = [Make::Ours, Make::Theirs(Newer::Valkey9), Make::Theirs(Newer::Redis8)];
-
-fn start(make: Make, options: &[&str]) -> Option<Server> {
-    match make {
-        Make::Ours => Some(Server::start(options)),
-        Make::Theirs(version) => Server::start_newer(version, options, None),
-    }
-}
-
-fn text(reply: &Reply) -> String {
-    match reply {
-        Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned(),
-        other => panic!("a text was expected, not {other:?}"),
-    }
-}
-
-fn ask(client: &mut Client, line: &str) -> Reply {
-    let words: Vec<&str> = line.split(' ').collect();
-    client.call(&words).unwrap()
-}
+const ALL: [Make; 3] = [Make::Ours, Make::Valkey, Make::Redis86];
 
 /// The fields of INFO, with their values.
 fn info(client: &mut Client) -> Vec<(String, String)> {
-    let text = text(&ask(client, "INFO everything"));
+    let text = text(&client.reply("INFO everything"));
     let fields = text.lines().filter_map(|line| line.trim_end().split_once(':'));
     fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
-}
-
-fn field(client: &mut Client, name: &str) -> String {
-    let fields = info(client);
-    let found = fields.into_iter().find(|(field, _)| field == name);
-    found.unwrap_or_else(|| panic!("INFO has no {name}")).1
-}
-
-fn number(client: &mut Client, name: &str) -> u64 {
-    field(client, name).parse().unwrap()
 }
 
 /// The names of INFO's fields, and of the parts of values such as `ip=127.0.0.1,port=1`.
@@ -78,9 +42,9 @@ fn names_in_info(role: &str, client: &mut Client) -> BTreeSet<String> {
 
 /// The commands, and the names in a line of CLIENT LIST.
 fn other_names(role: &str, client: &mut Client) -> BTreeSet<String> {
-    let Reply::Array(commands) = ask(client, "COMMAND LIST") else { panic!("COMMAND LIST returns an array") };
+    let Reply::Array(commands) = client.reply("COMMAND LIST") else { panic!("COMMAND LIST returns an array") };
     let commands = commands.iter().map(|name| format!("COMMAND {} of a {role}", text(name)));
-    let clients = text(&ask(client, "CLIENT LIST"));
+    let clients = text(&client.reply("CLIENT LIST"));
     let parts = clients.split_whitespace().filter_map(|part| part.split_once('='));
     commands.chain(parts.map(|(name, _)| format!("CLIENT LIST {name} of a {role}"))).collect()
 }
@@ -97,13 +61,13 @@ fn check(all: &[BTreeSet<String>]) {
 }
 
 fn names(make: Make) -> Option<BTreeSet<String>> {
-    let primary = start(make, &["--appendonly", "yes"])?;
-    let replica = start(make, &["--replicaof", &format!("127.0.0.1 {}", primary.port())])?;
-    let node = start(make, &["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()])?;
+    let primary = Server::of(make, &["--appendonly", "yes"])?;
+    let replica = Server::of(make, &["--replicaof", &format!("127.0.0.1 {}", primary.port())])?;
+    let node = Server::of(make, &["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()])?;
     let mut client = primary.connect();
-    ask(&mut client, "SET a 1 EX 1000");
-    await_that("the replica is linked", || field(&mut replica.connect(), "master_link_status") == "up");
-    await_that("the replica has the key", || ask(&mut replica.connect(), "DBSIZE") == Reply::Int(1));
+    client.reply("SET a 1 EX 1000");
+    replica.await_link();
+    await_that("the replica has the key", || replica.connect().reply("DBSIZE") == Reply::Int(1));
     let mut names = names_in_info("primary", &mut client);
     names.extend(names_in_info("replica", &mut replica.connect()));
     names.extend(names_in_info("node", &mut node.connect()));
@@ -124,8 +88,8 @@ struct Sentinel {
 }
 
 impl Sentinel {
-    fn start(version: Newer) -> Option<Sentinel> {
-        let program = newer_server(version)?;
+    fn start(version: Make) -> Option<Sentinel> {
+        let program = version.program()?;
         let (port, directory) = (free_port(), tempfile::tempdir().unwrap());
         let file = directory.path().join("conf");
         let lines = format!("port {port}\nbind 127.0.0.1\ndir {}\n{}\n", directory.path().display(), watch());
@@ -161,9 +125,9 @@ fn names_of_sentinel(address: SocketAddr) -> BTreeSet<String> {
 
 #[test]
 fn sentinels_have_all_names_that_both_newer_ones_have() {
-    let ours = Process::sentinel(deployment::Make::Ours, &watch());
+    let ours = Server::sentinel(Make::Ours, &watch());
     let mut all = vec![names_of_sentinel(ours.address())];
-    for version in [Newer::Valkey9, Newer::Redis8] {
+    for version in [Make::Valkey, Make::Redis86] {
         let Some(sentinel) = Sentinel::start(version) else { return };
         all.push(names_of_sentinel(sentinel.address));
     }
@@ -172,7 +136,7 @@ fn sentinels_have_all_names_that_both_newer_ones_have() {
 
 #[test]
 fn the_figures_of_a_sentinel_change() {
-    let sentinel = Process::sentinel(deployment::Make::Ours, &watch());
+    let sentinel = Server::sentinel(Make::Ours, &watch());
     let mut client = Client::connect(sentinel.address(), TIMEOUT).unwrap();
     let names = [
         "total_connections_received",
@@ -186,20 +150,19 @@ fn the_figures_of_a_sentinel_change() {
         "eventloop_duration_sum",
         "eventloop_duration_cmd_sum",
     ];
-    let before = names.map(|name| number(&mut client, name));
+    let before = names.map(|name| client.figure(name));
     let mut other = Client::connect(sentinel.address(), TIMEOUT).unwrap();
-    assert!(matches!(ask(&mut other, "NONE"), Reply::Error(_)));
-    ask(&mut other, "SUBSCRIBE a b");
+    assert!(matches!(other.reply("NONE"), Reply::Error(_)));
+    other.reply("SUBSCRIBE a b");
     for (name, before) in names.into_iter().zip(before) {
-        let now = number(&mut client, name);
+        let now = client.figure(name);
         assert!(now > before, "{name} was {before} and is {now}");
     }
-    assert_eq!(["pubsub_clients", "pubsub_channels"].map(|name| number(&mut client, name)), [1, 2]);
+    assert_eq!(["pubsub_clients", "pubsub_channels"].map(|name| client.figure(name)), [1, 2]);
     await_that("the rates are known", || {
-        number(&mut client, "instantaneous_ops_per_sec") > 0
-            && number(&mut client, "instantaneous_eventloop_cycles_per_sec") > 0
+        client.figure("instantaneous_ops_per_sec") > 0 && client.figure("instantaneous_eventloop_cycles_per_sec") > 0
     });
-    let list = text(&ask(&mut client, "CLIENT LIST"));
+    let list = text(&client.reply("CLIENT LIST"));
     assert!(list.contains(" cmd=subscribe ") && list.contains(" cmd=client|list "), "{list}");
 }
 
@@ -210,7 +173,7 @@ fn a_sentinel_logs_the_output_of_its_scripts() {
     std::fs::write(&script, "#!/bin/sh\necho \"told of $1\"\necho \"an error\" >&2\n").unwrap();
     std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).unwrap();
     let lines = format!("{}\nsentinel notification-script m {}", watch(), script.display());
-    let sentinel = Process::sentinel(deployment::Make::Ours, &lines);
+    let sentinel = Server::sentinel(Make::Ours, &lines);
     await_that("the log has both streams", || {
         let log = sentinel.log();
         log.contains("\ntold of +sdown\n") && log.contains("\nan error\n")
@@ -219,21 +182,20 @@ fn a_sentinel_logs_the_output_of_its_scripts() {
 
 /// INFO's figures about clients after each step.
 fn interests(make: Make) -> Option<Vec<[u64; 3]>> {
-    let server = start(make, &[])?;
+    let server = Server::of(make, &[])?;
     let [mut observer, mut first, mut second] = [0; 3].map(|_| server.connect());
-    let mut look =
-        || ["pubsub_clients", "watching_clients", "total_watched_keys"].map(|name| number(&mut observer, name));
+    let mut look = || ["pubsub_clients", "watching_clients", "total_watched_keys"].map(|name| observer.figure(name));
     let mut found = vec![look()];
     for request in ["WATCH a b", "WATCH a", "UNWATCH", "WATCH a", "MULTI", "SET a 1", "EXEC", "WATCH a", "RESET"] {
-        ask(&mut first, request);
+        first.reply(request);
         found.push(look());
     }
     for request in ["SUBSCRIBE c", "UNSUBSCRIBE d", "PSUBSCRIBE p*", "UNSUBSCRIBE c", "PUNSUBSCRIBE p*", "SSUBSCRIBE s"]
     {
-        ask(&mut second, request);
+        second.reply(request);
         found.push(look());
     }
-    ask(&mut first, "WATCH a");
+    first.reply("WATCH a");
     drop((first, second));
     await_that("clients that are gone no longer count", || look() == [0; 3]);
     Some(found)
@@ -251,16 +213,16 @@ fn subscriptions_and_watched_keys_show_at_once() {
 
 /// The traffic of a client as CLIENT LIST shows it, for a client that has sent some requests, and for a blocked one.
 fn traffic(make: Make) -> Option<Vec<String>> {
-    let server = start(make, &[])?;
+    let server = Server::of(make, &[])?;
     let [mut client, mut blocked] = [0; 2].map(|_| server.connect());
     for request in ["PING", "NONE", "GET", "MULTI", "GET a", "EXEC", "WATCH a b"] {
-        ask(&mut client, request);
+        client.reply(request);
     }
-    ask(&mut blocked, "PING");
+    blocked.reply("PING");
     blocked.push(&["BLPOP", "x", "0"]);
     blocked.flush().unwrap();
-    await_that("the client is blocked", || number(&mut server.connect(), "blocked_clients") == 1);
-    let list = text(&ask(&mut client, "CLIENT LIST"));
+    await_that("the client is blocked", || server.connect().figure("blocked_clients") == 1);
+    let list = text(&client.reply("CLIENT LIST"));
     let of = |command: &str| list.lines().find(|line| line.contains(&format!(" cmd={command} "))).unwrap().to_owned();
     let is_compared = |part: &&str| ["watch=", "tot-"].iter().any(|start| part.starts_with(start));
     // The memory of a client depends on the server.
@@ -289,15 +251,13 @@ fn the_event_loop_and_slow_readers_are_counted() {
     let server = Server::start(&[]);
     let mut client = server.connect();
     let names = ["eventloop_cycles", "eventloop_duration_sum", "eventloop_duration_cmd_sum"];
-    let before = names.map(|name| number(&mut client, name));
+    let before = names.map(|name| client.figure(name));
     // INFO reuses the CPU time for 1 ms.
-    await_that("the sums have grown", || {
-        names.iter().zip(before).all(|(name, before)| number(&mut client, name) > before)
-    });
+    await_that("the sums have grown", || names.iter().zip(before).all(|(name, before)| client.figure(name) > before));
     await_that("the rates are known", || {
         ["instantaneous_eventloop_cycles_per_sec", "instantaneous_eventloop_duration_usec"]
             .iter()
-            .all(|name| number(&mut client, name) > 0)
+            .all(|name| client.figure(name) > 0)
     });
     client.call(&["CONFIG", "SET", "client-output-buffer-limit", "normal 10 0 0"]).unwrap();
     client.call(&["SET", "a", &"x".repeat(100_000)]).unwrap();
@@ -305,9 +265,9 @@ fn the_event_loop_and_slow_readers_are_counted() {
     // The limit holds for the reply to INFO as well.
     let mut other = server.connect();
     other.call(&["CONFIG", "SET", "client-output-buffer-limit", "normal 0 0 0"]).unwrap();
-    assert_eq!(number(&mut other, "client_output_buffer_limit_disconnections"), 1);
+    assert_eq!(other.figure("client_output_buffer_limit_disconnections"), 1);
     other.call(&["CONFIG", "RESETSTAT"]).unwrap();
-    assert_eq!(number(&mut other, "client_output_buffer_limit_disconnections"), 0);
+    assert_eq!(other.figure("client_output_buffer_limit_disconnections"), 0);
 }
 
 #[test]
@@ -316,21 +276,21 @@ fn the_links_of_a_cluster_are_counted() {
     let node = |bus: &str| Server::start(&["--cluster-enabled", "yes", "--cluster-port", bus]);
     let (node, other) = (node(&bus), node(&other_bus));
     let mut client = node.connect();
-    assert_eq!(number(&mut client, "cluster_connections"), 0);
+    assert_eq!(client.figure("cluster_connections"), 0);
     client.call(&["CLUSTER", "MEET", "127.0.0.1", &other.port().to_string(), &other_bus]).unwrap();
-    await_that("each node has connected to the other", || number(&mut client, "cluster_connections") == 2);
-    await_that("the links have buffers", || number(&mut client, "mem_cluster_links") > 0);
+    await_that("each node has connected to the other", || client.figure("cluster_connections") == 2);
+    await_that("the links have buffers", || client.figure("mem_cluster_links") > 0);
 }
 
 #[test]
 fn a_key_counts_once_however_many_clients_use_it() {
     for make in ALL {
-        let Some(server) = start(make, &[]) else { continue };
+        let Some(server) = Server::of(make, &[]) else { continue };
         let mut client = server.connect();
-        ask(&mut client, "XGROUP CREATE s g $ MKSTREAM");
+        client.reply("XGROUP CREATE s g $ MKSTREAM");
         let _watchers = ["WATCH a b", "WATCH a"].map(|request| {
             let mut watcher = server.connect();
-            ask(&mut watcher, request);
+            watcher.reply(request);
             watcher
         });
         let requests = ["BLPOP x y 0", "BLPOP x 0", "XREADGROUP GROUP g c BLOCK 0 STREAMS s >"];
@@ -342,8 +302,8 @@ fn a_key_counts_once_however_many_clients_use_it() {
         });
         let names = ["total_watched_keys", "total_blocking_keys", "total_blocking_keys_on_nokey"];
         for (request, expected) in [("PING", [2, 3, 1]), ("LPUSH x 1 2", [2, 1, 1]), ("DEL s", [2, 0, 0])] {
-            ask(&mut client, request);
-            let mut is_expected = || names.map(|name| number(&mut client, name)) == expected;
+            client.reply(request);
+            let mut is_expected = || names.map(|name| client.figure(name)) == expected;
             await_that(&format!("{make:?} shows {expected:?} after {request}"), &mut is_expected);
         }
     }
@@ -354,16 +314,15 @@ fn the_traffic_of_replication_is_counted() {
     let primary = Server::start(&[]);
     let replica = Server::start(&["--replicaof", &format!("127.0.0.1 {}", primary.port())]);
     let (mut of_primary, mut of_replica) = (primary.connect(), replica.connect());
-    await_that("the replica is linked", || field(&mut of_replica, "master_link_status") == "up");
+    await_that("the replica is linked", || of_replica.info("master_link_status") == "up");
     let (sent, received) = ("total_net_repl_output_bytes", "total_net_repl_input_bytes");
-    let before = [number(&mut of_primary, sent), number(&mut of_replica, received)];
+    let before = [of_primary.figure(sent), of_replica.figure(received)];
     assert!(before[0] > 0 && before[1] > 0, "{before:?}");
     of_primary.call(&["SET", "a", &"x".repeat(1 << 20)]).unwrap();
     await_that("both have counted the value", || {
-        number(&mut of_primary, sent) > before[0] + (1 << 20)
-            && number(&mut of_replica, received) > before[1] + (1 << 20)
+        of_primary.figure(sent) > before[0] + (1 << 20) && of_replica.figure(received) > before[1] + (1 << 20)
     });
-    assert!(number(&mut of_replica, "total_net_input_bytes") > 1 << 20);
+    assert!(of_replica.figure("total_net_input_bytes") > 1 << 20);
 }
 
 #[test]
@@ -371,5 +330,5 @@ fn a_client_that_sends_too_much_at_once_is_counted() {
     let server = Server::start(&["--client-query-buffer-limit", "1048576"]);
     let (mut greedy, mut client) = (server.connect(), server.connect());
     assert!(greedy.call(&["SET", "a", &"x".repeat(1 << 20)]).is_err(), "the request exceeds the limit");
-    assert_eq!(number(&mut client, "client_query_buffer_limit_disconnections"), 1);
+    assert_eq!(client.figure("client_query_buffer_limit_disconnections"), 1);
 }

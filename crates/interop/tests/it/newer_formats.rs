@@ -2,11 +2,10 @@
 //! The data have every type, and hashes with fields that expire.
 
 use quorate_client::{Client, Reply};
-use quorate_interop::peers::Newer;
-use quorate_interop::{Server, await_data, await_that, binary, dataset};
+use quorate_interop::{Make, Server, await_data, await_that, dataset};
 use quorate_stdx::Rng;
 
-const NEWER: [Newer; 3] = [Newer::Valkey9, Newer::Redis8, Newer::Redis88];
+const NEWER: [Make; 3] = [Make::Valkey, Make::Redis86, Make::Redis88];
 const OPTIONS: &[&str] = &["--enable-debug-command", "yes", "--repl-diskless-sync-delay", "0"];
 /// Number of keys of all types.
 const KEYS: u64 = 400;
@@ -79,22 +78,14 @@ fn follow(replica: &Server, primary: &Server) {
     must(&mut replica.connect(), &["REPLICAOF", "127.0.0.1", &primary.port().to_string()]);
 }
 
-fn await_link(replica: &Server) {
-    let mut client = replica.connect();
-    await_that("the replica is linked", || match client.call(&["INFO", "replication"]) {
-        Ok(Reply::Bulk(info)) => String::from_utf8_lossy(&info).contains("master_link_status:up"),
-        _ => false,
-    });
-}
-
 #[test]
 fn todays_primaries_send_our_replica_everything() {
     for version in NEWER {
-        let Some(primary) = Server::start_newer(version, OPTIONS, None) else { continue };
+        let Some(primary) = Server::of(version, OPTIONS) else { continue };
         fill(&primary, 1);
         let replica = Server::start(OPTIONS);
         follow(&replica, &primary);
-        await_link(&replica);
+        replica.await_link();
         assert_same(&state(&replica), &state(&primary), &format!("the snapshot of {version:?}"));
         fill_hashes(&mut primary.connect(), 2);
         must(&mut primary.connect(), &["SET", "last", "1"]);
@@ -109,10 +100,10 @@ fn todays_replicas_follow_our_primary_side_by_side() {
     let primary = Server::start(OPTIONS);
     fill(&primary, 3);
     let mut replicas = vec![Server::start(OPTIONS)];
-    replicas.extend(NEWER.into_iter().filter_map(|version| Server::start_newer(version, OPTIONS, None)));
+    replicas.extend(NEWER.into_iter().filter_map(|version| Server::of(version, OPTIONS)));
     // They ask at the same time, and each needs another format.
     replicas.iter().for_each(|replica| follow(replica, &primary));
-    replicas.iter().for_each(await_link);
+    replicas.iter().for_each(Server::await_link);
     for replica in &replicas {
         assert_same(&state(replica), &state(&primary), &replica.log());
     }
@@ -123,7 +114,7 @@ fn files_of_todays_servers_are_loaded() {
     for version in NEWER {
         for append_only in ["no", "yes"] {
             let options = [OPTIONS, &["--appendonly", append_only]].concat();
-            let Some(mut server) = Server::start_newer(version, &options, None) else { continue };
+            let Some(mut server) = Server::of(version, &options) else { continue };
             fill(&server, 4);
             let mut client = server.connect();
             if append_only == "yes" {
@@ -139,7 +130,7 @@ fn files_of_todays_servers_are_loaded() {
                 must(&mut client, &["SAVE"]);
             }
             let theirs = state(&server);
-            server.kill_and_start(&[binary(), "server".into()], &options);
+            server.restart_as(Make::Ours, &options);
             assert_same(&state(&server), &theirs, &format!("{version:?}, appendonly {append_only}"));
         }
     }
@@ -156,7 +147,7 @@ fn copy(from: &mut Client, key: &str, to: &mut Client) -> Reply {
 fn payloads_go_both_ways() {
     const OK: &[u8] = b"OK";
     for version in NEWER {
-        let Some(newer) = Server::start_newer(version, OPTIONS, None) else { continue };
+        let Some(newer) = Server::of(version, OPTIONS) else { continue };
         let ours = Server::start(OPTIONS);
         fill(&newer, 6);
         let (mut theirs, mut own) = (newer.connect(), ours.connect());
@@ -172,7 +163,7 @@ fn payloads_go_both_ways() {
             assert_eq!(copy(&mut theirs, &key, &mut own), Reply::Simple(OK.to_vec()), "{version:?}: {key}");
             // These payloads have the format of Redis 7.4, which Valkey refuses.
             let is_accepted = copy(&mut own, &key, &mut theirs) == Reply::Simple(OK.to_vec());
-            assert_eq!(is_accepted, version != Newer::Valkey9, "{key}");
+            assert_eq!(is_accepted, version != Make::Valkey, "{key}");
         }
         let hashes = |server: &Server| state(server).into_iter().filter(|line| line.starts_with("expiring")).collect();
         let (in_ours, in_theirs): (Vec<String>, Vec<String>) = (hashes(&ours), hashes(&newer));
@@ -182,7 +173,7 @@ fn payloads_go_both_ways() {
 
 #[test]
 fn the_value_of_a_module_is_refused_with_the_names_of_key_and_module() {
-    let Some(redis) = Server::start_newer(Newer::Redis8, OPTIONS, None) else { return };
+    let Some(redis) = Server::of(Make::Redis86, OPTIONS) else { return };
     let mut theirs = redis.connect();
     must(&mut theirs, &["VADD", "vectors", "VALUES", "2", "1", "2", "element"]);
     let ours = Server::start(OPTIONS);
@@ -199,7 +190,7 @@ fn the_value_of_a_module_is_refused_with_the_names_of_key_and_module() {
 
 #[test]
 fn producers_released_entries_and_functions_of_redis_8_8_go_both_ways() {
-    let Some(redis) = Server::start_newer(Newer::Redis88, OPTIONS, None) else { return };
+    let Some(redis) = Server::of(Make::Redis88, OPTIONS) else { return };
     let ours = Server::start(OPTIONS);
     let (mut theirs, mut own) = (redis.connect(), ours.connect());
     let say = |client: &mut Client, line: &str| must(client, &line.split(' ').collect::<Vec<_>>());

@@ -11,58 +11,29 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Instant;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::cluster::{call, slot};
-use quorate_interop::deployment::{self, NAME, Process};
-use quorate_interop::peers::{Newer, newer_server};
-use quorate_interop::{Server, TIMEOUT, assert_in_time, await_data, await_that, binary, free_port, pause};
+use quorate_interop::cluster::slot;
+use quorate_interop::deployment::NAME;
+use quorate_interop::{
+    Make, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, binary, free_port, pause,
+};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Make {
-    Quorate,
-    Redis7,
-    Redis8,
-    Redis88,
-    Valkey9,
+use quorate_interop::Make::{Ours, Redis, Redis86, Redis88, Valkey};
+
+fn start(make: Make, options: &[&str]) -> Option<Server> {
+    Server::of(make, &[options, &["--repl-diskless-sync-delay", "0"]].concat())
 }
-use Make::{Quorate, Redis7, Redis8, Redis88, Valkey9};
 
-impl Make {
-    fn start(self, options: &[&str]) -> Option<Server> {
-        let options = [options, &["--repl-diskless-sync-delay", "0"]].concat();
-        match self {
-            Quorate => Some(Server::start(&options)),
-            Redis7 => Server::start_redis(&options, None),
-            Redis8 => Server::start_newer(Newer::Redis8, &options, None),
-            Redis88 => Server::start_newer(Newer::Redis88, &options, None),
-            Valkey9 => Server::start_newer(Newer::Valkey9, &options, None),
-        }
-    }
+/// Starts a Sentinel that watches `primary`. The servers of this make must be installed.
+fn start_sentinel(make: Make, primary: &Server) -> Server {
+    Server::sentinel(make, &format!("sentinel myid {:040}\nsentinel monitor {NAME} 127.0.0.1 {} 1", 1, primary.port()))
+}
 
-    /// Starts a Sentinel that watches `primary`. The servers of this make must be installed.
-    fn start_sentinel(self, primary: &Server) -> Process {
-        let lines = format!("sentinel myid {:040}\nsentinel monitor {NAME} 127.0.0.1 {} 1", 1, primary.port());
-        let version = match self {
-            Quorate => return Process::sentinel(deployment::Make::Ours, &lines),
-            Redis7 => return Process::sentinel(deployment::Make::Redis, &lines),
-            Redis8 => Newer::Redis8,
-            Redis88 => Newer::Redis88,
-            Valkey9 => Newer::Valkey9,
-        };
-        Process::sentinel_of(newer_server(version).unwrap().into(), &lines)
-    }
-
-    fn start_nodes(self, count: usize) -> Option<Vec<Server>> {
-        let start = |_| self.start(&["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()]);
-        (0..count).map(start).collect()
-    }
+fn start_nodes(make: Make, count: usize) -> Option<Vec<Server>> {
+    (0..count).map(|_| start(make, &["--cluster-enabled", "yes", "--cluster-port", &free_port().to_string()])).collect()
 }
 
 fn scale() -> u32 {
     std::env::var("MIGRATION_SCALE").map_or(1, |text| text.parse().unwrap())
-}
-
-fn ask(server: &Server, line: &str) -> String {
-    call(&mut server.connect(), line)
 }
 
 fn addresses(servers: &[Server]) -> Vec<SocketAddr> {
@@ -172,11 +143,11 @@ fn creation(make: Make) -> Vec<String> {
         lines.push(format!("HSET @hash{count} {}", join(&|n| format!("field:{n} {n}"))));
         lines.push(format!("ZADD @zset{count} {}", join(&|n| format!("{n}.5 member:{n}"))));
     }
-    if make != Redis7 {
+    if make != Redis {
         lines.push("HSET @fields soon 1 never 2".to_owned());
         lines.push(format!("HPEXPIREAT @fields {LATER} FIELDS 1 soon"));
     }
-    if matches!(make, Redis8 | Redis88) {
+    if matches!(make, Redis86 | Redis88) {
         lines.push("XADD @marked 1-1 name value".to_owned());
         lines.push("XCFGSET @marked IDMP-DURATION 86400".to_owned());
         lines.push("XADD @marked IDMP producer first * name value".to_owned());
@@ -322,10 +293,6 @@ fn under_writes(known: &[SocketAddr], switch: Switch, work: impl FnOnce(&dyn Fn(
     })
 }
 
-fn is_linked(replica: &Server) -> bool {
-    ask(replica, "INFO replication").contains("master_link_status:up")
-}
-
 /// Who exchanges the roles.
 #[derive(Clone, Copy, PartialEq)]
 enum Switch {
@@ -338,16 +305,16 @@ enum Switch {
 fn fail_over(from: &Server, to: &Server) {
     let order = format!("FAILOVER TO 127.0.0.1 {}", to.port());
     // The order is refused until the replica is online.
-    await_that("the failover begins", || ask(from, &order) == "OK");
+    await_that("the failover begins", || from.ask(&order) == "OK");
 }
 
 /// Lets a Sentinel of the primary's make promote the replica, in the steps of docs/migrate.md.
 fn ask_sentinel(make: Make, from: &Server, to: &Server) {
-    await_that("the replica is linked", || is_linked(to));
-    let sentinel = make.start_sentinel(from);
-    assert_eq!(ask(from, "CONFIG SET min-replicas-to-write 99"), "OK");
-    let offset = |server, name| {
-        let info = ask(server, "INFO replication");
+    to.await_link();
+    let sentinel = start_sentinel(make, from);
+    assert_eq!(from.ask("CONFIG SET min-replicas-to-write 99"), "OK");
+    let offset = |server: &Server, name| {
+        let info = server.ask("INFO replication");
         info.lines().find_map(|line| line.strip_prefix(name)).unwrap().parse::<u64>().unwrap()
     };
     let end = offset(from, "master_repl_offset:");
@@ -365,13 +332,13 @@ fn ask_sentinel(make: Make, from: &Server, to: &Server) {
         });
     }
     // A Sentinel of Redis does this only after some seconds.
-    ask(from, &format!("REPLICAOF 127.0.0.1 {}", to.port()));
-    assert_eq!(ask(from, "CONFIG SET min-replicas-to-write 0"), "OK");
+    from.ask(&format!("REPLICAOF 127.0.0.1 {}", to.port()));
+    assert_eq!(from.ask("CONFIG SET min-replicas-to-write 0"), "OK");
 }
 
 fn migrate_server(make: Make, switch: Switch) {
-    let Some(old) = make.start(&[]) else { return };
-    let new = Quorate.start(&[]).unwrap();
+    let Some(old) = start(make, &[]) else { return };
+    let new = start(Ours, &[]).unwrap();
     let known = [old.address(), new.address()];
     let library = "#!lua name=numbers\nredis.register_function{function_name='twice', flags={'no-writes'}, \
                    callback=function(keys, args) return args[1] * 2 end}";
@@ -381,30 +348,30 @@ fn migrate_server(make: Make, switch: Switch) {
     let keys = fill(&mut client, make);
     let before = contents(&mut client, &keys);
     let rounds = under_writes(&known, switch, |await_writes| {
-        assert_eq!(ask(&new, &format!("REPLICAOF 127.0.0.1 {}", old.port())), "OK");
-        for (make, from, to) in [(make, &old, &new), (Quorate, &new, &old)] {
+        assert_eq!(new.ask(&format!("REPLICAOF 127.0.0.1 {}", old.port())), "OK");
+        for (make, from, to) in [(make, &old, &new), (Ours, &new, &old)] {
             match switch {
                 Switch::Servers => fail_over(from, to),
                 Switch::Sentinel => ask_sentinel(make, from, to),
             }
             await_that("the servers have exchanged their roles", || {
-                ask(to, "INFO replication").contains("role:master") && is_linked(from)
+                to.ask("INFO replication").contains("role:master") && from.is_linked()
             });
             await_writes();
             assert_unchanged(&mut Finder::new(&[to.address()]), &before);
         }
     });
     let mut last = old.connect();
-    assert_eq!(call(&mut last, "SET last write"), "OK");
-    assert_eq!(call(&mut last, "WAIT 1 30000"), "1", "the replica must have everything");
+    assert_eq!(last.ask("SET last write"), "OK");
+    assert_eq!(last.ask("WAIT 1 30000"), "1", "the replica must have everything");
     // Only a write shows the idempotent IDs of a stream, and a replica refuses it.
     let readable = before.clone().into_iter().filter(|(key, _)| !key.ends_with("marked")).collect();
     for (server, before) in [(&old, &before), (&new, &readable)] {
         let mut client = Finder::new(&[server.address()]);
         assert_unchanged(&mut client, before);
         assert_written(&mut client, &rounds);
-        assert_eq!(ask(server, "FCALL_RO twice 0 21"), "42");
-        assert_eq!(ask(server, "DBSIZE"), (keys.len() as u32 + WRITERS * TAGS * KINDS + 1).to_string());
+        assert_eq!(server.ask("FCALL_RO twice 0 21"), "42");
+        assert_eq!(server.ask("DBSIZE"), (keys.len() as u32 + WRITERS * TAGS * KINDS + 1).to_string());
     }
 }
 
@@ -416,13 +383,13 @@ fn assert_whole(primaries: &[Server], before: &BTreeMap<String, String>, rounds:
     let wanted = before.len() + (WRITERS * TAGS * KINDS) as usize;
     // The old owner of a slot may still delete its copies.
     await_data("each key exists once", || {
-        primaries.iter().map(|node| ask(node, "DBSIZE").parse::<usize>().unwrap()).sum::<usize>() == wanted
+        primaries.iter().map(|node| node.ask("DBSIZE").parse::<usize>().unwrap()).sum::<usize>() == wanted
     });
 }
 
 fn migrate_cluster(make: Make) {
-    let Some(old) = make.start_nodes(3) else { return };
-    let new = Quorate.start_nodes(3).unwrap();
+    let Some(old) = start_nodes(make, 3) else { return };
+    let new = start_nodes(Ours, 3).unwrap();
     let [first, second, third] = [0, 1, 2].map(|index: usize| old[index].address().to_string());
     cluster(&["create", &first, &second, &third, "--yes"]);
     let known = addresses(&old);
@@ -430,9 +397,9 @@ fn migrate_cluster(make: Make) {
     let keys = fill(&mut client, make);
     let before = contents(&mut client, &keys);
     let take_over = |from: &Server, to: &Server| {
-        await_data("the replica has the data", || is_linked(to));
+        await_data("the replica has the data", || to.is_linked());
         cluster(&["failover", &first, &to.address().to_string()]);
-        await_that("the old primary follows the new one", || is_linked(from));
+        await_that("the old primary follows the new one", || from.is_linked());
     };
     let rounds = under_writes(&known, Switch::Servers, |await_writes| {
         for (old, new) in old.iter().zip(&new) {
@@ -449,13 +416,13 @@ fn migrate_cluster(make: Make) {
     });
     assert_whole(&old, &before, &rounds);
     for (old, new) in old.iter().zip(&new) {
-        await_data("the replica has all keys", || ask(old, "DBSIZE") == ask(new, "DBSIZE"));
+        await_data("the replica has all keys", || old.ask("DBSIZE") == new.ask("DBSIZE"));
     }
 }
 
 fn migrate_slots(make: Make) {
-    let Some(mut nodes) = make.start_nodes(2) else { return };
-    nodes.extend(Quorate.start_nodes(1).unwrap());
+    let Some(mut nodes) = start_nodes(make, 2) else { return };
+    nodes.extend(start_nodes(Ours, 1).unwrap());
     let [first, second, ours] = [0, 1, 2].map(|index: usize| nodes[index].address().to_string());
     cluster(&["create", &first, &second, &ours, "--yes"]);
     let known = addresses(&nodes);
@@ -504,4 +471,4 @@ macro_rules! migrations {
     )*};
 }
 
-migrations!(redis_7: Redis7, redis_8_6: Redis8, redis_8_8: Redis88, valkey_9: Valkey9);
+migrations!(redis_7: Redis, redis_8_6: Redis86, redis_8_8: Redis88, valkey_9: Valkey);

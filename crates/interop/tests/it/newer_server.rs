@@ -4,25 +4,12 @@
 use std::collections::BTreeSet;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::cluster::Cluster;
-use quorate_interop::peers::Newer;
-use quorate_interop::{Server, await_that};
+use quorate_interop::{Make, Nodes, Server, await_that};
 
-/// `None` is our server.
-type Make = Option<Newer>;
-
-const ALL: [Make; 3] = [None, Some(Newer::Valkey9), Some(Newer::Redis8)];
-const LIKE_VALKEY: [Make; 2] = [None, Some(Newer::Valkey9)];
+const ALL: [Make; 3] = [Make::Ours, Make::Valkey, Make::Redis86];
+const LIKE_VALKEY: [Make; 2] = [Make::Ours, Make::Valkey];
 
 const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.";
-
-/// Starts a server; `None` if this one is not installed.
-fn start(make: Make, options: &[&str]) -> Option<Server> {
-    match make {
-        None => Some(Server::start(options)),
-        Some(version) => Server::start_newer(version, options, None),
-    }
-}
 
 /// A reply as one line. Errors begin with a minus sign.
 fn shown(reply: &Reply) -> String {
@@ -60,7 +47,7 @@ fn converse(make: Make, client: &mut Client, exchanges: &[(&str, &str)]) {
 #[test]
 fn what_can_not_run_is_refused_when_it_is_queued() {
     for make in ALL {
-        let Some(server) = start(make, &[]) else { continue };
+        let Some(server) = Server::of(make, &[]) else { continue };
         let mut client = server.connect();
         let exchanges = [
             ("MULTI", "OK"),
@@ -111,7 +98,7 @@ fn statistics_of(client: &mut Client, command: &str) -> String {
 #[test]
 fn rejected_calls_include_those_of_blocked_clients_and_of_scripts() {
     for make in ALL {
-        let Some(server) = start(make, &[]) else { continue };
+        let Some(server) = Server::of(make, &[]) else { continue };
         let (mut client, mut other) = (server.connect(), server.connect());
         converse(make, &mut other, &[("ACL SETUSER limited on nopass ~* +@all", "OK")]);
         converse(make, &mut client, &[("AUTH limited x", "OK")]);
@@ -131,9 +118,9 @@ fn rejected_calls_include_those_of_blocked_clients_and_of_scripts() {
 
 /// A primary and a replica that follows it.
 fn pair(make: Make) -> Option<(Server, Server)> {
-    let primary = start(make, &["--repl-diskless-sync-delay", "0"])?;
+    let primary = Server::of(make, &["--repl-diskless-sync-delay", "0"])?;
     let port = primary.port().to_string();
-    let replica = start(make, &["--replicaof", "127.0.0.1", &port])?;
+    let replica = Server::of(make, &["--replicaof", "127.0.0.1", &port])?;
     await_that("the replica follows", || {
         ask(&mut replica.connect(), "INFO replication").contains("master_link_status:up")
     });
@@ -196,7 +183,7 @@ fn the_link_to_the_primary_is_a_client_of_type_master() {
 #[test]
 fn clients_are_selected_by_their_properties() {
     for make in LIKE_VALKEY {
-        let Some(server) = start(make, &[]) else { continue };
+        let Some(server) = Server::of(make, &[]) else { continue };
         let (mut client, mut other) = (server.connect(), server.connect());
         let exchanges = [
             ("CLIENT SETNAME me", "OK"),
@@ -244,7 +231,7 @@ fn clients_are_selected_by_their_properties() {
 #[test]
 fn a_timeout_behind_the_end_of_time_is_refused() {
     for make in ALL {
-        let Some(server) = start(make, &[]) else { continue };
+        let Some(server) = Server::of(make, &[]) else { continue };
         let exchanges = [
             ("WAIT 1 9223372036854775807", "-ERR timeout is out of range"),
             ("WAITAOF 0 1 9223372036854775807", "-ERR timeout is out of range"),
@@ -264,16 +251,16 @@ fn the_dataset_can_be_saved_while_the_append_only_file_is_rewritten() {
         ("CONFIG SET rdb-key-save-delay 100000000", "OK"),
         ("BGREWRITEAOF", "Background append only file rewriting started"),
     ];
-    converse(None, &mut client, &exchanges);
+    converse(Make::Ours, &mut client, &exchanges);
     await_that("the rewrite has begun", || ask(&mut client, "INFO persistence").contains("current_save_keys_total:1"));
-    converse(None, &mut client, &[("CONFIG SET rdb-key-save-delay 0", "OK"), ("SAVE", "OK")]);
+    converse(Make::Ours, &mut client, &[("CONFIG SET rdb-key-save-delay 0", "OK"), ("SAVE", "OK")]);
     assert!(ask(&mut client, "INFO persistence").contains("aof_rewrite_in_progress:1"));
 }
 
 #[test]
 fn a_client_learns_of_its_own_changes_between_its_replies() {
     for make in ALL {
-        let Some(server) = start(make, &[]) else { continue };
+        let Some(server) = Server::of(make, &[]) else { continue };
         let mut client = server.connect();
         client.call(&["HELLO", "3"]).unwrap();
         converse(make, &mut client, &[("CLIENT TRACKING ON", "OK")]);
@@ -289,7 +276,7 @@ fn a_client_learns_of_its_own_changes_between_its_replies() {
 #[test]
 fn a_library_may_use_the_table_server() {
     for make in LIKE_VALKEY {
-        let Some(server) = start(make, &[]) else { continue };
+        let Some(server) = Server::of(make, &[]) else { continue };
         let mut client = server.connect();
         let library = "#!lua name=counter\n\
             server.register_function('count', function(keys) return server.call('INCR', keys[1]) end)";
@@ -302,7 +289,7 @@ fn a_library_may_use_the_table_server() {
 #[test]
 fn logs_and_scripts_are_shown_as_by_valkey() {
     for make in LIKE_VALKEY {
-        let Some(server) = start(make, &[]) else { continue };
+        let Some(server) = Server::of(make, &[]) else { continue };
         let mut client = server.connect();
         let exchanges = [
             ("SCRIPT LOAD return", "63143b6f8007b98c53ca2149822777b3566f9241"),
@@ -329,11 +316,11 @@ fn logs_and_scripts_are_shown_as_by_valkey() {
 fn a_server_has_no_modules() {
     let server = Server::start(&[]);
     let exchanges = [("MODULE LIST", "[]"), ("MODULE LOAD x", "-ERR MODULE command not allowed.*")];
-    converse(None, &mut server.connect(), &exchanges);
+    converse(Make::Ours, &mut server.connect(), &exchanges);
 }
 
 /// Follows the cursors of CLUSTERSCAN from node to node. Returns all keys.
-fn scan(cluster: &Cluster, options: &[&str]) -> BTreeSet<String> {
+fn scan(cluster: &Nodes, options: &[&str]) -> BTreeSet<String> {
     let mut router = cluster.router(0);
     let (mut cursor, mut keys) = ("0".to_owned(), BTreeSet::new());
     loop {
@@ -350,7 +337,7 @@ fn scan(cluster: &Cluster, options: &[&str]) -> BTreeSet<String> {
 
 #[test]
 fn a_scan_of_a_cluster_finds_the_keys_of_all_nodes() {
-    let cluster = Cluster::form(2, 0, &[]);
+    let cluster = Nodes::form(2, 0, &[]);
     let mut router = cluster.router(0);
     let keys: BTreeSet<String> = (0..100).map(|number| format!("key:{number}")).collect();
     for key in &keys {

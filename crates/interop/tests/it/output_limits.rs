@@ -6,8 +6,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::plain::{Nodes, Talk};
-use quorate_interop::{Server, TIMEOUT, await_that};
+use quorate_interop::{Nodes, Server, TIMEOUT, Talk, await_that};
 use quorate_stdx::Rng;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
@@ -218,9 +217,9 @@ fn the_limit_holds_for_a_pipeline_a_blocked_client_and_a_subscriber() {
         ),
     ];
     for (first, state, second) in waiting {
-        let (mut waiter, mut other) = (Talk(server.connect()), Talk(server.connect()));
-        waiter.0.push(&requests(&first)[0]);
-        waiter.0.flush().unwrap();
+        let (mut waiter, mut other) = (server.connect(), server.connect());
+        waiter.push(&requests(&first)[0]);
+        waiter.flush().unwrap();
         await_that("the client waits", || other.ask("INFO").contains(state));
         assert!(last_reply(server.address(), second).is_some());
         assert!((0..15_500).any(|_| waiter.hear() == "closed"), "{second}");
@@ -233,6 +232,6 @@ fn a_transaction_runs_to_its_end_and_a_script_may_read_more_than_it_returns() {
     let server = Server::start(&LIMIT);
     fill(server.address(), "");
     assert_eq!(last_reply(server.address(), "MULTI;GET long;SET done 1;EXEC;SET behind 1"), None);
-    let mut client = Talk(server.connect());
+    let mut client = server.connect();
     assert_eq!(client.ask("MGET done behind; EVAL return(#redis.call('get','long')) 0"), "[1 nil]; 300001");
 }

@@ -7,9 +7,7 @@ use std::time::Instant;
 
 use quorate_interop::idle::cpu;
 use quorate_interop::libraries::Rounds;
-use quorate_interop::plain::Nodes;
-use quorate_interop::shards::ask;
-use quorate_interop::{Server, await_that, is_measurement};
+use quorate_interop::{Nodes, Server, Talk, await_that, is_measurement};
 
 const ONE_THREAD: [&str; 2] = ["--network-threads", "1"];
 
@@ -97,10 +95,10 @@ fn after_the_balance_job_queues_reach_half_of_their_rate_on_one_server() {
         let alone = rate(&mut Rounds::start(library, [server.port(); 2], JOBS, false)?);
 
         let nodes = Nodes::cluster(3, 0, &[&ONE_THREAD[..], &["--cluster-balance", "yes"]].concat());
-        assert_eq!(ask(nodes.node(0), "CLUSTER SETBALANCE PAUSE"), "OK");
+        assert_eq!(nodes.node(0).ask("CLUSTER SETBALANCE PAUSE"), "OK");
         let mut rounds = Rounds::start(library, [nodes.plain_ports[0], nodes.plain_ports[1]], JOBS, false)?;
         let before = rate(&mut rounds);
-        assert_eq!(ask(nodes.node(0), "CLUSTER SETBALANCE RESUME"), "OK");
+        assert_eq!(nodes.node(0).ask("CLUSTER SETBALANCE RESUME"), "OK");
         let spanning = || (0..2).map(|node| nodes.figure(node, "plain_spanning_requests")).sum::<u64>();
         await_that("hardly any request spans shards", || {
             let earlier = spanning();

@@ -3,15 +3,14 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_interop::await_that;
-use quorate_interop::plain::{Nodes, Talk};
-use quorate_interop::shards::ask;
+use quorate_client::Client;
+use quorate_interop::{Nodes, Talk, await_that};
 
 /// A reply that was wrongly sent comes within this time.
 const A_MOMENT: Duration = Duration::from_millis(150);
 
 /// Increments `keys` through a gateway while `work` runs. No request may fail, be lost or run twice.
-fn count_during(mut talk: Talk, keys: &[&str], work: impl FnOnce(&dyn Fn())) {
+fn count_during(mut talk: Client, keys: &[&str], work: impl FnOnce(&dyn Fn())) {
     struct Stop<'a>(&'a AtomicBool);
     impl Drop for Stop<'_> {
         fn drop(&mut self) {
@@ -49,12 +48,12 @@ fn requests_follow_a_handover_and_blocked_clients_stay_blocked() {
     far.send("XREAD BLOCK 0 STREAMS far $");
     assert_eq!(watcher.ask("WATCH w"), "OK");
     await_that("both are blocked", || nodes.figure(0, "blocked_clients") == 2);
-    let mut sentinel = Talk(nodes.node(2).connect());
+    let mut sentinel = nodes.node(2).connect();
     assert!(sentinel.ask("CLIENT SETNAME sentinel-01234567-cmd; CLIENT KILL TYPE normal").starts_with("OK; "));
     count_during(nodes.connect(0), &["x"], |_| {
         count_during(nodes.connect(2), &["y", "z"], |_| {
-            assert_eq!(ask(nodes.node(0), &format!("FAILOVER TO 127.0.0.1 {}", nodes.node(1).port())), "OK");
-            await_that("the replica leads", || ask(nodes.node(1), "INFO replication").contains("role:master"));
+            assert_eq!(nodes.node(0).ask(&format!("FAILOVER TO 127.0.0.1 {}", nodes.node(1).port())), "OK");
+            await_that("the replica leads", || nodes.node(1).ask("INFO replication").contains("role:master"));
         });
     });
     assert_eq!(watcher.ask("MULTI; SET w 1; EXEC; RPUSH near 1; XADD far 1-1 f v"), "OK; QUEUED; nil; 1; 1-1");
@@ -67,23 +66,23 @@ fn a_silent_primary_gives_loading_only_to_requests_that_were_not_done() {
     let [mut writer, mut reader, mut late] = [(); 3].map(|()| nodes.connect(1));
     assert_eq!(writer.ask("SET k 1; WAIT 1 0"), "OK; 1");
     // Both requests are at the primary when it dies.
-    assert_eq!(ask(nodes.node(0), "CLIENT PAUSE 60000"), "OK");
+    assert_eq!(nodes.node(0).ask("CLIENT PAUSE 60000"), "OK");
     let read = nodes.figure(1, "plain_delayed_requests");
     writer.send("INCR k");
     reader.send("GET k");
-    await_that("the gateway has sent both", || ask(nodes.node(1), "CLIENT LIST").matches("cmd=incr").count() == 1);
+    await_that("the gateway has sent both", || nodes.node(1).ask("CLIENT LIST").matches("cmd=incr").count() == 1);
     nodes.kill(0);
     assert_eq!(writer.hear(), "closed");
     await_that("the read waits", || nodes.figure(1, "plain_delayed_requests") > read);
     assert_eq!(reader.hear_within(A_MOMENT), None);
-    assert_eq!(ask(nodes.node(1), "CONFIG SET plain-wait-limit 100"), "OK");
+    assert_eq!(nodes.node(1).ask("CONFIG SET plain-wait-limit 100"), "OK");
     assert!(reader.hear().starts_with("LOADING The request was not done"));
     let replies = late.ask("INCR k; MULTI; INCR k; EXEC; PING");
     assert!(replies.matches("LOADING").count() == 2 && replies.ends_with("PONG"), "{replies}");
     assert!(late.ask("INFO").contains("role:master"));
-    assert_eq!(ask(nodes.node(1), "CONFIG SET plain-wait-limit 50000"), "OK");
+    assert_eq!(nodes.node(1).ask("CONFIG SET plain-wait-limit 50000"), "OK");
     late.send("INCR k");
-    assert_eq!(ask(nodes.node(1), "REPLICAOF NO ONE"), "OK");
+    assert_eq!(nodes.node(1).ask("REPLICAOF NO ONE"), "OK");
     assert_eq!((late.hear(), nodes.figure(1, "plain_unknown_outcomes")), ("2".into(), 1));
 }
 
@@ -111,38 +110,37 @@ fn forwarded_replies_and_events_wait_for_the_sync_set() {
 fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
     let mut nodes = Nodes::cluster(3, 0, &["--cluster-node-timeout", "2000", "--plain-pipeline-order", "key"]);
     let [mut blocked, mut other] = [0, 2].map(|node| nodes.connect(node));
-    let id = |node| ask(nodes.node(node), "CLUSTER MYID");
+    let id = |node| nodes.node(node).ask("CLUSTER MYID");
     blocked.send("BLPOP {b}list 0");
     await_that("it is blocked", || nodes.figure(0, "blocked_clients") == 1);
     count_during(nodes.connect(0), &["c", "{b}1", "{b}2", "a"], |go_on| {
-        assert_eq!(ask(nodes.node(0), &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(1))), "OK");
+        assert_eq!(nodes.node(0).ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id(1))), "OK");
         await_that("the slot has moved", || {
             assert_eq!(other.ask("DBSIZE"), "4");
-            ask(nodes.node(0), "GET {b}1").starts_with("MOVED")
+            nodes.node(0).ask("GET {b}1").starts_with("MOVED")
         });
         // It returns key by key.
         await_that("the source has deleted its copies", || {
-            let reply = ask(nodes.node(0), &format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(1)));
+            let reply = nodes.node(0).ask(&format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(1)));
             assert!(reply == "OK" || reply.contains("still being deleted"), "{reply}");
             reply == "OK"
         });
-        assert_eq!(ask(nodes.node(1), &format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(0))), "OK");
+        assert_eq!(nodes.node(1).ask(&format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(0))), "OK");
         for key in ["{b}1", "{b}2"] {
-            assert_eq!(ask(nodes.node(1), &format!("MIGRATE 127.0.0.1 {} {key} 0 50000", nodes.node(0).port())), "OK");
+            assert_eq!(nodes.node(1).ask(&format!("MIGRATE 127.0.0.1 {} {key} 0 50000", nodes.node(0).port())), "OK");
             go_on();
         }
-        (0..3)
-            .for_each(|node| assert_eq!(ask(nodes.node(node), &format!("CLUSTER SETSLOT 3300 NODE {}", id(0))), "OK"));
+        (0..3).for_each(|node| assert_eq!(nodes.node(node).ask(&format!("CLUSTER SETSLOT 3300 NODE {}", id(0))), "OK"));
     });
     assert_eq!((other.ask("RPUSH {b}list 1"), blocked.hear()), ("1".into(), "[{b}list 1]".into()));
 
     assert_eq!(other.ask("SET b 1; SET c 5; INCR b; INCR c; GET b; PING; GET c"), "OK; OK; 2; 6; 2; PONG; 6");
 
     nodes.kill(1);
-    await_that("the cluster is down", || Talk(nodes.node(0).connect()).ask("GET b").starts_with("CLUSTERDOWN"));
+    await_that("the cluster is down", || nodes.node(0).connect().ask("GET b").starts_with("CLUSTERDOWN"));
     blocked.send("GET c");
     assert_eq!(other.ask("SET b 1; SET a 2; EVAL return(redis.call('get',KEYS[1])) 1 b"), "OK; OK; 1");
-    assert_eq!(ask(nodes.node(0), "CONFIG SET plain-wait-limit 100"), "OK");
+    assert_eq!(nodes.node(0).ask("CONFIG SET plain-wait-limit 100"), "OK");
     assert!(blocked.hear().starts_with("LOADING"));
     assert!(other.ask("CONFIG SET maxmemory-samples 7").starts_with("ERR The command succeeded on 2 of 3 nodes"));
 }
@@ -154,7 +152,7 @@ fn the_link_to_a_silent_primary_opens_again_when_that_answers() {
         Nodes::cluster(3, 0, &["--cluster-secret", "the-secret-of-this-cluster", "--busy-reply-threshold", "1"]);
     let mut talk = nodes.connect(0);
     assert_eq!(talk.ask("SET c 1"), "OK");
-    assert_eq!(ask(nodes.node(0), "CONFIG SET plain-wait-limit 100"), "OK");
+    assert_eq!(nodes.node(0).ask("CONFIG SET plain-wait-limit 100"), "OK");
     let broken = nodes.figure(0, "plain_broken_links");
     nodes.signal(1, "STOP");
     await_that("the link is closed", || {
@@ -177,10 +175,10 @@ fn a_new_password_that_would_lock_the_nodes_out_is_refused() {
 fn a_busy_script_of_the_primary_is_killed_through_a_replica() {
     let nodes = Nodes::replicated(1, &["--busy-reply-threshold", "20", "--network-threads", "1"]);
     let [mut runner, mut other] = [(); 2].map(|()| nodes.connect(1));
-    runner.0.push(&["EVAL", "while true do end", "0"]);
-    runner.0.flush().unwrap();
+    runner.push(&["EVAL", "while true do end", "0"]);
+    runner.flush().unwrap();
     await_that("the script is busy", || nodes.node(0).log().contains("Slow script detected"));
-    await_that("its node says so", || ask(nodes.node(0), "PING").starts_with("BUSY"));
+    await_that("its node says so", || nodes.node(0).ask("PING").starts_with("BUSY"));
     assert!(other.ask("GET a").starts_with("BUSY"));
     assert_eq!(other.ask("SCRIPT KILL"), "OK");
     assert!(runner.hear().contains("killed"));
@@ -220,22 +218,22 @@ fn an_idle_gateway_follows_changes_further_up_its_chain() {
     let nodes = Nodes::replicated(2, &["--network-threads", "1"]);
     let mut listener = nodes.connect(2);
     assert_eq!(listener.ask("SSUBSCRIBE b"), "[ssubscribe b 1]");
-    assert_eq!(ask(nodes.node(0), &format!("FAILOVER TO 127.0.0.1 {}", nodes.node(1).port())), "OK");
+    assert_eq!(nodes.node(0).ask(&format!("FAILOVER TO 127.0.0.1 {}", nodes.node(1).port())), "OK");
     await_that("the failover has ended", || {
-        let info = ask(nodes.node(0), "INFO replication");
+        let info = nodes.node(0).ask("INFO replication");
         info.contains("master_link_status:up") && info.contains("no-failover")
     });
-    await_that("the listener is at the new primary", || Talk(nodes.node(1).connect()).ask("SPUBLISH b 1") == "1");
+    await_that("the listener is at the new primary", || nodes.node(1).connect().ask("SPUBLISH b 1") == "1");
     assert_eq!(listener.hear(), "[smessage b 1]");
 }
 
 #[test]
 fn a_gateway_leaves_a_primary_from_which_its_chain_was_cut() {
     let nodes = Nodes::replicated(2, &["--network-threads", "1"]);
-    assert_eq!(ask(nodes.node(2), &format!("REPLICAOF 127.0.0.1 {}", nodes.node(1).port())), "OK");
+    assert_eq!(nodes.node(2).ask(&format!("REPLICAOF 127.0.0.1 {}", nodes.node(1).port())), "OK");
     await_that("the gateway has links to both", || nodes.figure(2, "plain_links") >= 2);
     let mut talk = nodes.connect(2);
     assert_eq!(talk.ask("SET k old"), "OK");
-    assert_eq!(Talk(nodes.node(1).connect()).ask("REPLICAOF NO ONE; SET k new"), "OK; OK");
+    assert_eq!(nodes.node(1).connect().ask("REPLICAOF NO ONE; SET k new"), "OK; OK");
     await_that("the gateway asks the new primary", || talk.ask("GET k") == "new");
 }

@@ -2,10 +2,8 @@
 //!
 //! `QUORATE_LIBRARIES` names the libraries, or is `all`. Without it, three of them run.
 
-use quorate_interop::await_that;
 use quorate_interop::libraries::{ALL, Rounds};
-use quorate_interop::plain::Nodes;
-use quorate_interop::shards::ask;
+use quorate_interop::{Nodes, Talk, await_that};
 
 const JOBS: usize = 20;
 
@@ -45,18 +43,18 @@ fn disturb(nodes: &mut Nodes, rounds: &mut Rounds) -> Result<usize, String> {
     rounds.next_round()?;
     for (source, first) in [(0, 0), (1, 5461), (2, 10922)] {
         let (target, last) = (nodes.node((source + 1) % 3), first + 2730);
-        let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", ask(target, "CLUSTER MYID"));
+        let order = format!("CLUSTER MIGRATESLOTS SLOTSRANGE {first} {last} NODE {}", target.ask("CLUSTER MYID"));
         await_that("the slots have moved", || {
-            ask(nodes.node(source), &order);
+            nodes.node(source).ask(&order);
             let is_left = |line: &str| line.contains("myself") && line.contains(&format!(" {}-", last + 1));
-            ask(nodes.node(source), "CLUSTER NODES").lines().any(is_left)
+            nodes.node(source).ask("CLUSTER NODES").lines().any(is_left)
         });
         rounds.next_round()?;
     }
     for victim in 0..3 {
         await_that("the replica has all writes", || nodes.figure(victim, "sync_repl_members") == 2);
         nodes.restart(victim);
-        await_that("its replica leads", || ask(nodes.node(3 + victim), "INFO replication").contains("role:master"));
+        await_that("its replica leads", || nodes.node(3 + victim).ask("INFO replication").contains("role:master"));
         rounds.next_round()?;
     }
     Ok(7)

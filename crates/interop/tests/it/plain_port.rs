@@ -8,9 +8,7 @@ use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::certificates::Authority;
-use quorate_interop::plain::{Nodes, Talk};
-use quorate_interop::shards::ask;
-use quorate_interop::{Server, TIMEOUT, await_data, await_that, free_port};
+use quorate_interop::{Nodes, Server, TIMEOUT, Talk, await_data, await_that, free_port};
 
 /// Each check runs through each of these gateways.
 fn is_one_server(nodes: &Nodes, gateways: [usize; 2]) {
@@ -26,7 +24,7 @@ fn is_one_server(nodes: &Nodes, gateways: [usize; 2]) {
     half_closed(nodes.plain_ports[gateways[0]]);
 }
 
-fn keys(one: &mut Talk, other: &mut Talk) {
+fn keys(one: &mut Client, other: &mut Client) {
     assert_eq!(
         one.ask("SET a 1; PING; INCR b; INCR b; SET c 3; NOSUCH; GET a").replace("NOSUCH", ""),
         "OK; PONG; 1; 2; OK; ERR unknown command '', with args beginning with: ; 1"
@@ -41,7 +39,7 @@ fn keys(one: &mut Talk, other: &mut Talk) {
     assert!(one.ask(&format!("SET a {large}; SET c {large}; GET a; STRLEN c")) == format!("OK; OK; {large}; 700000"));
 }
 
-fn transactions(one: &mut Talk, other: &mut Talk) {
+fn transactions(one: &mut Client, other: &mut Client) {
     assert_eq!(one.ask("MULTI; INCR b; SELECT 2; INCR f; EXEC; GET f"), "OK; QUEUED; QUEUED; QUEUED; [1 OK 1]; 1");
     assert_eq!(one.ask("SELECT 0; WATCH c; GET c"), "OK; OK; nil");
     assert_eq!(other.ask("SET c 1"), "OK");
@@ -50,11 +48,11 @@ fn transactions(one: &mut Talk, other: &mut Talk) {
     assert!(one.ask("MULTI; INCR c; GET; EXEC; GET c").ends_with("because of previous errors.; 4"));
 }
 
-fn await_blocked(talk: &mut Talk) {
+fn await_blocked(talk: &mut Client) {
     await_that("a client is blocked", || talk.ask("INFO clients").contains("blocked_clients:1\r"));
 }
 
-fn blocking(one: &mut Talk, other: &mut Talk) {
+fn blocking(one: &mut Client, other: &mut Client) {
     let id = one.ask("CLIENT ID");
     one.send("BLMOVE b f LEFT RIGHT 0; LLEN f");
     await_blocked(other);
@@ -65,7 +63,7 @@ fn blocking(one: &mut Talk, other: &mut Talk) {
     assert_eq!(one.hear(), "nil");
 }
 
-fn walks(one: &mut Talk, other: &mut Talk) {
+fn walks(one: &mut Client, other: &mut Client) {
     let names: BTreeSet<String> = (0..300).map(|number| format!("{{{}}}{number}", number % 7)).collect();
     one.ask(&names.iter().map(|name| format!("SET {name} 1")).collect::<Vec<_>>().join("; "));
     let words = |reply: &str| {
@@ -90,7 +88,7 @@ fn walks(one: &mut Talk, other: &mut Talk) {
     assert_eq!((cursor.as_str(), found), ("0", names));
 }
 
-fn scripts(one: &mut Talk, other: &mut Talk) {
+fn scripts(one: &mut Client, other: &mut Client) {
     let name = one.ask("SCRIPT LOAD return(redis.call('incr',KEYS[1]))");
     assert_eq!(other.ask(&format!("EVALSHA {name} 1 a; EVALSHA {name} 1 b; EVALSHA {name} 1 c")), "1; 1; 1");
     assert_eq!(other.ask("SCRIPT FLUSH"), "OK");
@@ -103,11 +101,11 @@ fn scripts(one: &mut Talk, other: &mut Talk) {
     assert_eq!(one.ask("EVAL redis.call('incr',KEYS[1]);return{err='ASK\\0321\\032x'} 1 a; GET a"), "ASK 1 x; 3");
     let library =
         "#!lua name=lib\nredis.register_function('read', function(keys) return redis.call('get', keys[1]) end)";
-    assert_eq!(one.0.call(&["FUNCTION", "LOAD", "REPLACE", library]).unwrap(), Reply::Bulk(b"lib".to_vec()));
+    assert_eq!(one.call(&["FUNCTION", "LOAD", "REPLACE", library]).unwrap(), Reply::Bulk(b"lib".to_vec()));
     assert_eq!(other.ask("FCALL read 1 a; FCALL read 1 b; FCALL read 1 c"), "3; 2; 2");
 }
 
-fn messages(one: &mut Talk, other: &mut Talk) {
+fn messages(one: &mut Client, other: &mut Client) {
     // Messages and subscribers of an earlier check may still be on their way.
     let news = format!("{{a}}{}", one.ask("CLIENT ID"));
     let confirmed = one.ask(&format!("SUBSCRIBE {news}; PSUBSCRIBE __keyspace@0__:*; SSUBSCRIBE {news}"));
@@ -128,7 +126,7 @@ fn messages(one: &mut Talk, other: &mut Talk) {
     assert_eq!(other.ask(&format!("PUBLISH {news} 4; CONFIG SET notify-keyspace-events ")), "0; OK");
 }
 
-fn tracking(one: &mut Talk, other: &mut Talk) {
+fn tracking(one: &mut Client, other: &mut Client) {
     one.ask("HELLO 3");
     assert_eq!(one.ask("CLIENT TRACKING ON; GET a; GET b; GET c"), "OK; nil; nil; nil");
     for key in ["a", "b", "c"] {
@@ -140,7 +138,7 @@ fn tracking(one: &mut Talk, other: &mut Talk) {
     }
 }
 
-fn users(one: &mut Talk, other: &mut Talk) {
+fn users(one: &mut Client, other: &mut Client) {
     assert_eq!(one.ask("ACL SETUSER app on >secret ~a ~b +@all -incr"), "OK");
     assert_eq!(other.ask("AUTH app secret; SET a 1; SET b 1"), "OK; OK; OK");
     assert!(other.ask("GET a; GET c").starts_with("1; NOPERM"));
@@ -157,7 +155,7 @@ fn users(one: &mut Talk, other: &mut Talk) {
     assert!(one.ask("CONFIG SET port 1").contains("about one node"));
 }
 
-fn clients(one: &mut Talk, other: &mut Talk) {
+fn clients(one: &mut Client, other: &mut Client) {
     let id = other.ask("CLIENT ID");
     assert_eq!(other.ask("CLIENT SETNAME worker; GET a; GET b; GET c"), "OK; nil; nil; nil");
     let list = one.ask("CLIENT LIST");
@@ -172,7 +170,7 @@ fn clients(one: &mut Talk, other: &mut Talk) {
     }
 }
 
-fn role(one: &mut Talk, _: &mut Talk) {
+fn role(one: &mut Client, _: &mut Client) {
     let info = one.ask("INFO");
     assert!(
         ["role:master", "connected_slaves:0", "redis_mode:standalone", "cluster_enabled:0"]
@@ -217,11 +215,9 @@ fn a_cluster_is_one_server_and_logs_slot_by_slot() {
         &["--cluster-secret", "0123456789abcdef0123456789abcdef", "--enable-debug-command", "yes"],
     );
     is_one_server(&nodes, [0, 4]);
-    assert!(
-        ask(nodes.node(0), "GET a").starts_with("MOVED") && ask(nodes.node(0), "MGET b f").starts_with("CROSSSLOT")
-    );
+    assert!(nodes.node(0).ask("GET a").starts_with("MOVED") && nodes.node(0).ask("MGET b f").starts_with("CROSSSLOT"));
 
-    let (mut talk, mut log) = (nodes.connect(1), Talk(nodes.node(3).connect()));
+    let (mut talk, mut log) = (nodes.connect(1), nodes.node(3).connect());
     assert_eq!((talk.ask("FLUSHALL; WAIT 1 0"), log.ask("MONITOR")), ("OK; 1".into(), "OK".into()));
     let requests = "MSET b 1 f 2; DEL b f; RPUSH b x y; LMOVE b f LEFT RIGHT; RPOPLPUSH b f; RENAME f b; SADD {b}s 1 2; SMOVE {b}s {f}s 1; \
                     SUNIONSTORE {b}u {b}s {f}s; COPY b f DB 3; LMPOP 2 f b LEFT; ZADD {b}z 1 m 2 n; ZMPOP 2 {f}z {b}z MIN; SET b end";
@@ -231,7 +227,7 @@ fn a_cluster_is_one_server_and_logs_slot_by_slot() {
         assert!(!(has('b') && has('f')), "{line}");
     }
     await_data("the replica has the same keys", || {
-        ask(nodes.node(0), "DEBUG DIGEST") == ask(nodes.node(3), "DEBUG DIGEST")
+        nodes.node(0).ask("DEBUG DIGEST") == nodes.node(3).ask("DEBUG DIGEST")
     });
 }
 
@@ -244,7 +240,7 @@ fn clients_and_links_use_tls_and_passwords() {
         let tls = authority.options("node", Some(port));
         let login = ["--tls-replication", "yes", "--masterauth", "secret", "--plain-wait-limit", "50000"];
         let server = Server::start(&[&tls.iter().map(String::as_str).collect::<Vec<_>>(), &login[..], more].concat());
-        assert_eq!(ask(&server, "CONFIG SET requirepass secret"), "OK");
+        assert_eq!(server.ask("CONFIG SET requirepass secret"), "OK");
         server
     };
     let primary = start(primary_port, &[]);
@@ -253,13 +249,13 @@ fn clients_and_links_use_tls_and_passwords() {
         &["--replicaof", "127.0.0.1", &primary_port.to_string(), "--plain-tls-port", &plain_port.to_string()],
     );
     let address = SocketAddr::new(replica.address().ip(), plain_port);
-    let mut talk = Talk(Client::connect_over(address, Some(&authority.client(Some("node"))), TIMEOUT).unwrap());
+    let mut talk = Client::connect_over(address, Some(&authority.client(Some("node"))), TIMEOUT).unwrap();
     assert!(talk.ask("GET a").starts_with("NOAUTH"));
     let large = "v".repeat(300_000);
     assert_eq!(talk.ask("AUTH secret"), "OK");
     assert!(talk.ask(&format!("SET a {large}; GET a")) == format!("OK; {large}"));
 
-    let mut stranger = Talk(primary.connect());
+    let mut stranger = primary.connect();
     assert!(stranger.ask("GATEWAY HELLO 1; GATEWAY OPEN LINK x y").contains("; NOPERM A link needs"));
     assert_eq!(stranger.ask("AUTH secret; ACL SETUSER app on nopass +@all ~app:*; AUTH app x"), "OK; OK; OK");
     assert!(stranger.ask("GATEWAY HELLO 1; GATEWAY OPEN COMMANDS x y").contains("; NOPERM A link needs"));
@@ -275,9 +271,7 @@ fn a_link_must_prove_the_secret_and_a_password_needs_a_login_for_links() {
         "--cluster-secret",
         &"s".repeat(32),
     ]);
-    assert!(
-        Talk(server.connect()).ask("GATEWAY HELLO 1; GATEWAY OPEN LINK x y").ends_with("Give all nodes the same one")
-    );
+    assert!(server.connect().ask("GATEWAY HELLO 1; GATEWAY OPEN LINK x y").ends_with("Give all nodes the same one"));
     let folder = tempfile::tempdir().unwrap();
     let options =
         ["server", "--port", &free_port().to_string(), "--plain-port", &free_port().to_string(), "--requirepass", "x"];

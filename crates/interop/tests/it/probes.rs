@@ -3,9 +3,8 @@
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream};
 
-use quorate_interop::deployment::{Make, Process};
 use quorate_interop::faults::{Lan, are_possible};
-use quorate_interop::{TIMEOUT, await_that, free_port};
+use quorate_interop::{Make, Server, TIMEOUT, await_that, free_port};
 
 fn is_live(host: IpAddr, port: u16) -> bool {
     let Ok(mut stream) = TcpStream::connect((host, port)) else { return false };
@@ -19,7 +18,7 @@ fn is_live(host: IpAddr, port: u16) -> bool {
 #[test]
 fn idle_connections_delay_no_probe() {
     let (host, port) = (Ipv4Addr::LOCALHOST.into(), free_port());
-    let _server = Process::server(Make::Ours, &format!("metrics-port {port}"));
+    let _server = Server::configured(Make::Ours, &format!("metrics-port {port}"));
     await_that("the port answers", || is_live(host, port));
     // If each had to time out before the next ones get their turn, the probe would wait for minutes.
     let idle: Vec<TcpStream> = (0..100).map(|_| TcpStream::connect((host, port)).unwrap()).collect();
@@ -38,7 +37,7 @@ fn the_address_for_all_includes_both_families() {
     let check = || {
         // With this setting, a plain socket for IPv6 would not accept IPv4.
         std::fs::write("/proc/sys/net/ipv6/bindv6only", "1").unwrap();
-        let _server = Process::server(Make::Ours, "metrics-port 9121\nmetrics-bind ::");
+        let _server = Server::configured(Make::Ours, "metrics-port 9121\nmetrics-bind ::");
         await_that("the port answers over IPv6", || is_live(Ipv6Addr::LOCALHOST.into(), 9121));
         assert!(is_live(Ipv4Addr::LOCALHOST.into(), 9121));
     };

@@ -7,7 +7,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Server, peers};
+use quorate_interop::{Make, Server, Talk, peers};
 use quorate_redlock::{RedLock, Retry, fenced};
 use redis::AsyncCommands;
 
@@ -29,7 +29,7 @@ fn others() -> Vec<(&'static str, Command)> {
 
 #[test]
 fn nobody_meets_anybody_inside_over_real_servers() {
-    let servers: Vec<Server> = (0..6).map_while(|_| Server::start_redis(&[], None)).collect();
+    let servers: Vec<Server> = (0..6).map_while(|_| Server::of(Make::Redis, &[])).collect();
     if servers.len() == 6 {
         contend(&servers);
     }

@@ -25,8 +25,8 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 
 use quorate_client::Reply;
-use quorate_interop::deployment::{Make, NAME, Process};
-use quorate_interop::{await_that, binary, free_port, http};
+use quorate_interop::deployment::NAME;
+use quorate_interop::{Make, Server, Talk, await_that, binary, free_port, http};
 use serde_json::Value;
 
 const DIRECTIVES: &str = include_str!("released/directives.txt");
@@ -89,12 +89,12 @@ fn texts(reply: &Reply) -> Vec<String> {
     }
 }
 
-fn ask(process: &Process, line: &str) -> Vec<String> {
+fn ask(process: &Server, line: &str) -> Vec<String> {
     let words: Vec<&str> = line.split(' ').collect();
     texts(&process.call(&words).unwrap())
 }
 
-fn commands(server: &Process) -> HashSet<String> {
+fn commands(server: &Server) -> HashSet<String> {
     let help = ask(server, "DEBUG HELP");
     let usages = help.iter().filter(|line| !line.starts_with(' '));
     let of_debug = usages.flat_map(|line| line.split(' ')).map(|word| format!("debug|{}", word.to_lowercase()));
@@ -160,10 +160,10 @@ fn watch(nodes: &[String; 4]) -> (Running, u16) {
 }
 
 struct Deployment {
-    primary: Process,
-    replica: Process,
-    node: Process,
-    sentinel: Process,
+    primary: Server,
+    replica: Server,
+    node: Server,
+    sentinel: Server,
     /// The ports of their metrics, in this order.
     metrics: [u16; 4],
 }
@@ -172,7 +172,7 @@ impl Deployment {
     fn start() -> Deployment {
         let metrics = [0; 4].map(|_| free_port());
         let server = |index: usize, lines: &str| {
-            let process = Process::server(Make::Ours, &format!("metrics-port {}\n{lines}", metrics[index]));
+            let process = Server::configured(Make::Ours, &format!("metrics-port {}\n{lines}", metrics[index]));
             // INFO and the metrics count errors only after the first one.
             ask(&process, "CONFIG SET released 1");
             process
@@ -182,28 +182,29 @@ impl Deployment {
         let replica = server(1, &format!("replicaof 127.0.0.1 {}", primary.port()));
         let node = server(2, &format!("cluster-port {}\n{NODE}", free_port()));
         let watch = format!("metrics-port {}\nsentinel monitor {NAME} 127.0.0.1 {} 1", metrics[3], primary.port());
-        let sentinel = Process::sentinel(Make::Ours, &watch);
-        await_that("the replica is linked", || replica.info("replication", "master_link_status") == Some("up".into()));
+        let sentinel = Server::sentinel(Make::Ours, &watch);
+        replica.await_link();
         Deployment { primary, replica, node, sentinel, metrics }
     }
 
-    fn places(&self) -> [(&'static str, &Process); 4] {
+    fn places(&self) -> [(&'static str, &Server); 4] {
         let Deployment { primary, replica, node, sentinel, .. } = self;
         [("primary", primary), ("replica", replica), ("node", node), ("sentinel", sentinel)]
     }
 
     fn info(&self) -> Shown {
         // These delays, in microseconds per key, hold a sync and a start for 100 s.
-        let [syncing, mut loading] = ["", "key-load-delay 100000000"].map(|lines| Process::server(Make::Ours, lines));
+        let [syncing, mut loading] =
+            ["", "key-load-delay 100000000"].map(|lines| Server::configured(Make::Ours, lines));
         ask(&self.primary, "CONFIG SET rdb-key-save-delay 100000000");
         ask(&syncing, &format!("REPLICAOF 127.0.0.1 {}", self.primary.port()));
         ask(&loading, "SET key value");
         ask(&loading, "SAVE");
         loading.kill();
         loading.spawn();
-        let is = |process: &Process, section, field| process.info(section, field).as_deref() == Some("1");
-        await_that("the replica syncs", || is(&syncing, "replication", "master_sync_in_progress"));
-        await_that("the server loads its file", || is(&loading, "persistence", "loading"));
+        let is = |process: &Server, field| process.info(field) == "1";
+        await_that("the replica syncs", || is(&syncing, "master_sync_in_progress"));
+        await_that("the server loads its file", || is(&loading, "loading"));
         let places = self.places().into_iter().chain([("syncing", &syncing), ("loading", &loading)]);
         places.map(|(place, process)| (place, names(&ask(process, "INFO everything").concat()))).collect()
     }
@@ -223,7 +224,7 @@ impl Deployment {
 }
 
 /// Restarts a process with these lines as its configuration file. Returns the lines that it refuses.
-fn refused(process: &mut Process, mut lines: Vec<String>) -> Vec<String> {
+fn refused(process: &mut Server, mut lines: Vec<String>) -> Vec<String> {
     let mut refused = Vec::new();
     loop {
         process.kill();

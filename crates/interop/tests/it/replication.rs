@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::dataset;
+use quorate_interop::{Make, Talk, dataset, text};
 use quorate_interop::{Server, TIMEOUT};
 use quorate_stdx::Rng;
 
@@ -32,26 +32,13 @@ fn timeout() -> Duration {
     TIMEOUT + Duration::from_millis(keys() / 5)
 }
 
-fn text(reply: Reply) -> String {
-    match reply {
-        Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8_lossy(&text).into_owned(),
-        other => panic!("a text was expected, not {other:?}"),
-    }
-}
-
 fn ask(server: &Server, words: &[&str]) -> Reply {
     let mut client = Client::connect(server.address(), timeout()).expect("the server accepts connections");
     client.call(words).expect("the server answers")
 }
 
 fn digest(server: &Server) -> String {
-    text(ask(server, &["DEBUG", "DIGEST"]))
-}
-
-fn info(server: &Server, section: &str, field: &str) -> String {
-    let info = text(ask(server, &["INFO", section]));
-    let found = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':').map(str::to_owned));
-    found.unwrap_or_else(|| panic!("INFO {section} has no {field}:\n{info}"))
+    text(&ask(server, &["DEBUG", "DIGEST"]))
 }
 
 fn wait_until<T: PartialEq + std::fmt::Debug>(what: &str, expected: &T, mut see: impl FnMut() -> T) {
@@ -73,11 +60,11 @@ fn follow(replica: &Server, primary: &Server) {
 }
 
 fn await_link(replica: &Server) {
-    wait_until("the link is up", &"up".to_owned(), || info(replica, "replication", "master_link_status"));
+    wait_until("the link is up", &"up".to_owned(), || replica.info("master_link_status"));
 }
 
 fn await_stream(replica: &Server, primary: &Server, key: &str) {
-    let offset = |server: &Server| info(server, "replication", "master_repl_offset").parse::<u64>().unwrap();
+    let offset = |server: &Server| server.info("master_repl_offset").parse::<u64>().unwrap();
     wait_until("the stream flows", &true, || {
         ask(primary, &["SET", key, "1"]);
         offset(replica) > 0
@@ -86,7 +73,7 @@ fn await_stream(replica: &Server, primary: &Server, key: &str) {
 }
 
 fn assert_same(primary: &Server, replicas: &[&Server]) {
-    let offset = |server: &Server| info(server, "replication", "master_repl_offset");
+    let offset = |server: &Server| server.info("master_repl_offset");
     for replica in replicas {
         await_link(replica);
     }
@@ -229,7 +216,7 @@ const OPTIONS: &[&str] = &["--enable-debug-command", "yes", "--repl-diskless-syn
 
 #[test]
 fn a_dataset_of_a_real_redis_goes_through_ours_and_back() {
-    let Some(redis) = Server::start_redis(OPTIONS, None) else { return };
+    let Some(redis) = Server::of(Make::Redis, OPTIONS) else { return };
     dataset::fill(&mut redis.connect(), keys(), 1).expect("Redis accepts the dataset");
     dataset::fill_large(&mut redis.connect()).expect("Redis accepts the dataset");
     assert_eq!(ask(&redis, &["SAVE"]), Reply::Simple(b"OK".to_vec()));
@@ -240,7 +227,7 @@ fn a_dataset_of_a_real_redis_goes_through_ours_and_back() {
     let file = ours.directory().join("dump.rdb");
     let checked = std::process::Command::new("redis-check-rdb").arg(&file).output().unwrap();
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stdout));
-    let Some(back) = Server::start_redis(OPTIONS, Some(&file)) else { return };
+    let Some(back) = Server::loading(Make::Redis, OPTIONS, &file) else { return };
     assert_eq!(digest(&back), digest(&redis), "Redis loaded other data from our file");
     for server in [&ours, &back] {
         assert_eq!(ask(server, &["FCALL", "twice", "0", "21"]), Reply::Int(42));
@@ -277,11 +264,11 @@ fn fields_of_hashes_go_everywhere_when_the_primary_says_so_and_are_hidden_before
     for _ in 0..1000 {
         assert!(!matches!(client.receive().unwrap(), Reply::Error(_)));
     }
-    wait_until("all fields are gone", &"500".to_owned(), || info(&primary, "stats", "expired_subkeys"));
+    wait_until("all fields are gone", &"500".to_owned(), || primary.info("expired_subkeys"));
     assert_same(&primary, &[&replica]);
     let stays = Reply::Array(vec![Reply::Bulk(b"stays".to_vec()), Reply::Bulk(b"1".to_vec())]);
     assert_eq!(ask(&replica, &["HGETALL", "hash:7"]), stays);
-    assert_eq!(info(&replica, "stats", "expired_subkeys"), "0");
+    assert_eq!(replica.info("expired_subkeys"), "0");
 
     // This stops the primary from looking for expired fields. The replica must not remove them itself.
     ask(&primary, &["DEBUG", "SET-ACTIVE-EXPIRE", "0"]);
@@ -297,24 +284,24 @@ fn fields_of_hashes_go_everywhere_when_the_primary_says_so_and_are_hidden_before
     ask(&primary, &["DEBUG", "LOADAOF"]);
     assert_eq!(digest(&primary), digest(&replica));
     ask(&primary, &["BGREWRITEAOF"]);
-    wait_until("the file is rewritten", &"1".to_owned(), || info(&primary, "persistence", "aof_rewrites"));
+    wait_until("the file is rewritten", &"1".to_owned(), || primary.info("aof_rewrites"));
     ask(&primary, &["DEBUG", "LOADAOF"]);
     assert_eq!(digest(&primary), digest(&replica));
 }
 
 #[test]
 fn ours_follows_a_real_primary_and_takes_its_place() {
-    let Some(redis) = Server::start_redis(OPTIONS, None) else { return };
+    let Some(redis) = Server::of(Make::Redis, OPTIONS) else { return };
     dataset::fill(&mut redis.connect(), keys(), 2).expect("Redis accepts the dataset");
     let ours = Server::start(OPTIONS);
-    let Some(chained) = Server::start_redis(OPTIONS, None) else { return };
+    let Some(chained) = Server::of(Make::Redis, OPTIONS) else { return };
     follow(&ours, &redis);
     await_link(&ours);
     follow(&chained, &ours);
     assert_same(&redis, &[&ours, &chained]);
 
-    let partial = |server: &Server| info(server, "stats", "sync_partial_ok").parse::<u64>().unwrap();
-    let full = |server: &Server| info(server, "stats", "sync_full");
+    let partial = |server: &Server| server.info("sync_partial_ok").parse::<u64>().unwrap();
+    let full = |server: &Server| server.info("sync_full");
     for cut in 0..3 {
         let (before, full_before) = (partial(&redis), full(&redis));
         let writers = Writers::start(&redis, 4, 10 + cut);
@@ -328,7 +315,7 @@ fn ours_follows_a_real_primary_and_takes_its_place() {
 
     let port = ours.port().to_string();
     assert_eq!(ask(&redis, &["FAILOVER", "TO", "127.0.0.1", &port]), Reply::Simple(b"OK".to_vec()));
-    wait_until("our server leads", &"master".to_owned(), || info(&ours, "replication", "role"));
+    wait_until("our server leads", &"master".to_owned(), || ours.info("role"));
     await_link(&redis);
     write_for_a_while(&ours, 30);
     assert_same(&ours, &[&redis, &chained]);
@@ -339,17 +326,17 @@ fn ours_follows_a_real_primary_and_takes_its_place() {
 fn real_replicas_follow_ours_and_one_takes_its_place() {
     let ours = Server::start(OPTIONS);
     dataset::fill(&mut ours.connect(), keys(), 3).expect("our server accepts the dataset");
-    let (Some(first), second) = (Server::start_redis(OPTIONS, None), Server::start(OPTIONS)) else { return };
+    let (Some(first), second) = (Server::of(Make::Redis, OPTIONS), Server::start(OPTIONS)) else { return };
     follow(&first, &ours);
     follow(&second, &ours);
     await_link(&first);
     await_link(&second);
-    let Some(chained) = Server::start_redis(OPTIONS, None) else { return };
+    let Some(chained) = Server::of(Make::Redis, OPTIONS) else { return };
     follow(&chained, &second);
     assert_same(&ours, &[&first, &second, &chained]);
 
-    let partial = |server: &Server| info(server, "stats", "sync_partial_ok").parse::<u64>().unwrap();
-    let full = |server: &Server| info(server, "stats", "sync_full");
+    let partial = |server: &Server| server.info("sync_partial_ok").parse::<u64>().unwrap();
+    let full = |server: &Server| server.info("sync_full");
     for cut in 0..3 {
         let (before, full_before) = (partial(&ours), full(&ours));
         let writers = Writers::start(&ours, 4, 40 + cut);
@@ -363,7 +350,7 @@ fn real_replicas_follow_ours_and_one_takes_its_place() {
 
     let port = first.port().to_string();
     assert_eq!(ask(&ours, &["FAILOVER", "TO", "127.0.0.1", &port]), Reply::Simple(b"OK".to_vec()));
-    wait_until("the real server leads", &"master".to_owned(), || info(&first, "replication", "role"));
+    wait_until("the real server leads", &"master".to_owned(), || first.info("role"));
     follow(&second, &first);
     await_link(&second);
     write_for_a_while(&first, 60);
@@ -384,7 +371,7 @@ fn an_empty_primary_that_restarted_wipes_nobody_unless_an_operator_says_so() {
     let primary = primary.replace(OPTIONS);
     wait_until("the replica refuses the full sync", &true, || replica.log().contains("Full resync refused"));
     assert_eq!(digest(&replica), held, "the replica must keep its data");
-    assert_eq!(info(&replica, "replication", "master_link_status"), "down");
+    assert_eq!(replica.info("master_link_status"), "down");
 
     follow(&replica, &primary);
     await_link(&replica);
@@ -410,7 +397,7 @@ fn a_primary_that_lost_its_folder_and_took_writes_wipes_no_replica_that_starts_l
     dataset::fill(&mut primary.connect(), 2000, 5).unwrap();
     wait_until("the replica has decided again", &true, || {
         let log = replica.log();
-        log.matches("Full resync refused").count() > 1 || info(&replica, "replication", "master_link_status") == "up"
+        log.matches("Full resync refused").count() > 1 || replica.is_linked()
     });
     assert_eq!(digest(&replica), held);
 }
@@ -429,8 +416,8 @@ fn a_replica_that_is_restarted_goes_on_from_its_snapshot() {
     drop(replica);
     write_for_a_while(&primary, 70);
     assert_same(&primary, &[&again]);
-    assert_eq!(info(&primary, "stats", "sync_full"), "1");
-    assert_eq!(info(&primary, "stats", "sync_partial_ok"), "1");
+    assert_eq!(primary.info("sync_full"), "1");
+    assert_eq!(primary.info("sync_partial_ok"), "1");
 }
 
 #[test]
@@ -455,7 +442,7 @@ fn a_killed_primary_has_passed_on_all_that_it_acknowledged() {
         })
         .collect();
     wait_until("writes have gone on for a while", &true, || {
-        info(&primary, "stats", "total_commands_processed").parse::<u64>().unwrap() > 5000
+        primary.info("total_commands_processed").parse::<u64>().unwrap() > 5000
     });
     drop(primary);
     let acknowledged: Vec<u64> = threads.into_iter().map(|thread| thread.join().unwrap()).collect();
@@ -502,7 +489,7 @@ fn a_replica_that_was_held_up_applies_all_that_has_come_before_it_leads() {
         let found = clients[0].call(&["GET", &format!("held:{number}")]).unwrap();
         assert_eq!(found, Reply::Bulk(number.to_string().into()), "write {number}");
     }
-    assert_eq!(info(&replica, "replication", "role"), "master");
+    assert_eq!(replica.info("role"), "master");
 }
 
 #[test]
@@ -539,7 +526,7 @@ fn a_busy_script_on_a_replica_delays_the_stream_and_loses_nothing() {
 #[test]
 fn what_a_busy_script_holds_up_outlives_the_primary() {
     const WRITES: usize = 400;
-    let Some(primary) = Server::start_redis(OPTIONS, None) else { return };
+    let Some(primary) = Server::of(Make::Redis, OPTIONS) else { return };
     let replica = Server::start(&[OPTIONS, &["--busy-reply-threshold", "20"]].concat());
     follow(&replica, &primary);
     await_stream(&replica, &primary, "held");
@@ -552,8 +539,8 @@ fn what_a_busy_script_holds_up_outlives_the_primary() {
         || matches!(ask(&replica, &["GET", "held"]), Reply::Error(text) if text.starts_with(b"BUSY")),
     );
     let mut client = primary.connect();
-    let number = |section, field| info(&primary, section, field).parse::<i64>().unwrap();
-    let sent = || number("stats", "total_net_repl_output_bytes") - number("replication", "master_repl_offset");
+    let number = |field| primary.info(field).parse::<i64>().unwrap();
+    let sent = || number("total_net_repl_output_bytes") - number("master_repl_offset");
     let mut sent_before = sent();
     wait_until("the primary sends nothing", &true, || {
         quorate_interop::pause();

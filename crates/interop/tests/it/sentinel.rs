@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::deployment::Make::{Ours, Redis};
-use quorate_interop::deployment::{Deployment, Make, NAME, Process};
-use quorate_interop::{TIMEOUT, await_data, await_that};
+use quorate_interop::Make::{Ours, Redis};
+use quorate_interop::deployment::{Deployment, NAME};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, await_data, await_that};
 
 /// With their default settings, Redis' Sentinels would take half a minute.
 const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
@@ -29,7 +29,7 @@ fn fail_over(servers: &[Make], sentinels: &[Make], lines: &str) {
     let begun = Instant::now();
     let next = deployment.await_successor(old);
     println!("{servers:?} under {sentinels:?}: {} ms", begun.elapsed().as_millis());
-    deployment.servers[0].start();
+    deployment.servers[0].restart();
     let last = deployment.await_stable_roles();
     // Redis' Sentinels may apply the old primary's state to the new one, and fail over again.
     assert!(last == next || sentinels.contains(&Redis), "a second failover without need");
@@ -67,7 +67,7 @@ fn a_failover_that_is_ordered_is_led_by_either_and_followed_by_all() {
     for leader in [0, 1, 0] {
         // If a Redis Sentinel hears of a later failover during its own, it keeps the address of one and the epoch of
         // the other for good.
-        let is_over = |sentinel: &Process| sentinel.field("flags").as_deref() == Some("master");
+        let is_over = |sentinel: &Server| sentinel.field("flags").as_deref() == Some("master");
         await_that("all Sentinels have ended the last failover", || deployment.sentinels.iter().all(is_over));
         let order = || deployment.sentinels[leader].call(&["SENTINEL", "FAILOVER", NAME]);
         // Redis refuses while it considers an earlier failover unfinished.
@@ -91,7 +91,7 @@ struct Written {
 
 impl Writer {
     fn start(deployment: &Deployment) -> Writer {
-        let sentinels: Vec<_> = deployment.sentinels.iter().map(Process::address).collect();
+        let sentinels: Vec<_> = deployment.sentinels.iter().map(Server::address).collect();
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
@@ -140,7 +140,7 @@ fn connect(sentinels: &[std::net::SocketAddr]) -> Option<Client> {
     })
 }
 
-fn lost(server: &Process, good: &[u64]) -> usize {
+fn lost(server: &Server, good: &[u64]) -> usize {
     let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
     let Ok(Reply::Array(items) | Reply::Set(items)) = client.call(&["SMEMBERS", "written"]) else { return good.len() };
     let held: std::collections::BTreeSet<u64> = items
@@ -225,7 +225,7 @@ fn a_primary_that_restarts_at_once_with_nothing_takes_nobodys_data_with_it() {
     await_data("the replicas have all keys", || sizes(&deployment).iter().all(|size| *size == Some(Reply::Int(100))));
     let old = deployment.servers[0].port();
     deployment.servers[0].kill();
-    deployment.servers[0].start();
+    deployment.servers[0].restart();
     deployment.await_successor(old);
     deployment.await_links();
     await_data("all servers have all keys", || sizes(&deployment).iter().all(|size| *size == Some(Reply::Int(100))));
@@ -239,9 +239,7 @@ fn a_thawed_primary_is_demoted_when_it_answers() {
     let next = deployment.await_successor(old);
     deployment.servers[0].signal("-CONT");
     let thawed = Instant::now();
-    await_that("the old primary follows", || {
-        deployment.servers[0].info("replication", "role").as_deref() == Some("slave")
-    });
+    await_that("the old primary follows", || deployment.servers[0].info("role") == "slave");
     println!("demoted {} ms after it was thawed", thawed.elapsed().as_millis());
     deployment.await_links();
     assert_eq!(deployment.await_successor(old), next);
@@ -293,7 +291,7 @@ fn a_vote_that_can_not_be_saved_is_not_given() {
     std::fs::create_dir(sentinel.file()).unwrap();
     let port = deployment.servers[0].port().to_string();
     let id = "0123456789012345678901234567890123456789";
-    let ask = |sentinel: &Process| {
+    let ask = |sentinel: &Server| {
         let reply = sentinel.call(&["SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", &port, "7", id]);
         let Some(Reply::Array(items)) = reply else { panic!("{reply:?}") };
         items[1].clone()
@@ -306,7 +304,7 @@ fn a_vote_that_can_not_be_saved_is_not_given() {
     await_that("the Sentinel votes after it saved the vote", || ask(sentinel) == Reply::Bulk(id.as_bytes().to_vec()));
     // After a restart, the Sentinel must remember its vote and give no other in the same epoch.
     sentinel.kill();
-    sentinel.start();
+    sentinel.restart();
     let other = id.replace('0', "a");
     let reply = sentinel.call(&["SENTINEL", "IS-MASTER-DOWN-BY-ADDR", "127.0.0.1", &port, "7", &other]);
     let Some(Reply::Array(items)) = reply else { panic!("{reply:?}") };
@@ -324,7 +322,7 @@ fn a_configuration_that_was_cut_off_starts_no_sentinel() {
     await_that("the Sentinel ends", || sentinel.ended() == Some(false));
     assert!(sentinel.log().contains("cut off"), "{}", sentinel.log());
     std::fs::write(sentinel.file(), &text).unwrap();
-    sentinel.start();
+    sentinel.restart();
 }
 
 #[test]
@@ -355,7 +353,7 @@ fn events_are_published_and_the_failover_can_be_explained() {
         Reply::Bulk(text) => String::from_utf8_lossy(text).into_owned() + "\n",
         other => panic!("{other:?}"),
     };
-    let explain = |sentinel: &Process| match sentinel.call(&["SENTINEL", "EXPLAIN", NAME]) {
+    let explain = |sentinel: &Server| match sentinel.call(&["SENTINEL", "EXPLAIN", NAME]) {
         Some(Reply::Array(lines)) => lines.iter().map(line).collect::<String>(),
         other => panic!("{other:?}"),
     };
@@ -373,7 +371,7 @@ fn a_replica_that_is_gone_for_good_can_be_forgotten() {
     let forget = ["SENTINEL", "FORGET", NAME, "REPLICA", "127.0.0.1", &port];
     let sentinel = &deployment.sentinels[0];
     await_that("the primary has noticed the loss of its replica", || {
-        deployment.servers[0].info("replication", "connected_slaves").as_deref() == Some("1")
+        deployment.servers[0].info("connected_slaves") == "1"
     });
     assert_eq!(sentinel.call(&forget), Some(Reply::Simple(b"OK".to_vec())));
     assert_eq!(sentinel.field("num-slaves").as_deref(), Some("1"));
@@ -385,7 +383,7 @@ fn a_failover_to_a_server_with_two_addresses_ends() {
     let primary = Process::server(Ours, "repl-diskless-sync-delay 0");
     let lines = format!("bind 127.0.0.1 127.0.0.2\nreplicaof 127.0.0.1 {}", primary.port());
     let replica = Process::server(Ours, &lines);
-    await_that("the replica follows", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
+    await_that("the replica follows", || replica.is_linked());
     let (first, second) = (primary.port(), replica.port());
     let lines =
         format!("sentinel monitor {NAME} 127.0.0.1 {first} 1\nsentinel known-replica {NAME} 127.0.0.2 {second}");

@@ -8,9 +8,9 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::deployment::Make::{Ours, Redis};
-use quorate_interop::deployment::{Deployment, Make, Process};
-use quorate_interop::{TIMEOUT, await_that, is_redis_installed};
+use quorate_interop::Make::{Ours, Redis};
+use quorate_interop::deployment::Deployment;
+use quorate_interop::{Make, Server, TIMEOUT, await_that, is_redis_installed};
 
 const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
 /// The script uses a key that it did not declare, so it runs exclusively and blocks all other requests.
@@ -33,7 +33,7 @@ fn deploy(server_lines: &str) -> Deployment {
     Deployment::start_with(&[Ours; 2], &lines, &sentinels(), QUICK).unwrap()
 }
 
-fn ask_aside(server: &Process, words: &[&str]) -> JoinHandle<Option<Reply>> {
+fn ask_aside(server: &Server, words: &[&str]) -> JoinHandle<Option<Reply>> {
     let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
     client.set_limit(4 * TIMEOUT).unwrap();
     let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
@@ -41,7 +41,7 @@ fn ask_aside(server: &Process, words: &[&str]) -> JoinHandle<Option<Reply>> {
 }
 
 /// The server recognises the connections of Sentinels by such names.
-fn observer(server: &Process) -> Client {
+fn observer(server: &Server) -> Client {
     let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
     let named = client.call(&["CLIENT", "SETNAME", "sentinel-0a1b2c3d-cmd"]).unwrap();
     assert_eq!(named, Reply::Simple(b"OK".to_vec()));
@@ -151,9 +151,9 @@ fn a_full_synchronisation_is_no_reason() {
         client.call(&["SET", &format!("key:{number}"), &value]).unwrap();
     }
     let port = deployment.servers[0].port();
-    let newcomer = Process::server(Ours, &format!("replicaof 127.0.0.1 {port}"));
+    let newcomer = Server::configured(Ours, &format!("replicaof 127.0.0.1 {port}"));
     let begun = Instant::now();
-    nobody_minds(&deployment, || newcomer.info("replication", "master_link_status").as_deref() == Some("up"));
+    nobody_minds(&deployment, || newcomer.is_linked());
     println!("copied {size} MB in {} ms", begun.elapsed().as_millis());
     assert_eq!(newcomer.call(&["DBSIZE"]), Some(Reply::Int(i64::try_from(size).unwrap())));
 }

@@ -4,8 +4,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 
 use quorate_interop::certificates::Authority;
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{await_that, free_port, http};
+use quorate_interop::{Make, Server, await_that, free_port, http};
 
 #[test]
 fn a_sentinel_that_listens_only_for_tls_has_metrics() {
@@ -14,7 +13,7 @@ fn a_sentinel_that_listens_only_for_tls_has_metrics() {
     authority.issue("server");
     let tls = authority.lines("server", Some(tls));
     let lines = format!("{tls}metrics-port {metrics}\nsentinel monitor m 127.0.0.1 {watched} 1");
-    let mut sentinel = Process::sentinel(Make::Ours, &lines);
+    let mut sentinel = Server::sentinel(Make::Ours, &lines);
     sentinel.kill();
     let text = std::fs::read_to_string(sentinel.file()).unwrap();
     let without = text.replace(&format!("port {}\n", sentinel.port()), "port 0\n");
@@ -41,7 +40,7 @@ fn the_log_has_the_address_of_a_server_with_invalid_replies() {
         }
     });
     let watch = format!("sentinel monitor m {} {} 1", address.ip(), address.port());
-    let sentinel = Process::sentinel(Make::Ours, &format!("loglevel verbose\n{watch}"));
+    let sentinel = Server::sentinel(Make::Ours, &format!("loglevel verbose\n{watch}"));
     let line = format!("Ignored an invalid reply of {address}: ");
     await_that("the log has the address", || sentinel.log().contains(&line));
 }

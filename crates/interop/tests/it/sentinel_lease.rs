@@ -3,23 +3,19 @@
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::deployment::Make::{Ours, Redis};
-use quorate_interop::deployment::{Deployment, Process};
-use quorate_interop::{TIMEOUT, await_that};
+use quorate_interop::Make::{Ours, Redis};
+use quorate_interop::deployment::Deployment;
+use quorate_interop::{Server, TIMEOUT, Talk, await_that};
 
-fn standing(server: &Process) -> Option<String> {
-    server.info("replication", "tenure")
-}
-
-fn await_standing(server: &Process, wanted: &str) {
-    await_that(wanted, || standing(server).as_deref() == Some(wanted));
+fn await_standing(server: &Server, wanted: &str) {
+    await_that(wanted, || server.info("tenure") == wanted);
 }
 
 fn ok() -> Reply {
     Reply::Simple(b"OK".to_vec())
 }
 
-fn begin_to_write(server: &Process, value: &str) -> Client {
+fn begin_to_write(server: &Server, value: &str) -> Client {
     let mut client = Client::connect(server.address(), 2 * TIMEOUT).unwrap();
     client.push(&["SET", "key", value]);
     client.flush().unwrap();
@@ -31,13 +27,13 @@ fn writes_wait_while_a_majority_is_silent_and_reads_do_not() {
     let deployment = Deployment::start(&[Ours; 2], &[Ours; 3], "").unwrap();
     let primary = &deployment.servers[0];
     // A Sentinel that stops before its first confirmation is not counted as silent.
-    await_that("all Sentinels confirm it", || primary.info("replication", "tenure_monitors").as_deref() == Some("3"));
+    await_that("all Sentinels confirm it", || primary.info("tenure_monitors") == "3");
     assert_eq!(primary.call(&["SET", "key", "one"]), Some(ok()));
     deployment.sentinels[0].signal("-STOP");
     deployment.sentinels[1].signal("-STOP");
     await_standing(primary, "held");
     let mut writer = begin_to_write(primary, "two");
-    await_that("the write waits", || primary.info("clients", "blocked_clients").as_deref() == Some("1"));
+    await_that("the write waits", || primary.info("blocked_clients") == "1");
     assert_eq!(primary.call(&["GET", "key"]), Some(Reply::Bulk(b"one".to_vec())));
     deployment.sentinels[0].signal("-CONT");
     assert_eq!(writer.receive().unwrap(), ok());
@@ -53,7 +49,7 @@ fn writes_wait_while_a_majority_is_silent_and_reads_do_not() {
 fn sentinels_that_end_are_missed_by_nobody() {
     let mut deployment = Deployment::start(&[Ours; 2], &[Ours; 3], "").unwrap();
     await_standing(&deployment.servers[0], "confirmed");
-    deployment.sentinels.iter_mut().for_each(Process::kill);
+    deployment.sentinels.iter_mut().for_each(Server::kill);
     await_standing(&deployment.servers[0], "unwatched");
     assert_eq!(deployment.servers[0].call(&["SET", "key", "value"]), Some(ok()));
 }
@@ -66,7 +62,7 @@ fn under_other_sentinels_nothing_is_held_back_but_after_a_freeze() {
     // Redis' Sentinels know no leases, so their silence means nothing.
     deployment.sentinels[1].signal("-STOP");
     deployment.sentinels[2].signal("-STOP");
-    assert_eq!(standing(primary).as_deref(), Some("unwatched"));
+    assert_eq!(primary.info("tenure"), "unwatched");
     assert_eq!(primary.call(&["SET", "key", "one"]), Some(ok()));
     let frozen = Instant::now();
     primary.signal("-STOP");
@@ -84,7 +80,7 @@ fn under_other_sentinels_nothing_is_held_back_but_after_a_freeze() {
 
 #[test]
 fn confirmations_with_invalid_arguments_are_refused() {
-    let server = Process::server(Ours, "");
+    let server = Server::configured(Ours, "");
     let id = "0123456789012345678901234567890123456789";
     for words in [
         ["x", "3", "100", "500", "0"],
@@ -100,14 +96,14 @@ fn confirmations_with_invalid_arguments_are_refused() {
     let stamp = i64::MAX.to_string();
     let asked = ["LEASE", "CONFIRM", id, "1", "100", "500", &stamp];
     assert!(matches!(server.call(&asked), Some(Reply::Int(_))));
-    assert_eq!(standing(&server).as_deref(), Some("unwatched"));
+    assert_eq!(server.info("tenure"), "unwatched");
     assert_eq!(server.call(&["SET", "key", "value"]), Some(ok()));
 }
 
 #[test]
 fn both_names_of_the_directive_set_the_same_value() {
     for (name, other) in [("primary-lease", "primary-tenure"), ("primary-tenure", "primary-lease")] {
-        let server = Process::server(Ours, &format!("{name} no"));
+        let server = Server::configured(Ours, &format!("{name} no"));
         let values = || {
             [name, other].map(|name| {
                 let Some(Reply::Array(pair)) = server.call(&["CONFIG", "GET", name]) else { panic!("no {name}") };
@@ -127,7 +123,7 @@ fn both_names_of_the_directive_set_the_same_value() {
 #[test]
 fn lease_and_tenure_are_the_same_command() {
     let id = "0123456789012345678901234567890123456789";
-    let server = Process::server(Ours, "");
+    let server = Server::configured(Ours, "");
     let answers = ["LEASE", "TENURE"].map(|name| {
         let mut sentinel = Client::connect(server.address(), TIMEOUT).unwrap();
         // The thread for Sentinels serves connections with such a name. It notices when they close.

@@ -6,16 +6,16 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
-use quorate_interop::deployment::Make::Ours;
-use quorate_interop::deployment::{Deployment, NAME, Process};
+use quorate_interop::Make::Ours;
+use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{TIMEOUT, assert_in_time, await_that};
+use quorate_interop::{Server, TIMEOUT, assert_in_time, await_that};
 use redis::Commands as _;
 use redis::sentinel::{Sentinel, SentinelNodeConnectionInfo};
 
 fn ride_through(program: Command, key: &str) {
     let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
-    let writer = BackgroundWriter::start(program, deployment.sentinels.iter().map(Process::port));
+    let writer = BackgroundWriter::start(program, deployment.sentinels.iter().map(Server::port));
     if writer.writes() {
         let old = deployment.servers[0].port();
         deployment.servers[0].kill();
@@ -26,7 +26,7 @@ fn ride_through(program: Command, key: &str) {
         };
         let before = count();
         await_that("the client writes to the new primary", || count() > before + 10);
-        deployment.servers[0].start();
+        deployment.servers[0].restart();
         deployment.await_links();
     }
     writer.end();
@@ -48,7 +48,7 @@ fn ioredis_rides_through_a_failover() {
 fn redis_rs_rides_through_a_failover() {
     let mut deployment = Deployment::start(&[Ours; 3], &[Ours; 3], "").unwrap();
     let urls: Vec<String> =
-        deployment.sentinels.iter().map(Process::address).map(|address| format!("redis://{address}/")).collect();
+        deployment.sentinels.iter().map(Server::address).map(|address| format!("redis://{address}/")).collect();
     let mut sentinel = Sentinel::build(urls).unwrap();
     let deadline = Instant::now() + 2 * TIMEOUT;
     let old = deployment.servers[0].port();

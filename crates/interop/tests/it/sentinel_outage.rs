@@ -1,15 +1,15 @@
 //! Tests a primary that returns without its data after an outage in which its Sentinels ended, too.
 
 use quorate_client::{Client, Reply};
-use quorate_interop::deployment::Make::Ours;
-use quorate_interop::deployment::{Deployment, NAME, Process};
-use quorate_interop::{TIMEOUT, await_that};
+use quorate_interop::Make::Ours;
+use quorate_interop::deployment::{Deployment, NAME};
+use quorate_interop::{Server, TIMEOUT, Talk, await_that};
 
 fn ok() -> Option<Reply> {
     Some(Reply::Simple(b"OK".to_vec()))
 }
 
-fn value(server: &Process) -> Option<Vec<u8>> {
+fn value(server: &Server) -> Option<Vec<u8>> {
     match server.call(&["GET", "key"]) {
         Some(Reply::Bulk(value)) => Some(value),
         _ => None,
@@ -29,7 +29,7 @@ fn after_outage(server_lines: &str) -> Deployment {
     let lines = format!("repl-diskless-load swapdb\n{server_lines}");
     let mut deployment = Deployment::start_with(&[Ours; 3], &lines, &[Ours; 3], "").unwrap();
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
-    await_that("all confirm the primary", || primary.info("replication", "tenure_monitors").as_deref() == Some("3"));
+    await_that("all confirm the primary", || primary.info("tenure_monitors") == "3");
     await_that("the primary has recorded that", || primary.file().with_file_name("primary.tenure").exists());
     assert_eq!(primary.call(&["SET", "key", "old"]), ok());
     await_that("the replica has the key", || value(saver).is_some());
@@ -44,15 +44,15 @@ fn end_all(deployment: &mut Deployment) {
         assert_eq!(sentinel.call(&["SENTINEL", "FLUSHCONFIG"]), ok());
         sentinel.signal("-STOP");
     }
-    deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Process::kill);
+    deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Server::kill);
 }
 
 /// Starts a server that takes this long for its key.
-fn begin_to_load(server: &mut Process, seconds: u32) {
+fn begin_to_load(server: &mut Server, seconds: u32) {
     let text = std::fs::read_to_string(server.file()).unwrap();
     std::fs::write(server.file(), format!("{text}\nkey-load-delay {seconds}000000\n")).unwrap();
     server.spawn();
-    await_that("the replica loads", || server.info("persistence", "loading").as_deref() == Some("1"));
+    await_that("the replica loads", || server.info("loading") == "1");
 }
 
 fn await_the_saver_leads(deployment: &Deployment) {
@@ -66,28 +66,26 @@ fn await_the_saver_leads(deployment: &Deployment) {
 #[test]
 fn the_replica_with_the_data_replaces_an_empty_primary() {
     let mut deployment = after_outage("");
-    deployment.servers.iter_mut().for_each(Process::start);
-    await_that("the other replica has copied the empty primary", || {
-        deployment.servers[1].info("replication", "master_link_status").as_deref() == Some("up")
-    });
-    deployment.sentinels.iter_mut().for_each(Process::start);
+    deployment.servers.iter_mut().for_each(Server::restart);
+    await_that("the other replica has copied the empty primary", || deployment.servers[1].is_linked());
+    deployment.sentinels.iter_mut().for_each(Server::restart);
     await_the_saver_leads(&deployment);
 }
 
 #[test]
 fn an_empty_primary_is_neither_named_nor_confirmed_while_a_replica_loads() {
     let mut deployment = after_outage("key-load-delay 6000000\nprimary-lease-wait 3");
-    deployment.servers.iter_mut().for_each(Process::spawn);
+    deployment.servers.iter_mut().for_each(Server::spawn);
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
-    let is_loading = || saver.info("persistence", "loading").as_deref() == Some("1");
+    let is_loading = || saver.info("loading") == "1";
     await_that("the replica loads", is_loading);
-    await_that("the primary answers", || primary.info("replication", "tenure").is_some());
-    deployment.sentinels.iter_mut().for_each(Process::start);
+    await_that("the primary answers", || !primary.info("tenure").is_empty());
+    deployment.sentinels.iter_mut().for_each(Server::restart);
     await_that("the replica has loaded", || {
         let named = deployment.sentinels[0].named_primary();
-        let standing = primary.info("replication", "tenure");
+        let standing = primary.info("tenure");
         let still_loads = is_loading();
-        assert!(!still_loads || named.is_none() && standing.as_deref() == Some("held"), "{named:?}, {standing:?}");
+        assert!(!still_loads || named.is_none() && standing == "held", "{named:?}, {standing:?}");
         !still_loads
     });
     await_the_saver_leads(&deployment);
@@ -96,17 +94,17 @@ fn an_empty_primary_is_neither_named_nor_confirmed_while_a_replica_loads() {
 #[test]
 fn an_empty_replica_is_not_promoted_while_another_one_loads() {
     let mut deployment = after_outage("");
-    deployment.servers[1].start();
+    deployment.servers[1].restart();
     assert_eq!(deployment.servers[1].call(&["CONFIG", "SET", "replica-priority", "10"]), ok());
     begin_to_load(&mut deployment.servers[2], 6);
     for sentinel in &mut deployment.sentinels {
-        sentinel.start();
+        sentinel.restart();
         assert_eq!(sentinel.call(&["SENTINEL", "SET", NAME, "down-after-milliseconds", "1000"]), ok());
     }
     let [_, empty, saver] = &deployment.servers[..] else { unreachable!() };
     await_that("the replica with the data leads", || {
-        assert_eq!(empty.info("replication", "role").as_deref(), Some("slave"));
-        saver.info("replication", "role").as_deref() == Some("master")
+        assert_eq!(empty.info("role"), "slave");
+        saver.info("role") == "master"
     });
     assert!(value(saver).is_some());
 }
@@ -115,7 +113,7 @@ fn an_empty_replica_is_not_promoted_while_another_one_loads() {
 fn an_absent_primary_is_not_named_while_a_replica_loads() {
     let mut deployment = after_outage("");
     begin_to_load(&mut deployment.servers[2], 600);
-    deployment.sentinels.iter_mut().for_each(Process::start);
+    deployment.sentinels.iter_mut().for_each(Server::restart);
     let sentinel = &deployment.sentinels[0];
     assert_eq!(sentinel.call(&["SENTINEL", "SET", NAME, "down-after-milliseconds", "5000"]), ok());
     // By then, the Sentinel no longer waits for the others to confirm its configuration.
@@ -126,48 +124,46 @@ fn an_absent_primary_is_not_named_while_a_replica_loads() {
 #[test]
 fn an_empty_replica_does_not_replace_an_empty_primary_while_the_one_with_the_data_restarts() {
     let mut deployment = after_outage("");
-    [0, 2].into_iter().for_each(|index| deployment.servers[index].start());
+    [0, 2].into_iter().for_each(|index| deployment.servers[index].restart());
     await_that("the replica refuses the primary", || {
-        deployment.servers[2].info("replication", "master_link_error").is_some_and(|error| error.contains("refused"))
+        deployment.servers[2].info("master_link_error").contains("refused")
     });
-    deployment.sentinels.iter_mut().for_each(Process::start);
+    deployment.sentinels.iter_mut().for_each(Server::restart);
     // They go on waiting for the other replica.
     let knows =
-        |sentinel: &Process| sentinel.call(&["SENTINEL", "INFO-CACHE", NAME]).is_some_and(|all| says(&all, "refused"));
+        |sentinel: &Server| sentinel.call(&["SENTINEL", "INFO-CACHE", NAME]).is_some_and(|all| says(&all, "refused"));
     await_that("the Sentinels know that", || deployment.sentinels.iter().all(knows));
     deployment.servers[2].kill();
-    deployment.servers[1].start();
+    deployment.servers[1].restart();
     await_that("a leader has made its choice", || {
         let has_chosen = |log: String| log.contains("no-good-slave") || log.contains("+selected-slave");
-        deployment.sentinels.iter().map(Process::log).any(has_chosen)
+        deployment.sentinels.iter().map(Server::log).any(has_chosen)
     });
-    deployment.servers[2].start();
+    deployment.servers[2].restart();
     await_the_saver_leads(&deployment);
 }
 
 #[test]
 fn a_replica_that_returns_late_replaces_a_primary_that_is_still_empty() {
     let mut deployment = after_outage("");
-    deployment.servers[..2].iter_mut().chain(&mut deployment.sentinels).for_each(Process::start);
+    deployment.servers[..2].iter_mut().chain(&mut deployment.sentinels).for_each(Server::restart);
     let primary = &deployment.servers[0];
-    await_that("the wait has ended", || primary.info("replication", "tenure_monitors").as_deref() == Some("3"));
-    deployment.servers[2].start();
+    await_that("the wait has ended", || primary.info("tenure_monitors") == "3");
+    deployment.servers[2].restart();
     await_the_saver_leads(&deployment);
 }
 
 #[test]
 fn a_primary_that_has_taken_a_write_stays() {
     let mut deployment = after_outage("primary-lease-wait 0");
-    deployment.servers.iter_mut().for_each(Process::start);
+    deployment.servers.iter_mut().for_each(Server::restart);
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
-    await_that("the replica refuses the primary", || {
-        saver.info("replication", "master_link_error").is_some_and(|error| error.contains("refused"))
-    });
+    await_that("the replica refuses the primary", || saver.info("master_link_error").contains("refused"));
     // The primary is empty again, but a failover would undo this deletion.
     assert_eq!(primary.call(&["SET", "key", "new"]), ok());
     assert_eq!(primary.call(&["DEL", "key"]), Some(Reply::Int(1)));
-    deployment.sentinels.iter_mut().for_each(Process::start);
-    await_that("all confirm the primary", || primary.info("replication", "tenure_monitors").as_deref() == Some("3"));
+    deployment.sentinels.iter_mut().for_each(Server::restart);
+    await_that("all confirm the primary", || primary.info("tenure_monitors") == "3");
     assert_eq!(primary.call(&["SET", "key", "new"]), ok());
     assert!(deployment.sentinels.iter().all(|sentinel| !sentinel.log().contains("+sdown master")));
 }
@@ -175,15 +171,15 @@ fn a_primary_that_has_taken_a_write_stays() {
 #[test]
 fn an_empty_primary_answers_no_read_before_it_is_confirmed() {
     let mut deployment = after_outage("primary-lease-wait 600");
-    deployment.servers.iter_mut().for_each(Process::start);
+    deployment.servers.iter_mut().for_each(Server::restart);
     let [primary, _, saver] = &deployment.servers[..] else { unreachable!() };
     let mut reader = Client::connect(primary.address(), TIMEOUT).unwrap();
     reader.push(&["GET", "key"]);
     reader.flush().unwrap();
-    await_that("the read waits", || primary.info("clients", "blocked_clients").as_deref() == Some("1"));
+    await_that("the read waits", || primary.info("blocked_clients") == "1");
     // It answers LOADING while it looks at the primary's snapshot.
     await_that("the replica has kept the key", || value(saver) == Some(b"old".to_vec()));
-    deployment.sentinels.iter_mut().for_each(Process::start);
+    deployment.sentinels.iter_mut().for_each(Server::restart);
     await_the_saver_leads(&deployment);
     let reply = reader.receive();
     assert!(matches!(reply, Err(_) | Ok(Reply::Bulk(_))), "{reply:?}");
@@ -195,13 +191,13 @@ fn a_durable_shard_needs_one_failover_for_its_empty_primary() {
     let sentinel_lines = format!("sentinel down-after-milliseconds {NAME} 2000");
     let mut deployment = Deployment::start_with(&[Ours; 3], lines, &[Ours; 3], &sentinel_lines).unwrap();
     let primary = &deployment.servers[0];
-    await_that("all are members", || primary.info("replication", "sync_repl_members").as_deref() == Some("3"));
+    await_that("all are members", || primary.info("sync_repl_members") == "3");
     assert_eq!(primary.call(&["SET", "key", "old"]), ok());
     end_all(&mut deployment);
     let folder = deployment.servers[0].file().with_file_name("");
     std::fs::remove_dir_all(folder.join("appendonlydir")).unwrap();
     std::fs::remove_file(folder.join("sync-set.conf")).unwrap();
-    deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Process::start);
+    deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Server::restart);
     await_that("a replica leads", || deployment.servers[1..].iter().any(|it| it.call(&["SET", "new", "1"]) == ok()));
     await_that("all servers have the key", || deployment.servers.iter().all(|server| value(server).is_some()));
     assert_eq!(deployment.sentinels[0].log().matches("+switch-master").count(), 1);

@@ -5,15 +5,14 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{TIMEOUT, await_that};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that};
 
-fn server(lines: &str) -> Process {
-    Process::server(Make::Ours, &format!("network-threads 1\nloglevel verbose\nenable-debug-command yes\n{lines}"))
+fn server(lines: &str) -> Server {
+    Server::configured(Make::Ours, &format!("network-threads 1\nloglevel verbose\nenable-debug-command yes\n{lines}"))
 }
 
 /// A connection that the server has accepted.
-fn connect(server: &Process) -> TcpStream {
+fn connect(server: &Server) -> TcpStream {
     let mut stream = TcpStream::connect(server.address()).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"PING\r\n").unwrap();
@@ -45,13 +44,9 @@ fn request(words: &[&[u8]]) -> Vec<u8> {
         .collect()
 }
 
-fn set(server: &Process, value: &[u8]) {
+fn set(server: &Server, value: &[u8]) {
     let mut client = Client::connect(server.address(), TIMEOUT).unwrap();
     assert_eq!(client.call(&[b"SET", &b"key"[..], value]).unwrap(), Reply::Simple(b"OK".to_vec()));
-}
-
-fn count(server: &Process, section: &str, field: &str) -> usize {
-    server.info(section, field).unwrap().parse().unwrap()
 }
 
 #[test]
@@ -73,11 +68,11 @@ fn clients_that_send_at_the_same_time_get_their_own_replies() {
             expect(stream, &bulk(text));
             assert!(!text.len().is_multiple_of(3) || stream.read(&mut [0]).unwrap() == 0, "the server closes its side");
         }
-        assert!(count(&server, "stats", "total_net_output_bytes") > clients.iter().map(|client| client.1.len()).sum());
+        assert!(server.figure("total_net_output_bytes") > clients.iter().map(|client| client.1.len() as u64).sum());
         if server.log().contains("Can't use io_uring") {
             println!("SKIPPED io_uring: this machine doesn't allow it");
         } else {
-            assert_eq!(count(&server, "stats", "io_uring_batches") > 0, uses_ring);
+            assert_eq!(server.figure("io_uring_batches") > 0, uses_ring);
         }
     }
 }
@@ -87,12 +82,12 @@ fn a_long_request_takes_one_read_if_the_one_before_was_long() {
     let server = server("");
     let mut clients = [connect(&server), connect(&server)];
     let mut reads_for = |len: usize| {
-        let before = count(&server, "stats", "total_reads_processed");
+        let before = server.figure("total_reads_processed");
         server.signal("-STOP");
         clients.iter_mut().for_each(|stream| stream.write_all(&request(&[b"ECHO", &text(0, len)])).unwrap());
         server.signal("-CONT");
         clients.iter_mut().for_each(|stream| expect(stream, &bulk(&text(0, len))));
-        count(&server, "stats", "total_reads_processed") - before
+        server.figure("total_reads_processed") - before
     };
     let [short, _, long, short_again] = [10, 20_000, 20_000, 10].map(&mut reads_for);
     assert_eq!([long, short_again], [short; 2]);
@@ -105,7 +100,7 @@ fn a_long_string_keeps_its_place_among_the_replies_and_its_content() {
     for len in [16_000, 50_000, 20_000_000] {
         let (value, mut reader) = (text(0, len), connect(&server));
         set(&server, &value);
-        let before = count(&server, "stats", "total_net_output_bytes");
+        let before = server.figure("total_net_output_bytes");
         let get = request(&[b"GET", b"key"]);
         reader
             .write_all(&[&get[..], b"PING\r\n", &get, &request(&[b"INCR", len.to_string().as_bytes()])].concat())
@@ -113,7 +108,7 @@ fn a_long_string_keeps_its_place_among_the_replies_and_its_content() {
         await_that("the requests have run", || server.call(&["EXISTS", &len.to_string()]) == Some(Reply::Int(1)));
         set(&server, &text(1, len));
         expect(&mut reader, &[&bulk(&value)[..], b"+PONG\r\n", &bulk(&value), b":1\r\n"].concat());
-        assert!(count(&server, "stats", "total_net_output_bytes") > before + 2 * len);
+        assert!(server.figure("total_net_output_bytes") > before + 2 * len as u64);
     }
 }
 

@@ -10,53 +10,33 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_client::{Client, Reply};
-use quorate_interop::cluster::{join, shares};
-use quorate_interop::shards::ask;
-use quorate_interop::{Server, free_port};
+use quorate_interop::cluster::{join, shares, start};
+use quorate_interop::{Make, Server, Talk, free_port};
 
 /// Three shards. Keys with the tags `{b}`, `{c}` and `{a}` are on the first, the second and the third.
 struct Shards {
     /// Primaries first, then one replica of each if there are any.
     nodes: Vec<Server>,
     plain: Vec<SocketAddr>,
-    options: Vec<Vec<String>>,
 }
 
 impl Shards {
     fn form(count: usize, more: &str) -> Shards {
-        let ports: Vec<(u16, u16)> = (0..count).map(|_| (free_port(), free_port())).collect();
-        let line = |(bus, plain)| format!("--cluster-enabled yes --cluster-port {bus} --plain-port {plain} {more}");
-        let options: Vec<Vec<String>> =
-            ports.iter().map(|ports| line(*ports).split_whitespace().map(str::to_owned).collect()).collect();
-        let start = |(options, (bus, _)): (&Vec<String>, &(u16, u16))| (Server::start(&borrowed(options)), *bus);
-        let nodes = join(options.iter().zip(&ports).map(start).collect(), &shares(3));
-        Shards { nodes, plain: ports.iter().map(|(_, plain)| ([127, 0, 0, 1], *plain).into()).collect(), options }
+        let plain: Vec<SocketAddr> = (0..count).map(|_| ([127, 0, 0, 1], free_port()).into()).collect();
+        let start = |plain: &SocketAddr| {
+            start(Make::Ours, &Vec::from_iter(format!("--plain-port {} {more}", plain.port()).split_whitespace()))
+        };
+        Shards { nodes: join(plain.iter().filter_map(start).collect(), &shares(3)), plain }
     }
 
     fn client(&self, node: usize) -> Client {
         Client::connect(self.plain[node], Duration::from_secs(30)).expect("the plain port is open")
     }
 
-    /// Kills a node, and starts it with its files.
-    fn restart(&mut self, node: usize) {
-        let program = [quorate_interop::binary(), "server".into()];
-        self.nodes[node].kill_and_start(&program, &borrowed(&self.options[node]));
-    }
-
     /// The sum of an INFO field over all nodes.
     fn sum(&self, name: &str) -> u64 {
-        self.nodes.iter().map(|node| field(node, name)).sum()
+        self.nodes.iter().map(|node| node.figure(name)).sum()
     }
-}
-
-fn borrowed(words: &[String]) -> Vec<&str> {
-    words.iter().map(String::as_str).collect()
-}
-
-fn field(node: &Server, name: &str) -> u64 {
-    let info = ask(node, "INFO everything");
-    let value = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok());
-    value.unwrap_or_else(|| panic!("INFO lacks {name}"))
 }
 
 fn render(reply: &Reply) -> String {

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
-use quorate_interop::deployment::{Make, NAME, Process};
-use quorate_interop::{TIMEOUT, alerts, await_data, await_that, binary, free_port, http, peers};
+use quorate_interop::deployment::NAME;
+use quorate_interop::{Make, Server, TIMEOUT, Talk, alerts, await_data, await_that, binary, free_port, http, peers};
 use serde_json::Value;
 
 /// A state, and what everything must say about it.
@@ -106,7 +106,7 @@ const AT_ONCE: usize = 3;
 
 /// A process with the port of its metrics.
 struct Node {
-    process: Process,
+    process: Server,
     metrics: u16,
 }
 
@@ -117,21 +117,21 @@ impl Node {
         assert!(matches!(reply, Some(Reply::Simple(_))), "{line}: {reply:?}");
     }
 
-    fn await_field(&self, section: &str, field: &str, value: &str) {
-        await_that(&format!("{field} is {value}"), || self.process.info(section, field).as_deref() == Some(value));
+    fn await_field(&self, field: &str, value: &str) {
+        await_that(&format!("{field} is {value}"), || self.process.info(field) == value);
     }
 }
 
 fn server(lines: &str) -> Node {
     let metrics = free_port();
     let lines = format!("metrics-port {metrics}\nenable-debug-command yes\n{lines}");
-    Node { process: Process::server(Make::Ours, &lines), metrics }
+    Node { process: Server::configured(Make::Ours, &lines), metrics }
 }
 
 fn pair(of_primary: &str, of_replica: &str) -> Vec<Node> {
     let primary = server(of_primary);
     let replica = server(&format!("replicaof 127.0.0.1 {}\n{of_replica}", primary.process.port()));
-    replica.await_field("replication", "master_link_status", "up");
+    replica.await_field("master_link_status", "up");
     vec![primary, replica]
 }
 
@@ -174,7 +174,7 @@ fn copying() -> Vec<Node> {
     // The start waits for PONG, which a loading replica does not give.
     let replica = server("");
     replica.ask(&format!("REPLICAOF 127.0.0.1 {}", primary.process.port()));
-    replica.await_field("replication", "master_sync_in_progress", "1");
+    replica.await_field("master_sync_in_progress", "1");
     vec![primary, replica]
 }
 
@@ -184,7 +184,7 @@ fn emptied() -> Vec<Node> {
     nodes[0].ask("SET key value");
     await_data("the replica has the key", || nodes[1].process.call(&["EXISTS", "key"]) == Some(Reply::Int(1)));
     nodes[0].process.kill();
-    nodes[0].process.start();
+    nodes[0].process.restart();
     await_that("the replica refuses the empty dataset", || nodes[1].process.log().contains("Full resync refused"));
     nodes
 }
@@ -194,7 +194,7 @@ fn loading() -> Vec<Node> {
     ["SET key value", "SAVE"].iter().for_each(|line| server.ask(line));
     server.process.kill();
     server.process.spawn();
-    server.await_field("persistence", "loading", "1");
+    server.await_field("loading", "1");
     vec![server]
 }
 
@@ -210,13 +210,13 @@ fn full_disk(stops_writes: &str) -> Vec<Node> {
     std::fs::create_dir(server.process.file().with_file_name("taken.rdb")).unwrap();
     assert!(server.process.call(&["CONFIG", "SET", "save", "3600 1"]).is_some());
     server.ask("BGSAVE");
-    server.await_field("persistence", "rdb_last_bgsave_status", "err");
+    server.await_field("rdb_last_bgsave_status", "err");
     vec![server]
 }
 
 fn durable() -> Vec<Node> {
     let nodes = pair("sync-replication yes", "sync-replication yes");
-    nodes[0].await_field("replication", "sync_repl_members", "2");
+    nodes[0].await_field("sync_repl_members", "2");
     // Only this reply shows that the shard has been founded.
     nodes[0].ask("SET key value");
     nodes
@@ -231,7 +231,7 @@ fn forced() -> Vec<Node> {
 fn full_memory() -> Vec<Node> {
     let server = server("");
     server.ask("DEBUG POPULATE 50000 key 1000");
-    let used: u64 = server.process.info("memory", "used_memory").unwrap().parse().unwrap();
+    let used: u64 = server.process.figure("used_memory");
     server.ask(&format!("CONFIG SET maxmemory {}", used / 95 * 100));
     vec![server]
 }
@@ -269,7 +269,7 @@ fn sentinel(primary: &Node, number: usize, quorum: usize) -> Node {
          sentinel down-after-milliseconds {NAME} 3000",
         usize::from(port) * 10 + number
     );
-    Node { process: Process::sentinel(Make::Ours, &lines), metrics }
+    Node { process: Server::sentinel(Make::Ours, &lines), metrics }
 }
 
 /// A primary, a replica and three Sentinels that know each other.
@@ -285,7 +285,7 @@ fn watched() -> Vec<Node> {
             (count("num-other-sentinels"), count("num-slaves")) == (Some(2), Some(1))
         });
     }
-    nodes[0].await_field("replication", "tenure_monitors", "3");
+    nodes[0].await_field("tenure_monitors", "3");
     nodes
 }
 

@@ -4,9 +4,8 @@ use std::net::{SocketAddr, TcpListener};
 use std::process::{Command, Output, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::deployment::{Deployment, Make, Process};
-use quorate_interop::shards::{self, ask};
-use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port};
+use quorate_interop::deployment::Deployment;
+use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that, binary, cluster, free_port};
 use serde_json::Value;
 
 fn status(addresses: &[SocketAddr], options: &[&str]) -> (i32, String) {
@@ -36,7 +35,7 @@ fn has_problem(facts: &Value, node: &str, text: &str) -> bool {
 fn tell_the_truth_about_sentinels(make: Make) {
     let options = format!("sentinel down-after-milliseconds {} 5000", quorate_interop::deployment::NAME);
     let Some(mut all) = Deployment::start(&[make; 3], &[make; 3], &options) else { return };
-    let everybody: Vec<&Process> = all.servers.iter().chain(&all.sentinels).collect();
+    let everybody: Vec<&Server> = all.servers.iter().chain(&all.sentinels).collect();
     for process in &everybody {
         await_that("every node reports a healthy deployment", || {
             let (code, facts) = facts(process.address());
@@ -60,8 +59,8 @@ fn tell_the_truth_about_sentinels(make: Make) {
         let (code, seen) = facts(all.sentinels[1].address());
         code == 1 && count(&seen, "down") == 2 && has_problem(&seen, &primary, "does not answer: connection refused")
     });
-    all.servers[0].start();
-    all.servers[2].start();
+    all.servers[0].restart();
+    all.servers[2].restart();
     await_that("all nodes work again", || status(&[all.sentinels[2].address()], &["--quiet"]) == (0, String::new()));
 }
 
@@ -79,12 +78,12 @@ fn our_sentinels_and_servers_are_told_as_they_are() {
 fn the_remedy_for_sentinels_that_disagree_in_one_epoch_works() {
     let Some(all) = Deployment::start(&[Make::Ours; 2], &[Make::Redis], "") else { return };
     let name = quorate_interop::deployment::NAME;
-    let watching = |server: &Process| {
+    let watching = |server: &Server| {
         format!("sentinel monitor {name} 127.0.0.1 {} 2\nsentinel config-epoch {name} 4", server.port())
     };
     let Deployment { servers, sentinels } = all;
     drop(sentinels);
-    let [right, mut wrong] = [0, 1].map(|server| Process::sentinel(Make::Redis, &watching(&servers[server])));
+    let [right, mut wrong] = [0, 1].map(|server| Server::sentinel(Make::Redis, &watching(&servers[server])));
     let (_, report) = status(&[right.address(), wrong.address()], &[]);
     assert!(report.contains("They have the same epoch") && report.contains("`sentinel config-epoch`"), "{report}");
 
@@ -92,12 +91,12 @@ fn the_remedy_for_sentinels_that_disagree_in_one_epoch_works() {
     let file = std::fs::read_to_string(wrong.file()).unwrap();
     let kept: Vec<&str> = file.lines().filter(|line| !line.starts_with("sentinel config-epoch")).collect();
     std::fs::write(wrong.file(), kept.join("\n")).unwrap();
-    wrong.start();
+    wrong.restart();
     await_that("the Sentinels agree", || wrong.named_primary() == Some(servers[0].port()));
 }
 
 fn tell_the_truth_about_a_cluster(make: Make) {
-    let Some(mut nodes) = shards::form(make, shards::EVEN) else { return };
+    let Some(mut nodes) = cluster::form(make, cluster::EVEN) else { return };
     for node in &nodes {
         await_that("every node reports a healthy deployment", || {
             let (code, facts) = facts(node.address());
@@ -105,7 +104,7 @@ fn tell_the_truth_about_a_cluster(make: Make) {
         });
     }
     let dead = nodes.remove(1);
-    let (address, id) = (dead.address().to_string(), ask(&dead, "CLUSTER MYID"));
+    let (address, id) = (dead.address().to_string(), dead.ask("CLUSTER MYID"));
     drop(dead);
     await_that("the status names the dead primary", || {
         let (code, seen) = facts(nodes[0].address());
@@ -117,7 +116,7 @@ fn tell_the_truth_about_a_cluster(make: Make) {
     });
     for node in &nodes {
         // Our nodes pass a FORGET on, so this one may know no such node any more.
-        let said = ask(node, &format!("CLUSTER FORGET {id}"));
+        let said = node.ask(&format!("CLUSTER FORGET {id}"));
         assert!(said == "OK" || said.starts_with("ERR Unknown node"), "{said}");
     }
     // The new primary has no replica now, and that is the only problem.
@@ -128,7 +127,7 @@ fn tell_the_truth_about_a_cluster(make: Make) {
         (code, problems) == (1, 1) && has_problem(&seen, &successor, "has no replica that could take over")
     });
     // A slot without an owner is worse than a missing node.
-    assert_eq!(ask(&nodes[0], "CLUSTER DELSLOTS 7"), "OK");
+    assert_eq!(nodes[0].ask("CLUSTER DELSLOTS 7"), "OK");
     await_that("the status reports a slot without an owner", || {
         let (code, seen) = facts(nodes[0].address());
         code == 2 && seen["verdict"] == "down"
@@ -208,8 +207,8 @@ fn a_password_is_asked_for_and_used() {
 
 #[test]
 fn servers_for_majority_locks_are_told_as_what_they_are() {
-    let mut servers = [0; 3].map(|_| Process::server(Make::Ours, ""));
-    let addresses = servers.each_ref().map(Process::address);
+    let mut servers = [0; 3].map(|_| Server::configured(Make::Ours, ""));
+    let addresses = servers.each_ref().map(Server::address);
     let (code, said) = status(&addresses, &[]);
     assert_eq!((code, said.contains("3 independent servers; 2 of them grant a lock")), (0, true), "{said}");
     servers[0].kill();
@@ -239,25 +238,25 @@ fn hand_over(address: SocketAddr) -> (i32, String) {
 
 #[test]
 fn a_server_hands_its_place_over_before_it_is_stopped() {
-    let primary = Process::server(Make::Ours, "repl-diskless-sync-delay 0");
+    let primary = Server::configured(Make::Ours, "repl-diskless-sync-delay 0");
     let (code, said) = hand_over(primary.address());
     assert_eq!((code, said.contains("has no replica that could take its place")), (1, true), "{said}");
     let replica =
-        Process::server(Make::Ours, &format!("repl-diskless-sync-delay 0\nreplicaof 127.0.0.1 {}", primary.port()));
-    await_that("the replica is linked", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
+        Server::configured(Make::Ours, &format!("repl-diskless-sync-delay 0\nreplicaof 127.0.0.1 {}", primary.port()));
+    replica.await_link();
     let (code, said) = hand_over(replica.address());
     assert_eq!((code, said.contains("has nothing to hand over: it can be stopped")), (0, true), "{said}");
     let (code, said) = hand_over(primary.address());
     assert_eq!((code, said.contains("is no longer a primary: it can be stopped")), (0, true), "{said}");
-    assert_eq!(replica.info("replication", "role").as_deref(), Some("master"));
+    assert_eq!(replica.info("role"), "master");
     let Some(all) = Deployment::start(&[Make::Ours; 2], &[Make::Ours; 3], "") else { return };
     let (code, said) = hand_over(all.servers[0].address());
     assert_eq!((code, said.contains("SENTINEL FAILOVER mymaster")), (0, true), "{said}");
     assert_eq!(all.await_successor(all.servers[0].port()), 1);
-    let Some(nodes) = shards::form(Make::Ours, shards::EVEN) else { return };
+    let Some(nodes) = cluster::form(Make::Ours, cluster::EVEN) else { return };
     let (code, said) = hand_over(nodes[0].address());
     assert_eq!((code, said.contains("CLUSTER FAILOVER")), (0, true), "{said}");
-    assert!(ask(&nodes[0], "INFO replication").contains("role:slave"));
+    assert!(nodes[0].ask("INFO replication").contains("role:slave"));
     let nobody = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let (code, said) = hand_over(nobody);
     assert_eq!((code, said.contains("connection refused")), (1, true), "{said}");
@@ -265,20 +264,20 @@ fn a_server_hands_its_place_over_before_it_is_stopped() {
 
 #[test]
 fn after_a_handover_the_other_replicas_follow_the_new_primary() {
-    let primary = Process::server(Make::Ours, "repl-diskless-sync-delay 0");
+    let primary = Server::configured(Make::Ours, "repl-diskless-sync-delay 0");
     let follow = format!("repl-diskless-sync-delay 0\nreplicaof 127.0.0.1 {}", primary.port());
-    let replicas = [(); 2].map(|()| Process::server(Make::Ours, &follow));
+    let replicas = [(); 2].map(|()| Server::configured(Make::Ours, &follow));
     for replica in &replicas {
-        await_that("it is linked", || replica.info("replication", "master_link_status").as_deref() == Some("up"));
+        replica.await_link();
     }
     let (code, said) = hand_over(primary.address());
     assert_eq!((code, said.contains("it can be stopped")), (0, true), "{said}");
     drop(primary);
-    let is_new = |server: &&Process| server.info("replication", "role").as_deref() == Some("master");
+    let is_new = |server: &&Server| server.info("role") == "master";
     let new = replicas.iter().find(is_new).unwrap();
     let other = replicas.iter().find(|server| !is_new(server)).unwrap();
-    assert_eq!(other.info("replication", "master_port"), Some(new.port().to_string()), "{said}");
-    assert_eq!(other.info("replication", "master_link_status").as_deref(), Some("up"), "{said}");
+    assert_eq!(other.info("master_port"), new.port().to_string(), "{said}");
+    assert_eq!(other.info("master_link_status"), "up", "{said}");
 }
 
 #[test]

@@ -2,8 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use quorate_interop::cluster::call;
-use quorate_interop::{Server, binary, free_port};
+use quorate_interop::{Server, Talk, binary, free_port};
 
 /// Clears the screen in two ways, and begins a line.
 const HOSTILE: &str = "a\u{1b}[2J\u{9b}2J\r\nforged:1";
@@ -23,18 +22,18 @@ fn info_the_list_of_clients_and_the_log_escape_it() {
     let server = Server::start(&[]);
     let mut client = server.connect();
     client.call(&["CONFIG", "SET", "availability-zone", HOSTILE]).unwrap();
-    require_harmless("INFO server", &call(&mut client, "INFO server"));
+    require_harmless("INFO server", &client.ask("INFO server"));
     client.call(&["EVAL", "return redis.error_reply(ARGV[1])", "0", "E\u{1b}[2J x"]).unwrap();
-    require_harmless("INFO errorstats", &call(&mut client, "INFO errorstats"));
+    require_harmless("INFO errorstats", &client.ask("INFO errorstats"));
     for format in ["legacy", "json", "logfmt"] {
         client.call(&["CONFIG", "SET", "log-format", format]).unwrap();
         let before = server.log().len();
         client.call(&["EVAL", "redis.log(redis.LOG_WARNING, ARGV[1])", "0", HOSTILE]).unwrap();
         require_harmless(format, &server.log()[before..]);
     }
-    call(&mut client, "ACL SETUSER \u{1b}[2J on nopass +@all");
-    call(&mut client, "AUTH \u{1b}[2J any");
-    require_harmless("CLIENT LIST", &call(&mut client, "CLIENT LIST"));
+    client.ask("ACL SETUSER \u{1b}[2J on nopass +@all");
+    client.ask("AUTH \u{1b}[2J any");
+    require_harmless("CLIENT LIST", &client.ask("CLIENT LIST"));
 }
 
 #[test]

@@ -7,21 +7,20 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::delay::distant;
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{TIMEOUT, await_that, free_port, is_measurement, is_redis_installed};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that, free_port, is_measurement, is_redis_installed};
 
 /// A primary and its replicas. The durable one never goes on without them.
-fn shard(is_durable: bool, delay: Duration) -> [Process; 3] {
+fn shard(is_durable: bool, delay: Duration) -> [Server; 3] {
     let mode = if is_durable { "sync-replication yes\nmin-sync-replicas 2" } else { "" };
     let lines = format!("network-threads 1\n{mode}");
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     // Members of a sync set follow the address that their primary announces.
     let port = distant(address, delay).port();
-    let primary = Process::server_at(address, Make::Ours, &format!("{lines}\nreplica-announce-port {port}"));
+    let primary = Server::configured_at(address, Make::Ours, &format!("{lines}\nreplica-announce-port {port}"));
     let lines = format!("{lines}\nreplicaof 127.0.0.1 {port}");
-    let [first, second] = [(); 2].map(|()| Process::server(Make::Ours, &lines));
+    let [first, second] = [(); 2].map(|()| Server::configured(Make::Ours, &lines));
     let (field, count) = if is_durable { ("sync_repl_members", "3") } else { ("connected_slaves", "2") };
-    await_that("both replicas follow", || primary.info("replication", field).as_deref() == Some(count));
+    await_that("both replicas follow", || primary.info(field) == count);
     [primary, first, second]
 }
 
@@ -61,7 +60,7 @@ fn a_durable_write_takes_one_round_trip_more() {
 }
 
 /// SETs per second, until the replicas have them all.
-fn throughput(primary: &Process, requests: u32) -> f64 {
+fn throughput(primary: &Server, requests: u32) -> f64 {
     let line = format!("-p {} -n {requests} -t set -c 50 -P 16 -r 100000 -d 64 -q", primary.port());
     let mut client = Client::connect(primary.address(), TIMEOUT).unwrap();
     let begun = Instant::now();

@@ -5,10 +5,8 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
 
-use quorate_client::{Client, Reply};
-use quorate_interop::cluster::call;
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{TIMEOUT, await_data, await_that, binary, free_port};
+use quorate_client::Reply;
+use quorate_interop::{Make, Server, TIMEOUT, await_data, await_that, binary, free_port};
 
 /// A silent replica stays in the sync set, so nothing is settled meanwhile. The other one still lets the primary lead.
 /// With a single network thread, the reply to a PING shows that all earlier requests have been run. A PING in the
@@ -22,7 +20,7 @@ const SET: &str = "*3\r\n$7\r\nmessage\r\n$19\r\n__keyspace@0__:news\r\n$3\r\nse
 struct Talk(TcpStream);
 
 impl Talk {
-    fn to(server: &Process) -> Talk {
+    fn to(server: &Server) -> Talk {
         let stream = TcpStream::connect(server.address()).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Talk(stream)
@@ -54,13 +52,9 @@ impl Talk {
 
 /// Waits until the server has run all requests that were sent before. Messages and blocked clients are served one turn
 /// of its loop later.
-fn await_turns(server: &Process) {
+fn await_turns(server: &Server) {
     let mut talk = Talk::to(server);
     (0..3).for_each(|_| talk.ask("PING", "+PONG\r\n"));
-}
-
-fn info(server: &Process, field: &str) -> String {
-    server.info("replication", field).unwrap_or_default()
 }
 
 /// Requests and replies, each with the number of its connection.
@@ -123,7 +117,7 @@ const CASES: &[Case] = &[
     },
 ];
 
-fn check(case: &Case, primary: &Process, replica: &Process) {
+fn check(case: &Case, primary: &Server, replica: &Server) {
     let mut talks = [(); 3].map(|()| Talk::to(primary));
     for (number, request, reply) in case.before {
         talks[*number].ask(request, reply);
@@ -144,7 +138,7 @@ fn check(case: &Case, primary: &Process, replica: &Process) {
 }
 
 /// A key that has expired is gone for clients only when the replicas know it.
-fn check_expiry(primary: &Process, replica: &Process) {
+fn check_expiry(primary: &Server, replica: &Server) {
     let mut talk = Talk::to(primary);
     talk.ask("SET short 1 PX 300", "+OK\r\n");
     replica.signal("-STOP");
@@ -162,13 +156,13 @@ fn check_expiry(primary: &Process, replica: &Process) {
 }
 
 /// `reader` has the write, but its clients don't learn of it before `replica` has it, too.
-fn check_replica(primary: &Process, reader: &Process, replica: &Process, key: &str) {
+fn check_replica(primary: &Server, reader: &Server, replica: &Server, key: &str) {
     let (mut writer, mut talk) = (Talk::to(primary), Talk::to(reader));
     replica.signal("-STOP");
     writer.say(&format!("SET {key} 1"));
     await_turns(primary);
-    let end = info(primary, "master_repl_offset");
-    await_data("the other replica has the write", || info(reader, "slave_repl_offset") == end);
+    let end = primary.info("master_repl_offset");
+    await_data("the other replica has the write", || reader.info("slave_repl_offset") == end);
     talk.say(&format!("GET {key}"));
     await_turns(reader);
     assert!(writer.is_silent() && talk.is_silent(), "{key}: a client learns of a write that can be lost");
@@ -178,8 +172,8 @@ fn check_replica(primary: &Process, reader: &Process, replica: &Process, key: &s
 }
 
 /// A snapshot contains a write that is not settled.
-fn check_full_sync(primary: &Process, replica: &Process) {
-    let newcomer = Process::server(Make::Ours, DURABLE);
+fn check_full_sync(primary: &Server, replica: &Server) {
+    let newcomer = Server::configured(Make::Ours, DURABLE);
     let mut writer = Talk::to(primary);
     replica.signal("-STOP");
     writer.say("SET full 1");
@@ -187,8 +181,8 @@ fn check_full_sync(primary: &Process, replica: &Process) {
     let port = primary.port().to_string();
     assert_eq!(newcomer.call(&["REPLICAOF", "127.0.0.1", &port]), Some(Reply::Simple(b"OK".to_vec())));
     await_that("the newcomer has the snapshot, and knows which writes are settled", || {
-        let settled = info(&newcomer, "sync_repl_committed_offset").parse::<u64>();
-        info(&newcomer, "master_link_status") == "up" && settled.is_ok_and(|settled| settled > 0)
+        let settled = newcomer.info("sync_repl_committed_offset").parse::<u64>();
+        newcomer.is_linked() && settled.is_ok_and(|settled| settled > 0)
     });
     let mut talk = Talk::to(&newcomer);
     talk.say("GET full");
@@ -200,7 +194,7 @@ fn check_full_sync(primary: &Process, replica: &Process) {
 }
 
 /// A long string is not in its reader's buffer at first. `reader` must be a client whose replies wait.
-fn check_long_string(primary: &Process, replica: &Process, mut reader: Talk) {
+fn check_long_string(primary: &Server, replica: &Server, mut reader: Talk) {
     let (mut writer, value) = (Talk::to(primary), "x".repeat(20_000));
     replica.signal("-STOP");
     writer.say(&format!("SET long {value}"));
@@ -214,7 +208,7 @@ fn check_long_string(primary: &Process, replica: &Process, mut reader: Talk) {
 }
 
 /// One client doesn't wait, and the others still do. INFO names the replica's silence as the reason.
-fn check_choice(primary: &Process, replica: &Process) {
+fn check_choice(primary: &Server, replica: &Server) {
     let [mut cache, mut other] = [(); 2].map(|()| Talk::to(primary));
     cache.ask("CLIENT SYNC-REPLICATION OFF", "+OK\r\n");
     replica.signal("-STOP");
@@ -223,25 +217,25 @@ fn check_choice(primary: &Process, replica: &Process) {
     other.say("GET cache");
     await_turns(primary);
     assert!(other.is_silent(), "a client learns of a write that can be lost");
-    await_that("INFO says why writes wait", || info(primary, "sync_repl_wait_reason") == "lagging_member");
-    let figures = ["sync_repl_lagging_members", "sync_repl_waiting_clients"].map(|field| info(primary, field));
+    await_that("INFO says why writes wait", || primary.info("sync_repl_wait_reason") == "lagging_member");
+    let figures = ["sync_repl_lagging_members", "sync_repl_waiting_clients"].map(|field| primary.info(field));
     assert_eq!(figures, ["1", "1"]);
     replica.signal("-CONT");
     other.hear("$1\r\n1\r\n");
-    await_that("nothing waits any more", || info(primary, "sync_repl_wait_reason") == "none");
+    await_that("nothing waits any more", || primary.info("sync_repl_wait_reason") == "none");
     cache.ask("RESET", "+RESET\r\n");
-    assert!(info(primary, "sync_repl_waits").parse::<u64>().unwrap() > 0);
+    assert!(primary.info("sync_repl_waits").parse::<u64>().unwrap() > 0);
 }
 
 #[test]
 fn no_client_learns_of_a_write_before_all_replicas_have_it() {
-    let follow = |of: &Process| Process::server(Make::Ours, &format!("{DURABLE}\nreplicaof 127.0.0.1 {}", of.port()));
-    let primary = Process::server(Make::Ours, DURABLE);
+    let follow = |of: &Server| Server::configured(Make::Ours, &format!("{DURABLE}\nreplicaof 127.0.0.1 {}", of.port()));
+    let primary = Server::configured(Make::Ours, DURABLE);
     let replica = follow(&primary);
-    await_that("the replica is linked", || info(&replica, "master_link_status") == "up");
+    replica.await_link();
     let chained = follow(&replica);
-    await_that("all servers are in the sync set", || info(&primary, "sync_repl_members") == "3");
-    assert_eq!(info(&chained, "master_port"), primary.port().to_string(), "only replicas of the primary are members");
+    await_that("all servers are in the sync set", || primary.info("sync_repl_members") == "3");
+    assert_eq!(chained.info("master_port"), primary.port().to_string(), "only replicas of the primary are members");
     let status = Command::new(binary()).args(["status", &primary.address().to_string()]).output().unwrap();
     let status = String::from_utf8_lossy(&status.stdout).into_owned();
     assert!(status.contains("sync set of 3"), "{status}");
@@ -258,8 +252,8 @@ fn no_client_learns_of_a_write_before_all_replicas_have_it() {
 #[test]
 fn a_reply_whose_write_is_on_disk_goes_on_waiting_for_the_replica() {
     let lines = format!("{DURABLE}\nappendonly yes\nappendfsync always");
-    let primary = Process::server(Make::Ours, &lines);
-    let _replica = Process::server(Make::Ours, &format!("{lines}\nreplicaof 127.0.0.1 {}", primary.port()));
+    let primary = Server::configured(Make::Ours, &lines);
+    let _replica = Server::configured(Make::Ours, &format!("{lines}\nreplicaof 127.0.0.1 {}", primary.port()));
     await_that("writes are accepted", || matches!(primary.call(&["SET", "key", "value"]), Some(Reply::Simple(_))));
     let mut talk = Talk::to(&primary);
     (1..=50).for_each(|number| talk.ask("INCR counter", &format!(":{number}\r\n")));
@@ -268,9 +262,9 @@ fn a_reply_whose_write_is_on_disk_goes_on_waiting_for_the_replica() {
 #[test]
 fn without_the_directive_a_client_can_ask_for_replies_that_wait() {
     const ASYNCHRONOUS: &str = "network-threads 1\nrepl-diskless-sync-delay 0\nrepl-ping-replica-period 3600";
-    let primary = Process::server(Make::Ours, ASYNCHRONOUS);
-    let replica = Process::server(Make::Ours, &format!("{ASYNCHRONOUS}\nreplicaof 127.0.0.1 {}", primary.port()));
-    await_that("the replica is linked", || info(&replica, "master_link_status") == "up");
+    let primary = Server::configured(Make::Ours, ASYNCHRONOUS);
+    let replica = Server::configured(Make::Ours, &format!("{ASYNCHRONOUS}\nreplicaof 127.0.0.1 {}", primary.port()));
+    replica.await_link();
     let [mut careful, mut other] = [(); 2].map(|()| Talk::to(&primary));
     careful.ask("CLIENT SYNC-REPLICATION ON", "+OK\r\n");
     careful.ask("SET key 1", "+OK\r\n");
@@ -295,12 +289,12 @@ fn without_the_directive_a_client_can_ask_for_replies_that_wait() {
 #[test]
 fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
     let node = |_| {
-        Process::server(
+        Server::configured(
             Make::Ours,
             &format!("{DURABLE}\ncluster-enabled yes\ncluster-port {}\nenable-debug-command yes", free_port()),
         )
     };
-    let nodes: Vec<Process> = (0..6).map(node).collect();
+    let nodes: Vec<Server> = (0..6).map(node).collect();
     let addresses = nodes.iter().map(|node| node.address().to_string());
     let created = Command::new(binary())
         .args(["cluster", "create", "--yes", "--replicas", "1"])
@@ -309,18 +303,18 @@ fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
         .unwrap();
     assert!(created.status.success(), "{}", String::from_utf8_lossy(&created.stderr));
     let (source, target) = (&nodes[0], &nodes[1]);
-    let is_whole = |node| info(node, "sync_repl_members") == "2" && info(node, "sync_repl_wait_reason") == "none";
+    let is_whole =
+        |node: &Server| node.info("sync_repl_members") == "2" && node.info("sync_repl_wait_reason") == "none";
     await_that("both shards are whole", || is_whole(source) && is_whole(target));
-    let replica = nodes.iter().find(|node| info(node, "master_port") == target.port().to_string()).unwrap();
+    let replica = nodes.iter().find(|node| node.info("master_port") == target.port().to_string()).unwrap();
     let Some(Reply::Bulk(id)) = target.call(&["CLUSTER", "MYID"]) else { panic!("the node has no ID") };
-    let has_slot =
-        || call(&mut Client::connect(target.address(), TIMEOUT).unwrap(), "CLUSTER NODES").contains(" 3300 ");
+    let has_slot = || target.ask("CLUSTER NODES").contains(" 3300 ");
     let [mut operator, mut reader] = [(); 2].map(|()| Talk::to(source));
     operator.ask("SET b old\r\nDEBUG DROP-CLUSTER-PACKET-FILTER -2", "+OK\r\n+OK\r\n");
 
     replica.signal("-STOP");
     operator.ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE 3300 3300 NODE {}", id.escape_ascii()), "+OK\r\n");
-    await_that("the target waits for its replica", || info(target, "sync_repl_wait_reason") != "none");
+    await_that("the target waits for its replica", || target.info("sync_repl_wait_reason") != "none");
     assert!(!has_slot(), "the only copy of the key can be lost");
     replica.signal("-CONT");
 
@@ -334,7 +328,7 @@ fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
             writer = Talk::to(target);
             writer.say("SET b new");
         }
-        target.info("everything", "planned_waiting_requests").unwrap() != "0"
+        target.figure("planned_waiting_requests") > 0
     });
     reader.say("GET b");
     await_turns(source);
@@ -348,11 +342,12 @@ fn a_slot_changes_hands_only_with_its_copies_and_shows_no_old_value() {
 
 #[test]
 fn a_leader_that_is_told_to_follow_its_own_replica_leads_again() {
-    let primary = Process::server(Make::Ours, "sync-replication yes");
-    let replica = Process::server(Make::Ours, &format!("sync-replication yes\nreplicaof 127.0.0.1 {}", primary.port()));
+    let primary = Server::configured(Make::Ours, "sync-replication yes");
+    let replica =
+        Server::configured(Make::Ours, &format!("sync-replication yes\nreplicaof 127.0.0.1 {}", primary.port()));
     let writes = |value: &str| primary.call(&["SET", "key", value]) == Some(Reply::Simple(b"OK".to_vec()));
     await_that("the shard accepts writes", || writes("before"));
     Talk::to(&primary).ask(&format!("REPLICAOF 127.0.0.1 {}", replica.port()), "+OK\r\n");
-    await_that("the primary leads again", || info(&primary, "role") == "master" && writes("after"));
+    await_that("the primary leads again", || primary.info("role") == "master" && writes("after"));
     await_data("the replica has the write", || replica.call(&["GET", "key"]) == Some(Reply::Bulk(b"after".to_vec())));
 }

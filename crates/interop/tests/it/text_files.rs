@@ -4,8 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use quorate_interop::cluster::call;
-use quorate_interop::{Server, await_that, binary, free_port};
+use quorate_interop::{Server, Talk, await_that, binary, free_port};
 
 type Form = fn(&str) -> Vec<u8>;
 
@@ -26,7 +25,7 @@ fn the_configuration_the_users_the_nodes_and_the_manifest_are_read_in_every_form
             ["--cluster-enabled", "yes", "--cluster-port", &bus, "--appendonly", "yes", "--appendfsync", "always"];
         let mut server = Server::start(&options);
         let folder = server.directory().to_owned();
-        let id = call(&mut server.connect(), "CLUSTER MYID");
+        let id = server.ask("CLUSTER MYID");
         await_that("the id is on disk", || {
             fs::read_to_string(folder.join("nodes.conf")).is_ok_and(|text| text.contains(&id))
         });
@@ -43,11 +42,11 @@ fn the_configuration_the_users_the_nodes_and_the_manifest_are_read_in_every_form
         let script = "cd \"$1\"; shift; for f in *.edited */*.edited; do mv $f ${f%.edited}; done; exec \"$0\" server main.conf \"$@\"";
         server.kill_and_start(&["sh".into(), "-c".into(), script.into(), binary(), folder.clone().into()], &options);
         let mut client = server.connect();
-        assert_eq!(call(&mut client, "CLUSTER MYID"), id, "{name}");
-        let memory = call(&mut client, "INFO memory");
+        assert_eq!(client.ask("CLUSTER MYID"), id, "{name}");
+        let memory = client.ask("INFO memory");
         assert!(memory.contains("maxmemory:67108864") && memory.contains("number_of_libraries:1"), "{name}: {memory}");
         assert_eq!(
-            ["AUTH alice secret", "CONFIG REWRITE", "AUTH bob any"].map(|line| call(&mut client, line)),
+            ["AUTH alice secret", "CONFIG REWRITE", "AUTH bob any"].map(|line| client.ask(line)),
             ["OK"; 3],
             "{name}"
         );

@@ -8,7 +8,9 @@ use std::time::Instant;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::certificates::Authority;
-use quorate_interop::{Server, TIMEOUT, assert_in_time, await_data, await_that, free_port, is_redis_installed};
+use quorate_interop::{
+    Make, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, free_port, is_redis_installed, text,
+};
 use quorate_stdx::Rng;
 use quorate_tls::Outgoing;
 
@@ -32,7 +34,7 @@ impl Encrypted {
     fn start_redis(authority: &Authority, more: &[&str]) -> Option<Encrypted> {
         let port = free_port();
         let options = authority.options("server", Some(port));
-        let server = Server::start_redis(&[words(&options), more.to_vec()].concat(), None)?;
+        let server = Server::of(Make::Redis, &[words(&options), more.to_vec()].concat())?;
         Some(Encrypted { server, port })
     }
 
@@ -58,26 +60,13 @@ fn authority() -> Authority {
     authority
 }
 
-fn text(reply: Reply) -> String {
-    match reply {
-        Reply::Simple(text) | Reply::Bulk(text) => String::from_utf8_lossy(&text).into_owned(),
-        other => panic!("a text was expected, not {other:?}"),
-    }
-}
-
 fn ask(server: &Server, words: &[&str]) -> Reply {
     server.connect().call(words).unwrap()
 }
 
-fn info(server: &Server, section: &str, field: &str) -> String {
-    let info = text(ask(server, &["INFO", section]));
-    let found = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':').map(str::to_owned));
-    found.unwrap_or_else(|| panic!("INFO {section} has no {field}:\n{info}"))
-}
-
 /// Includes the connection that asks.
 fn connected_clients(server: &Server) -> usize {
-    info(server, "clients", "connected_clients").parse().unwrap()
+    server.info("connected_clients").parse().unwrap()
 }
 
 fn redis_cli(port: u16, authority: &Authority, certificate: Option<&str>, words: &[&str]) -> String {
@@ -144,22 +133,22 @@ fn a_port_for_tls_alone_can_be_opened_moved_and_closed() {
     let ours = Encrypted::start(&authority, &[]);
     let mut client = ours.connect(&known).unwrap();
     let plain = ours.server.address();
-    assert_eq!(text(client.call(&["CONFIG", "SET", "port", "0"]).unwrap()), "OK");
+    assert_eq!(text(&client.call(&["CONFIG", "SET", "port", "0"]).unwrap()), "OK");
     assert!(TcpStream::connect(plain).is_err(), "the old port must be closed");
-    let told = text(client.call(&["INFO", "server"]).unwrap());
+    let told = text(&client.call(&["INFO", "server"]).unwrap());
     assert!(told.contains(&format!("tcp_port:{}\r\n", ours.port)), "{told}");
     assert!(told.contains(&format!("listener2:name=tls,bind=*,bind=-::*,port={}\r\n", ours.port)), "{told}");
     let elsewhere = free_port();
-    assert_eq!(text(client.call(&["CONFIG", "SET", "tls-port", &elsewhere.to_string()]).unwrap()), "OK");
+    assert_eq!(text(&client.call(&["CONFIG", "SET", "tls-port", &elsewhere.to_string()]).unwrap()), "OK");
     let moved = SocketAddr::from((Ipv4Addr::LOCALHOST, elsewhere));
     let mut second = Client::connect_over(moved, Some(&known), TIMEOUT).unwrap();
-    assert_eq!(text(second.call(&["PING"]).unwrap()), "PONG");
+    assert_eq!(text(&second.call(&["PING"]).unwrap()), "PONG");
     assert!(ours.connect(&known).is_err());
     let port = plain.port().to_string();
-    assert_eq!(text(second.call(&["CONFIG", "SET", "tls-port", "0", "port", &port]).unwrap()), "OK");
+    assert_eq!(text(&second.call(&["CONFIG", "SET", "tls-port", "0", "port", &port]).unwrap()), "OK");
     assert!(Client::connect_over(moved, Some(&known), TIMEOUT).is_err());
-    assert_eq!(text(second.call(&["PING"]).unwrap()), "PONG", "existing connections must stay open");
-    assert_eq!(text(ask(&ours.server, &["PING"])), "PONG");
+    assert_eq!(text(&second.call(&["PING"]).unwrap()), "PONG", "existing connections must stay open");
+    assert_eq!(text(&ask(&ours.server, &["PING"])), "PONG");
 }
 
 #[test]
@@ -168,7 +157,7 @@ fn certificates_are_exchanged_while_the_server_runs_and_bad_ones_are_refused() {
     let (known, known_next) = (authority.client(Some("client")), next.client(Some("client")));
     let ours = Encrypted::start(&authority, &[]);
     let mut early = ours.connect(&known).unwrap();
-    assert_eq!(text(early.call(&["PING"]).unwrap()), "PONG");
+    assert_eq!(text(&early.call(&["PING"]).unwrap()), "PONG");
     assert!(!ours.serves(&known_next));
     let mut set = |pairs: &[(&str, String)]| {
         let mut words = vec!["CONFIG".to_owned(), "SET".to_owned()];
@@ -189,13 +178,13 @@ fn certificates_are_exchanged_while_the_server_runs_and_bad_ones_are_refused() {
         ("tls-key-file", next.path("server.key")),
         ("tls-ca-cert-file", next.path("ca.crt")),
     ];
-    assert_eq!(text(set(&all)), "OK");
+    assert_eq!(text(&set(&all)), "OK");
     assert!(ours.serves(&known_next) && !ours.serves(&known));
     // Setting the same path again must read the file again.
     std::fs::copy(authority.file("ca.crt"), next.file("ca.crt")).unwrap();
-    assert_eq!(text(set(&[("tls-ca-cert-file", next.path("ca.crt"))])), "OK");
+    assert_eq!(text(&set(&[("tls-ca-cert-file", next.path("ca.crt"))])), "OK");
     assert!(!ours.serves(&known_next), "a certificate of another authority must be refused");
-    assert_eq!(text(set(&[("tls-auth-clients", "no".to_owned())])), "OK");
+    assert_eq!(text(&set(&[("tls-auth-clients", "no".to_owned())])), "OK");
     assert!(ours.serves(&known_next), "clients must need no certificate any more");
 }
 
@@ -231,7 +220,7 @@ fn who_does_not_get_through_the_handshake_is_let_go_and_keeps_nobody_waiting() {
     let ours = Encrypted::start(&authority, &["--tls-handshake-timeout", "1", "--network-threads", "1"]);
     let known = authority.client(Some("client"));
     let mut idle = ours.connect(&known).unwrap();
-    assert_eq!(text(idle.call(&["PING"]).unwrap()), "PONG");
+    assert_eq!(text(&idle.call(&["PING"]).unwrap()), "PONG");
     let mut slow: Vec<TcpStream> = (0..60).map(|_| TcpStream::connect(ours.address()).unwrap()).collect();
     for socket in slow.iter_mut().skip(30) {
         socket.write_all(&[0x16, 3, 1, 0, 200, 1, 0]).unwrap();
@@ -246,7 +235,7 @@ fn who_does_not_get_through_the_handshake_is_let_go_and_keeps_nobody_waiting() {
         socket.read_to_end(&mut end).unwrap();
     }
     await_that("the server has closed all of them", || connected_clients(&ours.server) == 2);
-    assert_eq!(text(idle.call(&["PING"]).unwrap()), "PONG", "an idle client must stay connected after its handshake");
+    assert_eq!(text(&idle.call(&["PING"]).unwrap()), "PONG", "an idle client must stay connected after its handshake");
 }
 
 fn follows(primary: &Encrypted, replica: &Encrypted, known: &Outgoing) {
@@ -259,23 +248,23 @@ fn follows(primary: &Encrypted, replica: &Encrypted, known: &Outgoing) {
         }
         writer.flush().unwrap();
         for _ in from..to {
-            assert_eq!(text(writer.receive().unwrap()), "OK");
+            assert_eq!(text(&writer.receive().unwrap()), "OK");
             writer.receive().unwrap();
         }
     };
     write(0, 2000);
     ask(&replica.server, &["REPLICAOF", "127.0.0.1", &primary.port.to_string()]);
     write(2000, 4000);
-    await_that("the link is up", || info(&replica.server, "replication", "master_link_status") == "up");
+    await_that("the link is up", || replica.server.is_linked());
     write(4000, 6000);
-    let offset = |server: &Server, field: &str| info(server, "replication", field);
+    let offset = |server: &Server, field: &str| server.info(field);
     await_data("the replica has all writes", || {
         offset(&primary.server, "master_repl_offset") == offset(&replica.server, "slave_repl_offset")
     });
-    let digest = |server: &Server| text(ask(server, &["DEBUG", "DIGEST"]));
+    let digest = |server: &Server| text(&ask(server, &["DEBUG", "DIGEST"]));
     assert_eq!(digest(&replica.server), digest(&primary.server));
     assert_eq!(ask(&primary.server, &["WAIT", "1", "30000"]), Reply::Int(1), "the replica must acknowledge the writes");
-    let line = info(&primary.server, "replication", "slave0");
+    let line = primary.server.info("slave0");
     assert!(line.contains(&format!("port={}", replica.port)), "the replica must announce its TLS port: {line}");
 }
 
@@ -311,7 +300,7 @@ fn a_link_that_is_to_be_encrypted_is_never_plain() {
         let mut rest = Vec::new();
         let _ = link.read_to_end(&mut rest);
     }
-    assert_eq!(info(&replica.server, "replication", "master_link_status"), "down");
+    assert_eq!(replica.server.info("master_link_status"), "down");
 }
 
 #[test]

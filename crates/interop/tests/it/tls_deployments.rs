@@ -4,10 +4,10 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use quorate_client::{Client, Reply};
+use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::certificates::Authority;
-use quorate_interop::deployment::Make::{Ours, Redis};
-use quorate_interop::deployment::{Make, NAME, Process};
-use quorate_interop::{Server, TIMEOUT, await_that, free_port, is_redis_installed};
+use quorate_interop::deployment::NAME;
+use quorate_interop::{Make, Server, TIMEOUT, await_that, free_port, is_redis_installed};
 use quorate_tls::Outgoing;
 
 fn authority() -> Authority {
@@ -21,13 +21,13 @@ fn at(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port))
 }
 
-struct Encrypted(Process, u16);
+struct Encrypted(Server, u16);
 
 fn server(authority: &Authority, make: Make, lines: &str) -> Encrypted {
     let port = free_port();
     let tls = authority.lines("server", Some(port));
     let lines = format!("repl-diskless-sync-delay 0\ntls-replication yes\n{tls}{lines}");
-    Encrypted(Process::server(make, &lines), port)
+    Encrypted(Server::configured(make, &lines), port)
 }
 
 fn fail_over(last: Make) {
@@ -41,7 +41,7 @@ fn fail_over(last: Make) {
         servers.push(server(&authority, make, &format!("replicaof 127.0.0.1 {leader}")));
     }
     let ports: Vec<u16> = (0..3).map(|_| free_port()).collect();
-    let sentinels: Vec<Process> = [Ours, Ours, last]
+    let sentinels: Vec<Server> = [Ours, Ours, last]
         .into_iter()
         .zip(&ports)
         .enumerate()
@@ -52,7 +52,7 @@ fn fail_over(last: Make) {
                 "tls-replication yes\n{tls}sentinel myid {id}\nsentinel monitor {NAME} 127.0.0.1 {leader} 2\n\
                  sentinel down-after-milliseconds {NAME} 2000\nsentinel failover-timeout {NAME} 10000"
             );
-            Process::sentinel(make, &lines)
+            Server::sentinel(make, &lines)
         })
         .collect();
     await_that("the Sentinels know each other and the replicas", || {
@@ -73,11 +73,11 @@ fn fail_over(last: Make) {
     servers[0].0.kill();
     let mut next = 0;
     await_that("all Sentinels name the same new primary", || {
-        let named: Vec<Option<u16>> = sentinels.iter().map(Process::named_primary).collect();
+        let named: Vec<Option<u16>> = sentinels.iter().map(Server::named_primary).collect();
         next = named[0].unwrap_or(leader);
         next != leader && named.iter().all(|port| *port == Some(next))
     });
-    servers[0].0.start();
+    servers[0].0.restart();
     let known = authority.client(Some("client"));
     await_that("the others follow the new primary over TLS", || {
         let told =
@@ -116,11 +116,7 @@ impl Node {
         let cluster = ["--cluster-enabled", "yes", "--cluster-port", &bus_port, "--tls-cluster", "yes"];
         options.extend(cluster.iter().chain(more).map(|&word| word.to_owned()));
         let options: Vec<&str> = options.iter().map(String::as_str).collect();
-        let server = match make {
-            Ours => Server::start(&options),
-            Redis => Server::start_redis(&options, None)?,
-            Make::Valkey => unreachable!("no test here uses it"),
-        };
+        let server = Server::of(make, &options)?;
         Some(Node { server, tls, bus })
     }
 

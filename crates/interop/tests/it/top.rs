@@ -5,9 +5,8 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Stdio};
 
 use quorate_client::Reply;
-use quorate_interop::deployment::{Make, Process};
 use quorate_interop::pseudo_terminal::PseudoTerminal;
-use quorate_interop::{Server, binary};
+use quorate_interop::{Make, Server, binary};
 use rustix::process::Signal;
 
 const STANDARD: (u16, u16) = (80, 24);
@@ -21,8 +20,8 @@ fn top(address: &str) -> Command {
 
 #[test]
 fn a_deployment_is_shown_as_it_changes() {
-    let primary = Process::server(Make::Ours, "repl-diskless-sync-delay 0");
-    let mut replica = Process::server(Make::Ours, &format!("replicaof 127.0.0.1 {}", primary.port()));
+    let primary = Server::configured(Make::Ours, "repl-diskless-sync-delay 0");
+    let mut replica = Server::configured(Make::Ours, &format!("replicaof 127.0.0.1 {}", primary.port()));
     let mut terminal = PseudoTerminal::start(&top(&primary.address().to_string()), STANDARD);
     terminal.await_text("healthy");
     terminal.await_text("2 nodes, nothing is wrong");
@@ -66,11 +65,11 @@ fn the_terminal_is_given_back_on_every_way_out() {
 
 #[test]
 fn nobody_to_watch_is_waited_for() {
-    let mut server = Process::server(Make::Ours, "");
+    let mut server = Server::configured(Make::Ours, "");
     server.kill();
     let mut terminal = PseudoTerminal::start(&top(&server.address().to_string()), STANDARD);
     terminal.await_text("unreachable");
-    server.start();
+    server.restart();
     terminal.await_text("healthy");
     terminal.press("q");
     assert!(terminal.end().success());

@@ -3,9 +3,8 @@
 use std::thread;
 use std::time::Instant;
 
-use quorate_interop::plain::{Nodes, Talk};
-use quorate_interop::shards::ask;
-use quorate_interop::{Server, TIMEOUT, assert_in_time};
+use quorate_client::Client;
+use quorate_interop::{Nodes, Server, TIMEOUT, Talk, assert_in_time};
 
 const TWO_THREADS: [&str; 2] = ["--network-threads", "2"];
 const MESSAGE: &str = ">[invalidate [f]]";
@@ -13,8 +12,8 @@ const MESSAGE: &str = ">[invalidate [f]]";
 const SLOW_SET: &str = "redis.call('SET', KEYS[1], 1) for _ = 1, 200000 do end return 1";
 
 /// Runs `check` with a client that tracks keys, while clients of both threads of `server` repeat a request.
-fn track_beside(server: &Server, request: &str, mut tracker: Talk, check: impl FnOnce(&mut Talk) + Send) {
-    let mut others = [server.connect(), server.connect()].map(Talk);
+fn track_beside(server: &Server, request: &str, mut tracker: Client, check: impl FnOnce(&mut Client) + Send) {
+    let mut others = [server.connect(), server.connect()];
     tracker.ask("HELLO 3");
     assert_eq!(tracker.ask("CLIENT TRACKING ON"), "OK");
     thread::scope(|scope| {
@@ -32,7 +31,7 @@ fn track_beside(server: &Server, request: &str, mut tracker: Talk, check: impl F
 }
 
 /// Skips pushes, and counts the messages about `f` among them.
-fn next_reply(tracker: &mut Talk, messages: &mut u32) -> String {
+fn next_reply(tracker: &mut Client, messages: &mut u32) -> String {
     loop {
         let heard = tracker.hear();
         *messages += u32::from(heard == MESSAGE);
@@ -43,7 +42,7 @@ fn next_reply(tracker: &mut Talk, messages: &mut u32) -> String {
 }
 
 /// Reads the counter `f` and the absent key `b` in turns. Each change must be announced before the next reply.
-fn follow_changes(tracker: &mut Talk) {
+fn follow_changes(tracker: &mut Client) {
     const PAIRS: usize = 50;
     let (mut changes, mut messages, start) = (0, 0, Instant::now());
     tracker.send("GET f");
@@ -64,10 +63,10 @@ fn follow_changes(tracker: &mut Talk) {
 #[test]
 fn the_message_about_an_own_change_follows_its_reply() {
     let server = Server::start(&TWO_THREADS);
-    track_beside(&server, "PING", Talk(server.connect()), |tracker| {
+    track_beside(&server, "PING", server.connect(), |tracker| {
         for round in 0..200 {
-            tracker.0.push(&["GET", "f"]);
-            tracker.0.push(&["EVAL", SLOW_SET, "1", "f"]);
+            tracker.push(&["GET", "f"]);
+            tracker.push(&["EVAL", SLOW_SET, "1", "f"]);
             tracker.send("PING");
             assert_eq!([(); 4].map(|()| tracker.hear())[1..], ["1", MESSAGE, "PONG"], "round {round}");
         }
@@ -77,18 +76,18 @@ fn the_message_about_an_own_change_follows_its_reply() {
 #[test]
 fn the_message_about_a_foreign_change_comes_at_the_latest_behind_the_reply_that_shows_it() {
     let server = Server::start(&TWO_THREADS);
-    track_beside(&server, "INCR f", Talk(server.connect()), follow_changes);
+    track_beside(&server, "INCR f", server.connect(), follow_changes);
 }
 
 /// The owner takes back its -ASK for `b`. With `maxmemory`, it looks for evictions first.
 #[test]
 fn the_plain_port_keeps_messages_and_hides_redirections_while_a_slot_moves() {
     let nodes = Nodes::cluster(2, 0, &TWO_THREADS);
-    let id = |node| ask(nodes.node(node), "CLUSTER MYID");
-    assert_eq!(ask(nodes.node(1), &format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(0))), "OK");
-    assert_eq!(ask(nodes.node(0), &format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(1))), "OK");
+    let id = |node| nodes.node(node).ask("CLUSTER MYID");
+    assert_eq!(nodes.node(1).ask(&format!("CLUSTER SETSLOT 3300 IMPORTING {}", id(0))), "OK");
+    assert_eq!(nodes.node(0).ask(&format!("CLUSTER SETSLOT 3300 MIGRATING {}", id(1))), "OK");
     for limit in ["1gb", "0"] {
-        assert_eq!(ask(nodes.node(0), &format!("CONFIG SET maxmemory {limit}")), "OK");
+        assert_eq!(nodes.node(0).ask(&format!("CONFIG SET maxmemory {limit}")), "OK");
         track_beside(nodes.node(0), "INCR f", nodes.connect(1), follow_changes);
     }
 }
@@ -97,7 +96,7 @@ fn the_plain_port_keeps_messages_and_hides_redirections_while_a_slot_moves() {
 fn client_caching_ends_with_a_request_that_is_refused_or_spans_shards() {
     let nodes = Nodes::cluster(2, 0, &[]);
     for (mut tracker, request) in [
-        (Talk(nodes.node(0).connect()), "GET"),
+        (nodes.node(0).connect(), "GET"),
         (nodes.connect(1), "NOSUCH"),
         (nodes.connect(1), "CLUSTER NODES"),
         (nodes.connect(1), "MGET a b"),

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Server, TIMEOUT, await_data, await_that};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, await_data, await_that};
 
 const NOTHING: &[u8] = b"REDIS0009\xff\0\0\0\0\0\0\0\0";
 const START: usize = 100;
@@ -123,12 +123,6 @@ fn follow(server: &Server, primary: &Primary) -> Client {
     client
 }
 
-fn info(client: &mut Client, field: &str) -> Option<String> {
-    let Reply::Bulk(text) = client.call(&["INFO", "replication"]).unwrap() else { panic!("INFO returns no text") };
-    let text = String::from_utf8(text).unwrap();
-    text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':').map(str::to_owned))
-}
-
 fn get(client: &mut Client, key: &str) -> Option<String> {
     match client.call(&["GET", key]).unwrap() {
         Reply::Bulk(text) => Some(String::from_utf8(text).unwrap()),
@@ -138,9 +132,7 @@ fn get(client: &mut Client, key: &str) -> Option<String> {
 }
 
 fn await_error(client: &mut Client, part: &str) {
-    await_that(&format!("INFO mentions {part}"), || {
-        info(client, "master_link_error").is_some_and(|error| error.contains(part))
-    });
+    await_that(&format!("INFO mentions {part}"), || client.info("master_link_error").contains(part));
 }
 
 fn stops_behind(options: &[&str], good: &[&str], bad: &[&str], part: &str) -> (Server, Client) {
@@ -150,7 +142,7 @@ fn stops_behind(options: &[&str], good: &[&str], bad: &[&str], part: &str) -> (S
     let mut client = follow(&server, &primary);
     assert_eq!(primary.await_question(), "?");
     await_error(&mut client, part);
-    assert_eq!(info(&mut client, "master_link_status").as_deref(), Some("down"));
+    assert_eq!(client.info("master_link_status"), "down");
     // The same stream would fail again, so the replica must ask for the whole dataset.
     assert_eq!(primary.await_question(), "?", "{part}");
     assert!(primary.acked <= START + stream(good).len(), "{part}: {} is acknowledged", primary.acked);
@@ -165,7 +157,7 @@ fn a_command_that_is_unknown_is_not_acknowledged_and_nothing_behind_it_is_applie
         stops_behind(&[], &["SELECT 0", "SET a 1"], &["HNEW h f 1", "SET a 2", "SET b 1"], "'hnew' fails");
     assert_eq!((get(&mut client, "a").as_deref(), get(&mut client, "b")), (Some("1"), None));
     let end = START + stream(&["SELECT 0", "SET a 1"]).len();
-    assert_eq!(info(&mut client, "master_repl_offset"), Some(end.to_string()));
+    assert_eq!(client.info("master_repl_offset"), end.to_string());
 }
 
 #[test]
@@ -203,10 +195,7 @@ fn half_a_transaction_is_no_state_to_go_on_from() {
     assert!(primary.acked <= START + stream(&good).len());
     primary.await_ack(START + stream(&good).len());
     assert_eq!(get(&mut client, "n").as_deref(), Some("1"));
-    assert_eq!(
-        (info(&mut client, "master_link_error"), info(&mut client, "master_link_status")),
-        (None, Some("up".into()))
-    );
+    assert_eq!((client.info("master_link_error"), client.info("master_link_status")), (String::new(), "up".into()));
 }
 
 #[test]
@@ -228,7 +217,7 @@ fn what_fails_without_a_change_of_data_ends_no_link() {
     let mut client = follow(&server, &primary);
     primary.await_question();
     primary.await_ack(START + good.len());
-    assert_eq!((get(&mut client, "a").as_deref(), info(&mut client, "master_link_error")), (Some("2"), None));
+    assert_eq!((get(&mut client, "a").as_deref(), client.info("master_link_error")), (Some("2"), String::new()));
 }
 
 /// Valkey 9 replicates this command when it removes a slot's keys.
@@ -245,7 +234,7 @@ fn a_flushed_slot_is_flushed_here_too() {
     assert_eq!(there, [None, None, Some("1".to_owned())]);
     client.call(&["SELECT", "1"]).unwrap();
     assert_eq!(["a", "c"].map(|key| get(&mut client, key)), [None, Some("1".to_owned())]);
-    assert_eq!(info(&mut client, "master_link_error"), None);
+    assert_eq!(client.info("master_link_error"), "");
 }
 
 #[test]
@@ -282,7 +271,7 @@ fn a_replica_that_takes_over_stops_before_what_it_can_not_apply() {
     client.call(&["CLIENT", "PAUSE", "100000", "WRITE"]).unwrap();
     client.call(&["REPLICAOF", "127.0.0.1", &primary.port.to_string()]).unwrap();
     primary.await_question();
-    let applied = |client: &mut Client, field| info(client, field).unwrap().parse::<usize>().unwrap();
+    let applied = |client: &mut Client, field| client.info(field).parse::<usize>().unwrap();
     await_that("the replica has read the stream", || {
         applied(&mut client, "slave_read_repl_offset") == START + stream(&requests).len()
     });
@@ -293,7 +282,7 @@ fn a_replica_that_takes_over_stops_before_what_it_can_not_apply() {
 
 #[test]
 fn a_replica_with_fewer_databases_than_a_real_primary_keeps_what_it_holds() {
-    let Some(primary) = Server::start_redis(&["--repl-diskless-sync-delay", "0"], None) else { return };
+    let Some(primary) = Server::of(Make::Redis, &["--repl-diskless-sync-delay", "0"]) else { return };
     let replica = Server::start(&["--databases", "2"]);
     let (mut above, mut client) = (primary.connect(), replica.connect());
     above.call(&["SET", "a", "1"]).unwrap();

@@ -1,28 +1,27 @@
 //! Tests that a snapshot survives a start that does not load it, and that the log says how to load it.
 
 use quorate_client::Reply;
-use quorate_interop::shards::ask;
-use quorate_interop::{Server, await_that, binary};
+use quorate_interop::{Server, Talk, await_that, binary};
 
 #[test]
 fn a_snapshot_beside_a_new_append_only_file_is_kept_and_can_be_loaded() {
     let first = Server::start(&[]);
-    assert_eq!(ask(&first, "SET a 1"), "OK");
-    assert_eq!(ask(&first, "SAVE"), "OK");
+    assert_eq!(first.ask("SET a 1"), "OK");
+    assert_eq!(first.ask("SAVE"), "OK");
     let snapshot = first.directory().join("dump.rdb");
     let mut server = Server::start_with(&["--appendonly", "yes"], &snapshot);
     assert_eq!(server.connect().call(&["GET", "a"]).unwrap(), Reply::Null);
-    assert_eq!(ask(&server, "SAVE"), "OK");
+    assert_eq!(server.ask("SAVE"), "OK");
     let log = server.log();
     let name = log.split("'dbfilename ").nth(1).and_then(|rest| rest.split('\'').next()).unwrap();
     let program = [binary(), "server".into()];
     server.kill_and_start(&program, &["--appendonly", "no", "--dbfilename", name]);
-    assert_eq!(ask(&server, "GET a"), "1");
-    assert_eq!(ask(&server, "CONFIG SET appendonly yes"), "OK");
+    assert_eq!(server.ask("GET a"), "1");
+    assert_eq!(server.ask("CONFIG SET appendonly yes"), "OK");
     await_that("the append-only file is complete", || {
-        let info = ask(&server, "INFO persistence");
+        let info = server.ask("INFO persistence");
         ["aof_enabled:1", "aof_rewrite_in_progress:0", "aof_rewrite_scheduled:0"].iter().all(|line| info.contains(line))
     });
     server.kill_and_start(&program, &["--appendonly", "yes"]);
-    assert_eq!(ask(&server, "GET a"), "1");
+    assert_eq!(server.ask("GET a"), "1");
 }

@@ -4,7 +4,6 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 
 use quorate_client::Reply;
-use quorate_interop::deployment::{Make, Process};
 use quorate_interop::{TIMEOUT, await_that};
 
 use super::*;
@@ -17,7 +16,7 @@ struct Wire(TcpStream);
 
 impl Wire {
     /// Connects, and sends these lines at once.
-    fn saying(server: &Process, lines: &str) -> Wire {
+    fn saying(server: &Server, lines: &str) -> Wire {
         let mut wire = Wire(TcpStream::connect(server.address()).unwrap());
         wire.0.set_read_timeout(Some(TIMEOUT)).unwrap();
         wire.say(lines);
@@ -59,13 +58,13 @@ impl Wire {
 }
 
 /// Waits until the only network thread has run all earlier requests, and has delivered their messages.
-fn await_turns(server: &Process) {
-    let mut client = connect(server);
+fn await_turns(server: &Server) {
+    let mut client = server.connect();
     (0..3).for_each(|_| assert_eq!(text(&client.call(&["PING"]).unwrap()), "PONG"));
 }
 
 /// Freezes a member, and leaves a write unconfirmed.
-fn leave_unconfirmed(primary: &Process, member: &Process, key: &str) -> Wire {
+fn leave_unconfirmed(primary: &Server, member: &Server, key: &str) -> Wire {
     member.signal("-STOP");
     let writer = Wire::saying(primary, &format!("SET {key} unconfirmed"));
     await_turns(primary);
@@ -83,7 +82,7 @@ fn exempt() -> Vec<String> {
 #[test]
 fn no_command_of_the_table_answers_early_unless_the_manual_lists_it() {
     let [primary, member, _other] = shard(STUCK);
-    let target = Process::server(Make::Ours, "");
+    let target = Server::configured(Make::Ours, "");
     let (all, exempt) = (ask(&primary, "COMMAND LIST"), exempt());
     let all: Vec<&str> = all.split(' ').collect();
     assert!(exempt.iter().all(|name| all.contains(&name.as_str())), "the manual lists an unknown command: {exempt:?}");
@@ -126,10 +125,10 @@ fn no_command_of_the_table_answers_early_unless_the_manual_lists_it() {
 #[test]
 fn migrate_moves_a_key_that_clients_keep_writing() {
     let [primary, _replica] = shard("");
-    let target = Process::server(Make::Ours, "");
+    let target = Server::configured(Make::Ours, "");
     let is_done = std::sync::atomic::AtomicBool::new(false);
     let write = || {
-        let mut client = connect(&primary);
+        let mut client = primary.connect();
         while !is_done.load(std::sync::atomic::Ordering::Relaxed) {
             client.call(&["INCR", "hot"]).unwrap();
         }
@@ -215,7 +214,7 @@ fn a_subscriber_whose_messages_wait_keeps_its_output_limit() {
     let _writer = leave_unconfirmed(&primary, &member, "order");
     let _publishers = [(); 3].map(|()| Wire::saying(&primary, &format!("PUBLISH news {}", "x".repeat(30_000))));
     await_turns(&primary);
-    assert_eq!(info(&primary, "client_output_buffer_limit_disconnections"), "1");
+    assert_eq!(primary.info("client_output_buffer_limit_disconnections"), "1");
     assert_eq!(subscriber.rest(), "");
 }
 

@@ -1,6 +1,7 @@
 //! SYNCSET FORCE either makes a primary lead, or is refused.
 
 use super::*;
+use quorate_interop::{Make, Server, Talk};
 
 #[test]
 fn a_replica_refuses_and_its_primary_goes_on() {
@@ -11,12 +12,12 @@ fn a_replica_refuses_and_its_primary_goes_on() {
 
 #[test]
 fn a_server_that_loads_refuses() {
-    let mut server = Process::server(Make::Ours, "enable-debug-command yes");
+    let mut server = Server::configured(Make::Ours, "enable-debug-command yes");
     assert_eq!([ask(&server, "DEBUG POPULATE 10000"), ask(&server, "SAVE")], ["OK", "OK"]);
     server.kill();
     configure(&server, &format!("{DURABLE}\nkey-load-delay 10000"));
     server.spawn();
-    await_that("the server loads", || info(&server, "loading") == "1");
+    await_that("the server loads", || server.info("loading") == "1");
     let reply = ask(&server, "SYNCSET FORCE");
     assert!(reply.starts_with("LOADING"), "{reply}");
 }

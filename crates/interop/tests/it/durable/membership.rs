@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 
-use quorate_interop::deployment::{Make, Process};
 use quorate_interop::{await_that, free_port};
 
 use super::*;
@@ -41,7 +40,7 @@ fn a_cluster_elects_the_replica_that_has_more_data_after_a_crash_of_the_whole_sh
     }
     nodes[3].signal("-STOP");
     [0, 3].into_iter().for_each(|index| nodes[index].kill());
-    [0, 3].into_iter().for_each(|index| nodes[index].start());
+    [0, 3].into_iter().for_each(|index| nodes[index].restart());
     await_members(&nodes[3], 2);
     await_value(&nodes[3], "b", "new");
 }
@@ -52,7 +51,7 @@ fn a_replica_follows_the_leader_of_another_shard_when_it_has_left_its_own() {
     let [new, _other] = shard("");
     set(&old, "order", "paid");
     assert_eq!(ask(&replica, &following(&new)), "OK");
-    await_that("it names the remedy", || info(&replica, "master_link_error").contains("SYNCSET LEAVE"));
+    await_that("it names the remedy", || replica.info("master_link_error").contains("SYNCSET LEAVE"));
     assert_eq!((keys(&replica), ask(&replica, "SYNCSET LEAVE")), (1, "OK".to_owned()));
     await_members(&new, 3);
     await_members(&old, 1);
@@ -61,10 +60,10 @@ fn a_replica_follows_the_leader_of_another_shard_when_it_has_left_its_own() {
 #[test]
 fn a_primary_that_has_all_data_after_its_restart_leads_again() {
     let [mut primary, _first, _second] = shard("appendonly yes");
-    for (value, end) in [("clean", shut_down as fn(&mut Process)), ("killed", Process::kill)] {
+    for (value, end) in [("clean", shut_down as fn(&mut Server)), ("killed", Server::kill)] {
         set(&primary, "order", value);
         end(&mut primary);
-        primary.start();
+        primary.restart();
         await_value(&primary, "order", value);
         await_members(&primary, 3);
     }
@@ -72,10 +71,10 @@ fn a_primary_that_has_all_data_after_its_restart_leads_again() {
 
 #[test]
 fn all_servers_return_at_new_addresses() {
-    let mut old: [Process; 3] = shard("appendonly yes");
+    let mut old: [Server; 3] = shard("appendonly yes");
     set(&old[0], "order", "paid");
-    old.iter_mut().for_each(Process::kill);
-    let start = |old: &Process, more: &str| durable(&format!("appendonly yes\ndir {}\n{more}", folder(old).display()));
+    old.iter_mut().for_each(Server::kill);
+    let start = |old: &Server, more: &str| durable(&format!("appendonly yes\ndir {}\n{more}", folder(old).display()));
     let primary = start(&old[0], "");
     let _replicas = [&old[1], &old[2]].map(|old| start(old, &following(&primary)));
     await_value(&primary, "order", "paid");
@@ -84,13 +83,13 @@ fn all_servers_return_at_new_addresses() {
 
 #[test]
 fn all_servers_return_with_the_roles_that_they_had_before_a_handover() {
-    let mut servers: [Process; 3] = shard("appendonly yes");
+    let mut servers: [Server; 3] = shard("appendonly yes");
     set(&servers[0], "order", "paid");
     assert_eq!(ask(&servers[0], &format!("FAILOVER TO 127.0.0.1 {}", servers[1].port())), "OK");
     await_members(&servers[1], 3);
     [1, 0, 2].into_iter().for_each(|index| shut_down(&mut servers[index]));
-    [1, 2, 0].into_iter().for_each(|index| servers[index].start());
-    let leads = |server: &Process| info(server, "sync_repl_members") == "3" && ask(server, "GET order") == "paid";
+    [1, 2, 0].into_iter().for_each(|index| servers[index].restart());
+    let leads = |server: &Server| server.info("sync_repl_members") == "3" && ask(server, "GET order") == "paid";
     await_that("a server leads all", || servers.iter().any(leads));
 }
 
@@ -101,15 +100,15 @@ fn empty_replicas_follow_a_restored_primary_unless_one_has_data() {
     assert_eq!(ask(&primary, "SAVE"), "OK");
     set(&primary, "order", "shipped");
     await_members(&primary, 3);
-    let empty = |replica: &mut Process| {
+    let empty = |replica: &mut Server| {
         replica.kill();
         let _ = std::fs::remove_file(folder(replica).join("dump.rdb"));
-        replica.start();
+        replica.restart();
     };
     primary.kill();
     std::fs::remove_file(folder(&primary).join("sync-set.conf")).unwrap();
     empty(&mut first);
-    primary.start();
+    primary.restart();
     let refusal = ask(&primary, "GET order");
     assert!(refusal.starts_with("NOREPLICAS") && keys(&second) == 1, "{refusal}");
     empty(&mut second);
@@ -123,7 +122,7 @@ fn the_only_replica_returns_without_its_folder() {
     set(&primary, "order", "paid");
     replica.kill();
     std::fs::remove_file(folder(&replica).join("sync-set.conf")).unwrap();
-    replica.start();
+    replica.restart();
     await_value(&replica, "order", "paid");
     set(&primary, "order", "shipped");
     await_members(&primary, 2);
@@ -140,7 +139,7 @@ fn a_primary_that_syncs_its_disk_accepts_replicas_that_do_not() {
 #[test]
 fn a_shard_shrinks_to_one_server() {
     let [mut primary, running, mut dead] = shard("appendonly yes");
-    let retire = |server: &Process, voter: &Process| ask(server, &format!("SYNCSET RETIRE {}", voter.address()));
+    let retire = |server: &Server, voter: &Server| ask(server, &format!("SYNCSET RETIRE {}", voter.address()));
     assert!(retire(&running, &dead).starts_with("ERR Only the leader"));
     assert!(ask(&primary, "SYNCSET RETIRE nobody").starts_with("ERR No voter"));
     assert!(ask(&primary, "SYNCSET LEAVE").starts_with("ERR Only a replica"));
@@ -152,14 +151,14 @@ fn a_shard_shrinks_to_one_server() {
     assert_eq!(retire(&primary, &dead), "OK");
     set(&primary, "order", "paid");
     primary.kill();
-    primary.start();
+    primary.restart();
     await_value(&primary, "order", "paid");
 }
 
 #[test]
 fn servers_that_listen_on_one_address_each_find_each_other() {
     let start = |last: u8, lines: &str| {
-        Process::server_at(
+        Server::configured_at(
             SocketAddr::from(([127, 0, 0, last], free_port())),
             Make::Ours,
             &format!("{DURABLE}\n{lines}"),
@@ -193,7 +192,7 @@ fn a_server_that_has_followed_without_the_directive_claims_no_shard_later() {
     let [_primary, mut replica] = shard("");
     let (file, before) = (folder(&replica).join("sync-set.conf"), sync_set(&replica, "shard"));
     shut_down(&mut replica);
-    let plain = Process::server(Make::Ours, "repl-diskless-sync-delay 0");
+    let plain = Server::configured(Make::Ours, "repl-diskless-sync-delay 0");
     configure(&replica, &format!("sync-replication no\n{}", following(&plain)));
     replica.spawn();
     await_that("it has left", || std::fs::read_to_string(&file).unwrap().contains(&format!("left {before}")));
@@ -206,10 +205,10 @@ fn a_server_that_has_followed_without_the_directive_claims_no_shard_later() {
 
 #[test]
 fn the_transaction_of_a_sentinel_promotes_a_server_that_has_no_replica_yet() {
-    let plain = Process::server(Make::Ours, "repl-diskless-sync-delay 0");
+    let plain = Server::configured(Make::Ours, "repl-diskless-sync-delay 0");
     let replica = durable(&following(&plain));
-    await_that("it follows", || info(&replica, "master_link_status") == "up");
-    let mut sentinel = connect(&replica);
+    replica.await_link();
+    let mut sentinel = replica.connect();
     let lines = ["MULTI", "SLAVEOF NO ONE", "CLIENT KILL TYPE pubsub", "EXEC"];
     let replies = lines.map(|line| text(&sentinel.call(&line.split(' ').collect::<Vec<_>>()).unwrap()));
     assert_eq!(replies, ["OK", "QUEUED", "QUEUED", "OK 0"]);
@@ -224,11 +223,11 @@ fn clients_of_the_old_primary_are_served_after_a_handover_to_a_server_without_th
     set(&old, "order", "open");
     await_members(&old, 2);
     await_value(&new, "order", "open");
-    let mut client = connect(&old);
+    let mut client = old.connect();
     let mut say = |line: &str| text(&client.call(&line.split(' ').collect::<Vec<_>>()).unwrap());
     assert_eq!(say("SADD paid 1"), "1");
     assert_eq!(ask(&old, &format!("FAILOVER TO {} {}", new.address().ip(), new.port())), "OK");
-    await_that("the old primary follows", || info(&old, "master_link_status") == "up");
+    await_that("the old primary follows", || old.is_linked());
 
     // The new primary never reports this write as committed.
     set(&new, "receipt", "sent");
@@ -239,7 +238,7 @@ fn clients_of_the_old_primary_are_served_after_a_handover_to_a_server_without_th
 
 #[test]
 fn a_replica_answers_reads_at_once_only_while_its_primary_lacks_the_directive() {
-    let mut primary = Process::server(Make::Ours, "repl-diskless-sync-delay 0\nappendonly yes");
+    let mut primary = Server::configured(Make::Ours, "repl-diskless-sync-delay 0\nappendonly yes");
     let replica = durable(&following(&primary));
     set(&primary, "order", "open");
     await_that("the replica has the write", || keys(&replica) == 1);
@@ -251,7 +250,7 @@ fn a_replica_answers_reads_at_once_only_while_its_primary_lacks_the_directive() 
     primary.spawn();
     let slow = durable(&following(&primary));
     await_members(&primary, 3);
-    let mut writer = connect(&primary);
+    let mut writer = primary.connect();
     slow.signal("-STOP");
     writer.push(&["SET", "receipt", "sent"]);
     writer.flush().unwrap();

@@ -4,13 +4,12 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::process::Command;
 
-use quorate_interop::deployment::{Make, Process};
 use quorate_interop::{TIMEOUT, await_that, free_port};
 
 use super::*;
 
 /// Waits until a primary names this remedy. It must answer no read meanwhile.
-fn await_refusal(primary: &Process, remedy: &str) {
+fn await_refusal(primary: &Server, remedy: &str) {
     await_that(remedy, || {
         let reply = ask(primary, "GET order");
         assert!(reply.starts_with("NOREPLICAS"), "{reply}");
@@ -42,10 +41,10 @@ fn the_first_handshake_of_a_member_names_its_shard() {
 
 /// The settings of the first process, what happens to it, and whether the next one may trust the files. That one always has
 /// `appendfsync always`.
-type Ending = (&'static str, fn(&mut Process), bool);
+type Ending = (&'static str, fn(&mut Server), bool);
 
 /// Ends a server, and leaves its folder as the first release would.
-fn end_as_first_release(server: &mut Process) {
+fn end_as_first_release(server: &mut Server) {
     server.kill();
     let _ = std::fs::remove_file(folder(server).join("sync-set.proof"));
     let file = folder(server).join("sync-set.conf");
@@ -73,12 +72,12 @@ fn only_a_record_of_the_last_process_shows_that_the_files_have_all_acknowledged_
         let mut replica = durable(&format!("{lines}\n{}", following(&primary)));
         set(&primary, "order", "paid");
         await_that("the replica is complete", || is_complete(&replica));
-        await_that("its first base is written", || info(&replica, "aof_rewrite_in_progress") == "0");
+        await_that("its first base is written", || replica.info("aof_rewrite_in_progress") == "0");
         primary.kill();
         end(&mut replica);
         replica.kill();
         configure(&replica, &format!("{ALWAYS}\nno-appendfsync-on-rewrite no"));
-        replica.start();
+        replica.restart();
         let mut answer = String::new();
         await_that("it has judged its files", || {
             answer = answer_to_candidate(&replica);
@@ -98,7 +97,7 @@ fn a_primary_that_starts_with_an_append_only_file_for_the_first_time_does_not_le
     set(&primary, "order", "paid");
     shut_down(&mut primary);
     configure(&primary, ALWAYS);
-    primary.start();
+    primary.restart();
     await_refusal(&primary, "Promote that one");
     assert_eq!([keys(&first), keys(&second)], [1, 1]);
 }
@@ -106,7 +105,7 @@ fn a_primary_that_starts_with_an_append_only_file_for_the_first_time_does_not_le
 #[test]
 fn members_keep_their_writes_from_a_primary_without_the_directive_until_they_leave() {
     let [mut primary, member] = shard("");
-    let plain = Process::server(Make::Ours, &format!("repl-diskless-sync-delay 0\n{}", following(&primary)));
+    let plain = Server::configured(Make::Ours, &format!("repl-diskless-sync-delay 0\n{}", following(&primary)));
     set(&primary, "old", "1");
     await_value(&plain, "old", "1");
     assert_eq!(ask(&plain, "REPLICAOF NO ONE"), "OK");
@@ -114,19 +113,19 @@ fn members_keep_their_writes_from_a_primary_without_the_directive_until_they_lea
     primary.kill();
     assert_eq!(ask(&member, &following(&plain)), "OK");
     await_that("the member decides", || {
-        info(&member, "master_link_error").contains("without sync-replication") || keys(&member) < 2
+        member.info("master_link_error").contains("without sync-replication") || keys(&member) < 2
     });
     assert_eq!(keys(&member), 2);
 
     assert_eq!(ask(&member, "SYNCSET LEAVE"), "OK");
-    await_that("it follows", || info(&member, "master_link_status") == "up");
+    member.await_link();
     let status = tool(&["status", &plain.address().to_string()]);
     assert!(status.contains("writes are not durable"), "{status}");
 }
 
 #[test]
 fn a_primary_that_was_alone_and_returns_with_less_waits_for_the_replica_that_has_more() {
-    let witness = Process::server(Make::Ours, "");
+    let witness = Server::configured(Make::Ours, "");
     let [mut primary, replica] = shard(&format!("sync-witnesses {}", witness.address()));
     await_that("the witness votes", || voters(&replica) == 3);
     set(&primary, "old", "1");
@@ -136,7 +135,7 @@ fn a_primary_that_was_alone_and_returns_with_less_waits_for_the_replica_that_has
     replica.signal("-STOP");
     set(&primary, "old", "2");
     primary.kill();
-    primary.start();
+    primary.restart();
     await_refusal(&primary, "Start that server");
     replica.signal("-CONT");
     await_refusal(&primary, "Promote that one");
@@ -166,7 +165,7 @@ fn a_second_server_in_the_same_folder_does_not_start() {
 }
 
 /// Starts a server with a copy of the folder of `original`.
-fn copy_of(original: &Process, lines: &str) -> (Process, tempfile::TempDir) {
+fn copy_of(original: &Server, lines: &str) -> (Server, tempfile::TempDir) {
     let place = tempfile::tempdir().unwrap();
     assert!(Command::new("cp").arg("-aT").arg(folder(original)).arg(place.path()).status().unwrap().success());
     (durable(&format!("dir {}\n{lines}", place.path().display())), place)
@@ -174,14 +173,14 @@ fn copy_of(original: &Process, lines: &str) -> (Process, tempfile::TempDir) {
 
 #[test]
 fn a_server_with_a_copied_folder_neither_follows_nor_leads() {
-    let witness = Process::server(Make::Ours, "");
+    let witness = Server::configured(Make::Ours, "");
     let lines = format!("{ALWAYS}\nsync-witnesses {}", witness.address());
     let [primary, mut replica] = shard(&lines);
     set(&primary, "order", "new");
     await_that("the witness votes", || voters(&replica) == 3);
     for original in [&replica, &primary] {
         let (copy, _place) = copy_of(original, &format!("{lines}\n{}", following(&primary)));
-        await_that("the copy is refused", || info(&copy, "master_link_error").contains("its folder is a copy"));
+        await_that("the copy is refused", || copy.info("master_link_error").contains("its folder is a copy"));
     }
 
     replica.kill();
@@ -201,7 +200,7 @@ fn a_restarted_member_shows_sentinels_its_offset_although_no_primary_confirms_it
     shut_down(&mut replica);
     replica.spawn();
     await_that("it shows its offset", || {
-        let offset = info(&replica, "slave_repl_offset");
-        offset.parse().is_ok_and(|offset: u64| offset > 0) && offset == info(&replica, "master_repl_offset")
+        let offset = replica.info("slave_repl_offset");
+        offset.parse().is_ok_and(|offset: u64| offset > 0) && offset == replica.info("master_repl_offset")
     });
 }

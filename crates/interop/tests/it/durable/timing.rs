@@ -6,17 +6,16 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use quorate_interop::delay::distant;
-use quorate_interop::deployment::{Make, Process};
 use quorate_interop::{await_that, free_port};
 
 use super::*;
 
 /// A server that the others reach with this round trip, and the address for that.
-fn distant_server(round_trip: Duration, lines: &str) -> (Process, SocketAddr) {
+fn distant_server(round_trip: Duration, lines: &str) -> (Server, SocketAddr) {
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let relay = distant(address, round_trip / 2);
     let lines = format!("{DURABLE}\nreplica-announce-port {}\n{lines}", relay.port());
-    (Process::server_at(address, Make::Ours, &lines), relay)
+    (Server::configured_at(address, Make::Ours, &lines), relay)
 }
 
 fn check_distance(round_trip: Duration) {
@@ -27,7 +26,7 @@ fn check_distance(round_trip: Duration) {
     await_that("the replica is complete", || {
         is_complete(&first) && sync_set(&first, "sync-set").split(' ').count() == 3
     });
-    let mut client = connect(&primary);
+    let mut client = primary.connect();
     let write = |number: i32| {
         let began = Instant::now();
         assert_eq!(text(&client.call(&["INCR", "counter"]).unwrap()), number.to_string());
@@ -37,7 +36,7 @@ fn check_distance(round_trip: Duration) {
     let mut times = Vec::from_iter((1..=count).map(write));
     times.sort_unstable();
     let median = times[times.len() / 2];
-    let lease: u64 = info(&primary, "sync_repl_lease_ms").parse().unwrap();
+    let lease: u64 = primary.info("sync_repl_lease_ms").parse().unwrap();
     println!("round trip {round_trip:?}: median write {median:?}, lease {lease} ms");
     assert!(Duration::from_millis(lease) > 2 * round_trip, "{lease} ms");
     // A busy machine adds to each write, and may cost a member.
@@ -63,7 +62,7 @@ fn the_lease_follows_the_round_trip_and_a_failure_is_still_handled() {
 #[test]
 fn servers_that_stand_still_in_turns_only_delay_replies() {
     let [primary, replica] = shard("");
-    let [first, second] = [&primary, &replica].map(|server| info(server, "process_id"));
+    let [first, second] = [&primary, &replica].map(|server| server.info("process_id"));
     let turns = "for _ in $(seq 12); do echo; kill -STOP $0; kill -CONT $1; sleep 0.1; \
                  kill -STOP $1; kill -CONT $0; sleep 0.1; done; kill -CONT $1";
     let mut limit = Command::new("sh").args(["-c", turns, &first, &second]).stdout(Stdio::piped()).spawn().unwrap();
@@ -100,7 +99,7 @@ fn the_time_in_which_the_machine_is_suspended_counts() {
     let mut child = command.stdout(Stdio::null()).spawn().unwrap();
     await_that("the server runs", || ask(&server, "PING") == "PONG");
     std::fs::write(suspended, "").unwrap();
-    let uptime: u64 = info(&server, "uptime_in_seconds").parse().unwrap();
+    let uptime: u64 = server.info("uptime_in_seconds").parse().unwrap();
     child.kill().unwrap();
     child.wait().unwrap();
     assert!(uptime >= 3600, "{uptime} s");
@@ -110,7 +109,7 @@ fn the_time_in_which_the_machine_is_suspended_counts() {
 fn an_idle_shard_renews_its_lease_seldom_and_answers_its_next_client_at_once() {
     let [primary, replica, _other] = shard("");
     set(&primary, "order", "open");
-    let votes = || info(&replica, "cmdstat_syncset|vote").split(['=', ',']).nth(1).unwrap().parse::<u32>().unwrap();
+    let votes = || replica.info("cmdstat_syncset|vote").split(['=', ',']).nth(1).unwrap().parse::<u32>().unwrap();
     let await_idleness = || {
         let mut last = (Instant::now(), votes());
         await_that("a renewal comes after a long pause", || {
@@ -120,7 +119,7 @@ fn an_idle_shard_renews_its_lease_seldom_and_answers_its_next_client_at_once() {
             is_seldom
         });
     };
-    let (term, mut client) = (sync_set(&primary, "term"), connect(&primary));
+    let (term, mut client) = (sync_set(&primary, "term"), primary.connect());
     // The lease has lapsed, and the next regular renewal is up to 280 ms away.
     await_that("a read is answered sooner", || {
         await_idleness();
@@ -131,7 +130,7 @@ fn an_idle_shard_renews_its_lease_seldom_and_answers_its_next_client_at_once() {
     await_idleness();
     assert_eq!(ask(&primary, "SET order paid"), "OK");
     await_value(&replica, "order", "paid");
-    assert_eq!((sync_set(&primary, "term"), info(&primary, "sync_repl_members")), (term, "3".to_owned()));
+    assert_eq!((sync_set(&primary, "term"), primary.info("sync_repl_members")), (term, "3".to_owned()));
 }
 
 #[test]
@@ -143,7 +142,7 @@ fn the_first_request_after_idleness_takes_at_most_one_more_round_trip() {
     let (primary, relay) = distant_server(ROUND_TRIP, "");
     let _replicas = [(); 2].map(|()| distant_server(ROUND_TRIP, &format!("replicaof 127.0.0.1 {}", relay.port())));
     await_members(&primary, 3);
-    let mut client = connect(&primary);
+    let mut client = primary.connect();
     for (request, usual) in [(&["SET", "order", "OK"][..], 1.0), (&["GET", "order"], 0.0)] {
         // The pauses end at different times between two renewals of the lease.
         let trips = (0..7).map(|step| {

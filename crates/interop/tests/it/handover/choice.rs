@@ -1,21 +1,20 @@
 //! Which server takes over, and which ones a Sentinel takes for the same.
 
-use quorate_interop::deployment::{Deployment, Make, Process};
-use quorate_interop::shards;
-use quorate_interop::{await_that, is_redis_installed};
+use quorate_interop::deployment::Deployment;
+use quorate_interop::{Make, Server, Talk, await_that, cluster, is_redis_installed};
 
-use super::{SERVER, ask, connect, hand_over, leads, pair, replica_of, replication, run, say, sentinel_of, tool};
+use super::{SERVER, ask, hand_over, leads, pair, replica_of, run, say, sentinel_of, tool};
 
 #[test]
 fn the_priorities_of_replicas_decide() {
-    let primary = Process::server(Make::Ours, SERVER);
+    let primary = Server::configured(Make::Ours, SERVER);
     let excluded = replica_of(&primary, "replica-priority 0");
     let (is_done, said) = run(&mut tool(&primary.address(), 60));
     assert!(!is_done && said.contains("replica-priority 0") && leads(&primary), "{said}");
     let others = ["replica-priority 100", "replica-priority 10", ""].map(|line| replica_of(&primary, line));
     hand_over(&primary);
     assert!(leads(&others[1]));
-    assert_eq!(replication(&excluded, "master_port"), others[1].port().to_string());
+    assert_eq!(excluded.info("master_port"), others[1].port().to_string());
 }
 
 #[test]
@@ -30,17 +29,17 @@ fn a_sentinel_knows_a_priority_that_has_just_changed() {
 
 #[test]
 fn a_replica_of_a_cluster_that_must_not_fail_over_is_not_asked() {
-    let nodes = shards::form(Make::Ours, ["0 16383"]).unwrap();
-    assert_eq!(shards::ask(&nodes[1], "CONFIG SET cluster-replica-no-failover yes"), "OK");
-    await_that("the primary knows it", || shards::ask(&nodes[0], "CLUSTER NODES").contains("nofailover"));
+    let nodes = cluster::form(Make::Ours, ["0 16383"]).unwrap();
+    assert_eq!(nodes[1].ask("CONFIG SET cluster-replica-no-failover yes"), "OK");
+    await_that("the primary knows it", || nodes[0].ask("CLUSTER NODES").contains("nofailover"));
     let (is_done, said) = run(&mut tool(&nodes[0].address(), 60));
     assert!(!is_done && said.contains("cluster-replica-no-failover"), "{said}");
 
     // As `del-node` leaves it.
-    assert_eq!(shards::ask(&nodes[1], "CLUSTER RESET SOFT"), "OK");
-    assert_eq!(shards::ask(&nodes[1], "GET b"), format!("MOVED 3300 {}", nodes[0].address()));
-    assert_eq!(shards::ask(&nodes[1], "CLUSTER ADDSLOTS 1"), "OK");
-    assert!(shards::ask(&nodes[1], "GET b").starts_with("CLUSTERDOWN"));
+    assert_eq!(nodes[1].ask("CLUSTER RESET SOFT"), "OK");
+    assert_eq!(nodes[1].ask("GET b"), format!("MOVED 3300 {}", nodes[0].address()));
+    assert_eq!(nodes[1].ask("CLUSTER ADDSLOTS 1"), "OK");
+    assert!(nodes[1].ask("GET b").starts_with("CLUSTERDOWN"));
 }
 
 #[test]
@@ -62,7 +61,7 @@ fn failover_accepts_the_address_of_a_replica_that_announces_a_name() {
     let [primary, replica] = pair("replica-announce-ip localhost");
     assert_eq!(ask(&primary, &format!("FAILOVER TO 127.0.0.1 {}", replica.port())), "OK");
     await_that("the replica leads", || leads(&replica));
-    assert_eq!(replication(&primary, "master_host"), "localhost");
+    assert_eq!(primary.info("master_host"), "localhost");
 }
 
 #[test]
@@ -70,10 +69,10 @@ fn a_primary_of_redis_is_paused_until_it_follows() {
     if !is_redis_installed() {
         return;
     }
-    let primary = Process::server(Make::Redis, "repl-diskless-sync-delay 0");
+    let primary = Server::configured(Make::Redis, "repl-diskless-sync-delay 0");
     let replica = replica_of(&primary, "");
     let _sentinel = sentinel_of(&primary, Make::Redis, "");
-    let mut client = connect(&primary);
+    let mut client = primary.connect();
     let acknowledged = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             let mut write = || client.call(&["INCR", "n"]).is_ok_and(|reply| !super::shown(&reply).starts_with('-'));
@@ -82,7 +81,7 @@ fn a_primary_of_redis_is_paused_until_it_follows() {
         hand_over(&primary);
         writer.join().unwrap()
     });
-    assert_eq!(say(&mut connect(&replica), "GET n"), acknowledged.to_string());
+    assert_eq!(say(&mut replica.connect(), "GET n"), acknowledged.to_string());
 }
 
 #[test]
@@ -98,8 +97,8 @@ fn a_primary_that_loads_its_data_is_not_taken_for_empty() {
     await_that("the primary has ended", || primary.ended().is_some());
     let slow = "\nkey-load-delay 100000\nloading-process-events-interval-bytes 1024\n";
     std::fs::write(primary.file(), std::fs::read_to_string(primary.file()).unwrap() + slow).unwrap();
-    primary.start();
-    await_that("the Sentinel confirms the primary", || replication(&primary, "tenure") == "confirmed");
+    primary.restart();
+    await_that("the Sentinel confirms the primary", || primary.info("tenure") == "confirmed");
     let explained = ask(&sentinel, "SENTINEL EXPLAIN mymaster");
     assert!(sentinel.log().contains("+reboot") && !explained.contains("without the data"), "{explained}");
     assert_eq!(sentinel.log().matches("+sdown master").count(), 1);
@@ -109,14 +108,14 @@ fn a_primary_that_loads_its_data_is_not_taken_for_empty() {
 fn a_primary_writes_again_as_soon_as_an_attempt_to_replace_it_has_failed() {
     let mut deployment = Deployment::start(&[Make::Ours], &[Make::Ours; 3], "").unwrap();
     let primary = &mut deployment.servers[0];
-    await_that("all Sentinels confirm the primary", || replication(primary, "tenure_monitors") == "3");
+    await_that("all Sentinels confirm the primary", || primary.info("tenure_monitors") == "3");
     for sentinel in &deployment.sentinels {
         assert_eq!(ask(sentinel, "SENTINEL DEBUG ELECTION-TIMEOUT 300000"), "OK");
     }
     primary.kill();
-    let has_failed = |sentinel: &Process| sentinel.log().contains("-failover-abort-no-good-slave");
+    let has_failed = |sentinel: &Server| sentinel.log().contains("-failover-abort-no-good-slave");
     await_that("an elected Sentinel finds no replica", || deployment.sentinels.iter().any(has_failed));
-    primary.start();
-    await_that("all Sentinels confirm it again", || replication(primary, "tenure_monitors") == "3");
+    primary.restart();
+    await_that("all Sentinels confirm it again", || primary.info("tenure_monitors") == "3");
     assert_eq!(ask(primary, "SET key value"), "OK");
 }

@@ -3,21 +3,20 @@
 use std::time::{Duration, Instant};
 
 use quorate_interop::delay::distant;
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{await_that, free_port, is_measurement, pause};
+use quorate_interop::{Make, Server, Talk, await_that, free_port, is_measurement, pause};
 
-use super::{SERVER, ask, connect, leads, replication, say};
+use super::{SERVER, ask, leads, say};
 
 /// Starts a server that announces an address with this round trip, and returns that port too.
-fn far_server(round_trip: Duration, lines: &str) -> (Process, u16) {
+fn far_server(round_trip: Duration, lines: &str) -> (Server, u16) {
     let address = ([127, 0, 0, 1], free_port()).into();
     let port = distant(address, round_trip / 2).port();
-    (Process::server_at(address, Make::Ours, &format!("{SERVER}\nreplica-announce-port {port}\n{lines}")), port)
+    (Server::configured_at(address, Make::Ours, &format!("{SERVER}\nreplica-announce-port {port}\n{lines}")), port)
 }
 
 /// The number of writes of one client in this time.
-fn writes(server: &Process, time: Duration) -> usize {
-    let (mut client, begun) = (connect(server), Instant::now());
+fn writes(server: &Server, time: Duration) -> usize {
+    let (mut client, begun) = (server.connect(), Instant::now());
     let mut count = 0;
     while begun.elapsed() < time {
         assert_eq!(say(&mut client, "SET key value"), "OK");
@@ -33,24 +32,24 @@ fn play(millis: u64) {
     let round_trip = Duration::from_millis(millis);
     let (primary, port) = far_server(round_trip, "");
     let (replica, _) = far_server(round_trip, &format!("replicaof 127.0.0.1 {}", primary.port()));
-    await_that("the replica is linked", || replication(&replica, "master_link_status") == "up");
+    replica.await_link();
     let time = Duration::from_secs(if is_measurement() { 5 } else { 1 });
     let unwatched = is_measurement().then(|| writes(&primary, time));
     let start = |number: u64| {
         let lines =
             format!("sentinel myid {:040x}\nsentinel monitor mymaster 127.0.0.1 {port} 2", number << 32 | millis);
-        Process::sentinel(Make::Ours, &format!("{lines}\nsentinel down-after-milliseconds mymaster 3000"))
+        Server::sentinel(Make::Ours, &format!("{lines}\nsentinel down-after-milliseconds mymaster 3000"))
     };
     let sentinels = [1, 2, 3].map(start);
     await_that("the Sentinels know the replica and each other", || {
-        let knows = |sentinel: &Process| {
+        let knows = |sentinel: &Server| {
             let said = ask(sentinel, "SENTINEL REPLICAS mymaster; SENTINEL CKQUORUM mymaster");
             said.contains("master-link-status ok") && said.contains("OK 3")
         };
         sentinels.iter().all(knows)
     });
-    await_that("all Sentinels confirm the primary", || replication(&primary, "tenure_monitors") == "3");
-    let term: u64 = replication(&primary, "lease_term_ms").parse().unwrap();
+    await_that("all Sentinels confirm the primary", || primary.info("tenure_monitors") == "3");
+    let term: u64 = primary.info("lease_term_ms").parse().unwrap();
     assert!((3 * millis..=3000).contains(&term), "a term of {term} ms");
 
     let holds = || primary.log().matches("Writes are held back").count();
@@ -64,7 +63,7 @@ fn play(millis: u64) {
     primary.signal("-STOP");
     await_that("the replica is promoted", || leads(&replica));
     primary.signal("-CONT");
-    let reply = connect(&primary).call(&["SET", "key", "late"]);
+    let reply = primary.connect().call(&["SET", "key", "late"]);
     assert!(!reply.is_ok_and(|reply| reply == super::ok()), "the old primary has accepted a write");
 }
 

@@ -2,34 +2,33 @@
 
 use std::process::{Command, Stdio};
 
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{await_that, is_redis_installed};
+use quorate_interop::{Make, Server, Talk, await_that, is_redis_installed};
 
-use super::{ask, connect, leads, ok, pair, replication, run, sentinel_of, tool};
+use super::{ask, leads, ok, pair, run, sentinel_of, tool};
 
 /// A primary, and a replica that answers but applies nothing.
-fn stuck_pair(lines: &str) -> [Process; 2] {
+fn stuck_pair(lines: &str) -> [Server; 2] {
     let [primary, replica] = pair(lines);
     assert_eq!(ask(&replica, "CLIENT PAUSE 600000 WRITE"), "OK");
     assert_eq!(ask(&primary, "SET key 1"), "OK");
     [primary, replica]
 }
 
-fn await_hold(primary: &Process) {
-    await_that("the primary holds writes", || replication(primary, "master_failover_state") == "waiting-for-sync");
+fn await_hold(primary: &Server) {
+    await_that("the primary holds writes", || primary.info("master_failover_state") == "waiting-for-sync");
 }
 
-fn assert_writes(primary: &Process) {
+fn assert_writes(primary: &Server) {
     assert_eq!(ask(primary, "SET key 2"), "OK");
     assert!(leads(primary));
 }
 
-fn await_idle(sentinel: &Process) {
+fn await_idle(sentinel: &Server) {
     await_that("the Sentinel has ended its failover", || sentinel.field("flags").as_deref() == Some("master"));
 }
 
 /// Interrupts the tool while the primary holds writes for it.
-fn interrupt_tool(primary: &Process, signal: &str, within: u32) {
+fn interrupt_tool(primary: &Server, signal: &str, within: u32) {
     let mut tool = tool(&primary.address(), within).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
     await_hold(primary);
     assert!(Command::new("kill").args([signal, &tool.id().to_string()]).status().unwrap().success());
@@ -99,14 +98,14 @@ fn a_sentinel_replaces_a_primary_that_dies_in_its_handover() {
     await_hold(&primary);
     primary.kill();
     // The promotion closes the connections of clients, and may come within milliseconds.
-    await_that("the pause ends", || connect(&replica).call(&["CLIENT", "UNPAUSE"]).is_ok_and(|reply| reply == ok()));
+    await_that("the pause ends", || replica.connect().call(&["CLIENT", "UNPAUSE"]).is_ok_and(|reply| reply == ok()));
     await_that("the replica is promoted", || sentinel.named_primary() == Some(replica.port()));
 }
 
 #[test]
 fn shutdown_abort_calls_the_handover_off() {
     let [primary, _replica] = stuck_pair("shutdown-handover-timeout 600");
-    let mut operator = connect(&primary);
+    let mut operator = primary.connect();
     operator.push(&["SHUTDOWN", "FAILOVER"]);
     operator.flush().unwrap();
     await_hold(&primary);
@@ -122,10 +121,10 @@ fn a_hold_ends_with_its_time_or_with_a_new_primary() {
     assert_writes(&primary);
 
     assert_eq!(ask(&primary, "FAILOVER HOLD TIMEOUT 600000"), "OK");
-    let mut writer = connect(&primary);
+    let mut writer = primary.connect();
     writer.push(&["SET", "key", "3"]);
     writer.flush().unwrap();
-    let offset = |server| replication(server, "master_repl_offset");
+    let offset = |server: &Server| server.info("master_repl_offset");
     await_that("the replica has all writes", || offset(&replica) == offset(&primary));
     assert_eq!(ask(&replica, "GET key; REPLICAOF NO ONE"), "2; OK");
     assert_eq!(ask(&primary, &format!("REPLICAOF 127.0.0.1 {}", replica.port())), "OK");

@@ -5,10 +5,9 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{TIMEOUT, await_that};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that};
 
-use super::{SERVER, ask, connect, hand_over, pair, replica_of, replication, say, sentinel_of, shown};
+use super::{SERVER, ask, hand_over, pair, replica_of, say, sentinel_of, shown};
 
 /// No test depends on the time for which new clients are relayed.
 const LONG: &str = "failover-relay-time 600";
@@ -16,7 +15,7 @@ const LONG: &str = "failover-relay-time 600";
 #[test]
 fn commands_about_a_server_reach_the_server_of_the_connection() {
     let [mut old, new] = pair(LONG);
-    let mut operator = connect(&old);
+    let mut operator = old.connect();
     hand_over(&old);
     let said = say(&mut operator, "SET a 1; CONFIG GET port; INCR a; NONSENSE; DBSIZE; CLIENT SETNAME me; GET a");
     let unknown = "-ERR unknown command 'NONSENSE', with args beginning with: ";
@@ -33,7 +32,7 @@ fn commands_about_a_server_reach_the_server_of_the_connection() {
 #[test]
 fn a_connection_keeps_its_scripts_in_both_directions() {
     let [old, new] = pair(LONG);
-    let mut client = connect(&old);
+    let mut client = old.connect();
     let script = |number: u32| format!("return(redis.call('incrby',KEYS[1],{number}))");
     let before = say(&mut client, &format!("SCRIPT LOAD {}", script(1)));
     hand_over(&old);
@@ -50,7 +49,7 @@ fn a_connection_keeps_its_scripts_in_both_directions() {
 #[test]
 fn a_connection_keeps_its_settings_and_its_transactions() {
     let [old, new] = pair(LONG);
-    let [mut client, mut watcher] = [(); 2].map(|()| connect(&old));
+    let [mut client, mut watcher] = [(); 2].map(|()| old.connect());
     assert_eq!(say(&mut client, "SELECT 3; MULTI; SET a 1"), "OK; OK; QUEUED");
     assert_eq!(say(&mut watcher, "WATCH w"), "OK");
     hand_over(&old);
@@ -80,12 +79,12 @@ fn wait_counts_the_replicas_that_have_the_writes_from_before() {
     let [old, _new] = pair(LONG);
     let stuck = replica_of(&old, "replica-priority 0");
     assert_eq!(ask(&stuck, "CLIENT PAUSE 600000 WRITE"), "OK");
-    let [mut early, mut late] = [(); 2].map(|()| connect(&old));
+    let [mut early, mut late] = [(); 2].map(|()| old.connect());
     assert_eq!(say(&mut late, "SET lock mine"), "OK");
     early.push(&["SET", "other", "mine"]);
     early.push(&["WAIT", "2", "0"]);
     early.flush().unwrap();
-    await_that("the client waits", || old.info("clients", "blocked_clients").as_deref() == Some("1"));
+    await_that("the client waits", || old.info("blocked_clients") == "1");
     hand_over(&old);
     assert_eq!(say(&mut late, "WAIT 1 0; WAIT 2 100"), "1; 1");
     assert_eq!(ask(&stuck, "CLIENT UNPAUSE"), "OK");
@@ -95,7 +94,7 @@ fn wait_counts_the_replicas_that_have_the_writes_from_before() {
 #[test]
 fn a_scan_misses_no_key_across_a_handover() {
     let [old, _new] = pair(LONG);
-    let mut client = connect(&old);
+    let mut client = old.connect();
     (0..300)
         .for_each(|key| assert_eq!(say(&mut client, &format!("SADD {{a}}set member{key}; SET {{a}}{key} 1")), "1; OK"));
     let mut scans = ["SCAN", "SSCAN {a}set"].map(|command| (command, "0".to_owned(), BTreeSet::new()));
@@ -119,13 +118,12 @@ fn a_scan_misses_no_key_across_a_handover() {
 fn a_blocked_client_that_leaves_takes_no_element() {
     let [old, new] = pair(LONG);
     hand_over(&old);
-    let mut client = connect(&old);
+    let mut client = old.connect();
     client.push(&["INCR", "n"]);
     client.push(&["BLPOP", "jobs", "0"]);
     client.flush().unwrap();
     assert_eq!(shown(&client.receive().unwrap()), "1");
-    let await_blocked =
-        |count| await_that("clients block", || new.info("clients", "blocked_clients").unwrap() == count);
+    let await_blocked = |count| await_that("clients block", || new.info("blocked_clients") == count);
     await_blocked("1");
     drop(client);
     await_blocked("0");
@@ -135,15 +133,15 @@ fn a_blocked_client_that_leaves_takes_no_element() {
 #[test]
 fn under_sentinels_a_client_has_time_to_leave_before_its_writes_run() {
     let [old, new] = pair(LONG);
-    let mut hellos = connect(&old);
+    let mut hellos = old.connect();
     say(&mut hellos, "SUBSCRIBE __sentinel__:hello");
     let _sentinel = sentinel_of(&old, Make::Ours, "");
     assert!(shown(&hellos.receive().unwrap()).starts_with("message"));
-    let [mut leaves, mut stays] = [(); 2].map(|()| connect(&old));
+    let [mut leaves, mut stays] = [(); 2].map(|()| old.connect());
     let (asked, time_to_leave) = (Instant::now(), Duration::from_secs(1));
     assert_eq!(ask(&old, &format!("FAILOVER TO 127.0.0.1 {}", new.port())), "OK");
     await_that("the failover has ended", || {
-        replication(&old, "master_failover_state") == "no-failover" && replication(&old, "role") == "slave"
+        old.info("master_failover_state") == "no-failover" && old.info("role") == "slave"
     });
     leaves.push(&["INCR", "repeated"]);
     leaves.flush().unwrap();
@@ -159,13 +157,13 @@ fn under_sentinels_a_client_has_time_to_leave_before_its_writes_run() {
 fn no_request_reaches_a_server_of_another_deployment() {
     let [old, _new] = pair(LONG);
     hand_over(&old);
-    let mut client = connect(&old);
+    let mut client = old.connect();
     assert_eq!(say(&mut client, "SET a 1"), "OK");
-    let stranger = Process::server(Make::Ours, SERVER);
+    let stranger = Server::configured(Make::Ours, SERVER);
     assert_eq!(ask(&stranger, "SET theirs 1"), "OK");
     assert_eq!(ask(&old, &format!("REPLICAOF 127.0.0.1 {}", stranger.port())), "OK");
-    await_that("it follows the stranger", || replication(&old, "master_link_status") == "up");
-    for mut client in [client, connect(&old)] {
+    await_that("it follows the stranger", || old.is_linked());
+    for mut client in [client, old.connect()] {
         say(&mut client, "SET a 2");
     }
     assert_eq!(ask(&stranger, "KEYS *"), "theirs");
@@ -191,7 +189,7 @@ fn moving_comes_only_if_it_is_switched_on_and_costs_the_client_no_state() {
             stream.write_all(format!("HELLO 3\r\nCLIENT MAINT_NOTIFICATIONS ON\r\n{request}\r\n").as_bytes()).unwrap();
             stream
         });
-        await_that("all listen", || old.info("everything", "maintenance_clients").as_deref() == Some("4"));
+        await_that("all listen", || old.info("maintenance_clients") == "4");
         hand_over(&old);
         for (state, mut stream) in states.into_iter().zip(streams) {
             let mut heard = String::new();
@@ -208,7 +206,7 @@ fn the_default_user_is_relayed_with_its_own_rights() {
     let users = "user replica on >secret +psync +replconf +ping +info\nuser other on >other ~* +@all";
     let [old, new] = pair(&format!("{LONG}\n{users}\nmasteruser replica\nmasterauth secret"));
     hand_over(&old);
-    let mut client = connect(&old);
+    let mut client = old.connect();
     assert_eq!(say(&mut client, "SET a 1; AUTH replica secret"), "OK; OK");
     assert!(say(&mut client, "SET a 2").starts_with("-NOPERM"));
     assert!(say(&mut client, "AUTH other other; SET a 3").starts_with("OK; -READONLY"));

@@ -9,8 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quorate_client::Client;
 use quorate_interop::certificates::Authority;
-use quorate_interop::deployment::{Make, Process};
-use quorate_interop::{TIMEOUT, await_that, free_port, is_redis_installed, pause};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that, free_port, is_redis_installed, pause};
 
 use super::{SERVER, run, say, shown, tool};
 
@@ -85,7 +84,7 @@ impl Cell {
         if self.has(NAMES) { "localhost" } else { "127.0.0.1" }
     }
 
-    fn try_connect(self, process: &Process) -> Option<Client> {
+    fn try_connect(self, process: &Server) -> Option<Client> {
         let mut client = Client::connect(process.address(), TIMEOUT).ok()?;
         if self.has(RIGHTS) {
             client.call(&["AUTH", "admin", "admin"]).ok()?;
@@ -94,12 +93,12 @@ impl Cell {
     }
 
     /// The reply to a request; empty if the connection ends, as it does when a Sentinel changes a role.
-    fn ask(self, process: &Process, line: &str) -> String {
+    fn ask(self, process: &Server, line: &str) -> String {
         let reply = self.try_connect(process).and_then(|mut client| client.call(&Vec::from_iter(line.split(' '))).ok());
         reply.as_ref().map(shown).unwrap_or_default()
     }
 
-    fn field(self, server: &Process, name: &str) -> String {
+    fn field(self, server: &Server, name: &str) -> String {
         let info = self.ask(server, "INFO");
         info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default().to_owned()
     }
@@ -107,7 +106,7 @@ impl Cell {
 
 /// A server, and the ports at which the others reach it.
 struct Node {
-    process: Process,
+    process: Server,
     port: u16,
     bus: u16,
 }
@@ -126,7 +125,7 @@ fn start_server(cell: Cell, authority: &Authority, primary: Option<&Node>) -> No
     let login = "sentinel-login-user peer\nsentinel-login-pass peer";
     add(cell.has(RIGHTS) && cell.coordinator == Coordinator::Redis, login.into());
     lines.extend(primary.filter(|_| !is_cluster).map(|primary| format!("replicaof {} {}", cell.host(), primary.port)));
-    let process = Process::server(Make::Ours, &lines.join("\n"));
+    let process = Server::configured(Make::Ours, &lines.join("\n"));
     Node { port: if cell.has(TLS) { tls_port } else { process.port() }, bus, process }
 }
 
@@ -155,7 +154,7 @@ fn start_servers(cell: Cell, authority: &Authority) -> [Node; 3] {
     [primary, first, second]
 }
 
-fn start_sentinels(cell: Cell, authority: &Authority, primary: &Node) -> Vec<Process> {
+fn start_sentinels(cell: Cell, authority: &Authority, primary: &Node) -> Vec<Server> {
     let make = match cell.coordinator {
         Coordinator::Quorate => Make::Ours,
         Coordinator::Redis => Make::Redis,
@@ -171,9 +170,9 @@ fn start_sentinels(cell: Cell, authority: &Authority, primary: &Node) -> Vec<Pro
         if cell.has(TLS) {
             lines += &format!("{}tls-replication yes\n", authority.lines("node", Some(free_port())));
         }
-        Process::sentinel(make, &(lines + if cell.has(RIGHTS) { USERS_OF_SENTINELS } else { "" }))
+        Server::sentinel(make, &(lines + if cell.has(RIGHTS) { USERS_OF_SENTINELS } else { "" }))
     };
-    let sentinels: Vec<Process> = (0..3).map(start).collect();
+    let sentinels: Vec<Server> = (0..3).map(start).collect();
     await_that("the Sentinels know the replicas and each other", || {
         sentinels.iter().all(|sentinel| {
             cell.ask(sentinel, "SENTINEL REPLICAS mymaster").matches("master-link-status ok").count() == 2

@@ -1,7 +1,6 @@
 //! The keys that requests use together are visible, and the balance brings them onto one shard.
 
-use quorate_interop::await_that;
-use quorate_interop::shards::ask;
+use quorate_interop::{Talk, await_that};
 
 use super::{Shards, eval, say};
 
@@ -14,7 +13,7 @@ fn small_keys_move_to_the_deep_queue_that_requests_use_them_with() {
         || say(&mut client, "multi; lmove queue{a} queue{a} left right; incr taken{b}; incr c,=\u{e4}{c}; exec");
 
     step();
-    let hottest = ask(&shards.nodes[0], "INFO spanning");
+    let hottest = shards.nodes[0].ask("INFO spanning");
     assert!(hottest.contains("slot=7365,requests=1,key=c\\x2c\\x3d\\xc3\\xa4{c}\r\n"), "{hottest}");
     let mut limited = shards.nodes[0].connect();
     let hidden = say(&mut limited, "acl setuser watcher on nopass +info; auth watcher -; info spanning");
@@ -24,6 +23,6 @@ fn small_keys_move_to_the_deep_queue_that_requests_use_them_with() {
     await_that("all three keys are on the shard of the queue", || {
         assert!(step().ends_with(&format!(" {0} {0}]", steps + 1)));
         steps += 1;
-        ask(&shards.nodes[2], "DBSIZE") == "3"
+        shards.nodes[2].ask("DBSIZE") == "3"
     });
 }

@@ -3,8 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use quorate_client::Client;
-use quorate_interop::shards::ask;
-use quorate_interop::{await_data, await_that};
+use quorate_interop::{Talk, await_data, await_that};
 
 use super::{Shards, eval, say};
 
@@ -54,7 +53,7 @@ fn flushall_and_swapdb_take_effect_on_all_shards_at_one_instant_and_reach_the_re
     assert_eq!(seen, 0, "no read sees a part of the keys");
     for replica in &shards.nodes[3..] {
         await_data("the replica has swapped too", || {
-            let databases = ask(replica, "INFO keyspace");
+            let databases = replica.ask("INFO keyspace");
             databases.contains("db1:keys=1") && !databases.contains("db0")
         });
     }
@@ -74,7 +73,7 @@ fn wait_counts_the_writes_of_a_request_on_several_shards() {
 /// Plays the last shard as the source of a migration to the first one, so that the migration stays open.
 fn import(shards: &Shards, name: char, tag: &str, keys: usize) -> Client {
     let (target, slot) = (&shards.nodes[0], quorate_interop::cluster::slot(tag.as_bytes()));
-    let (source, id) = (ask(&shards.nodes[2], "CLUSTER MYID"), name.to_string().repeat(40));
+    let (source, id) = (shards.nodes[2].ask("CLUSTER MYID"), name.to_string().repeat(40));
     let mut importer = target.connect();
     let establish = format!("CLUSTER SYNCSLOTS ESTABLISH SOURCE {source} NAME {id} SLOTSRANGE {slot} {slot}");
     await_that("the target accepts the slot", || say(&mut importer, &establish) == "OK");
@@ -91,7 +90,7 @@ fn a_flush_of_the_target_ends_a_migration_instead_of_losing_its_keys() {
     let flushes = [('a', "FLUSHALL"), ('b', "CLUSTER FLUSHSLOT 15495"), ('c', "TRIMSLOTS RANGES 1 15495 15495")];
     for (count, (name, flush)) in (1..).zip(flushes) {
         let _importer = import(&shards, name, "a", 1);
-        assert_eq!(ask(target, flush), "OK");
+        assert_eq!(target.ask(flush), "OK");
         assert_eq!(say(&mut target.connect(), "cluster getslotmigrations").matches("failed").count(), count, "{flush}");
     }
     assert_eq!(say(&mut client, "get 0{a}"), "1");
@@ -101,7 +100,7 @@ fn a_flush_of_the_target_ends_a_migration_instead_of_losing_its_keys() {
 fn the_cleanup_after_a_failed_migration_spares_the_keys_of_the_next_attempt() {
     let shards = Shards::form(3, "");
     let target = &shards.nodes[0];
-    let count = |tag: &[u8]| ask(target, &format!("CLUSTER COUNTKEYSINSLOT {}", quorate_interop::cluster::slot(tag)));
+    let count = |tag: &[u8]| target.ask(&format!("CLUSTER COUNTKEYSINSLOT {}", quorate_interop::cluster::slot(tag)));
     let fail = |importer: Client, failed: usize| {
         drop(importer);
         await_that("the migration fails", || {

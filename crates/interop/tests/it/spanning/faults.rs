@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::slot;
-use quorate_interop::shards::ask;
-use quorate_interop::{await_data, await_that};
+use quorate_interop::{Talk, await_data, await_that};
 use quorate_stdx::Rng;
 
-use super::{Shards, field, render, say};
+use super::{Shards, render, say};
 
 const ACCOUNTS: [&str; 6] = ["1{a}", "2{a}", "1{b}", "2{b}", "1{c}", "2{c}"];
 /// Moves a unit, and counts that in a key which it doesn't declare.
@@ -91,16 +90,16 @@ fn transfers_keep_their_total_while_primaries_are_killed_and_slots_move() {
         let (_end, work) = (End(&tally), &work);
         (1..=3).for_each(|seed| _ = scope.spawn(move || work(seed)));
         go_on();
-        let (moving, target) = (slot(b"a"), ask(&shards.nodes[1], "CLUSTER MYID"));
+        let (moving, target) = (slot(b"a"), shards.nodes[1].ask("CLUSTER MYID"));
         await_that("the slot has moved", || {
-            ask(&shards.nodes[2], &format!("CLUSTER MIGRATESLOTS SLOTSRANGE {moving} {moving} NODE {target}"));
+            shards.nodes[2].ask(&format!("CLUSTER MIGRATESLOTS SLOTSRANGE {moving} {moving} NODE {target}"));
             owner(&shards, "1{a}") == Some(1)
         });
         for victim in [0, 1] {
             go_on();
-            let is_in_sync = || ask(&shards.nodes[victim], "INFO replication").contains("sync_repl_members:2");
+            let is_in_sync = || shards.nodes[victim].ask("INFO replication").contains("sync_repl_members:2");
             await_that("the replica has all writes", is_in_sync);
-            shards.restart(victim);
+            shards.nodes[victim].restart();
         }
         go_on();
     });
@@ -140,29 +139,29 @@ fn a_vote_survives_restarts_and_rewrites_and_locks_its_slot_until_the_decider_an
     plant(&shards, 2, 1, 1, &vote(committed));
     plant(&shards, 2, 1, 2, &vote(aborted));
     // The decider answers nothing until its restart, at which it also reads its record.
-    assert_eq!(ask(&shards.nodes[0], "CLIENT PAUSE 600000 WRITE"), "OK");
+    assert_eq!(shards.nodes[0].ask("CLIENT PAUSE 600000 WRITE"), "OK");
     for preamble in ["yes", "no"] {
-        shards.restart(2);
+        shards.nodes[2].restart();
         let node = &shards.nodes[2];
-        await_that("the votes are loaded", || field(node, "loading") == 0 && field(node, "txn_locked_slots") == 2);
+        await_that("the votes are loaded", || node.figure("loading") == 0 && node.figure("txn_locked_slots") == 2);
         assert!(
             say(&mut node.connect(), &format!("config set aof-use-rdb-preamble {preamble}; bgrewriteaof"))
                 .contains("started")
         );
         await_that("the file is rewritten", || {
-            field(node, "aof_rewrites") == 1 && field(node, "aof_rewrite_in_progress") == 0
+            node.figure("aof_rewrites") == 1 && node.figure("aof_rewrite_in_progress") == 0
         });
     }
-    shards.restart(2);
-    await_that("other slots are served", || ask(&shards.nodes[2], &format!("EXISTS {free}")) == "0");
+    shards.nodes[2].restart();
+    await_that("other slots are served", || shards.nodes[2].ask(&format!("EXISTS {free}")) == "0");
     let mut readers = [committed, aborted].map(|key| {
         let mut reader = shards.nodes[2].connect();
         reader.push(&["GET", key]);
         reader.flush().unwrap();
         reader
     });
-    await_that("both readers wait", || field(&shards.nodes[2], "txn_waiting_requests") >= 2);
-    shards.restart(0);
+    await_that("both readers wait", || shards.nodes[2].figure("txn_waiting_requests") >= 2);
+    shards.nodes[0].restart();
     assert_eq!(readers.each_mut().map(|reader| render(&reader.receive().unwrap())), ["1", "nil"]);
     await_that("no record stays open", || shards.sum("txn_open_records") == 0);
 }
@@ -181,11 +180,11 @@ fn bgsave_on_the_plain_port_saves_one_instant_of_all_shards() {
         }
         assert_eq!(saving.join().unwrap(), "Background saving started");
     });
-    await_that("all shards have saved", || shards.nodes.iter().all(|node| field(node, "rdb_saves") > 0));
+    await_that("all shards have saved", || shards.nodes.iter().all(|node| node.figure("rdb_saves") > 0));
     let balances = shards.nodes.iter().map(|node| {
         let copy = quorate_interop::Server::start_with(&[], &node.directory().join("dump.rdb"));
         let read = || ACCOUNTS.map(|account| say(&mut copy.connect(), &format!("get {account}")));
-        await_that("the file is loaded", || field(&copy, "loading") == 0);
+        await_that("the file is loaded", || copy.figure("loading") == 0);
         read().iter().filter_map(|balance| balance.parse::<i64>().ok()).sum::<i64>()
     });
     assert_eq!(balances.sum::<i64>(), 600);
