@@ -13,9 +13,7 @@ use std::time::Instant;
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::slot;
 use quorate_interop::deployment::NAME;
-use quorate_interop::{
-    Make, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, binary, free_port, pause,
-};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, binary, free_port, pause};
 
 use quorate_interop::Make::{Ours, Redis, Redis86, Redis88, Valkey};
 

@@ -9,7 +9,7 @@ use quorate_client::Reply;
 use quorate_interop::Make::Ours;
 use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::peers::{self, BackgroundWriter};
-use quorate_interop::{Server, TIMEOUT, assert_in_time, await_that};
+use quorate_interop::{Server, TIMEOUT, assert_in_time, await_data, await_that};
 use redis::Commands as _;
 use redis::sentinel::{Sentinel, SentinelNodeConnectionInfo};
 
@@ -52,7 +52,7 @@ fn redis_rs_rides_through_a_failover() {
     let mut sentinel = Sentinel::build(urls).unwrap();
     let deadline = Instant::now() + 2 * TIMEOUT;
     let old = deployment.servers[0].port();
-    let (mut last, mut killed_at, mut errors) = (0_u64, None, 0);
+    let (mut last, mut killed_at, mut errors, mut failed) = (0_u64, None, 0, 0);
     while killed_at.is_none_or(|killed| last < killed + 50) {
         assert_in_time!(Instant::now() < deadline, "{last} writes, {errors} errors");
         let found = sentinel.master_for(NAME, None::<&SentinelNodeConnectionInfo>);
@@ -63,8 +63,13 @@ fn redis_rs_rides_through_a_failover() {
         };
         connection.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
         while let Ok(count) = connection.incr::<_, _, u64>("redis-rs", 1) {
-            last = count;
+            // An INCR that has failed may have run all the same.
+            assert!((last + 1..=last + 1 + failed).contains(&count), "{count} follows {last}");
+            (last, failed) = (count, 0);
             if last == 100 && killed_at.is_none() {
+                await_data("the replicas have all writes", || {
+                    deployment.servers[1..].iter().all(|replica| replica.ask("GET redis-rs") == "100")
+                });
                 deployment.servers[0].kill();
                 killed_at = Some(last);
             }
@@ -72,7 +77,8 @@ fn redis_rs_rides_through_a_failover() {
                 break;
             }
         }
+        failed += 1;
     }
     let next = deployment.await_successor(old);
-    println!("{last} writes, {errors} failed searches for the primary; port {} leads", deployment.servers[next].port());
+    assert_eq!(deployment.servers[next].ask("GET redis-rs"), last.to_string());
 }

@@ -3,7 +3,7 @@
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::Ours;
 use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Server, TIMEOUT, Talk, await_that};
+use quorate_interop::{Server, TIMEOUT, Talk, await_data, await_that};
 
 fn ok() -> Option<Reply> {
     Some(Reply::Simple(b"OK".to_vec()))
@@ -178,7 +178,7 @@ fn an_empty_primary_answers_no_read_before_it_is_confirmed() {
     reader.flush().unwrap();
     await_that("the read waits", || primary.info("blocked_clients") == "1");
     // It answers LOADING while it looks at the primary's snapshot.
-    await_that("the replica has kept the key", || value(saver) == Some(b"old".to_vec()));
+    await_data("the replica has kept the key", || value(saver) == Some(b"old".to_vec()));
     deployment.sentinels.iter_mut().for_each(Server::restart);
     await_the_saver_leads(&deployment);
     let reply = reader.receive();

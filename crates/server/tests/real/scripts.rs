@@ -191,7 +191,9 @@ fn a_script_that_has_written_is_not_killed() {
     assert!(run(&mut other, &["SCRIPT", "KILL"]).starts_with("UNKILLABLE"));
     // This ends the server, and the script with it.
     send(&mut other, &["SHUTDOWN", "NOSAVE"]);
-    assert!(caller.receive().is_err() || caller.receive().is_err());
+    // The script's error may come first.
+    let end = caller.receive().and_then(|_| caller.receive()).expect_err("the connection ends").kind();
+    assert!(matches!(end, std::io::ErrorKind::UnexpectedEof | std::io::ErrorKind::ConnectionReset), "{end}");
 }
 
 #[test]
