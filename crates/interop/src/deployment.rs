@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use quorate_client::Reply;
 
-use crate::{Make, Server, Talk, await_that, is_redis_installed};
+use crate::{Make, Server, await_that, is_redis_installed};
 
 /// The name by which the Sentinels know the primary.
 pub const NAME: &str = "mymaster";

@@ -7,10 +7,10 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
+use crate::Make;
 use crate::cluster::{join, shares, start};
 use crate::faults::Lan;
 use crate::server::Server;
-use crate::{Make, Talk};
 
 /// Pause between the forming of a cluster and its measurement.
 const SETTLE: Duration = Duration::from_secs(20);

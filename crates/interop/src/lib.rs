@@ -46,6 +46,6 @@ pub use binary::binary;
 pub use checker::{Model, Record, linearize};
 pub use deadline::{TIMEOUT, await_data, await_that, pause};
 pub use nodes::Nodes;
-pub use server::{Make, Server, free_port, is_measurement, is_redis_installed};
+pub use server::{Make, Server, free_port, is_measurement, is_redis_installed, setting};
 pub use signal::signal;
 pub use talk::{Talk, field, shown, text};

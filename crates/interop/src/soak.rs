@@ -17,7 +17,6 @@ use std::time::{Duration, Instant};
 use quorate_client::Reply;
 use quorate_stdx::Rng;
 
-use crate::Talk;
 use crate::server::{Server, TIMEOUT, await_that};
 
 pub use flatness::{FlatnessReport, Sample};

@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Nodes, Server, TIMEOUT, Talk, await_data, pause};
+use quorate_interop::{Make, Nodes, Server, TIMEOUT, Talk, await_data, pause, setting};
 use quorate_stdx::Rng;
 
 /// `S` stands for the key of a string, `L` for that of a list, and `V` for a value. `;` separates requests.
@@ -172,9 +172,8 @@ impl Stream {
 
 fn behaves_like_redis(address: SocketAddr) {
     let Some(redis) = Server::of(Make::Redis88, &[]) else { return };
-    let knob = |name, otherwise| std::env::var(name).map_or(otherwise, |text| text.parse::<u64>().unwrap());
     let (mut reference, mut client) = (redis.connect(), Client::connect(address, TIMEOUT).unwrap());
-    for stream in (knob("QUORATE_SEED", 0)..).take(knob("QUORATE_STREAMS", 100) as usize).map(Stream::draw) {
+    for stream in (setting("QUORATE_SEED", 0)..).take(setting("QUORATE_STREAMS", 100) as usize).map(Stream::draw) {
         let (expected, given) = (stream.expected(redis.address()), stream.play(address, &stream.ending));
         let equal = expected.iter().zip(&given).take_while(|(expected, given)| expected == given).count();
         let near =

@@ -4,7 +4,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{Make, Nodes, Server, TIMEOUT, Talk, await_that, binary, free_port, is_measurement};
+use quorate_interop::{Make, Nodes, Server, TIMEOUT, await_that, binary, free_port, is_measurement};
 
 const OPTIONS: [&str; 6] = ["--cluster-balance", "yes", "--cluster-node-timeout", "3000", "--network-threads", "1"];
 /// The new nodes must have work after this time.

@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Server, TIMEOUT, Talk, assert_in_time};
+use quorate_interop::{Server, TIMEOUT, assert_in_time};
 use redis::cluster::ClusterClient;
 use redis::{Commands, RedisResult};
 

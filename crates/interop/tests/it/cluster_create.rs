@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 
 use quorate_client::Reply;
 use quorate_interop::cluster::node;
-use quorate_interop::{Make, Server, Talk, assert_in_time, await_that, binary, free_port};
+use quorate_interop::{Make, Server, assert_in_time, await_that, binary, free_port};
 
 fn create(nodes: &[Server]) -> Output {
     let addresses = nodes.iter().map(|node| node.address().to_string());

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{Router, node, slot};
 use quorate_interop::joined::Joined;
-use quorate_interop::{Make, Server, Talk, await_that, is_measurement};
+use quorate_interop::{Make, Server, await_that, is_measurement};
 use quorate_stdx::Rng;
 
 const TWO: &str = "--cluster-shards 2 --cluster-replicas 0 --proto-max-bulk-len 1mb";

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Nodes, Server, TIMEOUT, Talk, assert_in_time};
+use quorate_interop::{Nodes, Server, TIMEOUT, assert_in_time};
 
 const PRIMARIES: usize = 3;
 const SLOTS: usize = 16384;

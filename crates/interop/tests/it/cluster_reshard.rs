@@ -3,8 +3,7 @@
 
 use quorate_client::Reply;
 use quorate_interop::cluster::form;
-use quorate_interop::{Make, Nodes, Talk, cluster};
-use quorate_interop::{Server, await_data, await_that};
+use quorate_interop::{Make, Nodes, Server, Talk, await_data, await_that, cluster};
 
 /// The slot of `{b}`, which the first of three primaries owns.
 const SLOT: u16 = 3300;

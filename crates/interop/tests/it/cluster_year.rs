@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::joined::Joined;
-use quorate_interop::{await_that, pause};
+use quorate_interop::{await_that, pause, setting};
 use quorate_stdx::Rng;
 
 /// The hosts that `cluster-join` names. They keep their addresses.
@@ -33,10 +33,6 @@ enum Event {
     /// A new node at a new address replaces a dead one.
     Replace,
     LosePower,
-}
-
-fn number(variable: &str, otherwise: u64) -> u64 {
-    std::env::var(variable).map_or(otherwise, |text| text.parse().expect("the variable is a number"))
 }
 
 /// Draws the events so that the cluster swings between its smallest and its largest size, and loses power at regular distances.
@@ -146,8 +142,8 @@ impl Drop for Stop<'_> {
 
 #[test]
 fn a_cluster_runs_itself_for_a_year() {
-    let (events, is_durable) = (number("QUORATE_YEAR_EVENTS", 1) as usize, number("QUORATE_YEAR_DURABLE", 0) > 0);
-    let mut calendar = Calendar { rng: Rng::new(number("QUORATE_SEED", 1)), is_growing: true };
+    let (events, is_durable) = (setting("QUORATE_YEAR_EVENTS", 1) as usize, setting("QUORATE_YEAR_DURABLE", 0) > 0);
+    let mut calendar = Calendar { rng: Rng::new(setting("QUORATE_SEED", 1)), is_growing: true };
     let (mut counts, mut sizes) = (BTreeMap::<Event, usize>::new(), BTreeSet::new());
     let options = format!(
         "--cluster-shards 1 --cluster-replicas 1 --cluster-balance yes --cluster-vote always --appendonly yes \

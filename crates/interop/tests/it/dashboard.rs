@@ -11,7 +11,7 @@ use quorate_interop::certificates::Authority;
 use quorate_interop::cluster::slot;
 use quorate_interop::dashboard::{Dashboard, TOKEN, barriers, picture};
 use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Make, Server, Talk, await_that, cluster, free_port};
+use quorate_interop::{Make, Server, await_that, cluster, free_port};
 use serde_json::{Value, json};
 
 fn remove_dead_node(browser: &Browser, dashboard: &Dashboard, killed: SocketAddr) {

@@ -4,7 +4,7 @@
 use quorate_interop::browser::Browser;
 use quorate_interop::dashboard::{Dashboard, barriers, picture};
 use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Make, Nodes, Server, Talk, await_that, cluster, free_port};
+use quorate_interop::{Make, Nodes, Server, await_that, cluster, free_port};
 use serde_json::{Value, json};
 
 const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";

@@ -5,11 +5,11 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_client::Client;
+use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::cluster::{join, shares};
-use quorate_interop::Make::{self, Ours, Redis};
 use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::faults::SlowDisk;
-use quorate_interop::{Server, TIMEOUT, await_data, await_that, binary, free_port, is_redis_installed, Make, Talk};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, await_data, await_that, binary, free_port, is_redis_installed};
 
 const ALWAYS: &str = "appendonly yes\nappendfsync always\nrepl-diskless-sync-delay 0";
 /// A key of the first of up to three shards.

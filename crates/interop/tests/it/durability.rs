@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Server, TIMEOUT, Talk, assert_in_time, await_data, binary, dataset, text};
+use quorate_interop::{Make, Server, TIMEOUT, assert_in_time, await_data, binary, dataset, text};
 use quorate_stdx::Rng;
 
 const WRITERS: u64 = 4;

@@ -10,7 +10,7 @@ mod timing;
 use std::path::PathBuf;
 
 use quorate_client::Reply;
-use quorate_interop::{Make, Server, Talk, await_data, await_that};
+use quorate_interop::{Make, Server, await_data, await_that};
 
 const DURABLE: &str = "sync-replication yes\nrepl-diskless-sync-delay 0\nnetwork-threads 1";
 const ALWAYS: &str = "appendonly yes\nappendfsync always";

@@ -2,13 +2,9 @@
 //! one wrong clock removes none.
 
 use quorate_interop::cluster::slot;
-use quorate_interop::{Server, await_that, binary, Make, Nodes, Talk};
+use quorate_interop::{Make, Nodes, Server, Talk, await_that, binary, setting};
 
 const DAY: i64 = 86_400_000;
-
-fn talk(server: &Server, requests: &str) -> String {
-    server.connect().ask(requests)
-}
 
 fn await_info(server: &Server, line: &str) {
     await_that(line, || server.ask("INFO").contains(line));
@@ -20,8 +16,9 @@ fn set_clock(server: &Server, offset: i64) {
 
 #[test]
 fn the_log_gives_the_same_data_at_any_time() {
-    let first = std::env::var("QUORATE_SEED").map_or(0, |text| text.parse().unwrap());
-    (first..first + 6).for_each(|seed| quorate_interop::differential::compare_replays(12, seed));
+    let first = setting("QUORATE_SEED", 0);
+    (first..first + setting("QUORATE_REPLAYS", 6))
+        .for_each(|seed| quorate_interop::differential::compare_replays(12, seed));
 }
 
 #[test]
@@ -59,7 +56,7 @@ fn the_target_of_a_slot_move_neither_expires_nor_evicts_nor_announces_its_keys()
         }
     }
     let evict = "SET b v; CONFIG SET maxmemory-policy allkeys-random maxmemory 1; EXISTS b; CONFIG SET maxmemory 0";
-    assert_eq!(talk(target, evict), "OK; OK; 0; OK");
+    assert_eq!(target.ask(evict), "OK; OK; 0; OK");
     assert_eq!(target.ask(&format!("CLUSTER COUNTKEYSINSLOT {moved}")), "2");
 }
 
@@ -67,7 +64,7 @@ const KEYS: &str = "SET {b}key v EX 3600; HSETEX {b}hash EX 3600 FIELDS 1 f v";
 
 /// Checks that the keys live, and that a new one gets its expiry by the true time.
 fn assert_true_time(primary: &Server) {
-    assert_eq!(talk(primary, "GET {b}key; HGET {b}hash f; SET {b}new v PX 3600000"), "v; v; OK", "{}", primary.log());
+    assert_eq!(primary.ask("GET {b}key; HGET {b}hash f; SET {b}new v PX 3600000"), "v; v; OK", "{}", primary.log());
     let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
     let left = primary.ask("PEXPIRETIME {b}new").parse::<i64>().unwrap() - now;
     assert!((3_000_000..3_700_000).contains(&left), "{left}");
@@ -84,7 +81,7 @@ fn group(options: &[&str]) -> [Server; 3] {
             std::fs::read(server.directory().join("group-clock.conf")).is_ok_and(|text| text.ends_with(b"\n"))
         });
     }
-    assert_eq!(talk(&servers[0], &format!("{KEYS}; WAIT 2 0")), "OK; 1; 2");
+    assert_eq!(servers[0].ask(&format!("{KEYS}; WAIT 2 0")), "OK; 1; 2");
     servers
 }
 
@@ -104,7 +101,7 @@ fn a_jump_of_one_clock_ends_no_key_and_status_names_the_server() {
         );
     }
     // The pause ends by the same clock as it begins.
-    assert_eq!(talk(&primary, "CLIENT PAUSE 1; PING"), "OK; PONG");
+    assert_eq!(primary.ask("CLIENT PAUSE 1; PING"), "OK; PONG");
     drop(primary);
     set_clock(&replica, DAY);
     assert_eq!(replica.ask("REPLICAOF NO ONE"), "OK");
@@ -123,8 +120,7 @@ fn a_primary_that_starts_with_a_wrong_clock_ends_no_key() {
             std::fs::write(primary.directory().join("group-clock.conf"), "distance 0\nboot earlier\n").unwrap();
         }
         let offset = offset.to_string();
-        primary
-            .restart_as(Make::Ours, &[&options[..], &["--wall-clock-offset", &offset]].concat());
+        primary.restart_as(Make::Ours, &[&options[..], &["--wall-clock-offset", &offset]].concat());
         assert_true_time(&primary);
     }
 }
@@ -144,7 +140,7 @@ fn a_new_replica_takes_the_steady_time_of_its_primary() {
     set_clock(&primary, DAY);
     let follow = ["--wall-clock-offset", &day, "--replicaof", "127.0.0.1", &primary.port().to_string()];
     let replica = Server::start(&[&options[..], &follow].concat());
-    assert_eq!(talk(&primary, &format!("{KEYS}; WAIT 1 0")), "OK; 1; 1");
+    assert_eq!(primary.ask(&format!("{KEYS}; WAIT 1 0")), "OK; 1; 1");
     await_info(&replica, "clock_source:group");
     assert_eq!(replica.ask("REPLICAOF NO ONE"), "OK");
     assert_true_time(&replica);
@@ -160,7 +156,7 @@ fn a_cluster_outvotes_the_clock_of_a_primary_without_replicas() {
     };
     let nodes = quorate_interop::cluster::join([-DAY, 0, 0].map(node).into(), &quorate_interop::cluster::EVEN);
     await_info(&nodes[0], "clock_skew_ms:-86");
-    assert_eq!(talk(&nodes[0], KEYS), "OK; 1");
+    assert_eq!(nodes[0].ask(KEYS), "OK; 1");
     set_clock(&nodes[0], DAY);
     assert_true_time(&nodes[0]);
     await_that("the others find their clocks right", || {

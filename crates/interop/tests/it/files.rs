@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::Ours;
 use quorate_interop::deployment::NAME;
-use quorate_interop::{Server, TIMEOUT, Talk, await_that, binary, free_port};
+use quorate_interop::{Server, TIMEOUT, await_that, binary, free_port};
 
 /// Mounts each file before `--` on itself, as containers do. It can then be written but not replaced.
 const MOUNT: &str = "while [ \"$1\" != -- ]; do mount --bind \"$1\" \"$1\" || exit 9; shift; done; shift; exec \"$@\"";

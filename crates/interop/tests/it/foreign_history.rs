@@ -4,7 +4,7 @@
 use quorate_client::Reply;
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::deployment::Deployment;
-use quorate_interop::{Make, Server, Talk, await_data, await_that};
+use quorate_interop::{Make, Server, await_data, await_that};
 
 /// With these settings, Redis' Sentinels fail over within seconds.
 const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
-use quorate_interop::{await_that, Nodes, Talk};
+use quorate_interop::{Nodes, Talk, await_that};
 
 const LIMIT: u64 = 32 << 20;
 const CACHE: &str = "--maxmemory 32mb --maxmemory-policy allkeys-lru --rdbcompression no --network-threads 1";
@@ -23,21 +23,17 @@ fn write(cache: &Nodes, numbers: Range<u64>, name: usize, value: usize) {
     }
 }
 
-fn ask(cache: &Nodes, request: &str) -> String {
-    cache.node(0).ask(request)
-}
-
 /// Fills the cache, and returns the number of its keys.
 fn fill(cache: &Nodes, name: usize, value: usize) -> u64 {
     write(cache, 0..LIMIT / (name + value) as u64, name, value);
     await_that("the cache is at its limit", || {
         cache.figure(0, "used_memory") < LIMIT + (1 << 20) + cache.figure(0, "mem_not_counted_for_evict")
     });
-    ask(cache, "DBSIZE").parse().unwrap()
+    cache.node(0).ask("DBSIZE").parse().unwrap()
 }
 
 fn assert_keeps(cache: &Nodes, keys: u64) {
-    let left: u64 = ask(cache, "DBSIZE").parse().unwrap();
+    let left: u64 = cache.node(0).ask("DBSIZE").parse().unwrap();
     assert!(left * 10 >= keys * 9, "{left} of {keys} keys are left");
 }
 
@@ -71,7 +67,7 @@ fn the_names_that_a_slow_snapshot_remembers_cost_no_keys() {
     for order in ["BGSAVE", "BGREWRITEAOF"] {
         let cache = Nodes::replicated(0, &options("--rdb-key-save-delay 1000000"));
         let keys = fill(&cache, 4000, 1);
-        assert!(ask(&cache, order).contains("started"));
+        assert!(cache.node(0).ask(order).contains("started"));
         write(&cache, 100_000..102_000, 4000, 1);
         assert_keeps(&cache, keys);
     }

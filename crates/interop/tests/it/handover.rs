@@ -9,7 +9,7 @@ mod table;
 use std::process::{Command, Output, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Server, Talk, await_that, binary};
+use quorate_interop::{Make, Server, await_that, binary};
 
 const SERVER: &str = "repl-diskless-sync-delay 0\nnetwork-threads 1";
 

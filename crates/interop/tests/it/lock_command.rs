@@ -4,7 +4,7 @@
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Make, Server, Talk, assert_in_time, await_that, binary};
+use quorate_interop::{Make, Server, assert_in_time, await_that, binary};
 
 fn nodes(servers: &[Server]) -> String {
     servers.iter().map(|server| server.address().to_string()).collect::<Vec<_>>().join(",")

@@ -28,7 +28,7 @@ use quorate_interop::cluster::slot;
 use quorate_interop::deployment::{Deployment, NAME};
 use quorate_interop::peers::{self, BackgroundWriter};
 use quorate_interop::steady::{Plan, Steady};
-use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that, binary, free_port, is_measurement};
+use quorate_interop::{Make, Server, TIMEOUT, await_that, binary, free_port, is_measurement};
 use tempfile::NamedTempFile;
 
 const SERVER: &str = "repl-diskless-sync-delay 0\nenable-debug-command yes";

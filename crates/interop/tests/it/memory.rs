@@ -1,6 +1,6 @@
 //! Tests the memory that data take, and that it comes back.
 
-use quorate_interop::{Server, await_that, Talk};
+use quorate_interop::{Server, Talk, await_that};
 
 fn start() -> Server {
     Server::start(&["--network-threads", "1"])

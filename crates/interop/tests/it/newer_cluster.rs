@@ -7,7 +7,7 @@ use std::process::Command;
 
 use quorate_client::Reply;
 use quorate_interop::cluster::{EVEN, join, slot};
-use quorate_interop::{Make, Server, Talk, await_data, await_that, binary, cluster, is_redis_installed};
+use quorate_interop::{Make, Server, await_data, await_that, binary, cluster, is_redis_installed};
 
 use quorate_interop::Make::Ours;
 

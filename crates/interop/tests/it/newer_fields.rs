@@ -7,8 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Child, Command, Stdio};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Talk};
-use quorate_interop::{Server, TIMEOUT, await_that, free_port, text};
+use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that, free_port, text};
 
 /// The beginnings of names that are missing on purpose, with the reason.
 const KNOWN: &[(&str, &str)] = &[

@@ -112,17 +112,12 @@ fn after_the_balance_job_queues_reach_half_of_their_rate_on_one_server() {
     assert!(["celery", "sidekiq"].map(share).into_iter().flatten().all(|share| share >= 0.5));
 }
 
-fn resident_kib(server: &Server) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
-    status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok()).unwrap()
-}
-
 #[test]
 fn clients_of_a_shard_that_hangs_take_a_bounded_part_of_the_memory() {
     let count: u64 = if is_measurement() { 10_000 } else { 400 };
     let nodes = Nodes::cluster(3, 0, &[&ONE_THREAD[..], &["--maxclients", "6000"]].concat());
     assert_eq!(nodes.connect(0).ask("MSET k{a} 1 k{b} 2 k{c} 3"), "OK");
-    let resident = || resident_kib(nodes.node(0)) + resident_kib(nodes.node(1));
+    let resident = || (nodes.node(0).peak_memory() >> 10) + (nodes.node(1).peak_memory() >> 10);
     let before = resident();
     nodes.signal(2, "STOP");
 

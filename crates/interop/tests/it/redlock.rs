@@ -7,7 +7,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Make, Server, Talk, peers};
+use quorate_interop::{Make, Server, peers};
 use quorate_redlock::{RedLock, Retry, fenced};
 use redis::AsyncCommands;
 

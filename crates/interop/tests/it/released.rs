@@ -26,7 +26,7 @@ use std::process::{Child, Command, Stdio};
 
 use quorate_client::Reply;
 use quorate_interop::deployment::NAME;
-use quorate_interop::{Make, Server, Talk, await_that, binary, free_port, http};
+use quorate_interop::{Make, Server, await_that, binary, free_port, http};
 use serde_json::Value;
 
 const DIRECTIVES: &str = include_str!("released/directives.txt");

@@ -11,13 +11,8 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Talk, dataset, text};
-use quorate_interop::{Server, TIMEOUT};
+use quorate_interop::{Make, Server, TIMEOUT, dataset, setting, text};
 use quorate_stdx::Rng;
-
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default)
-}
 
 fn keys() -> u64 {
     setting("QUORATE_KEYS", 20_000)

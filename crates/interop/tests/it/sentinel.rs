@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Make, Server, TIMEOUT, Talk, await_data, await_that};
+use quorate_interop::{Make, Server, TIMEOUT, await_data, await_that};
 
 /// With their default settings, Redis' Sentinels would take half a minute.
 const QUICK: &str = "sentinel down-after-milliseconds mymaster 1000\nsentinel failover-timeout mymaster 10000";
@@ -380,14 +380,14 @@ fn a_replica_that_is_gone_for_good_can_be_forgotten() {
 
 #[test]
 fn a_failover_to_a_server_with_two_addresses_ends() {
-    let primary = Process::server(Ours, "repl-diskless-sync-delay 0");
+    let primary = Server::configured(Ours, "repl-diskless-sync-delay 0");
     let lines = format!("bind 127.0.0.1 127.0.0.2\nreplicaof 127.0.0.1 {}", primary.port());
-    let replica = Process::server(Ours, &lines);
+    let replica = Server::configured(Ours, &lines);
     await_that("the replica follows", || replica.is_linked());
     let (first, second) = (primary.port(), replica.port());
     let lines =
         format!("sentinel monitor {NAME} 127.0.0.1 {first} 1\nsentinel known-replica {NAME} 127.0.0.2 {second}");
-    let sentinel = Process::sentinel(Ours, &lines);
+    let sentinel = Server::sentinel(Ours, &lines);
     await_that("the Sentinel knows both addresses", || sentinel.field("num-slaves").as_deref() == Some("2"));
     await_that("it begins", || matches!(sentinel.call(&["SENTINEL", "FAILOVER", NAME]), Some(Reply::Simple(_))));
     await_that("the failover ends", || {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::deployment::Deployment;
-use quorate_interop::{Server, TIMEOUT, Talk, await_that};
+use quorate_interop::{Server, TIMEOUT, await_that};
 
 fn await_standing(server: &Server, wanted: &str) {
     await_that(wanted, || server.info("tenure") == wanted);

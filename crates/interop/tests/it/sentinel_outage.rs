@@ -3,7 +3,7 @@
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::Ours;
 use quorate_interop::deployment::{Deployment, NAME};
-use quorate_interop::{Server, TIMEOUT, Talk, await_data, await_that};
+use quorate_interop::{Server, TIMEOUT, await_data, await_that};
 
 fn ok() -> Option<Reply> {
     Some(Reply::Simple(b"OK".to_vec()))

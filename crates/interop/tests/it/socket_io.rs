@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that};
+use quorate_interop::{Make, Server, TIMEOUT, await_that};
 
 fn server(lines: &str) -> Server {
     Server::configured(Make::Ours, &format!("network-threads 1\nloglevel verbose\nenable-debug-command yes\n{lines}"))

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::{join, shares, start};
-use quorate_interop::{Make, Server, Talk, free_port};
+use quorate_interop::{Make, Server, free_port};
 
 /// Three shards. Keys with the tags `{b}`, `{c}` and `{a}` are on the first, the second and the third.
 struct Shards {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::Reply;
 use quorate_interop::deployment::NAME;
-use quorate_interop::{Make, Server, TIMEOUT, Talk, alerts, await_data, await_that, binary, free_port, http, peers};
+use quorate_interop::{Make, Server, TIMEOUT, alerts, await_data, await_that, binary, free_port, http, peers};
 use serde_json::Value;
 
 /// A state, and what everything must say about it.

@@ -5,7 +5,7 @@ use std::process::{Command, Output, Stdio};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::deployment::Deployment;
-use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that, binary, cluster, free_port};
+use quorate_interop::{Make, Server, TIMEOUT, await_that, binary, cluster, free_port};
 use serde_json::Value;
 
 fn status(addresses: &[SocketAddr], options: &[&str]) -> (i32, String) {

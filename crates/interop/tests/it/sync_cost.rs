@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
 use quorate_interop::delay::distant;
-use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that, free_port, is_measurement, is_redis_installed};
+use quorate_interop::{Make, Server, TIMEOUT, await_that, free_port, is_measurement, is_redis_installed};
 
 /// A primary and its replicas. The durable one never goes on without them.
 fn shard(is_durable: bool, delay: Duration) -> [Server; 3] {

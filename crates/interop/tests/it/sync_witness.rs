@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::{Ours, Redis};
 use quorate_interop::deployment::Deployment;
-use quorate_interop::{Nodes, Server, TIMEOUT, Talk, await_data, await_that, binary};
+use quorate_interop::{Nodes, Server, TIMEOUT, await_data, await_that, binary};
 
 const SYNC: &str = "sync-replication yes\nrepl-diskless-sync-delay 0";
 

@@ -9,7 +9,7 @@ use std::time::Instant;
 use quorate_client::{Client, Reply};
 use quorate_interop::certificates::Authority;
 use quorate_interop::{
-    Make, Server, TIMEOUT, Talk, assert_in_time, await_data, await_that, free_port, is_redis_installed, text,
+    Make, Server, TIMEOUT, assert_in_time, await_data, await_that, free_port, is_redis_installed, text,
 };
 use quorate_stdx::Rng;
 use quorate_tls::Outgoing;

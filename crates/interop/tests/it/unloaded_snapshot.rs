@@ -1,7 +1,7 @@
 //! Tests that a snapshot survives a start that does not load it, and that the log says how to load it.
 
 use quorate_client::Reply;
-use quorate_interop::{Server, Talk, await_that, binary};
+use quorate_interop::{Server, await_that, binary};
 
 #[test]
 fn a_snapshot_beside_a_new_append_only_file_is_kept_and_can_be_loaded() {

@@ -1,7 +1,7 @@
 //! SYNCSET FORCE either makes a primary lead, or is refused.
 
 use super::*;
-use quorate_interop::{Make, Server, Talk};
+use quorate_interop::{Make, Server};
 
 #[test]
 fn a_replica_refuses_and_its_primary_goes_on() {

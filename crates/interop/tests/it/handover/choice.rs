@@ -1,7 +1,7 @@
 //! Which server takes over, and which ones a Sentinel takes for the same.
 
 use quorate_interop::deployment::Deployment;
-use quorate_interop::{Make, Server, Talk, await_that, cluster, is_redis_installed};
+use quorate_interop::{Make, Server, await_that, cluster, is_redis_installed};
 
 use super::{SERVER, ask, hand_over, leads, pair, replica_of, run, say, sentinel_of, tool};
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use quorate_interop::delay::distant;
-use quorate_interop::{Make, Server, Talk, await_that, free_port, is_measurement, pause};
+use quorate_interop::{Make, Server, await_that, free_port, is_measurement, pause};
 
 use super::{SERVER, ask, leads, say};
 

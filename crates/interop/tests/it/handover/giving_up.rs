@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use quorate_interop::{Make, Server, Talk, await_that, is_redis_installed};
+use quorate_interop::{Make, Server, await_that, is_redis_installed};
 
 use super::{ask, leads, ok, pair, run, sentinel_of, tool};
 

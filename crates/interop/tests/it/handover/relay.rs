@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that};
+use quorate_interop::{Make, Server, TIMEOUT, await_that};
 
 use super::{SERVER, ask, hand_over, pair, replica_of, say, sentinel_of, shown};
 

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quorate_client::Client;
 use quorate_interop::certificates::Authority;
-use quorate_interop::{Make, Server, TIMEOUT, Talk, await_that, free_port, is_redis_installed, pause};
+use quorate_interop::{Make, Server, TIMEOUT, await_that, free_port, is_redis_installed, pause};
 
 use super::{SERVER, run, say, shown, tool};
 

@@ -1,6 +1,6 @@
 //! The keys that requests use together are visible, and the balance brings them onto one shard.
 
-use quorate_interop::{Talk, await_that};
+use quorate_interop::await_that;
 
 use super::{Shards, eval, say};
 

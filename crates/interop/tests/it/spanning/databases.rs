@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use quorate_client::Client;
-use quorate_interop::{Talk, await_data, await_that};
+use quorate_interop::{await_data, await_that};
 
 use super::{Shards, eval, say};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_client::{Client, Reply};
 use quorate_interop::cluster::slot;
-use quorate_interop::{Talk, await_data, await_that};
+use quorate_interop::{await_data, await_that};
 use quorate_stdx::Rng;
 
 use super::{Shards, render, say};
