@@ -129,7 +129,7 @@ pub fn muzzy_bytes() -> i64 {
 
 /// Bytes of the allocator's page. The build sets it, to at least the kernel's page.
 pub fn page_size() -> usize {
-    control(b"arenas.page", None).map_or(rustix::param::page_size(), |bytes| bytes as usize)
+    control(b"arenas.page", None).map_or_else(rustix::param::page_size, |bytes| bytes as usize)
 }
 
 /// The number and the bytes of the unused ranges of addresses in each size class, at the last sample. Their pages have
