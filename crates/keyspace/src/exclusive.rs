@@ -17,7 +17,8 @@
 //! load of a cache line that only exclusive access writes to. Entering costs one ordered store per wake-up.
 //!
 //! A participant may be busy for long. Then the thread that wants exclusive access lowers the flag until that
-//! participant is quiet. Otherwise the two would keep all other threads waiting.
+//! participant is quiet. Otherwise the two would keep all other threads waiting. It raises the flag again from time to time, because
+//! a participant with much work becomes quiet only when it sees the flag.
 //!
 //! Exclusive access itself may last long (a script), and a waiting thread may have other work. So each wait has a
 //! variant that ends early and leaves the participant quiet.
@@ -36,6 +37,9 @@ const SOMETIMES: Duration = Duration::from_millis(50);
 /// Polling interval of a thread that waits with the flag lowered.
 #[cfg(not(loom))]
 const SHORTLY: Duration = Duration::from_millis(1);
+/// Such a thread polls this often for each [`SOMETIMES`] in which it has delayed the others. So they lose at most 5 % of their time.
+#[cfg(not(loom))]
+const POLLS: u32 = 1000;
 /// Timeout of a wait that starts again at once.
 const LONG: Duration = Duration::from_secs(3600);
 
@@ -176,7 +180,7 @@ impl Participant {
                 // little longer.
                 Some((member, _)) => {
                     drop(reopen);
-                    quiet.await_from_aside(member, &gives_up)?;
+                    quiet.await_from_aside(member, rounds, &gives_up)?;
                 }
             }
         }
@@ -265,10 +269,10 @@ impl Exclusion {
         Wait::Over
     }
 
-    /// Waits with the flag lowered, so that no other thread is delayed; `None` if it gave up.
+    /// Waits for some time with the flag lowered, so that no other thread is delayed; `None` if it gave up.
     #[cfg(not(loom))]
-    fn await_from_aside(&self, member: &AtomicBool, gives_up: &impl Fn() -> bool) -> Option<()> {
-        while member.load(Ordering::SeqCst) {
+    fn await_from_aside(&self, member: &AtomicBool, rounds: u32, gives_up: &impl Fn() -> bool) -> Option<()> {
+        for _ in (0..rounds.saturating_mul(POLLS)).take_while(|_| member.load(Ordering::SeqCst)) {
             if gives_up() {
                 return None;
             }
@@ -279,7 +283,7 @@ impl Exclusion {
 
     /// In the loom model no time passes.
     #[cfg(loom)]
-    fn await_from_aside(&self, _: &AtomicBool, _: &impl Fn() -> bool) -> Option<()> {
+    fn await_from_aside(&self, _: &AtomicBool, _: u32, _: &impl Fn() -> bool) -> Option<()> {
         loom::thread::yield_now();
         Some(())
     }
@@ -326,6 +330,28 @@ mod tests {
     struct Shared(UnsafeCell<u64>);
     // SAFETY: the test touches the cell only while it has exclusive access, and checks that this suffices.
     unsafe impl Sync for Shared {}
+
+    #[test]
+    fn a_participant_that_has_missed_the_flag_and_stays_busy_is_asked_again() {
+        let exclusion = Arc::new(Exclusion::default());
+        let (mut busy, mut asking) = (exclusion.join(), exclusion.join());
+        let deadline = std::time::Instant::now() + Duration::from_secs(30);
+        let is_late = || std::time::Instant::now() > deadline;
+        busy.enter();
+        std::thread::scope(|threads| {
+            let asker = threads.spawn(|| asking.exclusively_unless(is_late, || ()));
+            for flag in [true, false] {
+                while busy.is_in_the_way() != flag && !is_late() {
+                    std::thread::yield_now();
+                }
+            }
+            while !asker.is_finished() {
+                busy.pause();
+                std::thread::yield_now();
+            }
+            assert_eq!(asker.join().unwrap(), Some(()));
+        });
+    }
 
     #[test]
     fn who_takes_long_keeps_only_those_waiting_who_want_to_be_alone() {
