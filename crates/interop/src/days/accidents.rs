@@ -131,14 +131,14 @@ impl Site {
         let (host, boots) = (self.target(step, false)?, !step.is_quick());
         if boots {
             self.deployment.hosts.kill(host);
+            self.deployment.hosts.hardware.boot(host)?;
         }
         self.set_clock(host, step.choose(&[CLOCK_ERROR, -CLOCK_ERROR]).unwrap_or_default())?;
         if boots {
             self.start(&[host])?;
         }
         self.wait_out(2 * TIMEOUT)?;
-        // A steady clock does not follow a jump, so the server's time stays right.
-        if self.deployment.role(host) == Role::Server && (boots || !self.model.has(Setting::SteadyClock)) {
+        if self.deployment.role(host) == Role::Server {
             let flaw = format!("the clock of host {host} is wrong");
             let violation = self.await_status(Truth::Broken(&flaw), &self.entry(host))?;
             self.violations.extend(violation);

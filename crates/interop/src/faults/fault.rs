@@ -63,6 +63,7 @@ impl Fault {
                 deployment.hosts.lan.cut(&cables(hosts, deployment.client_host()))?;
                 hosts.iter().for_each(|host| deployment.hosts.kill(*host));
                 hosts.iter().try_for_each(|host| deployment.lose_power(*host))?;
+                hosts.iter().try_for_each(|host| deployment.hosts.hardware.boot(*host))?;
             }
             Fault::Pause(host) => return deployment.hosts.signal(*host, Signal::STOP),
             Fault::Block(host) => {

@@ -1,4 +1,4 @@
-// A wrong wall clock and a slow disk for one process. hardware.rs compiles this file, and loads it with LD_PRELOAD.
+// A wrong wall clock, a slow disk and a boot for one process. hardware.rs compiles this file, and loads it with LD_PRELOAD.
 //
 // The allocator asks for the time before the constructor runs, and dlsym needs the allocator. So the first calls go to the kernel.
 
@@ -6,8 +6,11 @@
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <pthread.h>
+#include <stdarg.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
@@ -21,6 +24,7 @@ struct dials {
     int64_t clock_offset_s;
     int64_t sync_delay_us;
     int64_t delayed_syncs;
+    int64_t boots;
 };
 
 static int ask_kernel(clockid_t clock, struct timespec *now) { return syscall(SYS_clock_gettime, clock, now); }
@@ -66,6 +70,21 @@ int pthread_cond_timedwait(pthread_cond_t *condition, pthread_mutex_t *mutex, co
     int is_wall_time = real.tv_sec > 1000000000;
     if (is_wall_time) real.tv_sec -= dials->clock_offset_s;
     return wait_until(condition, mutex, &real);
+}
+
+// A process recognizes a boot by the kernel's ID for it.
+int open64(const char *path, int flags, ...) {
+    if (strcmp(path, "/proc/sys/kernel/random/boot_id") == 0) {
+        int file = memfd_create("boot_id", MFD_CLOEXEC);
+        dprintf(file, "%lld\n", (long long)dials->boots);
+        lseek(file, 0, SEEK_SET);
+        return file;
+    }
+    va_list rest;
+    va_start(rest, flags);
+    int mode = (flags & O_CREAT) || (flags & O_TMPFILE) == O_TMPFILE ? va_arg(rest, int) : 0;
+    va_end(rest);
+    return syscall(SYS_openat, AT_FDCWD, path, flags, mode);
 }
 
 static int sync_slowly(long call, int file) {

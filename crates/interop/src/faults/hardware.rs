@@ -1,6 +1,6 @@
-//! Gives each host a wall clock that can jump, and a disk that can become slow.
+//! Gives each host a wall clock that can jump, a disk that can become slow, and boots of its own.
 //!
-//! Namespaces can do neither. So each process loads `hardware.c`, which replaces some functions of the C library. It
+//! Namespaces can't do that. So each process loads `hardware.c`, which replaces some functions of the C library. It
 //! reads its settings, the *dials*, from a file that the test changes.
 
 use std::fs::File;
@@ -17,7 +17,8 @@ use super::lan::run;
 const CLOCK_OFFSET: u64 = 0;
 const SYNC_DELAY: u64 = 8;
 const DELAYED_SYNCS: u64 = 16;
-const SIZE: usize = 24;
+const BOOTS: u64 = 24;
+const SIZE: usize = 32;
 
 pub(crate) struct Hardware {
     library: PathBuf,
@@ -59,6 +60,15 @@ impl Hardware {
     /// Sets how many seconds the host's wall clock is ahead of the true one.
     pub(crate) fn set_clock(&self, host: usize, seconds: i64) -> Result<(), String> {
         self.access(host, |file| file.write_all_at(&seconds.to_ne_bytes(), CLOCK_OFFSET))
+    }
+
+    /// Lets the next process of the host find that the machine has booted.
+    pub(crate) fn boot(&self, host: usize) -> Result<(), String> {
+        self.access(host, |file| {
+            let mut boots = [0; 8];
+            file.read_exact_at(&mut boots, BOOTS)?;
+            file.write_all_at(&(i64::from_ne_bytes(boots) + 1).to_ne_bytes(), BOOTS)
+        })
     }
 
     /// Lets each fsync of the host take longer by `delay`.
