@@ -103,7 +103,7 @@ mod tests {
     fn with_gaps() -> (Lent, Vec<u8>) {
         let (mut lent, mut out) = (Lent::default(), b"first:".to_vec());
         for (string, behind) in [("abc", ","), ("d", ""), ("", ""), ("e", ","), ("fgh", ".")] {
-            lent.append(&mut out, Arc::new(string.into()));
+            lent.append(&out, Arc::new(string.into()));
             out.extend_from_slice(behind.as_bytes());
         }
         (lent, out)
@@ -129,7 +129,9 @@ mod tests {
     #[test]
     fn strings_beyond_the_limit_are_copied_at_once() {
         let (mut lent, mut out, string) = (Lent::default(), Vec::new(), Arc::new(vec![1; MOST / 2]));
-        (0..5).for_each(|_| lent.append(&mut out, Arc::clone(&string)));
-        assert_eq!((lent.len(), out.len()), (MOST, MOST / 2 * 3));
+        let mut writer = crate::ReplyWriter::new(&mut out, crate::Protocol::Resp2);
+        (0..5).for_each(|_| writer.lend_bulk(Arc::clone(&string), &mut lent));
+        let framing = format!("${}\r\n\r\n", string.len()).len();
+        assert_eq!((lent.len(), out.len()), (MOST, MOST / 2 * 3 + 5 * framing));
     }
 }

@@ -151,7 +151,8 @@ fn on_engine(engine: &mut Engine, host: &mut Passing, source: &str, protocol: Pr
     let mut out = Vec::new();
     match engine.load(source.as_bytes()) {
         Ok(id) => {
-            engine.eval(&id, &Call { keys: KEYS, argv: ARGV, protocol }, host, &mut out).unwrap();
+            let call = Call { keys: KEYS, argv: ARGV, protocol, reply_limit: usize::MAX };
+            engine.eval(&id, &call, host, &mut out).unwrap();
         }
         Err(error) => out = format!("-ERR {error}\r\n").into_bytes(),
     }

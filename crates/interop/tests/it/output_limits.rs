@@ -125,7 +125,9 @@ fn requests(line: &str) -> Vec<Vec<String>> {
         None => format!("{word}+"),
     };
     let word = |word: &str| match word.as_bytes() {
-        [b'E', digit @ b'0'..=b'3'] => char::from(*digit).to_string().repeat(ELEMENT),
+        [.., b'E', digit @ b'0'..=b'3'] => {
+            format!("{}{}", &word[..word.len() - 2], char::from(*digit).to_string().repeat(ELEMENT))
+        }
         b"NOISE" => {
             let mut rng = Rng::new(0);
             (0..ELEMENT / 2).map(|_| format!("{:x}", rng.next_u64())).collect()
@@ -162,7 +164,7 @@ fn holds_the_limits(address: SocketAddr, servers: &[&Server], lines: &[&str]) {
         prlimit(Pid::from_raw(server.pid() as i32), Resource::As, cap).unwrap();
     }
     fill(address, "{c}");
-    assert!(last_reply(address, "MSET E0 1 E1 1 E2 1 E3 1").is_some());
+    assert!(last_reply(address, "MSET {b}E0 1 {b}E1 1 {b}E2 1 {b}E3 1").is_some());
     for line in lines {
         fill(address, "{b}");
         match last_reply(address, line) {

@@ -610,11 +610,17 @@ impl Session {
         self.lent.copy_into(&mut self.out);
     }
 
+    /// Whether the socket may take output. None leaves after a reply was cut, because parts of it are missing.
+    #[inline]
+    pub fn may_write(&self) -> bool {
+        !self.write_blocked && self.excess != Excess::Fatal
+    }
+
     /// Writes until the socket is full, or has taken at least `enough` bytes. Returns their number; `None` if the connection is broken.
     #[inline]
     pub fn write_up_to(&mut self, enough: usize) -> Option<usize> {
         let mut written = 0;
-        while self.pending() > 0 && written < enough && !self.write_blocked {
+        while self.pending() > 0 && written < enough && self.may_write() {
             match (&self.socket).write(&self.out[self.sent..]) {
                 Ok(0) => return None,
                 Ok(count) => {

@@ -53,10 +53,9 @@ pub fn of_plain_client(published: &Published, session: &Session) -> usize {
     published.most_pending[usize::from(session.no_evict)].saturating_add(session.sent)
 }
 
-/// Ends the connection of a client whose reply was cut. Frees its output behind the first `kept` bytes, of which none is sent.
+/// Marks a client whose reply was cut for closing. Frees its output behind the first `kept` bytes, of which none is sent.
 #[cold]
 pub fn on_cut(session: &mut Session, kept: usize) {
-    session.socket.shut();
     session.lent = Lent::default();
     session.out.truncate(kept.max(session.sent));
     session.out.shrink_to_fit();

@@ -525,6 +525,8 @@ impl Host for ScriptHost<'_, '_> {
         if reply.len() > self.limit {
             write_error(reply, 0, &TOO_LONG, &self.local.stats);
             reply.shrink_to_fit();
+            // A sample may have counted the reply, which would raise the limit of the next script.
+            self.data.memory.sample(&self.data.trackers);
         }
     }
 

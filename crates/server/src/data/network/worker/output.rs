@@ -197,7 +197,7 @@ impl Worker {
 /// Whether all of a client's output may go to its socket as it is, with one write.
 #[inline]
 pub(super) fn may_write_whole(published: &Published, session: &Session) -> bool {
-    let may_write = !session.write_blocked && session.held.is_none() && !session.socket.is_encrypted();
+    let may_write = session.may_write() && session.held.is_none() && !session.socket.is_encrypted();
     let is_whole = session.sent == 0 && (1..=WRITE).contains(&session.out.len());
     may_write && is_whole && !is_over_hard_limit(published, session)
 }
