@@ -290,7 +290,7 @@ fn a_witness_takes_no_data_and_does_not_vote_beside_redis() {
     let Some((redis, bus)) = node(Make::Redis) else { return };
     meet(witness, &redis, bus);
     await_that("only the primary votes", || nodes.iter().all(|node| node.cluster_info("cluster_voters") == "1"));
-    assert!(witness.log().contains("cluster-vote has no effect"));
+    await_that("the log tells why", || witness.log().contains("cluster-vote has no effect"));
     await_that("Redis sees a cluster that works", || {
         count_known(&redis) == 4 && redis.cluster_info("cluster_state") == "ok"
     });

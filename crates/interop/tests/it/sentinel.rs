@@ -298,7 +298,7 @@ fn a_vote_that_can_not_be_saved_is_not_given() {
     };
     assert_eq!(ask(sentinel), Reply::Bulk(b"*".to_vec()));
     assert!(error_of(sentinel.call(&["SENTINEL", "FLUSHCONFIG"])).contains("Failed to save"));
-    assert!(sentinel.log().contains("not able to save"));
+    await_that("the log tells it", || sentinel.log().contains("not able to save"));
     std::fs::remove_dir(sentinel.file()).unwrap();
     std::fs::rename(&kept, sentinel.file()).unwrap();
     await_that("the Sentinel votes after it saved the vote", || ask(sentinel) == Reply::Bulk(id.as_bytes().to_vec()));
@@ -315,6 +315,7 @@ fn a_vote_that_can_not_be_saved_is_not_given() {
 fn a_configuration_that_was_cut_off_starts_no_sentinel() {
     let mut deployment = Deployment::start(&[Ours; 2], &[Ours; 1], "").unwrap();
     let sentinel = &mut deployment.sentinels[0];
+    assert_eq!(sentinel.ask("SENTINEL FLUSHCONFIG"), "OK");
     sentinel.kill();
     let text = std::fs::read(sentinel.file()).unwrap();
     std::fs::write(sentinel.file(), &text[..text.len() - 9]).unwrap();

@@ -71,11 +71,8 @@ fn under_other_sentinels_nothing_is_held_back_but_after_a_freeze() {
     // The running Sentinel still names this primary, so the write goes through.
     let mut writer = begin_to_write(primary, "two");
     assert_eq!(writer.receive().unwrap(), ok());
-    assert!(
-        primary.log().contains("Writes are held back") && primary.log().contains("Writes go on"),
-        "{}",
-        primary.log()
-    );
+    await_that("the log tells that writes go on", || primary.log().contains("Writes go on"));
+    assert!(primary.log().contains("Writes are held back"), "{}", primary.log());
 }
 
 #[test]

@@ -200,5 +200,6 @@ fn a_durable_shard_needs_one_failover_for_its_empty_primary() {
     deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Server::restart);
     await_that("a replica leads", || deployment.servers[1..].iter().any(|it| it.call(&["SET", "new", "1"]) == ok()));
     await_that("all servers have the key", || deployment.servers.iter().all(|server| value(server).is_some()));
+    await_that("the Sentinel has switched", || deployment.sentinels[0].log().contains("+switch-master"));
     assert_eq!(deployment.sentinels[0].log().matches("+switch-master").count(), 1);
 }
