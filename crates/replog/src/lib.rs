@@ -351,10 +351,10 @@ impl ReplicationLog {
         self.set_backlog(bytes);
     }
 
-    /// As [`ReplicationLog::open`], but keeps `before`, the known bytes right before `at`.
-    pub fn open_behind(&self, at: Offset, before: &[u8], bytes: u64) {
-        self.open(Offset(at.0.saturating_sub(before.len() as u64)), bytes.max(before.len() as u64));
-        self.append_raw(before);
+    /// As [`ReplicationLog::open`], but keeps `pieces`, the `known` bytes right before `at`.
+    pub fn open_behind(&self, at: Offset, known: u64, pieces: impl Iterator<Item = Vec<u8>>, bytes: u64) {
+        self.open(Offset(at.0.saturating_sub(known)), bytes.max(known));
+        pieces.for_each(|piece| _ = self.append_raw(&piece));
         self.set_backlog(bytes);
     }
 

@@ -123,7 +123,7 @@ fn another_history_starts_with_nothing_to_read() {
 #[test]
 fn what_was_before_can_be_read_by_those_who_lack_it() {
     let replog = ReplicationLog::default();
-    replog.open_behind(Offset(1000), b"the last of it", 1 << 20);
+    replog.open_behind(Offset(1000), 14, [b"the last ".to_vec(), b"of it".to_vec()].into_iter(), 1 << 20);
     assert_eq!(replog.backlog(), Some(Offset(986)..Offset(1000)));
     let position = replog.read_from(Offset(990)).unwrap();
     replog.append_raw(b"!");

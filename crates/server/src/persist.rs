@@ -22,6 +22,7 @@ pub mod peek;
 pub mod replication;
 pub mod save;
 pub mod saver;
+pub mod tail;
 #[cfg(test)]
 mod tests;
 

@@ -101,3 +101,18 @@ fn it_also_does_while_small_values_are_replaced_as_fast_as_possible() {
     let grown = cache.node(0).peak_memory() - before;
     assert!(grown < LIMIT * 13 / 10, "{grown} bytes");
 }
+
+#[test]
+fn and_while_such_writes_are_replayed_from_the_append_only_file() {
+    let options = options("--maxmemory-policy allkeys-random --appendonly yes --auto-aof-rewrite-percentage 0");
+    let mut cache = Nodes::replicated(1, &options);
+    let before = cache.node(0).peak_memory();
+    fill(&cache, 8, 20_000);
+    for (first, size) in [(100_000, 6000), (200_000, 12_000), (300_000, 8000)] {
+        write(&cache, first..first + LIMIT / 2 / size, 8, size as usize);
+    }
+    cache.restart(0);
+    assert!(cache.figure(0, "repl_backlog_histlen") > 9 << 20);
+    let grown = cache.node(0).peak_memory() - before;
+    assert!(grown < LIMIT * 13 / 10, "{grown} bytes");
+}

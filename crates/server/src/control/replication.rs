@@ -47,6 +47,7 @@ use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
 use crate::data::replication::replicas::Replicas;
 use crate::persist::Loaded;
+use crate::persist::tail::Tail;
 use host::ServerHost;
 
 /// How often to check the output limits of replicas while keys change.
@@ -100,7 +101,7 @@ struct Inner {
     /// When the control thread wakes up by itself.
     sleeps_until: Mono,
     /// The end of the log that was loaded at the start. The first log that is opened begins with it.
-    tail: Vec<u8>,
+    tail: Tail,
 }
 
 /// Why [`Inner::run`] has stopped.
@@ -126,7 +127,7 @@ impl Control {
             postponed: None,
             told_link: LinkState::default(),
             sleeps_until: Mono(0),
-            tail: Vec::new(),
+            tail: Tail::default(),
         };
         Control { inner: Mutex::new(inner), nudge, nudged, counts: Counts::default() }
     }
@@ -146,8 +147,7 @@ impl Control {
         let mut inner = self.inner.lock();
         assert!(inner.upstream.is_none() && inner.snapshots.is_empty(), "a server starts once");
         let config = server.config.load();
-        let start =
-            Start { saved: loaded.replication, held: loaded.tail.len() as u64, follow: settings::primary(&config) };
+        let start = Start { saved: loaded.replication, held: loaded.tail.bytes(), follow: settings::primary(&config) };
         inner.tail = std::mem::take(&mut loaded.tail);
         inner.part.machine =
             Replication::new(settings::of(&config, server.commit_point.identity()), start, seed, server.now());

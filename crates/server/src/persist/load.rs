@@ -18,6 +18,7 @@ use crate::data::scripts::functions::{self, LibrarySet};
 use crate::os::log;
 use crate::os::process::Yielder;
 use crate::persist::Storage;
+use crate::persist::tail::Tail;
 
 /// Entries that are inserted together.
 const BATCH: usize = 256;
@@ -48,7 +49,7 @@ pub struct Loaded {
     /// Length of the snapshot in bytes.
     pub bytes: u64,
     /// The last bytes of the history before that position, as far as they are known.
-    pub tail: Vec<u8>,
+    pub tail: Tail,
     /// The snapshot's function libraries. The caller decides whether to use them.
     pub libraries: LibrarySet,
     /// The open records of transactions over shards.

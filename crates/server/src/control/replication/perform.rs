@@ -48,7 +48,8 @@ impl Inner {
                 server.aof.before_restart(server);
                 server.commit_point.on_new_log();
                 let tail = std::mem::take(&mut self.tail);
-                server.replog.open_behind(at, &tail, server.config.load().replication.backlog_size);
+                let backlog = server.config.load().replication.backlog_size;
+                server.replog.open_behind(at, tail.bytes(), tail.into_pieces(), backlog);
                 server.aof.after_restart(server);
             }
             Output::CloseLog => {

@@ -11,6 +11,7 @@
 //! The thread also keeps the resident memory near `maxmemory`, with or without `activedefrag`. When the sizes of a cache's
 //! values change, new values don't fit where evicted ones were. Then it returns free pages at once, and moves entries.
 //! Writes can open gaps faster than a pass closes them. So far above the limit, evictions keep step with the pass ([`Defrag::pace`]).
+//! The replay of an append-only file opens the same gaps, and waits for whole passes ([`settle`]).
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -69,6 +70,8 @@ pub struct Defrag {
     paced: AtomicU64,
     /// Slots that the current pass has finished.
     passed: AtomicU64,
+    /// How often the thread has checked for work, and done it.
+    rounds: AtomicU64,
 }
 
 impl Defrag {
@@ -132,6 +135,28 @@ impl Defrag {
             _ => {}
         }
     }
+}
+
+/// Waits until the thread has done what `maxmemory` demands. The caller must be quiet. Returns how many bytes it may write until it
+/// calls again.
+pub fn settle(data: &Data) -> u64 {
+    let (maxmemory, defrag) = (data.config.load().memory.max, &data.defrag);
+    if maxmemory == 0 {
+        return u64::MAX;
+    }
+    // The round that is under way may have looked too early.
+    let awaited = defrag.rounds.load(Ordering::Relaxed) + 2;
+    let mut is_needed = true;
+    while is_needed && defrag.rounds.load(Ordering::Relaxed) < awaited && !data.stopping.load(Ordering::Acquire) {
+        let allocator = Allocator::sample();
+        is_needed = must_purge(maxmemory, &allocator) || must_move(maxmemory, &allocator);
+        if is_needed {
+            defrag.on_sample(maxmemory, &allocator);
+            process::extend_timeout();
+            std::thread::sleep(PACE_MAX);
+        }
+    }
+    SLACK_MIN.max(maxmemory / SLACK_PART) / 2
 }
 
 /// Whether `spare` bytes on top of `needed` ones exceed `maxmemory` by too much.
@@ -224,6 +249,7 @@ impl Mover {
                 self.settled = is_done.then(|| (wasted(), Instant::now() + TRUST * began.elapsed().max(LOOK)));
                 self.data.defrag.running.store(0, Ordering::Relaxed);
             }
+            self.data.defrag.rounds.fetch_add(1, Ordering::Relaxed);
             let mut since = self.data.defrag.since.lock();
             if self.data.stopping.load(Ordering::Acquire) {
                 return;
@@ -247,14 +273,15 @@ impl Mover {
     /// The share of a processor's time to use now, percent; `None` if there is nothing to do.
     fn look(&mut self) -> Option<u32> {
         let config = self.data.config.load();
-        if !may_move(&config) || self.data.published().loading != Loading::No {
+        if !may_move(&config) {
             self.data.defrag.note(false);
             return None;
         }
         let allocator = Allocator::sample();
         let wasted = allocator.active.saturating_sub(allocator.allocated);
         let urgent = must_move(config.memory.max, &allocator).then_some(URGENT_EFFORT);
-        let effort = effort(&config.defrag, allocator.allocated, wasted).max(urgent);
+        let is_loading = self.data.published().loading != Loading::No;
+        let effort = effort(&config.defrag, allocator.allocated, wasted).filter(|_| !is_loading).max(urgent);
         self.data.defrag.note(effort.is_some());
         let settled = self.settled.filter(|(_, until)| Instant::now() < *until).map_or(0, |(bytes, _)| bytes);
         effort.filter(|_| wasted > settled + settled / 10)

@@ -20,6 +20,7 @@ use quorate_stdx::{Now, Offset, ReplId, Rng};
 
 use crate::data::clients::client::{Kind, Peer, ReplyMode, Session, Socket};
 use crate::data::clients::sessions::Private;
+use crate::data::memory::defrag;
 use crate::data::replication::stream;
 use crate::data::request::ahead::{Ahead, TOGETHER, Words};
 use crate::data::request::call::{Access, After, Cx, Local};
@@ -29,6 +30,7 @@ use crate::os::log;
 use crate::persist::Storage;
 use crate::persist::delay;
 use crate::persist::load::{Conflict, LoadError, Loaded, load, load_exclusively};
+use crate::persist::tail::Tail;
 
 /// Requests between two checks for other work.
 const BITE: u64 = 512;
@@ -86,7 +88,7 @@ pub struct Standing {
     /// The database in which the next requests run.
     pub stream_db: u16,
     /// The last bytes of that history, without a gap.
-    tail: Vec<u8>,
+    tail: Tail,
     /// Bytes read from all files.
     pub read: u64,
 }
@@ -152,8 +154,6 @@ impl<'a, 'b> Player<'a, 'b> {
         standing.loaded.replication = standing.position;
         standing.loaded.stream_db = standing.stream_db;
         if standing.position.is_some() {
-            let excess = standing.tail.len().saturating_sub(self.backlog);
-            standing.tail.drain(..excess);
             standing.loaded.tail = std::mem::take(&mut standing.tail);
         }
         self.standing
@@ -220,6 +220,7 @@ impl<'a, 'b> Player<'a, 'b> {
         let mut count = 0u64;
         // The requests since then.
         let mut fresh: Vec<u8> = Vec::new();
+        let mut next_settling = at;
         self.enter();
         let result = loop {
             if count.is_multiple_of(TOGETHER as u64) {
@@ -260,10 +261,14 @@ impl<'a, 'b> Player<'a, 'b> {
             if !self.is_in_transaction() {
                 valid = reader.position();
                 self.standing.position = position;
-                self.standing.keep(&mut fresh, if valid > kept_from { self.backlog } else { 0 });
+                self.standing.tail.append(&fresh, if valid > kept_from { self.backlog } else { 0 });
+                fresh.clear();
                 if reader.position() > at {
                     self.standing.stream_db = self.client.session().db.0;
                 }
+            }
+            if reader.position() >= next_settling {
+                next_settling = reader.position().saturating_add(self.settle_memory());
             }
             count += 1;
             if (count.is_multiple_of(BITE) || !self.pause.is_zero())
@@ -298,6 +303,16 @@ impl<'a, 'b> Player<'a, 'b> {
         if let Place::Member(member) = &mut self.place {
             member.leave();
         }
+    }
+
+    /// Waits until the resident memory fits `maxmemory`. Returns the bytes of requests after which to call it again.
+    fn settle_memory(&mut self) -> u64 {
+        // No other thread can move entries during exclusive access.
+        let Place::Member(member) = &mut self.place else { return u64::MAX };
+        member.leave();
+        let bytes = defrag::settle(self.storage);
+        member.enter();
+        bytes
     }
 
     /// Updates the progress, lets other threads have their turn, and checks whether the server is stopping.
@@ -392,14 +407,6 @@ impl Standing {
     pub fn of(loaded: Loaded) -> Standing {
         let (position, stream_db, read) = (loaded.replication, loaded.stream_db, loaded.bytes);
         Standing { position, stream_db, read, loaded, ..Standing::default() }
-    }
-
-    /// Appends to the history's end. Of this, at least the last `most` bytes are kept.
-    fn keep(&mut self, fresh: &mut Vec<u8>, most: usize) {
-        self.tail.append(fresh);
-        if self.tail.len() > most.saturating_mul(2).max(1 << 16) {
-            self.tail.drain(..self.tail.len() - most.min(self.tail.len()));
-        }
     }
 }
 

@@ -1,0 +1,67 @@
+//! The last bytes of the replication history in an append-only file, from which the backlog is filled after a start.
+
+use std::collections::VecDeque;
+
+/// Bytes of a piece.
+const PIECE: usize = 16 << 10;
+
+/// The bytes are kept in pieces, so that neither growing nor the move to the backlog needs their memory twice.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct Tail {
+    /// All but the last one are full.
+    pieces: VecDeque<Vec<u8>>,
+}
+
+impl Tail {
+    pub fn bytes(&self) -> u64 {
+        self.pieces.back().map_or(0, |last| (self.pieces.len() - 1) * PIECE + last.len()) as u64
+    }
+
+    pub fn clear(&mut self) {
+        self.pieces.clear();
+    }
+
+    /// Appends `bytes`, and drops the pieces that the last `most` bytes don't need.
+    pub fn append(&mut self, mut bytes: &[u8], most: usize) {
+        while !bytes.is_empty() {
+            match self.pieces.back_mut().filter(|last| last.len() < PIECE) {
+                Some(last) => {
+                    let (fitting, rest) = bytes.split_at(bytes.len().min(PIECE - last.len()));
+                    last.extend_from_slice(fitting);
+                    bytes = rest;
+                }
+                None => self.pieces.push_back(Vec::with_capacity(PIECE)),
+            }
+        }
+        while self.pieces.len() > 1 && self.bytes() - PIECE as u64 >= most as u64 {
+            self.pieces.pop_front();
+        }
+    }
+
+    pub fn into_pieces(self) -> impl Iterator<Item = Vec<u8>> {
+        self.pieces.into_iter()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_stdx::Rng;
+
+    use super::*;
+
+    #[test]
+    fn it_is_the_end_of_what_was_appended_and_at_most_a_piece_too_long() {
+        for seed in 0..50 {
+            let (mut rng, mut tail, mut all) = (Rng::new(seed), Tail::default(), Vec::new());
+            let most = rng.below(4 * PIECE as u64) as usize;
+            for _ in 0..10 {
+                let bytes: Vec<u8> = (0..rng.below(PIECE as u64 * 3 / 2)).map(|_| rng.below(256) as u8).collect();
+                tail.append(&bytes, most);
+                all.extend(bytes);
+            }
+            let (bytes, kept) = (tail.bytes(), tail.into_pieces().flatten().collect::<Vec<u8>>());
+            assert!(all.ends_with(&kept) && bytes == kept.len() as u64, "seed {seed}");
+            assert!((most.min(all.len())..=most + PIECE).contains(&kept.len()), "seed {seed}");
+        }
+    }
+}
