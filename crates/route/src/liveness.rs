@@ -31,11 +31,13 @@ pub struct Liveness {
     pinged_at: Mono,
     /// When the first ping was sent since the owner was last heard.
     awaited_since: Option<Mono>,
+    /// Since when requests wait for an owner that has been replaced.
+    stranded_since: Option<Mono>,
 }
 
 impl Liveness {
     pub fn new(now: Mono) -> Liveness {
-        Liveness { heard_at: now, pinged_at: now, awaited_since: None }
+        Liveness { heard_at: now, pinged_at: now, awaited_since: None, stranded_since: None }
     }
 
     pub fn on_heard(&mut self, now: Mono) {
@@ -53,10 +55,16 @@ impl Liveness {
         pings
     }
 
+    /// Notes whether a request waits for an owner that has been replaced. Such an owner may answer pings while its disk holds the replies.
+    pub fn set_stranded(&mut self, now: Mono, is_stranded: bool) {
+        self.stranded_since = is_stranded.then(|| self.stranded_since.unwrap_or(now));
+    }
+
     /// An owner is suspect after a `short` silence. A primary may be running a slow command, so it is dead only after a `long` one,
     /// unless it `is_replaced`.
     pub fn health(&self, now: Mono, (short, long): (Duration, Duration), is_replaced: bool) -> Health {
         match self.awaited_since.map(|since| now.since(since)) {
+            _ if self.stranded_since.is_some_and(|since| now.since(since) >= long) => Health::Dead,
             Some(silence) if silence >= long || (is_replaced && silence >= short) => Health::Dead,
             Some(silence) if silence >= short => Health::Suspect,
             _ => Health::Fine,

@@ -5,6 +5,7 @@ pub mod client;
 pub mod cluster;
 pub mod command;
 pub mod config;
+mod config_file;
 pub mod connection;
 pub mod debug;
 pub mod flush;

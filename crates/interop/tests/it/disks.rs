@@ -115,6 +115,16 @@ fn an_fsync_that_no_reply_waits_for_is_no_failure() {
     let mut sentinel = talk(address);
     assert_eq!(sentinel.ask("CLIENT SETNAME sentinel-1-cmd"), "OK");
     assert_eq!(sentinel.ask("PING"), "PONG");
+
+    for priority in [7, 8, 9] {
+        let said =
+            sentinel.ask(&format!("MULTI; CONFIG SET replica-priority {priority}; CONFIG REWRITE; EXEC; SET key 1"));
+        assert!(said.contains("the disk hangs") && said.ends_with("OK"), "{said}");
+    }
+    disk[0].delay(Duration::ZERO);
+    await_that("the file has the last value", || {
+        std::fs::read_to_string(servers[0].file()).unwrap().contains("replica-priority 9")
+    });
 }
 
 #[test]
@@ -161,7 +171,10 @@ fn sentinels_renew_leases_while_their_disks_and_logs_hang_and_then_elect_with_sl
 fn cluster(disk: &SlowDisk, options: &str) -> Vec<Server> {
     let start = |index: usize| {
         let bus = free_port();
-        let options = format!("--cluster-enabled yes --cluster-port {bus} --repl-diskless-sync-delay 0 {options}");
+        let options = format!(
+            "--cluster-enabled yes --cluster-port {bus} --plain-port {} --repl-diskless-sync-delay 0 {options}",
+            free_port()
+        );
         let options: Vec<&str> = options.split(' ').collect();
         let mut node = Server::start(&options);
         if index == 0 {
@@ -200,7 +213,12 @@ fn a_cluster_replaces_a_primary_whose_disk_hangs(is_durable: &str) {
     let mut waiting = talk(nodes[0].address());
     waiting.send(&format!("SET {{{KEY}}}late 1"));
     await_that("INFO tells of the disk", || says(nodes[0].address(), "disk_status:blocks_writes"));
+    let plain_port = nodes[1].ask("CONFIG GET plain-port").replace(|it: char| !it.is_ascii_digit(), "");
+    let mut reader = talk(SocketAddr::new(nodes[1].address().ip(), plain_port.parse().unwrap()));
+    reader.send(&format!("EXISTS {KEY}"));
     await_that("the replica takes writes", || nodes[3].ask(&format!("APPEND {KEY} !")) == "5");
+    let heard = reader.hear();
+    assert!(heard == "1" || heard.contains("LOADING"), "a read of the plain port stays at the old primary: {heard}");
     disk.delay(Duration::ZERO);
     await_that("the old primary follows", || says(nodes[0].address(), "master_link_status:up"));
     await_data("it has the write", || talk(nodes[0].address()).ask(&format!("READONLY; STRLEN {KEY}")) == "OK; 5");

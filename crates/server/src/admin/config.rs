@@ -1,11 +1,11 @@
 //! CONFIG: reads, changes and saves the configuration.
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
-use quorate_config::{Change, Conditions, Mode, Scope, Source};
+use quorate_config::{Change, Conditions, Scope};
 
+use crate::admin::config_file;
 use crate::admin::help::reply_help;
 use crate::control::apply;
-use crate::control::server::Server;
 use crate::data::clients::client_memory;
 use crate::data::clients::users;
 use crate::data::published::Loading;
@@ -13,8 +13,6 @@ use crate::data::push::tracking;
 use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;
 use crate::data::request::table::ServerRun;
-use crate::os::log;
-use crate::os::process::plain;
 
 const ANYTIME: Flags = Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE);
 const HELPS: Flags = Flags::LOADING.and(Flags::STALE);
@@ -107,36 +105,9 @@ fn set(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 }
 
 fn rewrite(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    rewrite_file(cx.server(), Scope::Changed)?;
+    config_file::rewrite(cx.server(), Scope::Changed)?;
     cx.reply().ok();
     Ok(())
-}
-
-/// Writes the configuration to its file, for CONFIG REWRITE and DEBUG CONFIG-REWRITE-FORCE-ALL.
-///
-/// # Errors
-/// There is no file, or it can't be written.
-pub fn rewrite_file(server: &Server, scope: Scope) -> Outcome {
-    let Some(path) = &server.config_file else {
-        return Err(CommandError::text("ERR The server is running without a config file"));
-    };
-    let config = server.config.load();
-    let users = server.published().users.clone();
-    let kept = users::KeptLines::of(&config, &users, users::terms(&config));
-    match quorate_config::rewrite(path, &config, scope, kept.lines()) {
-        Ok(()) => {
-            log::notice("CONFIG REWRITE executed with success.");
-            let next = quorate_config::load(Mode::Server, &[Source::File(path.clone())]);
-            if let Err(error) = next {
-                log::warning(&format!("The next start will fail: the rewritten configuration is invalid. {error}"));
-            }
-            Ok(())
-        }
-        Err(error) => {
-            log::warning(&format!("CONFIG REWRITE failed: {}", plain(&error)));
-            Err(CommandError::Bytes(format!("ERR Rewriting config file: {}", plain(&error)).into_bytes()))
-        }
-    }
 }
 
 fn resetstat(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {

@@ -86,7 +86,7 @@ static SUBCOMMANDS: &[Sub] = &[
 
 /// Writes all directives to the configuration file, including those with default values.
 fn rewrite_configuration(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
-    super::config::rewrite_file(cx.server(), quorate_config::Scope::All)?;
+    super::config_file::rewrite(cx.server(), quorate_config::Scope::All)?;
     cx.reply().ok();
     Ok(())
 }

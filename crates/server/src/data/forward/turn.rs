@@ -288,10 +288,12 @@ impl Worker {
             if link.takes_too_long(now) {
                 failed.push((index, "the other node doesn't accept it"));
             } else if link.is_open() && link.health != Health::Dead {
-                if link.liveness.on_tick(now, is_busy.get(index) == Some(&true)) {
+                let (is_busy, is_replaced) = (is_busy.get(index) == Some(&true), !primaries.contains(&link.target));
+                if link.liveness.on_tick(now, is_busy) {
                     link.wire.send(0, &Message::Ping);
                 }
-                link.health = link.liveness.health(now, limits, !primaries.contains(&link.target));
+                link.liveness.set_stranded(now, is_busy && is_replaced);
+                link.health = link.liveness.health(now, limits, is_replaced);
                 failed.extend((link.health == Health::Dead).then_some((index, "the other node is silent")));
             }
         }
