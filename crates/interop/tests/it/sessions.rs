@@ -59,6 +59,21 @@ fn a_client_that_closes_its_side_gets_the_answers_that_wait() {
 }
 
 #[test]
+fn it_also_gets_those_before_a_request_that_blocks() {
+    let server = Server::start(&["--network-threads", "1"]);
+    for count in 1..=20 {
+        let (mut stream, mut answer) = (connect(&server), String::new());
+        // The server finds the requests and the end together.
+        server.signal("-STOP");
+        stream.write_all(b"INCR k\r\nWAIT 1 0\r\n").unwrap();
+        stream.shutdown(Shutdown::Write).unwrap();
+        server.signal("-CONT");
+        stream.read_to_string(&mut answer).unwrap();
+        assert_eq!(answer, format!(":{count}\r\n"));
+    }
+}
+
+#[test]
 fn what_clients_hold_is_weighed_behind_each_answer() {
     let server = Server::start(&["--network-threads", "1", "--maxmemory-clients", "100mb"]);
     for _ in 0..10 {

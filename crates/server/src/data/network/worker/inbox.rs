@@ -286,9 +286,10 @@ fn at_end(session: &mut Session) -> Received {
     if matches!(session.blocked, Some(Blocked::OnDisk)) || is_forwarding(session) {
         session.has_ended = true;
         Received::Nothing
-    } else if session.pending() > 0 && session.blocked.is_none() && session.kind == Kind::Normal {
-        // The client may have closed only its own side, and still wait for replies.
-        session.closing = Some(Closing::AfterReplies);
+    } else if session.pending() > 0 && session.kind == Kind::Normal {
+        // The client may have closed only its own side, and still wait for replies. One that is blocked gets a single write, because
+        // it must not pop an element later.
+        session.closing = Some(if session.blocked.is_none() { Closing::AfterReplies } else { Closing::Now });
         Received::MayWrite
     } else {
         Received::End
