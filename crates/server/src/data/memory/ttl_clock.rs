@@ -95,7 +95,9 @@ impl Clock {
             text.strip_suffix(&format!("\nboot {boot}\n"))?.parse::<i64>().ok()
         });
         if saved.is_none() {
-            log::notice("The machine has booted. No key expires until the other servers confirm its clock");
+            log::notice(&format!(
+                "The machine has booted, or {FILE} is damaged. No key expires until the other servers confirm the clock"
+            ));
         }
         *self.saved.lock() = Some(saved.unwrap_or(i64::MIN));
         let time = saved.map(|saved| Distance(saved.saturating_add(uptime.since_boot())));
