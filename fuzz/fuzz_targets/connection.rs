@@ -40,13 +40,13 @@ static PORTS: LazyLock<[u16; 4]> = LazyLock::new(|| {
     table::set_server_commands(quorate_server::admin::table());
     let folder = std::env::temp_dir().join(format!("quorate-fuzz-{}", std::process::id()));
     std::fs::create_dir_all(&folder).expect("a temporary directory can be created");
-    let [alone, normal @ .., plain_0, plain_1, plain_2] = [(); 7].map(|()| free_port());
-    let seeds = normal.map(|port| format!("127.0.0.1:{port}")).join(" ");
-    let nodes = normal.into_iter().zip([(plain_0, "connection"), (plain_1, "key"), (plain_2, "connection")]).map(|(port, (plain, order))| {
+    let (alone, ports) = (free_port(), [(); 3].map(|()| [(); 3].map(|()| free_port())));
+    let [[normal, _, plain_0], [_, _, plain_1], _] = ports;
+    let seeds = ports.map(|[port, bus, _]| format!("127.0.0.1:{port}@{bus}")).join(" ");
+    let nodes = ports.into_iter().zip(["connection", "key", "connection"]).map(|([port, bus, plain], order)| {
         format!(
-            "port {port}\nplain-port {plain}\nplain-pipeline-order {order}\ncluster-enabled yes\ncluster-port {}\ncluster-databases 16\n\
-             cluster-config-file {port}.conf\ncluster-join {seeds}\ncluster-shards 3\ncluster-replicas 0\n",
-            free_port()
+            "port {port}\nplain-port {plain}\nplain-pipeline-order {order}\ncluster-enabled yes\ncluster-port {bus}\ncluster-databases 16\n\
+             cluster-config-file {port}.conf\ncluster-join {seeds}\ncluster-shards 3\ncluster-replicas 0\n"
         )
     });
     for lines in nodes.chain([format!("port {alone}\n")]) {
@@ -60,7 +60,7 @@ static PORTS: LazyLock<[u16; 4]> = LazyLock::new(|| {
             std::thread::park_timeout(Duration::from_millis(10));
         }
     }
-    [alone, normal[0], plain_0, plain_1]
+    [alone, normal, plain_0, plain_1]
 });
 
 /// Whether the requests stay within the data and their own connection. Others would rightly stop a server, write files, or connect to
@@ -91,7 +91,7 @@ fn play(port: u16, stream: &[u8], packet: usize, reads: bool) -> std::io::Result
     Ok(replies)
 }
 
-fuzz_target!(init: _ = *PORTS, |input: &[u8]| -> Corpus {
+fuzz_target!(init: LazyLock::force(&PORTS), |input: &[u8]| -> Corpus {
     let [how, packet, rest @ ..] = input else { return Corpus::Reject };
     let (mut stream, mut bytes) = (Vec::new(), rest.iter());
     while let Some(&byte) = bytes.next() {
