@@ -265,8 +265,10 @@ impl Model {
         }
     }
 
+    /// Whether the disks that hang are those of the Sentinels. Redis' own would stand still, and then stay in TILT mode for 30 s.
     pub(super) fn is_about_sentinels(&self, step: Step) -> bool {
-        step.target() == Target::Other && self.topology.discovery() == Discovery::Sentinels
+        let are_ours = self.topology.discovery() == Discovery::Sentinels && self.topology != Topology::RedisSentinel;
+        step.target() == Target::Other && are_ours
     }
 
     fn loss(&self, step: Step) -> Loss {
