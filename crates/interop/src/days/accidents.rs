@@ -81,8 +81,10 @@ impl Site {
         self.delay_syncs(&hosts, SLOW)?;
         self.wait("a server begins a snapshot", |site| site.deployment.order(server, "BGSAVE"))?;
         self.wait_out(TIMEOUT)?;
-        self.await_persistence(server)?;
+        // On a slow disk, automatic rewrites may follow each other without a pause.
+        self.await_none_of(server, &["rdb_bgsave_in_progress"])?;
         self.delay_syncs(&hosts, Duration::ZERO)?;
+        self.await_persistence(server)?;
         Ok(self.deployment.remove_files(server, |name| name == "dump.rdb" && !self.model.has(Setting::Rdb))?)
     }
 

@@ -195,11 +195,15 @@ impl Site {
 
     /// Waits until a server has finished its snapshot, and the rewrite of its append-only file.
     pub(super) fn await_persistence(&mut self, host: usize) -> Done {
+        self.await_none_of(host, &["rdb_bgsave_in_progress", "aof_rewrite_in_progress", "aof_rewrite_scheduled"])
+    }
+
+    /// Waits until these fields of INFO persistence are 0.
+    pub(super) fn await_none_of(&mut self, host: usize, fields: &[&str]) -> Done {
         self.note("sleep 1");
         self.wait("a server has written its files", |site| {
             let info = site.deployment.info(host, "INFO persistence");
-            let fields = ["rdb_bgsave_in_progress", "aof_rewrite_in_progress", "aof_rewrite_scheduled"];
-            let busy = fields.into_iter().find(|field| info.number(field) != Some(0));
+            let busy = fields.iter().find(|field| info.number(field) != Some(0));
             busy.map_or(Ok(()), |field| Err(format!("host {host} still has {field}")))
         })
     }
