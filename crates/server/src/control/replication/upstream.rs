@@ -37,7 +37,7 @@ use crate::data::published::Loading;
 use crate::data::replication::stream;
 use crate::data::stats::Traffic;
 use crate::os::clock::unix_now;
-use crate::os::log;
+use crate::os::{allocator, log};
 use crate::persist::{load, peek};
 
 /// Most bytes of a line in the handshake, and of a reply to INFO.
@@ -503,6 +503,10 @@ fn replace(
         flush_all(server, exclusive)
     });
     drop(flushed);
+    if server.config.load().memory.max > 0 {
+        // This thread may allocate from another arena, which can't use the pages of the old dataset.
+        allocator::purge();
+    }
     server.libraries.flush();
     server.txn.replace(server, &[]);
     let result = load(&mut member);
