@@ -14,6 +14,7 @@
 //!
 //! When this server stops, a request must not cross the end of its connection: the client could not know its outcome, and
 //! redis-py would repeat it at this address. So a connection ends in the same packet as a reply, when no other one is due.
+//! A command that blocks is ended by the new primary, because only that knows whether it has just popped an element.
 
 mod link;
 
@@ -46,8 +47,10 @@ const LOOK: Duration = Duration::from_millis(1);
 const IDLE: Duration = Duration::from_millis(250);
 /// A client that always has requests under way can send further ones for this long.
 const LAST_CALL: Duration = Duration::from_secs(1);
-/// Longest wait for the last replies when this server stops.
+/// When this server stops, commands can block for this long.
 const FAREWELL: Duration = Duration::from_secs(2);
+/// Longest wait after that, for the new primary to answer them or to close their links.
+const LAST_REPLY: Duration = Duration::from_millis(500);
 
 /// The relay, as other threads see it. Its thread starts with the first client.
 #[derive(Default)]
@@ -106,9 +109,9 @@ impl Relay {
     }
 
     /// Has the relayed clients of a server that stops closed, each when it waits for no reply. Returns when all are closed
-    /// or idle, or after [`FAREWELL`].
+    /// or idle, or after [`FAREWELL`] and [`LAST_REPLY`].
     pub fn see_off(&self) {
-        let deadline = *self.ending_since.get_or_init(Instant::now) + FAREWELL;
+        let deadline = *self.ending_since.get_or_init(Instant::now) + FAREWELL + LAST_REPLY;
         while self.clients.load(Ordering::Relaxed) > 0 && Instant::now() < deadline {
             if let Some(handle) = &*self.thread.lock() {
                 let _ = handle.waker.wake();
@@ -198,6 +201,10 @@ impl RelayThread {
                 let watches = |client: &Relayed| client.link.as_ref().is_some_and(|(_, link)| link.watches());
                 self.clients
                     .retain(|_, client| client.batch.is_some() || watches(client) || client.since.elapsed() < IDLE);
+            }
+            if self.server.relay.ending_since.get().is_some_and(|since| since.elapsed() >= FAREWELL) {
+                let links = self.clients.values_mut().filter_map(|client| client.link.as_mut());
+                links.for_each(|(_, link)| link.end_writing());
             }
             self.server.relay.clients.store(self.clients.len(), Ordering::Relaxed);
         }

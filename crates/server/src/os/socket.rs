@@ -148,14 +148,23 @@ impl Socket {
 
     /// Closes both directions at once, because a duplicate of the descriptor may still exist for a moment.
     pub fn shut(&self) {
+        self.shut_down(std::net::Shutdown::Both);
+    }
+
+    /// Closes our direction. Replies can still be read.
+    pub fn end_writing(&self) {
+        self.shut_down(std::net::Shutdown::Write);
+    }
+
+    fn shut_down(&self, how: std::net::Shutdown) {
         // The other end may have closed it already.
         let _ = match self {
-            Socket::Tcp(stream) => stream.shutdown(std::net::Shutdown::Both),
-            Socket::Unix(stream) => stream.shutdown(std::net::Shutdown::Both),
+            Socket::Tcp(stream) => stream.shutdown(how),
+            Socket::Unix(stream) => stream.shutdown(how),
             Socket::Absent(_) => Ok(()),
             Socket::Tls(stream, tls) => {
                 tls.say_goodbye(stream);
-                stream.shutdown(std::net::Shutdown::Both)
+                stream.shutdown(how)
             }
         };
     }

@@ -30,6 +30,7 @@ pub(super) struct Link {
     /// The scripts that were loaded over this connection.
     scripts: HashSet<ScriptId>,
     watches: bool,
+    has_ended_writing: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,6 +54,7 @@ impl Link {
             settings: ConnectionSettings { as_replication, ..ConnectionSettings::FRESH },
             scripts: HashSet::new(),
             watches: false,
+            has_ended_writing: false,
         };
         let (user, password) = match as_replication {
             true => (config.replication.user.as_ref(), config.replication.password.as_ref()),
@@ -109,6 +111,13 @@ impl Link {
         if batch.selects {
             // No database has this number, so the next batch selects its own.
             self.settings.db = Db(!0);
+        }
+    }
+
+    /// Makes the new primary end a command that blocks, and the connection. A reply that is under way still arrives.
+    pub(super) fn end_writing(&mut self) {
+        if !std::mem::replace(&mut self.has_ended_writing, true) {
+            self.wire.socket.end_writing();
         }
     }
 
@@ -224,6 +233,19 @@ mod tests {
         primary.shutdown(std::net::Shutdown::Write).unwrap();
         assert_eq!((link.advance(&mut passed).unwrap(), &passed[..]), (ANSWERED, &b":1\r\n$2\r\nab\r\n"[..]));
         assert!(link.advance(&mut passed).is_err(), "the connection has ended");
+    }
+
+    #[test]
+    fn a_reply_that_crosses_the_end_of_our_requests_is_passed_on() {
+        let (mut link, mut primary, mut batch) = accepted(&[ReplyUse::Pass]);
+        link.send(&mut batch);
+        let mut passed = Vec::new();
+        assert_eq!(link.advance(&mut passed).unwrap(), Progress::Waiting);
+        link.end_writing();
+        primary.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
+        primary.read_to_end(&mut Vec::new()).unwrap();
+        primary.write_all(b":1\r\n").unwrap();
+        assert_eq!((link.advance(&mut passed).unwrap(), &passed[..]), (ANSWERED, &b":1\r\n"[..]));
     }
 
     #[test]
