@@ -108,9 +108,11 @@ pub fn run(plan: &Plan, mut tell: impl FnMut(&Sample)) -> Outcome {
         operate(&primary, &mut guest, number, &mut rng);
         let until = began + stretch * (number + 1);
         std::thread::sleep(until.saturating_duration_since(Instant::now()));
+        let memory = primary.ask("INFO memory");
+        let bytes = |name| crate::field(&memory, name).parse::<u64>().expect("INFO has the figure");
         let sample = Sample {
             at: began.elapsed(),
-            used: primary.figure("used_memory"),
+            used: bytes("used_memory").saturating_sub(bytes("mem_not_counted_for_evict")),
             resident: primary.figure("used_memory_rss"),
             of_replica: stays.figure("used_memory_rss"),
             keys: match primary.connect().call(&["DBSIZE"]) {

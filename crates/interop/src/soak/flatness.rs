@@ -10,7 +10,7 @@ use super::load::Latency;
 pub struct Sample {
     /// End of the stretch, as time since the load began.
     pub at: Duration,
-    /// `used_memory` of the primary, in bytes.
+    /// The part of the primary's `used_memory` that counts for `maxmemory`, in bytes.
     pub used: u64,
     /// `used_memory_rss` of the primary, in bytes.
     pub resident: u64,
