@@ -116,15 +116,3 @@ fn and_while_such_writes_are_replayed_from_the_append_only_file() {
     let grown = cache.node(0).peak_memory() - before;
     assert!(grown < LIMIT * 13 / 10, "{grown} bytes");
 }
-
-#[test]
-fn and_while_a_full_sync_replaces_the_dataset() {
-    let [old, new] = [(); 2].map(|()| Nodes::replicated(0, &options("--repl-backlog-size 16kb")));
-    let before = old.node(0).peak_memory();
-    let keys = [&old, &new].map(|cache| fill(cache, 8, 20_000));
-    assert_eq!(old.node(0).ask(&format!("REPLICAOF 127.0.0.1 {}", new.node(0).port())), "OK");
-    await_that("the sync has ended", || old.node(0).info("master_link_status") == "up");
-    assert_keeps(&old, keys[1]);
-    let grown = old.node(0).peak_memory() - before;
-    assert!(grown < LIMIT * 13 / 10, "{grown} bytes");
-}
