@@ -116,3 +116,17 @@ fn and_while_such_writes_are_replayed_from_the_append_only_file() {
     let grown = cache.node(0).peak_memory() - before;
     assert!(grown < LIMIT * 13 / 10, "{grown} bytes");
 }
+
+#[test]
+fn a_replica_that_falls_behind_leaves_the_stream_at_its_primary() {
+    let cache = Nodes::replicated(1, &options(""));
+    let unapplied = || cache.figure(1, "slave_read_repl_offset") - cache.figure(1, "slave_repl_offset");
+    assert_eq!(cache.node(1).ask("CLIENT PAUSE 60000 WRITE"), "OK");
+    write(&cache, 0..1000, 8, 10_000);
+    await_that("the replica has read ahead", || unapplied() >= LIMIT / 32);
+    // This request is longer than all that the replica reads ahead.
+    write(&cache, 1000..1001, 8, 5 << 20);
+    assert!(unapplied() < LIMIT / 16, "{} bytes wait", unapplied());
+    assert_eq!(cache.node(1).ask("CLIENT UNPAUSE"), "OK");
+    await_that("the replica has all keys", || cache.node(1).ask("DBSIZE") == "1001");
+}

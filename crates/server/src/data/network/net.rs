@@ -204,7 +204,7 @@ impl Net {
             release_if_free(data, &mut session);
             // The stream of our primary must not stay in the connection's buffers.
             if session.kind == Kind::Primary {
-                stream::read_ahead(data, &mut session, &local.stats, now, &mut vec![0; READ], false);
+                stream::read_ahead(data, &mut session, local, now, &mut vec![0; READ], false);
                 self.follows_on = Some(Arc::clone(client));
             }
             let is_current = || session.roles == data.commit_point.roles() || local.published.role == Role::Primary;

@@ -17,11 +17,13 @@ pub struct ApplyBuffer {
     applied: usize,
     /// Bytes left of the piece that `begin` started.
     due: usize,
+    /// Bytes at the start of that piece, until one of them is applied. They may be only the beginning of a request.
+    stuck: usize,
 }
 
 impl ApplyBuffer {
     pub fn new(bytes: Vec<u8>) -> ApplyBuffer {
-        ApplyBuffer { bytes: Arc::new(bytes), applied: 0, due: 0 }
+        ApplyBuffer { bytes: Arc::new(bytes), applied: 0, due: 0, stuck: 0 }
     }
 
     /// Number of bytes that were not applied yet.
@@ -39,6 +41,11 @@ impl ApplyBuffer {
     #[inline]
     pub fn rest(&self) -> &[u8] {
         &self.bytes[self.applied..]
+    }
+
+    /// The number of bytes to hold: `usual`, or more until a long request is complete.
+    pub fn room(&self, usual: usize) -> usize {
+        usual.max(2 * self.stuck)
     }
 
     pub fn heap_bytes(&self) -> usize {
@@ -60,15 +67,20 @@ impl ApplyBuffer {
     /// Starts a piece of `piece` bytes, and returns all bytes that were not applied yet. The piece also includes the
     /// rest of the request in which it ends.
     pub fn begin(&mut self, piece: usize) -> Due {
-        self.due = piece;
+        (self.due, self.stuck) = (piece, self.len());
         Due { bytes: Arc::clone(&self.bytes), from: self.applied }
+    }
+
+    /// The first request is complete, and only waits.
+    pub fn postpone(&mut self) {
+        self.stuck = 0;
     }
 
     /// Marks `count` more bytes as applied. Returns true at the end of the piece.
     #[inline]
     pub fn advance(&mut self, count: usize) -> bool {
         debug_assert!(count <= self.len());
-        self.applied += count;
+        (self.applied, self.stuck) = (self.applied + count, 0);
         self.due = self.due.saturating_sub(count);
         self.due == 0
     }

@@ -32,7 +32,6 @@ use crate::data::request::dispatch::{self, Step};
 use crate::data::request::gates;
 use crate::data::request::table::Command;
 use crate::data::state::Data;
-use crate::data::stats::Statistics;
 use crate::os::log;
 
 pub use failure::{Failure, of_reply};
@@ -45,8 +44,10 @@ const DRAINS_FOR: Duration = Duration::from_secs(1);
 const MOMENT: Duration = Duration::from_millis(50);
 /// Bytes to read at once from the rest of the stream.
 const PIECE: usize = 64 << 10;
-/// Bytes of the stream to read before they are applied. More stays at the primary.
-const READ_AHEAD: usize = 64 << 20;
+/// The least and the most bytes of the stream to read before they are applied.
+const READ_AHEAD: (u64, u64) = (1 << 20, 64 << 20);
+/// They may take this part of `maxmemory`. Their buffer can be four times as large while it grows.
+const READ_AHEAD_PART: u64 = 32;
 /// Interval at which the replication machine hears that the stream flows.
 const NEWS: Duration = Duration::from_secs(1);
 
@@ -286,15 +287,28 @@ pub fn append(data: &Data, session: &mut Session, raw: &[u8], matter: Matter) {
 
 /// Reads the stream from the socket until it is empty or enough is buffered; `ended` is true if the primary has closed
 /// its side. Only the thread that owns the client may call this. It provides `room`, a buffer to read into.
-pub fn read_ahead(data: &Arc<Data>, session: &mut Session, stats: &Statistics, now: Now, room: &mut [u8], ended: bool) {
-    let Some(upstream) = &mut session.upstream else { return };
-    let mut came = 0;
-    while !upstream.ended && upstream.unapplied.len() < READ_AHEAD {
+///
+/// Returns whether the buffer is full. Then the socket may have more bytes, for which no event comes.
+pub fn read_ahead(
+    data: &Arc<Data>,
+    session: &mut Session,
+    local: &Local,
+    now: Now,
+    room: &mut [u8],
+    ended: bool,
+) -> bool {
+    let Some(upstream) = &mut session.upstream else { return false };
+    let most = match local.published.memory.max {
+        0 => READ_AHEAD.1,
+        max => (max / READ_AHEAD_PART).clamp(READ_AHEAD.0, READ_AHEAD.1),
+    };
+    let (most, mut came) = (upstream.unapplied.room(most as usize), 0);
+    while !upstream.ended && upstream.unapplied.len() < most {
         match (&session.socket).read(room) {
             Ok(count @ 1..) => {
                 upstream.unapplied.push(&room[..count]);
                 came += count;
-                stats.reads.add(1);
+                local.stats.reads.add(1);
                 // A short read means that the socket is empty, and that the next bytes raise a new event. The end of
                 // the connection raises none if it came together with these bytes.
                 if count < room.len() && !ended {
@@ -316,6 +330,7 @@ pub fn read_ahead(data: &Arc<Data>, session: &mut Session, stats: &Statistics, n
         }
     }
     note_unapplied(data, upstream);
+    !upstream.ended && upstream.unapplied.len() >= most
 }
 
 /// Tells our primary how much of its stream we have. Its clients wait for that with `sync-replication`, so it can't wait

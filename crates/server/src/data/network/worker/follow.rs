@@ -25,7 +25,7 @@ impl Worker {
             if is_condemned(client, &session) {
                 return self.close(client);
             }
-            stream::read_ahead(data, &mut session, &local.stats, *now, &mut self.scratch[..READ], ended);
+            let is_full = stream::read_ahead(data, &mut session, local, *now, &mut self.scratch[..READ], ended);
             if session.blocked.is_some() {
                 return;
             }
@@ -38,7 +38,7 @@ impl Worker {
             let session = self.thread.presence.session(client);
             let Some(upstream) = &session.upstream else { return };
             let is_blocked = session.blocked.is_some();
-            let has_more = used > 0 && !upstream.unapplied.is_empty() && !is_blocked;
+            let has_more = (is_full || used > 0 && !upstream.unapplied.is_empty()) && !is_blocked;
             if session.closing.is_some() || (upstream.ended && !has_more && !is_blocked) {
                 return self.close(client);
             }
@@ -87,7 +87,12 @@ impl Worker {
         let Some(upstream) = &mut session.upstream else { return 0 };
         let bytes = upstream.unapplied.begin(PIECE);
         let used = self.run_requests(client, &bytes, 0, &mut Ahead::default());
-        if let Some(upstream) = &self.thread.presence.session(client).upstream {
+        let mut session = self.thread.presence.session(client);
+        let is_blocked = session.blocked.is_some();
+        if let Some(upstream) = &mut session.upstream {
+            if is_blocked {
+                upstream.unapplied.postpone();
+            }
             stream::note_unapplied(&self.thread.data, upstream);
         }
         used
