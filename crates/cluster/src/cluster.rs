@@ -19,7 +19,7 @@ use crate::failover::health::HealthCheck;
 use crate::failover::isolation::Isolation;
 use crate::failover::manual::Manual;
 use crate::failover::restart::Restart;
-use crate::interface::{Input, LinkId, Output, ReplicaStatus, Timer};
+use crate::interface::{Consent, Input, LinkId, Output, ReplicaStatus, Timer};
 use crate::membership::identity::Membership;
 use crate::membership::joining::Joining;
 use crate::membership::rejoining::Rejoining;
@@ -109,6 +109,8 @@ pub struct Cluster {
     following: Option<(NodeId, Arc<str>, u16)>,
     /// An operator has named this node's primary, and replication has not been told yet.
     pub(crate) has_consent: bool,
+    /// The shard that this node has left had all its data then.
+    has_left_covered: bool,
     published: Option<Arc<Map>>,
     out: VecDeque<Output>,
 }
@@ -170,6 +172,7 @@ impl Cluster {
             has_turned: true,
             following: None,
             has_consent: false,
+            has_left_covered: false,
             published: None,
             out: VecDeque::new(),
         };
@@ -248,6 +251,14 @@ impl Cluster {
     /// Whether this node holds the data of another shard, which it belonged to before.
     pub fn has_foreign_data(&self) -> bool {
         self.data == DataOrigin::OtherShard && !self.has_history()
+    }
+
+    /// Whether this replica may change shards by itself: it has no data of its shard, or gets the stream of a primary that serves.
+    pub(crate) fn has_spare_copy(&self) -> bool {
+        let serves = |primary: &Node| primary.is_fine() && !primary.is_preparing();
+        let primary = self.myself().primary().and_then(|primary| self.nodes.get(primary));
+        let is_empty = !self.status.has_data && !self.status.is_loading;
+        is_empty || (self.status.is_linked && self.has_history() && primary.is_some_and(serves))
     }
 
     /// Whether this node is in the sync set of its shard. A primary that lacks acknowledged writes never lets it sync.
@@ -340,6 +351,7 @@ impl Cluster {
     pub(crate) fn follow(&mut self, primary: NodeId) {
         let shard = self.nodes[primary].shard();
         if self.myself().primary() != Some(primary) {
+            self.has_left_covered = if self.has_foreign_data() { self.has_left_covered } else { self.has_spare_copy() };
             let is_ours = self.myself().shard() == shard || self.nodes[primary].replaces == Some(self.lead().id);
             self.data = match (is_ours, self.data) {
                 (true, DataOrigin::Primary | DataOrigin::EarlierPrimary) => DataOrigin::EarlierPrimary,
@@ -494,9 +506,13 @@ impl Cluster {
             self.following.clone_from(&wanted);
             match wanted {
                 Some((node, ip, port)) => {
-                    let consents = has_consent || self.has_foreign_data();
-                    let consents = consents && !self.config.has(crate::config::Planted::MovesWithoutConsent);
-                    self.push(Output::Follow { node, ip: ip.to_string(), port, consents });
+                    let consent = match (has_consent, self.has_foreign_data()) {
+                        _ if self.config.has(crate::config::Planted::MovesWithoutConsent) => Consent::None,
+                        (false, false) => Consent::None,
+                        (false, true) if !self.has_left_covered => Consent::Replace,
+                        _ => Consent::Discard,
+                    };
+                    self.push(Output::Follow { node, ip: ip.to_string(), port, consent });
                 }
                 None => {
                     let has_all = std::mem::take(&mut self.has_all);

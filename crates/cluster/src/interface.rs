@@ -185,6 +185,17 @@ pub struct Followers {
     pub is_idle: bool,
 }
 
+/// What becomes of our data if the primary that we follow has another dataset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Consent {
+    /// We keep them. They are those of the same shard, so the primary has lost its own.
+    None,
+    /// They belong to another shard, and are set aside.
+    Replace,
+    /// They are dropped: the primary that we have left has them, or an operator has named the new one.
+    Discard,
+}
+
 /// An action that the machine wants. The driver performs the actions in order.
 #[derive(Debug, Clone)]
 pub enum Output {
@@ -216,9 +227,7 @@ pub enum Output {
         ip: String,
         /// The port for clients.
         port: u16,
-        /// The primary's data replace ours, however few they are: ours belong to another shard, or an operator has named this
-        /// primary.
-        consents: bool,
+        consent: Consent,
     },
     /// Become a primary.
     Lead {

@@ -70,7 +70,9 @@ pub use event::{Event, Level, MemberEvent, Refusal};
 pub use failover::voters::VotePolicy;
 pub use flags::NodeFlags;
 pub use id::{ClusterId, NodeId, ShardId};
-pub use interface::{CloseReason, DiskHealth, Followers, Input, LinkId, MemoryUse, Output, ReplicaStatus, Seed, Timer};
+pub use interface::{
+    CloseReason, Consent, DiskHealth, Followers, Input, LinkId, MemoryUse, Output, ReplicaStatus, Seed, Timer,
+};
 pub use membership::bootstrap::AcceptorState;
 pub use membership::placement;
 pub use membership::retirement::AbsentVoters;

@@ -21,6 +21,7 @@ mod maybe_tls;
 pub mod metrics;
 mod options;
 mod report;
+pub mod set_aside;
 mod status;
 mod text;
 mod top;
@@ -55,7 +56,7 @@ impl std::fmt::Display for WrongArguments {
 impl std::error::Error for WrongArguments {}
 
 /// The subcommands of `quorate` that this crate implements.
-pub const COMMANDS: &[&str] = &["chaos", "dashboard", "down", "handover", "status", "top", "up"];
+pub const COMMANDS: &[&str] = &["chaos", "dashboard", "down", "handover", "set-aside", "status", "top", "up"];
 
 /// The command line of each of [`COMMANDS`].
 pub fn commands() -> Vec<clap::Command> {
@@ -64,6 +65,7 @@ pub fn commands() -> Vec<clap::Command> {
         dashboard::Options::command(),
         local::Down::command(),
         handover::Options::command(),
+        set_aside::Options::command(),
         status::Options::command(),
         top::Options::command(),
         local::Up::command(),
@@ -77,6 +79,7 @@ pub fn run(command: &str, words: &[OsString]) -> ExitCode {
         "chaos" => perform("quorate chaos", words, FAILURE, local::play),
         "down" => perform("quorate down", words, FAILURE, local::down),
         "handover" => perform("quorate handover", words, FAILURE, handover::hand_over),
+        "set-aside" => perform("quorate set-aside", words, FAILURE, set_aside::run),
         "up" => perform("quorate up", words, FAILURE, local::up),
         "status" => perform("quorate status", words, status::UNKNOWN, status::show),
         "top" => perform("quorate top", words, FAILURE, top::show),

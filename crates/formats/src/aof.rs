@@ -5,12 +5,14 @@
 //! - [`Reader`]: the requests of one file, and where each ends.
 //!
 //! A file holds requests as clients send them, and annotations: lines that begin with `#`. Redis writes `#TS:`, a time,
-//! and ignores all others. Two annotations are ours. They tell which part of a replication history the file's requests
+//! and ignores all others. Three annotations are ours. They tell which part of a replication history the file's requests
 //! are. The first request starts at the offset that the base names, and each byte of a request advances the offset by
 //! one:
 //!
 //! - `#SKIP:n`: the history has `n` bytes here that change no data, and the file leaves them out.
 //! - `#REPL:id:n`: from here on the replication ID is `id`, and the offset is `n`.
+//! - `#LINEAGE:word`, then lines `#LINEAGE,word`: the lineage at the next `#REPL`. Each word has a line, because readers limit
+//!   the length of lines.
 //!
 //! In our files SELECT is spelled [`SELECT`]. A server that continues another server's file always selects a database
 //! first. So a SELECT in capitals shows that another server, which does not know the history, has written to the file.
@@ -21,7 +23,7 @@ mod reader;
 
 use std::ops::Range;
 
-use quorate_stdx::{Offset, ReplId};
+use quorate_stdx::{Lineage, Offset, ReplId};
 
 pub use manifest::{Manifest, ManifestError, Part};
 pub use reader::{Error, Item, Reader};
@@ -72,6 +74,16 @@ impl Annotation {
     }
 }
 
+/// The beginning of each line of a lineage.
+const LINEAGE: &str = "#LINEAGE";
+
+/// Appends the annotations that state a position in a replication history, and the lineage of the dataset there.
+pub fn write_position(out: &mut Vec<u8>, (id, offset): (ReplId, Offset), lineage: &Lineage) {
+    let lines = lineage.to_string().replace(',', &format!("\r\n{LINEAGE},"));
+    out.extend_from_slice(format!("{LINEAGE}:{lines}\r\n").as_bytes());
+    Annotation::Position(id, offset).write(out);
+}
+
 /// One request of a file: its bytes, and the position of each word in them.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'r> {
@@ -100,6 +112,17 @@ impl<'r> Request<'r> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lineage_follows_the_remains_of_one_that_was_cut_off() {
+        let position = (ReplId::parse(&[b'a'; 40]).unwrap(), Offset(u64::MAX));
+        let lineage = Lineage::of_file(None, Some(position), true);
+        let mut file = b"#LINEAGE:none\r\n".to_vec();
+        write_position(&mut file, position, &lineage);
+        let mut reader = Reader::new(&file[..], 0);
+        while reader.next().unwrap().is_some() {}
+        assert_eq!([reader.take_lineage(), reader.take_lineage()], [Some(lineage), None]);
+    }
 
     #[test]
     fn annotations_say_again_what_was_written() {

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use quorate_cluster::packet::Body;
 use quorate_cluster::{
-    Answer, Cluster, DiskHealth, Followers, Input, MemoryUse, NodeId, NodesConf, Order, OrderId, Output, ReplicaStatus,
+    Answer, Cluster, Consent, DiskHealth, Followers, Input, MemoryUse, NodeId, NodesConf, Order, OrderId, Output,
+    ReplicaStatus,
 };
 use quorate_replication as replication;
 use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId};
@@ -260,9 +261,14 @@ pub fn admit(machine: &Cluster, needs_all: bool) -> Result<(), &'static str> {
 }
 
 /// Translates [`Output::Follow`] for replication.
-pub fn follow_order(node: NodeId, to: replication::Addr, consents: bool) -> replication::Order {
+pub fn follow_order(node: NodeId, to: replication::Addr, consent: Consent) -> replication::Order {
     let node = ReplId::parse(&node.digits()).expect("both IDs have 40 hexadecimal digits");
-    replication::Order::Follow { to, by: replication::Authority::Cluster { node, consents } }
+    let by = match consent {
+        Consent::None => replication::OrderedBy::Nobody,
+        Consent::Replace => replication::OrderedBy::Automation,
+        Consent::Discard => replication::OrderedBy::Operator,
+    };
+    replication::Order::Follow { to, by: replication::Authority::Cluster { node, by } }
 }
 
 /// Sums up the replicas that are online. Each has its acknowledged offset, and the time at which that last grew. `written` is the

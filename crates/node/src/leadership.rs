@@ -139,8 +139,8 @@ impl Leadership {
         if is_foreign(self.shard) {
             self.refused_at = Some(now);
             self.explain(&format!(
-                "Replica {}:{} belongs to another shard, and may have acknowledged writes. Promote it, or run SYNCSET LEAVE \
-                 there to give them up",
+                "Replica {}:{} belongs to another shard, and may have acknowledged writes. quorate status names the \
+                 next steps",
                 addr.host, addr.port
             ));
             return Err(KEEP_YOUR_DATA);

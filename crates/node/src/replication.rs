@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 
 use quorate_replication::wire::Request;
-use quorate_replication::{Answer, Input, Order, OrderId, Output, Replication, Role, lease, primary, replica};
+use quorate_replication::{Answer, Input, Order, OrderId, Output, Replication, Role, Writes, lease, primary, replica};
 use quorate_stdx::{Machine as _, Now, Offset};
 use quorate_syncset as syncset;
 
@@ -19,7 +19,8 @@ pub trait Host {
     fn state(&self) -> State;
     /// The part of our history that the log holds; `None` while it is closed.
     fn backlog(&self) -> Option<Range<Offset>>;
-    /// Whether the sync set keeps this primary from leading.
+    fn writes(&self) -> Writes;
+    /// Whether this primary waits for its Sentinels after a restart, or the sync set keeps it from leading.
     fn is_closed(&self) -> bool;
     /// The part of the stream up to `applied` that this replica may acknowledge.
     fn acknowledgeable(&self, applied: Offset) -> Offset;
@@ -49,6 +50,8 @@ pub struct ReplicationPart {
     pub deferred: VecDeque<Output>,
     /// Whether the machine knows the log's end for the next input.
     is_fed: bool,
+    /// Whether it knows the last write, too.
+    knows_writes: bool,
     /// The last [`Input::WritesHeld`] that the machine got.
     told_held: bool,
     successor: Successor,
@@ -63,6 +66,7 @@ impl ReplicationPart {
             inputs: VecDeque::new(),
             deferred: VecDeque::new(),
             is_fed: false,
+            knows_writes: false,
             told_held: false,
             successor: Successor::None,
             answers: BTreeMap::new(),
@@ -110,8 +114,11 @@ impl ReplicationPart {
         } else if let Some(held) = (!self.is_fed).then(|| host.backlog()).flatten() {
             self.is_fed = true;
             Input::Fed { held }
+        } else if !self.knows_writes && self.inputs[0].needs_writes() {
+            self.knows_writes = true;
+            Input::Wrote(host.writes())
         } else {
-            self.is_fed = false;
+            (self.is_fed, self.knows_writes) = (false, false);
             self.inputs.pop_front().expect("the queue is not empty")
         };
         self.machine.handle(host.now(), input);

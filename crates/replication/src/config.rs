@@ -45,8 +45,10 @@ pub struct Config {
     /// `appendonly`: our acknowledgements also report the durable offset. A primary counts its writes even without
     /// replicas.
     pub append_only: bool,
-    /// `replica-refuse-empty-primary`: see docs/decisions/0003-empty-primary.md.
+    /// `replica-refuse-empty-primary`: whether a replica may refuse a dataset that nobody has ordered.
     pub refuse_empty_primary: bool,
+    /// Whether writes that our primary lacks are saved before its dataset replaces ours. A cache saves none.
+    pub sets_aside: bool,
     /// A deliberate bug, with which the simulation tests its checks.
     pub planted: Option<Planted>,
 }
@@ -72,6 +74,12 @@ pub enum Planted {
     TakesOverForAnybody,
     /// A member of a sync set loads the snapshot of a primary without `sync-replication`.
     TrustsPlainPrimary,
+    /// A dataset is replaced without setting its writes aside.
+    SkipsSetAside,
+    /// A snapshot is set aside, although the log has the tail.
+    IgnoresTail,
+    /// The writes before a promotion are missing in the lineage.
+    ForgetsWrites,
 }
 
 impl Config {
@@ -109,6 +117,7 @@ impl Default for Config {
             announced: true,
             append_only: false,
             refuse_empty_primary: true,
+            sets_aside: false,
             planted: None,
         }
     }

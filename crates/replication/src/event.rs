@@ -10,6 +10,9 @@ use crate::primary::DropReason;
 use crate::replica::{Phase, RefusedOffer};
 use crate::{Addr, FullReason};
 
+const AWAITS_SENTINELS: &str =
+    "This replica has writes that its master lacks, and waits until the Sentinels have compared them";
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// An event of a replica, or of the history that replicas follow.
@@ -55,8 +58,11 @@ pub enum LinkEvent {
     FullResync { id: ReplId, at: Offset },
     Continued { renamed: Option<ReplId> },
     SyncAborted { error: String },
-    OfferRefused { refused: RefusedOffer, ours: u64, in_cluster: bool },
+    OfferRefused { refused: RefusedOffer, ours: u64 },
     DataKept { why: &'static str },
+    AwaitsSentinels,
+    SettingAside,
+    NotSetAside { why: String, pause: Duration },
     Loading,
     Loaded,
     LoadFailed { why: String, pause: Option<Duration> },
@@ -94,7 +100,7 @@ impl Event {
             Event::Peer(P::Lost { .. } | P::Dropped { .. } | P::SnapshotFailed | P::Leading { .. })
             | Event::Link(L::Lost { .. } | L::Silent { .. } | L::BadPing { .. } | L::AuthFailed { .. })
             | Event::Link(L::Nonsense { .. } | L::SyncAborted { .. } | L::OfferRefused { .. } | L::LoadFailed { .. })
-            | Event::Link(L::Unapplied { .. } | L::OtherNode { .. } | L::DataKept { .. })
+            | Event::Link(L::Unapplied { .. } | L::OtherNode { .. } | L::DataKept { .. } | L::NotSetAside { .. })
             | Event::Failover(F::Forced { .. } | F::Aborted { .. } | F::Unanswered { .. } | F::Received { .. }) => {
                 Level::Warning
             }
@@ -203,16 +209,18 @@ impl std::fmt::Display for LinkEvent {
                 write!(f, "Successful partial resynchronization with master. Its replication ID changed to {id}")
             }
             LinkEvent::SyncAborted { error } => write!(f, "MASTER aborted replication with an error: {error}"),
-            LinkEvent::OfferRefused { refused, ours, in_cluster: true } => write!(
+            LinkEvent::OfferRefused { refused, ours } => write!(
                 f,
-                "Full resync refused, {ours} keys kept: {refused}. Send CLUSTER REPLICATE with the master's ID to accept \
-                 it, or CLUSTER FAILOVER FORCE to make this node the primary (replica-refuse-empty-primary)"
+                "Full resync refused, {ours} keys kept: {refused}. quorate status names the next steps \
+                 (replica-refuse-empty-primary)"
             ),
-            LinkEvent::OfferRefused { refused, ours, in_cluster: false } => write!(
-                f,
-                "Full resync refused, {ours} keys kept: {refused}. Repeat REPLICAOF to accept it. To keep the data, run \
-                 SENTINEL FAILOVER, or without Sentinels REPLICAOF NO ONE (replica-refuse-empty-primary)"
-            ),
+            LinkEvent::AwaitsSentinels => f.write_str(AWAITS_SENTINELS),
+            LinkEvent::SettingAside => {
+                f.write_str("This replica has writes that its master lacks, and sets them aside")
+            }
+            LinkEvent::NotSetAside { why, pause } => {
+                write!(f, "This replica {why}. The next attempt is in {} s", pause.as_secs())
+            }
             LinkEvent::Loading => f.write_str("MASTER <-> REPLICA sync: Loading DB in memory"),
             LinkEvent::Loaded => f.write_str("MASTER <-> REPLICA sync: Finished with success"),
             LinkEvent::LoadFailed { why, pause: None } => write!(f, "MASTER <-> REPLICA sync failed: {why}"),

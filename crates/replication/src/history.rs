@@ -12,25 +12,51 @@
 //!
 //! A server that holds `A` up to `limit` or less also holds a prefix of `B`, so it can continue with `B`. As on the
 //! wire, only one previous history is remembered (`master_replid2`, `second_repl_offset`).
+//!
+//! The [`Lineage`] goes further back, and knows the last write. It is stored as of the last change of the history, so that
+//! writes cost nothing. [`History::lineage`] adds the later ones.
 
-use quorate_stdx::{Offset, ReplId};
+use quorate_stdx::{Lineage, Offset, ReplId};
+
+use crate::backlog::Backlog;
+
+/// The driver's record of the writes to our dataset.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Writes {
+    /// The end of the last request in the log that changes data.
+    pub written: Offset,
+    /// Number of changes since the start of the process, also of those that are in no log.
+    pub changes: u64,
+}
+
+/// The measure of our position in the present branch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Count {
+    /// Our dataset belongs to no stream, and doesn't change.
+    Nothing,
+    Offsets,
+    /// There is no backlog. The branch has begun at this value of [`Writes::changes`].
+    Changes(u64),
+}
 
 /// The id of our history, and the id of the previous one with the number of bytes that both share.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct History {
     id: ReplId,
     previous: Option<(ReplId, Offset)>,
+    lineage: Lineage,
+    count: Count,
 }
 
 impl History {
     /// A history that continues no other.
     pub fn new(id: ReplId) -> History {
-        History { id, previous: None }
+        History { id, previous: None, lineage: Lineage::default(), count: Count::Nothing }
     }
 
     /// The history `id`, which shares its first `limit` bytes with `previous`.
     pub fn continuing(id: ReplId, previous: ReplId, limit: Offset) -> History {
-        History { id, previous: Some((previous, limit)) }
+        History { previous: Some((previous, limit)), ..History::new(id) }
     }
 
     /// `master_replid`.
@@ -51,9 +77,44 @@ impl History {
         }
     }
 
-    /// Replaces the history by an unrelated one.
+    /// Takes an id from which no replica can continue.
     pub(crate) fn replace(&mut self, id: ReplId) {
-        *self = History::new(id);
+        (self.id, self.previous) = (id, None);
+    }
+
+    /// The present lineage of our dataset. `end` is the end of the log.
+    pub fn lineage(&self, end: Offset, writes: Writes) -> Lineage {
+        let mut lineage = self.lineage.clone();
+        match self.count {
+            Count::Nothing => {}
+            Count::Offsets => lineage.advance(end, writes.written),
+            Count::Changes(before) => {
+                let changes = Offset(writes.changes.saturating_sub(before));
+                lineage.advance(changes, changes);
+            }
+        }
+        lineage
+    }
+
+    /// Our dataset has this lineage now. `is_logged` says whether the log continues it.
+    pub(crate) fn set_lineage(&mut self, lineage: Lineage, is_logged: bool) {
+        (self.lineage, self.count) = (lineage, if is_logged { Count::Offsets } else { Count::Nothing });
+    }
+
+    /// Begins a branch for our new id. Call it when the backlog is as that branch needs it.
+    pub(crate) fn begin_branch(&mut self, backlog: &Backlog, writes: Writes) {
+        self.lineage = self.lineage(backlog.end(), writes);
+        let (start, count) = match backlog.is_open() {
+            true => (backlog.end(), Count::Offsets),
+            false => (Offset(0), Count::Changes(writes.changes)),
+        };
+        self.lineage.begin(self.id, start);
+        self.count = count;
+    }
+
+    /// This server has become a primary. Its new id is random, so it can also name a dataset that has no id yet.
+    pub(crate) fn name_dataset(&mut self) {
+        self.lineage.name_dataset(self.id);
     }
 
     /// Whether `id` is the id of this history or of the previous one.

@@ -22,7 +22,8 @@
 //!
 //! **Restart.** A primary may be replaced while it is not running. So it records on disk that a majority has confirmed
 //! it. If this record exists at the start, writes wait until a majority confirms the primary, or until it is told to
-//! follow another one. If no Sentinel reports within the configured time, the primary accepts writes again.
+//! follow another one. If no Sentinel reports within the configured time, the primary deletes the record and accepts
+//! writes again. Sentinels that stop leave the record, because they also stop first when all machines are shut down.
 //!
 //! **Sentinels without terms** (Redis' Sentinels) only publish a hello every two seconds, so their silence proves
 //! nothing. But a primary that has heard hellos and then stood still for [`FREEZE`] or longer holds writes back. It
@@ -316,9 +317,6 @@ impl Lease {
         let is_gone = |sentinel: &Sentinel| now < sentinel.until + sentinel.timeout;
         if self.sentinels.get(&by).is_some_and(is_gone) {
             self.sentinels.remove(&by);
-            if self.sentinels.is_empty() {
-                self.remember(false);
-            }
         }
     }
 

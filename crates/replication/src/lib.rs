@@ -29,7 +29,8 @@
 //! 3. Hand in [`Input::Fed`] before each PSYNC, so that the decision knows the content of the log. If the log has
 //!    dropped these bytes in the meantime, close the link, and the replica asks again. Also hand in `Fed` after each
 //!    [`primary::Output::AskAcks`]. It describes the log that the last `OpenLog` opened, never an older one.
-//! 4. Outputs about the role, the log and the pause of writes take effect before the next output is performed.
+//! 4. After `Fed`, hand in [`Input::Wrote`] before each input for which [`Input::needs_writes`] holds.
+//! 5. Outputs about the role, the log and the pause of writes take effect before the next output is performed.
 
 mod backlog;
 pub mod clock;
@@ -52,9 +53,9 @@ pub mod wire;
 
 pub use config::{Config, Planted, Secret};
 pub use event::{Event, FailoverEvent, Level, LinkEvent, PeerEvent};
-pub use history::History;
+pub use history::{History, Writes};
 pub use introduction::{Filter, Format, Introduction, Replconf, ReplconfError, Wanted};
-pub use order::{Answer, Authority, Order, OrderId, OrderRefusal};
+pub use order::{Answer, Authority, Order, OrderId, OrderRefusal, OrderedBy};
 pub use replication::{Input, Output, Replication, Role, Start};
 pub use resync::{AskedId, FullReason, Psync, Resync, resync};
 pub use view::{BacklogView, LinkView, PeerState, PeerView, PrimaryView, RoleView, SyncView, View};

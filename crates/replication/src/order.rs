@@ -38,23 +38,33 @@ pub enum Order {
     CancelFailover,
     /// DEBUG CHANGE-REPL-ID: gives the history a new random id, so that replicas that reconnect need a full resync.
     Rename,
+    /// The driver has deleted all keys without a write, as CLUSTER RESET does. The dataset is blank again.
+    Forget,
 }
 
-/// The source of an order to follow a primary. It decides whether this primary's dataset is accepted without the checks
-/// of [`may_replace`](crate::replica::may_replace).
+/// The source of an order to follow a primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Authority {
-    /// An operator gave the command, and thereby accepts the dataset of this primary.
+    /// An operator gave the command, and thereby gives up the writes that this primary lacks.
     Operator,
+    /// A Sentinel gave it, or an operator with REJOIN. The writes that this primary lacks are set aside.
+    Automatic,
     /// The order comes from a configuration file or from the sync set.
     Standing,
     /// The cluster gave the order.
     Cluster {
         /// The primary must be the node with this ID: its address may belong to another one by now.
         node: ReplId,
-        /// The cluster accepts the dataset of this node, because it has moved this server there.
-        consents: bool,
+        by: OrderedBy,
     },
+}
+
+/// The one who has chosen our primary with its present dataset. See [`judge`](crate::replica::judge).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum OrderedBy {
+    Nobody,
+    Automation,
+    Operator,
 }
 
 /// The reply to an order.

@@ -337,7 +337,8 @@ impl Primary {
                 self.peers.insert(replica, peer);
                 cx.announce(PeerEvent::NeedsAll { addr, reason });
                 if !cx.backlog.is_open() {
-                    cx.open_backlog();
+                    let id = cx.open_backlog();
+                    cx.announce(PeerEvent::BacklogCreated { id });
                 }
                 self.keep_alive_due.get_or_insert(cx.now + KEEP_ALIVE);
                 self.attach(cx, replica);

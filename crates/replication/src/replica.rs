@@ -11,8 +11,8 @@
 //!  any state           │   ▼                  │  ▼            $len, $EOF                │   │
 //!                   Waiting ◄─────────────────┤ Awaiting ──────────────► Receiving      │   │
 //!                      ▲                      │  │                        │ Offered      │   │
-//!                      │                      ▼  ▼   may_replace: no      ▼              │   │
-//!                      ├◄─────────────────────┴──┴────────────────────── yes             │   │
+//!                      │                      ▼  ▼   judge: keep          ▼              │   │
+//!                      ├◄─────────────────────┴──┴────────────────── set aside, load     │   │
 //!                      │                                                  │       Loaded │   │
 //!                      │◄──────────── LoadFailed ─────────────────────── Loading ────────┘   │
 //!                      └◄── link broken or silent (from Streaming: the next attempt at once) ┘
@@ -28,21 +28,22 @@
 mod guard;
 mod handshake;
 mod membership;
+mod replacing;
 mod status;
 mod upstream;
 
 use std::time::Duration;
 
-use quorate_stdx::{Mono, Offset, ReplId};
+use quorate_stdx::{Lineage, Mono, Offset, ReplId};
 
 use crate::event::LinkEvent;
 use crate::handover::{Takeover, TakeoverOutcome};
 use crate::replication::{Cx, Output as MachineOutput};
 use crate::wakes::Earliest;
 use crate::wire::{Framing, KEEP_YOUR_DATA, Origin, PsyncReply, Reply, Request};
-use crate::{Addr, LinkId, Timer};
+use crate::{Addr, LinkId, OrderedBy, Timer};
 
-pub use guard::{RefusedOffer, Replacement, may_replace};
+pub use guard::{RefusedOffer, Replacement, Verdict, judge};
 use handshake::{Advance, Handshake};
 use upstream::{Consent, Offer, Upstream};
 
@@ -82,10 +83,20 @@ pub enum Input {
         theirs: Option<u64>,
         /// Number of keys that we hold.
         ours: u64,
+        /// The lineage that the snapshot states.
+        lineage: Option<Lineage>,
+    },
+    /// The writes of [`Output::SetAside`] are on disk, or the reason why not.
+    SetAside {
+        link: LinkId,
+        result: Result<(), String>,
     },
     /// The snapshot has become our dataset.
     Loaded {
         link: LinkId,
+        /// The lineage that it states.
+        lineage: Option<Lineage>,
+        has_keys: bool,
     },
     /// The snapshot could not be received or loaded. Our dataset is unchanged, unless loading had begun.
     LoadFailed {
@@ -143,9 +154,17 @@ pub enum Output {
         link: LinkId,
         framing: Framing,
     },
+    /// Save the writes that the snapshot lacks, and report [`Input::SetAside`]. Meanwhile, report `Heard`.
+    SetAside {
+        link: LinkId,
+        /// Save the log after this offset. If it is `None` or no longer there, save our keys, if there are any.
+        tail: Option<Offset>,
+    },
     /// Replace our dataset by the snapshot.
     Load {
         link: LinkId,
+        /// Whether it has all our writes. Otherwise our files belong to a past that we leave.
+        is_covered: bool,
     },
     /// Discard the received part of the snapshot.
     AbortLoad {
@@ -190,15 +209,15 @@ pub(crate) enum Turn {
     /// None.
     Stay,
     /// We continue from our offset. The history may have a new id. Call [`Replica::stream`] next.
-    Continue { renamed: Option<ReplId> },
+    Continue { renamed: Option<ReplId>, theirs: Option<Lineage> },
     /// The primary will send a snapshot as of offset `at`.
     FullSync { at: Offset },
     /// Our dataset is about to be replaced. Call [`Replica::load`] next.
-    Replace,
+    Replace { is_covered: bool },
     /// Our dataset is no longer a state of our history.
     Damaged,
     /// The snapshot is loaded. `history` is `None` if the primary knows no PSYNC. Call [`Replica::stream`] next.
-    Loaded { history: Option<(ReplId, Offset)> },
+    Loaded { history: Option<(ReplId, Offset)>, lineage: Lineage },
     /// The target of our handover declines.
     Declined,
 }
@@ -222,15 +241,15 @@ enum PrimaryLink {
 enum Stage {
     Connecting,
     Handshaking(Box<Handshake>),
-    Awaiting(Offer),
+    Awaiting(Box<Offer>),
     Receiving {
-        offer: Offer,
+        offer: Box<Offer>,
         total: Option<u64>,
         read: u64,
     },
     /// `broken` means that the link has closed, but only after the complete snapshot had arrived.
     Loading {
-        offer: Offer,
+        offer: Box<Offer>,
         total: Option<u64>,
         read: u64,
         broken: bool,
@@ -282,8 +301,9 @@ impl Replica {
             Input::LinkDown { link, why } => self.on_link_down(cx, link, why),
             Input::Replied { link, reply } => return self.on_replied(cx, link, reply),
             Input::Heard { link, read } => self.on_heard(cx, link, read),
-            Input::Offered { link, theirs, ours } => return self.on_offered(cx, link, theirs, ours),
-            Input::Loaded { link } => return self.on_loaded(cx, link),
+            Input::Offered { link, theirs, ours, lineage } => return self.on_offered(cx, link, theirs, ours, lineage),
+            Input::SetAside { link, result } => return self.on_set_aside(cx, link, result),
+            Input::Loaded { link, lineage, has_keys } => return self.on_loaded(cx, link, lineage, has_keys),
             Input::LoadFailed { link, why, lasting } => self.on_load_failed(cx, link, why, lasting),
             Input::Unapplied { link, why, partly } => return self.on_unapplied(cx, link, why, partly),
             Input::Applied { link, upto } => self.on_applied(cx, link, upto),
@@ -292,25 +312,24 @@ impl Replica {
         Turn::Stay
     }
 
-    /// Follows `to`. `consent` means that an operator gave the order.
-    pub(crate) fn follow(&mut self, cx: &mut Cx<'_>, to: Addr, consent: bool, takeover: Takeover) {
+    pub(crate) fn follow(&mut self, cx: &mut Cx<'_>, to: Addr, by: OrderedBy, takeover: Takeover) {
         self.close_link(cx);
         if self.upstream.is_none() {
             self.resumable = cx.backlog.is_open();
         }
         cx.announce(LinkEvent::Following { to: to.clone() });
-        let consent = if consent { Consent::First { until: cx.now + cx.config.timeout } } else { Consent::None };
-        self.upstream = Some(Upstream::new(to, consent, takeover));
+        let consent = Consent::First { until: cx.now + cx.config.timeout };
+        self.upstream.insert(Upstream::new(to, takeover)).on_ordered(by, consent);
         self.connect(cx);
     }
 
-    /// From the next handshake on, the primary must be this node of the cluster. With `consent`, its first dataset is
+    /// From the next handshake on, the primary must be this node of the cluster. After an order, its first dataset is
     /// accepted however late it comes.
-    pub(crate) fn expect_node(&mut self, node: Option<ReplId>, consent: bool) {
+    pub(crate) fn expect_node(&mut self, node: Option<ReplId>, by: OrderedBy) {
         if let Some(upstream) = &mut self.upstream {
             upstream.node = node;
-            if consent && node.is_some() {
-                upstream.consent = Consent::Any;
+            if node.is_some() {
+                upstream.on_ordered(by, Consent::Any);
             }
         }
     }
@@ -330,17 +349,23 @@ impl Replica {
         self.is_stuck = false;
     }
 
-    /// Handles an operator's order to follow the current primary again. It accepts a dataset that was refused, and
-    /// skips the pause after a failed one. Returns false if neither is the case.
-    pub(crate) fn consent_to_refused(&mut self, cx: &mut Cx<'_>) -> bool {
-        let waits = matches!(self.link, PrimaryLink::Waiting { .. });
-        let is_held_up = |upstream: &&mut Upstream| upstream.refused || (waits && upstream.error().is_some());
-        let Some(upstream) = self.upstream.as_mut().filter(is_held_up) else { return false };
-        upstream.consent = Consent::First { until: cx.now + cx.config.timeout };
-        upstream.forgive();
-        self.close_link(cx);
-        self.connect(cx);
-        true
+    /// Handles an order to follow the current primary again. It accepts a dataset that was refused, and skips the pause after a
+    /// failed one. Returns false if neither is the case.
+    pub(crate) fn on_order_repeated(&mut self, cx: &mut Cx<'_>, by: OrderedBy) -> bool {
+        let phase = self.phase();
+        let Some(upstream) = self.upstream.as_mut().filter(|_| by != OrderedBy::Nobody) else { return false };
+        let is_between_attempts = matches!(phase, None | Some(Phase::Connecting | Phase::Handshake));
+        let is_held_up = upstream.refused || (is_between_attempts && upstream.error().is_some());
+        // Scripts repeat REPLICAOF without a look at the data, so that gives up nothing as long as all goes well.
+        if is_held_up || (is_between_attempts && by == OrderedBy::Automation) {
+            upstream.on_ordered(by, Consent::First { until: cx.now + cx.config.timeout });
+        }
+        if is_held_up {
+            upstream.forgive();
+            self.close_link(cx);
+            self.connect(cx);
+        }
+        is_held_up
     }
 
     fn connect(&mut self, cx: &mut Cx<'_>) {
@@ -464,7 +489,7 @@ impl Replica {
                 }
             },
             Some(Stage::Awaiting(offer)) => {
-                let offer = *offer;
+                let offer = offer.clone();
                 self.on_snapshot_announced(cx, link, offer, reply);
                 Turn::Stay
             }
@@ -478,6 +503,9 @@ impl Replica {
     }
 
     fn ask(&mut self, cx: &mut Cx<'_>, link: LinkId) -> Turn {
+        if self.awaits_sentinels(cx, link) {
+            return Turn::Stay;
+        }
         let from = self.held(cx);
         let failover = self.upstream.as_ref().is_some_and(|upstream| upstream.takeover == Takeover::Ask);
         if let Some(Stage::Handshaking(shake)) = self.stage(cx.now, link) {
@@ -493,7 +521,7 @@ impl Replica {
 
     fn on_psync_answered(&mut self, cx: &mut Cx<'_>, link: LinkId, reply: Reply) -> Turn {
         let Some(Stage::Handshaking(shake)) = self.stage(cx.now, link) else { return Turn::Stay };
-        let (asked_from, origin) = (shake.asked_from(), shake.origin());
+        let (asked_from, origin) = (shake.asked_from(), shake.origin().clone());
         let answer = PsyncReply::parse(&reply);
         if let Some(upstream) = &mut self.upstream
             && let Some(outcome) = upstream.takeover.judge(cx.history.id(), &answer)
@@ -504,7 +532,7 @@ impl Replica {
                 TakeoverOutcome::Declined => return Turn::Declined,
             }
         }
-        if let Some(why) = membership::obstacle(cx.config, origin, &reply, &answer) {
+        if let Some(why) = membership::obstacle(cx.config, &origin, &reply, &answer) {
             return self.keep_data(cx, why, &answer);
         }
         let text = || format!("{reply:?}");
@@ -517,7 +545,7 @@ impl Replica {
             PsyncReply::Continue { id } if asked_from.is_some() => {
                 let renamed = id.filter(|id| *id != cx.history.id());
                 cx.announce(LinkEvent::Continued { renamed });
-                return Turn::Continue { renamed };
+                return Turn::Continue { renamed, theirs: origin.lineage };
             }
             PsyncReply::Continue { .. } | PsyncReply::Malformed => cx.announce(LinkEvent::Nonsense { reply: text() }),
             PsyncReply::Later => {
@@ -544,11 +572,11 @@ impl Replica {
         let Some(upstream) = &mut self.upstream else { return };
         let offer = upstream.on_promised(cx.now, cx.history.id(), history, origin);
         if let Some(stage) = self.stage(cx.now, link) {
-            *stage = Stage::Awaiting(offer);
+            *stage = Stage::Awaiting(Box::new(offer));
         }
     }
 
-    fn on_snapshot_announced(&mut self, cx: &mut Cx<'_>, link: LinkId, offer: Offer, reply: Reply) {
+    fn on_snapshot_announced(&mut self, cx: &mut Cx<'_>, link: LinkId, offer: Box<Offer>, reply: Reply) {
         match reply {
             Reply::KeepAlive => {}
             Reply::Snapshot(framing) => {
@@ -575,75 +603,6 @@ impl Replica {
     fn on_heard(&mut self, cx: &mut Cx<'_>, link: LinkId, progress: u64) {
         if let Some(Stage::Receiving { read, .. } | Stage::Loading { read, .. }) = self.stage(cx.now, link) {
             *read = progress.max(*read);
-        }
-    }
-
-    fn on_offered(&mut self, cx: &mut Cx<'_>, link: LinkId, theirs: Option<u64>, ours: u64) -> Turn {
-        let Some(Stage::Receiving { offer, .. }) = self.stage(cx.now, link) else { return Turn::Stay };
-        let offer = *offer;
-        let case = self.replacement(cx, &offer, theirs, ours);
-        let verdict = may_replace(&case);
-        let verdict = if cx.config.has(crate::config::Planted::LoadsEmptiness) { Ok(()) } else { verdict };
-        let Err(refused) = verdict else { return Turn::Replace };
-        let in_cluster = self.upstream.as_ref().is_some_and(|upstream| upstream.node.is_some());
-        cx.announce(LinkEvent::OfferRefused { refused, ours, in_cluster });
-        self.close_link(cx);
-        if let Some(upstream) = &mut self.upstream {
-            upstream.on_refused(&offer, refused);
-        }
-        self.link = PrimaryLink::Waiting { until: cx.now + REFUSED_RETRY };
-        Turn::Stay
-    }
-
-    fn replacement(&self, cx: &Cx<'_>, offer: &Offer, theirs: Option<u64>, ours: u64) -> Replacement {
-        let (heard, followed) = self.upstream.as_ref().map_or((None, None), |upstream| (upstream.heard, upstream.run));
-        let at = offer.history.map_or(Offset(0), |(_, at)| at);
-        Replacement {
-            guarded: cx.config.refuse_empty_primary,
-            consent: offer.consent,
-            ours,
-            theirs,
-            related: offer.history.is_some_and(|(id, _)| cx.history.knows(id)),
-            behind: at < cx.backlog.end(),
-            origin: offer.origin,
-            unheard: heard.map(|heard| cx.now.since(heard)),
-            refused: self.upstream.as_ref().and_then(|upstream| upstream.refusal_of(offer)),
-            followed,
-        }
-    }
-
-    /// Starts the load. From now on there is nothing to continue from.
-    pub(crate) fn load(&mut self, cx: &mut Cx<'_>) {
-        let PrimaryLink::Active { id: link, stage, .. } = &mut self.link else { return };
-        let &mut Stage::Receiving { offer, total, read } = stage else { return };
-        *stage = Stage::Loading { offer, total, read, broken: false, note_due: cx.now + ACK_PERIOD };
-        self.resumable = false;
-        self.stream = None;
-        if let Some(upstream) = &mut self.upstream {
-            upstream.has_history = false;
-        }
-        cx.announce(LinkEvent::Loading);
-        cx.push(Output::Load { link: *link });
-    }
-
-    fn on_loaded(&mut self, cx: &mut Cx<'_>, link: LinkId) -> Turn {
-        let Some(Stage::Loading { offer, .. }) = self.stage(cx.now, link) else { return Turn::Stay };
-        let history = offer.history;
-        self.resumable = history.is_some();
-        cx.announce(LinkEvent::Loaded);
-        Turn::Loaded { history }
-    }
-
-    fn on_load_failed(&mut self, cx: &mut Cx<'_>, link: LinkId, why: String, lasting: bool) {
-        let Some(Stage::Receiving { .. } | Stage::Loading { .. }) = self.stage(cx.now, link) else { return };
-        self.hang_up(cx);
-        let upstream = self.upstream.as_mut().filter(|_| lasting);
-        let pause = upstream.map(|upstream| upstream.trouble.add(cx.now, cx.backlog.end(), why.clone()));
-        self.is_stuck |= lasting;
-        cx.announce(LinkEvent::LoadFailed { why, pause });
-        match pause {
-            Some(pause) => self.link = PrimaryLink::Waiting { until: cx.now + pause },
-            None => self.retry(cx, false),
         }
     }
 
@@ -675,8 +634,8 @@ impl Replica {
         let broken = matches!(stage, Stage::Loading { broken: true, .. });
         let acks = self.resumable;
         let origin = match stage {
-            Stage::Handshaking(shake) => shake.origin(),
-            Stage::Loading { offer, .. } => offer.origin,
+            Stage::Handshaking(shake) => shake.origin().clone(),
+            Stage::Loading { offer, .. } => offer.origin.clone(),
             _ => Origin::default(),
         };
         *heard = cx.now;

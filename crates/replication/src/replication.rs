@@ -22,7 +22,7 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use quorate_stdx::{Machine, Mono, Now, Offset, ReplId, Rng};
+use quorate_stdx::{Lineage, Machine, Mono, Now, Offset, ReplId, Rng};
 
 use crate::backlog::Backlog;
 use crate::event::{FailoverEvent, PeerEvent};
@@ -31,8 +31,8 @@ use crate::primary::{self, Asks, DropReason, Primary, Refusal};
 use crate::replica::{self, Replica, Turn};
 use crate::wakes::Earliest;
 use crate::{
-    Addr, Answer, AskedId, Authority, BacklogView, Config, Event, History, Order, OrderId, OrderRefusal, PeerId, Psync,
-    RoleView, Timer, View,
+    Addr, Answer, AskedId, Authority, BacklogView, Config, Event, History, Order, OrderId, OrderRefusal, OrderedBy,
+    PeerId, Psync, RoleView, Timer, View, Writes,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,6 +44,8 @@ pub enum Input {
         /// From the number of bytes before the first held one up to our offset.
         held: Range<Offset>,
     },
+    /// Reports the writes up to now, for the lineage.
+    Wrote(Writes),
     /// Our append-only file is durable up to this offset.
     Fsynced {
         upto: Offset,
@@ -63,6 +65,18 @@ pub enum Input {
     Primary(primary::Input),
     /// An event on the side of our primary.
     Replica(replica::Input),
+}
+
+impl Input {
+    /// Whether the input may begin a branch or compare lineages. The frequent ones don't.
+    pub fn needs_writes(&self) -> bool {
+        match self {
+            Input::Primary(input) => matches!(input, primary::Input::Asked { .. } | primary::Input::Left { .. }),
+            Input::Replica(input) => !matches!(input, replica::Input::Heard { .. } | replica::Input::AckWanted { .. }),
+            Input::Timeout | Input::Configure(_) | Input::Ordered { .. } => true,
+            _ => false,
+        }
+    }
 }
 
 /// An action for the driver. It performs the actions in order.
@@ -109,6 +123,8 @@ pub enum Role {
 pub struct Start {
     /// The history and the offset of the loaded dataset; `None` if the dataset has none.
     pub saved: Option<(ReplId, Offset)>,
+    /// The lineage of that dataset, from [`Lineage::of_file`].
+    pub lineage: Lineage,
     /// Number of bytes before that offset that the log holds when the first `OpenLog` is performed. They come from the
     /// end of an append-only file. Replicas that lack no more than these bytes can continue.
     pub held: u64,
@@ -136,6 +152,7 @@ pub(crate) struct Cx<'a> {
     pub(crate) quiet: bool,
     /// The durable end of our append-only file.
     pub(crate) fsynced: Offset,
+    writes: Writes,
     pub(crate) history: &'a mut History,
     pub(crate) backlog: &'a mut Backlog,
     pub(crate) rng: &'a mut Rng,
@@ -151,16 +168,29 @@ impl Cx<'_> {
         self.push(Output::Announce(event.into()));
     }
 
-    /// Creates the backlog for a first replica, and thereby begins to count writes. Earlier writes have no offset, so a
-    /// new history begins.
-    pub(crate) fn open_backlog(&mut self) {
-        let id = ReplId::random(self.rng);
-        self.history.replace(id);
+    pub(crate) fn lineage(&self) -> Lineage {
+        self.history.lineage(self.backlog.end(), self.writes)
+    }
+
+    /// Gives our history an id from which no replica can continue. Call it after the backlog has opened or closed.
+    fn rename(&mut self) -> ReplId {
+        self.history.replace(ReplId::random(self.rng));
+        self.history.begin_branch(self.backlog, self.writes);
+        self.adopt();
+        self.history.id()
+    }
+
+    fn adopt(&mut self) {
+        self.push(Output::Adopt(self.history.clone()));
+    }
+
+    /// Creates the backlog, and thereby begins to count writes. Earlier writes have no offset, so a new history begins.
+    pub(crate) fn open_backlog(&mut self) -> ReplId {
         let at = self.backlog.end();
         self.backlog.open(at);
-        self.announce(PeerEvent::BacklogCreated { id });
-        self.push(Output::Adopt(self.history.clone()));
+        let id = self.rename();
         self.push(Output::OpenLog { at });
+        id
     }
 }
 
@@ -172,6 +202,9 @@ pub struct Replication {
     history: History,
     backlog: Backlog,
     fsynced: Offset,
+    writes: Writes,
+    /// The server that we followed before our promotion.
+    former_primary: Option<Addr>,
     primary: Primary,
     replica: Replica,
     handover: Handover,
@@ -185,18 +218,30 @@ impl Replication {
     pub fn new(config: Config, start: Start, seed: u64, now: Now) -> Replication {
         let mut rng = Rng::new(seed);
         let fresh = ReplId::random(&mut rng);
-        let history = match (start.saved, &start.follow) {
+        let mut history = match (start.saved, &start.follow) {
             (None, _) => History::new(fresh),
             (Some((id, _)), Some(_)) => History::new(id),
             // The primary may have lost writes that were not saved. So its next writes belong to a new history, which
             // shares the saved part.
             (Some((id, at)), None) => History::continuing(fresh, id, at),
         };
+        let mut backlog = Backlog::closed(Offset(0));
+        if let Some((_, at)) = start.saved {
+            backlog.open_from(Offset(at.0.saturating_sub(start.held))..at);
+            backlog.left_alone(now.mono);
+        }
+        history.set_lineage(start.lineage, start.saved.is_some());
+        if start.follow.is_none() {
+            history.begin_branch(&backlog, Writes::default());
+            history.name_dataset();
+        }
         let mut machine = Replication {
             config,
             rng,
             history,
-            backlog: Backlog::closed(Offset(0)),
+            backlog,
+            writes: Writes::default(),
+            former_primary: None,
             fsynced: Offset(0),
             primary: Primary::new(),
             replica: Replica::new(start.saved.is_some()),
@@ -205,13 +250,9 @@ impl Replication {
             out: VecDeque::new(),
         };
         machine.out.push_back(Output::Adopt(machine.history.clone()));
-        if let Some((_, at)) = start.saved {
-            machine.backlog.open_from(Offset(at.0.saturating_sub(start.held))..at);
-            machine.backlog.left_alone(now.mono);
-            machine.out.push_back(Output::OpenLog { at });
-        }
+        machine.out.extend(start.saved.map(|(_, at)| Output::OpenLog { at }));
         match start.follow {
-            Some(to) => machine.follow(now.mono, to, false, Takeover::No),
+            Some(to) => machine.follow(now.mono, to, OrderedBy::Nobody, Takeover::No),
             None => {
                 machine.out.push_back(Output::Role(Role::Primary));
                 machine.count_writes(now.mono);
@@ -226,12 +267,8 @@ impl Replication {
         if !self.config.append_only || self.backlog.is_open() || self.standing() != Standing::Primary {
             return;
         }
-        self.history.replace(ReplId::random(&mut self.rng));
-        let at = self.backlog.end();
-        self.backlog.open(at);
+        self.rooms(now).0.open_backlog();
         self.backlog.left_alone(now);
-        self.out.push_back(Output::Adopt(self.history.clone()));
-        self.out.push_back(Output::OpenLog { at });
     }
 
     /// The history and the offset of a snapshot that is taken now; `None` while writes aren't counted.
@@ -251,6 +288,7 @@ impl Replication {
             good_replicas: self.primary.good_replicas(),
             failover: self.handover.word(),
             history: self.history.clone(),
+            former_primary: self.former_primary.clone(),
             offset,
             backlog: self
                 .backlog
@@ -305,6 +343,7 @@ impl Replication {
             standing: self.standing(),
             quiet: self.is_quiet(),
             fsynced: self.fsynced,
+            writes: self.writes,
             history: &mut self.history,
             backlog: &mut self.backlog,
             rng: &mut self.rng,
@@ -359,8 +398,12 @@ impl Replication {
                 Answer::Ok
             }
             Order::Rename => {
-                self.history.replace(ReplId::random(&mut self.rng));
-                self.out.push_back(Output::Adopt(self.history.clone()));
+                self.rooms(now).0.rename();
+                Answer::Ok
+            }
+            Order::Forget => {
+                self.history.set_lineage(Lineage::default(), false);
+                self.rooms(now).0.adopt();
                 Answer::Ok
             }
         };
@@ -368,36 +411,38 @@ impl Replication {
     }
 
     fn on_follow(&mut self, now: Mono, to: Addr, by: Authority) -> Answer {
-        let (node, consent) = match by {
-            Authority::Operator => (None, true),
-            Authority::Standing => (None, false),
-            Authority::Cluster { node, consents } => (Some(node), consents),
+        let (node, by) = match by {
+            Authority::Operator => (None, OrderedBy::Operator),
+            Authority::Automatic => (None, OrderedBy::Automation),
+            Authority::Standing => (None, OrderedBy::Nobody),
+            Authority::Cluster { node, by } => (Some(node), by),
         };
         let is_there = self.replica.following().is_some_and(|primary| primary.same_place(&to));
         let follows_it = is_there && !self.replica.expects_other_than(node);
         let answer = if follows_it {
             let (mut cx, _, replica) = self.rooms(now);
-            let has_new_consent = consent && replica.consent_to_refused(&mut cx);
-            if has_new_consent { Answer::Ok } else { Answer::AlreadyFollowing }
+            if replica.on_order_repeated(&mut cx, by) { Answer::Ok } else { Answer::AlreadyFollowing }
         } else {
-            self.follow(now, to, consent, Takeover::No);
+            self.follow(now, to, by, Takeover::No);
             Answer::Ok
         };
-        self.replica.expect_node(node, consent && !follows_it);
+        self.replica.expect_node(node, if follows_it { OrderedBy::Nobody } else { by });
         answer
     }
 
     /// Follows `to`. Our replicas stay connected: if the new primary lets us continue, they can continue too.
-    fn follow(&mut self, now: Mono, to: Addr, consent: bool, takeover: Takeover) {
+    fn follow(&mut self, now: Mono, to: Addr, by: OrderedBy, takeover: Takeover) {
+        self.former_primary = None;
         self.out.push_back(Output::Role(Role::Replica { of: to.clone() }));
         let (mut cx, primary, replica) = self.rooms(now);
         primary.end_waits(&mut cx);
         cx.backlog.has_company();
-        replica.follow(&mut cx, to, consent, takeover);
+        replica.follow(&mut cx, to, by, takeover);
     }
 
     /// Becomes a primary. The new history shares all bytes up to now with the previous one.
     fn lead(&mut self, now: Mono) {
+        self.former_primary = self.replica.following().cloned();
         let (mut cx, primary, replica) = self.rooms(now);
         replica.lead(&mut cx);
         cx.standing = Standing::Primary;
@@ -405,10 +450,13 @@ impl Replication {
         let id = ReplId::random(cx.rng);
         let id = if cx.config.has(crate::config::Planted::KeepsIdOnPromotion) { previous } else { id };
         cx.history.shift(id, limit);
+        let forgets = cx.config.has(crate::config::Planted::ForgetsWrites);
+        cx.history.begin_branch(cx.backlog, if forgets { Writes::default() } else { cx.writes });
+        cx.history.name_dataset();
         cx.announce(PeerEvent::Leading { id, previous, limit });
         cx.backlog.has_company(); // The time without replicas starts now.
         primary.drop_all(&mut cx, DropReason::HistoryChanged);
-        cx.push(Output::Adopt(cx.history.clone()));
+        cx.adopt();
         cx.push(Output::Role(Role::Primary));
         self.count_writes(now);
     }
@@ -463,7 +511,7 @@ impl Replication {
     fn hand_over(&mut self, now: Mono, to: Addr, forced: bool) {
         let deadline = self.handover.deadline(false).filter(|_| !forced).map(|at| at.max(now + HANDSHAKE));
         self.handover = Handover::HandingOver { to: to.clone(), forced, deadline };
-        self.follow(now, to, false, Takeover::Ask);
+        self.follow(now, to, OrderedBy::Nobody, Takeover::Ask);
     }
 
     fn abort_handover(&mut self, now: Mono, why: &'static str) {
@@ -535,27 +583,39 @@ impl Replication {
         let (mut cx, primary, replica) = self.rooms(now);
         match replica.handle(&mut cx, input) {
             Turn::Stay => {}
-            Turn::Continue { renamed } => {
+            Turn::Continue { renamed, theirs } => {
+                let (before, mut lineage) = (cx.lineage(), cx.lineage());
                 if let Some(id) = renamed {
-                    let limit = cx.backlog.end();
-                    cx.history.shift(id, limit);
+                    cx.history.shift(id, cx.backlog.end());
                     primary.drop_all(&mut cx, DropReason::HistoryChanged);
-                    cx.push(Output::Adopt(cx.history.clone()));
+                }
+                lineage.continue_with(cx.history.id(), theirs.as_ref());
+                if renamed.is_some() || lineage != before {
+                    cx.history.set_lineage(lineage, true);
+                    cx.adopt();
                 }
                 replica.stream(&mut cx);
                 self.finish_handover();
             }
             Turn::FullSync { at } => self.on_full_sync(now, at),
-            Turn::Replace => {
-                leave_history(&mut cx, primary, DropReason::DataReplaced);
-                replica.load(&mut cx);
+            Turn::Replace { is_covered } => {
+                leave_history(&mut cx, primary, DropReason::DataReplaced, Lineage::default());
+                replica.load(&mut cx, is_covered);
             }
-            Turn::Damaged => leave_history(&mut cx, primary, DropReason::HistoryChanged),
-            Turn::Loaded { history } => {
+            Turn::Damaged => {
+                let mut lineage = cx.lineage();
+                lineage.damage();
+                leave_history(&mut cx, primary, DropReason::HistoryChanged, lineage);
+            }
+            Turn::Loaded { history, mut lineage } => {
                 let (id, at) = history.unwrap_or_else(|| (ReplId::random(cx.rng), Offset(0)));
+                if history.is_none() {
+                    lineage.begin(id, at);
+                }
                 cx.history.replace(id);
+                cx.history.set_lineage(lineage, true);
                 cx.backlog.open(at);
-                cx.push(Output::Adopt(cx.history.clone()));
+                cx.adopt();
                 cx.push(Output::OpenLog { at });
                 replica.stream(&mut cx);
             }
@@ -608,11 +668,9 @@ impl Replication {
         if self.backlog_release_at().is_none_or(|at| at > now) {
             return;
         }
-        let id = ReplId::random(&mut self.rng);
-        self.history.replace(id);
         self.backlog.close();
+        let id = self.rooms(now).0.rename();
         self.announce(PeerEvent::BacklogReleased { ttl, id });
-        self.out.push_back(Output::Adopt(self.history.clone()));
         self.out.push_back(Output::CloseLog);
     }
 
@@ -673,11 +731,13 @@ impl Replication {
 
 /// Gives up our history, because our data belongs to none. This is so during a load, after a failed load, and after
 /// half a transaction.
-fn leave_history(cx: &mut Cx<'_>, primary: &mut Primary, why: DropReason) {
+fn leave_history(cx: &mut Cx<'_>, primary: &mut Primary, why: DropReason, left: Lineage) {
     primary.drop_all(cx, why);
     cx.history.replace(ReplId::random(cx.rng));
+    cx.history.set_lineage(left, false);
     cx.backlog.close();
     cx.push(Output::CloseLog);
+    cx.adopt();
 }
 
 impl Machine for Replication {
@@ -691,6 +751,7 @@ impl Machine for Replication {
             Input::Timeout => self.on_timeout(now),
             Input::Configure(config) => self.on_configured(now, *config),
             Input::Fed { held } => self.on_fed(now, held),
+            Input::Wrote(writes) => self.writes = writes,
             Input::Fsynced { upto } => self.on_fsynced(now, upto),
             Input::WritesPaused => self.on_writes_paused(now),
             Input::WritesHeld { held } => self.on_held(now, held),

@@ -20,6 +20,8 @@ pub struct View {
     pub failover: &'static str,
     /// `master_replid`, `master_replid2`, and `second_repl_offset`, which is one more than the limit.
     pub history: History,
+    /// `former_primary`: the server that this primary followed before its promotion.
+    pub former_primary: Option<Addr>,
     /// `master_repl_offset`.
     pub offset: Offset,
     /// `repl_backlog_*`; `None` without a backlog.

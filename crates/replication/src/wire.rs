@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_stdx::{Offset, ReplId};
+use quorate_stdx::{Lineage, Offset, ReplId};
 
 use crate::{AskedId, Psync, Secret};
 
@@ -248,7 +248,7 @@ impl PsyncReply {
 }
 
 /// The origin of a primary's data, as its INFO shows it. Missing fields are unknown.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Origin {
     /// `uptime_in_seconds`. It is the difference of truncated times, so it may be up to a second too long.
     pub uptime: Option<Duration>,
@@ -257,6 +257,9 @@ pub struct Origin {
     pub run: Option<ReplId>,
     /// It is known to run without `sync-replication`.
     pub is_plain: bool,
+    /// It takes no writes until its Sentinels confirm it.
+    pub awaits_sentinels: bool,
+    pub lineage: Option<Lineage>,
 }
 
 /// The data that a process had when it started.
@@ -285,7 +288,9 @@ impl Origin {
         };
         let run = text("run_id").and_then(|id| ReplId::parse(id.as_bytes()));
         let is_plain = text("role").is_some() && text("sync_repl_wait_reason").is_none();
-        Origin { uptime: field("uptime_in_seconds").map(Duration::from_secs), started, run, is_plain }
+        let (awaits_sentinels, lineage) = (text("tenure") == Some("held"), Lineage::of_info_text(&info));
+        let uptime = field("uptime_in_seconds").map(Duration::from_secs);
+        Origin { uptime, started, run, is_plain, awaits_sentinels, lineage }
     }
 }
 

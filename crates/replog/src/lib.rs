@@ -59,6 +59,10 @@ struct State {
     backlog: Option<u64>,
     /// The offset of the backlog's first byte when it was created; no earlier byte can be read.
     origin: u64,
+    /// No replica may continue from before this offset, because filler stands for some earlier bytes.
+    served_from: u64,
+    /// The offsets from which on the stream is in another database.
+    databases: VecDeque<(u64, Db)>,
     readers: Vec<Arc<Position>>,
     /// The database that the stream's next command runs in; `None` forces a SELECT.
     db: Option<Db>,
@@ -95,6 +99,17 @@ impl Position {
     pub fn set(&self, offset: Offset) {
         self.0.store(offset.0, Ordering::Release);
     }
+}
+
+/// The end of a history, as an append-only file has it.
+pub struct Past<P> {
+    pub pieces: P,
+    /// Their length in bytes.
+    pub bytes: u64,
+    /// Number of bytes at their end that are those of the history. Before them, line feeds stand for requests that change no data.
+    pub exact: u64,
+    /// The offsets from which on the stream is in another database.
+    pub databases: Vec<(Offset, Db)>,
 }
 
 /// A range of the log that stays readable while this value exists.
@@ -154,6 +169,8 @@ impl Default for ReplicationLog {
                 end: 0,
                 backlog: None,
                 origin: 0,
+                served_from: 0,
+                databases: VecDeque::new(),
                 readers: Vec::new(),
                 db: None,
                 leading: true,
@@ -246,10 +263,12 @@ impl ReplicationLog {
     }
 
     /// As [`ReplicationLog::append_raw`], for bytes that contain SELECT requests; `selects` has the position of each in `bytes`.
-    pub fn append_selecting(&self, bytes: &[u8], selects: &[usize]) -> Offset {
+    /// The stream is in `db` afterwards.
+    pub fn append_selecting(&self, bytes: &[u8], selects: &[usize], db: Db) -> Offset {
         let mut state = self.lock();
         let from = Offset(state.end);
         state.push(bytes);
+        state.note_database(db);
         if let Some(notes) = &mut state.notes {
             notes.selects.extend(selects.iter().map(|&start| from.advance(start + WORD)));
         }
@@ -351,11 +370,24 @@ impl ReplicationLog {
         self.set_backlog(bytes);
     }
 
-    /// As [`ReplicationLog::open`], but keeps `pieces`, the `known` bytes right before `at`.
-    pub fn open_behind(&self, at: Offset, known: u64, pieces: impl Iterator<Item = Vec<u8>>, bytes: u64) {
-        self.open(Offset(at.0.saturating_sub(known)), bytes.max(known));
-        pieces.for_each(|piece| _ = self.append_raw(&piece));
+    /// As [`ReplicationLog::open`], but keeps the bytes right before `at`. The stream is in `db` there.
+    pub fn open_behind(&self, at: Offset, db: Db, past: Past<impl Iterator<Item = Vec<u8>>>, bytes: u64) {
+        self.open(Offset(at.0.saturating_sub(past.bytes)), bytes.max(past.bytes));
+        past.pieces.for_each(|piece| _ = self.append_raw(&piece));
+        let mut state = self.lock();
+        state.served_from = at.0.saturating_sub(past.exact);
+        state.databases = past.databases.into_iter().map(|(offset, db)| (offset.0, db)).collect();
+        state.note_database(db);
+        drop(state);
         self.set_backlog(bytes);
+    }
+
+    /// All bytes after `from`, and the database in which they begin. `None` if the log no longer has them.
+    pub fn after(&self, from: Offset) -> Option<(Db, Stretch)> {
+        let state = self.lock();
+        let (_, db) = state.databases.iter().rev().find(|(offset, _)| *offset <= from.0)?;
+        let is_kept = state.backlog.is_some() && (state.origin.max(state.kept())..=state.end).contains(&from.0);
+        is_kept.then(|| (*db, state.stretch(from.0, usize::MAX)))
     }
 
     /// Drops all bytes and readers. The offset stays.
@@ -393,7 +425,7 @@ impl ReplicationLog {
     /// The offsets that can be read for a partial resync; `None` without a backlog.
     pub fn backlog(&self) -> Option<Range<Offset>> {
         let state = self.lock();
-        state.backlog.map(|_| Offset(state.first())..Offset(state.end))
+        state.backlog.map(|_| Offset(state.first().max(state.served_from))..Offset(state.end))
     }
 
     /// The size of the backlog in bytes; 0 if there is none.
@@ -418,6 +450,7 @@ impl ReplicationLog {
         state.blocks.clear();
         state.end = offset.0;
         state.origin = offset.0;
+        (state.served_from, state.databases) = (0, VecDeque::new());
         state.last_aside = offset.0..offset.0;
         state.db = None;
         if let Some(notes) = &mut state.notes {
@@ -480,7 +513,18 @@ impl State {
     fn heap_bytes(&self) -> usize {
         // An `Arc` has two counters of one word each.
         let block = BLOCK + size_of::<Block>() + 2 * size_of::<usize>();
-        (self.blocks.len() + self.spare.len()) * block + self.blocks.capacity() * size_of::<Arc<Block>>()
+        let lists = self.blocks.capacity() * size_of::<Arc<Block>>() + self.databases.len() * size_of::<(u64, Db)>();
+        (self.blocks.len() + self.spare.len()) * block + lists
+    }
+
+    /// The next bytes are in `db`.
+    fn note_database(&mut self, db: Db) {
+        if self.databases.back().is_none_or(|(_, last)| *last != db) {
+            self.databases.push_back((self.end, db));
+        }
+        while self.databases.get(1).is_some_and(|(next, _)| *next <= self.kept()) {
+            self.databases.pop_front();
+        }
     }
 
     fn select(&mut self, db: Db) {
@@ -493,6 +537,7 @@ impl State {
             notes.selects.push_back(Offset(self.end).advance(WORD));
         }
         self.push(format!("*2\r\n$6\r\nSELECT\r\n${}\r\n{number}\r\n", number.len()).as_bytes());
+        self.note_database(db);
     }
 
     /// Whether there is a reader, or a backlog for future ones.

@@ -1,5 +1,5 @@
-//! Chooses the replica to promote. Among the suitable replicas, the one with the lowest priority value wins, then the
-//! one with the greatest replication offset, then the one with the smallest run id.
+//! Chooses the replica to promote. Among the suitable replicas, the one with the lowest priority value wins, then
+//! one whose data no other exceeds, then the one with the greatest replication offset, then the one with the smallest run id.
 //!
 //! A replica that has never synced with the primary has other data or none. It is promoted only if no replica with the
 //! primary's data is reachable, because such replicas would have to discard their data. With `sync-replication`, the
@@ -33,6 +33,8 @@ pub(crate) struct Candidate {
     /// Whether it has synced with the primary; `None` if unknown.
     pub(crate) has_synced: Option<bool>,
     pub(crate) content: Content,
+    /// Another replica that is up has all its writes, and more.
+    pub(crate) is_exceeded: bool,
     pub(crate) has_bad_disk: bool,
     pub(crate) offset: u64,
     /// Decides between equal offsets, for example of replicas that have restarted.
@@ -117,6 +119,7 @@ fn compare(left: &Candidate, right: &Candidate) -> Ordering {
         (
             candidate.has_bad_disk,
             candidate.priority,
+            candidate.is_exceeded,
             Reverse((candidate.offset, candidate.log_end)),
             candidate.run_id.is_none(),
             candidate.run_id,
@@ -144,6 +147,7 @@ mod tests {
             is_connected: true,
             unheard: Duration::ZERO,
             content: Content::Other,
+            is_exceeded: false,
             has_bad_disk: false,
             info_age: Some(Duration::ZERO),
             cut_off: Duration::ZERO,

@@ -14,7 +14,7 @@ use crate::event::Level;
 use crate::failover::Failover;
 use crate::handover::Stage;
 use crate::machine::Timer;
-use crate::primary::{Primary, Reconfiguration};
+use crate::primary::{Primary, Reconfiguration, Server};
 
 /// Time that a server has to obey a command before it is told again.
 const OBEY: Duration = Duration::from_secs(1);
@@ -100,6 +100,12 @@ impl Primary {
         let has_answered = server.info_at.is_some_and(|at| core.mono().since(at) < core.periods.ping);
         let listens = server.node.is_reachable() || server.leads_since.is_some() && has_answered;
         if !listens || server.info.is_none() || !self.may_correct(core, server.corrected) {
+            return None;
+        }
+        let is_spared = |server| self.is_stranger(core, server) || self.is_forced_leader(core, server);
+        let is_its_primary =
+            |other: &&Server| server.following().is_some_and(|it| core.names.same_place(&it.of, &other.node.addr));
+        if is_spared(server) || self.replicas.values().filter(is_its_primary).any(is_spared) {
             return None;
         }
         let is_sure = self.is_sure(core);

@@ -16,7 +16,6 @@ use crate::core::Core;
 use crate::event::Level;
 use crate::machine::Timer;
 use crate::primary::{Primary, Server};
-use crate::restart::DataCheck;
 use crate::settings::{Periods, Watch};
 use crate::wire::{self, Tag};
 
@@ -26,7 +25,7 @@ const EAGER: Duration = Duration::from_secs(2);
 const EAGER_PERIOD: Duration = Duration::from_millis(50);
 
 /// Time for which a primary that lost its data in a restart counts as down, so that a replica with the data can take
-/// over. It begins again while the primary is blank and such a replica refuses it.
+/// over. It begins again as long as the primary has taken no write.
 const EMPTIED: Duration = Duration::from_secs(10);
 
 /// The time at which the primary must be considered down.
@@ -43,10 +42,6 @@ impl Primary {
     pub(crate) fn judge(&mut self, core: &mut Core) {
         if self.failover.is_none() && self.server.emptied.is_some_and(|at| core.due(at + EMPTIED, Timer::Down)) {
             self.server.emptied = None;
-            // The replica with the data may be restarting. If it refuses the primary again, the check begins anew.
-            if self.data_check == DataCheck::Done {
-                self.data_check = DataCheck::Tolerated;
-            }
         }
         let down_at = primary_down_at(&self.server, &self.watch, &core.periods);
         let is_down = down_at.is_some_and(|at| core.due(at, Timer::Down));

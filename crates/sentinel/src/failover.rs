@@ -201,20 +201,19 @@ impl Primary {
 
     pub(crate) fn candidates(&self, core: &Core) -> Vec<Candidate> {
         let now = core.mono();
-        let refused = self.refused_history(core);
         let has_synced = |info: &crate::info::Info| {
             #[cfg(test)]
             if core.planted == Some(crate::sim::Planted::IgnoresLineage) {
                 return None;
             }
-            self.lineage.has_synced(info).map(|has_synced| has_synced && info.history != refused)
+            self.has_synced(info)
         };
         let candidate = |(addr, server): (&Addr, &crate::primary::Server)| {
             let info_age = server.info_at.map(|at| now.since(at));
             let following = server.following();
             let refuses = following.is_some_and(|following| following.refuses);
-            // Old data are better than those of an empty primary.
-            let is_age_ignored = refuses && refused.is_some();
+            // Old data are better than those of a primary that has less.
+            let is_age_ignored = server.has_more && self.server.emptied.is_some();
             let cut_off = following.filter(|_| !is_age_ignored).and_then(|it| it.down_for).unwrap_or_default();
             let info = server.info.as_ref();
             let has_synced = info.and_then(has_synced);
@@ -234,8 +233,9 @@ impl Primary {
                 priority: following.map_or(100, |following| following.priority),
                 has_synced,
                 content,
+                is_exceeded: self.is_exceeded(server),
                 has_bad_disk: info.is_some_and(|info| info.has_bad_disk),
-                offset: info.map_or(0, |info| self.lineage.offset(info)),
+                offset: info.map_or(0, |info| self.offset_of(info)),
                 log_end: info.map_or(0, |info| info.log_end),
                 // While the primary writes, the reports of its replicas can't be compared: they are of different moments.
                 settled: info.filter(|_| self.server.node.down.is_some()).map_or(0, |info| info.settled),
@@ -245,7 +245,17 @@ impl Primary {
         // A second address of the primary is a successor only if the first one no longer leads to it.
         let is_primary =
             |addr: &Addr| self.server.node.is_reachable() && self.is_same_server(addr, &self.server.node.addr);
-        self.replicas.iter().filter(|(addr, _)| !is_primary(addr)).map(candidate).collect()
+        let replicas =
+            self.replicas.iter().filter(|(addr, server)| !is_primary(addr) && !self.is_stranger(core, server));
+        replicas.map(candidate).collect()
+    }
+
+    /// While the primary writes, the reports of its replicas can't be compared: they are of different moments.
+    fn is_exceeded(&self, replica: &crate::primary::Server) -> bool {
+        let others =
+            self.replicas.values().filter(|other| other.node.is_reachable() && self.server.node.down.is_some());
+        let mut others = others.filter_map(|other| other.lineage());
+        replica.lineage().is_some_and(|own| others.any(|other| other.is_related_to(own) && other.exceeds(own)))
     }
 
     pub(crate) fn limits(&self, core: &Core) -> Limits {
@@ -286,15 +296,16 @@ impl Primary {
             return;
         }
         let (mut candidates, limits) = (self.candidates(core), self.limits(core));
-        // An empty successor would gain nothing, and the replica with the keys would no longer refuse.
-        candidates.retain(|candidate| candidate.content != Content::Blank || !self.was_refused());
+        // A successor that has no more than the primary would gain nothing.
+        candidates.retain(|candidate| self.server.emptied.is_none() || self.replicas[&candidate.addr].has_more);
         for candidate in &candidates {
             let verdict = choice::refused(candidate, &candidates, &limits).unwrap_or("it can be promoted");
             let Candidate { addr, priority, offset, .. } = candidate;
             let line = format!("replica {addr} (priority {priority}, offset {offset}): {verdict}");
             self.timeline.tell(core.now, line);
         }
-        let Some(best) = choice::best(&candidates, &limits).map(|best| best.addr.clone()) else {
+        let chosen = self.target.take().or_else(|| self.forced_successor(core).cloned());
+        let Some(best) = chosen.or_else(|| choice::best(&candidates, &limits).map(|best| best.addr.clone())) else {
             return self.abort(core, "-failover-abort-no-good-slave");
         };
         self.announce_replica(core, Level::Warning, "+selected-slave", &best);
@@ -374,7 +385,7 @@ impl Primary {
         self.retell_the_slow(core);
         let mut room = (self.watch.parallel_syncs as usize)
             .saturating_sub(self.replicas.values().filter(|server| in_work(server)).count());
-        for addr in self.not_told(promoted) {
+        for addr in self.not_told(core, promoted) {
             if room == 0 {
                 break;
             }
@@ -390,6 +401,7 @@ impl Primary {
             !self.is_same_server(addr, promoted)
                 && server.reconfiguration != Reconfiguration::Done
                 && server.node.down.is_none()
+                && !self.is_stranger(core, server)
         };
         let is_done = !self.replicas.iter().any(is_open);
         let is_late = core.due(since + self.watch.failover_timeout, Timer::Failover);
@@ -399,9 +411,12 @@ impl Primary {
         }
     }
 
-    fn not_told(&self, promoted: &Addr) -> Vec<Addr> {
+    fn not_told(&self, core: &Core, promoted: &Addr) -> Vec<Addr> {
         let is_to_be_told = |(addr, server): &(&Addr, &crate::primary::Server)| {
-            *addr != promoted && server.reconfiguration == Reconfiguration::No && server.node.is_reachable()
+            *addr != promoted
+                && server.reconfiguration == Reconfiguration::No
+                && server.node.is_reachable()
+                && !self.is_stranger(core, server)
         };
         self.replicas.iter().filter(is_to_be_told).map(|(addr, _)| addr.clone()).collect()
     }
@@ -428,7 +443,7 @@ impl Primary {
         let text = format!("{} {}", self.title(core), self.timeline.summary());
         core.announce(Level::Notice, "+failover-steps", Some(&self.name), text);
         if is_late {
-            for addr in self.not_told(promoted) {
+            for addr in self.not_told(core, promoted) {
                 if self.tell(core, &addr, Some(promoted)) {
                     self.announce_replica(core, Level::Notice, "+slave-reconf-sent-be", &addr);
                 }
@@ -438,6 +453,25 @@ impl Primary {
     }
 
     // ---- by order of an operator ----------------------------------------------------------------------------
+
+    /// Starts a failover to this replica, whatever data it has (SENTINEL FAILOVER with TO).
+    ///
+    /// # Errors
+    /// The error reply for the client.
+    pub(crate) fn on_target_ordered(&mut self, core: &mut Core, to: &Addr) -> Result<(), &'static str> {
+        if !matches!(self.failover, Failover::None | Failover::Electing { .. }) {
+            return Err("INPROG Failover already in progress");
+        }
+        let known = self.replicas.iter().find(|(addr, _)| core.names.same_place(addr, to));
+        let (addr, server) = known.ok_or("ERR No replica of this master has that address")?;
+        if server.node.link.commands.up().is_none() || server.info.as_ref().is_none_or(|info| info.is_loading) {
+            return Err("NOGOODSLAVE That replica does not answer, or is loading its data");
+        }
+        let addr = addr.clone();
+        self.begin(core, true);
+        self.target = Some(addr);
+        Ok(())
+    }
 
     /// Starts a failover without an election (SENTINEL FAILOVER). With `handover`, the primary hands over, and holds
     /// writes for at most this time.

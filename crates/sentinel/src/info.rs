@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_stdx::ReplId;
+use quorate_stdx::{Lineage, ReplId};
 
 use crate::address::Addr;
 
@@ -35,14 +35,22 @@ pub struct Info {
     pub has_keys: bool,
     /// Whether its disk hangs, or has failed so that a primary refuses writes.
     pub has_bad_disk: bool,
-    /// Whether it reports that no write has changed its data since its start.
-    pub is_unchanged: bool,
+    /// `None` while it loads, and for servers before 4.0.
+    pub lineage: Option<Lineage>,
+    /// Whether it states that lineage itself. Otherwise it is inferred from its replication ids.
+    pub states_lineage: bool,
+    /// Whether it takes no writes until its Sentinels confirm it.
+    pub awaits_lease: bool,
+    /// With `sync-replication`, the id of its shard.
+    pub shard: Option<ReplId>,
+    /// Whether it is the elected leader of that shard.
+    pub leads_shard: bool,
 }
 
 impl Info {
-    /// Whether it has started without keys, and has taken no write since.
+    /// Whether its dataset was never written.
     pub fn is_blank(&self) -> bool {
-        self.is_unchanged && !self.has_keys
+        self.lineage.as_ref().is_some_and(Lineage::is_blank)
     }
 }
 
@@ -107,7 +115,7 @@ pub fn parse(text: &[u8]) -> Result<Info, InfoError> {
         let Some(colon) = line.iter().position(|&byte| byte == b':') else { continue };
         read.field(&line[..colon], &line[colon + 1..])?;
     }
-    read.finish()
+    read.finish(Lineage::of_info_text(&String::from_utf8_lossy(text)))
 }
 
 #[derive(Default)]
@@ -130,8 +138,10 @@ struct Fields<'a> {
     refuses: bool,
     has_keys: bool,
     has_bad_disk: bool,
-    changes: &'a [u8],
-    saves: &'a [u8],
+    states_lineage: bool,
+    awaits_lease: bool,
+    shard: Option<ReplId>,
+    leads_shard: bool,
 }
 
 impl<'a> Fields<'a> {
@@ -139,17 +149,18 @@ impl<'a> Fields<'a> {
         match name {
             b"run_id" => self.run_id = ReplId::parse(value),
             b"role" => self.role = value,
-            b"tenure" => self.has_lease = true,
+            b"tenure" => (self.has_lease, self.awaits_lease) = (true, value == b"held"),
+            b"lineage" => self.states_lineage = true,
+            b"sync_repl_shard" => self.shard = ReplId::parse(value),
+            b"sync_repl_wait_reason" => self.leads_shard = value == b"none" || value == b"lagging_member",
             b"loading" => self.is_loading = value == b"1",
             b"master_failover_state" => self.is_failing_over = value != b"no-failover",
             b"master_host" => self.primary.0 = value,
             b"master_port" => self.primary.1 = value,
             b"master_link_status" => self.is_linked = value == b"up",
             b"master_link_error" => self.refuses = value.starts_with(b"full resync refused"),
-            b"rdb_changes_since_last_save" => self.changes = value,
             b"disk_status" | b"aof_last_write_status" => self.has_bad_disk |= value != b"ok",
             b"writes_refused" => self.has_bad_disk |= value == b"1",
-            b"rdb_saves" => self.saves = value,
             [b'd', b'b', b'0'..=b'9', ..] => self.has_keys = true,
             // -1 means that the link was never up.
             b"master_link_down_since_seconds" => {
@@ -176,7 +187,7 @@ impl<'a> Fields<'a> {
         Ok(())
     }
 
-    fn finish(self) -> Result<Info, InfoError> {
+    fn finish(self, lineage: Option<Lineage>) -> Result<Info, InfoError> {
         let role = match self.role {
             b"master" => Role::Primary { replicas: self.replicas },
             b"slave" => Role::Replica(Following {
@@ -205,8 +216,11 @@ impl<'a> Fields<'a> {
             is_failing_over: self.is_failing_over,
             has_bad_disk: self.has_bad_disk,
             has_keys: self.has_keys,
-            // A save resets the count of changes.
-            is_unchanged: self.changes == b"0" && self.saves == b"0",
+            lineage,
+            states_lineage: self.states_lineage,
+            awaits_lease: self.awaits_lease,
+            shard: self.shard,
+            leads_shard: self.leads_shard,
         })
     }
 }
@@ -234,7 +248,11 @@ mod tests {
 
     #[test]
     fn a_primary_is_blank_only_without_keys_changes_and_saves() {
-        let is_blank = |lines: &str| parse(format!("role:master\r\n{lines}").as_bytes()).unwrap().is_blank();
+        let is_blank = |lines: &str| {
+            parse(format!("role:master\r\nmaster_replid:{:040}\r\nmaster_repl_offset:0\r\n{lines}", 1).as_bytes())
+                .unwrap()
+                .is_blank()
+        };
         assert!(is_blank("rdb_changes_since_last_save:0\r\nrdb_saves:0\r\n"));
         assert!(!is_blank("rdb_changes_since_last_save:0\r\nrdb_saves:0\r\ndb12:keys=1,expires=0\r\n"));
         assert!(!is_blank("rdb_changes_since_last_save:2\r\nrdb_saves:0\r\n"));

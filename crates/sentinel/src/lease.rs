@@ -102,7 +102,7 @@ impl Primary {
         let wants = self.server.says_it_leads && self.server.info.as_ref().is_some_and(|info| info.has_lease);
         let talk = self.server.node.link.lease;
         // A stamp of 0 confirms nothing. But a primary that has restarted does not stop waiting while it gets one.
-        let only_reports = matches!(self.data_check, DataCheck::Blank { .. });
+        let only_reports = matches!(self.data_check, DataCheck::Comparing { .. });
         if !wants || may_be_replaced && !only_reports || talk.waits || self.server.node.link.commands.up().is_none() {
             return;
         }

@@ -35,7 +35,6 @@ pub mod handover;
 pub mod hello;
 pub mod info;
 mod lease;
-mod lineage;
 mod link;
 mod machine;
 mod names;
@@ -49,6 +48,7 @@ mod scripts;
 pub mod settings;
 #[cfg(test)]
 mod sim;
+mod strangers;
 mod timeline;
 pub mod view;
 mod vote;

@@ -279,7 +279,7 @@ impl Sentinel {
     #[cfg(test)]
     pub(crate) fn has_synced(&self, name: &str, replica: &Addr) -> Option<bool> {
         let primary = self.primaries.get(name)?;
-        primary.lineage.has_synced(primary.replicas.get(replica)?.info.as_ref()?)
+        primary.has_synced(primary.replicas.get(replica)?.info.as_ref()?)
     }
 
     pub(crate) fn core(&self) -> &Core {
@@ -513,6 +513,9 @@ impl Sentinel {
                 }
                 return Ok(Reply::Count(count));
             }
+            Order::FailoverTo { name, replica } => {
+                primaries.get_mut(&name).ok_or(NO_SUCH)?.on_target_ordered(core, &replica)?;
+            }
             Order::Failover { name, is_coordinated } => {
                 let primary = primaries.get_mut(&name).ok_or(NO_SUCH)?;
                 primary.on_ordered(core, is_coordinated.then_some(primary.watch.failover_timeout))?;
@@ -559,7 +562,7 @@ impl Sentinel {
     pub fn address_of(&self, name: &str) -> Result<Option<Addr>, NoSuchPrimary> {
         let primary = self.primaries.get(name).ok_or(NoSuchPrimary)?;
         let is_unconfirmed = primary.is_unconfirmed && self.core.mono().since(primary.since) < CONFIRM_MAX;
-        let waits = is_unconfirmed || primary.may_lack_all_data(&self.core) && primary.failover.promoted().is_none();
+        let waits = is_unconfirmed || primary.may_lack_all_data() && primary.failover.promoted().is_none();
         let addr = primary.current();
         let shown = self.core.names.shown(&addr.host, self.core.globals.announce_hostnames);
         Ok((!waits).then(|| Addr::new(shown, addr.port)))
@@ -618,7 +621,7 @@ fn pass(core: &mut Core, primary: &mut Primary) {
         return;
     }
     primary.end_abstention(core);
-    primary.collect_verdicts(core);
+    primary.compare_copies(core);
     primary.confirm_lease(core);
     primary.judge(core);
     primary.ask(core);

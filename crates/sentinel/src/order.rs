@@ -36,6 +36,8 @@ pub enum Order {
         /// Whether the primary hands over to its replica, so that no write is lost.
         is_coordinated: bool,
     },
+    /// SENTINEL FAILOVER with TO.
+    FailoverTo { name: String, replica: Addr },
     /// SENTINEL SET
     Watch {
         name: String,

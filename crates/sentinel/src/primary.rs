@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use quorate_stdx::{Mono, ReplId};
+use quorate_stdx::{Lineage, Mono, ReplId};
 
 use crate::address::Addr;
 use crate::core::{Core, NodeId};
@@ -16,7 +16,6 @@ use crate::event::Level;
 use crate::failover::Failover;
 use crate::hello::Hello;
 use crate::info::{Following, Info, Role};
-use crate::lineage::Lineage;
 use crate::link::{Care, Credentials, Lost, Node};
 use crate::machine::{ConnId, LostReason, Timer};
 use crate::newcomer::Report;
@@ -49,6 +48,8 @@ pub(crate) struct Server {
     pub(crate) rebooted: Option<Mono>,
     /// The time at which this primary was noticed to have restarted with less data than its replicas hold.
     pub(crate) emptied: Option<Mono>,
+    /// Whether this replica had writes that the primary lacked, when they were last compared.
+    pub(crate) has_more: bool,
     /// Its progress in following the promoted replica.
     pub(crate) reconfiguration: Reconfiguration,
     /// The time at which it was last told its primary outside of a failover.
@@ -87,6 +88,7 @@ impl Server {
             leads_since: None,
             rebooted: None,
             emptied: None,
+            has_more: false,
             reconfiguration: Reconfiguration::No,
             corrected: None,
             missed_switch: false,
@@ -148,7 +150,10 @@ pub(crate) struct Primary {
     /// The start of the objective down state; `None` if the quorum does not find the primary down.
     pub(crate) o_down: Option<Mono>,
     pub(crate) failover: Failover,
-    pub(crate) lineage: Lineage,
+    /// The replica that an operator has chosen for the present failover.
+    pub(crate) target: Option<Addr>,
+    /// The lineage of the primary's data, as of the last INFO that showed it.
+    pub(crate) lineage: Option<Lineage>,
     /// This Sentinel starts no failover before this time.
     pub(crate) hold_until: Option<Mono>,
     /// The candidates that have got its vote, and may lead a failover.
@@ -197,7 +202,8 @@ impl Primary {
             newcomer_until: forgets.then(|| core.mono() + core.periods.election),
             o_down: None,
             failover: Failover::None,
-            lineage: Lineage::default(),
+            target: None,
+            lineage: None,
             hold_until: None,
             backed: BTreeMap::new(),
             confirms_from: match leader_epoch > saved.config_epoch {
@@ -751,7 +757,7 @@ impl Primary {
         self.peers.clear();
         (self.o_down, self.candidacy, self.hold_until, self.failures) = (None, None, None, 0);
         (self.leader, self.is_unconfirmed) = (None, false);
-        (self.failover, self.lineage) = (Failover::None, Lineage::default());
+        (self.failover, self.lineage) = (Failover::None, None);
         core.save();
         self.announce_self(core, Level::Warning, "+reset-master");
     }

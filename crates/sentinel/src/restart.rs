@@ -1,29 +1,27 @@
-//! Finds out whether a primary has lost data in a restart. Such a primary counts as down (`down.rs`), so that a replica
-//! with the data takes over. Until that is known, the primary is not down, but it gets no lease.
+//! Compares a primary with its replicas when it has restarted, or when this Sentinel sees it first. If a replica has more, the
+//! primary counts as down (`down.rs`), so that this replica takes over. Until that is known, the primary is not down, but it gets
+//! no lease.
 //!
-//! There are two kinds of evidence:
-//!
-//! - This Sentinel has seen the restart, and the primary's offset is below that of a replica.
-//! - The primary is *blank*: it has no keys, and has taken no write since its start. And a replica refuses to give up its
-//!   keys for it. This needs no earlier INFO, so it also holds if the Sentinels or the replicas have restarted, too. The
-//!   failover can only lose writes that the primary takes after its last INFO.
+//! A primary of ours that has kept its folder takes no write before its lease, so this failover loses nothing. One that takes
+//! writes is replaced only if this Sentinel has seen its restart, or while it is blank. A sync set compares its members itself.
 
 use std::time::Duration;
 
-use quorate_stdx::{Mono, ReplId};
+use quorate_stdx::{Lineage, Mono, Relation};
 
 use crate::address::Addr;
 use crate::core::Core;
 use crate::event::Level;
-use crate::info::{Following, Info};
+use crate::info::Info;
 use crate::machine::Timer;
 use crate::primary::{Primary, Server};
 
 /// Time between INFO requests while the data of the primary are checked.
 pub(crate) const LOOK: Duration = Duration::from_millis(100);
 
-/// Maximum wait for a replica to accept or refuse a blank primary. It begins again while a replica loads its files.
-const VERDICT_WAIT: Duration = Duration::from_secs(10);
+/// Maximum wait for a silent replica, if the primary is blank and if it has data. It begins again while a replica loads its files.
+const BLANK_WAIT: Duration = Duration::from_secs(10);
+const WAIT: Duration = Duration::from_secs(2);
 
 /// The progress of the check of a primary's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,20 +30,19 @@ pub(crate) enum DataCheck {
     Unseen,
     /// The primary has restarted, and has not reported its data since.
     Restarted,
-    /// The primary has been blank since this time. Its replicas have yet to accept or refuse it.
-    Blank {
+    /// The replicas were asked for their data at `since`.
+    Comparing {
         since: Mono,
         until: Mono,
+        has_restarted: bool,
     },
-    /// The primary is blank, and no replica has refused it in time. One that does so later still takes over.
-    Tolerated,
     Done,
 }
 
 impl DataCheck {
     /// Whether the primary must take no write yet.
     pub(crate) fn is_open(self) -> bool {
-        !matches!(self, DataCheck::Tolerated | DataCheck::Done)
+        self != DataCheck::Done
     }
 }
 
@@ -53,6 +50,10 @@ impl Server {
     /// Its INFO, if that is not older than `since`.
     fn info_since(&self, since: Mono) -> Option<&Info> {
         self.info.as_ref().filter(|_| self.info_at.is_some_and(|at| at >= since))
+    }
+
+    pub(crate) fn lineage(&self) -> Option<&Lineage> {
+        self.info.as_ref()?.lineage.as_ref()
     }
 }
 
@@ -71,89 +72,105 @@ impl Primary {
     /// Handles an INFO of the primary. A server reports its data only when it has loaded its files.
     pub(crate) fn check_data(&mut self, core: &Core) {
         let Some(info) = self.server.info.as_ref().filter(|info| !info.is_loading) else { return };
-        let now = core.mono();
-        self.data_check = match self.data_check {
-            _ if !self.server.says_it_leads => DataCheck::Done,
-            DataCheck::Restarted if info.offset < self.most_held() => {
-                self.server.emptied = Some(now);
-                DataCheck::Done
+        let (now, has_restarted) = (core.mono(), self.data_check == DataCheck::Restarted);
+        let may_yield = self.server.says_it_leads && info.shard.is_none();
+        // A replica that returns late also outdoes a primary that is still blank.
+        let is_due = match self.data_check {
+            DataCheck::Unseen => info.is_blank() || info.awaits_lease,
+            DataCheck::Restarted => true,
+            DataCheck::Comparing { .. } if may_yield => return,
+            DataCheck::Comparing { .. } => false,
+            DataCheck::Done => {
+                let is_unchanged = info.is_blank() || (info.awaits_lease && self.server.emptied.is_some());
+                is_unchanged
+                    && self.watch.crash_evidence
+                    && self.replicas.values().any(|it| self.is_outdone_by(core, it, false))
             }
-            _ if !info.is_blank() => DataCheck::Done,
-            // The other Sentinels may return much later, and a failover needs this one's opinion then.
-            DataCheck::Done if self.server.emptied.is_some() && self.is_refused(core) => {
-                self.server.emptied = Some(now);
-                DataCheck::Done
-            }
-            DataCheck::Tolerated if !self.is_refused(core) => DataCheck::Tolerated,
-            DataCheck::Unseen | DataCheck::Restarted | DataCheck::Tolerated => {
-                self.replicas.values_mut().for_each(|replica| replica.node.link.want_info());
-                DataCheck::Blank { since: now, until: now + VERDICT_WAIT }
-            }
-            unchanged => unchanged,
         };
+        self.data_check = DataCheck::Done;
+        if is_due && may_yield {
+            self.data_check = DataCheck::Comparing { since: now, until: now + self.wait(), has_restarted };
+            self.replicas.values_mut().for_each(|replica| replica.node.link.want_info());
+        }
     }
 
-    /// Decides about a blank primary when all replicas have accepted or refused it.
-    pub(crate) fn collect_verdicts(&mut self, core: &mut Core) {
-        let DataCheck::Blank { since, mut until } = self.data_check else { return };
-        let (mut is_open, mut kept) = (false, Vec::new());
-        for replica in self.replicas.values() {
-            let Some(info) = replica.info_since(since) else {
-                is_open = true;
-                continue;
-            };
-            if let Some(at) = replica.info_at.filter(|_| info.is_loading) {
-                until = until.max(at + VERDICT_WAIT);
-            }
-            if let Some(following) = self.possible_successor(core, replica) {
-                kept.extend(info.history.filter(|_| following.refuses));
-                is_open |= (info.is_loading || info.has_keys) && !following.is_linked && !following.refuses;
+    fn is_blank(&self) -> bool {
+        self.server.info.as_ref().is_some_and(Info::is_blank)
+    }
+
+    fn wait(&self) -> Duration {
+        if self.is_blank() { BLANK_WAIT } else { WAIT }
+    }
+
+    /// Decides about the primary when all replicas have reported their data.
+    pub(crate) fn compare_copies(&mut self, core: &mut Core) {
+        let DataCheck::Comparing { since, mut until, has_restarted } = self.data_check else { return };
+        let (mut is_open, mut better) = (false, Vec::new());
+        for (addr, replica) in &self.replicas {
+            // A replica without a lineage of its own is soon overwritten, so its last INFO has to do.
+            let is_urgent = has_restarted && replica.info.as_ref().is_some_and(|info| !info.states_lineage);
+            let info = replica.info_since(since);
+            if (info.is_some() || is_urgent) && self.is_outdone_by(core, replica, has_restarted) {
+                better.push(addr.clone());
+            } else if let Some(at) = replica.info_at.filter(|_| info.is_some_and(|info| info.is_loading)) {
+                (is_open, until) = (true, until.max(at + self.wait()));
+            } else {
+                is_open |= info.is_none_or(|info| self.may_still_refuse(core, replica, info));
             }
         }
         #[cfg(test)]
         let is_open = is_open && core.planted != Some(crate::sim::Planted::AwaitsNoVerdict);
-        if is_open && !core.due(until, Timer::Down) {
-            self.data_check = DataCheck::Blank { since, until };
+        let is_urgent = !better.is_empty() && self.server.info.as_ref().is_some_and(|info| !info.states_lineage);
+        if is_open && !(has_restarted && is_urgent) && !core.due(until, Timer::Down) {
+            self.data_check = DataCheck::Comparing { since, until, has_restarted };
             return;
         }
-        self.data_check = DataCheck::Tolerated;
-        for history in kept {
-            self.lineage.note(history);
-            (self.server.emptied, self.data_check) = (Some(core.mono()), DataCheck::Done);
+        self.data_check = DataCheck::Done;
+        self.replicas.iter_mut().for_each(|(addr, replica)| replica.has_more = better.contains(addr));
+        if let Some(best) = better.first() {
+            self.lineage = self.replicas[best].lineage().cloned();
+            self.server.emptied = Some(core.mono());
         }
     }
 
-    /// The state of a replica that follows the primary and may be promoted.
-    fn possible_successor<'s>(&self, core: &Core, replica: &'s Server) -> Option<&'s Following> {
-        replica.following().filter(|it| it.priority > 0 && core.names.same_place(&it.of, &self.server.node.addr))
+    /// Whether a replica without a lineage of its own has yet to accept or refuse a blank primary.
+    fn may_still_refuse(&self, core: &Core, replica: &Server, info: &Info) -> bool {
+        let is_undecided = replica.following().is_some_and(|it| it.priority > 0 && !it.is_linked && !it.refuses);
+        self.is_blank() && info.has_keys && !info.states_lineage && is_undecided && self.is_followed_by(core, replica)
     }
 
-    /// Whether a replica that could take over refuses the primary.
-    fn is_refused(&self, core: &Core) -> bool {
-        let reachable = self.replicas.values().filter(|replica| replica.node.is_reachable());
-        reachable.filter_map(|replica| self.possible_successor(core, replica)).any(|following| following.refuses)
+    /// Whether the replica must take over, because it has writes that the primary lacks.
+    fn is_outdone_by(&self, core: &Core, replica: &Server, has_restarted: bool) -> bool {
+        let (Some(primary), Some(info)) = (&self.server.info, &replica.info) else { return false };
+        let (Some(own), Some(theirs)) = (&primary.lineage, &info.lineage) else { return false };
+        let (priority, refuses) = replica.following().map_or((1, false), |it| (it.priority, it.refuses));
+        // The two reports are of different moments, so a replica of this very process may seem to be ahead.
+        let has_its_stream = own.latest().is_some_and(|id| theirs.contains(id));
+        if priority == 0 || has_its_stream || !replica.node.is_reachable() || self.is_stranger(core, replica) {
+            return false;
+        }
+        match theirs.compare(own) {
+            Relation::Covered => false,
+            Relation::Ahead => has_restarted || primary.awaits_lease || primary.is_blank(),
+            // Without a lineage of its own, each hello since its start counts as a write of the primary.
+            Relation::Diverged => has_restarted && !primary.states_lineage,
+            Relation::Foreign | Relation::Unknown if has_restarted && self.has_synced(info) == Some(true) => true,
+            Relation::Foreign | Relation::Unknown => {
+                let keeps_keys = info.has_keys && (refuses || info.states_lineage);
+                primary.is_blank() && keeps_keys && self.is_followed_by(core, replica)
+            }
+        }
     }
 
     /// Whether a write to the primary would prevent a failover that saves the data of a replica, or be lost in it.
-    pub(crate) fn may_lack_all_data(&self, core: &Core) -> bool {
+    pub(crate) fn may_lack_all_data(&self) -> bool {
         let loads =
             |replica: &Server| replica.node.is_reachable() && replica.info.as_ref().is_some_and(|it| it.is_loading);
         match self.data_check {
-            DataCheck::Blank { .. } => true,
             // A client that knows the address would write before the primary's first INFO arrives.
             DataCheck::Unseen => self.replicas.values().any(loads),
-            _ => self.refused_history(core).is_some(),
+            DataCheck::Comparing { .. } => self.is_blank(),
+            DataCheck::Restarted | DataCheck::Done => self.is_blank() && self.server.emptied.is_some(),
         }
-    }
-
-    /// Whether the primary is down because a replica has refused it. That replica may be down itself by now.
-    pub(crate) fn was_refused(&self) -> bool {
-        self.server.emptied.is_some() && self.replicas.values().filter_map(Server::following).any(|it| it.refuses)
-    }
-
-    /// The history of a primary that is down because it has lost its data, if a replica refuses it. A replica that has
-    /// accepted this history lacks the data, too.
-    pub(crate) fn refused_history(&self, core: &Core) -> Option<ReplId> {
-        self.server.emptied.filter(|_| self.is_refused(core)).and(self.server.info.as_ref()?.history)
     }
 }

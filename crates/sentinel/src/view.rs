@@ -177,9 +177,10 @@ impl Sentinel {
             let reason = "this Sentinel has no record of earlier votes";
             lines.push(format!("{reason}, so it waits until all others have reported, for at most {wait} ms"));
         }
-        if matches!(primary.data_check, DataCheck::Blank { .. }) {
-            lines
-                .push("the primary is empty, so this Sentinel waits until the replicas accept or refuse it".to_owned());
+        if matches!(primary.data_check, DataCheck::Comparing { .. }) {
+            lines.push(
+                "this Sentinel waits for the replicas, to compare their data with those of the primary".to_owned(),
+            );
         }
         if let Some(until) = primary.hold_until {
             let wait = until.since(self.core().mono()).as_millis();

@@ -164,6 +164,7 @@ impl Primary {
     /// needs no votes.
     pub(crate) fn begin(&mut self, core: &mut Core, is_forced: bool) {
         self.timeline.begin(core.now);
+        self.target = None;
         if is_forced || !self.may_share_epoch(core) {
             self.see_epoch(core, core.epoch + 1);
         }

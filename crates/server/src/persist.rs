@@ -7,6 +7,7 @@
 //! - [`load`]: reads a snapshot into the keyspace.
 //! - [`boot`]: loads the dataset at the start.
 //! - [`check`]: `quorate check-rdb`.
+//! - [`set_aside`]: saves the writes that a primary lacks.
 //! - [`aof`]: the append-only file.
 //!
 //! At most one snapshot is under way at a time, for a file, a replica or the append-only file. [`Figures`] holds the
@@ -22,6 +23,7 @@ pub mod peek;
 pub mod replication;
 pub mod save;
 pub mod saver;
+pub mod set_aside;
 pub mod tail;
 #[cfg(test)]
 mod tests;
@@ -43,6 +45,7 @@ pub use load::{LoadError, Loaded, load};
 pub use save::Snapshot;
 
 use self::aof::Aof;
+use self::set_aside::SetAside;
 use crate::data::state::Data;
 use crate::os::clock::unix_now;
 
@@ -200,6 +203,7 @@ pub struct Storage {
     pub data: Arc<Data>,
     pub persistence: Persistence,
     pub aof: Aof,
+    pub set_aside: SetAside,
 }
 
 impl Deref for Storage {
@@ -212,7 +216,8 @@ impl Deref for Storage {
 
 impl Storage {
     pub fn new(data: Arc<Data>) -> Storage {
-        Storage { persistence: Persistence::default(), aof: Aof::new(Arc::clone(&data.disk)), data }
+        let aof = Aof::new(Arc::clone(&data.disk));
+        Storage { persistence: Persistence::default(), aof, set_aside: SetAside::default(), data }
     }
 
     /// Takes over the functions, the open transactions and the counters of a snapshot that has become the dataset.

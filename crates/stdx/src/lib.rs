@@ -1,5 +1,5 @@
 //! Basic types that std lacks and all crates of Quorate share: instants that are passed in, a seeded generator,
-//! replication ids, the trait of a state machine, and a persistent map. Also the one way in which text files are read, and in which
+//! replication ids, lineages, the trait of a state machine, and a persistent map. Also the one way in which text files are read, and in which
 //! foreign text is printed. Tests take their seeds and ports from here.
 //!
 //! This crate imports no other crate of Quorate. It reads no clock and no source of randomness: time and seeds are
@@ -8,6 +8,7 @@
 pub mod copy;
 pub mod file;
 mod id;
+mod lineage;
 mod machine;
 mod persistent_map;
 mod port;
@@ -18,6 +19,7 @@ mod skip;
 mod time;
 
 pub use id::ReplId;
+pub use lineage::{Lineage, Relation};
 pub use machine::Machine;
 pub use persistent_map::PersistentMap;
 pub use port::free_port;

@@ -136,8 +136,8 @@ impl Answers {
     /// deposed leader, which don't count.
     fn worth(&self, id: ReplId, data: &Data) -> Offset {
         let term = self.holding().map_or(0, |holding| holding.term);
-        match data.lineage {
-            Some(lineage) if lineage.term < term && !self.is_member(id) => lineage.committed,
+        match data.provenance {
+            Some(provenance) if provenance.term < term && !self.is_member(id) => provenance.committed,
             _ => data.at.end,
         }
     }
@@ -152,8 +152,8 @@ impl Answers {
     /// Whether a server has data of the last leader that are committed beyond `end`.
     pub(crate) fn know_committed_beyond(&self, end: Offset) -> bool {
         let Some(holding) = self.holding() else { return false };
-        let mut lineages = self.by.values().filter_map(|answer| answer.data?.lineage);
-        lineages.any(|lineage| lineage.term >= holding.term && lineage.committed > end)
+        let mut provenances = self.by.values().filter_map(|answer| answer.data?.provenance);
+        provenances.any(|provenance| provenance.term >= holding.term && provenance.committed > end)
     }
 
     /// The addresses of the voters that count and have not answered.
@@ -173,7 +173,7 @@ impl Answers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Lineage, Position};
+    use crate::{Position, Provenance};
 
     fn id(name: char) -> ReplId {
         ReplId::parse(name.to_string().repeat(40).as_bytes()).unwrap()
@@ -195,7 +195,7 @@ mod tests {
     }
 
     fn lost(end: u64) -> Option<Data> {
-        Some(Data { at: Position { history: id('1'), end: Offset(end) }, is_complete: false, lineage: None })
+        Some(Data { at: Position { history: id('1'), end: Offset(end) }, is_complete: false, provenance: None })
     }
 
     /// `a` has proposed to remove `b`, and nobody else has heard of it.
@@ -248,10 +248,10 @@ mod tests {
     fn a_server_outside_of_the_sync_set_counts_without_the_writes_of_a_deposed_leader() {
         for (term, committed, is_richer) in [(3, 0, true), (2, 7, false), (2, 8, true)] {
             let (mut answers, alone) = (Answers::default(), membership((3, 5), 'a', "a", "ab"));
-            let lineage = Some(Lineage { term, committed: Offset(committed) });
+            let provenance = Some(Provenance { term, committed: Offset(committed) });
             answers.add(id('a'), &addr('a'), 3, Some(&alone), None);
-            answers.add(id('b'), &addr('b'), 3, Some(&alone), lost(100).map(|data| Data { lineage, ..data }));
-            assert_eq!(answers.richer(id('a'), &lost(7).unwrap(), |_| true).is_some(), is_richer, "{lineage:?}");
+            answers.add(id('b'), &addr('b'), 3, Some(&alone), lost(100).map(|data| Data { provenance, ..data }));
+            assert_eq!(answers.richer(id('a'), &lost(7).unwrap(), |_| true).is_some(), is_richer, "{provenance:?}");
         }
     }
 }

@@ -16,7 +16,7 @@
 //! begins with `+` or is `-`. Version 1 has no `source`, no `left` and no promise. A mere witness still writes it.
 //!
 //! A voter of the first release refuses additional words. So a promise is named only if it is longer than [`PROMISE`], in
-//! microseconds, and a lineage only if the request has asked for it.
+//! microseconds, and a provenance only if the request has asked for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Write};
@@ -25,7 +25,7 @@ use std::time::Duration;
 use quorate_stdx::{Mono, Offset, ReplId};
 
 use crate::{
-    Addr, Data, Lineage, MEMBERS_MAX, Membership, PROMISE, PROMISE_MAX, Position, Reply, Request, SHARDS_MAX, Saved,
+    Addr, Data, MEMBERS_MAX, Membership, PROMISE, PROMISE_MAX, Position, Provenance, Reply, Request, SHARDS_MAX, Saved,
     Source, Verdict, Vote,
 };
 
@@ -254,8 +254,8 @@ impl Line {
 
     fn data(&mut self, data: &Data) -> &mut Line {
         self.word(completeness(data.is_complete)).position(&data.at);
-        match data.lineage {
-            Some(lineage) => self.word(lineage.term).word(lineage.committed),
+        match data.provenance {
+            Some(provenance) => self.word(provenance.term).word(provenance.committed),
             None => self,
         }
     }
@@ -362,11 +362,11 @@ impl<'a> Words<'a> {
             _ => return Err(Unreadable::Wrong("data")),
         };
         let at = self.position()?;
-        let lineage = match self.has_more() {
-            true => Some(Lineage { term: self.small("term")?, committed: Offset(self.number("offset")?) }),
+        let provenance = match self.has_more() {
+            true => Some(Provenance { term: self.small("term")?, committed: Offset(self.number("offset")?) }),
             false => None,
         };
-        Ok(Some(Data { at, is_complete, lineage }))
+        Ok(Some(Data { at, is_complete, provenance }))
     }
 
     /// The number of members or voters.
@@ -462,8 +462,8 @@ mod tests {
         }
 
         fn data(&mut self) -> Data {
-            let lineage = self.maybe(|dice| Lineage { term: dice.below(9), committed: dice.position().end });
-            Data { at: self.position(), is_complete: self.below(2) == 0, lineage }
+            let provenance = self.maybe(|dice| Provenance { term: dice.below(9), committed: dice.position().end });
+            Data { at: self.position(), is_complete: self.below(2) == 0, provenance }
         }
 
         fn request(&mut self) -> Request {

@@ -7,8 +7,8 @@ use quorate_stdx::{Mono, Offset, ReplId, Rng};
 
 use crate::planted::{Bugs, Planted};
 use crate::{
-    Addr, Closed, Config, Data, Event, Lineage, Membership, Output, PROMISE, Position, Replica, Reply, Report, Request,
-    Rule, Saved, Source, Verdict, Voter,
+    Addr, Closed, Config, Data, Event, Membership, Output, PROMISE, Position, Provenance, Replica, Reply, Report,
+    Request, Rule, Saved, Source, Verdict, Voter,
 };
 
 #[derive(Debug)]
@@ -148,11 +148,11 @@ impl Core {
 
     pub(crate) fn own_data(&self) -> Data {
         let at = self.report.at.unwrap_or(Position { history: ReplId::NONE, end: Offset(0) });
-        let lineage = self.voter.saved().source.map(|Source { term, committed }| {
+        let provenance = self.voter.saved().source.map(|Source { term, committed }| {
             let is_its_log = at.history == committed.history || self.report.previous == Some(committed.history);
-            Lineage { term: if is_its_log { term } else { 0 }, committed: committed.end.min(at.end) }
+            Provenance { term: if is_its_log { term } else { 0 }, committed: committed.end.min(at.end) }
         });
-        Data { at, is_complete: self.is_complete(), lineage }
+        Data { at, is_complete: self.is_complete(), provenance }
     }
 
     /// Whether this server has less than it had of the committed data.

@@ -316,3 +316,17 @@ impl View {
         shard.is_none() || shard == self.shard
     }
 }
+
+impl Closed {
+    /// The value of `sync_repl_wait_reason` in INFO.
+    pub fn word(self) -> &'static str {
+        match self {
+            Closed::Follows => "follows",
+            Closed::NeedsReplica => "needs_replica",
+            Closed::NoMajority => "no_majority",
+            Closed::Incomplete => "incomplete",
+            Closed::AwaitsPromises => "awaits_promises",
+            Closed::Deposed => "deposed",
+        }
+    }
+}

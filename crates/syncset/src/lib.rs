@@ -108,7 +108,7 @@ pub use interface::{
 };
 pub use machine::SyncSet;
 pub use membership::{Addr, MEMBERS_MAX, Membership};
-pub use message::{Data, Lineage, Position, Reply, Request, Verdict};
+pub use message::{Data, Position, Provenance, Reply, Request, Verdict};
 pub use planted::Planted;
 pub use voter::{SHARDS_MAX, Voter};
 

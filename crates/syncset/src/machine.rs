@@ -165,7 +165,7 @@ impl SyncSet {
             // Without this answer, the others would wait for data that this server has given up.
             _ if request.is_question() && self.core.has_left(request.shard()) => {
                 let at = Position { history: ReplId::NONE, end: Offset(0) };
-                self.core.voter.handle(now, &request, Some(Data { at, is_complete: false, lineage: None })).0
+                self.core.voter.handle(now, &request, Some(Data { at, is_complete: false, provenance: None })).0
             }
             _ => self.core.vote(now, &request),
         };

@@ -21,13 +21,13 @@ pub struct Data {
     /// Whether it has lost nothing that it acknowledged (rule 7).
     pub is_complete: bool,
     /// Only in the answer to [`Request::Compare`], and only if the server has heard a leader of its data.
-    pub lineage: Option<Lineage>,
+    pub provenance: Option<Provenance>,
 }
 
 /// How much of a server's data is known to be the shard's. A deposed leader may have more data than any member, but the
 /// end of them was never committed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Lineage {
+pub struct Provenance {
     /// All data are from the log of this term's leader; 0 if that is unknown.
     pub term: u64,
     /// The data up to here are committed.
@@ -38,7 +38,7 @@ pub struct Lineage {
 pub enum Request {
     /// Asks for the voter's state, without an effect.
     Ask { shard: ReplId },
-    /// Like `Ask`, with the [`Lineage`] of the voter's data.
+    /// Like `Ask`, with the [`Provenance`] of the voter's data.
     Compare { shard: ReplId },
     /// Asks for a vote.
     Elect {

@@ -80,7 +80,7 @@ impl Voter {
     pub fn handle(&mut self, now: Mono, request: &Request, data: Option<Data>) -> (Reply, bool) {
         let shard = request.shard();
         let (verdict, must_store) = match request {
-            Request::Ask { .. } => (self.known(shard, data.map(|data| Data { lineage: None, ..data })), false),
+            Request::Ask { .. } => (self.known(shard, data.map(|data| Data { provenance: None, ..data })), false),
             Request::Compare { .. } => (self.known(shard, data), false),
             Request::Elect { term, candidate, knows, .. } => self.on_elect(now, shard, *term, *candidate, *knows),
             Request::Propose { membership, stamp, promise, .. } => self.on_propose(now, membership, *stamp, *promise),

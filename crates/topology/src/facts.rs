@@ -9,6 +9,7 @@ use crate::address::Address;
 use crate::cluster::{Cluster, MOST_TEXTS};
 use crate::info::{Info, part};
 use crate::question::Question;
+use crate::recovery::Copy;
 use crate::refusal::Refusal;
 use crate::sentinel::Watched;
 
@@ -145,6 +146,7 @@ pub struct Facts {
     pub sync_lagging: u64,
     /// It runs with `sync-replication`.
     pub is_durable: bool,
+    pub copy: Copy,
     /// Subscribers to the hellos of Sentinels. Most of them are Sentinels.
     pub listeners: u64,
     /// The primaries that a Sentinel watches. Empty for a server.
@@ -190,6 +192,7 @@ impl Facts {
             is_durable: info.get("sync_repl_wait_reason").is_some(),
             sync_lagging: info.number("sync_repl_lagging_members"),
             sync_members: info.get("sync_repl_members").map(|_| info.number("sync_repl_members")),
+            copy: Copy::read(&info),
             listeners: listeners(answers),
             watched: if part == Part::Sentinel { watched(answers) } else { Vec::new() },
             cluster: (part == Part::ClusterNode).then(|| {

@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::address::Address;
 use crate::cluster::{Cluster, SLOTS};
-use crate::facts::{Facts, Part, Role};
+use crate::facts::{Facts, Make, Part, Role};
 use crate::groups::{Group, Shard};
 use crate::node::{Fault, Node, State, Topology};
+use crate::recovery;
 use crate::sentinel::Watched;
 
 /// The problem of a cluster's primary without a replica. A cluster with too few nodes for replicas always has it.
@@ -77,7 +78,7 @@ impl Topology {
             self.judge_node(node, &mut found);
         }
         let groups = self.groups();
-        self.judge_forks(&groups, &mut found);
+        self.judge_outages(&mut found);
         for group in &groups {
             match group {
                 Group::Tree { name, branches, sentinels } => {
@@ -120,6 +121,7 @@ impl Topology {
         for complaint in &facts.complaints {
             found.add(HealthVerdict::Degraded, address, complaint.as_str());
         }
+        judge_set_aside(&node.address, &facts.copy, found);
         if let Role::Replica { of, is_linked: false, is_syncing, down_for } = &facts.role {
             let text = match is_syncing {
                 true => format!("copies the dataset of {of}"),
@@ -204,32 +206,35 @@ impl Topology {
         }
     }
 
-    /// Finds primaries whose replication histories have a common past. Two that Sentinels watch are separate on purpose.
-    fn judge_forks(&self, groups: &[Group], found: &mut Findings) {
-        let mut primaries: Vec<(bool, &Address, &Facts)> = Vec::new();
-        for group in groups {
-            if let Group::Tree { name, branches, .. } = group
-                && let Some(top) = branches.first()
-                && let Some(facts) = self.node(&top.address).and_then(Node::live).filter(|facts| facts.is_primary())
-            {
-                primaries.push((name.is_some(), &top.address, facts));
-            }
+    /// Finds the outages of replication groups that may need an operator.
+    fn judge_outages(&self, found: &mut Findings) {
+        let server = |(node, facts): (&Node, &Facts)| recovery::Server {
+            address: node.address.clone(),
+            copy: facts.copy.clone().renamed(|address| self.known_as(address).clone()),
+            watch: self.watch_of(&node.address),
+        };
+        let servers: Vec<_> = self.live().filter(|(_, facts)| facts.part == Part::Server).map(server).collect();
+        for plan in recovery::plans(&servers, self.nodes.values().all(|node| node.live().is_some())) {
+            found.add(HealthVerdict::Down, Some(&plan.subject), plan.to_string());
         }
-        let mut holders: BTreeMap<&str, &Address> = BTreeMap::new();
-        // The watched groups come first.
-        for (is_watched, address, facts) in primaries {
-            for id in [&facts.history, &facts.continues].into_iter().filter(|id| id.bytes().any(|digit| digit != b'0'))
-            {
-                let other = *holders.entry(id).or_insert(address);
-                if other != address && !is_watched {
-                    let text = format!(
-                        "is a primary of the same data as {other}, and neither gets the writes of the other. Send REPLICAOF \
-                         to the one whose writes you can give up"
-                    );
-                    found.add(HealthVerdict::Degraded, Some(address), text);
-                }
-            }
-        }
+    }
+
+    /// The newest view of a Sentinel that monitors this server.
+    fn watch_of(&self, server: &Address) -> Option<recovery::Watch> {
+        let views =
+            self.live().flat_map(|(node, facts)| facts.watched.iter().map(move |watched| (node, facts, watched)));
+        let lists = |watched: &Watched| {
+            let replicas = watched.replicas.iter().map(|replica| &replica.address);
+            replicas.chain([&watched.primary]).any(|address| self.known_as(address) == server)
+        };
+        let rank = |(_, facts, watched): &(&Node, &Facts, &Watched)| (watched.epoch, facts.make == Make::Quorate);
+        let (node, facts, watched) = views.filter(|(.., watched)| lists(watched)).max_by_key(rank)?;
+        Some(recovery::Watch {
+            name: watched.name.clone(),
+            sentinel: node.address.clone(),
+            primary: self.known_as(&watched.primary).clone(),
+            takes_target: facts.make == Make::Quorate,
+        })
     }
 
     /// Checks that all Sentinels name the same primary.
@@ -312,6 +317,19 @@ impl Topology {
         if views.iter().all(|(_, view)| view.moving.is_empty()) {
             judge_owners(&views, found);
         }
+    }
+}
+
+/// A tail is the usual result of a failover. A snapshot means that a whole dataset was replaced.
+fn judge_set_aside(address: &Address, copy: &recovery::Copy, found: &mut Findings) {
+    let kinds = [(copy.tails, "tail", HealthVerdict::Healthy), (copy.snapshots, "snapshot", HealthVerdict::Degraded)];
+    for (count, kind, verdict) in kinds.into_iter().filter(|(count, ..)| *count > 0) {
+        let text = format!(
+            "has set aside {count} {kind}{} with writes that its primary lacked. On its host, run quorate set-aside list DIR, \
+             and replay or remove each file",
+            if count == 1 { "" } else { "s" }
+        );
+        found.add(verdict, Some(address), text);
     }
 }
 

@@ -31,6 +31,7 @@ mod node;
 mod pairs;
 mod plan;
 mod question;
+pub mod recovery;
 mod refusal;
 mod sentinel;
 

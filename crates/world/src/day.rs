@@ -3,6 +3,7 @@
 //! The operator does what the manual says, and never uses SYNCSET FORCE. After each step the shard must become whole again: one
 //! primary serves, all other servers follow it, and each has every promised key. With durable writes, each reply is checked, too.
 
+pub(crate) mod outage;
 mod steps;
 
 use std::time::Duration;
@@ -36,16 +37,18 @@ struct Day {
 }
 
 pub(crate) fn play(seed: u64, bug: Option<Bug>, is_traced: bool) -> Outcome {
-    let mut day = Day::deploy(World::new(Rng::new(seed), 100 * MS, bug, is_traced));
+    let mut world = World::new(Rng::new(seed), 100 * MS, bug, is_traced);
+    // The leases of Sentinels cost the most, so only some seeds have them.
+    let has_sentinels = world.draw(16) == 0;
+    let mut day = Day::deploy(world, has_sentinels);
     let result = day.play();
     day.world.end(result)
 }
 
 impl Day {
-    fn deploy(mut world: World) -> Day {
+    fn deploy(mut world: World, has_sentinels: bool) -> Day {
         use Persistence::{Always, EverySecond, None, Snapshot};
-        // The leases of Sentinels cost the most, so only some seeds have them.
-        let sentinels = if world.draw(16) == 0 { vec![10, 11, 12] } else { Vec::new() };
+        let sentinels = if has_sentinels { vec![10, 11, 12] } else { Vec::new() };
         let (is_durable, count) = (world.draw(3) > 0, world.pick(&[2, 3, 3, 4]));
         let witnesses = if is_durable && count == 2 && sentinels.is_empty() { vec![9] } else { Vec::new() };
         let (persistence, backlog) =
@@ -210,7 +213,7 @@ impl Day {
                 && replicas + 1 == self.servers.len()
                 && peers + 1 == self.sentinels.len()
         };
-        if self.running().any(|(host, server)| host != leader && server.source() != Some(leader)) {
+        if self.running().any(|(host, server)| host != leader && !self.is_fed_by(server, leader)) {
             Some("a server doesn't follow the primary")
         } else if self.settings.is_durable && !self.running().all(|(_, server)| is_member(server)) {
             Some("a server is outside of the sync set")
@@ -223,6 +226,14 @@ impl Day {
         } else {
             None
         }
+    }
+
+    /// Only plain replication may have chains.
+    fn is_fed_by(&self, server: &Server, leader: usize) -> bool {
+        let links = if self.settings.is_durable || self.has_sentinels() { 1 } else { self.servers.len() };
+        std::iter::successors(server.source(), |host| self.world.server(*host)?.source())
+            .take(links)
+            .any(|host| host == leader)
     }
 
     fn await_whole(&mut self) -> Result<(), String> {

@@ -2,7 +2,7 @@
 
 use quorate_cluster::NodesConf;
 use quorate_sim::Disk;
-use quorate_stdx::{Offset, ReplId};
+use quorate_stdx::{Lineage, Offset, ReplId};
 
 use crate::keys::Keys;
 
@@ -35,6 +35,8 @@ pub(crate) struct Settings {
     pub(crate) witnesses: Vec<usize>,
     /// `repl-backlog-size`, in writes.
     pub(crate) backlog: u64,
+    /// Its INFO and its snapshots have no lineage, like those of Redis.
+    pub(crate) hides_lineage: bool,
     /// With `cluster-enabled`.
     pub(crate) cluster: Option<quorate_cluster::Config>,
 }
@@ -43,6 +45,9 @@ pub(crate) struct Settings {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Image {
     pub(crate) keys: Keys,
+    /// The numbers of all writes that have led to these keys. Only the checks know them.
+    pub(crate) writes: Keys,
+    pub(crate) lineage: Option<Lineage>,
     pub(crate) position: Option<(ReplId, Offset)>,
 }
 
@@ -60,6 +65,10 @@ pub(crate) struct Folder {
     pub(crate) settings: Settings,
     /// The snapshot or the append-only file.
     pub(crate) data: Disk<Option<Image>>,
+    /// The writes in `set-aside/`.
+    pub(crate) aside: Keys,
+    /// The disk has no room for more of them.
+    pub(crate) is_full: bool,
     pub(crate) nodes: Option<NodesConf>,
     /// sync-set.conf
     pub(crate) votes: Option<(ReplId, quorate_syncset::Saved)>,
@@ -73,6 +82,11 @@ pub(crate) struct Folder {
 impl Folder {
     pub(crate) fn new(settings: Settings) -> Folder {
         Folder { settings, ..Folder::default() }
+    }
+
+    /// A new folder with the same configuration.
+    pub(crate) fn emptied(self) -> Folder {
+        Folder { sentinel: self.sentinel, ..Folder::new(self.settings) }
     }
 
     /// Replaces the data file, and syncs it.

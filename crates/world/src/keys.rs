@@ -26,6 +26,10 @@ impl Keys {
         }
     }
 
+    pub(crate) fn has(&self, key: Key) -> bool {
+        self.words.get(key as usize / 64).is_some_and(|word| word & 1 << (key % 64) != 0)
+    }
+
     pub(crate) fn len(&self) -> u64 {
         self.count
     }
@@ -64,6 +68,8 @@ impl std::fmt::Debug for Keys {
 pub(crate) struct Ledger {
     /// The number of keys that clients have tried to write.
     pub(crate) attempts: Key,
+    /// All writes that clients have seen succeed.
+    pub(crate) acknowledged: Keys,
     /// The keys that must survive.
     pub(crate) promised: Keys,
     /// Whether an acknowledgement is a promise. Without durable writes, it is none around an accident.
@@ -74,6 +80,7 @@ pub(crate) struct Ledger {
 
 impl Ledger {
     pub(crate) fn acknowledge(&mut self, key: Key, now: u64) {
+        self.acknowledged.set(key, true);
         self.promised.set(key, self.is_promising);
         self.served_at = now;
     }

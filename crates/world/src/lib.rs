@@ -6,6 +6,7 @@
 //! | file | content |
 //! | --- | --- |
 //! | `day.rs` | one shard, with or without Sentinels and durable writes, through maintenance and accidents |
+//! | `day/outage.rs` | the same shard after an outage of all processes, with an operator who follows `quorate status` |
 //! | `year.rs` | a cluster that forms, balances and repairs itself |
 //! | `world.rs` | hosts, their faults, and the loop of events |
 //! | `env.rs` | what a process sees of the world: the time, timers and connections |

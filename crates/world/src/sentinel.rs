@@ -41,6 +41,12 @@ impl Watcher {
         self.machine.address_of(NAME).ok().flatten().map(|addr| host_at(&addr.host))
     }
 
+    /// The epoch of its configuration, and the host of the primary there.
+    pub(crate) fn view(&self) -> Option<(u64, usize)> {
+        let saved = self.folder.sentinel.as_ref()?.primaries.get(NAME)?;
+        Some((saved.config_epoch, host_at(&saved.addr.host)))
+    }
+
     pub(crate) fn on_wake(&mut self, env: &mut Env) {
         if self.wakes_at <= env.now {
             self.wakes_at = u64::MAX;

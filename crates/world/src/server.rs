@@ -7,15 +7,16 @@ mod cluster;
 mod commit_point;
 mod data;
 mod exports;
+mod lineage;
 mod observers;
 mod replication;
 mod sync_set;
 
 use quorate_node::State;
 use quorate_node::replication::ReplicationPart;
-use quorate_replication::{Input, Order, Replication, Start, lease};
+use quorate_replication::{Authority, Input, Order, Replication, Start, lease};
 use quorate_sim::{End, MS};
-use quorate_stdx::{Machine as _, Mono};
+use quorate_stdx::{Lineage, Machine as _, Mono};
 
 use crate::env::{Env, Message, PORT, Purpose, Socket, Timer, ip_of};
 use crate::folder::{Folder, Persistence, Record};
@@ -45,11 +46,13 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) fn start(env: &mut Env, mut folder: Folder) -> Server {
         let sync_set = sync_set::Thread::open(env, &mut folder);
-        let saved = folder.data.read().as_ref().and_then(|image| image.position);
+        let image = folder.data.read().clone().unwrap_or_default();
+        let (saved, lineage) =
+            (image.position, Lineage::of_file(image.lineage, image.position, !image.keys.is_empty()));
         let follow = folder.settings.replica_of.map(|host| quorate_replication::Addr::new(ip_of(host), PORT));
         let cluster = ClusterNode::open(env, &folder);
         let mut data = Data::new(env, folder, sync_set.as_ref().map(|thread| thread.identity));
-        let start = Start { saved, held: 0, follow };
+        let start = Start { saved, lineage, held: 0, follow };
         let machine = Replication::new(data.replication_config(env), start, env.dice.next_u64(), env.clock());
         data.history = machine.view(env.clock()).history;
         let mut server = Server {
@@ -89,6 +92,11 @@ impl Server {
         &mut self.data.folder
     }
 
+    pub(crate) fn write_files(&mut self, env: &Env) {
+        self.data.write_file(env.mono());
+        self.save();
+    }
+
     pub(crate) fn state(&self) -> State {
         self.data.state
     }
@@ -108,6 +116,7 @@ impl Server {
 
     /// REPLICAOF or FAILOVER. A server that loads refuses them.
     pub(crate) fn command(&mut self, env: &mut Env, order: Order) -> &'static str {
+        self.data.is_given_up |= matches!(order, Order::Follow { by: Authority::Operator, .. });
         if self.data.state.is_loading { "-LOADING" } else { self.order(env, order).line() }
     }
 
@@ -134,13 +143,17 @@ impl Server {
 
     /// Runs a request that creates a key and reads all others, unless a gate holds it back.
     pub(crate) fn write(&mut self, env: &mut Env, key: Key) {
-        let State { is_loading, hands_over, .. } = self.data.state;
-        if is_loading || hands_over || !self.data.commit_point.is_open() || self.is_fenced(env) {
+        if !self.may_write(env) {
             return;
         }
         let unseen = env.ledger.promised.without(&self.data.keys).find(|key| self.serves(*key));
         self.change(env, Entry::Set(key));
         self.data.commit_point.hold(env.mono(), self.data.end(), Reply::Write { key, unseen });
+    }
+
+    fn may_write(&mut self, env: &mut Env) -> bool {
+        let State { is_loading, hands_over, .. } = self.data.state;
+        !is_loading && !hands_over && self.data.commit_point.is_open() && !self.is_fenced(env)
     }
 
     /// The write fence, for the leader lease and for a cluster's primary that may be cut off.

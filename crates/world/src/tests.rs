@@ -20,6 +20,11 @@ mod passing {
     }
 
     #[test]
+    fn a_shard_recovers_from_an_outage_and_drops_no_write() {
+        assert_all_pass(seeds(100), |seed, is_traced| day::outage::play(seed, None, is_traced));
+    }
+
+    #[test]
     fn a_cluster_runs_itself_for_a_year() {
         assert_all_pass(seeds(4), |seed, is_traced| year::play(seed, &Plan::year(seed), None, is_traced));
     }

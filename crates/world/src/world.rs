@@ -103,6 +103,12 @@ impl World {
         }
     }
 
+    /// The files of a host, as a backup tool copies them while its process runs.
+    pub(crate) fn copy_folder(&mut self, host: usize) -> Folder {
+        self.at_server(host, |server, env| server.write_files(env));
+        self.folder(host).clone()
+    }
+
     /// Deletes all files of a host but its configuration.
     pub(crate) fn wipe(&mut self, host: usize) {
         let folder = self.folder(host);

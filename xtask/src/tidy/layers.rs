@@ -61,6 +61,7 @@ pub(super) const LAYERS: &[Layer] = &[
     layer(
         "quorate-world",
         Only(&[
+            "quorate-topology",
             "quorate-cluster",
             "quorate-node",
             "quorate-replication",
@@ -89,7 +90,15 @@ pub(super) const LAYERS: &[Layer] = &[
     // Its page lets the operator crate plan the moves of slots.
     layer(
         "quorate-console",
-        Only(&["quorate-operator", "quorate-topology", "quorate-resp", "quorate-stdx", "quorate-tls"]),
+        Only(&[
+            "quorate-client",
+            "quorate-formats",
+            "quorate-operator",
+            "quorate-topology",
+            "quorate-resp",
+            "quorate-stdx",
+            "quorate-tls",
+        ]),
     ),
     // It writes directives, and reads INFO.
     layer(

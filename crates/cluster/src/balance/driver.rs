@@ -280,6 +280,9 @@ impl Cluster {
 
     fn begin_change(&mut self, change: &Change) -> Result<(), String> {
         let order = match *change {
+            Change::Follow { .. } if self.myself().is_replica() && !self.has_spare_copy() => {
+                return Err("this replica may have the last copy of its shard".into());
+            }
             Change::Follow { of, .. } => Order::Replicate { primary: of, is_empty: self.balance.load.is_empty },
             Change::Promote { .. } => Order::Failover,
             Change::Forget { node } => Order::Forget(node),

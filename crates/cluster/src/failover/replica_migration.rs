@@ -34,7 +34,7 @@ impl Cluster {
         let Some(primary) = self.myself().primary().and_then(|primary| self.nodes.get(primary)) else { return };
         let ours = primary.replicas;
         let may_go = self.config.replica_migration && self.state.is_ok && !self.is_by_hand() && !self.has_coordinator();
-        if !may_go || ours < 2 || ours <= self.config.migration_barrier as usize {
+        if !may_go || !self.has_spare_copy() || ours < 2 || ours <= self.config.migration_barrier as usize {
             return;
         }
         let most = self.nodes.iter().filter(|node| node.leads_shard()).map(|node| node.replicas).max();

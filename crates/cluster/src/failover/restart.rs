@@ -198,7 +198,7 @@ impl Cluster {
         let (now, uptime) = (self.now.mono, self.now.mono.since(self.state.started));
         let has_less = !primary.is_preparing() && (primary.offset == 0 || primary.offset < self.status.offset);
         let has_resigned = has_less && primary.resigned_at.is_some_and(|at| now.since(at) < RESIGNATION);
-        let stays_away = !primary.is_heard() && !self.config.is_durable && uptime >= self.config.election_timeout() * 2;
+        let stays_away = !primary.is_heard() && uptime >= self.config.election_timeout() * 2;
         let may_have_more = |rival: &Node| match rival.is_heard() {
             true => rival.is_fine() && rival.is_preparing(),
             false => rival.id != self.me && uptime < self.config.node_timeout,

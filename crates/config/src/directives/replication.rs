@@ -21,8 +21,10 @@ pub struct Replication {
     pub user: Option<Text>,
     /// `masterauth`: the password for AUTH at the primary, if it requires one.
     pub password: Option<Secret>,
-    /// `replica-refuse-empty-primary`: keep the dataset if the primary has just started without one.
+    /// `replica-refuse-empty-primary`: keep the dataset if the primary has another one, or lacks most of its keys.
     pub refuse_empty_primary: bool,
+    /// `set-aside`: save the writes that the primary lacks, before its dataset replaces ours.
+    pub set_aside: bool,
     /// `primary-lease`: hold writes back while too many of the Sentinels that have confirmed this primary are silent.
     pub lease: bool,
     /// `primary-lease-wait`: the longest wait of a restarted primary for the first of its Sentinels.
@@ -116,6 +118,7 @@ impl Default for Replication {
             user: None,
             password: None,
             refuse_empty_primary: true,
+            set_aside: true,
             lease: true,
             lease_wait: Duration::from_secs(10),
             unreplicated_max: Duration::from_millis(100),
@@ -201,7 +204,10 @@ pub(super) static TABLE: &[Spec] = &[
         |c, on| c.replication.refuse_empty_primary = on,
     )
     .ours()
-    .means("Keep the data if the primary has restarted without any."),
+    .means("Keep the data if the primary has another dataset, or has lost most keys."),
+    switch("set-aside", |c| c.replication.set_aside, |c, on| c.replication.set_aside = on)
+        .ours()
+        .means("Save the writes that the primary lacks, before its dataset replaces them."),
     switch("primary-lease", |c| c.replication.lease, |c, on| c.replication.lease = on)
         .also(&["primary-tenure"])
         .ours()

@@ -178,6 +178,9 @@ pub(super) static FIELDS: &[Field] = &[
     ),
     // Replication
     gauge("connected_slaves", "redis_connected_slaves", "Connected replicas."),
+    gauge("set_aside_tails", "quorate_set_aside_tails", "Files with commands that a new primary lacked."),
+    gauge("set_aside_snapshots", "quorate_set_aside_snapshots", "Snapshots with writes that a new primary lacked."),
+    gauge("set_aside_bytes", "quorate_set_aside_bytes", "Size of the files that were set aside."),
     gauge("master_repl_offset", "redis_master_repl_offset", "Replication offset of the server, in bytes."),
     gauge("slave_repl_offset", "redis_slave_repl_offset", "Applied part of the primary's stream, in bytes."),
     gauge("slave_read_only", "redis_slave_read_only", "Whether the replica refuses writes of clients."),

@@ -5,10 +5,14 @@ use std::ops::Range;
 
 use quorate_resp::{Span, find_whole};
 
-use super::{Annotation, Request};
+use quorate_stdx::Lineage;
+
+use super::{Annotation, LINEAGE, Request};
 
 /// Longest line in bytes, including its end: a count, a length or an annotation.
 const LINE: usize = 128;
+/// A lineage is shorter than this, bytes.
+const LINEAGE_MAX: usize = 8 << 10;
 /// Longest argument in bytes.
 const LONGEST: u64 = 512 << 20;
 /// Most arguments of a request.
@@ -68,12 +72,14 @@ pub struct Reader<R> {
     words: Vec<Range<usize>>,
     /// Empty between two calls.
     spans: Vec<Span>,
+    /// The text of the last lineage.
+    lineage: Vec<u8>,
 }
 
 impl<R: BufRead> Reader<R> {
     /// Reads `input`, which continues at byte `at` of the file.
     pub fn new(input: R, at: u64) -> Reader<R> {
-        Reader { input, at, bytes: Vec::new(), words: Vec::new(), spans: Vec::new() }
+        Reader { input, at, bytes: Vec::new(), words: Vec::new(), spans: Vec::new(), lineage: Vec::new() }
     }
 
     /// The input, which stands behind the last item.
@@ -84,6 +90,11 @@ impl<R: BufRead> Reader<R> {
     /// Offset in bytes behind the last item.
     pub fn position(&self) -> u64 {
         self.at
+    }
+
+    /// The lineage that the annotations have stated since the last call.
+    pub fn take_lineage(&mut self) -> Option<Lineage> {
+        Lineage::parse(&std::mem::take(&mut self.lineage))
     }
 
     /// The next item; `None` at the file's end.
@@ -105,7 +116,13 @@ impl<R: BufRead> Reader<R> {
         };
         self.at += self.bytes.len() as u64;
         Ok(Some(if is_annotation {
-            Item::Annotation(Annotation::parse(self.bytes.trim_ascii_end()))
+            let line = self.bytes.trim_ascii_end();
+            match line.strip_prefix(LINEAGE.as_bytes()) {
+                Some([b':', first @ ..]) => self.lineage = first.to_vec(),
+                Some(more) if self.lineage.len() < LINEAGE_MAX => self.lineage.extend_from_slice(more),
+                _ => {}
+            }
+            Item::Annotation(Annotation::parse(line))
         } else {
             Item::Request(Request { bytes: &self.bytes, words: &self.words })
         }))

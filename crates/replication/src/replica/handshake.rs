@@ -9,9 +9,8 @@
 //! fail, because an older primary doesn't know all of them. But in a cluster, another node may have got the address of
 //! our primary. It says so in its reply to `cluster-primary`, which ends the attempt.
 //!
-//! INFO is sent if `replica-refuse-empty-primary` is set, or if we belong to a sync set.
-//! It shows the origin of the primary's data and the `run_id` of
-//! its process, which `guard.rs` uses to judge datasets. If INFO fails, only the dataset itself is judged.
+//! INFO shows the primary's lineage and the `run_id` of its process, which `guard.rs` uses to judge datasets. If INFO fails,
+//! only the snapshot itself is judged. A server that neither refuses datasets nor sets any aside doesn't send it.
 
 use std::collections::VecDeque;
 
@@ -66,8 +65,8 @@ impl Handshake {
         Handshake { awaited: [Step::Ping].into(), node, origin: Origin::default(), from: None }
     }
 
-    pub(super) fn origin(&self) -> Origin {
-        self.origin
+    pub(super) fn origin(&self) -> &Origin {
+        &self.origin
     }
 
     pub(super) fn asked_from(&self) -> Option<(ReplId, Offset)> {
@@ -151,7 +150,7 @@ impl Handshake {
         if !self.awaited.is_empty() {
             return Advance::Stay;
         }
-        if !cx.config.refuse_empty_primary && !cx.config.has_shard() {
+        if !cx.config.refuse_empty_primary && !cx.config.sets_aside && !cx.config.has_shard() {
             return Advance::Ask;
         }
         self.awaited.push_back(Step::Info);

@@ -10,13 +10,17 @@ use crate::replication::Cx;
 use crate::wire::{DUPLICATE_MEMBER, KEEP_YOUR_DATA, OTHER_SHARD, Origin, PsyncReply, Reply};
 
 const PLAIN_PRIMARY: &str = "the master runs without sync-replication, and may lack acknowledged writes that this replica \
-                             has. Promote a member of the sync set, or give the writes up with SYNCSET LEAVE";
+                             has. Promote a member of the sync set";
 
 /// The reason why the answer to PSYNC ends this attempt, if only an operator can remove it.
-pub(super) fn obstacle(config: &Config, origin: Origin, reply: &Reply, answer: &PsyncReply) -> Option<&'static str> {
+pub(super) fn obstacle(config: &Config, origin: &Origin, reply: &Reply, answer: &PsyncReply) -> Option<&'static str> {
     let says = |text: &str| matches!(reply, Reply::Error(error) if error == text);
-    if let Some(error) = [DUPLICATE_MEMBER, OTHER_SHARD].into_iter().find(|error| says(error)) {
-        return error.strip_prefix("NOMASTERLINK ");
+    if says(DUPLICATE_MEMBER) {
+        return DUPLICATE_MEMBER.strip_prefix("NOMASTERLINK ");
+    }
+    // Replicas of earlier releases match the text on the wire. Its advice would destroy the data.
+    if says(OTHER_SHARD) {
+        return Some("This replica has the data of another shard");
     }
     let needs_all = matches!(answer, PsyncReply::FullResync { .. } | PsyncReply::Unsupported) || says(KEEP_YOUR_DATA);
     let is_plain = origin.is_plain && !config.has(crate::Planted::TrustsPlainPrimary);
@@ -48,7 +52,7 @@ mod tests {
         let id = ReplId::NONE;
         let is_refused = |member, info: &str, line: &str| {
             let (config, reply) = (Config { member, ..Config::default() }, Reply::parse(line.as_bytes()));
-            obstacle(&config, Origin::parse(info.as_bytes()), &reply, &PsyncReply::parse(&reply)).is_some()
+            obstacle(&config, &Origin::parse(info.as_bytes()), &reply, &PsyncReply::parse(&reply)).is_some()
         };
         let (member, full) = (Some((id, Some(id))), format!("+FULLRESYNC {id} 7"));
         assert!(is_refused(member, "role:master", &full));

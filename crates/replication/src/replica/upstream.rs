@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use quorate_stdx::{Mono, Offset, ReplId};
+use quorate_stdx::{Lineage, Mono, Offset, ReplId};
 
-use crate::Addr;
 use crate::handover::Takeover;
 use crate::wire::Origin;
+use crate::{Addr, OrderedBy};
 
 use super::RefusedOffer;
 
-/// The histories that an operator's REPLICAOF accepts. The operator means the current data of the primary, not the data
+/// The histories that an order to follow accepts. It means the current data of the primary, not the data
 /// of another process that may use the same address later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Consent {
@@ -31,6 +31,8 @@ pub(super) struct Upstream {
     /// The ID that it must have as a node of the cluster; `None` for any server.
     pub(super) node: Option<ReplId>,
     pub(super) consent: Consent,
+    /// The one who gave that consent.
+    pub(super) ordered_by: OrderedBy,
     pub(super) takeover: Takeover,
     /// Number of failed attempts since the last stream.
     pub(super) failures: u32,
@@ -112,23 +114,36 @@ impl Trouble {
 }
 
 /// A snapshot that the primary has promised.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) struct Offer {
     /// Its history and offset; `None` from a primary that knows no PSYNC.
     pub(super) history: Option<(ReplId, Offset)>,
-    /// Whether an operator's order accepted it when it was promised.
-    pub(super) consent: bool,
+    /// The one whose order accepted it when it was promised.
+    pub(super) ordered_by: OrderedBy,
     pub(super) origin: Origin,
     /// Whether our dataset was a state of the primary's history before this offer.
     pub(super) had_history: bool,
 }
 
+impl Offer {
+    /// The lineage of the snapshot, which states `stored`. That of Redis states none, but INFO may have shown one.
+    pub(super) fn lineage(&self, stored: Option<Lineage>, has_keys: bool) -> Lineage {
+        let told = || {
+            let (mut lineage, (_, at)) = (self.origin.lineage.clone()?, self.history?);
+            lineage.advance(at, at);
+            Some(lineage)
+        };
+        Lineage::of_file(stored.or_else(told), self.history, has_keys)
+    }
+}
+
 impl Upstream {
-    pub(super) fn new(addr: Addr, consent: Consent, takeover: Takeover) -> Upstream {
+    pub(super) fn new(addr: Addr, takeover: Takeover) -> Upstream {
         Upstream {
             addr,
             node: None,
-            consent,
+            consent: Consent::None,
+            ordered_by: OrderedBy::Nobody,
             takeover,
             failures: 0,
             heard: None,
@@ -168,12 +183,13 @@ impl Upstream {
         history: Option<(ReplId, Offset)>,
         origin: Origin,
     ) -> Offer {
-        let consent = self.has_consent(now, history.map(|(id, _)| id));
+        let has_consent = self.has_consent(now, history.map(|(id, _)| id));
+        let ordered_by = if has_consent { self.ordered_by } else { OrderedBy::Nobody };
         let had_history = self.has_history;
         // The primary has begun another history, which its other replicas may already hold. But if we refuse its
         // datasets, it has lost its data, and ours is the remainder.
         self.has_history &= self.refused || history.is_some_and(|(id, _)| id == ours);
-        Offer { history, consent, origin, had_history }
+        Offer { history, ordered_by, origin, had_history }
     }
 
     pub(super) fn on_refused(&mut self, offer: &Offer, refused: RefusedOffer) {
@@ -188,7 +204,23 @@ impl Upstream {
         offer.history.is_some_and(|(id, _)| id == refused).then_some(why)
     }
 
-    /// Whether an operator's order accepts the offered history. It accepts only the first one that is offered.
+    /// Records an order, which accepts these histories.
+    pub(super) fn on_ordered(&mut self, by: OrderedBy, consent: Consent) {
+        if by != OrderedBy::Nobody {
+            (self.ordered_by, self.consent) = (by, consent);
+        }
+    }
+
+    /// Whether an order would accept the next offer.
+    pub(super) fn is_ordered(&self, now: Mono) -> bool {
+        match self.consent {
+            Consent::None => false,
+            Consent::First { until } => now < until,
+            Consent::To(_) | Consent::Any => true,
+        }
+    }
+
+    /// Whether an order accepts the offered history. It accepts only the first one that is offered.
     fn has_consent(&mut self, now: Mono, offered: Option<ReplId>) -> bool {
         let covered = match self.consent {
             Consent::None => false,
@@ -236,13 +268,13 @@ mod tests {
 
     #[test]
     fn a_stream_that_ends_where_it_began_time_and_again_is_not_taken_up_at_once() {
-        let mut upstream = Upstream::new(Addr::new("h", 1), Consent::None, Takeover::No);
+        let mut upstream = Upstream::new(Addr::new("h", 1), Takeover::No);
         let ends: Vec<bool> = [7, 0, 0, 0, 8, 0].map(|end| upstream.was_fruitful(Offset(end))).into();
         assert_eq!(ends, [true, true, false, false, true, true]);
     }
 
     fn after(history: Option<u8>, refused: bool) -> bool {
-        let mut upstream = Upstream::new(Addr::new("h", 1), Consent::None, Takeover::No);
+        let mut upstream = Upstream::new(Addr::new("h", 1), Takeover::No);
         upstream.has_history = true;
         let history = history.map(|digit| (id(digit), Offset(7)));
         let offer = upstream.on_promised(Mono(0), id(b'a'), history, Origin::default());

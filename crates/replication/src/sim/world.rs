@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
 use quorate_sim::{End, Paths, Queue, Trace};
-use quorate_stdx::{Machine, Mono, Now, Offset, Rng, UnixMs};
+use quorate_stdx::{Lineage, Machine, Mono, Now, Offset, Rng, UnixMs};
 
 use crate::Replication;
 use crate::event::{FailoverEvent, PeerEvent};
@@ -196,7 +196,12 @@ impl World {
         (node.readers, node.taking, node.upstream) = Default::default();
         (node.history, node.reached, node.wake_at, node.consented) = (None, None, None, false);
         node.heard.clear();
-        let start = Start { saved: position, held: 0, follow: node.follows.take() };
+        let start = Start {
+            saved: position,
+            lineage: Lineage::of_file(None, position, false),
+            held: 0,
+            follow: node.follows.take(),
+        };
         node.machine = Replication::new(node.config.clone(), start, seed, clock);
         self.tell(index, || format!("-- restarts ({how:?})"));
         self.drain(index);
@@ -367,7 +372,7 @@ impl World {
     /// Hands in an input, and performs all outputs that follow from it.
     pub(crate) fn handle(&mut self, index: usize, input: Input) {
         let clock = self.clock();
-        let silent = matches!(input, Input::Timeout | Input::Fed { .. });
+        let silent = matches!(input, Input::Timeout | Input::Fed { .. } | Input::Wrote(_));
         if !silent {
             self.tell(index, || format!("< {input:?}"));
         }
@@ -407,7 +412,9 @@ impl World {
         let node = &self.nodes[index];
         if node.log.open {
             let held = node.log.held();
+            let writes = crate::Writes { written: held.end, changes: 0 };
             self.handle(index, Input::Fed { held });
+            self.handle(index, Input::Wrote(writes));
         }
     }
 
@@ -611,7 +618,8 @@ impl World {
                     }
                 }
             }
-            O::Load { link } => {
+            O::SetAside { .. } => unreachable!("these servers are caches"),
+            O::Load { link, .. } => {
                 let Some(upstream) = self.upstream(index, link) else { return };
                 upstream.loads = true;
                 let Some(image) = upstream.image.clone() else { return };
@@ -720,7 +728,7 @@ impl World {
             return;
         };
         let theirs = Some(theirs as u64);
-        self.handle(node, Input::Replica(replica::Input::Offered { link, theirs, ours }));
+        self.handle(node, Input::Replica(replica::Input::Offered { link, theirs, ours, lineage: None }));
     }
 
     fn on_loaded(&mut self, index: usize, link: LinkId) {
@@ -736,7 +744,7 @@ impl World {
         node.consented = false;
         node.heard.insert(image.source, now);
         image.data.iter().for_each(|write| self.holders.add(*write, index));
-        self.handle(index, Input::Replica(replica::Input::Loaded { link }));
+        self.handle(index, Input::Replica(replica::Input::Loaded { link, lineage: None, has_keys: true }));
     }
 
     /// Applies the received entries, once the machine wants the stream and its start is known.

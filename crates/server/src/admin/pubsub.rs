@@ -203,6 +203,8 @@ fn spublish(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 fn pass_on(cx: &mut Cx<'_, '_>, args: Args<'_>, sharded: bool) {
     match cx.data.is_clustered {
         true => cx.local.publish_to_cluster(cx.data, cx.session.waits, sharded, args.at(1), args.at(2)),
+        // Sentinels also send their hellos to each replica.
+        false if args.at(1) == CHANNEL.as_bytes() && cx.server().is_closed() => {}
         false => cx.local.effects.tell(),
     }
 }

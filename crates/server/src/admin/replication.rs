@@ -37,6 +37,8 @@ const fn of(name: &'static str, arity: Arity, flags: Flags, since: &'static str,
 }
 
 pub static REPLICAOF: Spec = of("replicaof", Arity::Exactly(3), ORDER, "5.0.0", "Follows a primary, or becomes one.");
+pub static REJOIN: Spec =
+    of("rejoin", Arity::AtLeast(3), ORDER, "7.2.0", "Follows a primary, and sets aside the writes that it lacks.");
 pub static SLAVEOF: Spec = of("slaveof", Arity::Exactly(3), ORDER, "1.0.0", "Follows a primary, or becomes one.")
     .replaced_by("5.0.0", "REPLICAOF");
 pub static FAILOVER: Spec =
@@ -68,8 +70,9 @@ pub static WAITAOF: Spec = Spec {
         .with_tips(&["request_policy:all_shards", "response_policy:agg_min"])
 };
 
-pub(super) static RUNS: [Entry; 9] = [
+pub(super) static RUNS: [Entry; 10] = [
     (&REPLICAOF, &[("", replicaof)]),
+    (&REJOIN, &[("", rejoin)]),
     (&SLAVEOF, &[("", replicaof)]),
     (&FAILOVER, &[("", failover)]),
     (&ROLE, &[("", role)]),
@@ -86,16 +89,36 @@ fn replicaof(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if cx.data.is_clustered {
         return Err(CommandError::text("ERR REPLICAOF not allowed in cluster mode."));
     }
-    let order = if args.is(1, "no") && args.is(2, "one") {
-        Order::Lead
-    } else {
-        let to = address(args, 1, 2).map_err(|_| INVALID_PORT)?;
-        Order::Follow { to, by: Authority::Operator }
-    };
-    if order != Order::Lead && cx.session.kind == Kind::Replica {
+    if args.is(1, "no") && args.is(2, "one") {
+        return give(cx, Order::Lead);
+    }
+    follow(cx, args, if cx.session.observes { Authority::Automatic } else { Authority::Operator })
+}
+
+/// REJOIN host port [NEWSHARD]
+fn rejoin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    if cx.data.is_clustered {
+        return Err(CommandError::text("ERR REJOIN not allowed in cluster mode."));
+    }
+    let changes_shard = args.get(3).is_some();
+    if changes_shard && (!args.is(3, "newshard") || args.get(4).is_some()) {
+        return Err(CommandError::text("ERR syntax error"));
+    }
+    follow(cx, args, Authority::Automatic)?;
+    if let Some(set) =
+        cx.server().sync_set.as_ref().filter(|_| changes_shard && cx.data.published().role != Role::Primary)
+    {
+        set.order(quorate_syncset::Input::Leave { leads: false });
+    }
+    Ok(())
+}
+
+fn follow(cx: &mut Cx<'_, '_>, args: Args<'_>, by: Authority) -> Outcome {
+    let to = address(args, 1, 2).map_err(|_| INVALID_PORT)?;
+    if cx.session.kind == Kind::Replica {
         return Err(CommandError::text("ERR Command is not valid when client is a replica."));
     }
-    give(cx, order)
+    give(cx, Order::Follow { to, by })
 }
 
 const INVALID_PORT: CommandError = CommandError::text("ERR Invalid master port");

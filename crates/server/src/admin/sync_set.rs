@@ -7,10 +7,12 @@ use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome,
 use quorate_node::leadership::Application;
 use quorate_node::sync_set::{forced_election, retirement};
 use quorate_replication::Introduction;
+use quorate_replication::{Authority, Order};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_syncset::{Addr, Input, Request};
 
 use crate::admin::help::reply_help;
+use crate::control::replication::settings;
 use crate::control::server::Server;
 use crate::control::sync_set::{SyncSetThread, UNKNOWN_HOST, reason};
 use crate::data::clients::client::Blocked;
@@ -29,7 +31,10 @@ const fn sub(name: &'static str, arity: Arity, summary: &'static str) -> Spec {
 static FORCE: Spec = sub("force", Arity::Exactly(2), "Makes this primary lead with the data that it has.");
 static HELP: Spec = sub("help", Arity::Exactly(2), "Explains the subcommands.");
 static INFO: Spec = sub("info", Arity::Exactly(2), "Returns the members of the sync set and of the voters.");
-static LEAVE: Spec = sub("leave", Arity::Exactly(2), "Makes this replica give up its shard and its claim to the data.");
+static LEAVE: Spec = Spec {
+    flags: ANYTIME.and(Flags::EXCLUSIVE),
+    ..sub("leave", Arity::Exactly(2), "Makes this replica give up its shard and its claim to the data.")
+};
 static RETIRE: Spec = sub("retire", Arity::Exactly(3), "Removes a voter from the shard of this primary.");
 static VOTE: Spec = sub("vote", Arity::Exactly(3), "Asks this server for its vote. Members use it among themselves.");
 
@@ -134,6 +139,11 @@ fn leave(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
         return Err(CommandError::text("ERR Only a replica can leave its shard. Name its next primary first"));
     }
     thread.order(Input::Leave { leads: false });
+    // The first role is not known before the dataset is loaded, and a cluster gives its own orders.
+    let is_settled = !cx.data.is_clustered && !cx.server().node_state().is_loading;
+    if let Some(to) = settings::primary(&cx.data.config.load()).filter(|_| is_settled) {
+        cx.server().control.order(cx.server(), &mut cx.everyone(), Order::Follow { to, by: Authority::Operator });
+    }
     cx.reply().ok();
     Ok(())
 }

@@ -281,8 +281,8 @@ impl Node {
                 }
                 self.has_new_map.store(true, Ordering::Release);
             }
-            Output::Follow { node, ip, port, consents } => {
-                server.control.order(server, everyone, follow_order(node, replication::Addr::new(ip, port), consents));
+            Output::Follow { node, ip, port, consent } => {
+                server.control.order(server, everyone, follow_order(node, replication::Addr::new(ip, port), consent));
             }
             Output::Lead { has_all } => {
                 server.control.lead(server, everyone, !has_all);
@@ -319,6 +319,7 @@ impl Node {
                 for number in 0..server.space.databases() {
                     server.space.reclaim().tables(everyone.exclusive().flush(Db(number as u16)));
                 }
+                server.control.order(server, everyone, replication::Order::Forget);
             }
             other => unreachable!("{other:?} is for the bus thread"),
         }

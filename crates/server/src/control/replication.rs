@@ -39,7 +39,7 @@ use quorate_replication::primary::{self, Goal};
 use quorate_replication::{
     Answer, BacklogView, Config, History, Input, Order, PeerId, Replication, RoleView, SnapshotId, Start, View, WaitId,
 };
-use quorate_stdx::{Machine, Mono, Offset};
+use quorate_stdx::{Lineage, Machine, Mono, Offset};
 
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
@@ -137,17 +137,17 @@ impl Control {
         self.inner.lock().part.machine.view(now).history
     }
 
-    /// Replaces the machine by one that continues from the loaded snapshot, if that names its history and offset. Call
-    /// it before [`Control::begin`].
+    /// Replaces the machine by one that continues from the loaded dataset. Call it before [`Control::begin`].
     pub fn loaded(&self, server: &Server, loaded: &mut Loaded, seed: u64) {
-        if loaded.replication.is_none() {
-            return;
+        if loaded.replication.is_some() {
+            server.set_stream_db(Db(loaded.stream_db));
         }
-        server.set_stream_db(Db(loaded.stream_db));
         let mut inner = self.inner.lock();
         assert!(inner.upstream.is_none() && inner.snapshots.is_empty(), "a server starts once");
         let config = server.config.load();
-        let start = Start { saved: loaded.replication, held: loaded.tail.bytes(), follow: settings::primary(&config) };
+        let lineage = Lineage::of_file(loaded.lineage.take(), loaded.replication, server.keys() + loaded.expired > 0);
+        let (held, follow) = (loaded.tail.exact_bytes(), settings::primary(&config));
+        let start = Start { saved: loaded.replication, lineage, held, follow };
         inner.tail = std::mem::take(&mut loaded.tail);
         inner.part.machine =
             Replication::new(settings::of(&config, server.commit_point.identity()), start, seed, server.now());
@@ -356,6 +356,12 @@ impl Control {
             .as_ref()
             .filter(|upstream| upstream.streams() && inner.part.successor() != Successor::None)?
             .address()
+    }
+
+    /// The lineage for INFO. The lock keeps the history and the log from changing one without the other.
+    pub fn lineage(&self, server: &Server) -> Lineage {
+        let _inner = self.inner.lock();
+        server.lineage()
     }
 
     /// The state that INFO and ROLE show, with the current end of the log.

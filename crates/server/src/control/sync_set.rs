@@ -129,6 +129,11 @@ impl SyncSetThread {
         self.view().is_some_and(|view| has_all_writes(&view, self.member))
     }
 
+    /// Whether this server is in the sync set, and knows that it has lost no data.
+    pub fn is_complete(&self) -> bool {
+        self.view().is_some_and(|view| view.is_complete && view.sync.iter().any(|(id, _)| *id == self.member))
+    }
+
     /// Hands in an input that must not get lost.
     pub fn order(&self, input: Input) {
         self.orders.lock().push(input);

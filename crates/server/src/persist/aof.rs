@@ -251,7 +251,7 @@ impl Aof {
         if let Some(writer) = &mut *slot {
             let mark = self.marks.written.load(Ordering::Relaxed);
             self.marks.shift.store(mark.wrapping_sub(replog.end().0), Ordering::Relaxed);
-            writer.restart(replog, storage.position());
+            writer.restart(replog, &storage.position_lines());
         }
         drop(slot);
         self.write(storage);
@@ -260,14 +260,14 @@ impl Aof {
         }
     }
 
-    /// Records the new replication ID in the file. The calling thread has exclusive access.
+    /// Records the new replication ID or lineage in the file. The calling thread has exclusive access.
     pub fn renamed(&self, storage: &Storage) {
         if !self.marks.follows() {
             return;
         }
         self.write(storage);
         if let Some(writer) = &mut *self.writer.lock() {
-            writer.note_position(storage.position());
+            writer.note_position(&storage.position_lines());
         }
         self.write(storage);
     }

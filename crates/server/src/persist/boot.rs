@@ -131,9 +131,10 @@ fn finish_snapshot(storage: &Storage, file: File, bytes: u64, path: &Path) -> Re
     // An operator may have just copied the file here. A pipe, or a file system that is read-only, has nothing to sync.
     let _ = file.sync_all();
     let mut member = storage.space.join();
-    // A cluster node's role is in nodes.conf, and takes effect only after loading.
-    let follows = storage.drivers().is_cluster_replica();
-    let drop_expired = storage.published().role == Role::Primary && !follows && !storage.published().doubts_clock();
+    // A primary may have to yield to a replica first. Until then it changes no key.
+    let may_yield =
+        storage.is_clustered || storage.commit_point.is_on() || storage.is_unconfirmed.load(Ordering::Relaxed);
+    let drop_expired = storage.published().role == Role::Primary && !may_yield && !storage.published().doubts_clock();
     let result = load(storage, &mut member, BufReader::with_capacity(1 << 20, file), drop_expired);
     let loaded = result.map_err(|error| explain(&error, &path.display().to_string(), bytes))?;
     storage.took_over(&loaded);

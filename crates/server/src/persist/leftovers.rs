@@ -113,6 +113,10 @@ pub fn clean_snapshots(storage: &Storage) {
     let files = append_only.filter(|entry| !entry.file_name().as_bytes().starts_with(b"temp-"));
     let files = files.map(|entry| entry.path()).chain([super::path(&config)]);
     let saved = files.filter_map(|path| fs::metadata(path).ok()?.modified().ok()).max();
+    // The dataset was not replaced before such a file was complete.
+    abandoned(Path::new(quorate_console::set_aside::folder::FOLDER), is_snapshot)
+        .into_iter()
+        .for_each(Abandoned::remove);
     let mut left = abandoned(Path::new("."), is_snapshot);
     left.sort_by_key(Abandoned::modified);
     let is_needed = |file: &Abandoned| saved.is_none() || file.is_complete() && file.modified() > saved;

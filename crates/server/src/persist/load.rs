@@ -11,7 +11,7 @@ use quorate_formats::rdb::{self, Access, Checksums, Item, ReadOptions, Reader, S
 use quorate_keyspace::{
     Db, Entry, Exclusive, Expiry, KeyView, Member, Scope, Slot, SlotSet, from_frequency, from_idle_seconds,
 };
-use quorate_stdx::{Offset, ReplId, Rng, UnixMs};
+use quorate_stdx::{Lineage, Offset, ReplId, Rng, UnixMs};
 
 use super::delay;
 use crate::data::scripts::functions::{self, LibrarySet};
@@ -38,6 +38,8 @@ pub struct Loaded {
     pub empty: u64,
     /// The snapshot's position in a replication history.
     pub replication: Option<(ReplId, Offset)>,
+    /// The lineage that it states.
+    pub lineage: Option<Lineage>,
     /// The database in which the stream continues after the snapshot.
     pub stream_db: u16,
     /// The version of Redis or Valkey that the snapshot names as its writer.
@@ -271,6 +273,7 @@ impl<'a, 'b> Loader<'a, 'b> {
                     loaded.replication = Some((id, Offset(offset)));
                 }
             }
+            _ if key == super::replication::LINEAGE.as_bytes() => loaded.lineage = Lineage::parse(value),
             b"quorate-txn" => loaded.records.extend(quorate_txn::Record::parse(value)),
             b"repl-stream-db" => loaded.stream_db = number().and_then(|n| u16::try_from(n).ok()).unwrap_or(0),
             _ => {}

@@ -1,31 +1,48 @@
-//! Finds out from its beginning whether a snapshot has any keys.
+//! Finds out from its beginning whether a snapshot has any keys, and its lineage.
 
 use std::io::{self, BufRead, Read};
 
 use quorate_formats::rdb::{self, Item, ReadOptions, Reader, Sanitize};
+use quorate_stdx::Lineage;
 
 /// A snapshot that is longer than this counts as having keys, bytes. Before its first key, only functions take room.
 const HEAD_MAX: u64 = 64 << 20;
 
-/// `Some(0)` if the snapshot has no keys, `None` if it has some.
-pub fn keys(input: impl BufRead) -> Result<Option<u64>, rdb::Error> {
+#[derive(Debug, Default)]
+pub struct Head {
+    /// `Some(0)` if the snapshot has no keys, `None` if it has some.
+    pub keys: Option<u64>,
+    pub lineage: Option<Lineage>,
+}
+
+pub fn head(input: impl BufRead) -> Result<Head, rdb::Error> {
+    let mut head = Head::default();
+    read(input, &mut head).map(|()| head)
+}
+
+fn read(input: impl BufRead, head: &mut Head) -> Result<(), rdb::Error> {
     let mut reader = Reader::new(input, ReadOptions { sanitize: Sanitize::No, ..ReadOptions::default() })?;
-    loop {
+    while head.keys.is_none() {
         match reader.next()? {
-            Item::Entry(_) => return Ok(None),
-            Item::End { .. } => return Ok(Some(0)),
+            Item::Aux { key, value } if *key == *super::replication::LINEAGE.as_bytes() => {
+                head.lineage = Lineage::parse(&value);
+            }
+            Item::Entry(_) => break,
+            Item::End { .. } => head.keys = Some(0),
             _ => {}
         }
     }
+    Ok(())
 }
 
-/// As [`keys`], for a snapshot that can be read only once. Also returns the bytes that it has taken from `input`.
-pub fn arriving_keys(input: impl BufRead) -> Result<(Option<u64>, Vec<u8>), rdb::Error> {
-    let mut recorded = Recorded { input: input.take(HEAD_MAX), bytes: Vec::new() };
-    match keys(&mut recorded) {
-        Err(rdb::Error::Truncated { .. }) if recorded.input.limit() == 0 => Ok((None, recorded.bytes)),
-        found => Ok((found?, recorded.bytes)),
+/// As [`head`], for a snapshot that can be read only once. Also returns the bytes that it has taken from `input`.
+pub fn arriving_head(input: impl BufRead) -> Result<(Head, Vec<u8>), rdb::Error> {
+    let (mut recorded, mut head) = (Recorded { input: input.take(HEAD_MAX), bytes: Vec::new() }, Head::default());
+    match read(&mut recorded, &mut head) {
+        Err(rdb::Error::Truncated { .. }) if recorded.input.limit() == 0 => {}
+        found => found?,
     }
+    Ok((head, recorded.bytes))
 }
 
 /// Keeps a copy of all bytes that are consumed.
@@ -73,8 +90,8 @@ mod tests {
             let sent = [snapshot, b"stream"].concat();
             for piece in 1..=sent.len() {
                 let mut input = BufReader::with_capacity(piece, &sent[..]);
-                let (found, mut bytes) = arriving_keys(&mut input).unwrap();
-                assert!(found == expected && bytes.len() <= snapshot.len(), "pieces of {piece}");
+                let (found, mut bytes) = arriving_head(&mut input).unwrap();
+                assert!(found.keys == expected && bytes.len() <= snapshot.len(), "pieces of {piece}");
                 input.read_to_end(&mut bytes).unwrap();
                 assert_eq!(bytes, sent);
             }
@@ -83,13 +100,13 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_breaks_off_before_its_first_key_is_an_error() {
-        assert!((0..EMPTY.len()).all(|len| arriving_keys(&EMPTY[..len]).is_err()));
+        assert!((0..EMPTY.len()).all(|len| arriving_head(&EMPTY[..len]).is_err()));
     }
 
     #[test]
     fn a_long_first_key_is_not_kept_as_a_whole() {
         let endless = b"REDIS0009\0\x01k\x80\x10\0\0\0".chain(BufReader::new(io::repeat(b'v')));
-        let (found, bytes) = arriving_keys(endless).unwrap();
-        assert_eq!((found, bytes.len() as u64), (None, HEAD_MAX));
+        let (found, bytes) = arriving_head(endless).unwrap();
+        assert_eq!((found.keys, bytes.len() as u64), (None, HEAD_MAX));
     }
 }

@@ -480,6 +480,7 @@ fn preamble(storage: &Storage, options: &WriteOptions, aof_base: bool) -> Vec<u8
             aof_base,
         },
     );
+    rdb::write_aux(&mut head, replication::LINEAGE, storage.lineage().to_string().as_bytes());
     storage.txn.with_ledger(|ledger| {
         ledger.records().for_each(|record| rdb::write_aux(&mut head, "quorate-txn", &record.to_text()))
     });

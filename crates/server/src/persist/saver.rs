@@ -212,6 +212,7 @@ impl Saver {
     /// Begins a snapshot if one is due.
     fn tick(&mut self) {
         let storage = &self.storage;
+        storage.set_aside.refresh();
         if storage.knobs.cron_paused.load(Ordering::Relaxed)
             || storage.published().loading != Loading::No
             || storage.persistence.is_walking()

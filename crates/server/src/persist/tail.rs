@@ -2,6 +2,10 @@
 
 use std::collections::VecDeque;
 
+use quorate_keyspace::Db;
+use quorate_replog::Past;
+use quorate_stdx::Offset;
+
 /// Bytes of a piece.
 const PIECE: usize = 16 << 10;
 
@@ -10,6 +14,10 @@ const PIECE: usize = 16 << 10;
 pub struct Tail {
     /// All but the last one are full.
     pieces: VecDeque<Vec<u8>>,
+    /// Number of bytes that were appended after the last gap.
+    gapless: u64,
+    /// The offsets from which on the requests are in another database.
+    databases: VecDeque<(Offset, Db)>,
 }
 
 impl Tail {
@@ -18,11 +26,38 @@ impl Tail {
     }
 
     pub fn clear(&mut self) {
-        self.pieces.clear();
+        *self = Tail::default();
+    }
+
+    /// Number of bytes at the end from which a replica can continue.
+    pub fn exact_bytes(&self) -> u64 {
+        self.gapless.min(self.bytes())
+    }
+
+    /// Fills a gap of `bytes` that change no data, so that the writes before it can still be set aside.
+    pub fn skip(&mut self, bytes: u64, most: usize) {
+        if bytes > most as u64 {
+            return self.clear();
+        }
+        for start in (0..bytes as usize).step_by(PIECE) {
+            self.append(&[b'\n'; PIECE][..PIECE.min(bytes as usize - start)], most);
+        }
+        self.gapless = 0;
+    }
+
+    /// The bytes end at the offset `end`, and the next ones are in `db`.
+    pub fn note_database(&mut self, end: Offset, db: Db) {
+        if self.databases.back().is_none_or(|(_, last)| *last != db) {
+            self.databases.push_back((end, db));
+            while self.databases.get(1).is_some_and(|(next, _)| next.0.saturating_add(self.bytes()) <= end.0) {
+                self.databases.pop_front();
+            }
+        }
     }
 
     /// Appends `bytes`, and drops the pieces that the last `most` bytes don't need.
     pub fn append(&mut self, mut bytes: &[u8], most: usize) {
+        self.gapless += bytes.len() as u64;
         while !bytes.is_empty() {
             match self.pieces.back_mut().filter(|last| last.len() < PIECE) {
                 Some(last) => {
@@ -38,8 +73,9 @@ impl Tail {
         }
     }
 
-    pub fn into_pieces(self) -> impl Iterator<Item = Vec<u8>> {
-        self.pieces.into_iter()
+    pub fn into_past(self) -> Past<impl Iterator<Item = Vec<u8>>> {
+        let (bytes, exact) = (self.bytes(), self.exact_bytes());
+        Past { pieces: self.pieces.into_iter(), bytes, exact, databases: self.databases.into() }
     }
 }
 
@@ -59,7 +95,7 @@ mod tests {
                 tail.append(&bytes, most);
                 all.extend(bytes);
             }
-            let (bytes, kept) = (tail.bytes(), tail.into_pieces().flatten().collect::<Vec<u8>>());
+            let (bytes, kept) = (tail.bytes(), tail.into_past().pieces.flatten().collect::<Vec<u8>>());
             assert!(all.ends_with(&kept) && bytes == kept.len() as u64, "seed {seed}");
             assert!((most.min(all.len())..=most + PIECE).contains(&kept.len()), "seed {seed}");
         }

@@ -241,6 +241,7 @@ fn usage() -> String {
      \x20      quorate status [--json] HOST:PORT\n\
      \x20      quorate top HOST:PORT\n\
      \x20      quorate handover HOST:PORT\n\
+     \x20      quorate set-aside list | show | replay | remove ...\n\
      \x20      quorate dashboard --watch HOST:PORT [--actions]\n\
      \x20      quorate pod start | stop ...   (in the Helm chart)\n\
      \x20      quorate check-rdb | check-aof FILE\n\

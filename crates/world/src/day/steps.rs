@@ -73,7 +73,7 @@ impl Day {
         if self.settings.is_durable { Ok(()) } else { self.calm() }
     }
 
-    fn any_stop(&mut self) -> Stop {
+    pub(super) fn any_stop(&mut self) -> Stop {
         self.world.pick(&[Stop::Clean, Stop::Kill, Stop::Power])
     }
 
@@ -406,7 +406,7 @@ fn restore_backup(day: &mut Day) -> Result<(), String> {
     day.stop_all(Stop::Clean);
     day.replicas().into_iter().for_each(|host| day.world.folder(host).save(None));
     day.world.wipe(day.primary);
-    day.world.folder(day.primary).save(Some(Image { keys: keys.clone(), position: None }));
+    day.world.folder(day.primary).save(Some(Image { keys: keys.clone(), writes: keys.clone(), ..Image::default() }));
     day.world.env.ledger.promised = keys;
     day.start_all()
 }

@@ -265,8 +265,8 @@ impl Server {
     fn perform_task(&mut self, env: &mut Env, task: Output) {
         match task {
             Output::Publish(map) => self.node().map = map,
-            Output::Follow { node, ip, port, consents } => {
-                self.order(env, follow_order(node, replication::Addr::new(ip, port), consents));
+            Output::Follow { node, ip, port, consent } => {
+                self.order(env, follow_order(node, replication::Addr::new(ip, port), consent));
             }
             Output::Lead { .. } => drop(self.order(env, replication::Order::Lead)),
             Output::PauseWrites => (self.data.state.hands_over, self.links.is_draining) = (true, true),
@@ -285,7 +285,10 @@ impl Server {
                 self.data.apply(env.mono(), Entry::SlotStates(Box::new(states)))
             }
             Output::ShareSlotStates(_) => {}
-            Output::DropEverything => self.data.keys = Default::default(),
+            Output::DropEverything => {
+                (self.data.keys, self.data.writes) = Default::default();
+                self.order(env, quorate_replication::Order::Forget);
+            }
             other => unreachable!("{other:?} is for the bus"),
         }
     }

@@ -8,8 +8,8 @@ use quorate_cluster::SlotStates;
 use quorate_node::replication::Host;
 use quorate_node::{LinkState, Role, State};
 use quorate_replication::lease::{self, Lease};
-use quorate_replication::{Config, History};
-use quorate_stdx::{Machine as _, Mono, Now, Offset, ReplId};
+use quorate_replication::{Config, History, Writes};
+use quorate_stdx::{Lineage, Machine as _, Mono, Now, Offset, ReplId};
 use quorate_syncset as syncset;
 
 use super::commit_point::CommitPoint;
@@ -19,6 +19,8 @@ use crate::keys::{Key, Keys};
 
 /// Without a change of a key for this time, a server is idle.
 const IDLE: Duration = Duration::from_millis(200);
+/// `repl-backlog-ttl`
+const BACKLOG_TTL: Duration = Duration::from_secs(2);
 /// `appendfsync everysec`
 const SYNC: Duration = Duration::from_secs(1);
 
@@ -26,10 +28,24 @@ const SYNC: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub(crate) enum Entry {
     Set(Key),
+    /// The key has moved to another shard.
     Delete(Key),
+    /// The expiry of a key; FLUSHALL without one. The write has a number of its own.
+    Remove {
+        number: Key,
+        key: Option<Key>,
+    },
+    /// Also stands for a Sentinel's hello.
     Ping,
     GetAck,
     SlotStates(Box<SlotStates>),
+}
+
+impl Entry {
+    /// The number of the write.
+    pub(super) fn number(&self) -> Option<Key> {
+        if let Entry::Set(number) | Entry::Remove { number, .. } = self { Some(*number) } else { None }
+    }
 }
 
 pub(super) struct Log {
@@ -40,6 +56,13 @@ pub(super) struct Log {
 pub(super) struct Data {
     pub(super) folder: Folder,
     pub(super) keys: Keys,
+    /// See [`Image::writes`].
+    pub(super) writes: Keys,
+    changes: u64,
+    /// An operator has told this server to follow, and no stream has begun since.
+    pub(super) is_given_up: bool,
+    /// It has started as a primary, and waits for its Sentinels.
+    awaits_sentinels: bool,
     pub(super) log: Option<Log>,
     pub(super) history: History,
     pub(super) state: State,
@@ -70,6 +93,10 @@ impl Data {
         let mut lease = Lease::new(primary.is_none(), true, wait, Mono(0));
         Data {
             keys: Keys::default(),
+            writes: Keys::default(),
+            changes: 0,
+            is_given_up: false,
+            awaits_sentinels: wait.is_some(),
             log: None,
             history: History::new(ReplId::NONE),
             state: State { role, is_loading: true, hands_over: false, is_clustered },
@@ -94,8 +121,9 @@ impl Data {
             port: PORT,
             announce_ip: member.map(|_| ip_of(env.host)),
             member,
-            backlog_ttl: if member.is_some() { Duration::ZERO } else { Config::default().backlog_ttl },
+            backlog_ttl: if member.is_some() { Duration::ZERO } else { BACKLOG_TTL },
             append_only: self.folder.settings.persistence.appends(),
+            sets_aside: self.sets_aside(),
             planted: planted!(env, Link),
             ..Config::default()
         }
@@ -118,9 +146,15 @@ impl Data {
         if now.since(self.synced_at) >= SYNC {
             self.write_file(now);
         }
-        if let Entry::Set(key) | Entry::Delete(key) = entry {
-            self.keys.set(key, matches!(entry, Entry::Set(_)));
-            (self.written, self.changed_at) = (self.end().advance(1), now);
+        match entry {
+            Entry::Set(key) => self.keys.set(key, true),
+            Entry::Delete(key) | Entry::Remove { key: Some(key), .. } => self.keys.set(key, false),
+            Entry::Remove { key: None, .. } => self.keys = Keys::default(),
+            _ => {}
+        }
+        if matches!(entry, Entry::Set(_) | Entry::Delete(_) | Entry::Remove { .. }) {
+            entry.number().into_iter().for_each(|number| self.writes.set(number, true));
+            (self.written, self.changed_at, self.changes) = (self.end().advance(1), now, self.changes + 1);
         }
         if let Some(log) = &mut self.log {
             log.entries.push(entry);
@@ -134,7 +168,24 @@ impl Data {
     // ---- files ------------------------------------------------------------------------------------------
 
     pub(super) fn image(&self) -> Image {
-        Image { keys: self.keys.clone(), position: self.log.as_ref().map(|_| (self.history.id(), self.end())) }
+        Image {
+            keys: self.keys.clone(),
+            writes: self.writes.clone(),
+            lineage: (!self.folder.settings.hides_lineage).then(|| self.lineage()),
+            position: self.log.as_ref().map(|_| (self.history.id(), self.end())),
+        }
+    }
+
+    fn last_writes(&self) -> Writes {
+        Writes { written: if self.log.is_some() { self.written } else { Offset(0) }, changes: self.changes }
+    }
+
+    pub(super) fn lineage(&self) -> Lineage {
+        self.history.lineage(self.end(), self.last_writes()).holding(!self.keys.is_empty())
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.awaits_sentinels || self.commit_point.leadership.closed().is_some()
     }
 
     pub(super) fn waits_for_disk(&self) -> bool {
@@ -154,7 +205,7 @@ impl Data {
 
     /// Loads the dataset at the start, and takes the record of the last process.
     pub(super) fn load(&mut self) {
-        self.keys = self.folder.data.read().clone().unwrap_or_default().keys;
+        Image { keys: self.keys, writes: self.writes, .. } = self.folder.data.read().clone().unwrap_or_default();
         (self.loaded_keys, self.state.is_loading) = (self.keys.len(), false);
         let is_intact = self.folder.is_intact();
         let stays = is_intact && self.waits_for_disk() && matches!(self.folder.record, Some(Record::Synced(_)));
@@ -193,7 +244,10 @@ impl Data {
         self.lease.handle(now, input);
         while let Some(output) = self.lease.poll_output() {
             match output {
-                lease::Output::Hold | lease::Output::Release => self.is_unconfirmed = output == lease::Output::Hold,
+                lease::Output::Hold | lease::Output::Release => {
+                    self.is_unconfirmed = output == lease::Output::Hold;
+                    self.awaits_sentinels &= self.is_unconfirmed;
+                }
                 lease::Output::Remember | lease::Output::Forget => {
                     self.folder.was_confirmed = output == lease::Output::Remember
                 }
@@ -218,8 +272,12 @@ impl Host for Moment<'_> {
         self.0.backlog()
     }
 
+    fn writes(&self) -> Writes {
+        self.0.last_writes()
+    }
+
     fn is_closed(&self) -> bool {
-        self.0.commit_point.leadership.closed().is_some()
+        self.0.is_closed()
     }
 
     fn acknowledgeable(&self, applied: Offset) -> Offset {

@@ -9,8 +9,9 @@ use quorate_resp::Reply;
 use quorate_sentinel::hello;
 use quorate_sim::End;
 use quorate_stdx::{Mono, ReplId};
+use quorate_syncset::Closed;
 
-use super::Server;
+use super::{Entry, Server};
 use crate::env::{Env, Message, host_at, voter_at};
 
 /// A Sentinel is a witness for this time after its last hello.
@@ -89,7 +90,7 @@ impl Server {
                 let order = if host == b"NO" {
                     Order::Lead
                 } else {
-                    Order::Follow { to: addr(host, port), by: Authority::Operator }
+                    Order::Follow { to: addr(host, port), by: Authority::Automatic }
                 };
                 self.observers.queued.insert(conn, order);
                 "+QUEUED"
@@ -113,6 +114,9 @@ impl Server {
         let hello = hello::parse(text).expect("a hello");
         self.observers.hellos.insert(host_at(&hello.from.host), env.mono());
         self.data.submit_to_lease(env.clock(), lease::Input::Hello { by: hello.id, names: hello.primary.to_string() });
+        if self.data.state.leads() && !self.data.state.hands_over && !self.data.is_closed() {
+            self.data.apply(env.mono(), Entry::Ping);
+        }
         self.observers.listeners.iter().for_each(|conn| env.send(*conn, End::Server, Message::Hello(text.to_vec())));
         Reply::Int(self.observers.listeners.len() as i64)
     }
@@ -136,20 +140,26 @@ impl Server {
         self.data.folder.settings.replica_of = self.data.primary;
     }
 
-    /// The fields that Sentinels and replicas read.
-    pub(super) fn info(&self, env: &Env) -> String {
+    /// The fields that Sentinels, replicas and `quorate status` read.
+    pub(crate) fn info(&self, env: &Env) -> String {
         let (data, view) = (&self.data, self.replication.machine.view(env.clock()));
         let mut lines = vec![
             format!("run_id:{}\r\nuptime_in_seconds:{}", data.run_id, env.mono().since(Mono(0)).as_secs()),
             format!("loading:{}\r\nrdb_last_load_keys_loaded:{}", u8::from(data.state.is_loading), data.loaded_keys),
-            format!("aof_enabled:{}\r\ntenure:on", u8::from(data.folder.settings.persistence.appends())),
+            format!("aof_enabled:{}", u8::from(data.folder.settings.persistence.appends())),
+            format!("tenure:{}", if data.is_unconfirmed { "held" } else { "confirmed" }),
             format!("master_replid:{}\r\nmaster_repl_offset:{}", data.history.id(), data.end()),
             format!("master_failover_state:{}", view.failover),
         ];
-        if data.commit_point.is_on() {
-            let committed = data.commit_point.committed.unwrap_or(data.end());
-            lines.push(format!("sync_repl_wait_reason:none\r\nsync_repl_committed_offset:{committed}"));
-        }
+        lines.extend(
+            view.history
+                .previous()
+                .map(|(id, end)| format!("master_replid2:{id}\r\nsecond_repl_offset:{}", end.advance(1))),
+        );
+        lines.extend(view.former_primary.map(|addr| format!("former_primary:{addr}")));
+        lines.extend((!data.folder.settings.hides_lineage).then(|| format!("lineage:{}", data.lineage())));
+        lines.extend((!data.keys.is_empty()).then(|| format!("db0:keys={}", data.keys.len())));
+        lines.extend(data.commit_point.is_on().then(|| self.sync_set_info()));
         match view.role {
             RoleView::Primary => lines.push("role:master".to_owned()),
             RoleView::Replica(primary) => {
@@ -160,6 +170,7 @@ impl Server {
                     primary.addr.host, primary.addr.port
                 ));
                 lines.push(format!("master_link_status:{status}\r\nmaster_link_down_since_seconds:{down_for}"));
+                lines.extend(primary.error.map(|error| format!("master_link_error:{error}")));
                 let is_comparable = primary.has_history || self.has_all_writes();
                 lines.push(format!("slave_repl_offset:{}", if is_comparable { data.end().0 } else { 0 }));
             }
@@ -167,6 +178,21 @@ impl Server {
         let replicas = view.replicas.iter().enumerate();
         lines.extend(
             replicas.map(|(index, peer)| format!("slave{index}:ip={},port={}", peer.addr.host, peer.addr.port)),
+        );
+        lines.join("\r\n")
+    }
+
+    fn sync_set_info(&self) -> String {
+        let (commit_point, end) = (&self.data.commit_point, self.data.end());
+        let reason = commit_point.leadership.closed().map_or("none", Closed::word);
+        let is_complete =
+            self.sync_set().is_some_and(|(own, view)| view.is_complete && view.sync.iter().any(|it| it.0 == own));
+        let mut lines = vec![
+            format!("sync_repl_wait_reason:{reason}\r\nsync_repl_complete:{}", u8::from(is_complete)),
+            format!("sync_repl_committed_offset:{}", commit_point.committed.unwrap_or(end)),
+        ];
+        lines.extend(
+            commit_point.leadership.identity().and_then(|(_, shard)| shard).map(|id| format!("sync_repl_shard:{id}")),
         );
         lines.join("\r\n")
     }

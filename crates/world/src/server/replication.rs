@@ -18,6 +18,7 @@ use super::Server;
 use super::data::{Entry, Log, Moment};
 use crate::env::{Env, Message, Purpose, Socket, Timer, host_at, ip_of, voter_at};
 use crate::folder::Image;
+use crate::keys::Keys;
 
 /// A replica tells its machine at most this often that the stream flows.
 const NEWS: Duration = Duration::from_secs(1);
@@ -55,6 +56,8 @@ struct Upstream {
     snapshot: Option<Image>,
     /// The machine has asked for the snapshot, and has not been offered it yet.
     receives: bool,
+    /// Our snapshot file has writes that the primary lacks.
+    must_save: bool,
     streams: bool,
     /// The beginning of a stream may take long, because it has all that the replica has missed.
     applies: bool,
@@ -314,10 +317,11 @@ impl Server {
         | R::Send { link, .. }
         | R::Acknowledge { link, .. }
         | R::Receive { link, .. }
-        | R::Load { link }
+        | R::SetAside { link, .. }
+        | R::Load { link, .. }
         | R::AbortLoad { link }
         | R::Stream { link, .. }) = output;
-        match (output, self.links.upstream(link)) {
+        match (output, self.links.upstream.as_mut().filter(|upstream| upstream.link == link)) {
             (R::Connect { to, .. }, _) => {
                 let conn = env.dial(host_at(&to.host), Purpose::Replication(link));
                 let (noted_at, acked, unapplied) = (env.mono(), Offset(0), Vec::new());
@@ -326,6 +330,7 @@ impl Server {
                     conn,
                     snapshot: None,
                     receives: false,
+                    must_save: false,
                     streams: false,
                     applies: false,
                     unapplied,
@@ -342,13 +347,21 @@ impl Server {
                 env.send(upstream.conn, End::Client, Message::Request(request));
             }
             (R::Receive { .. }, Some(upstream)) => upstream.receives = true,
-            (R::Load { .. }, Some(_)) => {
-                (self.data.keys, self.data.state.is_loading) = (Default::default(), true);
+            (R::SetAside { tail, .. }, Some(upstream)) => {
+                let result = self.data.set_aside(env, tail, upstream.snapshot.as_ref().expect("it was offered"));
+                self.tell_replica(replica::Input::SetAside { link, result });
+            }
+            (R::Load { is_covered, .. }, Some(upstream)) => {
+                upstream.must_save = !is_covered;
+                self.data.check_replacement(env, upstream.snapshot.as_ref().expect("it was offered"));
+                (self.data.keys, self.data.writes, self.data.state.is_loading) =
+                    (Keys::default(), Keys::default(), true);
                 env.within(100 * MS, Timer::SnapshotLoaded(link));
             }
             (R::AbortLoad { .. }, Some(upstream)) => (upstream.snapshot, upstream.receives) = (None, false),
             (R::Stream { .. }, Some(upstream)) => {
                 (upstream.streams, self.links.streamed_at) = (true, Some(env.mono()));
+                self.data.is_given_up = false;
                 let longest = [MS, MS, MS, 400 * MS][env.dice.below(4) as usize];
                 env.within(longest, Timer::Apply(link));
             }
@@ -361,9 +374,9 @@ impl Server {
             Some(Message::Opened) => self.tell_replica(replica::Input::LinkUp { link }),
             Some(Message::Reply(reply)) => self.tell_replica(replica::Input::Replied { link, reply }),
             Some(Message::Snapshot(image)) if upstream.receives => {
-                let (theirs, ours) = (Some(image.keys.len()), self.data.keys.len());
+                let (theirs, ours, lineage) = (Some(image.keys.len()), self.data.keys.len(), image.lineage.clone());
                 (upstream.snapshot, upstream.receives) = (Some(image), false);
-                self.tell_replica(replica::Input::Offered { link, theirs, ours });
+                self.tell_replica(replica::Input::Offered { link, theirs, ours, lineage });
             }
             Some(Message::Snapshot(_)) => {}
             Some(Message::Stream(entries)) => {
@@ -375,10 +388,19 @@ impl Server {
     }
 
     pub(super) fn on_snapshot_loaded(&mut self, env: &mut Env, link: LinkId) {
-        let Some(image) = self.links.upstream(link).and_then(|upstream| upstream.snapshot.take()) else { return };
+        let Some(upstream) = self.links.upstream(link) else { return };
+        let (Some(image), must_save) = (upstream.snapshot.take(), upstream.must_save) else { return };
+        self.data.writes = image.writes;
         (self.data.loaded_keys, self.data.keys, self.data.state.is_loading) = (image.keys.len(), image.keys, false);
-        self.tell_replica(replica::Input::Loaded { link });
+        self.tell_replica(replica::Input::Loaded {
+            link,
+            lineage: image.lineage,
+            has_keys: !self.data.keys.is_empty(),
+        });
         self.run_replication(env);
+        if must_save {
+            self.save();
+        }
         // The append-only file is written anew.
         if self.data.folder.settings.persistence.appends() {
             self.data.folder.save(Some(self.data.image()));
@@ -407,7 +429,7 @@ impl Server {
                 Entry::SlotStates(states) => {
                     self.tell_cluster(env, quorate_cluster::Input::SlotStates((**states).clone()))
                 }
-                Entry::Set(_) | Entry::Delete(_) | Entry::Ping => {}
+                Entry::Set(_) | Entry::Delete(_) | Entry::Remove { .. } | Entry::Ping => {}
             }
             self.data.apply(env.mono(), entry);
         }

@@ -4,7 +4,7 @@ use quorate_config::Config;
 use quorate_replication::lease::Standing;
 use quorate_replication::{LinkView, PeerState, PrimaryView, RoleView, View};
 use quorate_stdx::{Offset, ReplId};
-use quorate_syncset::{Closed, View as SyncSetView};
+use quorate_syncset::View as SyncSetView;
 
 use super::{Lines, Subject};
 use crate::control::server::Server;
@@ -21,6 +21,16 @@ pub(super) fn section(lines: &mut Lines, &Subject { server, ref config, now, .. 
         (primary.offset, primary.read) = (view.offset, view.offset.max(primary.read));
     }
     replication(lines, &view, config);
+    if let Some(addr) = &view.former_primary {
+        lines.field("former_primary", addr.to_string());
+    }
+    if !server.node_state().is_loading {
+        lines.field("lineage", server.control.lineage(server).to_string());
+    }
+    let set_aside = server.set_aside.counts();
+    lines.field("set_aside_tails", set_aside.tails);
+    lines.field("set_aside_snapshots", set_aside.snapshots);
+    lines.field("set_aside_bytes", set_aside.bytes);
     let (standing, monitors) = server.lease.standing();
     let word = match standing {
         Standing::Unwatched => "unwatched",
@@ -47,11 +57,15 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
     let members = |view: &SyncSetView| (view.sync.len(), view.lagging.len());
     let (count, lagging) = view.as_deref().map_or((0, 0), members);
     let reason = match commit_point.closed() {
-        Some(why) => word(why),
+        Some(why) => why.word(),
         None if lagging > 0 => "lagging_member",
         None => "none",
     };
     lines.field("sync_repl_wait_reason", reason);
+    if let Some((_, Some(shard))) = commit_point.identity() {
+        lines.field("sync_repl_shard", shard.as_str());
+    }
+    lines.flag("sync_repl_complete", set.is_complete());
     if server.published().role == Role::Primary {
         lines.field("sync_repl_members", count);
         lines.field("sync_repl_lagging_members", lagging);
@@ -66,18 +80,6 @@ fn sync_set(lines: &mut Lines, server: &Server, set: &SyncSetThread) {
     lines.field("sync_repl_waiting_clients", server.sum(|stats| stats.gauges.held.get()));
     lines.field("sync_repl_waits", server.sum(|stats| stats.replica_waits.get()));
     lines.field("sync_repl_wait_usec", server.sum(|stats| stats.replica_wait_micros.get()));
-}
-
-/// The reason for which a primary may not lead.
-fn word(why: Closed) -> &'static str {
-    match why {
-        Closed::Follows => "follows",
-        Closed::NeedsReplica => "needs_replica",
-        Closed::NoMajority => "no_majority",
-        Closed::Incomplete => "incomplete",
-        Closed::AwaitsPromises => "awaits_promises",
-        Closed::Deposed => "deposed",
-    }
 }
 
 /// Writes the section for `view`.
@@ -187,6 +189,7 @@ mod tests {
             ],
             good_replicas: 1,
             failover: "no-failover",
+            former_primary: None,
             history: History::continuing(id, ReplId::NONE, Offset(9)),
             offset: Offset(14),
             backlog: Some(BacklogView { first_byte: 1, length: 14 }),
@@ -228,6 +231,7 @@ mod tests {
             replicas: vec![],
             good_replicas: 0,
             failover: "no-failover",
+            former_primary: None,
             history: History::new(ReplId::NONE),
             offset: Offset(7),
             backlog: None,

@@ -1,16 +1,23 @@
 //! The server as the replication part of the node sees it.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering;
 
 use quorate_node::replication::Host;
 use quorate_node::{LinkState, Role, State};
-use quorate_replication::lease;
+use quorate_replication::{Writes, lease};
 use quorate_stdx::{Now, Offset};
 
 use crate::control::server::Server;
 use crate::data::published::{self, Following, Loading};
 
 impl Server {
+    /// Whether this primary waits for its Sentinels after a restart, or the sync set keeps it from leading. Then its offset is
+    /// compared with those of other servers, and must not grow.
+    pub fn is_closed(&self) -> bool {
+        self.is_unconfirmed.load(Ordering::Relaxed) || self.commit_point.closed().is_some()
+    }
+
     /// The published state, for the parts of the node.
     pub fn node_state(&self) -> State {
         let published = self.published();
@@ -40,8 +47,12 @@ impl Host for ServerHost<'_> {
         self.0.replog.backlog()
     }
 
+    fn writes(&self) -> Writes {
+        self.0.writes()
+    }
+
     fn is_closed(&self) -> bool {
-        self.0.commit_point.closed().is_some()
+        self.0.is_closed()
     }
 
     fn acknowledgeable(&self, applied: Offset) -> Offset {

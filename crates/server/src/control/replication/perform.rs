@@ -49,7 +49,7 @@ impl Inner {
                 server.commit_point.on_new_log();
                 let tail = std::mem::take(&mut self.tail);
                 let backlog = server.config.load().replication.backlog_size;
-                server.replog.open_behind(at, tail.bytes(), tail.into_pieces(), backlog);
+                server.replog.open_behind(at, server.stream_db(), tail.into_past(), backlog);
                 server.aof.after_restart(server);
             }
             Output::CloseLog => {
@@ -262,10 +262,9 @@ impl Inner {
                     upstream.go(Go::Receive(framing));
                 }
             }
-            R::Load { link } => {
-                if let Some(upstream) = ours(link) {
-                    upstream.go(Go::Load);
-                }
+            R::SetAside { link, tail } => ours(link).into_iter().for_each(|upstream| upstream.go(Go::SetAside(tail))),
+            R::Load { link, is_covered } => {
+                ours(link).into_iter().for_each(|upstream| upstream.go(Go::Load { is_covered }));
             }
             R::AbortLoad { link } => {
                 if let Some(upstream) = ours(link) {

@@ -45,6 +45,8 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
         announced: replication.announced,
         append_only: config.append_only.enabled,
         refuse_empty_primary: replication.refuse_empty_primary,
+        sets_aside: replication.set_aside
+            && (member.is_some() || config.append_only.enabled || !config.snapshots.save.is_empty()),
         planted: None,
     }
 }

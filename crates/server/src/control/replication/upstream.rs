@@ -12,6 +12,7 @@
 
 mod dry_run;
 
+use std::cell::Cell;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,6 +26,7 @@ use quorate_formats::rdb;
 use quorate_keyspace::{Db, Keyspace, Member};
 use quorate_replication::wire::{Framing, Origin, PsyncReply, Reply, Request};
 use quorate_replication::{Addr, Input, LinkId, replica};
+use quorate_stdx::Offset;
 use rustix::event::{PollFd, PollFlags};
 
 use super::clock;
@@ -37,8 +39,9 @@ use crate::data::published::Loading;
 use crate::data::replication::stream;
 use crate::data::stats::Traffic;
 use crate::os::clock::unix_now;
-use crate::os::{allocator, log};
-use crate::persist::{load, peek};
+use crate::os::{allocator, log, process};
+use crate::persist::load;
+use crate::persist::peek::{self, Head};
 
 /// Most bytes of a line in the handshake, and of a reply to INFO.
 const LINE_MAX: usize = 64 << 10;
@@ -55,8 +58,10 @@ const NEWS: Duration = Duration::from_secs(1);
 pub enum Go {
     /// Receive the snapshot.
     Receive(Framing),
+    /// Save the writes that the snapshot lacks: the log after this offset, or else all keys.
+    SetAside(Option<Offset>),
     /// Replace our dataset by the snapshot.
-    Load,
+    Load { is_covered: bool },
     /// Give the socket to a network thread.
     Stream,
 }
@@ -183,10 +188,11 @@ fn tell(server: &Arc<Server>, input: replica::Input) {
 }
 
 /// The context of the link's thread.
-#[derive(Clone, Copy)]
 struct Job<'a> {
     server: &'a Arc<Server>,
     upstream: &'a Arc<Upstream>,
+    /// The snapshot has all writes of the dataset that it replaces.
+    is_covered: Cell<bool>,
 }
 
 /// The work of the link's thread. An error means that the link is down.
@@ -205,7 +211,7 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
     }
     tell(server, replica::Input::LinkUp { link });
     let mut input = BufReader::with_capacity(PIECE, Waiting(socket, Arc::clone(&server.replicas.traffic)));
-    let job = Job { server, upstream };
+    let job = Job { server, upstream, is_covered: Cell::new(true) };
     let mut related = false;
     loop {
         let reply = read_reply(&mut input, upstream)?;
@@ -234,8 +240,8 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
             Ok(Go::Stream) => break,
             Ok(Go::Receive(framing)) => {
                 match synchronise(&job, orders, &mut input, framing, related) {
-                    Ok(Some(db)) => server.set_stream_db(db),
-                    Ok(None) => return Ok(()),
+                    Ok(true) => {}
+                    Ok(false) => return Ok(()),
                     Err(error) => {
                         if !upstream.has_ended() {
                             let (why, lasting) = (error.to_string(), !is_of_link(&error));
@@ -249,8 +255,12 @@ fn run(server: &Arc<Server>, upstream: &Arc<Upstream>, orders: &Receiver<Go>, to
                     _ => return Ok(()),
                 }
             }
-            Ok(Go::Load) | Err(_) => return Ok(()),
+            Ok(Go::SetAside(_) | Go::Load { .. }) | Err(_) => return Ok(()),
         }
+    }
+    // After a crash, the old RDB file would bring back a past that our primary doesn't have.
+    if !job.is_covered.get() && !server.config.load().snapshots.save.is_empty() {
+        server.persistence.schedule();
     }
     let early = input.buffer().to_vec();
     server.follow(input.into_inner().0, early, Arc::clone(&upstream.handle))
@@ -329,15 +339,14 @@ fn read_reply(input: &mut impl BufRead, upstream: &Upstream) -> io::Result<Reply
     }
 }
 
-/// Receives a snapshot, lets the machine judge it, and loads it. Returns the database in which the stream continues;
-/// None if the machine doesn't want the snapshot.
+/// Receives a snapshot, lets the machine judge it, and loads it. Returns false if the machine doesn't want it.
 fn synchronise(
     job: &Job<'_>,
     orders: &Receiver<Go>,
     input: &mut impl BufRead,
     framing: Framing,
     related: bool,
-) -> io::Result<Option<Db>> {
+) -> io::Result<bool> {
     let (server, ours) = (job.server, job.server.keys());
     let loaded = match server.config.load().replication.diskless_load {
         DisklessLoad::SwapDb => beside(job, orders, input, framing, related)?,
@@ -345,17 +354,36 @@ fn synchronise(
         DisklessLoad::OnEmptyDb if ours == 0 => directly(job, orders, input, framing)?,
         DisklessLoad::OnEmptyDb | DisklessLoad::Disabled => from_file(job, orders, input, framing)?,
     };
-    let Some(loaded) = loaded else { return Ok(None) };
+    let Some(loaded) = loaded else { return Ok(false) };
     server.took_over(&loaded);
-    tell(server, replica::Input::Loaded { link: job.upstream.link });
-    Ok(Some(Db(loaded.stream_db)))
+    server.set_stream_db(Db(loaded.stream_db));
+    tell(
+        server,
+        replica::Input::Loaded { link: job.upstream.link, has_keys: loaded.keys > 0, lineage: loaded.lineage },
+    );
+    Ok(true)
 }
 
 /// Describes a snapshot to the machine, and returns whether the machine wants it loaded.
-fn is_wanted(job: &Job<'_>, orders: &Receiver<Go>, theirs: Option<u64>) -> bool {
-    let ours = job.server.keys();
-    tell(job.server, replica::Input::Offered { link: job.upstream.link, theirs, ours });
-    matches!(orders.recv(), Ok(Go::Load))
+fn is_wanted(job: &Job<'_>, orders: &Receiver<Go>, Head { keys, lineage }: Head) -> bool {
+    let (server, link) = (job.server, job.upstream.link);
+    tell(server, replica::Input::Offered { link, theirs: keys, ours: server.keys(), lineage });
+    let mut order = orders.recv();
+    if let Ok(Go::SetAside(tail)) = order {
+        let mut told = Instant::now();
+        let saved = server.set_aside.save(server, tail, &mut || {
+            if told.elapsed() >= NEWS && !job.upstream.has_ended() {
+                told = Instant::now();
+                job.upstream.send(&Request::KeepAlive);
+                tell(server, replica::Input::Heard { link, read: 0 });
+            }
+        });
+        tell(server, replica::Input::SetAside { link, result: saved.map_err(|error| process::plain(&error)) });
+        order = orders.recv();
+    }
+    let Ok(Go::Load { is_covered }) = order else { return false };
+    job.is_covered.set(is_covered);
+    true
 }
 
 /// Stores the snapshot in a file first, so that our data survive if the link breaks half-way.
@@ -368,13 +396,13 @@ fn from_file(
     let mut received = Received::create(Path::new("."))?;
     receive(job, input, framing, &mut received.file)?;
     received.file.rewind()?;
-    let theirs = if job.server.keys() > 0 {
+    let mut head = peek::head(BufReader::new(&received.file)).map_err(unreadable)?;
+    if job.server.keys() > 0 {
+        received.file.rewind()?;
         let source = Watched::new(job, BufReader::with_capacity(PIECE, &received.file));
-        Some(dry_run::check(job, source).map_err(unreadable)?)
-    } else {
-        peek::keys(BufReader::new(&received.file)).map_err(unreadable)?
-    };
-    if !is_wanted(job, orders, theirs) {
+        head.keys = Some(dry_run::check(job, source).map_err(unreadable)?);
+    }
+    if !is_wanted(job, orders, head) {
         return Ok(None);
     }
     received.file.rewind()?;
@@ -392,14 +420,14 @@ fn directly(
 ) -> io::Result<Option<load::Loaded>> {
     let mut source = Watched::new(job, input);
     // A replica without keys has nothing to lose, and begins to load at once.
-    let (theirs, head) = match job.server.keys() {
-        0 => (None, Vec::new()),
-        _ => peek::arriving_keys(&mut source).map_err(unreadable)?,
+    let (head, taken) = match job.server.keys() {
+        0 => Default::default(),
+        _ => peek::arriving_head(&mut source).map_err(unreadable)?,
     };
-    if !is_wanted(job, orders, theirs) {
+    if !is_wanted(job, orders, head) {
         return Ok(None);
     }
-    let mut source = io::Cursor::new(head).chain(source);
+    let mut source = io::Cursor::new(taken).chain(source);
     let length = total(framing);
     let loaded = replace(job.server, length, |member| arriving(job.server, member, &mut source, framing));
     loaded.map(Some).map_err(cut_off)
@@ -424,7 +452,9 @@ fn beside(
     let mut source = Watched::new(job, input);
     let result = arriving(server, &mut builder, &mut source, framing).map_err(cut_off);
     let loaded = match result {
-        Ok(loaded) if is_wanted(job, orders, Some(loaded.keys)) => Ok(Some(loaded)),
+        Ok(loaded) if is_wanted(job, orders, Head { keys: Some(loaded.keys), lineage: loaded.lineage.clone() }) => {
+            Ok(Some(loaded))
+        }
         Ok(_) => Ok(None),
         Err(error) => Err(error),
     };
@@ -540,7 +570,7 @@ fn flush_all(server: &Server, exclusive: &mut quorate_keyspace::Exclusive<'_>) -
 }
 
 fn receive(job: &Job<'_>, input: &mut impl BufRead, framing: Framing, output: &mut impl Write) -> io::Result<()> {
-    let Job { server, upstream } = *job;
+    let Job { server, upstream, .. } = *job;
     let mut told = Instant::now();
     let mut read = 0u64;
     let mut end = match framing {

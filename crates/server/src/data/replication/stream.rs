@@ -275,11 +275,11 @@ pub fn append(data: &Data, session: &mut Session, raw: &[u8], matter: Matter) {
     if upstream.held.is_empty() {
         match matter {
             Matter::Data => data.replog.append_raw(raw),
-            Matter::Select => data.replog.append_selecting(raw, &[0]),
+            Matter::Select => data.replog.append_selecting(raw, &[0], db),
             Matter::Aside => data.replog.append_aside(raw),
         };
     } else {
-        data.replog.append_selecting(&upstream.held, &upstream.selects);
+        data.replog.append_selecting(&upstream.held, &upstream.selects, db);
         (upstream.held, upstream.selects) = (Vec::new(), Vec::new());
     }
     data.set_stream_db(db);

@@ -38,6 +38,7 @@ const ABOUT_THE_SERVER: &[&str] = &[
     "pubsub",
     "quit",
     "replconf",
+    "rejoin",
     "replicaof",
     "role",
     "shutdown",

@@ -20,9 +20,7 @@ pub(in crate::persist) fn head(storage: &Storage) -> Vec<u8> {
     if storage.config.load().append_only.timestamps {
         Annotation::Time(unix_now().seconds()).write(&mut head);
     }
-    if let Some((id, offset)) = storage.position() {
-        Annotation::Position(id, offset).write(&mut head);
-    }
+    head.extend(storage.position_lines());
     for library in storage.libraries.library_set().libraries() {
         encode_request(&mut head, &[&b"FUNCTION"[..], b"LOAD", &library.source]);
     }

@@ -87,8 +87,10 @@ pub struct Standing {
     pub position: Option<(ReplId, Offset)>,
     /// The database in which the next requests run.
     pub stream_db: u16,
-    /// The last bytes of that history, without a gap.
+    /// The last bytes of that history.
     tail: Tail,
+    /// The end of the last write in that history.
+    written: Offset,
     /// Bytes read from all files.
     pub read: u64,
 }
@@ -153,8 +155,9 @@ impl<'a, 'b> Player<'a, 'b> {
         let standing = &mut self.standing;
         standing.loaded.replication = standing.position;
         standing.loaded.stream_db = standing.stream_db;
-        if standing.position.is_some() {
+        if let Some((_, end)) = standing.position {
             standing.loaded.tail = std::mem::take(&mut standing.tail);
+            standing.loaded.lineage.iter_mut().for_each(|lineage| lineage.advance(end, standing.written));
         }
         self.standing
     }
@@ -173,7 +176,7 @@ impl<'a, 'b> Player<'a, 'b> {
             if !input.fill_buf().map_err(Trouble::Io)?.is_empty() {
                 log::notice("Reading the remaining AOF tail...");
                 // The offsets of these requests in the snapshot's history are unknown.
-                self.standing.position = None;
+                (self.standing.position, self.standing.loaded.lineage) = (None, None);
             }
         }
         let mut session = self.client.session();
@@ -216,7 +219,8 @@ impl<'a, 'b> Player<'a, 'b> {
         let mut reader = Reader::new(BufReader::with_capacity(1 << 16, input), at);
         // End of the last complete request or transaction.
         let mut valid = at;
-        let mut position = self.standing.position;
+        let (mut position, mut written) = (self.standing.position, self.standing.written);
+        self.keep(position, &[], 0);
         let mut count = 0u64;
         // The requests since then.
         let mut fresh: Vec<u8> = Vec::new();
@@ -240,17 +244,19 @@ impl<'a, 'b> Player<'a, 'b> {
                         fresh.clear();
                     }
                     position = Some((id, offset));
+                    // An earlier release states no lineage. Then the last one no longer fits the position, and is discarded.
+                    if let Some(lineage) = reader.take_lineage() {
+                        (self.standing.loaded.lineage, written) = (Some(lineage), Offset(0));
+                    }
                 }
                 Item::Annotation(Annotation::Skipped(bytes)) => {
-                    self.standing.tail.clear();
-                    fresh.clear();
+                    self.standing.tail.skip(bytes, if valid > kept_from { self.backlog } else { 0 });
                     advance(&mut position, bytes);
                 }
                 Item::Annotation(Annotation::Time(_) | Annotation::Other) => {}
                 Item::Request(request) => {
                     if !is_base {
-                        position = position.filter(|_| !is_foreign(request));
-                        advance(&mut position, request.bytes().len() as u64);
+                        self.count(request, &mut position, &mut written);
                         fresh.extend_from_slice(request.bytes());
                     }
                     if let Err(trouble) = self.run(request) {
@@ -260,8 +266,8 @@ impl<'a, 'b> Player<'a, 'b> {
             }
             if !self.is_in_transaction() {
                 valid = reader.position();
-                self.standing.position = position;
-                self.standing.tail.append(&fresh, if valid > kept_from { self.backlog } else { 0 });
+                self.standing.written = written;
+                self.keep(position, &fresh, if valid > kept_from { self.backlog } else { 0 });
                 fresh.clear();
                 if reader.position() > at {
                     self.standing.stream_db = self.client.session().db.0;
@@ -279,6 +285,28 @@ impl<'a, 'b> Player<'a, 'b> {
         };
         self.leave();
         result
+    }
+
+    /// Moves the position past a request of an increment.
+    fn count(&mut self, request: Request<'_>, position: &mut Option<(ReplId, Offset)>, written: &mut Offset) {
+        *position = position.filter(|_| !is_foreign(request));
+        advance(position, request.bytes().len() as u64);
+        match position {
+            Some((_, end)) if !request.is("select") => *written = *end,
+            Some(_) => {}
+            None => self.standing.loaded.lineage = None,
+        }
+    }
+
+    /// Adds complete requests to the tail, which keeps `most` bytes. They end at `position`.
+    fn keep(&mut self, position: Option<(ReplId, Offset)>, requests: &[u8], most: usize) {
+        self.standing.position = position;
+        if !requests.is_empty() {
+            self.standing.tail.append(requests, most);
+        }
+        if let Some((_, end)) = position {
+            self.standing.tail.note_database(end, self.client.session().db);
+        }
     }
 
     /// Prefetches the keys of the next requests.

@@ -277,10 +277,9 @@ impl Rewriter {
         manifest.add_increment(part);
         folder.store(&manifest).inspect_err(|_| drop(fs::remove_file(path)))?;
         storage.aof.state.lock().manifest = manifest;
-        self.at_the_moment(current, |storage, writer| {
+        self.at_the_moment(current, |_, writer| {
             let Some(writer) = writer else { return Err(io::Error::other("the append-only file is no longer open")) };
-            let has_position = storage.position().is_some();
-            writer.switch(file.take().expect("the moment comes once"), has_position);
+            writer.switch(file.take().expect("the moment comes once"));
             Ok(())
         })
     }
@@ -298,10 +297,7 @@ impl Rewriter {
         self.at_the_moment(current, |storage, writer| {
             let file = file.take().expect("the moment comes once");
             let before = writer.take();
-            let mut next = Writer::new(&storage.replog, file, 0, 0);
-            if storage.position().is_some() {
-                next.has_position();
-            }
+            let next = Writer::new(&storage.replog, file, 0, 0);
             if let Some(before) = before {
                 before.end(&storage.replog);
             }
@@ -402,7 +398,7 @@ fn moment(
             // A file is always read from database 0 on.
             Role::Primary => storage.replog.force_select(),
             Role::Replica(_) if storage.stream_db().0 != 0 => {
-                writer.select(storage.stream_db().0, storage.position());
+                writer.select(storage.stream_db().0, &storage.position_lines());
             }
             Role::Replica(_) => {}
         }

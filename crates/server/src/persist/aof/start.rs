@@ -202,12 +202,10 @@ pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, standing: Option<&
     leftovers::clean_append_only(&folder);
     let mut manifest = storage.aof.state.lock().manifest.clone();
     let before = manifest.clone();
-    let mut position_known = standing.is_some_and(|standing| standing.position.is_some());
     if manifest.parts().next().is_none() {
         let base = manifest.next_base(folder.prefix(), config.append_only.snapshot_first);
         log::notice(&format!("Creating AOF base file {} on server start", String::from_utf8_lossy(&base.name)));
         write_base(storage, exclusive, &folder, &base).map_err(|error| failed("create the AOF base file", error))?;
-        position_known = config.append_only.snapshot_first && storage.position().is_some();
         manifest.rebase(base, 0);
     }
     let part = match manifest.increments.last() {
@@ -235,7 +233,7 @@ pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, standing: Option<&
             .map_err(|error| failed("write the AOF manifest", error))?;
     }
     folder.sync_files(&manifest).map_err(|error| failed("sync the append-only files", error))?;
-    follow(storage, Writer::new(&storage.replog, file, size, total - size), standing, position_known);
+    follow(storage, Writer::new(&storage.replog, file, size, total - size), standing);
     let base_size = manifest.base.as_ref().map_or(0, length);
     storage.aof.size.store(total, Ordering::Relaxed);
     storage.aof.base_size.store(base_size, Ordering::Relaxed);
@@ -253,20 +251,16 @@ pub fn open(storage: &Storage, exclusive: &mut Exclusive<'_>, standing: Option<&
     Ok(())
 }
 
-fn follow(storage: &Storage, mut writer: Writer, standing: Option<&Standing>, position_known: bool) {
-    if position_known {
-        writer.has_position();
-    }
-    let now = storage.position();
+fn follow(storage: &Storage, mut writer: Writer, standing: Option<&Standing>) {
     if storage.published().role == Role::Primary {
         storage.replog.force_select();
     } else if writer.is_empty() && storage.stream_db().0 != 0 {
         // A file is always read from database 0 on.
-        writer.select(storage.stream_db().0, now);
+        writer.select(storage.stream_db().0, &storage.position_lines());
     }
     // Nothing needs to be written if the file already ends at this position.
-    if position_known && now.is_some() && standing.is_some_and(|standing| standing.position != now) {
-        writer.note_position(now);
+    if standing.is_some_and(|standing| standing.position != storage.position()) {
+        writer.note_position(&storage.position_lines());
     }
     *storage.aof.writer.lock() = Some(writer);
     let mark = storage.disk.mark(&storage.replog);

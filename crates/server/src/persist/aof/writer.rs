@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use quorate_formats::aof::{Annotation, SELECT};
 use quorate_replog::{Position, ReplicationLog, Stretch};
-use quorate_stdx::{Offset, ReplId, UnixMs};
+use quorate_stdx::{Offset, UnixMs};
 
 /// Bytes of the log to write at a time.
 const PIECE: usize = 1 << 20;
@@ -36,8 +36,6 @@ pub(super) struct Writer {
     selects: Vec<Offset>,
     /// The last timestamp in the file, in seconds since the Unix epoch.
     noted_second: i64,
-    /// Whether the file states its position in a replication history.
-    has_position: bool,
     /// Whether the file may end with bytes of a failed write.
     torn: bool,
     /// Earlier files that may not be completely on disk.
@@ -59,20 +57,18 @@ impl Writer {
             asides: Vec::new(),
             selects: Vec::new(),
             noted_second: 0,
-            has_position: false,
             torn: false,
             retired: Vec::new(),
         }
     }
 
     /// Continues in another file, which is empty: a new base holds everything before this moment.
-    pub(super) fn switch(&mut self, file: File, has_position: bool) {
+    pub(super) fn switch(&mut self, file: File) {
         let before = std::mem::replace(&mut self.file, Arc::new(file));
         self.retired.push(before);
         self.size_before += std::mem::take(&mut self.size);
         self.head.clear();
         (self.skipped, self.noted_second, self.torn) = (0, 0, false);
-        self.has_position = has_position;
     }
 
     /// Sets the length of the new base, which replaces all files before this one.
@@ -81,28 +77,23 @@ impl Writer {
     }
 
     /// Selects the log's current database, because a new file is read from database 0 on.
-    pub(super) fn select(&mut self, db: u16, position: Option<(ReplId, Offset)>) {
+    pub(super) fn select(&mut self, db: u16, position: &[u8]) {
         let number = db.to_string();
         quorate_resp::encode_request(&mut self.head, &[SELECT.as_slice(), number.as_bytes()]);
         // This request is not part of the history, so the position has to be stated again.
         self.note_position(position);
     }
 
-    /// States the position of the next request in the history.
-    pub(super) fn note_position(&mut self, position: Option<(ReplId, Offset)>) {
-        if let Some((id, offset)) = position.filter(|_| self.has_position) {
+    /// States the position of the next request in the history, with these annotations.
+    pub(super) fn note_position(&mut self, position: &[u8]) {
+        if !position.is_empty() {
             self.skipped = 0;
-            Annotation::Position(id, offset).write(&mut self.head);
+            self.head.extend_from_slice(position);
         }
     }
 
-    /// From now on, the file states its position in a history.
-    pub(super) fn has_position(&mut self) {
-        self.has_position = true;
-    }
-
     /// Continues at the beginning of a new log.
-    pub(super) fn restart(&mut self, replog: &ReplicationLog, position: Option<(ReplId, Offset)>) {
+    pub(super) fn restart(&mut self, replog: &ReplicationLog, position: &[u8]) {
         self.asides.clear();
         self.selects.clear();
         replog.forget(&self.position);
@@ -225,9 +216,7 @@ impl Writer {
     /// Writes requests, and before them the annotations that are due.
     fn put(&mut self, requests: &[&[u8]], now: Option<UnixMs>) -> io::Result<()> {
         if self.skipped > 0 {
-            if self.has_position {
-                Annotation::Skipped(self.skipped).write(&mut self.head);
-            }
+            Annotation::Skipped(self.skipped).write(&mut self.head);
             self.skipped = 0;
         }
         if let Some(now) = now

@@ -15,7 +15,7 @@ static SUBCOMMANDS: [Subcommand; 28] = [
     ("config", 3, None, set::config),
     ("debug", 2, None, debug),
     ("explain", 3, Some(3), show::explain),
-    ("failover", 3, Some(4), failover),
+    ("failover", 3, Some(6), failover),
     ("flushconfig", 2, Some(2), flushconfig),
     ("forget", 5, Some(6), forget),
     ("get-master-addr-by-name", 3, Some(3), show::address),
@@ -118,12 +118,17 @@ fn reset(cx: &mut Cx<'_>) -> Outcome {
 
 fn failover(cx: &mut Cx<'_>) -> Outcome {
     let name = known(cx, 2)?;
-    let is_coordinated = cx.words.len() == 4;
-    if is_coordinated && !cx.is(3, "COORDINATED") {
-        return Err("ERR syntax error".to_owned());
-    }
+    let wanted = match cx.words.len() {
+        3 => Order::Failover { name: name.clone(), is_coordinated: false },
+        4 if cx.is(3, "COORDINATED") => Order::Failover { name: name.clone(), is_coordinated: true },
+        6 if cx.is(3, "TO") => {
+            let replica = quorate_sentinel::Addr::parse(&cx.words[4], &cx.words[5]).ok_or("ERR Invalid address")?;
+            Order::FailoverTo { name: name.clone(), replica }
+        }
+        _ => return Err("ERR syntax error".to_owned()),
+    };
     log::warning(&format!("Executing user requested FAILOVER of '{name}'"));
-    order(cx, Order::Failover { name, is_coordinated })
+    order(cx, wanted)
 }
 
 fn flushconfig(cx: &mut Cx<'_>) -> Outcome {

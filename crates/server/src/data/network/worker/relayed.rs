@@ -39,7 +39,10 @@ impl Worker {
     pub(super) fn take_relayed(&mut self, id: ClientId, replies: &[u8], end: Option<BatchEnd>) {
         let Some(client) = self.thread.client(id) else { return };
         let mut session = self.thread.presence.session(&client);
-        // The new primary has held them as long as the client needs.
+        // The new primary has held them as long as the client needs. A command that has blocked here has shown nothing.
+        if session.pending() == 0 && session.held.is_none() {
+            session.clear_output();
+        }
         dispatch::append_committed_reply(&mut session, replies);
         if let Some(end) = end {
             end_batch(&mut session, replies, end);

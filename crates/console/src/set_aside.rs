@@ -1,0 +1,122 @@
+//! `quorate set-aside`: lists, shows, replays and removes the writes that a replica saved before its dataset was replaced.
+
+mod content;
+pub mod folder;
+mod replay;
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context as _, Result, bail};
+use clap::{Parser, Subcommand, ValueHint};
+
+use crate::text;
+use content::Write;
+use folder::{FOLDER, File, Kind};
+
+/// List, show, replay or remove the writes that a server has set aside
+#[derive(Debug, Parser)]
+#[command(
+    name = "set-aside",
+    after_help = "A server sets writes aside when its new primary lacks them. Run these commands on that server's host.\n\n\
+                  Examples:\n  quorate set-aside list /var/lib/quorate\n  \
+                  quorate set-aside replay /var/lib/quorate/set-aside/1798597000-3f2a9c0d41be-60-80.aof 10.0.0.2:6379"
+)]
+pub(crate) struct Options {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List the files of a server, the oldest first
+    List {
+        /// The server's `dir`
+        #[arg(default_value = ".", value_hint = ValueHint::DirPath)]
+        dir: PathBuf,
+    },
+    /// Print the commands of a tail, or the keys of a snapshot
+    Show {
+        /// A file that `list` names
+        #[arg(value_hint = ValueHint::FilePath)]
+        file: PathBuf,
+    },
+    /// Apply the writes of a file at a primary or a plain port
+    Replay(Box<replay::Options>),
+    /// Delete files
+    Remove {
+        /// Files that `list` names
+        #[arg(required = true, value_hint = ValueHint::FilePath)]
+        files: Vec<PathBuf>,
+    },
+}
+
+pub(crate) async fn run(options: Options) -> Result<u8> {
+    match options.action {
+        Action::List { dir } => list(&dir)?,
+        Action::Show { file } => show(&file)?,
+        Action::Replay(options) => return replay::run(&options),
+        Action::Remove { files } => remove(&files)?,
+    }
+    Ok(0)
+}
+
+fn list(dir: &Path) -> Result<()> {
+    let dir = std::fs::canonicalize(dir).with_context(|| format!("can't open the folder {}", dir.display()))?;
+    let folder = if dir.ends_with(FOLDER) { dir } else { dir.join(FOLDER) };
+    let files = folder::list(&folder).with_context(|| format!("can't read {}", folder.display()))?;
+    if files.is_empty() {
+        println!("Nothing is set aside in {}", folder.display());
+    }
+    let now = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
+    let row = |file: &File| {
+        let kind = if file.kind == Kind::Tail { "tail" } else { "snapshot" };
+        let age = text::span(now.saturating_sub(file.time.unsigned_abs()));
+        vec![kind.to_owned(), format!("{age} ago"), text::bytes(file.bytes), file.path.display().to_string()]
+    };
+    text::table(&files.iter().map(row).collect::<Vec<_>>()).iter().for_each(|line| println!("{line}"));
+    Ok(())
+}
+
+fn show(file: &Path) -> Result<()> {
+    let quoted = |word: &[u8]| format!("\"{}\"", word.escape_ascii());
+    let mut output = std::io::BufWriter::new(std::io::stdout().lock());
+    let shown = content::read(file, |db, write| {
+        match write {
+            Write::Commands(commands) => {
+                for words in commands {
+                    writeln!(output, "db{db} {}", words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "))?;
+                }
+            }
+            Write::Key { name, payload, expires_at } => {
+                let expiry = expires_at.map(|at| format!(", expires at {at} ms of Unix time")).unwrap_or_default();
+                writeln!(output, "db{db} key {}, {}{expiry}", quoted(&name), text::bytes(payload.len() as u64))?;
+            }
+            Write::Library(code) => {
+                writeln!(output, "library {}", quoted(code.split(|byte| *byte == b'\n').next().unwrap_or_default()))?;
+            }
+        }
+        Ok(())
+    });
+    let is_closed = |error: &std::io::Error| error.kind() == std::io::ErrorKind::BrokenPipe;
+    match shown.and_then(|()| Ok(output.flush()?)) {
+        Err(error) if error.downcast_ref().is_some_and(is_closed) => Ok(()),
+        shown => shown,
+    }
+}
+
+/// Removes nothing unless all paths name files that were set aside.
+fn remove(paths: &[PathBuf]) -> Result<()> {
+    for path in paths {
+        let whole = std::fs::canonicalize(path).with_context(|| format!("can't find {}", path.display()))?;
+        if !whole.parent().is_some_and(|folder| folder.ends_with(FOLDER)) || File::at(whole).is_none() {
+            bail!("{} is no file that a server has set aside. Nothing was removed", path.display());
+        }
+    }
+    for path in paths {
+        std::fs::remove_file(path).with_context(|| format!("can't remove {}", path.display()))?;
+        println!("Removed {}", path.display());
+    }
+    Ok(())
+}

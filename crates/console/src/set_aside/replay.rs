@@ -1,0 +1,157 @@
+//! `quorate set-aside replay`: sends the writes of a file to a server, one after the other.
+//!
+//! The server has gone on since the file was written. So by default, nothing is sent that would replace a whole key of a snapshot or
+//! a whole database.
+
+use std::net::ToSocketAddrs as _;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, Result, bail};
+use clap::{Args, ValueHint};
+use quorate_client::{Client, Reply};
+use quorate_topology::Address;
+
+use super::content::{self, Words, Write};
+use crate::options::{Access, address};
+use crate::text::counted;
+
+/// Errors that say that the server takes no such writes now. The next write would get them, too.
+const REFUSALS: [&str; 13] = [
+    "ASK",
+    "BUSY",
+    "CLUSTERDOWN",
+    "LOADING",
+    "MASTERDOWN",
+    "MISCONF",
+    "MOVED",
+    "NOAUTH",
+    "NOPERM",
+    "NOREPLICAS",
+    "OOM",
+    "READONLY",
+    "TRYAGAIN",
+];
+
+#[derive(Debug, Args)]
+pub(super) struct Options {
+    /// A file that `list` names
+    #[arg(value_hint = ValueHint::FilePath)]
+    file: PathBuf,
+    /// The primary. In a cluster, use the plain port of any node
+    #[arg(value_name = "HOST:PORT", value_parser = address)]
+    server: Address,
+    /// Also overwrite keys and libraries that exist, and run FLUSHALL, FLUSHDB, SWAPDB and FUNCTION FLUSH
+    #[arg(long)]
+    replace: bool,
+    /// Skip the first NUM writes, to continue a replay that has stopped
+    #[arg(long, value_name = "NUM", default_value_t = 0)]
+    skip: u64,
+    #[command(flatten)]
+    access: Access,
+}
+
+#[derive(Default)]
+struct Counts {
+    applied: u64,
+    left_out: u64,
+    failed: u64,
+}
+
+pub(super) fn run(options: &Options) -> Result<u8> {
+    // A damaged file must not be applied in part.
+    content::read(&options.file, |_, _| Ok(()))?;
+    let mut client = connect(options).with_context(|| format!("can't use {}", options.server))?;
+    let (mut done, mut counts, mut selected) = (0, Counts::default(), Some(0));
+    let result = content::read(&options.file, |db, write| {
+        if done >= options.skip {
+            if selected != Some(db)
+                && let Some(error) = error_of(&client.call(&["SELECT", &db.to_string()])?)
+            {
+                bail!("can't select database {db}: {error}");
+            }
+            let commands = commands(write, options.replace);
+            selected = (!commands.iter().any(|words| words[0].eq_ignore_ascii_case(b"select"))).then_some(db);
+            send(&mut client, &commands, done + 1, &mut counts)?;
+        }
+        done += 1;
+        Ok(())
+    });
+    let Counts { applied, left_out, failed } = counts;
+    println!("Applied {}; {left_out} left out, {failed} failed", counted(applied, "write"));
+    if left_out > 0 {
+        println!("The writes that were left out would replace present data. --replace applies them");
+    }
+    result.with_context(|| format!("stopped at write {}. Continue with --skip {done}", done + 1))?;
+    Ok(u8::from(failed > 0))
+}
+
+fn connect(options: &Options) -> Result<Client> {
+    let (login, Address { host, port }) = (options.access.connect_options()?, &options.server);
+    let mut client = Err(std::io::Error::other("the name has no address"));
+    for address in (host.as_str(), *port).to_socket_addrs()? {
+        client = client.or_else(|_| Client::connect_over(address, login.tls.as_ref(), login.limit));
+    }
+    let (mut client, mut refusal) = (client?, None);
+    for password in &login.passwords {
+        refusal = error_of(&client.call(&["AUTH", login.user.as_deref().unwrap_or("default"), password])?);
+        if refusal.is_none() {
+            break;
+        }
+    }
+    refusal.map_or(Ok(client), |error| bail!("{error}"))
+}
+
+/// The commands for a write; none if it is left out.
+fn commands(write: Write, replaces: bool) -> Vec<Words> {
+    let replace = replaces.then(|| b"REPLACE".to_vec());
+    let is_sweeping =
+        |words: &Words| match &words.iter().take(2).map(|word| word.to_ascii_lowercase()).collect::<Words>()[..] {
+            [name, rest] if name == b"function" => rest == b"flush",
+            [name, ..] => [&b"flushall"[..], b"flushdb", b"swapdb"].contains(&&name[..]),
+            [] => false,
+        };
+    match write {
+        Write::Commands(commands) if !replaces && commands.iter().any(is_sweeping) => Vec::new(),
+        Write::Commands(commands) => commands,
+        Write::Key { name, payload, expires_at } => {
+            let ttl = expires_at.map_or(0, |at| at.max(1)).to_string().into_bytes();
+            vec![[b"RESTORE".to_vec(), name, ttl, payload, b"ABSTTL".to_vec()].into_iter().chain(replace).collect()]
+        }
+        Write::Library(code) => {
+            vec![[b"FUNCTION".to_vec(), b"LOAD".to_vec()].into_iter().chain(replace).chain([code]).collect()]
+        }
+    }
+}
+
+/// Sends the write with this number. An error means that the replay must stop before it.
+fn send(client: &mut Client, commands: &[Words], number: u64, counts: &mut Counts) -> Result<()> {
+    commands.iter().for_each(|words| client.push(words));
+    let replies =
+        client.flush().and_then(|()| commands.iter().map(|_| client.receive()).collect::<Result<Vec<_>, _>>());
+    let replies = replies.context("the connection failed, so this write may or may not have been applied")?;
+    match replies.iter().find_map(error_of) {
+        None if commands.is_empty() => counts.left_out += 1,
+        None => counts.applied += 1,
+        Some(error)
+            if error.starts_with("BUSYKEY")
+                || error.starts_with("ERR Library") && error.ends_with("already exists") =>
+        {
+            counts.left_out += 1;
+        }
+        Some(error) if REFUSALS.contains(&error.split(' ').next().unwrap_or_default()) => bail!("{error}"),
+        Some(error) => {
+            counts.failed += 1;
+            println!("Write {number} failed: {error}");
+        }
+    }
+    Ok(())
+}
+
+/// The first error in a reply, also within that of EXEC.
+fn error_of(reply: &Reply) -> Option<String> {
+    match reply {
+        Reply::Error(text) => Some(String::from_utf8_lossy(text).into_owned()),
+        Reply::Array(items) => items.iter().find_map(error_of),
+        _ => None,
+    }
+}

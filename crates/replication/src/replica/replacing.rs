@@ -1,0 +1,134 @@
+//! Replaces our dataset by the primary's snapshot. No other code does that, so no write is dropped without the guard's verdict.
+
+use quorate_stdx::{Lineage, Offset, Relation};
+
+use super::upstream::Offer;
+use super::{ACK_PERIOD, Output, PrimaryLink, REFUSED_RETRY, Replacement, Replica, Stage, Turn, Verdict, judge};
+use crate::event::LinkEvent;
+use crate::replication::Cx;
+use crate::{LinkId, Planted};
+
+/// `master_link_error` of a replica that waits for the Sentinels of its primary.
+const AWAITS_SENTINELS: &str = "it has writes that the master lacks, and waits for the Sentinels";
+
+impl Replica {
+    /// Ends the attempt before PSYNC if the Sentinels may still prefer our data to those of the primary.
+    pub(super) fn awaits_sentinels(&mut self, cx: &mut Cx<'_>, link: LinkId) -> bool {
+        let Some(Stage::Handshaking(shake)) = self.stage(cx.now, link) else { return false };
+        let theirs = shake.origin().lineage.as_ref().filter(|_| shake.origin().awaits_sentinels);
+        let has_more = |theirs| matches!(cx.lineage().compare(theirs), Relation::Ahead | Relation::Diverged);
+        let has_more = theirs.is_some_and(has_more);
+        let Some(upstream) = self.upstream.as_mut().filter(|it| has_more && !it.is_ordered(cx.now)) else {
+            return false;
+        };
+        if upstream.trouble.show(AWAITS_SENTINELS) {
+            cx.announce(LinkEvent::AwaitsSentinels);
+        }
+        self.give_up(cx);
+        true
+    }
+
+    pub(super) fn on_offered(
+        &mut self,
+        cx: &mut Cx<'_>,
+        link: LinkId,
+        theirs: Option<u64>,
+        ours: u64,
+        stored: Option<Lineage>,
+    ) -> Turn {
+        let Some(Stage::Receiving { offer, .. }) = self.stage(cx.now, link) else { return Turn::Stay };
+        let offer = offer.clone();
+        let (own, offered) = (cx.lineage().holding(ours > 0), offer.lineage(stored, theirs != Some(0)));
+        let relation = own.compare(&offered);
+        match judge(&self.replacement(cx, &offer, relation, theirs, ours)) {
+            Verdict::Keep(refused) if !cx.config.has(Planted::LoadsEmptiness) => {
+                cx.announce(LinkEvent::OfferRefused { refused, ours });
+                self.close_link(cx);
+                self.upstream.iter_mut().for_each(|upstream| upstream.on_refused(&offer, refused));
+                self.link = PrimaryLink::Waiting { until: cx.now + REFUSED_RETRY };
+                Turn::Stay
+            }
+            Verdict::SetAside if !cx.config.has(Planted::SkipsSetAside) => {
+                let tail = own.tail_start(&offered).filter(|_| !cx.config.has(Planted::IgnoresTail));
+                cx.announce(LinkEvent::SettingAside);
+                cx.push(Output::SetAside { link, tail });
+                Turn::Stay
+            }
+            _ => Turn::Replace { is_covered: relation == Relation::Covered },
+        }
+    }
+
+    fn replacement<'a>(
+        &self,
+        cx: &Cx<'a>,
+        offer: &'a Offer,
+        relation: Relation,
+        theirs: Option<u64>,
+        ours: u64,
+    ) -> Replacement<'a> {
+        let upstream = self.upstream.as_ref();
+        let at = offer.history.map_or(Offset(0), |(_, at)| at);
+        Replacement {
+            config: cx.config,
+            relation,
+            ordered_by: offer.ordered_by,
+            is_clustered: upstream.is_some_and(|upstream| upstream.node.is_some()),
+            ours,
+            theirs,
+            behind: at < cx.backlog.end(),
+            origin: &offer.origin,
+            unheard: upstream.and_then(|upstream| upstream.heard).map(|heard| cx.now.since(heard)),
+            followed: upstream.and_then(|upstream| upstream.run),
+            refused: upstream.and_then(|upstream| upstream.refusal_of(offer)),
+        }
+    }
+
+    pub(super) fn on_set_aside(&mut self, cx: &mut Cx<'_>, link: LinkId, result: Result<(), String>) -> Turn {
+        let Some(Stage::Receiving { .. }) = self.stage(cx.now, link) else { return Turn::Stay };
+        let Err(error) = result else { return Turn::Replace { is_covered: false } };
+        self.close_link(cx);
+        let Some(upstream) = &mut self.upstream else { return Turn::Stay };
+        let why = format!(
+            "keeps its data, because it can't set aside the writes that the master lacks: {error}. Make room on its disk"
+        );
+        let pause = upstream.trouble.add(cx.now, cx.backlog.end(), format!("it {why}")).min(REFUSED_RETRY);
+        cx.announce(LinkEvent::NotSetAside { why, pause });
+        self.link = PrimaryLink::Waiting { until: cx.now + pause };
+        Turn::Stay
+    }
+
+    /// Starts the load. From now on there is nothing to continue from.
+    pub(crate) fn load(&mut self, cx: &mut Cx<'_>, is_covered: bool) {
+        let PrimaryLink::Active { id: link, stage, .. } = &mut self.link else { return };
+        let &mut Stage::Receiving { ref offer, total, read } = stage else { return };
+        *stage = Stage::Loading { offer: offer.clone(), total, read, broken: false, note_due: cx.now + ACK_PERIOD };
+        self.resumable = false;
+        self.stream = None;
+        if let Some(upstream) = &mut self.upstream {
+            upstream.has_history = false;
+        }
+        cx.announce(LinkEvent::Loading);
+        cx.push(Output::Load { link: *link, is_covered });
+    }
+
+    pub(super) fn on_loaded(&mut self, cx: &mut Cx<'_>, link: LinkId, stored: Option<Lineage>, has_keys: bool) -> Turn {
+        let Some(Stage::Loading { offer, .. }) = self.stage(cx.now, link) else { return Turn::Stay };
+        let (history, lineage) = (offer.history, offer.lineage(stored, has_keys));
+        self.resumable = history.is_some();
+        cx.announce(LinkEvent::Loaded);
+        Turn::Loaded { history, lineage }
+    }
+
+    pub(super) fn on_load_failed(&mut self, cx: &mut Cx<'_>, link: LinkId, why: String, lasting: bool) {
+        let Some(Stage::Receiving { .. } | Stage::Loading { .. }) = self.stage(cx.now, link) else { return };
+        self.hang_up(cx);
+        let upstream = self.upstream.as_mut().filter(|_| lasting);
+        let pause = upstream.map(|upstream| upstream.trouble.add(cx.now, cx.backlog.end(), why.clone()));
+        self.is_stuck |= lasting;
+        cx.announce(LinkEvent::LoadFailed { why, pause });
+        match pause {
+            Some(pause) => self.link = PrimaryLink::Waiting { until: cx.now + pause },
+            None => self.retry(cx, false),
+        }
+    }
+}

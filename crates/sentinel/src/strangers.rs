@@ -1,0 +1,76 @@
+//! Tells the servers that have the data of the monitored primary from those that merely use one of its addresses.
+//!
+//! A replica that was just told to follow the primary still has its earlier data, perhaps with a higher offset. The address of a
+//! lost replica may go to a primary of another deployment. And after SYNCSET FORCE, a former replica leads a shard of its own.
+
+use quorate_stdx::Lineage;
+
+use crate::address::Addr;
+use crate::core::Core;
+use crate::info::{Info, Role};
+use crate::primary::{Primary, Server};
+
+impl Primary {
+    /// Records the primary's lineage, from its own INFO or from that of a replica that is linked to it. A primary that may have
+    /// lost its data tells nothing about them.
+    pub(crate) fn note_lineage(&mut self, core: &Core, of_primary: bool, info: &Info) {
+        let leads = |addr: &Addr| core.names.same_place(addr, &self.server.node.addr);
+        let tells = match &info.role {
+            Role::Primary { .. } => of_primary,
+            Role::Replica(following) => !of_primary && following.is_linked && leads(&following.of),
+        };
+        let is_in_doubt = self.server.emptied.is_some() || (self.data_check.is_open() && self.lineage.is_some());
+        if tells && !is_in_doubt && info.lineage.is_some() {
+            self.lineage.clone_from(&info.lineage);
+        }
+    }
+
+    /// Whether a replica with this INFO has synced with the primary. `None` if either lineage is unknown.
+    pub(crate) fn has_synced(&self, info: &Info) -> Option<bool> {
+        Some(self.lineage.as_ref()?.is_related_to(info.lineage.as_ref()?))
+    }
+
+    /// The replica's position in the primary's replication stream, as far as it is known. After a restart, a replica
+    /// only knows the end of its own log. This is the same position if the replication ids are equal.
+    pub(crate) fn offset_of(&self, info: &Info) -> u64 {
+        match info.history.is_some() && info.history == self.lineage.as_ref().and_then(Lineage::latest) {
+            true => info.offset.max(info.log_end),
+            false => info.offset,
+        }
+    }
+
+    /// Whether the server leads replicas that this Sentinel doesn't know.
+    fn has_unknown_replicas(&self, core: &Core, server: &Server) -> bool {
+        let Some(Role::Primary { replicas }) = server.info.as_ref().map(|info| &info.role) else { return false };
+        replicas.iter().any(|addr| !self.servers().any(|known| core.names.same_place(&known.node.addr, addr)))
+    }
+
+    /// Whether the server is the primary of another deployment. It is neither demoted nor promoted.
+    pub(crate) fn is_stranger(&self, core: &Core, server: &Server) -> bool {
+        let theirs = server.lineage().filter(|theirs| theirs.dataset().is_some());
+        let is_foreign = self.lineage.as_ref().zip(theirs).is_some_and(|(ours, theirs)| !ours.is_related_to(theirs));
+        is_foreign && self.has_unknown_replicas(core, server)
+    }
+
+    /// Whether the server leads another sync set with our data, and takes writes. It is not demoted.
+    pub(crate) fn is_forced_leader(&self, core: &Core, server: &Server) -> bool {
+        let follows = |server: &&Server| self.is_followed_by(core, server);
+        let mut ours = std::iter::once(&self.server).chain(self.replicas.values().filter(follows));
+        let ours = ours.find_map(|server| server.info.as_ref()?.shard);
+        server.info.as_ref().is_some_and(|info| {
+            let has_other_shard = info.shard.zip(ours).is_some_and(|(theirs, ours)| theirs != ours);
+            server.says_it_leads && info.leads_shard && has_other_shard && self.has_synced(info) != Some(false)
+        })
+    }
+
+    /// The forced leader that replaces our primary in the next failover.
+    pub(crate) fn forced_successor(&self, core: &Core) -> Option<&Addr> {
+        let is_fit = |server: &Server| server.node.is_reachable() && !self.has_unknown_replicas(core, server);
+        let mut leaders = self.replicas.iter().filter(|(_, server)| self.is_forced_leader(core, server));
+        leaders.find(|(_, server)| is_fit(server)).map(|(addr, _)| addr).filter(|_| self.server.node.down.is_some())
+    }
+
+    pub(crate) fn is_followed_by(&self, core: &Core, replica: &Server) -> bool {
+        replica.following().is_some_and(|following| core.names.same_place(&following.of, &self.server.node.addr))
+    }
+}

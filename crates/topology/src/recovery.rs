@@ -1,0 +1,271 @@
+//! Finds the commands that end an outage of a replication group, for `quorate status`.
+//!
+//! The plan chooses one server to lead, and lets all others follow it. No step destroys a write: a server that has one which the
+//! leader lacks gets REJOIN, and sets it aside. Servers and Sentinels recover from most outages by themselves, so an operator needs
+//! the plan only if it stays the same for a while.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use quorate_stdx::{Lineage, Relation};
+
+use crate::address::Address;
+use crate::info::Info;
+use crate::refusal::Refusal;
+
+/// What a server says about its data.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Copy {
+    /// `None` while it loads, and for very old servers.
+    pub lineage: Option<Lineage>,
+    /// It states its lineage itself, so it also knows REJOIN.
+    can_set_aside: bool,
+    keys: u64,
+    /// The end of its log.
+    end: u64,
+    follows: Option<Address>,
+    is_linked: bool,
+    /// It doesn't follow its primary, because that would replace its data.
+    keeps_data: bool,
+    former_primary: Option<Address>,
+    refusal: Option<Refusal>,
+    /// With `sync-replication`: its shard, and whether it knows that it has all acknowledged writes.
+    shard: Option<String>,
+    is_complete: bool,
+    /// Number of the files that it has set aside.
+    pub tails: u64,
+    pub snapshots: u64,
+}
+
+impl Copy {
+    pub fn read(info: &Info) -> Copy {
+        let databases =
+            info.numbered("db").filter_map(|(_, value)| crate::info::part(value, "keys")?.parse::<u64>().ok());
+        let keeps = |error: &str| {
+            ["full resync refused", "another shard", "without sync-replication"].iter().any(|text| error.contains(text))
+        };
+        Copy {
+            lineage: Lineage::of_info(info.fields()),
+            can_set_aside: info.get("lineage").is_some(),
+            keys: databases.fold(0, u64::saturating_add),
+            end: info.number("master_repl_offset"),
+            follows: info
+                .get("master_host")
+                .zip(info.get("master_port"))
+                .and_then(|(host, port)| Address::of(host, port)),
+            is_linked: info.get("master_link_status") == Some("up"),
+            keeps_data: info.get("master_link_error").is_some_and(keeps),
+            former_primary: info
+                .get("former_primary")
+                .and_then(|text| text.rsplit_once(':'))
+                .and_then(|(host, port)| Address::of(host, port)),
+            refusal: Refusal::of(info),
+            shard: info.get("sync_repl_shard").map(str::to_owned),
+            is_complete: info.flag("sync_repl_complete"),
+            tails: info.number("set_aside_tails"),
+            snapshots: info.number("set_aside_snapshots"),
+        }
+    }
+
+    /// Replaces the addresses of other servers by those under which they are known.
+    #[must_use]
+    pub fn renamed(mut self, known_as: impl Fn(&Address) -> Address) -> Copy {
+        for address in [&mut self.follows, &mut self.former_primary].into_iter().flatten() {
+            *address = known_as(address);
+        }
+        self
+    }
+
+    /// Whether it is a primary that takes writes, or soon does again.
+    fn is_open(&self) -> bool {
+        self.follows.is_none() && matches!(self.refusal, None | Some(Refusal::Lags | Refusal::Paused))
+    }
+
+    /// Whether it is a primary that waits for other servers of its sync set.
+    fn is_closed(&self) -> bool {
+        matches!(self.refusal, Some(Refusal::Incomplete | Refusal::NeedsReplica | Refusal::CutOff))
+    }
+
+    fn compare(&self, other: &Copy) -> Relation {
+        self.lineage
+            .as_ref()
+            .zip(other.lineage.as_ref())
+            .map_or(Relation::Unknown, |(ours, theirs)| ours.compare(theirs))
+    }
+
+    fn is_related_to(&self, other: &Copy) -> bool {
+        let has_same_past = self.lineage.as_ref().zip(other.lineage.as_ref()).is_some_and(|(a, b)| a.is_related_to(b));
+        has_same_past || (self.shard.is_some() && self.shard == other.shard)
+    }
+
+    /// Whether this server is the better leader for sure.
+    fn outranks(&self, other: &Copy) -> bool {
+        let leads_shard = |copy: &Copy| copy.is_open() && copy.shard.is_some();
+        match (leads_shard(self), leads_shard(other)) {
+            (true, false) if self.is_related_to(other) => true,
+            (false, true) if self.is_related_to(other) => false,
+            // A sync set compares its members by their offsets.
+            _ if self.shard.is_some() && self.shard == other.shard => false,
+            _ => other.compare(self) == Relation::Covered && self.compare(other) != Relation::Covered,
+        }
+    }
+}
+
+/// A server that answers.
+#[derive(Debug, Clone)]
+pub struct Server {
+    pub address: Address,
+    pub copy: Copy,
+    /// The Sentinels that monitor it, as a primary or as a replica.
+    pub watch: Option<Watch>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Watch {
+    pub name: String,
+    /// One of the Sentinels, and the primary that it names.
+    pub sentinel: Address,
+    pub primary: Address,
+    /// That Sentinel knows SENTINEL FAILOVER with TO.
+    pub takes_target: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Step {
+    /// Send this command to that server or Sentinel.
+    Command(Address, Vec<String>),
+    /// Copy the data of this server, which can't set them aside.
+    BackUp(Address),
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Step::Command(at, words) => write!(f, "at {at}: {}", words.join(" ")),
+            Step::BackUp(at) => write!(f, "back up {at} with redis-cli --rdb FILE"),
+        }
+    }
+}
+
+/// The way out of one outage.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Plan {
+    /// The server that `trouble` is about.
+    pub subject: Address,
+    pub trouble: String,
+    pub steps: Vec<Step>,
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}. If that lasts for 30 s, run these commands, which lose no write:", self.trouble)?;
+        self.steps.iter().enumerate().try_for_each(|(index, step)| write!(f, " ({}) {step}", index + 1))
+    }
+}
+
+/// A plan for each group of servers that needs one. `all_answer` says that no known server is missing.
+pub fn plans(servers: &[Server], all_answer: bool) -> Vec<Plan> {
+    let (mut left, mut plans): (Vec<&Server>, _) = (servers.iter().collect(), Vec::new());
+    while !left.is_empty() {
+        let mut group = vec![left.remove(0)];
+        while let Some(index) = left.iter().position(|it| group.iter().any(|member| belong_together(member, it))) {
+            group.push(left.remove(index));
+        }
+        group.sort_by_key(|server| &server.address);
+        plans.extend(plan(&group, all_answer));
+    }
+    plans
+}
+
+fn belong_together(one: &Server, other: &Server) -> bool {
+    let knows = |a: &Server, b: &Server| [&a.copy.follows, &a.copy.former_primary].contains(&&Some(b.address.clone()));
+    let is_known = knows(one, other) || knows(other, one) || one.copy.is_related_to(&other.copy);
+    // Groups that Sentinels watch under two names are separate on purpose.
+    is_known && one.watch.as_ref().zip(other.watch.as_ref()).is_none_or(|(a, b)| a.name == b.name)
+}
+
+fn plan(group: &[&Server], all_answer: bool) -> Option<Plan> {
+    if group.iter().any(|server| server.copy.lineage.is_none()) {
+        return None;
+    }
+    let (subject, trouble) = trouble(group)?;
+    let watch = group.iter().find_map(|server| server.watch.as_ref());
+    let leader = leader(group, watch)?;
+    let command = |at: &Address, line: &str| Step::Command(at.clone(), line.split(' ').map(str::to_owned).collect());
+    let mut steps = Vec::new();
+    match watch {
+        Some(watch) if watch.primary != leader.address => {
+            let mut words = vec!["SENTINEL".to_owned(), "FAILOVER".to_owned(), watch.name.clone()];
+            if watch.takes_target {
+                words.extend(["TO".to_owned(), leader.address.host.clone(), leader.address.port.to_string()]);
+            }
+            steps.push(Step::Command(watch.sentinel.clone(), words));
+        }
+        _ if leader.copy.follows.is_some() => steps.push(command(&leader.address, "REPLICAOF NO ONE")),
+        _ => {}
+    }
+    let mut moved = BTreeSet::from_iter((watch.is_none() && !steps.is_empty()).then_some(&leader.address));
+    for Server { address, copy, .. } in group.iter().filter(|server| server.address != leader.address) {
+        let changes_shard = copy.shard.is_some() && copy.shard != leader.copy.shard;
+        if copy.follows.as_ref() == Some(&leader.address) && !copy.keeps_data && !changes_shard {
+            continue;
+        }
+        let is_covered = copy.compare(&leader.copy) == Relation::Covered && !copy.is_open() && !copy.is_linked;
+        let to = format!("{} {}", leader.address.host, leader.address.port);
+        if copy.can_set_aside && (changes_shard || !is_covered) {
+            steps.push(command(address, &format!("REJOIN {to}{}", if changes_shard { " NEWSHARD" } else { "" })));
+        } else {
+            steps.extend((!is_covered).then(|| Step::BackUp(address.clone())));
+            steps.push(command(address, &format!("REPLICAOF {to}")));
+        }
+        moved.insert(address);
+    }
+    if steps.is_empty() && all_answer && must_force(group, leader) {
+        steps.push(command(&leader.address, "SYNCSET FORCE"));
+    }
+    steps.extend(moved.into_iter().map(|address| command(address, "CONFIG REWRITE")));
+    (!steps.is_empty()).then(|| Plan { subject: subject.address.clone(), trouble, steps })
+}
+
+/// The first thing that keeps the group from having one primary that all follow.
+fn trouble<'a>(group: &[&'a Server]) -> Option<(&'a Server, String)> {
+    let find = |is_it: &dyn Fn(&Copy) -> bool| group.iter().copied().find(|server| is_it(&server.copy));
+    let is_in_group = |address: &Address| group.iter().any(|server| server.address == *address);
+    let mut primaries = group.iter().copied().filter(|server| server.copy.follows.is_none());
+    if let (Some(first), Some(second)) = (primaries.next(), primaries.next()) {
+        let text =
+            format!("is a primary of the same data as {}, and neither gets the writes of the other", first.address);
+        Some((second, text))
+    } else if let Some(server) = find(&|copy| copy.keeps_data) {
+        Some((server, format!("keeps {} keys that its primary would replace", server.copy.keys)))
+    } else if let Some(server) = find(&Copy::is_closed).filter(|_| group.len() > 1) {
+        Some((server, "can't lead its sync set".to_owned()))
+    } else if find(&|copy| !copy.follows.as_ref().is_some_and(is_in_group)).is_none() {
+        Some((group[0], "and its replicas follow each other".to_owned()))
+    } else {
+        None
+    }
+}
+
+/// The server with the best copy. Among equal ones, it is the one that needs the fewest steps.
+fn leader<'a>(group: &[&'a Server], watch: Option<&Watch>) -> Option<&'a Server> {
+    let is_primary = |server: &Server| watch.map_or(server.copy.follows.is_none(), |it| it.primary == server.address);
+    // Its report may be newer than that of its primary.
+    let is_fed = |copy: &Copy| {
+        copy.is_linked && group.iter().any(|it| copy.follows.as_ref() == Some(&it.address) && it.copy.is_open())
+    };
+    let rivals: Vec<&Server> = group.iter().copied().filter(|server| !is_fed(&server.copy)).collect();
+    let best = rivals.iter().copied().filter(|server| !rivals.iter().any(|other| other.copy.outranks(&server.copy)));
+    let best: Vec<&Server> = best.collect();
+    let most_keys = best.iter().max_by_key(|server| (server.copy.keys, is_primary(server), server.copy.is_open()))?;
+    let shard = most_keys.copy.shard.as_ref();
+    let members = best.iter().copied().filter(|server| shard.is_some() && server.copy.shard.as_ref() == shard);
+    let rank = |server: &&Server| (server.copy.is_open(), server.copy.is_complete, server.copy.end, is_primary(server));
+    members.max_by_key(rank).or(Some(*most_keys))
+}
+
+/// Whether all servers follow the best copy, and the sync set still can't elect it: members have lost their data or their votes.
+fn must_force(group: &[&Server], leader: &Server) -> bool {
+    let has_lost_votes = group.iter().any(|server| server.copy.shard != leader.copy.shard);
+    leader.copy.refusal == Some(Refusal::Incomplete) || (leader.copy.refusal == Some(Refusal::CutOff) && has_lost_votes)
+}

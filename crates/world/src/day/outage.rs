@@ -1,0 +1,223 @@
+//! An outage of one shard: all processes stop, and return in any order, some with a lost or an old folder.
+//!
+//! The operator runs only the commands that `quorate status` prints, and the shard must become whole again. Meanwhile, no server may
+//! drop an acknowledged write (`server/lineage.rs`), and no lineage may claim writes that its copy lacks.
+
+use quorate_replication::{Addr, Authority, Order};
+use quorate_sim::{MS, Outcome, Paths, SECOND};
+use quorate_stdx::{Relation, Rng};
+use quorate_topology::recovery::{self, Copy, Plan, Step, Watch};
+use quorate_topology::{Address, Info};
+
+use super::Day;
+use crate::Bug;
+use crate::env::{PORT, host_at, ip_of};
+use crate::folder::{Folder, Persistence};
+use crate::keys::Keys;
+use crate::sentinel::NAME;
+use crate::world::{Stop, World};
+
+/// Interval between two runs of `quorate status`.
+const LOOK: u64 = 500 * MS;
+/// The operator acts when the plan has been the same for this time.
+const PATIENCE: u64 = 12 * SECOND;
+/// Time for the shard to become whole, with all that the operator does.
+const RECOVERY: u64 = 150 * SECOND;
+
+pub(crate) fn play(seed: u64, bug: Option<Bug>, is_traced: bool) -> Outcome {
+    let mut world = World::new(Rng::new(seed), 200 * MS, bug, is_traced);
+    let has_sentinels = world.draw(6) == 0;
+    let mut day = Day::deploy(world, has_sentinels);
+    let result = day.play_outage();
+    day.world.end(result)
+}
+
+fn address(host: usize) -> Address {
+    Address { host: ip_of(host), port: PORT }
+}
+
+impl Day {
+    fn processes(&self) -> Vec<usize> {
+        [&self.servers[..], &self.sentinels, &self.settings.witnesses].concat()
+    }
+
+    fn shuffled(&mut self, mut hosts: Vec<usize>) -> Vec<usize> {
+        (0..hosts.len()).rev().map(|last| hosts.swap_remove(self.world.draw(last + 1))).collect()
+    }
+
+    fn folders(&mut self) -> Vec<Folder> {
+        self.processes().into_iter().map(|host| self.world.copy_folder(host)).collect()
+    }
+
+    fn play_outage(&mut self) -> Result<(), String> {
+        let first: Vec<Folder> = self.folders().into_iter().map(|folder| folder.emptied()).collect();
+        self.await_whole().map_err(|why| format!("at the start: {why}"))?;
+        self.world.pass_some(500 * MS)?;
+        let old = self.folders();
+        for _ in 0..self.world.draw(3) {
+            self.precede()?;
+        }
+        self.world.narrate(|| "the outage begins".to_owned());
+        // Only such disks have every acknowledged write after a power failure.
+        let is_promised = self.settings.is_durable && self.settings.persistence == Persistence::Always;
+        self.world.env.ledger.is_promising = is_promised;
+        self.world.pass_some(500 * MS)?;
+        let (how, gap) = (self.any_stop(), self.world.pick(&[1, 1, 700 * MS]));
+        let hosts = self.processes();
+        for host in self.shuffled(hosts.clone()) {
+            self.world.stop(host, how);
+            self.world.pass_some(gap)?;
+        }
+        let rate = self.world.pick(&[0, 2, 2, 4]);
+        for (index, host) in hosts.iter().enumerate() {
+            if self.world.draw(8) < rate {
+                self.damage(*host, &first[index], &old[index]);
+            }
+        }
+        let gap = self.world.pick(&[10 * MS, SECOND, 4 * SECOND, 14 * SECOND]);
+        for host in self.shuffled(hosts) {
+            self.world.start(host);
+            self.world.pass_some(gap)?;
+            self.check_lineages()?;
+        }
+        self.recover()
+    }
+
+    /// Draws something that happens shortly before the outage.
+    fn precede(&mut self) -> Result<(), String> {
+        let (primary, replica) = (self.leader().unwrap_or(self.primary), self.any_replica());
+        let (event, is_by_hand) = (self.world.draw(9), !self.has_sentinels());
+        self.world.narrate(|| format!("before the outage: event {event} with host {replica}"));
+        match event {
+            0 => drop(self.world.at_server(primary, |server, env| server.remove(env, true))),
+            1 => drop(self.world.at_server(primary, |server, env| server.remove(env, false))),
+            2 => self.world.stop(replica, Stop::Kill),
+            3 => self.world.at_server(replica, |server, _| server.save()).unwrap_or_default(),
+            4 if is_by_hand => {
+                let other = self.any_replica();
+                self.command(replica, Order::Follow { to: Addr::new(ip_of(other), PORT), by: Authority::Standing });
+                self.world.at_server(replica, |server, _| server.rewrite_config());
+            }
+            5 => self.world.folder(replica).settings.hides_lineage = true,
+            // With two of these, a partition has two promotions.
+            6 | 7 => {
+                let apart = if event == 6 { replica } else { primary };
+                self.world.partition(|paths| paths.isolate(&[apart]));
+                if is_by_hand {
+                    self.command(replica, Order::Lead);
+                }
+                self.world.pass_some(3 * SECOND)?;
+                if self.world.draw(3) == 0 {
+                    self.world.at_server(replica, |server, _| server.force());
+                    self.world.pass_some(3 * SECOND)?;
+                }
+            }
+            _ => self.world.folder(replica).is_full = true,
+        }
+        self.world.pass_some(500 * MS)?;
+        self.check_lineages()
+    }
+
+    fn damage(&mut self, host: usize, first: &Folder, old: &Folder) {
+        let kind = self.world.draw(4);
+        self.world.narrate(|| {
+            format!(
+                "host {host} {}",
+                ["loses its folder", "gets an old folder", "gets an old file", "loses its data file"][kind]
+            )
+        });
+        let folder = self.world.folder(host);
+        match kind {
+            0 => *folder = first.clone(),
+            1 => *folder = old.clone(),
+            2 => folder.data = old.data.clone(),
+            _ => folder.save(None),
+        }
+        (self.world.env.ledger.is_promising, self.world.env.ledger.promised) = (false, Keys::default());
+    }
+
+    fn check_lineages(&self) -> Result<(), String> {
+        let copies: Vec<_> = self.running().filter_map(|(host, server)| Some((host, server.copy()?))).collect();
+        for ((host, ours), (other, theirs)) in
+            copies.iter().flat_map(|one| copies.iter().map(move |other| (one, other)))
+        {
+            if ours.0.compare(&theirs.0) == Relation::Covered && ours.1.without(theirs.1).next().is_some() {
+                return Err(format!("host {host} is covered by host {other}, which lacks one of its writes"));
+            }
+        }
+        Ok(())
+    }
+
+    fn recover(&mut self) -> Result<(), String> {
+        self.world.partition(Paths::heal);
+        let (began, mut plans, mut since) = (self.world.env.now, Vec::new(), 0);
+        loop {
+            let before = self.world.env.now;
+            self.world.pass(LOOK)?;
+            self.check_lineages()?;
+            let Some(defect) = self.defect(before) else { return Ok(()) };
+            let now = self.world.env.now;
+            if now - began > PATIENCE {
+                self.servers.clone().into_iter().for_each(|host| self.world.folder(host).is_full = false);
+            }
+            let latest = self.status();
+            if now - began > RECOVERY {
+                self.narrate_servers();
+                return Err(format!("no recovery: {defect}; status says {:?}", latest.first().map(Plan::to_string)));
+            }
+            let steps: Vec<Step> = latest.into_iter().flat_map(|plan| plan.steps).collect();
+            if steps != plans {
+                (plans, since) = (steps, now);
+            } else if now - since >= PATIENCE {
+                std::mem::take(&mut plans).iter().try_for_each(|step| self.obey(step))?;
+            }
+        }
+    }
+
+    /// The plans of `quorate status`, which is given all servers.
+    fn status(&mut self) -> Vec<Plan> {
+        let views = self.sentinels.iter().filter_map(|host| Some((*host, self.world.sentinel(*host)?.view()?)));
+        let watch = views.max_by_key(|(_, (epoch, _))| *epoch).map(|(host, (_, primary))| Watch {
+            name: NAME.to_owned(),
+            sentinel: address(host),
+            primary: address(primary),
+            takes_target: true,
+        });
+        let mut servers = Vec::new();
+        for host in self.servers.clone() {
+            let info = self.world.at_server(host, |server, env| server.info(env)).expect("all servers run");
+            servers.push(recovery::Server {
+                address: address(host),
+                copy: Copy::read(&Info::of(&info)),
+                watch: watch.clone(),
+            });
+        }
+        recovery::plans(&servers, true)
+    }
+
+    fn narrate_servers(&mut self) {
+        const FIELDS: [&str; 8] = [
+            "master_host", "master_link_error", "db0", "tenure", "master_repl_offset", "sync_repl_wait_reason",
+            "sync_repl_complete", "sync_repl_shard",
+        ];
+        for host in self.servers.clone() {
+            let info = Info::of(&self.world.at_server(host, |server, env| server.info(env)).unwrap_or_default());
+            self.world.narrate(|| format!("host {host}: {}", FIELDS.map(|name| info.get(name).unwrap_or("-")).join(" | ")));
+        }
+    }
+
+    fn obey(&mut self, step: &Step) -> Result<(), String> {
+        self.world.narrate(|| format!("the operator: {step}"));
+        let (host, words) = match step {
+            Step::BackUp(at) => (host_at(&at.host), Vec::new()),
+            Step::Command(at, words) => (host_at(&at.host), words.iter().map(String::as_str).collect()),
+        };
+        if let ["SENTINEL", "FAILOVER", name, "TO", to, _] = words[..] {
+            let (name, replica) = (name.to_owned(), quorate_sentinel::Addr::new(to, PORT));
+            self.world.at_sentinel(host, quorate_sentinel::Order::FailoverTo { name, replica });
+        } else {
+            self.world.at_server(host, |server, env| server.obey(env, &words));
+        }
+        self.world.pass_some(SECOND)
+    }
+}
