@@ -23,6 +23,8 @@ byte term_of[MEMBERSHIPS], leader_of[MEMBERSHIPS], members[MEMBERSHIPS], voters[
 byte term[4], stored[4];
 /* Sets of servers: those that have the write, those that have lost no data, and those whose promise has not expired. */
 byte has, complete, promised;
+/* The servers that have set the acknowledged write aside. */
+byte aside;
 
 /* In the memory of each leader. `previous` counts until a majority has stored `current`. */
 byte current[4], previous[4], has_stored[4], acked[4];
@@ -31,6 +33,9 @@ byte current[4], previous[4], has_stored[4], acked[4];
 byte leaders, open, leased, owes;
 
 bool is_written, is_acknowledged;
+/* A server was elected after all members had lost data. Until then, each leader has the acknowledged write. */
+bool is_unclean;
+#define IS_PROMISED (is_acknowledged && !is_unclean)
 hidden byte v;
 
 #define HOLDS(s) (IN(s, open) && previous[s] == current[s])
@@ -72,6 +77,9 @@ byte compared;
 #define WINS_COMPARISON(s, m) (FIT(m) & ~BIT(s) & (IN(s, has) -> 15 : ~has))
 #endif
 
+/* Once all members have lost data, any server may lead. That includes the one with the most data, and SYNCSET FORCE. */
+#define HAVE_ALL_LOST(m) !(members[m] & complete)
+
 /* Rule 4: a voter refuses a candidate with an older membership. */
 #ifdef ELECTS_OUTDATED
 #define IS_UP_TO_DATE(v, m) true
@@ -105,6 +113,20 @@ byte compared;
 #define MAY_REPLACE(s, r) (IN(s, leased) && !IN(r, NEEDED(s)))
 #endif
 
+/* A replica sets the writes aside that a snapshot lacks. */
+#ifdef SKIPS_SET_ASIDE
+#define SET_ASIDE(r) 0
+#else
+#define SET_ASIDE(r) (is_acknowledged << (r))
+#endif
+
+/* A replica moves to another shard by itself only while its primary is open and covers it. */
+#ifdef MOVES_UNCOVERED
+#define MAY_MOVE(s, r) true
+#else
+#define MAY_MOVE(s, r) (IN(s, leased) && IN(s, has) >= IN(r, has))
+#endif
+
 /* ---- the effects of the steps ---- */
 
 inline step_down(s) {
@@ -123,7 +145,7 @@ inline propose(s, new_members, new_voters) {
 
 /* The voters `quorum` elect `s` with the membership `m` in the term `t`. */
 inline elect(s, m, t, quorum) {
-    assert(!is_acknowledged || IN(s, has)); /* A new leader has each acknowledged write. */
+    assert(!IS_PROMISED || IN(s, has)); /* A new leader has each acknowledged write. */
     for (v : 0 .. proposed - 1) {
         assert(term_of[v] != t) /* A term has one leader. */
     }
@@ -158,8 +180,19 @@ inline restart(s) {
     step_down(s)
 }
 
+/* The files have survived, but nothing proves that. */
+inline crash(s) {
+    step_down(s); complete = complete & ~BIT(s)
+}
+
 inline lose_data(s) {
-    step_down(s); has = has & ~BIT(s); complete = complete & ~BIT(s)
+    crash(s); has = has & ~BIT(s); aside = aside & ~BIT(s)
+}
+
+/* A snapshot or a move replaces the data of `s`, without a fault and without an operator. */
+inline replace(s) {
+    assert(!is_acknowledged || !IN(s, has) || (has & ~BIT(s)) | aside); /* The write never leaves its last place. */
+    crash(s); has = has & ~BIT(s)
 }
 
 /* Rule 10: a server that leaves its shard gives up its claim to the data. */
@@ -202,7 +235,8 @@ byte who, base, new_term, quorum;
 #define WITH(s, o) \
     STEP(o < SERVERS && !IN(o, leaders) && IN(s, has), has = has | BIT(o); acked[s] = acked[s] | IN(s, leaders) << o) \
     STEP(o < SERVERS && !IN(o, leaders) && IN(o, has) && !IN(s, has) && MAY_REPLACE(s, o), \
-        assert(!is_acknowledged); /* No snapshot removes an acknowledged write. */ lose_data(o)) \
+        assert(!IS_PROMISED); /* No snapshot removes an acknowledged write. */ aside = aside | SET_ASIDE(o); replace(o)) \
+    STEP(o < SERVERS && !IN(o, leaders) && MAY_MOVE(s, o), replace(o)) \
     STEP(o < SERVERS && !IN(o, leaders) && IN(s, leased) && IN(o, has) == IN(s, has), complete = complete | BIT(o)) \
     STEP(MAY_CHANGE(s) && IN(o, members[current[s]]), propose(s, members[current[s]] & ~BIT(o), voters[current[s]])) \
     STEP(MAY_CHANGE(s) && IN(o, voters[current[s]]), propose(s, members[current[s]] & ~BIT(o), voters[current[s]] & ~BIT(o))) \
@@ -214,8 +248,8 @@ byte who, base, new_term, quorum;
 #define STEPS_OF(s, a, b, c) \
     STEP(IN(s, open) && !is_written, is_written = true; has = BIT(s)) \
     STEP(IN(s, leased & has) && !(NEEDED(s) & ~acked[s]), is_acknowledged = true; owes = owes | BIT(s)) \
-    STEP(IN(s, leased), assert(!is_acknowledged || IN(s, has))) /* Each answer shows each acknowledged write. */ \
-    STEP(true, restart(s)) STEP(true, lose_data(s)) STEP(true, leave(s)) \
+    STEP(IN(s, leased), assert(!IS_PROMISED || IN(s, has))) /* Each answer shows each acknowledged write. */ \
+    STEP(true, restart(s)) STEP(true, crash(s)) STEP(true, lose_data(s)) STEP(true, leave(s)) \
     ACCEPT(s, 1) ACCEPT(s, 2) ACCEPT(s, 3) ACCEPT(s, 4) \
     WITH(s, a) WITH(s, b) WITH(s, c) BOLD_CHANGE(s) EARLY_COMPARISON(s)
 
@@ -244,12 +278,12 @@ init {
         :: !IN(who, leaders) ->
             select(base : 0 .. proposed - 1);
             if
-            :: IN(who, FIT(base)) || WINS_COMPARISON(who, base) ->
+            :: IN(who, FIT(base)) || WINS_COMPARISON(who, base) || HAVE_ALL_LOST(base) ->
                 select(new_term : term_of[base] + 1 .. TERMS + 1);
                 select(quorum : 1 .. BIT(SERVERS) - 1);
                 if
                 :: IS_LEAST_MAJORITY(quorum, base) && MAY_VOTE(who, new_term) && ALL_OF(quorum, VOTES) ->
-                    d_step { elect(who, base, new_term, quorum); skip }
+                    d_step { is_unclean = is_unclean || HAVE_ALL_LOST(base); elect(who, base, new_term, quorum); skip }
                 :: else
                 fi
             :: else

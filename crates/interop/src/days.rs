@@ -23,6 +23,7 @@ mod draw;
 mod membership;
 mod model;
 mod oracles;
+mod outage;
 mod planned;
 mod play;
 mod restore;

@@ -25,6 +25,8 @@ pub struct LinkState {
     pub has_history: bool,
     /// See [`quorate_replication::Replication::is_stuck`].
     pub is_stuck: bool,
+    /// See [`quorate_replication::Replication::refuses`].
+    pub refuses: bool,
 }
 
 impl State {

@@ -9,13 +9,14 @@ mod durable;
 use std::net::SocketAddr;
 
 use anyhow::{Context as _, Result, bail};
+use quorate_client::Reply;
 use quorate_cluster::{NodeId, Slots};
 use serde::Serialize;
 
 use crate::Options;
 use crate::change::{await_that, field, forget, promote};
 use crate::cluster_view::{ClusterView, Member};
-use crate::node::Credentials;
+use crate::node::{self, Credentials};
 use crate::repair::{self, Repair};
 use crate::report::ranges;
 use crate::terminal::confirm;
@@ -142,6 +143,27 @@ impl State {
 }
 
 /// The replica that has the most data of this primary.
+/// The cluster as a node sees it that knows the owners of slots. One that has lost its folder knows only its seeds, if anything.
+fn read_with_slots(entry: SocketAddr, credentials: &Credentials) -> Result<ClusterView> {
+    let has_slots = |cluster: &ClusterView| cluster.members.iter().any(|member| !member.view.is_empty());
+    let mut cluster = ClusterView::read(entry, credentials)?;
+    if cluster.members.iter().any(|member| member.address == entry && !member.view.is_empty()) {
+        return Ok(cluster);
+    }
+    let mut others: Vec<SocketAddr> = cluster.members.iter().map(|member| member.address).collect();
+    for member in &mut cluster.members {
+        if let Ok(Reply::Array(pair)) = member.node.call(&["CONFIG", "GET", "cluster-join"]) {
+            let seeds = pair.last().map(node::text).unwrap_or_default();
+            others.extend(seeds.split_whitespace().filter_map(|seed| node::address(seed.split('@').next()?).ok()));
+        }
+    }
+    let found = others.into_iter().filter_map(|other| ClusterView::read(other, credentials).ok()).filter(has_slots);
+    match found.max_by_key(|cluster| cluster.members.len() + cluster.unreachable.len()) {
+        Some(cluster) => Ok(cluster),
+        None => bail!("{entry} knows no node with slots. Run this command at a node that has kept its folder"),
+    }
+}
+
 fn best_replica<'s>(nodes: &'s [Survivor], primary: &str) -> Option<&'s Survivor> {
     nodes.iter().filter(|node| node.primary.as_deref() == Some(primary)).max_by_key(|node| node.progress)
 }
@@ -182,7 +204,7 @@ impl Survivor {
 /// # Errors
 /// A node still reaches a primary that we don't, a node refuses, or the cluster doesn't work in time.
 pub(crate) fn run(entry: SocketAddr, credentials: &Credentials, options: &Options) -> Result<()> {
-    let mut cluster = ClusterView::read(entry, credentials)?;
+    let mut cluster = read_with_slots(entry, credentials)?;
     cluster.lost().keys().try_for_each(|id| cluster.ensure_down(*id))?;
     let (inventory, state) = (Inventory::of(&mut cluster)?, State::of(&mut cluster)?);
     let has_majority = state.has_majority(&inventory, cluster.unreachable.len());

@@ -314,6 +314,11 @@ impl Replication {
         self.replica.is_stuck()
     }
 
+    /// Whether we are a replica that keeps its data, and refuses those of its primary.
+    pub fn refuses(&self) -> bool {
+        self.replica.refuses()
+    }
+
     /// Whether the last stream came from a primary without `sync-replication`. Only a member of a sync set finds this out.
     pub fn has_plain_primary(&self) -> bool {
         self.replica.has_plain_primary

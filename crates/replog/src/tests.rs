@@ -123,8 +123,12 @@ fn another_history_starts_with_nothing_to_read() {
 #[test]
 fn what_was_before_can_be_read_by_those_who_lack_it() {
     let replog = ReplicationLog::default();
-    replog.open_behind(Offset(1000), 14, [b"the last ".to_vec(), b"of it".to_vec()].into_iter(), 1 << 20);
-    assert_eq!(replog.backlog(), Some(Offset(986)..Offset(1000)));
+    let pieces = [b"the last ".to_vec(), b"of it".to_vec()].into_iter();
+    let past = crate::Past { pieces, bytes: 14, exact: 12, databases: vec![(Offset(987), Db(2))] };
+    replog.open_behind(Offset(1000), Db(3), past, 1 << 20);
+    assert_eq!(replog.backlog(), Some(Offset(988)..Offset(1000)));
+    let after = |from| replog.after(Offset(from)).map(|(db, stretch)| (db.0, stretch.len()));
+    assert_eq!([986, 987, 1000, 1001].map(after), [None, Some((2, 13)), Some((3, 0)), None]);
     let position = replog.read_from(Offset(990)).unwrap();
     replog.append_raw(b"!");
     assert_eq!(read_all(&replog, &position), b"last of it!");
@@ -184,7 +188,7 @@ fn it_is_known_where_selects_are() {
     let first = replog.end().advance(WORD);
     replog.append(Db(2), b"!");
     let from = replog.append_raw(b"raw");
-    replog.append_selecting(b"*2\r\n$6\r\nSELECT-SET-*2\r\n$6\r\nSELECT-SET", &[0, 19]);
+    replog.append_selecting(b"*2\r\n$6\r\nSELECT-SET-*2\r\n$6\r\nSELECT-SET", &[0, 19], Db(0));
     assert_eq!(replog.take_selects(from.advance(19)), [first, from.advance(8)]);
     assert_eq!(replog.take_selects(replog.end()), [from.advance(27)]);
     replog.append(Db(3), b"gone");

@@ -462,8 +462,15 @@ impl Primary {
         if !matches!(self.failover, Failover::None | Failover::Electing { .. }) {
             return Err("INPROG Failover already in progress");
         }
+        // A primary doesn't list the replicas that it refuses.
+        if self.add_replica(core, to.clone()) {
+            core.resolve(&to.host);
+            core.save();
+            self.announce_replica(core, Level::Notice, "+slave", to);
+            return Err("NOGOODSLAVE This Sentinel did not know that replica yet. Repeat the command in a second");
+        }
         let known = self.replicas.iter().find(|(addr, _)| core.names.same_place(addr, to));
-        let (addr, server) = known.ok_or("ERR No replica of this master has that address")?;
+        let (addr, server) = known.ok_or("ERR That server is the master already")?;
         if server.node.link.commands.up().is_none() || server.info.as_ref().is_none_or(|info| info.is_loading) {
             return Err("NOGOODSLAVE That replica does not answer, or is loading its data");
         }

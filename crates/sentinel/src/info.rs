@@ -301,7 +301,11 @@ mod tests {
             is_failing_over,
             has_keys: false,
             has_bad_disk: false,
-            is_unchanged: false,
+            lineage: Lineage::of_file(None, history.map(|id| (id, quorate_stdx::Offset(12))), false).into(),
+            states_lineage: false,
+            awaits_lease: false,
+            shard: None,
+            leads_shard: false,
         };
         assert_eq!(parse(text), Ok(expected));
         let busy = parse(b"loading:1\nrole:master\nmaster_failover_state:waiting-for-sync\n");

@@ -119,7 +119,9 @@ impl Primary {
             self.candidacy = None;
             return;
         }
-        if self.newcomer_until.is_some() {
+        // A Sentinel that knows no replica would win again and again, and keep out the others, which may know one.
+        let is_useless = self.failures > 0 && self.replicas.is_empty() && !self.peers.is_empty();
+        if self.newcomer_until.is_some() || is_useless {
             return;
         }
         self.release_if_leader_is_gone(core);

@@ -78,7 +78,7 @@ impl Topology {
             self.judge_node(node, &mut found);
         }
         let groups = self.groups();
-        self.judge_outages(&mut found);
+        self.judge_outages(&groups, &mut found);
         for group in &groups {
             match group {
                 Group::Tree { name, branches, sentinels } => {
@@ -207,7 +207,7 @@ impl Topology {
     }
 
     /// Finds the outages of replication groups that may need an operator.
-    fn judge_outages(&self, found: &mut Findings) {
+    fn judge_outages(&self, groups: &[Group], found: &mut Findings) {
         let server = |(node, facts): (&Node, &Facts)| recovery::Server {
             address: node.address.clone(),
             copy: facts.copy.clone().renamed(|address| self.known_as(address).clone()),
@@ -215,7 +215,11 @@ impl Topology {
         };
         let servers: Vec<_> = self.live().filter(|(_, facts)| facts.part == Part::Server).map(server).collect();
         for plan in recovery::plans(&servers, self.nodes.values().all(|node| node.live().is_some())) {
-            found.add(HealthVerdict::Down, Some(&plan.subject), plan.to_string());
+            if plan.is_outage {
+                found.add(HealthVerdict::Down, Some(&plan.subject), plan.to_string());
+            } else if !groups.iter().any(|group| matches!(group, Group::Independent { .. })) {
+                found.add(HealthVerdict::Healthy, Some(&plan.subject), plan.to_string());
+            }
         }
     }
 
@@ -364,9 +368,16 @@ fn judge_members(views: &[(&Node, &Cluster)], found: &mut Findings) {
         let others = view.members.iter().filter(|member| member.id != me.id);
         let mut others = others.filter_map(|member| by_id.get(member.id.as_str())).peekable();
         if others.peek().is_some() && others.all(|other| other.member(&me.id).is_none()) {
-            let text =
-                "is unknown to the other nodes of its cluster. Stop it, or send it CLUSTER RESET and add it again";
-            found.add(HealthVerdict::Degraded, Some(&node.address), text);
+            let (address, keys) = (&node.address, node.live().map_or(0, |facts| facts.load.keys));
+            let remedy = match keys {
+                0 => "Stop it, or send it CLUSTER RESET and add it again".to_owned(),
+                _ => format!(
+                    "It may have the only copy of its {keys} keys. Back it up with redis-cli --rdb FILE. To lead with them, stop \
+                     the other nodes, and run quorate cluster recover {address}"
+                ),
+            };
+            let verdict = if keys == 0 { HealthVerdict::Degraded } else { HealthVerdict::Down };
+            found.add(verdict, Some(address), format!("is unknown to the other nodes of its cluster. {remedy}"));
         }
     }
 }

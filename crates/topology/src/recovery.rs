@@ -2,7 +2,7 @@
 //!
 //! The plan chooses one server to lead, and lets all others follow it. No step destroys a write: a server that has one which the
 //! leader lacks gets REJOIN, and sets it aside. Servers and Sentinels recover from most outages by themselves, so an operator needs
-//! the plan only if it stays the same for a while.
+//! the plan only if the outage lasts.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -27,6 +27,8 @@ pub struct Copy {
     is_linked: bool,
     /// It doesn't follow its primary, because that would replace its data.
     keeps_data: bool,
+    /// Its primary refuses it as a member of another shard.
+    has_other_shard: bool,
     former_primary: Option<Address>,
     refusal: Option<Refusal>,
     /// With `sync-replication`: its shard, and whether it knows that it has all acknowledged writes.
@@ -55,11 +57,12 @@ impl Copy {
                 .and_then(|(host, port)| Address::of(host, port)),
             is_linked: info.get("master_link_status") == Some("up"),
             keeps_data: info.get("master_link_error").is_some_and(keeps),
+            has_other_shard: info.get("master_link_error").is_some_and(|error| error.contains("another shard")),
             former_primary: info
                 .get("former_primary")
                 .and_then(|text| text.rsplit_once(':'))
                 .and_then(|(host, port)| Address::of(host, port)),
-            refusal: Refusal::of(info),
+            refusal: Refusal::of_sync_set(info).or(Refusal::of(info)),
             shard: info.get("sync_repl_shard").map(str::to_owned),
             is_complete: info.flag("sync_repl_complete"),
             tails: info.number("set_aside_tails"),
@@ -153,12 +156,15 @@ pub struct Plan {
     /// The server that `trouble` is about.
     pub subject: Address,
     pub trouble: String,
+    /// Otherwise the servers have nothing in common, and may be separate on purpose.
+    pub is_outage: bool,
     pub steps: Vec<Step>,
 }
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}. If that lasts for 30 s, run these commands, which lose no write:", self.trouble)?;
+        let condition = if self.is_outage { "the outage lasts for 30 s" } else { "they belong together" };
+        write!(f, "{}. If {condition}, run these commands, which lose no write:", self.trouble)?;
         self.steps.iter().enumerate().try_for_each(|(index, step)| write!(f, " ({}) {step}", index + 1))
     }
 }
@@ -166,13 +172,23 @@ impl fmt::Display for Plan {
 /// A plan for each group of servers that needs one. `all_answer` says that no known server is missing.
 pub fn plans(servers: &[Server], all_answer: bool) -> Vec<Plan> {
     let (mut left, mut plans): (Vec<&Server>, _) = (servers.iter().collect(), Vec::new());
+    let mut groups = 0;
     while !left.is_empty() {
+        groups += 1;
         let mut group = vec![left.remove(0)];
         while let Some(index) = left.iter().position(|it| group.iter().any(|member| belong_together(member, it))) {
             group.push(left.remove(index));
         }
         group.sort_by_key(|server| &server.address);
         plans.extend(plan(&group, all_answer));
+    }
+    // A server that has lost its data, and starts as a primary, knows nothing of the others.
+    let names: BTreeSet<&String> = servers.iter().filter_map(|server| Some(&server.watch.as_ref()?.name)).collect();
+    if plans.is_empty() && groups > 1 && names.len() < 2 {
+        plans.extend(plan(&Vec::from_iter(servers), false).map(|plan| {
+            let trouble = "and the other servers have separate primaries and data".to_owned();
+            Plan { trouble, is_outage: false, ..plan }
+        }));
     }
     plans
 }
@@ -206,8 +222,16 @@ fn plan(group: &[&Server], all_answer: bool) -> Option<Plan> {
     }
     let mut moved = BTreeSet::from_iter((watch.is_none() && !steps.is_empty()).then_some(&leader.address));
     for Server { address, copy, .. } in group.iter().filter(|server| server.address != leader.address) {
-        let changes_shard = copy.shard.is_some() && copy.shard != leader.copy.shard;
-        if copy.follows.as_ref() == Some(&leader.address) && !copy.keeps_data && !changes_shard {
+        let follows_it = copy.follows.as_ref() == Some(&leader.address);
+        // Earlier releases don't report their shard.
+        let changes_shard = match copy.shard {
+            Some(_) => {
+                copy.shard != leader.copy.shard
+                    && (leader.copy.can_set_aside || leader.copy.shard.is_some() || copy.has_other_shard)
+            }
+            None => follows_it && copy.has_other_shard,
+        };
+        if follows_it && !copy.keeps_data && !changes_shard {
             continue;
         }
         let is_covered = copy.compare(&leader.copy) == Relation::Covered && !copy.is_open() && !copy.is_linked;
@@ -217,6 +241,7 @@ fn plan(group: &[&Server], all_answer: bool) -> Option<Plan> {
         } else {
             steps.extend((!is_covered).then(|| Step::BackUp(address.clone())));
             steps.push(command(address, &format!("REPLICAOF {to}")));
+            steps.extend(changes_shard.then(|| command(address, "SYNCSET LEAVE")));
         }
         moved.insert(address);
     }
@@ -224,13 +249,18 @@ fn plan(group: &[&Server], all_answer: bool) -> Option<Plan> {
         steps.push(command(&leader.address, "SYNCSET FORCE"));
     }
     steps.extend(moved.into_iter().map(|address| command(address, "CONFIG REWRITE")));
-    (!steps.is_empty()).then(|| Plan { subject: subject.address.clone(), trouble, steps })
+    (!steps.is_empty()).then(|| Plan { subject: subject.address.clone(), trouble, is_outage: true, steps })
 }
 
 /// The first thing that keeps the group from having one primary that all follow.
 fn trouble<'a>(group: &[&'a Server]) -> Option<(&'a Server, String)> {
     let find = |is_it: &dyn Fn(&Copy) -> bool| group.iter().copied().find(|server| is_it(&server.copy));
-    let is_in_group = |address: &Address| group.iter().any(|server| server.address == *address);
+    let is_of_other_shard = |copy: &Copy| {
+        let primary = group.iter().find(|it| copy.follows.as_ref() == Some(&it.address) && !copy.is_linked);
+        primary
+            .and_then(|it| it.copy.shard.as_ref().zip(copy.shard.as_ref()))
+            .is_some_and(|(theirs, ours)| theirs != ours)
+    };
     let mut primaries = group.iter().copied().filter(|server| server.copy.follows.is_none());
     if let (Some(first), Some(second)) = (primaries.next(), primaries.next()) {
         let text =
@@ -238,12 +268,15 @@ fn trouble<'a>(group: &[&'a Server]) -> Option<(&'a Server, String)> {
         Some((second, text))
     } else if let Some(server) = find(&|copy| copy.keeps_data) {
         Some((server, format!("keeps {} keys that its primary would replace", server.copy.keys)))
+    } else if let Some(server) = find(&is_of_other_shard) {
+        Some((server, "belongs to another sync set than its primary".to_owned()))
     } else if let Some(server) = find(&Copy::is_closed).filter(|_| group.len() > 1) {
         Some((server, "can't lead its sync set".to_owned()))
-    } else if find(&|copy| !copy.follows.as_ref().is_some_and(is_in_group)).is_none() {
-        Some((group[0], "and its replicas follow each other".to_owned()))
     } else {
-        None
+        let primary_of =
+            |server: &&'a Server| group.iter().copied().find(|it| server.copy.follows.as_ref() == Some(&it.address));
+        let circles = |server: &&'a Server| std::iter::successors(Some(*server), primary_of).nth(group.len()).is_some();
+        group.iter().copied().find(circles).map(|server| (server, "follows a circle of replicas".to_owned()))
     }
 }
 

@@ -31,7 +31,6 @@ impl Refusal {
     /// Reads the fields of INFO. None for a replica, and for a primary that takes writes.
     pub fn of(info: &Info) -> Option<Refusal> {
         let says = |field: &str, value: &str| info.get(field) == Some(value);
-        let waits = |reason: &str| says("sync_repl_wait_reason", reason);
         // A failed snapshot stops writes only with `stop-writes-on-bgsave-error yes`, so its own status says too little.
         let reasons = [
             (info.flag("loading"), Refusal::Loads),
@@ -39,14 +38,21 @@ impl Refusal {
             (says("disk_status", "blocks_writes"), Refusal::DiskHangs),
             (says("paused_reason", "client_pause"), Refusal::Paused),
             (says("tenure", "held"), Refusal::Unconfirmed),
-            (waits("needs_replica"), Refusal::NeedsReplica),
-            (waits("no_majority"), Refusal::CutOff),
-            (waits("incomplete"), Refusal::Incomplete),
-            (waits("lagging_member"), Refusal::Lags),
-            (waits("deposed"), Refusal::Deposed),
         ];
         let found = reasons.into_iter().find_map(|(holds, refusal)| holds.then_some(refusal));
-        found.filter(|_| says("role", "master") || says("role", "primary"))
+        found.or(Refusal::of_sync_set(info)).filter(|_| says("role", "master") || says("role", "primary"))
+    }
+
+    /// The reason for which its sync set holds a primary back.
+    pub(crate) fn of_sync_set(info: &Info) -> Option<Refusal> {
+        match info.get("sync_repl_wait_reason")? {
+            "needs_replica" => Some(Refusal::NeedsReplica),
+            "no_majority" => Some(Refusal::CutOff),
+            "incomplete" => Some(Refusal::Incomplete),
+            "lagging_member" => Some(Refusal::Lags),
+            "deposed" => Some(Refusal::Deposed),
+            _ => None,
+        }
     }
 }
 

@@ -34,5 +34,6 @@ enum Bug {
     Node(quorate_node::Planted),
     /// Both ends of a replication link guard against the fault, so it takes two bugs.
     Link(quorate_node::Planted, quorate_replication::Planted),
+    Replication(quorate_replication::Planted),
     SyncSet(quorate_syncset::Planted),
 }

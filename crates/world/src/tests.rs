@@ -136,3 +136,27 @@ fn dead_nodes_that_keep_their_votes_are_caught() {
 fn seeds_that_found_a_second_cluster_are_caught() {
     is_caught_in_a_year(Bug::Cluster(InCluster::IgnoresSeeds), "a second cluster");
 }
+
+fn is_caught_in_an_outage(bug: Bug, property: &str) {
+    assert_caught(bug, 1000, property, |seed, bug| day::outage::play(seed, bug, false).0);
+}
+
+#[test]
+fn a_replica_that_sets_nothing_aside_is_caught() {
+    is_caught_in_an_outage(Bug::Replication(InReplication::SkipsSetAside), "dropped without an order");
+}
+
+#[test]
+fn a_replica_that_loads_a_refused_dataset_is_caught() {
+    is_caught_in_an_outage(Bug::Replication(InReplication::LoadsEmptiness), "dropped without an order");
+}
+
+#[test]
+fn a_snapshot_in_place_of_a_tail_is_caught() {
+    is_caught_in_an_outage(Bug::Replication(InReplication::IgnoresTail), "the log has the tail");
+}
+
+#[test]
+fn a_lineage_that_misses_writes_is_caught() {
+    is_caught_in_an_outage(Bug::Replication(InReplication::ForgetsWrites), "is covered by");
+}

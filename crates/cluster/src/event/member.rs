@@ -81,7 +81,7 @@ impl std::fmt::Display for Refusal {
         match self {
             Refusal::OtherCluster { theirs, ours } => write!(
                 f,
-                "it belongs to cluster {theirs}, and this node to {ours}. To move it here, send it CLUSTER RESET first"
+                "it belongs to cluster {theirs}, and this node to {ours}. To move it here, back its keys up, and send it CLUSTER RESET"
             ),
             Refusal::NoSecret => f.write_str(
                 "it doesn't prove that it knows cluster-secret. Set that there; to admit a node of Redis or Valkey, \

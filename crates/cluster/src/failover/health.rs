@@ -104,7 +104,7 @@ impl Cluster {
 
     /// Whether this primary wants to be replaced, because a replica has data that it lacks, or a disk that works.
     pub(crate) fn resigns(&self) -> bool {
-        let has_successor = || self.replicas(self.me).any(|node| node.is_fine() && node.offset > 0);
+        let has_successor = || self.replicas(self.me).any(|node| node.is_fine());
         (self.status.lacks_writes && self.myself().leads_shard() && has_successor())
             || self.health_check.gives_up
             || self.yields()

@@ -128,7 +128,8 @@ fn report(day: &Day, builds: &Builds, folder: &Path, attempts: usize) -> (String
     };
     let played = Day { steps: day.steps[..outcome.steps].to_vec(), ..day.clone() };
     let Some(first) = outcome.findings.first().cloned() else {
-        return (format!("ok, {} writes in {} s\n", outcome.writes, begun.elapsed().as_secs()), played, true);
+        let help = if outcome.has_needed_operator { ", with the operator" } else { "" };
+        return (format!("ok, {} writes in {} s{help}\n", outcome.writes, begun.elapsed().as_secs()), played, true);
     };
     let mut text = format!("FAILED after {} s\n", begun.elapsed().as_secs());
     outcome.findings.iter().for_each(|finding| text += &format!("  {finding}\n"));

@@ -9,7 +9,6 @@ use super::clients::LIMITS;
 use super::day::{Action, Setting, Step};
 use super::oracles::Truth;
 use super::site::{Done, Interruption, Site, TIMEOUT};
-use crate::deployment::NAME;
 use crate::faults::deployment::{Role, SERVER_PORT};
 use crate::faults::fault::{Fault, around, partition};
 use crate::router::Discovery;
@@ -180,9 +179,8 @@ impl Site {
             let violation = self.await_status(Truth::Lacks([&address, &name]), entries.trim_end())?;
             self.violations.extend(violation);
         }
-        // durable.md: a server without its data must start as a replica.
-        let needs_primary = is_by_hand || step.action != Action::Kill && !self.model.topology.is_cluster();
-        if needs_primary {
+        // The operator who has promoted a replica also changes the file of the old primary.
+        if is_by_hand {
             self.edit(host, "replicaof", &format!("{} {SERVER_PORT}", self.deployment.name(primary)))?;
         }
         self.bring_back(step.action, host, primary, id)
@@ -248,29 +246,6 @@ impl Site {
     pub(super) fn follow(&mut self, host: usize, primary: usize) -> Done {
         self.order(host, &format!("REPLICAOF {} {SERVER_PORT}", self.deployment.name(primary)))?;
         self.order(host, "CONFIG REWRITE")
-    }
-
-    /// durable.md and decisions/0003-empty-primary.md: if replicas refuse a primary that has returned with less data,
-    /// the operator promotes one of them. Our Sentinels and clusters have to do that by themselves.
-    pub(super) fn replace_refused_primary(&mut self) -> Done {
-        let servers = self.deployment.servers();
-        self.wait("the servers have loaded their data", Site::check_reachable)?;
-        if let Some(sentinel) = self.deployment.sentinels().first() {
-            if self.deployment.check_links().is_err() {
-                // The Sentinel refuses if a failover is under way already.
-                let _ = self.deployment.order(*sentinel, &format!("SENTINEL FAILOVER {NAME}"));
-            }
-            return Ok(());
-        }
-        let seeds = self.deployment.directory.get().seeds;
-        let (old, others): (Vec<usize>, Vec<usize>) =
-            servers.iter().partition(|host| seeds.contains(&self.deployment.address(**host)));
-        let works = |host: &usize| self.deployment.say(*host, "SET operator works").is_ok();
-        if self.deployment.check_roles().is_ok() && old.iter().all(works) {
-            return Ok(());
-        }
-        let primary = self.promote(&others)?;
-        old.into_iter().try_for_each(|host| self.follow(host, primary))
     }
 
     /// All processes are killed, or all servers lose power. With `victim`, that server loses its data, too.
@@ -340,7 +315,7 @@ impl Site {
         Ok(())
     }
 
-    fn put_old_folder_back(&mut self, host: usize) -> Done {
+    pub(super) fn put_old_folder_back(&mut self, host: usize) -> Done {
         let copy = self.old_folders.get(&host).ok_or_else(|| format!("host {host} has no old folder"))?.join(".");
         self.deployment.remove_files(host, |_| true)?;
         self.shell(&["cp", "-a", &copy.to_string_lossy(), &self.deployment.data(host).to_string_lossy()])?;

@@ -20,6 +20,9 @@ use crate::router::{Router, texts};
 /// The time that `quorate status` gets to agree, and the copies to become equal. Sentinels ask for roles every 10 s.
 const CATCH_UP: Duration = Duration::from_secs(20);
 
+/// How often the operator asks `quorate status` for commands.
+const OPERATOR_ROUNDS: usize = 4;
+
 impl Site {
     /// Checks that all servers have loaded their data, and that none of a cluster counts as failed.
     pub(super) fn check_reachable(&self) -> Result<(), String> {
@@ -63,10 +66,11 @@ impl Site {
     /// Waits until the deployment is whole. After an accident, the operator may have to replace a primary for that.
     pub(super) fn heal(&mut self) -> Done<Shards> {
         self.outlast_interruption()?;
-        if self.has_accident && (!self.model.has_our_failover() || self.have_sentinels_missed_loss) {
+        let may_need_operator = self.has_accident && (!self.model.has_our_failover() || self.is_outage);
+        for _ in (0..OPERATOR_ROUNDS).filter(|_| may_need_operator) {
             self.wait("the servers have loaded their data", Site::check_reachable)?;
             match self.wait_for(4 * TIMEOUT, "the deployment is whole", Site::check_whole) {
-                Err(violation) if violation.oracle == Oracle::Healing => self.replace_refused_primary()?,
+                Err(violation) if violation.oracle == Oracle::Healing => self.obey_status()?,
                 done => return done,
             }
         }
@@ -263,8 +267,10 @@ impl Site {
             notices.insert(Notice::HalfTransaction, halves.difference(&self.known_halves).count());
         }
         self.known_halves = halves;
-        let (kept, missing): (Vec<Write>, Vec<Write>) =
+        let set_aside = std::mem::take(&mut self.set_aside);
+        let (kept, mut missing): (Vec<Write>, Vec<Write>) =
             writes.into_iter().partition(|write| held.contains(&write.number));
+        missing.retain(|write| !set_aside.contains(&write.number));
         self.clients.record().writes.extend(kept);
         let differing = items
             .iter()

@@ -146,6 +146,8 @@ pub enum Action {
     Kill,
     /// kill -9 of all processes.
     KillAll,
+    /// Like `KillAll`, but the processes return slowly and in any order, and some servers have lost files or have old ones.
+    Outage,
     /// All servers lose power.
     PowerLoss,
     /// A server returns without its data. In a cluster, it keeps its identity.

@@ -275,7 +275,7 @@ impl Model {
         let is_in_memory = self.persistence().is_none();
         match step.action {
             RestartAll | NewAddresses if is_in_memory => Loss::Everything,
-            KillAll | PowerLoss => self.loss_of_all_memory(),
+            KillAll | Outage | PowerLoss => self.loss_of_all_memory(),
             NewAddresses | CpuLimit | SlowDisk => Loss::Nothing,
             WrongClock if step.is_quick() => Loss::Nothing,
             // The clock adds nothing to the loss of a process that is killed and back at once.
@@ -284,7 +284,7 @@ impl Model {
             // A partition may separate any hosts.
             Partition => Loss::Recent,
             _ if step.target() != Target::Primary => Loss::Nothing,
-            // decisions/0003-empty-primary.md: replicas of Redis copy a primary that is back at once with nothing.
+            // howto/outage.md: replicas of Redis copy a primary that is back at once with nothing.
             Kill if self.has_foreign_servers() && step.is_quick() && is_in_memory => Loss::Everything,
             Kill if self.has_foreign_servers() || self.has(Delay) || self.has(LongDelay) => Loss::Recent,
             // protocols/replication.md: Redis' Sentinels give no lease, so a primary that returns takes writes until they demote it.

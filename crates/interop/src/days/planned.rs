@@ -167,11 +167,7 @@ impl Site {
         meanwhile(self)?;
         let first = usize::from(step.pick) % hosts.len();
         hosts.rotate_left(first);
-        // howto/sentinels.md: they start last.
-        let is_late = |host: &usize| self.deployment.role(*host) == Role::Sentinel;
-        let (late, early): (Vec<usize>, Vec<usize>) = hosts.into_iter().partition(is_late);
-        self.start(&early)?;
-        self.start(&late)
+        self.start(&hosts)
     }
 
     /// persistence.md: changes the directives while the servers run, or in their files with a restart of each.

@@ -48,6 +48,8 @@ pub struct Outcome {
     pub steps: usize,
     /// The acknowledged writes that the deployment held at its last check.
     pub writes: usize,
+    /// The operator has run commands that `quorate status` has named.
+    pub has_needed_operator: bool,
     /// The steps as shell commands, without the set-up.
     pub commands: String,
 }
@@ -122,7 +124,13 @@ pub fn play(day: &Day, builds: &Builds, folder: &Path) -> Result<Outcome, String
         site.deployment.hosts.take_exit(host);
     }
     let writes = site.clients.record().writes.iter().filter(|write| write.is_acknowledged).count();
-    Ok(Outcome { findings, steps, writes, commands: script[set_up..].to_owned() })
+    Ok(Outcome {
+        findings,
+        steps,
+        writes,
+        has_needed_operator: site.has_needed_operator,
+        commands: script[set_up..].to_owned(),
+    })
 }
 
 fn begin(site: &mut Site) -> Done {
@@ -143,7 +151,7 @@ fn begin(site: &mut Site) -> Done {
 fn take(site: &mut Site, step: Step, day: &Day) -> Done {
     let (promise, mut after) = (site.model.promise(step), site.model.clone());
     after.apply(step);
-    if day.has_action(Action::OldFolder) {
+    if day.has_action(Action::OldFolder) || day.has_action(Action::Outage) {
         site.copy_folders()?;
     }
     let begun = Instant::now();
@@ -156,6 +164,8 @@ fn take(site: &mut Site, step: Step, day: &Day) -> Done {
     step.accident.inspect(|accident| site.schedule(step, *accident));
     act(site, step)?;
     site.model = after;
+    site.heal()?;
+    site.clear_set_aside(step)?;
     site.settle()?;
     site.await_clients()?;
     site.judge_step(promise, begun)?;
@@ -176,7 +186,7 @@ fn secure(site: &mut Site) -> Done {
 
 fn act(site: &mut Site, step: Step) -> Done {
     let victim = (step.accident == Some(Action::LoseData)).then(|| site.target(step, true)).transpose()?;
-    site.have_sentinels_missed_loss = victim.is_some() && !site.deployment.sentinels().is_empty();
+    site.is_outage = step.action == Action::Outage || victim.is_some() && !site.deployment.sentinels().is_empty();
     match step.action {
         Action::Restart => site.restart(site.target(step, false)?, &|_, _| Ok(())),
         Action::RestartEach => site.restart_each(),
@@ -196,6 +206,7 @@ fn act(site: &mut Site, step: Step) -> Done {
         Action::Restore => site.restore(),
         Action::Upgrade => site.upgrade(),
         Action::KillAll | Action::PowerLoss => site.black_out(step, victim),
+        Action::Outage => site.outage(step),
         Action::NewAddresses => {
             site.restart_all(step, |site| site.renumber(&site.deployment.nodes.keys().copied().collect::<Vec<_>>()))
         }

@@ -64,8 +64,12 @@ pub(super) struct Site {
     pub(super) has_accident: bool,
     /// Whether that accident came in the middle of the step. Then the operator may repeat a command.
     pub(super) was_interrupted: bool,
-    /// Whether a server has lost its data in the present step, while no Sentinel ran.
-    pub(super) have_sentinels_missed_loss: bool,
+    /// The step is an outage, after which any deployment may need its operator.
+    pub(super) is_outage: bool,
+    /// The operator has run commands that `quorate status` has named.
+    pub(super) has_needed_operator: bool,
+    /// The writes that servers have set aside in this step.
+    pub(super) set_aside: BTreeSet<u64>,
     /// Violations that let the day go on.
     pub(super) violations: Vec<Violation>,
     /// The replies to the reads of the dataset.
@@ -99,7 +103,9 @@ impl Site {
             interruption: None,
             has_accident: false,
             was_interrupted: false,
-            have_sentinels_missed_loss: false,
+            is_outage: false,
+            has_needed_operator: false,
+            set_aside: BTreeSet::new(),
             violations: Vec::new(),
             expected: Vec::new(),
             known_halves: BTreeSet::new(),

@@ -58,6 +58,7 @@ mod jepsen;
 mod kubernetes;
 mod late_messages;
 mod libraries;
+mod lineage;
 mod linearizability;
 mod local;
 mod local_resize;

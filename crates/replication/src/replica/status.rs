@@ -16,6 +16,10 @@ impl Replica {
         self.is_stuck
     }
 
+    pub(crate) fn refuses(&self) -> bool {
+        self.upstream.as_ref().is_some_and(|upstream| upstream.refused)
+    }
+
     pub(super) fn phase(&self) -> Option<Phase> {
         let PrimaryLink::Active { stage, .. } = &self.link else { return None };
         Some(match stage {

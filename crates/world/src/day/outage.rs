@@ -19,7 +19,7 @@ use crate::world::{Stop, World};
 
 /// Interval between two runs of `quorate status`.
 const LOOK: u64 = 500 * MS;
-/// The operator acts when the plan has been the same for this time.
+/// The operator acts when the outage has lasted for this time, and again after as much more.
 const PATIENCE: u64 = 12 * SECOND;
 /// Time for the shard to become whole, with all that the operator does.
 const RECOVERY: u64 = 150 * SECOND;
@@ -54,13 +54,15 @@ impl Day {
         self.await_whole().map_err(|why| format!("at the start: {why}"))?;
         self.world.pass_some(500 * MS)?;
         let old = self.folders();
+        self.world.env.ledger.is_promising = self.settings.is_durable;
         for _ in 0..self.world.draw(3) {
             self.precede()?;
         }
         self.world.narrate(|| "the outage begins".to_owned());
         // Only such disks have every acknowledged write after a power failure.
-        let is_promised = self.settings.is_durable && self.settings.persistence == Persistence::Always;
-        self.world.env.ledger.is_promising = is_promised;
+        if self.settings.persistence != Persistence::Always {
+            self.end_promise();
+        }
         self.world.pass_some(500 * MS)?;
         let (how, gap) = (self.any_stop(), self.world.pick(&[1, 1, 700 * MS]));
         let hosts = self.processes();
@@ -89,12 +91,15 @@ impl Day {
         let (event, is_by_hand) = (self.world.draw(9), !self.has_sentinels());
         self.world.narrate(|| format!("before the outage: event {event} with host {replica}"));
         match event {
-            0 => drop(self.world.at_server(primary, |server, env| server.remove(env, true))),
-            1 => drop(self.world.at_server(primary, |server, env| server.remove(env, false))),
+            0 | 1 => {
+                self.end_promise();
+                self.world.at_server(primary, |server, env| server.remove(env, event == 0));
+            }
             2 => self.world.stop(replica, Stop::Kill),
             3 => self.world.at_server(replica, |server, _| server.save()).unwrap_or_default(),
             4 if is_by_hand => {
-                let other = self.any_replica();
+                let others: Vec<usize> = self.servers.iter().copied().filter(|host| *host != replica).collect();
+                let other = self.world.pick(&others);
                 self.command(replica, Order::Follow { to: Addr::new(ip_of(other), PORT), by: Authority::Standing });
                 self.world.at_server(replica, |server, _| server.rewrite_config());
             }
@@ -108,6 +113,7 @@ impl Day {
                 }
                 self.world.pass_some(3 * SECOND)?;
                 if self.world.draw(3) == 0 {
+                    self.end_promise();
                     self.world.at_server(replica, |server, _| server.force());
                     self.world.pass_some(3 * SECOND)?;
                 }
@@ -133,6 +139,11 @@ impl Day {
             2 => folder.data = old.data.clone(),
             _ => folder.save(None),
         }
+        self.end_promise();
+    }
+
+    /// From now on, acknowledged writes must survive only in some file, and the primary may lack them.
+    fn end_promise(&mut self) {
         (self.world.env.ledger.is_promising, self.world.env.ledger.promised) = (false, Keys::default());
     }
 
@@ -150,7 +161,7 @@ impl Day {
 
     fn recover(&mut self) -> Result<(), String> {
         self.world.partition(Paths::heal);
-        let (began, mut plans, mut since) = (self.world.env.now, Vec::new(), 0);
+        let (began, mut since) = (self.world.env.now, self.world.env.now);
         loop {
             let before = self.world.env.now;
             self.world.pass(LOOK)?;
@@ -165,11 +176,9 @@ impl Day {
                 self.narrate_servers();
                 return Err(format!("no recovery: {defect}; status says {:?}", latest.first().map(Plan::to_string)));
             }
-            let steps: Vec<Step> = latest.into_iter().flat_map(|plan| plan.steps).collect();
-            if steps != plans {
-                (plans, since) = (steps, now);
-            } else if now - since >= PATIENCE {
-                std::mem::take(&mut plans).iter().try_for_each(|step| self.obey(step))?;
+            if now - since >= PATIENCE && !latest.is_empty() {
+                latest.iter().flat_map(|plan| &plan.steps).try_for_each(|step| self.obey(step))?;
+                since = self.world.env.now;
             }
         }
     }
@@ -197,12 +206,19 @@ impl Day {
 
     fn narrate_servers(&mut self) {
         const FIELDS: [&str; 8] = [
-            "master_host", "master_link_error", "db0", "tenure", "master_repl_offset", "sync_repl_wait_reason",
-            "sync_repl_complete", "sync_repl_shard",
+            "master_host",
+            "master_link_error",
+            "db0",
+            "tenure",
+            "master_repl_offset",
+            "sync_repl_wait_reason",
+            "sync_repl_complete",
+            "sync_repl_shard",
         ];
         for host in self.servers.clone() {
             let info = Info::of(&self.world.at_server(host, |server, env| server.info(env)).unwrap_or_default());
-            self.world.narrate(|| format!("host {host}: {}", FIELDS.map(|name| info.get(name).unwrap_or("-")).join(" | ")));
+            self.world
+                .narrate(|| format!("host {host}: {}", FIELDS.map(|name| info.get(name).unwrap_or("-")).join(" | ")));
         }
     }
 

@@ -124,7 +124,7 @@ impl Data {
             backlog_ttl: if member.is_some() { Duration::ZERO } else { BACKLOG_TTL },
             append_only: self.folder.settings.persistence.appends(),
             sets_aside: self.sets_aside(),
-            planted: planted!(env, Link),
+            planted: planted!(env, Link).or(planted!(env, Replication)),
             ..Config::default()
         }
     }

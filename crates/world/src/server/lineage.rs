@@ -89,6 +89,7 @@ impl Server {
                     self.data.tell_sync_set(quorate_syncset::Input::Leave { leads: false });
                 }
             }
+            ["SYNCSET", "LEAVE"] => self.data.tell_sync_set(quorate_syncset::Input::Leave { leads: false }),
             ["SYNCSET", "FORCE"] => self.force(),
             ["CONFIG", "REWRITE"] => self.rewrite_config(),
             _ => unreachable!("status prints no {words:?}"),

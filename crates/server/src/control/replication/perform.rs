@@ -120,15 +120,16 @@ impl Inner {
     }
 
     pub(super) fn publish_link(&mut self, server: &Arc<Server>) {
-        let LinkState { up, has_history, is_stuck } = self.link_state();
+        let LinkState { up, has_history, is_stuck, refuses } = self.link_state();
         if up != self.told_link.up {
             note_streaming(server);
             server.commit_point.on_stream(server, up && self.part.machine.has_plain_primary());
         }
-        self.told_link = LinkState { up, has_history, is_stuck };
+        self.told_link = LinkState { up, has_history, is_stuck, refuses };
         server.publish(|next| {
             if let PublishedRole::Replica(following) = &mut next.role {
                 (following.link_up, following.has_history, following.is_stuck) = (up, has_history, is_stuck);
+                following.refuses = refuses;
             }
         });
     }

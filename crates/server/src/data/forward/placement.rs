@@ -49,7 +49,12 @@ pub(super) fn is_settled_here(published: &Published, mut slots: impl Iterator<It
 
 #[inline]
 pub(super) fn basis(published: &Published) -> Basis<'_> {
-    (published.cluster.as_ref().map(|routing| &routing.map), published.role == Role::Primary)
+    let standing = match &published.role {
+        Role::Primary => super::topology::Standing::Primary,
+        Role::Replica(following) if following.refuses => super::topology::Standing::Refusing,
+        Role::Replica(_) => super::topology::Standing::Replica,
+    };
+    (published.cluster.as_ref().map(|routing| &routing.map), standing)
 }
 
 /// The policy for a request. Outside of a cluster, all shards are one.

@@ -13,13 +13,23 @@ use crate::data::forward::state::Target;
 const NOBODY: u16 = u16::MAX;
 
 /// The slot map, if there is one, and whether this node is a primary.
-pub type Basis<'a> = (Option<&'a Arc<Map>>, bool);
+pub type Basis<'a> = (Option<&'a Arc<Map>>, Standing);
+
+/// The role of this server, as far as it decides where requests go.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Standing {
+    Primary,
+    #[default]
+    Replica,
+    /// It refuses the data of its primary, so clients must not get them either.
+    Refusing,
+}
 
 #[derive(Default)]
 pub struct Topology {
     /// The slot map from which it was made, and whether this node was a primary.
     map: Option<Arc<Map>>,
-    is_primary: bool,
+    standing: Standing,
     /// The primaries that have slots. Outside of a cluster there is one.
     pub primaries: Vec<Target>,
     /// For each slot, an index in `primaries`. Empty outside of a cluster.
@@ -46,16 +56,17 @@ pub fn followed(config: &Config) -> Option<Address> {
 
 impl Topology {
     #[inline]
-    pub fn is_of(&self, (map, is_primary): Basis<'_>) -> bool {
-        self.map.as_ref().map(Arc::as_ptr) == map.map(Arc::as_ptr) && self.is_primary == is_primary
+    pub fn is_of(&self, (map, standing): Basis<'_>) -> bool {
+        self.map.as_ref().map(Arc::as_ptr) == map.map(Arc::as_ptr) && self.standing == standing
     }
 
-    pub fn follow(&mut self, (map, is_primary): Basis<'_>, config: &Config) {
+    pub fn follow(&mut self, (map, standing): Basis<'_>, config: &Config) {
         let before = std::mem::replace(&mut self.map, map.cloned());
-        self.is_primary = is_primary;
+        self.standing = standing;
         let Some(map) = map else {
-            let own = (is_primary && !config.cluster.enabled).then_some(Target::Own);
-            let configured = own.or_else(|| followed(config).map(Target::At));
+            let own = (standing == Standing::Primary && !config.cluster.enabled).then_some(Target::Own);
+            let configured =
+                own.or_else(|| followed(config).filter(|_| standing != Standing::Refusing).map(Target::At));
             if configured.as_ref() != self.chain.first() {
                 self.chain = configured.into_iter().collect();
                 self.use_end_of_chain();

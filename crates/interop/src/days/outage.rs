@@ -1,0 +1,141 @@
+//! An outage of all processes, and the operator who afterwards does only what `quorate status` prints.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use quorate_client::Reply;
+use quorate_stdx::Rng;
+
+use super::dataset::{TAGS, key};
+use super::day::{Action, Step};
+use super::oracles::{Oracle, Violation};
+use super::site::{Done, Site};
+use crate::faults::fault::Fault;
+use crate::router::Discovery;
+use crate::{Make, Server};
+
+impl Site {
+    /// Kills all processes, and starts them in a drawn order. Some servers have lost their files, or have old ones.
+    pub(super) fn outage(&mut self, step: Step) -> Done {
+        let mut rng = Rng::new(u64::from(step.pick) << 8 | self.deployment.nodes.len() as u64);
+        let mut hosts: Vec<usize> = self.deployment.nodes.keys().copied().collect();
+        hosts.iter().try_for_each(|host| Fault::Pause(*host).cause(&mut self.deployment).map(drop))?;
+        hosts.iter().try_for_each(|host| Fault::Kill(*host).cause(&mut self.deployment).map(drop))?;
+        let mut servers = self.deployment.servers();
+        // One copy of each shard stays intact.
+        let is_cluster = self.model.topology.is_cluster();
+        for _ in 0..rng.below(if is_cluster { 2 } else { servers.len() as u64 }) {
+            let host = servers.swap_remove(rng.below(servers.len() as u64) as usize);
+            match rng.below(3) {
+                0 if self.old_folders.contains_key(&host) => self.put_old_folder_back(host)?,
+                1 => self.deployment.remove_files(host, |name| name == "appendonlydir" || name == "dump.rdb")?,
+                _ => self.lose_data(host)?,
+            }
+        }
+        let gap = [0, 1000, 4000][rng.below(3) as usize];
+        while !hosts.is_empty() {
+            Fault::Kill(hosts.swap_remove(rng.below(hosts.len() as u64) as usize)).undo(&mut self.deployment)?;
+            self.sleep(Duration::from_millis(rng.below(gap + 1)))?;
+        }
+        Ok(())
+    }
+
+    /// Runs the commands that `quorate status` names, if any.
+    pub(super) fn obey_status(&mut self) -> Done {
+        let entries: Vec<String> = self.deployment.nodes.keys().map(|host| self.deployment.endpoint(*host)).collect();
+        let (_, report) = self.run_tool(&format!("status {}", entries.join(" ")))?;
+        for (at, command) in commands(&report) {
+            let is_there = |host: &&usize| {
+                let (address, name) = (self.deployment.address(**host), self.deployment.name(**host));
+                at == address.to_string() || at == format!("{name}:{}", address.port())
+            };
+            let host = *self.deployment.nodes.keys().find(is_there).ok_or_else(|| format!("status names {at}"))?;
+            // A Sentinel may be faster. Then the next report has other commands.
+            let _ = self.order(host, command);
+            self.has_needed_operator = true;
+        }
+        let primaries: Vec<usize> =
+            self.deployment.servers().into_iter().filter(|host| self.deployment.leads(*host)).collect();
+        if let (Discovery::Configured, [primary]) = (self.model.topology.discovery(), &primaries[..]) {
+            self.deployment.tell_clients(*primary);
+        }
+        Ok(())
+    }
+
+    /// Notes the writes in the files that servers have set aside, replays the snapshots, and removes all files.
+    pub(super) fn clear_set_aside(&mut self, step: Step) -> Done {
+        for host in self.deployment.servers() {
+            let entries =
+                std::fs::read_dir(self.deployment.data(host).join("set-aside")).into_iter().flatten().flatten();
+            for path in
+                entries.filter(|it| !it.file_name().as_encoded_bytes().starts_with(b"temp-")).map(|it| it.path())
+            {
+                let is_snapshot = path.extension().is_some_and(|extension| extension == "rdb");
+                if is_snapshot && step.action == Action::Kill && self.model.has_only_this_build() {
+                    let text = format!("host {host} has set a snapshot aside after kill -9");
+                    self.violations.push(Violation { oracle: Oracle::Copies, text });
+                }
+                if step.action == Action::Outage {
+                    self.set_aside.extend(numbers_in(&path, is_snapshot)?);
+                }
+                if step.action == Action::Outage && is_snapshot {
+                    let primary = self.primary_of(host)?;
+                    self.tool(&format!("set-aside replay {} {}", path.display(), self.deployment.endpoint(primary)))?;
+                }
+                self.tool(&format!("set-aside remove {}", path.display()))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The numbered commands in a report of `quorate status`, each with the address at which it runs.
+fn commands(report: &str) -> Vec<(&str, &str)> {
+    let plans = report.lines().filter_map(|line| Some(line.split_once("which lose no write: (")?.1));
+    plans.flat_map(|plan| plan.split(" (")).filter_map(|step| step.split_once(") at ")?.1.split_once(": ")).collect()
+}
+
+/// The numbers of the clients' writes in a file.
+fn numbers_in(file: &Path, is_snapshot: bool) -> Result<BTreeSet<u64>, String> {
+    let run = |words: &[&str]| {
+        let output = std::process::Command::new(Make::Ours.program()?).arg("set-aside").args(words).output().ok()?;
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+    };
+    let (name, failed) = (file.to_string_lossy(), || format!("can't read {}", file.display()));
+    if !is_snapshot {
+        let shown = run(&["show", &name]).ok_or_else(failed)?;
+        let writes = shown
+            .lines()
+            .filter(|line| ["SADD", "PUSH", "HINCRBY", "HSET", "permanent"].iter().any(|word| line.contains(word)));
+        return Ok(writes.flat_map(|line| line.split('"').filter_map(|word| word.parse().ok())).collect());
+    }
+    let server = Server::start(&[]);
+    run(&["replay", &name, &server.address().to_string()]).ok_or_else(failed)?;
+    let mut numbers = BTreeSet::new();
+    for tag in 0..TAGS.len() {
+        for name in ["left", "right", "written", "session", "queue", "done"] {
+            if let Some(Reply::Array(items)) = server.call(&["SORT", &key(tag, name), "BY", "nosort"]) {
+                let number = |item: &Reply| {
+                    if let Reply::Bulk(text) = item {
+                        std::str::from_utf8(text).ok()?.parse::<u64>().ok()
+                    } else {
+                        None
+                    }
+                };
+                numbers.extend(items.iter().filter_map(number));
+            }
+        }
+    }
+    Ok(numbers)
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_commands_of_a_plan_are_found_in_a_report() {
+        let report = "problems\n  down  a:1  keeps 3 keys (x). If so, run these commands, which lose no write: (1) back up a:1 \
+                      with redis-cli (2) at [::1]:2: REPLICAOF NO ONE (3) at b:3: CONFIG REWRITE\ndown: 2 nodes";
+        assert_eq!(super::commands(report), [("[::1]:2", "REPLICAOF NO ONE"), ("b:3", "CONFIG REWRITE")]);
+    }
+}

@@ -1,0 +1,171 @@
+//! Tests that a replica keeps or sets aside the writes that its primary lacks, and that an operator gets them back.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use quorate_interop::{Make, Server, Talk, await_data, await_that, free_port};
+
+const AOF: [&str; 6] = ["--appendonly", "yes", "--save", "", "--repl-diskless-sync-delay", "0"];
+
+/// Runs the program, and returns its exit status and all that it has printed.
+fn quorate(words: &[&str]) -> (i32, String) {
+    let output = Command::new(Make::Ours.program().unwrap()).args(words).output().unwrap();
+    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+fn files(server: &Server) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(server.directory().join("set-aside")).into_iter().flatten();
+    entries.map(|entry| entry.unwrap().path()).collect()
+}
+
+fn follow(replica: &Server, command: &str, primary: &Server) {
+    assert_eq!(replica.ask(&format!("{command} 127.0.0.1 {}", primary.port())), "OK");
+    replica.await_link();
+}
+
+/// An old primary and its promoted replica. Both have the key `shared` in database 3.
+fn split(options: &[&str]) -> (Server, Server) {
+    let (old, new) = (Server::start(options), Server::start(options));
+    follow(&new, "REPLICAOF", &old);
+    assert_eq!(old.ask("SELECT 3; SET shared 1; WAIT 1 0"), "OK; OK; 1");
+    assert_eq!(new.ask("REPLICAOF NO ONE; SET new 1"), "OK; OK");
+    (old, new)
+}
+
+#[test]
+fn the_tail_of_an_old_primary_is_set_aside_and_replayed_in_its_databases() {
+    for (restarts, load) in [(false, "disabled"), (true, "disabled"), (false, "swapdb"), (true, "flushdb")] {
+        let (mut old, new) = split(&[&AOF[..], &["--repl-diskless-load", load]].concat());
+        old.ask("SELECT 3; INCR shared; PUBLISH news 1; MULTI; SET a 1; SELECT 4; SET b 2; EXEC; SELECT 5; SET c 3; FLUSHDB");
+        if restarts {
+            old.restart();
+        }
+        follow(&old, "REJOIN", &new);
+        let [file] = &files(&old)[..] else { panic!("{}", old.log()) };
+        assert_eq!([old.figure("set_aside_tails"), old.figure("set_aside_snapshots")], [1, 0]);
+        let (file, address) = (file.to_str().unwrap(), new.address().to_string());
+        let (code, status) = quorate(&["status", &address]);
+        assert!(code == 0 && status.contains("has set aside 1 tail"), "{status}");
+        assert!(quorate(&["set-aside", "list", old.directory().to_str().unwrap()]).1.contains(file));
+        assert!(quorate(&["set-aside", "show", file]).1.starts_with("db3 \"INCR\" \"shared\"\ndb3 \"MULTI\""));
+
+        let (code, said) = quorate(&["set-aside", "replay", file, &old.address().to_string()]);
+        assert!(code == 1 && said.contains("--skip 0") && said.contains("READONLY"), "{said}");
+        let (code, said) = quorate(&["set-aside", "replay", file, &address]);
+        assert!(code == 0 && said.starts_with("Applied 3 writes; 1 left out, 0 failed"), "{said}");
+        assert_eq!(new.ask("SELECT 3; MGET shared a; SELECT 4; GET b; SELECT 5; GET c"), "OK; [2 1]; OK; 2; OK; 3");
+
+        assert_eq!(quorate(&["set-aside", "remove", file, old.file().to_str().unwrap()]).0, 1);
+        assert_eq!(quorate(&["set-aside", "remove", file]).0, 0);
+        await_that("the server has counted its files again", || old.figure("set_aside_tails") == 0);
+    }
+}
+
+#[test]
+fn nothing_is_set_aside_for_a_covered_copy_an_operator_or_a_cache() {
+    let (off, cache) = ([&AOF[..], &["--set-aside", "no"]].concat(), ["--save", ""]);
+    for (options, request, command) in [
+        (&AOF[..], "PUBLISH news 1", "REJOIN"),
+        (&AOF, "SET old 1", "REPLICAOF"),
+        (&off, "SET old 1", "REJOIN"),
+        (&cache, "SET old 1", "REJOIN"),
+    ] {
+        let (old, new) = split(options);
+        old.ask(request);
+        follow(&old, command, &new);
+        assert_eq!((old.ask("MGET old new"), files(&old)), ("[nil 1]".to_owned(), Vec::new()), "{options:?} {command}");
+    }
+}
+
+#[test]
+fn a_foreign_dataset_is_set_aside_whole_and_its_replay_overwrites_nothing() {
+    let (ours, theirs) = (Server::start(&AOF), Server::start(&AOF));
+    ours.ask("SET both old; SELECT 2; RPUSH list a b; SET brief 1 EX 1000");
+    theirs.ask("SET both new");
+    follow(&ours, "REJOIN", &theirs);
+    let (file, address) = (files(&ours).remove(0), theirs.address().to_string());
+    let (code, status) = quorate(&["status", &address]);
+    assert!(code == 1 && status.contains("has set aside 1 snapshot"), "{status}");
+    let (_, said) = quorate(&["set-aside", "replay", file.to_str().unwrap(), &address]);
+    assert!(said.starts_with("Applied 2 writes; 1 left out"), "{said}");
+    assert_eq!(theirs.ask("GET both; SELECT 2; LRANGE list 0 -1; PERSIST brief"), "new; OK; [a b]; 1");
+    quorate(&["set-aside", "replay", "--replace", file.to_str().unwrap(), &address]);
+    assert_eq!(theirs.ask("GET both"), "old");
+}
+
+#[test]
+fn only_the_newest_snapshots_are_kept() {
+    let ours = Server::start(&AOF);
+    for round in 1..=3 {
+        ours.ask("REPLICAOF NO ONE; SET key 1");
+        follow(&ours, "REJOIN", &Server::start(&AOF));
+        assert_eq!(files(&ours).len(), round.min(2));
+    }
+}
+
+#[test]
+fn a_replica_that_cannot_set_its_writes_aside_keeps_them() {
+    let (old, new) = split(&AOF);
+    let obstacle = old.directory().join("set-aside");
+    std::fs::write(&obstacle, "").unwrap();
+    assert_eq!(old.ask(&format!("SET old 1; REJOIN 127.0.0.1 {}", new.port())), "OK; OK");
+    await_that("the replica reports the obstacle", || old.ask("INFO replication").contains("can't set aside"));
+    assert_eq!(old.ask("MGET old new"), "[1 nil]");
+    std::fs::remove_file(obstacle).unwrap();
+    old.await_link();
+    assert_eq!((old.ask("MGET old new"), files(&old).len()), ("[nil 1]".to_owned(), 1));
+}
+
+#[test]
+fn the_lineage_survives_restarts_with_each_kind_of_file() {
+    let as_commands = [&AOF[..], &["--aof-use-rdb-preamble", "no"]].concat();
+    for options in [&AOF[..], &as_commands, &["--save", "3600 1"]] {
+        let mut server = Server::start(options);
+        for _ in 0..3 {
+            server.ask("INCR count; SAVE");
+            let before = server.info("lineage");
+            server.restart();
+            let (after, (branches, written)) = (server.info("lineage"), before.rsplit_once(',').unwrap());
+            assert!(after.starts_with(branches) && after.ends_with(written), "{options:?}: {before} became {after}");
+        }
+    }
+}
+
+#[test]
+fn replicas_keep_their_keys_from_an_old_snapshot_and_status_names_the_way_out() {
+    let (options, plain) = (["--save", "3600 1", "--repl-diskless-sync-delay", "0"], free_port().to_string());
+    let mut primary = Server::start(&options);
+    let replica = Server::start(&[&options[..], &["--plain-port", &plain, "--plain-wait-limit", "100"]].concat());
+    follow(&replica, "REPLICAOF", &primary);
+    assert_eq!(primary.ask("SET first 1; SAVE; MSET a 1 b 2 c 3; WAIT 1 0"), "OK; OK; OK; 1");
+    primary.restart();
+    await_that("the replica refuses", || replica.ask("INFO replication").contains("full resync refused"));
+    let gateway = format!("127.0.0.1:{plain}").parse().unwrap();
+    let mut gateway = quorate_client::Client::connect(gateway, std::time::Duration::from_secs(20)).unwrap();
+    await_that("the plain port doesn't deny the key", || gateway.ask("GET a") != "nil");
+
+    let (at, to) = (primary.address(), replica.address());
+    let (code, status) = quorate(&["status", &to.to_string()]);
+    let steps = format!("(1) at {to}: REPLICAOF NO ONE (2) at {at}: REJOIN 127.0.0.1 {}", to.port());
+    assert!(code == 2 && status.contains(&steps), "{status}");
+    replica.ask("REPLICAOF NO ONE");
+    follow(&primary, "REJOIN", &replica);
+    await_data("the old primary has all keys", || primary.ask("DBSIZE") == "4");
+}
+
+#[test]
+fn a_durable_server_that_stops_still_passes_on_the_job_of_a_relayed_worker() {
+    let nodes = quorate_interop::Nodes::replicated(2, &["--sync-replication", "yes", "--save", "3600 1"]);
+    let (old, new) = (nodes.node(0), nodes.node(1));
+    await_that("all are members", || old.figure("sync_repl_members") == 3);
+    let mut worker = old.connect();
+    worker.push(&["BLPOP", "jobs", "0"]);
+    worker.flush().unwrap();
+    await_that("the worker waits", || old.figure("blocked_clients") == 1);
+    assert_eq!(old.ask(&format!("FAILOVER TO 127.0.0.1 {}", new.port())), "OK");
+    await_that("it waits at the new primary", || new.figure("blocked_clients") == 1);
+    old.signal("TERM");
+    await_that("the old primary has saved", || old.log().contains("DB saved on disk"));
+    assert_eq!(new.ask("RPUSH jobs job"), "1");
+    assert!(worker.receive().is_ok() || new.ask("LLEN jobs") == "1", "the job is lost");
+}
