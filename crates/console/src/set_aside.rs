@@ -31,20 +31,26 @@ pub(crate) struct Options {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// List the files of a server, the oldest first
+    #[command(after_help = "Examples:\n  quorate set-aside list /var/lib/quorate")]
     List {
         /// The server's `dir`
         #[arg(default_value = ".", value_hint = ValueHint::DirPath)]
         dir: PathBuf,
     },
     /// Print the commands of a tail, or the keys of a snapshot
+    #[command(after_help = "Examples:\n  quorate set-aside show set-aside/1798597000-3f2a9c0d41be-60-80.aof")]
     Show {
         /// A file that `list` names
         #[arg(value_hint = ValueHint::FilePath)]
         file: PathBuf,
     },
     /// Apply the writes of a file at a primary or a plain port
+    #[command(
+        after_help = "Examples:\n  quorate set-aside replay set-aside/1798597000-3f2a9c0d41be-60-80.aof 10.0.0.2:6379"
+    )]
     Replay(Box<replay::Options>),
     /// Delete files
+    #[command(after_help = "Examples:\n  quorate set-aside remove set-aside/1798597000-3f2a9c0d41be-60-80.aof")]
     Remove {
         /// Files that `list` names
         #[arg(required = true, value_hint = ValueHint::FilePath)]

@@ -182,7 +182,9 @@ impl Primary {
             Failover::HandingOver { .. } => self.watch_handover(core),
             Failover::Awaiting { replica, since, .. } => {
                 let is_down = self.replicas.get(&replica).is_none_or(|server| server.node.down.is_some());
-                if is_down || core.due(since + self.watch.failover_timeout, Timer::Failover) {
+                // The operator's choice may answer PING with an error until it leads.
+                let is_lost = is_down && self.target.is_none();
+                if is_lost || core.due(since + self.watch.failover_timeout, Timer::Failover) {
                     self.abort(core, "-failover-abort-slave-timeout");
                 }
             }
@@ -304,7 +306,7 @@ impl Primary {
             let line = format!("replica {addr} (priority {priority}, offset {offset}): {verdict}");
             self.timeline.tell(core.now, line);
         }
-        let chosen = self.target.take().or_else(|| self.forced_successor(core).cloned());
+        let chosen = self.target.clone().or_else(|| self.forced_successor(core).cloned());
         let Some(best) = chosen.or_else(|| choice::best(&candidates, &limits).map(|best| best.addr.clone())) else {
             return self.abort(core, "-failover-abort-no-good-slave");
         };

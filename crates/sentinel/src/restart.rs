@@ -84,7 +84,7 @@ impl Primary {
                 let is_unchanged = info.is_blank() || (info.awaits_lease && self.server.emptied.is_some());
                 is_unchanged
                     && self.watch.crash_evidence
-                    && self.replicas.values().any(|it| self.is_outdone_by(core, it, false))
+                    && self.replicas.values().any(|it| it.node.is_reachable() && self.is_outdone_by(core, it, false))
             }
         };
         self.data_check = DataCheck::Done;
@@ -108,7 +108,9 @@ impl Primary {
         let (mut is_open, mut better) = (false, Vec::new());
         for (addr, replica) in &self.replicas {
             // A replica without a lineage of its own is soon overwritten, so its last INFO has to do.
-            let is_urgent = has_restarted && replica.info.as_ref().is_some_and(|info| !info.states_lineage);
+            let is_urgent = has_restarted
+                && replica.node.is_reachable()
+                && replica.info.as_ref().is_some_and(|info| !info.states_lineage);
             let info = replica.info_since(since);
             if (info.is_some() || is_urgent) && self.is_outdone_by(core, replica, has_restarted) {
                 better.push(addr.clone());
@@ -146,7 +148,7 @@ impl Primary {
         let (priority, refuses) = replica.following().map_or((1, false), |it| (it.priority, it.refuses));
         // The two reports are of different moments, so a replica of this very process may seem to be ahead.
         let has_its_stream = own.latest().is_some_and(|id| theirs.contains(id));
-        if priority == 0 || has_its_stream || !replica.node.is_reachable() || self.is_stranger(core, replica) {
+        if priority == 0 || has_its_stream || self.is_stranger(core, replica) {
             return false;
         }
         match theirs.compare(own) {

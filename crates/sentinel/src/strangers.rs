@@ -3,7 +3,7 @@
 //! A replica that was just told to follow the primary still has its earlier data, perhaps with a higher offset. The address of a
 //! lost replica may go to a primary of another deployment. And after SYNCSET FORCE, a former replica leads a shard of its own.
 
-use quorate_stdx::Lineage;
+use quorate_stdx::{Lineage, Relation};
 
 use crate::address::Addr;
 use crate::core::Core;
@@ -27,7 +27,12 @@ impl Primary {
 
     /// Whether a replica with this INFO has synced with the primary. `None` if either lineage is unknown.
     pub(crate) fn has_synced(&self, info: &Info) -> Option<bool> {
-        Some(self.lineage.as_ref()?.is_related_to(info.lineage.as_ref()?))
+        let (ours, theirs) = (self.lineage.as_ref()?, info.lineage.as_ref()?);
+        // A primary that takes writes has gone on since its last INFO, so a copy with a branch of its own may only seem ahead.
+        let is_closed =
+            self.server.info.as_ref().is_some_and(|it| it.awaits_lease || (it.shard.is_some() && !it.leads_shard));
+        let is_no_fork = theirs.compare(ours) == Relation::Covered || (is_closed && theirs.exceeds(ours));
+        Some(theirs.latest().is_some_and(|id| ours.contains(id)) || (is_no_fork && ours.is_related_to(theirs)))
     }
 
     /// The replica's position in the primary's replication stream, as far as it is known. After a restart, a replica
@@ -48,7 +53,10 @@ impl Primary {
     /// Whether the server is the primary of another deployment. It is neither demoted nor promoted.
     pub(crate) fn is_stranger(&self, core: &Core, server: &Server) -> bool {
         let theirs = server.lineage().filter(|theirs| theirs.dataset().is_some());
-        let is_foreign = self.lineage.as_ref().zip(theirs).is_some_and(|(ours, theirs)| !ours.is_related_to(theirs));
+        // After a restart of this Sentinel, only the replicas may be there to show our lineage.
+        let followers = self.replicas.values().filter(|replica| self.is_followed_by(core, replica));
+        let mut ours = self.lineage.iter().chain(followers.filter_map(Server::lineage));
+        let is_foreign = theirs.is_some_and(|theirs| !ours.any(|ours| ours.is_related_to(theirs)));
         is_foreign && self.has_unknown_replicas(core, server)
     }
 
@@ -59,7 +67,9 @@ impl Primary {
         let ours = ours.find_map(|server| server.info.as_ref()?.shard);
         server.info.as_ref().is_some_and(|info| {
             let has_other_shard = info.shard.zip(ours).is_some_and(|(theirs, ours)| theirs != ours);
-            server.says_it_leads && info.leads_shard && has_other_shard && self.has_synced(info) != Some(false)
+            let has_our_data =
+                self.lineage.as_ref().zip(server.lineage()).is_none_or(|(ours, theirs)| ours.is_related_to(theirs));
+            server.says_it_leads && info.leads_shard && has_other_shard && has_our_data
         })
     }
 

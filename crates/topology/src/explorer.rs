@@ -674,7 +674,11 @@ mod tests {
 
     #[test]
     fn two_primaries_with_the_same_past_are_a_problem() {
-        const NONE: &str = "0000000000000000000000000000000000000000";
+        const NONE: &str = "0";
+        let info = |id: &str, previous: &str| {
+            let ids = format!("master_replid:{} master_replid2:{}", id.repeat(40), previous.repeat(40));
+            format!("redis_mode:standalone role:master {ids} master_repl_offset:9 second_repl_offset:5")
+        };
         let cases = [
             ([NONE, NONE], true),
             ([NONE, "c"], true),
@@ -684,8 +688,8 @@ mod tests {
         ];
         for ([first, second], is_healthy) in cases {
             let mut world = World::default();
-            world.info("a.x:1", &format!("redis_mode:standalone role:master master_replid:a master_replid2:{first}"));
-            world.info("b.x:1", &format!("redis_mode:standalone role:master master_replid:b master_replid2:{second}"));
+            world.info("a.x:1", &info("a", first));
+            world.info("b.x:1", &info("b", second));
             let mut explorer = Explorer::new(&["a.x:1", "b.x:1"].map(at), Pace::default(), world.now);
             world.perform(&mut explorer);
             let health = explorer.topology().health();

@@ -261,6 +261,9 @@ fn trouble<'a>(group: &[&'a Server]) -> Option<(&'a Server, String)> {
             .and_then(|it| it.copy.shard.as_ref().zip(copy.shard.as_ref()))
             .is_some_and(|(theirs, ours)| theirs != ours)
     };
+    let is_misnamed = |server: &&&Server| {
+        server.copy.follows.is_some() && server.watch.as_ref().is_some_and(|watch| watch.primary == server.address)
+    };
     let mut primaries = group.iter().copied().filter(|server| server.copy.follows.is_none());
     if let (Some(first), Some(second)) = (primaries.next(), primaries.next()) {
         let text =
@@ -268,6 +271,8 @@ fn trouble<'a>(group: &[&'a Server]) -> Option<(&'a Server, String)> {
         Some((second, text))
     } else if let Some(server) = find(&|copy| copy.keeps_data) {
         Some((server, format!("keeps {} keys that its primary would replace", server.copy.keys)))
+    } else if let Some(server) = group.iter().find(is_misnamed) {
+        Some((server, "is a replica, but Sentinels name it as the primary".to_owned()))
     } else if let Some(server) = find(&is_of_other_shard) {
         Some((server, "belongs to another sync set than its primary".to_owned()))
     } else if let Some(server) = find(&Copy::is_closed).filter(|_| group.len() > 1) {

@@ -27,13 +27,19 @@ mod witness;
 mod world;
 mod year;
 
-/// A deliberate bug in one of the real machines, or in the node.
+/// A deliberate bug in one of the real machines, in the node, or in a driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Bug {
     Cluster(quorate_cluster::Planted),
     Node(quorate_node::Planted),
     /// Both ends of a replication link guard against the fault, so it takes two bugs.
     Link(quorate_node::Planted, quorate_replication::Planted),
+    /// Sentinels get no lineages, so they neither compare a primary nor recognise a stranger.
+    SentinelsSeeNoLineage,
+    /// A closed primary appends hellos to its log.
+    ClosedLogGrows,
+    /// The plan of `quorate status` has REPLICAOF for every server.
+    AdvisesReplicaof,
     Replication(quorate_replication::Planted),
     SyncSet(quorate_syncset::Planted),
 }

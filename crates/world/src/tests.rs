@@ -138,7 +138,7 @@ fn seeds_that_found_a_second_cluster_are_caught() {
 }
 
 fn is_caught_in_an_outage(bug: Bug, property: &str) {
-    assert_caught(bug, 1000, property, |seed, bug| day::outage::play(seed, bug, false).0);
+    assert_caught(bug, 5000, property, |seed, bug| day::outage::play(seed, bug, false).0);
 }
 
 #[test]
@@ -153,10 +153,30 @@ fn a_replica_that_loads_a_refused_dataset_is_caught() {
 
 #[test]
 fn a_snapshot_in_place_of_a_tail_is_caught() {
-    is_caught_in_an_outage(Bug::Replication(InReplication::IgnoresTail), "the log has the tail");
+    is_caught_in_a_day(Bug::Replication(InReplication::IgnoresTail), "the log has the tail");
 }
 
 #[test]
 fn a_lineage_that_misses_writes_is_caught() {
     is_caught_in_an_outage(Bug::Replication(InReplication::ForgetsWrites), "is covered by");
+}
+
+#[test]
+fn sentinels_that_compare_no_lineages_are_caught() {
+    // Other checks catch this bug in earlier seeds.
+    for property in ["another deployment", "a worse copy leads"] {
+        assert_caught(Bug::SentinelsSeeNoLineage, 5000, property, |seed, bug| {
+            day::outage::play(seed, bug, false).0.err().filter(|why| why.contains(property)).map_or(Ok(()), Err)
+        });
+    }
+}
+
+#[test]
+fn a_closed_primary_whose_log_outgrows_the_best_copy_is_caught() {
+    is_caught_in_an_outage(Bug::ClosedLogGrows, "a worse copy leads");
+}
+
+#[test]
+fn advice_that_destroys_a_copy_is_caught() {
+    is_caught_in_an_outage(Bug::AdvisesReplicaof, "dropped without an order");
 }

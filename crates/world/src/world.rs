@@ -103,6 +103,11 @@ impl World {
         }
     }
 
+    /// The folder of a host on which no process runs.
+    pub(crate) fn resting_folder(&self, host: usize) -> Option<&Folder> {
+        if let Process::None(folder) = &self.hosts[host].process { Some(folder) } else { None }
+    }
+
     /// The files of a host, as a backup tool copies them while its process runs.
     pub(crate) fn copy_folder(&mut self, host: usize) -> Folder {
         self.at_server(host, |server, env| server.write_files(env));

@@ -157,14 +157,14 @@ fn replicas_keep_their_keys_from_an_old_snapshot_and_status_names_the_way_out() 
 fn a_durable_server_that_stops_still_passes_on_the_job_of_a_relayed_worker() {
     let nodes = quorate_interop::Nodes::replicated(2, &["--sync-replication", "yes", "--save", "3600 1"]);
     let (old, new) = (nodes.node(0), nodes.node(1));
-    await_that("all are members", || old.figure("sync_repl_members") == 3);
+    await_that("all are members", || old.figure("sync_repl_members") == 3 && new.figure("sync_repl_complete") == 1);
     let mut worker = old.connect();
     worker.push(&["BLPOP", "jobs", "0"]);
     worker.flush().unwrap();
     await_that("the worker waits", || old.figure("blocked_clients") == 1);
     assert_eq!(old.ask(&format!("FAILOVER TO 127.0.0.1 {}", new.port())), "OK");
     await_that("it waits at the new primary", || new.figure("blocked_clients") == 1);
-    old.signal("TERM");
+    old.signal("-TERM");
     await_that("the old primary has saved", || old.log().contains("DB saved on disk"));
     assert_eq!(new.ask("RPUSH jobs job"), "1");
     assert!(worker.receive().is_ok() || new.ask("LLEN jobs") == "1", "the job is lost");

@@ -387,7 +387,7 @@ fn a_primary_that_lost_its_folder_and_took_writes_wipes_no_replica_that_starts_l
     let port = primary.port().to_string();
     let program = [quorate_interop::binary(), "server".into()];
     replica.kill_and_start(&program, &[OPTIONS, &["--replicaof", "127.0.0.1", &port]].concat());
-    wait_until("the replica refuses the full sync", &true, || replica.log().contains("it has only 1 keys"));
+    wait_until("the replica refuses the full sync", &true, || replica.log().contains("has another dataset"));
     // The primary outgrows the replica before the next attempt.
     dataset::fill(&mut primary.connect(), 2000, 5).unwrap();
     wait_until("the replica has decided again", &true, || {

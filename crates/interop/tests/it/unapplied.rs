@@ -138,7 +138,8 @@ fn await_error(client: &mut Client, part: &str) {
 fn stops_behind(options: &[&str], good: &[&str], bad: &[&str], part: &str) -> (Server, Client) {
     let whole = stream(&[good, bad].concat());
     let mut primary = Primary::play(vec![(NOTHING, whole)]);
-    let server = Server::start(options);
+    // The second attempt offers the same empty snapshot, which lacks the good requests.
+    let server = Server::start(&[options, &["--replica-refuse-empty-primary", "no"]].concat());
     let mut client = follow(&server, &primary);
     assert_eq!(primary.await_question(), "?");
     await_error(&mut client, part);

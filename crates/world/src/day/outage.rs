@@ -12,7 +12,7 @@ use quorate_topology::{Address, Info};
 use super::Day;
 use crate::Bug;
 use crate::env::{PORT, host_at, ip_of};
-use crate::folder::{Folder, Persistence};
+use crate::folder::{Folder, Image, Persistence, Settings};
 use crate::keys::Keys;
 use crate::sentinel::NAME;
 use crate::world::{Stop, World};
@@ -55,7 +55,8 @@ impl Day {
         self.world.pass_some(500 * MS)?;
         let old = self.folders();
         self.world.env.ledger.is_promising = self.settings.is_durable;
-        for _ in 0..self.world.draw(3) {
+        let events = self.world.draw(3);
+        for _ in 0..events {
             self.precede()?;
         }
         self.world.narrate(|| "the outage begins".to_owned());
@@ -76,13 +77,78 @@ impl Day {
                 self.damage(*host, &first[index], &old[index]);
             }
         }
-        let gap = self.world.pick(&[10 * MS, SECOND, 4 * SECOND, 14 * SECOND]);
-        for host in self.shuffled(hosts) {
+        let stranger = self.reuse_address()?;
+        let gap = self.world.pick(&[10 * MS, 10 * MS, SECOND, 4 * SECOND, 14 * SECOND]);
+        let copies = if events == 0 && gap < SECOND { self.compared_copies(&old) } else { Vec::new() };
+        for host in self.shuffled(self.processes()) {
             self.world.start(host);
             self.world.pass_some(gap)?;
             self.check_lineages()?;
         }
-        self.recover()
+        self.recover()?;
+        let leader = self.leader().and_then(|host| self.world.server(host)?.copy()).expect("the shard is whole").1;
+        if copies.iter().any(|copy| copy.without(leader).next().is_some()) {
+            return Err("a worse copy leads, although the best one has returned in time".to_owned());
+        }
+        stranger.map_or(Ok(()), |host| self.check_stranger(host))
+    }
+
+    /// The writes in the files of all servers, if the Sentinels must compare them before the primary leads again.
+    fn compared_copies(&mut self, old: &[Folder]) -> Vec<Keys> {
+        let known = |folder: &Folder| folder.sentinel.as_ref().map(|saved| saved.primaries[NAME].replicas.len());
+        let replicas = Some(old.len() - self.sentinels.len() - 1);
+        let are_intact = self.sentinels.clone().into_iter().all(|host| known(self.world.folder(host)) == replicas);
+        let is_watched = self.sentinels.iter().all(|host| self.named_in_file(*host) == Some(self.primary));
+        let primary = self.world.folder(self.primary);
+        let waits = primary.was_confirmed && primary.votes.is_some() == self.settings.is_durable;
+        // A sync set trusts a member that has the proof of its files, and compares no further.
+        let has_proof = self.servers.clone().into_iter().any(|host| self.world.folder(host).is_intact());
+        if has_proof || !self.has_sentinels() || !are_intact || !is_watched || !waits {
+            return Vec::new();
+        }
+        let writes = |host| self.world.folder(host).data.read().clone().unwrap_or_default().writes;
+        self.servers.clone().into_iter().map(writes).collect()
+    }
+
+    fn named_in_file(&self, sentinel: usize) -> Option<usize> {
+        Some(host_at(&self.world.resting_folder(sentinel)?.sentinel.as_ref()?.primaries[NAME].addr.host))
+    }
+
+    /// Sometimes a replica is lost for good, and its address goes to the primary of another deployment. Returns that host.
+    fn reuse_address(&mut self) -> Result<Option<usize>, String> {
+        let host = self.servers[self.servers.len() - 1];
+        let is_named = self.sentinels.iter().any(|sentinel| self.named_in_file(*sentinel) == Some(host));
+        let is_followed = self
+            .servers
+            .iter()
+            .any(|other| self.world.resting_folder(*other).is_some_and(|it| it.settings.replica_of == Some(host)));
+        let may_go =
+            self.has_sentinels() && !self.settings.is_durable && self.servers.len() > 2 && !is_named && !is_followed;
+        if !may_go || self.world.draw(2) == 0 {
+            return Ok(None);
+        }
+        self.world.narrate(|| format!("a stranger gets the address of host {host}"));
+        let (replica, mut keys) = (self.world.free_host(&self.processes()), Keys::default());
+        self.servers.pop();
+        self.world.partition(Paths::heal);
+        self.world.env.ledger.attempts += 2;
+        keys.set(self.world.env.ledger.attempts - 1, true);
+        for (at, replica_of) in [(host, None), (replica, Some(host))] {
+            *self.world.folder(at) = Folder::new(Settings { replica_of, backlog: 10, ..Settings::default() });
+            self.world.bystanders.push(at);
+        }
+        self.world.folder(host).save(Some(Image { writes: keys.clone(), keys, ..Image::default() }));
+        [host, replica].into_iter().for_each(|at| self.world.start(at));
+        self.await_none(|day| day.world.server(replica)?.source().is_none().then_some("the stranger has no replica"))?;
+        Ok(Some(host))
+    }
+
+    fn check_stranger(&mut self, host: usize) -> Result<(), String> {
+        // Sentinels correct a server after 8 s.
+        self.world.pass(10 * SECOND)?;
+        let is_spared =
+            self.world.server(host).is_some_and(|server| server.state().leads() && server.keys().len() == 1);
+        if is_spared { Ok(()) } else { Err("the primary of another deployment was demoted".to_owned()) }
     }
 
     /// Draws something that happens shortly before the outage.

@@ -6,6 +6,7 @@ use quorate_stdx::{Lineage, Offset};
 
 use super::Server;
 use super::data::{Data, Entry};
+use crate::Bug;
 use crate::env::{Env, PORT};
 use crate::folder::{Image, Persistence};
 use crate::keys::Keys;
@@ -84,6 +85,9 @@ impl Server {
             [] => self.data.writes.clone().iter().for_each(|write| self.data.folder.aside.set(write, true)),
             ["REPLICAOF", "NO", "ONE"] => drop(self.command(env, Order::Lead)),
             ["REPLICAOF", host, _] => drop(self.command(env, follow(host, Authority::Operator))),
+            ["REJOIN", host, _] if env.bug == Some(Bug::AdvisesReplicaof) => {
+                self.command(env, follow(host, Authority::Operator));
+            }
             ["REJOIN", host, _, more @ ..] => {
                 if self.command(env, follow(host, Authority::Automatic)).starts_with('+') && more == ["NEWSHARD"] {
                     self.data.tell_sync_set(quorate_syncset::Input::Leave { leads: false });

@@ -12,6 +12,7 @@ use quorate_stdx::{Mono, ReplId};
 use quorate_syncset::Closed;
 
 use super::{Entry, Server};
+use crate::Bug;
 use crate::env::{Env, Message, host_at, voter_at};
 
 /// A Sentinel is a witness for this time after its last hello.
@@ -84,6 +85,9 @@ impl Server {
                 Some(error) => return Reply::Error(error.into_bytes()),
                 None => "+PONG",
             },
+            [b"INFO", ..] if env.bug == Some(Bug::SentinelsSeeNoLineage) => {
+                return Reply::Bulk(self.info(env).replace("lineage:", "other:").into_bytes());
+            }
             [b"INFO", ..] => return Reply::Bulk(self.info(env).into_bytes()),
             [b"PUBLISH", _, text] => return self.on_hello(env, text),
             [b"SLAVEOF", host, port] => {
@@ -114,7 +118,8 @@ impl Server {
         let hello = hello::parse(text).expect("a hello");
         self.observers.hellos.insert(host_at(&hello.from.host), env.mono());
         self.data.submit_to_lease(env.clock(), lease::Input::Hello { by: hello.id, names: hello.primary.to_string() });
-        if self.data.state.leads() && !self.data.state.hands_over && !self.data.is_closed() {
+        let is_closed = self.data.is_closed() && env.bug != Some(Bug::ClosedLogGrows);
+        if self.data.state.leads() && !self.data.state.hands_over && !is_closed {
             self.data.apply(env.mono(), Entry::Ping);
         }
         self.observers.listeners.iter().for_each(|conn| env.send(*conn, End::Server, Message::Hello(text.to_vec())));

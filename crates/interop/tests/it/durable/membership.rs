@@ -51,7 +51,7 @@ fn a_replica_follows_the_leader_of_another_shard_when_it_has_left_its_own() {
     let [new, _other] = shard("");
     set(&old, "order", "paid");
     assert_eq!(ask(&replica, &following(&new)), "OK");
-    await_that("it names the remedy", || replica.info("master_link_error").contains("SYNCSET LEAVE"));
+    await_that("it names the reason", || replica.info("master_link_error").contains("another shard"));
     assert_eq!((keys(&replica), ask(&replica, "SYNCSET LEAVE")), (1, "OK".to_owned()));
     await_members(&new, 3);
     await_members(&old, 1);

@@ -138,13 +138,13 @@ fn what_another_server_has_written_behind_the_log_is_loaded_and_is_not_of_the_hi
         let server = server(copied.path(), |_| {});
         start(&server).unwrap();
         let continues = server.history.load().previous().is_some();
-        // After our next write, the position is still known, or still unknown.
+        // After our next write, the position is known again, so that the lineage survives the next restart.
         log(&server, 2, &["SET", "y", "25"]);
         assert!(server.aof.write(&server));
         let standing = start::find(&server).unwrap().unwrap();
         let again = self::server(copied.path(), |_| {});
         let position = standing.load(&again.storage).unwrap().position;
-        assert_eq!(position.is_some(), continues);
+        assert_eq!(position, server.position());
         continues
     };
     assert!(continues(&[]));
