@@ -31,7 +31,9 @@ if [ $# -gt 0 ]; then
     exit
 fi
 # Each removed rule gets the smallest sizes at which it matters, because the search takes long ways first.
-for rule in FORGETS_MEMBER LEADS_UNLISTED LEADS_INCOMPLETE REPLACES_FREELY COMPARES_EARLY LEAVES_COMPLETE MOVES_UNCOVERED; do search 3 1 1 $rule; done
+for rule in FORGETS_MEMBER LEADS_UNLISTED LEADS_INCOMPLETE REPLACES_FREELY COMPARES_EARLY LEAVES_COMPLETE MOVES_UNCOVERED; do
+    search 3 1 1 $rule
+done
 for rule in REMOVES_EARLY JOINS_UNCOUNTED ELECTS_OUTDATED CHANGES_TWO_VOTERS; do search 3 1 2 $rule; done
 for rule in VOTES_TWICE SKIPS_PROMISES FORGETS_PROMISES SKIPS_SET_ASIDE; do search 3 2 2 $rule; done
 for rule in ACCEPTS_OLD_TERMS JOINS_BEHIND; do search 3 2 3 $rule; done

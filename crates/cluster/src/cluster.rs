@@ -258,7 +258,8 @@ impl Cluster {
         let serves = |primary: &Node| primary.is_fine() && !primary.is_preparing();
         let primary = self.myself().primary().and_then(|primary| self.nodes.get(primary));
         let is_empty = !self.status.has_data && !self.status.is_loading;
-        is_empty || (self.status.is_linked && self.has_history() && primary.is_some_and(serves))
+        let is_fed = self.status.is_linked && self.has_history() && primary.is_some_and(serves);
+        is_empty || is_fed || self.config.has(crate::config::Planted::MovesLastCopy)
     }
 
     /// Whether this node is in the sync set of its shard. A primary that lacks acknowledged writes never lets it sync.

@@ -105,6 +105,8 @@ pub enum Planted {
     LeadsAfterRestart,
     /// A replica keeps the data of another shard rather than copy an empty primary.
     MovesWithoutConsent,
+    /// A replica moves to another shard although it may have the last copy of its own.
+    MovesLastCopy,
     /// Dead nodes keep their votes.
     KeepsDeadVoters,
     /// The members of a working cluster don't greet their seeds.

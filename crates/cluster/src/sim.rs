@@ -40,8 +40,8 @@ mod tests {
 
     use super::reshards::{STEPS, TROUBLES, Trouble};
     use super::swarm::{
-        run, run_bad_disks, run_isolation, run_joining, run_merger, run_missed_failure, run_reshard, run_traced,
-        run_transfers, run_upgrade, time_to_recover,
+        run, run_bad_disks, run_isolation, run_joining, run_last_copy, run_merger, run_missed_failure, run_reshard,
+        run_traced, run_transfers, run_upgrade, time_to_recover,
     };
     use super::voters::run_with_voters;
     use super::world::Fault;
@@ -126,6 +126,16 @@ mod tests {
     #[test]
     fn nodes_that_tell_of_a_failure_only_once_are_caught() {
         assert_caught(Planted::TellsFailuresOnce, 50, "a replica to take over", run_missed_failure);
+    }
+
+    #[test]
+    fn the_last_copy_of_a_shard_stays_in_it_and_takes_over() {
+        play_all(quorate_stdx::seeds(20), |seed| run_last_copy(seed, None));
+    }
+
+    #[test]
+    fn a_replica_that_moves_with_the_last_copy_is_caught() {
+        assert_caught(Planted::MovesLastCopy, 50, "the last copy to lead", run_last_copy);
     }
 
     #[test]

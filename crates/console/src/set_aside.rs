@@ -89,9 +89,15 @@ fn show(file: &Path) -> Result<()> {
     let quoted = |word: &[u8]| format!("\"{}\"", word.escape_ascii());
     let mut output = std::io::BufWriter::new(std::io::stdout().lock());
     let shown = content::read(file, |db, write| {
+        let mut db = db.to_string();
         match write {
             Write::Commands(commands) => {
                 for words in commands {
+                    if let [name, number] = &words[..]
+                        && name.eq_ignore_ascii_case(b"select")
+                    {
+                        db = number.escape_ascii().to_string();
+                    }
                     writeln!(output, "db{db} {}", words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" "))?;
                 }
             }

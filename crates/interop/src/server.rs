@@ -97,6 +97,13 @@ impl Server {
         server
     }
 
+    /// Like [`Server::start`], with another build of ours.
+    pub fn of_build(program: &Path) -> Server {
+        let mut server = Server::prepare(local(free_port()));
+        server.kill_and_start(&[program.into(), "server".into()], &[]);
+        server
+    }
+
     /// Like [`Server::start`], of any make. If that is not installed, prints a line and returns `None`.
     pub fn of(make: Make, options: &[&str]) -> Option<Server> {
         make.program()?;

@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use anyhow::{Context as _, Result, bail};
 use quorate_client::Reply;
 use quorate_cluster::{NodeId, Slots};
+use quorate_stdx::Lineage;
 use serde::Serialize;
 
 use crate::Options;
@@ -46,10 +47,12 @@ struct Survivor {
     /// start.
     age: Option<u64>,
     #[serde(skip)]
+    lineage: Option<Lineage>,
+    #[serde(skip)]
     progress: Progress,
 }
 
-/// How much of its primary's data a replica has. The greatest one should take over.
+/// Ranks the replicas of which no lineage shows that they lack writes. The greatest one should take over.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Progress {
     /// It has received data from this primary since its own start, so its offset is certain to belong to them.
@@ -142,7 +145,6 @@ impl State {
     }
 }
 
-/// The replica that has the most data of this primary.
 /// The cluster as a node sees it that knows the owners of slots. One that has lost its folder knows only its seeds, if anything.
 fn read_with_slots(entry: SocketAddr, credentials: &Credentials) -> Result<ClusterView> {
     let has_slots = |cluster: &ClusterView| cluster.members.iter().any(|member| !member.view.is_empty());
@@ -164,14 +166,20 @@ fn read_with_slots(entry: SocketAddr, credentials: &Credentials) -> Result<Clust
     }
 }
 
+/// The replica that has the most data of this primary.
 fn best_replica<'s>(nodes: &'s [Survivor], primary: &str) -> Option<&'s Survivor> {
-    nodes.iter().filter(|node| node.primary.as_deref() == Some(primary)).max_by_key(|node| node.progress)
+    let replicas = || nodes.iter().filter(|node| node.primary.as_deref() == Some(primary));
+    let lacks_writes = |node: &Survivor| {
+        let mut others = replicas().filter_map(|other| other.lineage.as_ref());
+        node.lineage.as_ref().is_some_and(|own| others.any(|other| other.exceeds(own)))
+    };
+    replicas().max_by_key(|node| (!lacks_writes(node), node.progress))
 }
 
 impl Survivor {
     fn of(member: &mut Member) -> Result<Survivor> {
         let keys = member.node.count_keys()?;
-        let info = member.node.say("INFO replication")?;
+        let info = member.node.say("INFO")?;
         // Unknown values are -1.
         let number = |name| field(&info, name).and_then(|value| value.parse::<u64>().ok());
         Ok(Survivor {
@@ -181,6 +189,7 @@ impl Survivor {
             slots: member.reported.slots.len(),
             keys,
             age: number("master_link_down_since_seconds").or_else(|| number("master_last_io_seconds_ago")),
+            lineage: Lineage::of_info_text(&info),
             progress: Progress {
                 is_certain: number("slave_repl_offset").is_some_and(|offset| offset > 0),
                 offset: number("master_repl_offset").unwrap_or(0),
@@ -306,6 +315,7 @@ mod tests {
             slots,
             keys: 9,
             age: primary.map(|_| 12),
+            lineage: None,
             progress: Progress { is_certain, offset },
         }
     }
@@ -327,6 +337,18 @@ mod tests {
         assert_eq!(best_replica(&nodes, "a").unwrap().id, "best");
         assert_eq!(best_replica(&nodes[..2], "a").unwrap().id, "restarted");
         assert!(best_replica(&nodes, "b").is_none());
+    }
+
+    #[test]
+    fn a_restarted_replica_takes_over_if_its_lineage_has_more_writes() {
+        let written = |node: Survivor| {
+            let (mut lineage, end) = (Lineage::default(), quorate_stdx::Offset(node.progress.offset));
+            lineage.begin(quorate_stdx::ReplId::parse(&[b'a'; 40]).unwrap(), quorate_stdx::Offset(0));
+            lineage.advance(end, end);
+            Survivor { lineage: Some(lineage), ..node }
+        };
+        let nodes = [survivor("restarted", Some("a"), 0, (false, 700)), survivor("behind", Some("a"), 0, (true, 400))];
+        assert_eq!(best_replica(&nodes.map(written), "a").unwrap().id, "restarted");
     }
 
     #[test]

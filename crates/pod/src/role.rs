@@ -5,6 +5,8 @@
 
 use std::net::IpAddr;
 
+use quorate_stdx::Lineage;
+
 use crate::pod::MAJORITY;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,7 +26,7 @@ pub(crate) struct Opinion {
 }
 
 /// The state of another server that should run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Other {
     /// It does not answer, or still loads its data.
     Unknown,
@@ -32,7 +34,7 @@ pub(crate) enum Other {
     HasData {
         ip: IpAddr,
         is_primary: bool,
-        offset: u64,
+        lineage: Lineage,
     },
 }
 
@@ -88,21 +90,39 @@ pub(crate) fn of_first(stored: Option<&Role>, others: impl FnOnce() -> Vec<Other
     if others.contains(&Other::Unknown) {
         return Start::Wait(UNKNOWN);
     }
-    let copies = others.iter().filter_map(|other| match other {
-        Other::HasData { ip, is_primary, offset } => Some((is_primary, offset, *ip)),
-        _ => None,
+    let copies = || {
+        others.iter().filter_map(|other| match other {
+            Other::HasData { ip, is_primary, lineage } => Some((*ip, *is_primary, lineage)),
+            _ => None,
+        })
+    };
+    // Of copies that have diverged, any may lead: the others set their own writes aside.
+    let best = copies().max_by_key(|&(ip, is_primary, lineage)| {
+        (!copies().any(|(.., other)| other.exceeds(lineage)), is_primary, lineage.end(), ip)
     });
-    copies.max().map_or(Start::As(Role::Primary), |(_, _, ip)| Start::Restore(ip))
+    best.map_or(Start::As(Role::Primary), |(ip, ..)| Start::Restore(ip))
 }
 
 const UNKNOWN: &str = "all other servers to answer, because they may have data that this one lacks";
 
 #[cfg(test)]
 mod tests {
+    use quorate_stdx::{Offset, ReplId};
+
     use super::*;
 
-    fn copy(last: u8, is_primary: bool, offset: u64) -> Other {
-        Other::HasData { ip: [10, 0, 0, last].into(), is_primary, offset }
+    fn copy(last: u8, is_primary: bool, written: u64) -> Other {
+        idle_copy(last, is_primary, written, written)
+    }
+
+    /// A copy whose stream has grown to `end` without a write after `written`.
+    fn idle_copy(last: u8, is_primary: bool, written: u64, end: u64) -> Other {
+        let mut lineage = Lineage::default();
+        lineage.begin(ReplId::parse(&[b'a'; 40]).unwrap(), Offset(0));
+        lineage.advance(Offset(written), Offset(written));
+        lineage.begin(ReplId::parse(&[b'0' + last; 40]).unwrap(), Offset(written));
+        lineage.advance(Offset(end), Offset(written));
+        Other::HasData { ip: [10, 0, 0, last].into(), is_primary, lineage }
     }
 
     /// The start of `db-0`; `None` if it waits. `said` has the primary and the epoch of each Sentinel that answers.
@@ -146,6 +166,11 @@ mod tests {
         let interrupted = Role::ReplicaOf("10.0.0.1".into());
         assert_eq!(of_first(None, || vec![copy(1, false, 9), copy(2, false, 7), Other::Empty]), from(1));
         assert_eq!(of_first(Some(&interrupted), || vec![copy(1, false, 9), copy(2, true, 9)]), from(2));
+        assert_eq!(
+            of_first(None, || vec![copy(1, false, 9), idle_copy(2, true, 7, 500)]),
+            from(1),
+            "only writes count"
+        );
         assert_eq!(of_first(None, || vec![copy(1, false, 9), Other::Unknown]), Start::Wait(UNKNOWN));
         assert_eq!(of_first(None, || vec![Other::Empty]), Start::As(Role::Primary));
         assert_eq!(of_first(Some(&Role::Primary), || vec![Other::Unknown]), Start::As(Role::Primary));

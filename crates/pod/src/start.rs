@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use quorate_config::{Source, load};
+use quorate_stdx::Lineage;
 use quorate_topology::Info;
 
 use crate::log::Log;
@@ -129,10 +130,10 @@ fn opinions(pod: &Pod, roster: Option<&Roster>) -> Vec<Opinion> {
 }
 
 fn servers(pod: &Pod, roster: Option<&Roster>) -> Vec<Other> {
-    let judge = |ip: IpAddr, info: &Info| match info.number("master_repl_offset") {
-        _ if info.flag("loading") => Other::Unknown,
-        0 if !has_keys(info) => Other::Empty,
-        offset => Other::HasData { ip, is_primary: is_primary(info), offset },
+    let judge = |ip: IpAddr, info: &Info| match Lineage::of_info(info.fields()) {
+        None => Other::Unknown,
+        Some(lineage) if lineage.is_blank() && !has_keys(info) => Other::Empty,
+        Some(lineage) => Other::HasData { ip, is_primary: is_primary(info), lineage },
     };
     let states = ask_all(pod, Component::Server, roster, |ip, server| Ok(judge(ip, &server.info(&["INFO"])?)));
     states.into_iter().map(|state| state.unwrap_or(Other::Unknown)).collect()

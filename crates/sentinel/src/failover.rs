@@ -467,12 +467,15 @@ impl Primary {
         // A primary doesn't list the replicas that it refuses.
         if self.add_replica(core, to.clone()) {
             core.resolve(&to.host);
-            core.save();
-            self.announce_replica(core, Level::Notice, "+slave", to);
-            return Err("NOGOODSLAVE This Sentinel did not know that replica yet. Repeat the command in a second");
+            self.replicas.entry(to.clone()).and_modify(|server| server.is_unverified = true);
         }
         let known = self.replicas.iter().find(|(addr, _)| core.names.same_place(addr, to));
         let (addr, server) = known.ok_or("ERR That server is the master already")?;
+        if server.is_unverified {
+            return Err(
+                "NOGOODSLAVE That is no known replica. If it has the data of this master, repeat the command in a second",
+            );
+        }
         if server.node.link.commands.up().is_none() || server.info.as_ref().is_none_or(|info| info.is_loading) {
             return Err("NOGOODSLAVE That replica does not answer, or is loading its data");
         }

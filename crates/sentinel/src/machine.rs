@@ -631,6 +631,7 @@ fn pass(core: &mut Core, primary: &mut Primary) {
     primary.forget_double(core);
     primary.correct(core);
     primary.forget_the_dead(core);
+    primary.verify_replicas(core);
 }
 
 impl Machine for Sentinel {

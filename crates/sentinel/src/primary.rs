@@ -5,17 +5,20 @@
 //! (the failover itself) and `correct.rs` (which servers follow the wrong primary?). Each of them is a pass over this
 //! state. After each input all rules run again, and each schedules its next wake-up.
 
+mod server;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use quorate_stdx::{Lineage, Mono, ReplId};
 
+pub(crate) use self::server::{Reconfiguration, Server};
 use crate::address::Addr;
 use crate::core::{Core, NodeId};
 use crate::event::Level;
 use crate::failover::Failover;
 use crate::hello::Hello;
-use crate::info::{Following, Info, Role};
+use crate::info::{Info, Role};
 use crate::link::{Care, Credentials, Lost, Node};
 use crate::machine::{ConnId, LostReason, Timer};
 use crate::newcomer::Report;
@@ -24,90 +27,6 @@ use crate::saved::SavedPrimary;
 use crate::settings::{Periods, Watch};
 use crate::timeline::Timeline;
 use crate::wire::{Answer, Tag};
-
-/// The primary or one of its replicas.
-#[derive(Debug)]
-pub(crate) struct Server {
-    pub(crate) node: Node,
-    pub(crate) run_id: Option<ReplId>,
-    /// Its last INFO.
-    pub(crate) info: Option<Info>,
-    pub(crate) info_text: Vec<u8>,
-    pub(crate) info_at: Option<Mono>,
-    /// Whether it reports the role of a primary. `role_since` is the time of the last change.
-    pub(crate) says_it_leads: bool,
-    pub(crate) role_since: Mono,
-    /// The time at which it began to follow its current primary.
-    pub(crate) follows_since: Mono,
-    pub(crate) script_killed: bool,
-    /// Whether it was the primary before a failover, and has not reported the role of a replica since.
-    pub(crate) was_primary: bool,
-    /// The time at which this former primary was first seen in the role of a primary again.
-    pub(crate) leads_since: Option<Mono>,
-    /// The time at which a restart was noticed; `None` once it serves requests again.
-    pub(crate) rebooted: Option<Mono>,
-    /// The time at which this primary was noticed to have restarted with less data than its replicas hold.
-    pub(crate) emptied: Option<Mono>,
-    /// Whether this replica had writes that the primary lacked, when they were last compared.
-    pub(crate) has_more: bool,
-    /// Its progress in following the promoted replica.
-    pub(crate) reconfiguration: Reconfiguration,
-    /// The time at which it was last told its primary outside of a failover.
-    pub(crate) corrected: Option<Mono>,
-    /// Whether it was unreachable during the last switch, so the failover's leader can't have told it the new primary.
-    pub(crate) missed_switch: bool,
-}
-
-/// See [`Server::reconfiguration`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reconfiguration {
-    /// It was not told yet.
-    No,
-    /// It was told at this time.
-    Sent(Mono),
-    /// It reports the new primary, but the replication link is not up.
-    InProgress,
-    /// The replication link is up.
-    Done,
-}
-
-impl Server {
-    pub(crate) fn new(core: &mut Core, addr: Addr, leads: bool) -> Server {
-        let now = core.mono();
-        Server {
-            node: Node::new(core, addr),
-            run_id: None,
-            info: None,
-            info_text: Vec::new(),
-            info_at: None,
-            says_it_leads: leads,
-            role_since: now,
-            follows_since: now,
-            script_killed: false,
-            was_primary: false,
-            leads_since: None,
-            rebooted: None,
-            emptied: None,
-            has_more: false,
-            reconfiguration: Reconfiguration::No,
-            corrected: None,
-            missed_switch: false,
-        }
-    }
-
-    /// Its replication state; `None` if it is a primary or has sent no INFO.
-    pub(crate) fn following(&self) -> Option<&Following> {
-        match &self.info.as_ref()?.role {
-            Role::Replica(following) => Some(following),
-            Role::Primary { .. } => None,
-        }
-    }
-
-    /// The name of a replica in events and replies.
-    pub(crate) fn name(&self) -> String {
-        self.node.addr.to_string()
-    }
-}
 
 /// Another Sentinel that monitors the same primary.
 #[derive(Debug)]
@@ -241,7 +160,7 @@ impl Primary {
             leader_epoch: self.newcomer_until.is_none().then_some(self.leader_epoch),
             // The promoted replica is already saved as the primary, so save the old primary as a replica.
             replicas: std::iter::once(&self.server.node.addr)
-                .chain(self.replicas.keys())
+                .chain(self.replicas.iter().filter(|(_, server)| !server.is_unverified).map(|(addr, _)| addr))
                 .filter(|addr| *addr != self.current())
                 .cloned()
                 .collect(),
@@ -656,10 +575,18 @@ impl Primary {
         self.announce(core, Level::Notice, name, text);
     }
 
+    /// Whether the elected primary follows `other`, which leads. Sentinels that have returned with old files may use an epoch a
+    /// second time. Then only the servers show which failover was the later one.
+    fn has_given_way_to(&self, core: &Core, other: &Addr) -> bool {
+        let follows = self.server.following().is_some_and(|following| core.names.same_place(&following.of, other));
+        let leads = |(addr, server): (&Addr, &Server)| server.says_it_leads && core.names.same_place(addr, other);
+        self.config_epoch > 0 && self.failover.is_none() && follows && self.replicas.iter().any(leads)
+    }
+
     /// Handles the configuration of another Sentinel. The configuration with the higher epoch wins.
     fn on_configuration(&mut self, core: &mut Core, from: ReplId, primary: Addr, epoch: u64) {
         self.is_unconfirmed = false;
-        if epoch <= self.config_epoch {
+        if epoch < self.config_epoch || (epoch == self.config_epoch && !self.has_given_way_to(core, &primary)) {
             return;
         }
         self.config_epoch = epoch;

@@ -7,6 +7,7 @@ use quorate_stdx::{Lineage, Relation};
 
 use crate::address::Addr;
 use crate::core::Core;
+use crate::event::Level;
 use crate::info::{Info, Role};
 use crate::primary::{Primary, Server};
 
@@ -57,7 +58,28 @@ impl Primary {
         let followers = self.replicas.values().filter(|replica| self.is_followed_by(core, replica));
         let mut ours = self.lineage.iter().chain(followers.filter_map(Server::lineage));
         let is_foreign = theirs.is_some_and(|theirs| !ours.any(|ours| ours.is_related_to(theirs)));
-        is_foreign && self.has_unknown_replicas(core, server)
+        server.is_unverified || (is_foreign && self.has_unknown_replicas(core, server))
+    }
+
+    /// Adopts or forgets the servers that only an operator has named. A mistyped address must not cost another server its data.
+    pub(crate) fn verify_replicas(&mut self, core: &mut Core) {
+        let has_ended = |server: &Server| server.lineage().is_some() || server.node.down.is_some();
+        let found = self.replicas.iter().find(|(_, server)| server.is_unverified && has_ended(server));
+        let Some((addr, server)) = found.map(|(addr, server)| (addr.clone(), server)) else { return };
+        let is_kin = |known: &Server| {
+            let is_followed = server.following().is_some_and(|it| core.names.same_place(&it.of, &known.node.addr));
+            is_followed
+                || known.lineage().zip(server.lineage()).is_some_and(|(ours, theirs)| ours.is_related_to(theirs))
+        };
+        let belongs = self.servers().filter(|known| !known.is_unverified).any(is_kin);
+        if let Some(server) = self.replicas.get_mut(&addr).filter(|_| belongs) {
+            server.is_unverified = false;
+            core.save();
+            self.announce_replica(core, Level::Notice, "+slave", &addr);
+        } else if let Some(mut server) = self.replicas.remove(&addr) {
+            server.node.link.close(core, core.mono());
+        }
+        core.acted();
     }
 
     /// Whether the server leads another sync set with our data, and takes writes. It is not demoted.

@@ -1,6 +1,6 @@
 //! Basic types that std lacks and all crates of Quorate share: instants that are passed in, a seeded generator,
-//! replication ids, lineages, the trait of a state machine, and a persistent map. Also the one way in which text files are read, and in which
-//! foreign text is printed. Tests take their seeds and ports from here.
+//! replication ids, lineages, the trait of a state machine, and a persistent map. Also the one way in which text files are read,
+//! and in which foreign text is printed. Tests take their seeds and ports from here.
 //!
 //! This crate imports no other crate of Quorate. It reads no clock and no source of randomness: time and seeds are
 //! arguments. So everything that is built on it can be replayed.

@@ -359,18 +359,21 @@ fn judge_owners(views: &[(&Node, &Cluster)], found: &mut Findings) {
     }
 }
 
-/// Finds nodes that count themselves as members, although none of the nodes that they name knows them.
+/// Finds nodes of another cluster, and those that none of the nodes which they name knows.
 fn judge_members(views: &[(&Node, &Cluster)], found: &mut Findings) {
     let by_id: BTreeMap<&str, &Cluster> =
         views.iter().filter_map(|(_, view)| Some((view.myself()?.id.as_str(), *view))).collect();
+    let largest = views.iter().map(|(_, view)| *view).max_by_key(|view| view.members.len());
     for (node, view) in views {
         let Some(me) = view.myself() else { continue };
         let others = view.members.iter().filter(|member| member.id != me.id);
         let mut others = others.filter_map(|member| by_id.get(member.id.as_str())).peekable();
-        if others.peek().is_some() && others.all(|other| other.member(&me.id).is_none()) {
+        let is_apart =
+            largest.is_some_and(|other| other.members.iter().all(|member| view.member(&member.id).is_none()));
+        if is_apart || (others.peek().is_some() && others.all(|other| other.member(&me.id).is_none())) {
             let (address, keys) = (&node.address, node.live().map_or(0, |facts| facts.load.keys));
             let remedy = match keys {
-                0 => "Stop it, or send it CLUSTER RESET and add it again".to_owned(),
+                0 => "Stop it, or send it CLUSTER RESET and add it with quorate cluster add-node".to_owned(),
                 _ => format!(
                     "It may have the only copy of its {keys} keys. Back it up with redis-cli --rdb FILE. To lead with them, stop \
                      the other nodes, and run quorate cluster recover {address}"

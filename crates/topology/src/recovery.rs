@@ -19,7 +19,8 @@ pub struct Copy {
     /// `None` while it loads, and for very old servers.
     pub lineage: Option<Lineage>,
     /// It states its lineage itself, so it also knows REJOIN.
-    can_set_aside: bool,
+    knows_rejoin: bool,
+    sets_aside: bool,
     keys: u64,
     /// The end of its log.
     end: u64,
@@ -48,7 +49,8 @@ impl Copy {
         };
         Copy {
             lineage: Lineage::of_info(info.fields()),
-            can_set_aside: info.get("lineage").is_some(),
+            knows_rejoin: info.get("lineage").is_some(),
+            sets_aside: info.flag("set_aside_enabled"),
             keys: databases.fold(0, u64::saturating_add),
             end: info.number("master_repl_offset"),
             follows: info
@@ -227,7 +229,7 @@ fn plan(group: &[&Server], all_answer: bool) -> Option<Plan> {
         let changes_shard = match copy.shard {
             Some(_) => {
                 copy.shard != leader.copy.shard
-                    && (leader.copy.can_set_aside || leader.copy.shard.is_some() || copy.has_other_shard)
+                    && (leader.copy.knows_rejoin || leader.copy.shard.is_some() || copy.has_other_shard)
             }
             None => follows_it && copy.has_other_shard,
         };
@@ -236,10 +238,11 @@ fn plan(group: &[&Server], all_answer: bool) -> Option<Plan> {
         }
         let is_covered = copy.compare(&leader.copy) == Relation::Covered && !copy.is_open() && !copy.is_linked;
         let to = format!("{} {}", leader.address.host, leader.address.port);
-        if copy.can_set_aside && (changes_shard || !is_covered) {
+        let may_lose = !copy.sets_aside && (copy.is_open() || copy.compare(&leader.copy) != Relation::Covered);
+        steps.extend(may_lose.then(|| Step::BackUp(address.clone())));
+        if copy.knows_rejoin && (changes_shard || !is_covered) {
             steps.push(command(address, &format!("REJOIN {to}{}", if changes_shard { " NEWSHARD" } else { "" })));
         } else {
-            steps.extend((!is_covered).then(|| Step::BackUp(address.clone())));
             steps.push(command(address, &format!("REPLICAOF {to}")));
             steps.extend(changes_shard.then(|| command(address, "SYNCSET LEAVE")));
         }

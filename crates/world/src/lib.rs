@@ -36,8 +36,6 @@ enum Bug {
     Link(quorate_node::Planted, quorate_replication::Planted),
     /// Sentinels get no lineages, so they neither compare a primary nor recognise a stranger.
     SentinelsSeeNoLineage,
-    /// A closed primary appends hellos to its log.
-    ClosedLogGrows,
     /// The plan of `quorate status` has REPLICAOF for every server.
     AdvisesReplicaof,
     Replication(quorate_replication::Planted),

@@ -24,6 +24,12 @@ mod passing {
         assert_all_pass(seeds(100), |seed, is_traced| day::outage::play(seed, None, is_traced));
     }
 
+    /// Two of three Sentinels return with old files, and fail over in an epoch that the third one has already used.
+    #[test]
+    fn sentinels_agree_although_two_failovers_have_one_epoch() {
+        assert_eq!(day::outage::play(27675, None, false).0, Ok(()));
+    }
+
     #[test]
     fn a_cluster_runs_itself_for_a_year() {
         assert_all_pass(seeds(4), |seed, is_traced| year::play(seed, &Plan::year(seed), None, is_traced));
@@ -169,11 +175,6 @@ fn sentinels_that_compare_no_lineages_are_caught() {
             day::outage::play(seed, bug, false).0.err().filter(|why| why.contains(property)).map_or(Ok(()), Err)
         });
     }
-}
-
-#[test]
-fn a_closed_primary_whose_log_outgrows_the_best_copy_is_caught() {
-    is_caught_in_an_outage(Bug::ClosedLogGrows, "a worse copy leads");
 }
 
 #[test]

@@ -89,6 +89,14 @@ pub(super) fn run_missed_failure(seed: u64, planted: Option<Planted>) -> Result<
     swarm.of(primaries, replicas).play_missed_failure()
 }
 
+/// After an outage, one replica has the last copy of its shard, and another shard has no replica.
+pub(super) fn run_last_copy(seed: u64, planted: Option<Planted>) -> Result<(), String> {
+    let mut swarm = Swarm::new(seed, planted);
+    let node_timeout = Duration::from_secs(2 + swarm.rng.below(5));
+    swarm.world = World::new(0, Config { node_timeout, full_coverage: false, planted, ..Config::default() }, 0);
+    swarm.of(3, 2).play_last_copy()
+}
+
 /// Disks of one shard stop its writes.
 pub(super) fn run_bad_disks(seed: u64) -> Result<(), String> {
     let mut swarm = Swarm::new(seed, None);

@@ -39,6 +39,25 @@ impl Swarm {
         self.await_lasting("a primary with a good disk, or else the old one", |swarm| swarm.is_led_by(&leaders))
     }
 
+    /// All hosts lose power. The first primary and the replicas of the second one stay away, and one successor loses its data.
+    pub(super) fn play_last_copy(&mut self) -> Result<(), String> {
+        self.form()?;
+        let mut successors = self.successors();
+        self.await_all("the replicas to sync", |swarm| swarm.world.in_sync(0).len() == successors.len())?;
+        self.pass(self.world.config().node_timeout)?;
+        let (keeper, now) = (successors.swap_remove(self.rng.below(2) as usize), self.world.now);
+        for host in 0..self.hosts() {
+            self.world.fault_at(now, Fault::PowerOff(host));
+            let stays_away = host == 0 || (host != 1 && host % self.primaries == 1);
+            let start = Fault::Start { host, keeps_data: !successors.contains(&host) };
+            if !stays_away {
+                self.world.fault_at(now + Duration::from_millis(1 + self.rng.below(1000)), start);
+            }
+        }
+        self.pass(Duration::from_secs(1))?;
+        self.await_lasting("the last copy to lead its shard", |swarm| swarm.is_led_by(&[keeper]))
+    }
+
     /// The replicas are cut off when their primary dies. They return before their data are too old.
     pub(super) fn play_missed_failure(&mut self) -> Result<(), String> {
         self.form()?;

@@ -40,7 +40,7 @@ pub(super) struct Options {
     /// The primary. In a cluster, use the plain port of any node
     #[arg(value_name = "HOST:PORT", value_parser = address)]
     server: Address,
-    /// Also overwrite keys and libraries that exist, and run FLUSHALL, FLUSHDB, SWAPDB and FUNCTION FLUSH
+    /// Also replace existing keys and libraries by those of a snapshot, and run a tail's FLUSHALL, FLUSHDB, SWAPDB and FUNCTION FLUSH
     #[arg(long)]
     replace: bool,
     /// Skip the first NUM writes, to continue a replay that has stopped
@@ -59,7 +59,14 @@ struct Counts {
 
 pub(super) fn run(options: &Options) -> Result<u8> {
     // A damaged file must not be applied in part.
-    content::read(&options.file, |_, _| Ok(()))?;
+    let mut total = 0;
+    content::read(&options.file, |_, _| {
+        total += 1;
+        Ok(())
+    })?;
+    if total <= options.skip {
+        bail!("the file has {}, so there is nothing to replay", counted(total, "write"));
+    }
     let mut client = connect(options).with_context(|| format!("can't use {}", options.server))?;
     let (mut done, mut counts, mut selected) = (0, Counts::default(), Some(0));
     let result = content::read(&options.file, |db, write| {

@@ -275,6 +275,8 @@ impl Model {
         let is_in_memory = self.persistence().is_none();
         match step.action {
             RestartAll | NewAddresses if is_in_memory => Loss::Everything,
+            // howto/outage.md: Redis and Valkey set nothing aside, and one of them may have the only intact copy.
+            Outage if self.has_foreign_servers() => Loss::Everything,
             KillAll | Outage | PowerLoss => self.loss_of_all_memory(),
             NewAddresses | CpuLimit | SlowDisk => Loss::Nothing,
             WrongClock if step.is_quick() => Loss::Nothing,

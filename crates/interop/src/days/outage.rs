@@ -11,9 +11,9 @@ use super::dataset::{TAGS, key};
 use super::day::{Action, Step};
 use super::oracles::{Oracle, Violation};
 use super::site::{Done, Site};
+use crate::Server;
 use crate::faults::fault::Fault;
 use crate::router::Discovery;
-use crate::{Make, Server};
 
 impl Site {
     /// Kills all processes, and starts them in a drawn order. Some servers have lost their files, or have old ones.
@@ -77,7 +77,7 @@ impl Site {
                     self.violations.push(Violation { oracle: Oracle::Copies, text });
                 }
                 if step.action == Action::Outage {
-                    self.set_aside.extend(numbers_in(&path, is_snapshot)?);
+                    self.set_aside.extend(numbers_in(&self.builds.server, &path, is_snapshot)?);
                 }
                 if step.action == Action::Outage && is_snapshot {
                     let primary = self.primary_of(host)?;
@@ -97,9 +97,9 @@ fn commands(report: &str) -> Vec<(&str, &str)> {
 }
 
 /// The numbers of the clients' writes in a file.
-fn numbers_in(file: &Path, is_snapshot: bool) -> Result<BTreeSet<u64>, String> {
+fn numbers_in(program: &Path, file: &Path, is_snapshot: bool) -> Result<BTreeSet<u64>, String> {
     let run = |words: &[&str]| {
-        let output = std::process::Command::new(Make::Ours.program()?).arg("set-aside").args(words).output().ok()?;
+        let output = std::process::Command::new(program).arg("set-aside").args(words).output().ok()?;
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
     };
     let (name, failed) = (file.to_string_lossy(), || format!("can't read {}", file.display()));
@@ -110,7 +110,7 @@ fn numbers_in(file: &Path, is_snapshot: bool) -> Result<BTreeSet<u64>, String> {
             .filter(|line| ["SADD", "PUSH", "HINCRBY", "HSET", "permanent"].iter().any(|word| line.contains(word)));
         return Ok(writes.flat_map(|line| line.split('"').filter_map(|word| word.parse().ok())).collect());
     }
-    let server = Server::start(&[]);
+    let server = Server::of_build(program);
     run(&["replay", &name, &server.address().to_string()]).ok_or_else(failed)?;
     let mut numbers = BTreeSet::new();
     for tag in 0..TAGS.len() {

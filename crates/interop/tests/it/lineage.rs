@@ -169,3 +169,32 @@ fn a_durable_server_that_stops_still_passes_on_the_job_of_a_relayed_worker() {
     assert_eq!(new.ask("RPUSH jobs job"), "1");
     assert!(worker.receive().is_ok() || new.ask("LLEN jobs") == "1", "the job is lost");
 }
+
+#[test]
+fn a_mistyped_target_of_a_failover_keeps_its_role_and_its_data() {
+    let (primary, stranger) = (Server::start(&[]), Server::start(&[]));
+    primary.ask("SET ours 1");
+    stranger.ask("SET theirs 1");
+    let sentinel = Server::sentinel(Make::Ours, &format!("sentinel monitor m 127.0.0.1 {} 1", primary.port()));
+    for _ in 0..2 {
+        let reply = sentinel.ask(&format!("SENTINEL FAILOVER m TO 127.0.0.1 {}", stranger.port()));
+        assert!(reply.contains("no known replica"), "{reply}");
+        await_that("the Sentinel has forgotten it", || sentinel.ask("SENTINEL REPLICAS m") == "[]");
+    }
+    assert_eq!([stranger.ask("GET theirs"), stranger.info("role")], ["1", "master"]);
+}
+
+#[test]
+fn hellos_do_not_raise_the_offset_of_a_closed_primary() {
+    let options = ["--sync-replication", "yes", "--repl-diskless-sync-delay", "0"];
+    let (mut primary, mut replica) = (Server::start(&options), Server::start(&options));
+    follow(&replica, "REPLICAOF", &primary);
+    await_that("both are members", || primary.figure("sync_repl_members") == 2);
+    assert_eq!(primary.ask("SET key 1; SAVE"), "OK; OK");
+    replica.kill();
+    primary.restart();
+    let before = primary.figure("master_repl_offset");
+    assert!(before > 0);
+    assert_eq!(primary.ask("PUBLISH __sentinel__:hello hello"), "0");
+    assert_eq!(primary.figure("master_repl_offset"), before);
+}

@@ -1,3 +1,5 @@
+//! Compares lineages with copies that list all their writes.
+
 use std::collections::BTreeSet;
 
 use super::Relation::{Ahead, Covered, Diverged, Foreign, Unknown};

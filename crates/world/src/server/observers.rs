@@ -118,8 +118,7 @@ impl Server {
         let hello = hello::parse(text).expect("a hello");
         self.observers.hellos.insert(host_at(&hello.from.host), env.mono());
         self.data.submit_to_lease(env.clock(), lease::Input::Hello { by: hello.id, names: hello.primary.to_string() });
-        let is_closed = self.data.is_closed() && env.bug != Some(Bug::ClosedLogGrows);
-        if self.data.state.leads() && !self.data.state.hands_over && !is_closed {
+        if self.data.state.leads() && !self.data.state.hands_over && !self.data.is_closed() {
             self.data.apply(env.mono(), Entry::Ping);
         }
         self.observers.listeners.iter().for_each(|conn| env.send(*conn, End::Server, Message::Hello(text.to_vec())));
@@ -163,6 +162,7 @@ impl Server {
         );
         lines.extend(view.former_primary.map(|addr| format!("former_primary:{addr}")));
         lines.extend((!data.folder.settings.hides_lineage).then(|| format!("lineage:{}", data.lineage())));
+        lines.push(format!("set_aside_enabled:{}", u8::from(data.sets_aside() && !data.folder.settings.hides_lineage)));
         lines.extend((!data.keys.is_empty()).then(|| format!("db0:keys={}", data.keys.len())));
         lines.extend(data.commit_point.is_on().then(|| self.sync_set_info()));
         match view.role {

@@ -7,6 +7,7 @@ use quorate_stdx::{Offset, ReplId};
 use quorate_syncset::View as SyncSetView;
 
 use super::{Lines, Subject};
+use crate::control::replication::settings;
 use crate::control::server::Server;
 use crate::control::sync_set::SyncSetThread;
 use crate::data::published::Role;
@@ -27,6 +28,7 @@ pub(super) fn section(lines: &mut Lines, &Subject { server, ref config, now, .. 
     if !server.node_state().is_loading {
         lines.field("lineage", server.control.lineage(server).to_string());
     }
+    lines.flag("set_aside_enabled", settings::sets_aside(config, server.commit_point.is_on()));
     let set_aside = server.set_aside.counts();
     lines.field("set_aside_tails", set_aside.tails);
     lines.field("set_aside_snapshots", set_aside.snapshots);

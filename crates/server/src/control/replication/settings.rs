@@ -45,10 +45,14 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
         announced: replication.announced,
         append_only: config.append_only.enabled,
         refuse_empty_primary: replication.refuse_empty_primary,
-        sets_aside: replication.set_aside
-            && (member.is_some() || config.append_only.enabled || !config.snapshots.save.is_empty()),
+        sets_aside: sets_aside(config, member.is_some()),
         planted: None,
     }
+}
+
+/// Whether this server saves the writes that its primary lacks. A cache doesn't.
+pub fn sets_aside(config: &Config, is_durable: bool) -> bool {
+    config.replication.set_aside && (is_durable || config.append_only.enabled || !config.snapshots.save.is_empty())
 }
 
 /// The only address that this server listens on, if there is just one. The members of a sync set must reach each other, and

@@ -16,7 +16,7 @@ use quorate_commands::{Args, Origin};
 use quorate_formats::aof::{Annotation, Error, Item, Reader, Request, SELECT};
 use quorate_formats::rdb;
 use quorate_keyspace::{Exclusive, Member, Scope};
-use quorate_stdx::{Now, Offset, ReplId, Rng};
+use quorate_stdx::{Lineage, Now, Offset, ReplId, Rng};
 
 use crate::data::clients::client::{Kind, Peer, ReplyMode, Session, Socket};
 use crate::data::clients::sessions::Private;
@@ -244,10 +244,7 @@ impl<'a, 'b> Player<'a, 'b> {
                         fresh.clear();
                     }
                     position = Some((id, offset));
-                    // An earlier release states no lineage. Then the last one no longer fits the position, and is discarded.
-                    if let Some(lineage) = reader.take_lineage() {
-                        (self.standing.loaded.lineage, written) = (Some(lineage), Offset(0));
-                    }
+                    self.adopt(reader.take_lineage(), &mut written);
                 }
                 Item::Annotation(Annotation::Skipped(bytes)) => {
                     self.standing.tail.skip(bytes, if valid > kept_from { self.backlog } else { 0 });
@@ -285,6 +282,13 @@ impl<'a, 'b> Player<'a, 'b> {
         };
         self.leave();
         result
+    }
+
+    /// An earlier release states no lineage with a position. Then the last one no longer fits, and is discarded after the replay.
+    fn adopt(&mut self, stated: Option<Lineage>, written: &mut Offset) {
+        if stated.is_some() {
+            (self.standing.loaded.lineage, *written) = (stated, Offset(0));
+        }
     }
 
     /// Moves the position past a request of an increment.

@@ -1,0 +1,95 @@
+//! What a Sentinel knows about one monitored server.
+
+use quorate_stdx::{Mono, ReplId};
+
+use crate::address::Addr;
+use crate::core::Core;
+use crate::info::{Following, Info, Role};
+use crate::link::Node;
+
+/// The primary or one of its replicas.
+#[derive(Debug)]
+pub(crate) struct Server {
+    pub(crate) node: Node,
+    pub(crate) run_id: Option<ReplId>,
+    /// Its last INFO.
+    pub(crate) info: Option<Info>,
+    pub(crate) info_text: Vec<u8>,
+    pub(crate) info_at: Option<Mono>,
+    /// Whether it reports the role of a primary. `role_since` is the time of the last change.
+    pub(crate) says_it_leads: bool,
+    pub(crate) role_since: Mono,
+    /// The time at which it began to follow its current primary.
+    pub(crate) follows_since: Mono,
+    pub(crate) script_killed: bool,
+    /// Whether it was the primary before a failover, and has not reported the role of a replica since.
+    pub(crate) was_primary: bool,
+    /// The time at which this former primary was first seen in the role of a primary again.
+    pub(crate) leads_since: Option<Mono>,
+    /// The time at which a restart was noticed; `None` once it serves requests again.
+    pub(crate) rebooted: Option<Mono>,
+    /// The time at which this primary was noticed to have restarted with less data than its replicas hold.
+    pub(crate) emptied: Option<Mono>,
+    /// Whether this replica had writes that the primary lacked, when they were last compared.
+    pub(crate) has_more: bool,
+    /// Only an operator has named it. It gets no order before its INFO shows that it belongs here.
+    pub(crate) is_unverified: bool,
+    /// Its progress in following the promoted replica.
+    pub(crate) reconfiguration: Reconfiguration,
+    /// The time at which it was last told its primary outside of a failover.
+    pub(crate) corrected: Option<Mono>,
+    /// Whether it was unreachable during the last switch, so the failover's leader can't have told it the new primary.
+    pub(crate) missed_switch: bool,
+}
+
+/// See [`Server::reconfiguration`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reconfiguration {
+    /// It was not told yet.
+    No,
+    /// It was told at this time.
+    Sent(Mono),
+    /// It reports the new primary, but the replication link is not up.
+    InProgress,
+    /// The replication link is up.
+    Done,
+}
+
+impl Server {
+    pub(crate) fn new(core: &mut Core, addr: Addr, leads: bool) -> Server {
+        let now = core.mono();
+        Server {
+            node: Node::new(core, addr),
+            run_id: None,
+            info: None,
+            info_text: Vec::new(),
+            info_at: None,
+            says_it_leads: leads,
+            role_since: now,
+            follows_since: now,
+            script_killed: false,
+            was_primary: false,
+            leads_since: None,
+            rebooted: None,
+            emptied: None,
+            has_more: false,
+            is_unverified: false,
+            reconfiguration: Reconfiguration::No,
+            corrected: None,
+            missed_switch: false,
+        }
+    }
+
+    /// Its replication state; `None` if it is a primary or has sent no INFO.
+    pub(crate) fn following(&self) -> Option<&Following> {
+        match &self.info.as_ref()?.role {
+            Role::Replica(following) => Some(following),
+            Role::Primary { .. } => None,
+        }
+    }
+
+    /// The name of a replica in events and replies.
+    pub(crate) fn name(&self) -> String {
+        self.node.addr.to_string()
+    }
+}
