@@ -40,8 +40,8 @@ mod tests {
 
     use super::reshards::{STEPS, TROUBLES, Trouble};
     use super::swarm::{
-        run, run_bad_disks, run_isolation, run_joining, run_last_copy, run_merger, run_missed_failure, run_reshard,
-        run_traced, run_transfers, run_upgrade, time_to_recover,
+        run, run_bad_disks, run_isolation, run_joining, run_last_copy, run_merger, run_missed_failure, run_old_failure,
+        run_reshard, run_traced, run_transfers, run_upgrade, time_to_recover,
     };
     use super::voters::run_with_voters;
     use super::world::Fault;
@@ -136,6 +136,11 @@ mod tests {
     #[test]
     fn a_replica_that_moves_with_the_last_copy_is_caught() {
         assert_caught(Planted::MovesLastCopy, 50, "the last copy to lead", run_last_copy);
+    }
+
+    #[test]
+    fn a_failure_that_only_an_old_file_records_deposes_nobody() {
+        play_all(quorate_stdx::seeds(20), run_old_failure);
     }
 
     #[test]

@@ -178,9 +178,9 @@ impl Cluster {
         match node.health {
             Health::Fine => return,
             Health::Suspected => self.announce(Event::NoLongerSuspected(id)),
-            // It still has its slots: no replica has replaced it.
+            // It still has its slots: no replica has replaced it. A failure from nodes.conf may be of any age, and earns no wait.
             Health::Failed { since } if node.leads_shard() => {
-                if now.since(since) <= limit {
+                if now.since(since) <= limit && since != self.state.started {
                     return;
                 }
                 self.announce(Event::ClearedReturned(id));

@@ -97,6 +97,11 @@ pub(super) fn run_last_copy(seed: u64, planted: Option<Planted>) -> Result<(), S
     swarm.of(3, 2).play_last_copy()
 }
 
+/// A primary returns with a nodes.conf in which its successor has failed.
+pub(super) fn run_old_failure(seed: u64) -> Result<(), String> {
+    Swarm::new(seed, None).of(3, 1).play_old_failure()
+}
+
 /// Disks of one shard stop its writes.
 pub(super) fn run_bad_disks(seed: u64) -> Result<(), String> {
     let mut swarm = Swarm::new(seed, None);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::swarm::Swarm;
 use super::world::Fault;
-use crate::DiskHealth;
+use crate::{DiskHealth, Order};
 
 impl Swarm {
     /// The replicas of the first host.
@@ -56,6 +56,24 @@ impl Swarm {
         }
         self.pass(Duration::from_secs(1))?;
         self.await_lasting("the last copy to lead its shard", |swarm| swarm.is_led_by(&[keeper]))
+    }
+
+    /// The replica dies, and then its primary. The replica returns first, and an operator promotes it.
+    pub(super) fn play_old_failure(&mut self) -> Result<(), String> {
+        self.form()?;
+        let (successor, timeout) = (self.successors()[0], self.world.config().node_timeout);
+        self.world.fault_at(self.world.now, Fault::Crash(successor));
+        self.pass(timeout * 2)?;
+        self.world.order(0, Order::SaveConfig);
+        self.world.fault_at(self.world.now + timeout, Fault::Crash(0));
+        self.pass(timeout * 2)?;
+        self.world.start(successor, true);
+        self.pass(timeout)?;
+        self.world.order(successor, Order::FailoverTakeover);
+        self.await_lasting("the successor to lead", |swarm| swarm.is_led_by(&[successor]))?;
+        self.world.start(0, true);
+        self.pass(timeout * 4)?;
+        if self.is_led_by(&[successor]) { Ok(()) } else { Err("a primary that answers is replaced".to_owned()) }
     }
 
     /// The replicas are cut off when their primary dies. They return before their data are too old.
