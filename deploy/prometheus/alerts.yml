@@ -35,6 +35,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no link to its primary {{ $labels.master_host }}:{{ $labels.master_port }}"
           description: "It serves old data. If it took over now, writes would be lost."
+      - alert: RedisReplicaKeepsData
+        expr: quorate_replica_keeps_data == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} has data that its primary {{ $labels.master_host }}:{{ $labels.master_port }} lacks"
+          description: "It doesn't follow, and clients of the primary miss these data. quorate status names the way out."
       - alert: RedisReplicaFarBehind
         expr: quorate_replica_lag_bytes > 64 * 1024 * 1024
         for: 5m

@@ -109,8 +109,8 @@ pub struct Cluster {
     following: Option<(NodeId, Arc<str>, u16)>,
     /// An operator has named this node's primary, and replication has not been told yet.
     pub(crate) has_consent: bool,
-    /// The shard that this node has left had all its data then.
-    has_left_covered: bool,
+    /// Other nodes had all data of this one when it left its shard.
+    pub(crate) has_left_covered: bool,
     published: Option<Arc<Map>>,
     out: VecDeque<Output>,
 }

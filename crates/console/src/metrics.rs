@@ -8,6 +8,7 @@ mod encoder;
 mod endpoint;
 mod table;
 
+use quorate_topology::recovery::Copy;
 use quorate_topology::{Info, Watched};
 
 pub use endpoint::{Told, start};
@@ -85,6 +86,8 @@ fn instance(info: &Info, page: &mut Encoder) {
         page.family("redis_slave_info", Kind::Gauge, "The primary as labels; always 1.").sample(&labels, 1.0);
         let is_up = f64::from(info.get("master_link_status") == Some("up"));
         page.family("redis_master_link_up", Kind::Gauge, "1 if the link to the primary is up.").sample(&labels, is_up);
+        page.family("quorate_replica_keeps_data", Kind::Gauge, "1 if following the primary would replace its data.")
+            .sample(&labels, f64::from(Copy::read(info).keeps_data));
         for (field, name, help) in [
             ("master_last_io_seconds_ago", "redis_master_last_io_seconds_ago", "Seconds since the primary sent data."),
             ("master_sync_in_progress", "redis_master_sync_in_progress", "Whether the replica is in a full sync."),

@@ -27,7 +27,7 @@ pub struct Copy {
     follows: Option<Address>,
     is_linked: bool,
     /// It doesn't follow its primary, because that would replace its data.
-    keeps_data: bool,
+    pub keeps_data: bool,
     /// Its primary refuses it as a member of another shard.
     has_other_shard: bool,
     former_primary: Option<Address>,

@@ -134,6 +134,11 @@ impl Cluster {
         if has_lost_all && follows && !self.is_done_without_slots(claim.node) {
             self.announce(Event::Reconfigured { primary: claim.node });
             self.follow(claim.node);
+            // A migration has taken the keys of the last slots there.
+            self.has_left_covered |= !lost.is_empty() && lost.are_in(&handed_over);
+            // Replicas that stay with this node would take its new dataset for a loss.
+            let me = self.me;
+            self.tell(|node| node.primary() == Some(me));
         } else if !lost.is_empty() {
             self.announce(Event::SlotsLost { count: lost.len() });
             self.dirty = self.dirty.and(&handed_over);

@@ -365,7 +365,12 @@ impl Site {
 
     fn tool_words(&self, line: &str) -> Vec<String> {
         let user = if self.model.has(Setting::Users) { format!(" --user {ADMIN}") } else { String::new() };
-        let (tool, rest) = line.split_once(' ').unwrap_or((line, ""));
+        let (tool, rest) = match line.strip_prefix("set-aside replay ") {
+            Some(rest) => ("set-aside replay", rest),
+            // The other actions on files connect to no server.
+            None if line.starts_with("set-aside ") => return super::dataset::words(line),
+            None => line.split_once(' ').unwrap_or((line, "")),
+        };
         let yes = if tool == "cluster" { " --yes" } else { "" };
         super::dataset::words(&format!("{tool}{yes}{user}{} {rest}", self.tls_options()))
     }

@@ -195,6 +195,6 @@ fn hellos_do_not_raise_the_offset_of_a_closed_primary() {
     primary.restart();
     let before = primary.figure("master_repl_offset");
     assert!(before > 0);
-    assert_eq!(primary.ask("PUBLISH __sentinel__:hello hello"), "0");
+    assert_eq!(primary.ask("CLIENT SETNAME sentinel-1-cmd; PUBLISH __sentinel__:hello hello"), "OK; 0");
     assert_eq!(primary.figure("master_repl_offset"), before);
 }

@@ -42,7 +42,13 @@ static STATES: [State; 27] = [
     state("the replica is cut off", cut_off, "degraded", &[200, 503], &["RedisReplicaBroken"]),
     state("the replica has a wrong password", refused, "degraded", &[200, 503], &["RedisReplicaBroken"]),
     state("the replica copies the dataset", copying, "degraded", &[200, 503], &["RedisReplicaBroken"]),
-    state("the primary has lost its data", emptied, "down", &[200, 503], &["RedisReplicaBroken"]),
+    state(
+        "the primary has lost its data",
+        emptied,
+        "down",
+        &[200, 503],
+        &["RedisReplicaBroken", "RedisReplicaKeepsData"],
+    ),
     state(
         "the primary has ended",
         || killed(pair("", ""), &[0]),
