@@ -44,6 +44,14 @@ impl Site {
         let shards = deployment.check_roles()?;
         deployment.check_sentinels()?;
         deployment.check_members()?;
+        // A closed primary still lists the members that it had.
+        let is_closed = |host: &usize| {
+            deployment.info(*host, "INFO replication").get("sync_repl_wait_reason").is_some_and(|it| it != "none")
+        };
+        if let Some(host) = deployment.primaries().into_iter().filter(|_| deployment.layout.is_durable).find(is_closed)
+        {
+            return Err(format!("host {host} does not lead its sync set"));
+        }
         if self.model.topology.is_cluster() {
             let members: Vec<usize> =
                 deployment.nodes.keys().copied().filter(|host| deployment.role(*host) != Role::Separate).collect();
