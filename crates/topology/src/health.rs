@@ -206,15 +206,16 @@ impl Topology {
         }
     }
 
-    /// Finds the outages of replication groups that may need an operator.
+    /// Finds the outages that may need an operator.
     fn judge_outages(&self, groups: &[Group], found: &mut Findings) {
         let server = |(node, facts): (&Node, &Facts)| recovery::Server {
             address: node.address.clone(),
             copy: facts.copy.clone().renamed(|address| self.known_as(address).clone()),
             watch: self.watch_of(&node.address),
         };
-        let servers: Vec<_> = self.live().filter(|(_, facts)| facts.part == Part::Server).map(server).collect();
-        for plan in recovery::plans(&servers, self.nodes.values().all(|node| node.live().is_some())) {
+        let all = |part: Part| Vec::from_iter(self.live().filter(|(_, facts)| facts.part == part).map(server));
+        let plans = recovery::plans(&all(Part::Server), self.nodes.values().all(|node| node.live().is_some()));
+        for plan in plans.into_iter().chain(recovery::plans_of_cluster(&all(Part::ClusterNode))) {
             if plan.is_outage {
                 found.add(HealthVerdict::Down, Some(&plan.subject), plan.to_string());
             } else if !groups.iter().any(|group| matches!(group, Group::Independent { .. })) {
@@ -250,7 +251,7 @@ impl Topology {
         }
         let list: Vec<String> = primaries.iter().map(|address| address.to_string()).collect();
         let mut text = format!("Sentinels disagree on {name}: {}", list.join(", "));
-        // A Sentinel adopts only a configuration with a higher epoch.
+        // A Sentinel of Redis adopts only a configuration with a higher epoch.
         let epoch = views().map(|watched| watched.epoch).max().unwrap_or(0);
         let is_final = |watched: &Watched| !watched.flags.iter().any(|flag| flag == "failover_in_progress");
         if epoch > 0 && views().all(|watched| watched.epoch == epoch && is_final(watched)) {

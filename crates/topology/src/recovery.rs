@@ -195,6 +195,24 @@ pub fn plans(servers: &[Server], all_answer: bool) -> Vec<Plan> {
     plans
 }
 
+/// A plan for each primary of a cluster that has lost its sync set. It does not resign by itself, because it may hold a backup.
+pub fn plans_of_cluster(nodes: &[Server]) -> Vec<Plan> {
+    let plan = |primary: &Server| {
+        let is_member = |node: &&Server| {
+            node.copy.follows.as_ref() == Some(&primary.address) && node.copy.shard.is_some() && !node.copy.is_linked
+        };
+        let successor = leader(&Vec::from_iter(nodes.iter().filter(is_member)), None)?.address.clone();
+        Some(Plan {
+            subject: primary.address.clone(),
+            trouble: format!("has lost the sync set to which its replica {successor} belongs"),
+            is_outage: true,
+            steps: vec![Step::Command(successor, ["CLUSTER", "FAILOVER", "FORCE"].map(str::to_owned).into())],
+        })
+    };
+    let has_none = |node: &&Server| node.copy.refusal == Some(Refusal::NeedsReplica) && node.copy.shard.is_none();
+    nodes.iter().filter(has_none).filter_map(plan).collect()
+}
+
 fn belong_together(one: &Server, other: &Server) -> bool {
     let knows = |a: &Server, b: &Server| [&a.copy.follows, &a.copy.former_primary].contains(&&Some(b.address.clone()));
     let is_known = knows(one, other) || knows(other, one) || one.copy.is_related_to(&other.copy);

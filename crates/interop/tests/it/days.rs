@@ -45,6 +45,12 @@ fn a_cluster_gets_a_replica_and_loses_a_primary() {
     ends_well("cluster rdb,types,blocking-pops,subscribers add-node:0,kill:8");
 }
 
+/// A primary returns with old data and without its sync set.
+#[test]
+fn status_names_the_way_out_of_an_outage_of_a_durable_cluster() {
+    ends_well("joined-cluster durable,everysec outage:1");
+}
+
 /// Each new primary still holds replies that it has relayed as a replica.
 #[test]
 fn clients_notice_no_durable_handovers_back_and_forth() {
