@@ -36,6 +36,11 @@ mod passing {
     }
 
     #[test]
+    fn a_drained_primary_follows_the_node_that_has_once_replaced_it() {
+        assert_eq!(year::play(293, &Plan::year(293), None, false).0, Ok(()));
+    }
+
+    #[test]
     fn a_durable_cluster_keeps_its_promises_through_maintenance() {
         assert_all_pass(seeds(2), |seed, is_traced| year::play(seed, &Plan::maintenance(seed), None, is_traced));
     }

@@ -122,6 +122,7 @@ impl Cluster {
         let from_lead = self.nodes[lead].slots.common(&won).len();
         let lost = self.myself().slots.common(&won);
         let handed_over = self.handed_over_to(claim.node).common(&lost);
+        let was_granted = !lost.is_empty() && lost.are_in(&self.granted_to(claim.node));
         self.assign_slots(&won, Some(claim.node));
         self.note_new_owner(&won, claim.node);
         if from_lead == 0 {
@@ -133,7 +134,12 @@ impl Cluster {
         let follows = self.config.replica_migration || took_only_ours;
         if has_lost_all && follows && !self.is_done_without_slots(claim.node) {
             self.announce(Event::Reconfigured { primary: claim.node });
+            let has_other_shard = self.myself().shard() != self.nodes[claim.node].shard();
             self.follow(claim.node);
+            // The target of a migration has another dataset, even if it has once replaced this node.
+            if has_other_shard && was_granted {
+                self.data = crate::nodes_conf::DataOrigin::OtherShard;
+            }
             // A migration has taken the keys of the last slots there.
             self.has_left_covered |= !lost.is_empty() && lost.are_in(&handed_over);
             // Replicas that stay with this node would take its new dataset for a loss.
