@@ -525,6 +525,8 @@ impl Host for ScriptHost<'_, '_> {
         if reply.len() > self.limit {
             write_error(reply, 0, &TOO_LONG, &self.local.stats);
             reply.shrink_to_fit();
+            // The next such reply would not reuse the freed pages, and add its own.
+            crate::os::allocator::purge();
             // A sample may have counted the reply, which would raise the limit of the next script.
             self.data.memory.sample(&self.data.trackers);
         }
