@@ -1,7 +1,7 @@
 //! The clients of a former primary: their requests for data reach the new one, and everything else stays.
 
 use std::collections::BTreeSet;
-use std::io::{Read as _, Write as _};
+use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
@@ -192,11 +192,16 @@ fn moving_comes_only_if_it_is_switched_on_and_costs_the_client_no_state() {
         await_that("all listen", || old.info("maintenance_clients") == "4");
         hand_over(&old);
         for (state, mut stream) in states.into_iter().zip(streams) {
-            let mut heard = String::new();
+            let moves = is_on && state == "PING";
+            let (mut heard, mut lines) = (String::new(), BufReader::new(stream.try_clone().unwrap()));
+            // The tool ends when the new primary leads. The old one may learn of that later.
+            while !heard.contains(if moves { "MOVING" } else { "FAILED_OVER" }) {
+                assert!(lines.read_line(&mut heard).is_ok_and(|bytes| bytes > 0), "{state}: {heard}");
+            }
             stream.write_all(b"QUIT\r\n").unwrap();
-            stream.read_to_string(&mut heard).unwrap();
+            lines.read_to_string(&mut heard).unwrap();
             assert!(heard.contains("FAILED_OVER"), "{heard}");
-            assert_eq!(heard.contains("MOVING"), is_on && state == "PING", "{state}: {heard}");
+            assert_eq!(heard.contains("MOVING"), moves, "{state}: {heard}");
         }
     }
 }

@@ -35,8 +35,9 @@ use crate::data::stats::Verdict;
 use crate::data::stats::slowlog;
 use crate::data::txn::intents;
 
-/// A script may read more than its client may get: more by all memory in use, and by this many bytes.
-const BEYOND_LIMIT: usize = 64 << 20;
+/// A script may read more than its client may get: more by all memory in use, and by this many bytes. A buffer that
+/// doubles takes up to three times its length, until the allocator returns the earlier ones.
+const BEYOND_LIMIT: usize = 16 << 20;
 const TOO_LONG: CommandError =
     CommandError::text("ERR The reply to this command is far beyond the client's output limit. Ask for less at a time");
 /// A shutdown stops a script that has run for this time, even if `busy-reply-threshold` is longer.
