@@ -47,9 +47,12 @@ pub(crate) struct Options {
     /// Run only the cluster tests, which are not in the default because they take long
     #[arg(long, conflicts_with_all = ["files", "quick"])]
     cluster: bool,
-    /// Run the tests of commands as against an external server: through the plain port of three shards
+    /// Run the tests of commands as against an external server: through the plain port of a cluster
     #[arg(long, conflicts_with_all = ["files", "quick", "cluster", "write_docs"])]
     plain: bool,
+    /// Number of shards for --plain: 1 or 3
+    #[arg(long, default_value_t = 3, requires = "plain", value_parser = clap::value_parser!(u8).range(1..=3))]
+    shards: u8,
     /// Record the tests that passed as the new baseline of the files that ran
     #[arg(long, requires = "real")]
     record: bool,
@@ -80,6 +83,7 @@ impl Options {
             quick: true,
             cluster: false,
             plain: false,
+            shards: 3,
             record: false,
             write_docs: false,
             json: None,
@@ -195,7 +199,7 @@ fn run_files(
     let next = AtomicUsize::new(0);
     let judged = Mutex::new((judge, Vec::<(usize, Row)>::new()));
     let work = || -> Result<()> {
-        let sandbox = Sandbox::new(tree, server, options.keep)?;
+        let sandbox = Sandbox::new(tree, server, options.keep, options.shards)?;
         loop {
             let index = next.fetch_add(1, Ordering::Relaxed);
             let Some(file) = files.get(index) else { return Ok(()) };
@@ -229,7 +233,7 @@ fn run_files(
 fn judge(file: &str, run: &Run, baseline: &Baseline, exemptions: &[Exemption], server: &Server) -> Row {
     let expected = baseline.get(file).map(Vec::as_slice).unwrap_or_default();
     // Exemptions only concern our server: Redis passes all of these tests.
-    let applies = |group: &&Exemption| group.file == files::in_suite(file) && matches!(server, Server::Ours(_));
+    let applies = |group: &&Exemption| group.is_about(file) && matches!(server, Server::Ours(_));
     let exempt: Vec<&Exemption> = exemptions.iter().filter(applies).collect();
     let score = score::score(&run.transcript, expected, &exempt);
     Row { file: file.to_owned(), seconds: run.took.as_secs_f64(), score }

@@ -241,12 +241,7 @@ impl<'a, 'v> Exec<'a, 'v> {
 
     /// Removes `key`, and returns whether it existed. With `lazily`, a large value is freed on another thread.
     pub fn remove(&mut self, key: &[u8], lazily: bool) -> bool {
-        let removed = self.keys.remove(self.db, key);
-        let was_there = removed.is_some();
-        if let Some(entry) = removed {
-            self.keys.discard(entry, lazily);
-        }
-        was_there
+        self.keys.delete(self.db, key, lazily)
     }
 
     /// Runs `change` on the sorted set at `key`. A missing sorted set is created, unless `change` leaves it empty.

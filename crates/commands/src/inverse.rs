@@ -6,7 +6,7 @@
 use quorate_keyspace::{Db, Inverse, KeyView, Record, ValueMut};
 use quorate_values::list::{End, Needle};
 use quorate_values::listpack::Item;
-use quorate_values::{Hash, Limits, List, Set, Stream, ValueRef, ZSet};
+use quorate_values::{Hash, Limits, List, Set, StrRef, Stream, ValueRef, ZSet};
 
 use crate::sorted_set::range::{Bounds, By};
 use crate::{Args, Spec};
@@ -40,6 +40,7 @@ fn invert(entry: &Record, name: &str, args: Args<'_>, at: usize, limits: Limits)
         return Some(Box::new(move |entry| entry.set_expiry(expiry)));
     }
     match (entry.value(), entry.encoding()) {
+        (ValueRef::Str(StrRef::Bytes(bytes)), "raw") => of_string(bytes, name, args),
         (ValueRef::List(list), "quicklist") => of_list(list, name, args, at, limits),
         (ValueRef::Hash(hash), "hashtable") => of_hash(hash, name, args, limits),
         (ValueRef::Set(set), "hashtable") => of_set(set, name, args, limits),
@@ -47,6 +48,24 @@ fn invert(entry: &Record, name: &str, args: Args<'_>, at: usize, limits: Limits)
         (ValueRef::Stream(stream), _) => of_stream(stream, name, args),
         _ => None,
     }
+}
+
+fn of_string(bytes: &[u8], name: &str, args: Args<'_>) -> Option<Inverse> {
+    let (len, offset) = (bytes.len(), || usize::try_from(args.int(2).ok()?).ok());
+    let (first, count) = match name {
+        "append" => (len, 0),
+        "setrange" => (offset()?, args.at(3).len()),
+        "setbit" => (offset()? / 8, 1),
+        _ => return None,
+    };
+    let changed = first.min(len)..first.saturating_add(count).min(len);
+    let old = bytes[changed.clone()].to_vec();
+    Some(Box::new(move |entry| {
+        entry.bytes_mut(|bytes| {
+            bytes.truncate(len);
+            bytes[changed].copy_from_slice(&old);
+        })
+    }))
 }
 
 /// The count of a pop at `index`; 1 if there is no such argument.

@@ -7,6 +7,8 @@ use smallvec::SmallVec;
 
 use crate::args::Args;
 use crate::exec::{Exec, Outcome};
+use crate::special::Special;
+use crate::split::Split;
 
 /// The groups of COMMAND DOCS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -138,6 +140,10 @@ impl Flags {
     pub const WALKS: Flags = Flags(1 << 33);
     /// For communication between servers, or for debugging.
     pub const SYSTEM: Flags = Flags(1 << 35);
+    /// Runs a script or a function, which may use any keys.
+    pub const SCRIPT: Flags = Flags(1 << 36);
+    /// A command of the server that changes nothing but the selected database. So a request with it can be taken back.
+    pub const NO_EFFECT: Flags = Flags(1 << 37);
     /// In the ACL category `dangerous`, although it is not for administrators.
     pub const DANGEROUS: Flags = Flags(1 << 34);
 
@@ -196,6 +202,11 @@ impl Access {
     /// Whether the command may write to the key.
     pub fn writes(self) -> bool {
         !self.0.contains(&"RO")
+    }
+
+    /// Whether the command needs to know no more than whether the key exists.
+    pub fn overwrites(self) -> bool {
+        self.0.contains(&"OW")
     }
 }
 
@@ -293,6 +304,9 @@ pub struct Spec {
     pub precisely: Option<fn(Args<'_>) -> Access>,
     /// Whether particular arguments give access to keys that `keys` doesn't find. Such a request runs exclusively.
     pub reaches: Option<fn(Args<'_>) -> bool>,
+    /// How it runs if its keys are on several shards.
+    pub split: Split,
+    pub special: Special,
     pub subcommands: &'static [&'static Spec],
     /// ACL categories beyond those that follow from group and flags, without the `@`.
     pub categories: &'static [&'static str],
@@ -319,6 +333,8 @@ impl Spec {
         keys: &[],
         precisely: None,
         reaches: None,
+        split: Split::None,
+        special: Special::None,
         subcommands: &[],
         categories: &[],
         tips: &[],
@@ -331,6 +347,10 @@ impl Spec {
 
     pub const fn with_tips(self, tips: &'static [&'static str]) -> Spec {
         Spec { tips, ..self }
+    }
+
+    pub const fn with_special(self, special: Special) -> Spec {
+        Spec { special, ..self }
     }
 
     /// Marks the command as deprecated since a version, and names its replacement.
@@ -351,6 +371,11 @@ impl Spec {
     #[inline]
     pub fn keys_of<'a>(&self, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
         self.key_indices(args).into_iter().map(move |index| args.at(index))
+    }
+
+    /// Whether it can't change a key, not even a cache within its value.
+    pub fn only_reads(&self) -> bool {
+        self.flags.has(Flags::READONLY) && self.keys.iter().all(|(_, access)| !access.writes())
     }
 
     /// Whether a request with these arguments needs exclusive access to the whole keyspace.

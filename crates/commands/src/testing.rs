@@ -42,6 +42,11 @@ impl Bench {
         }
     }
 
+    /// A bench on which no command blocks.
+    pub(crate) fn in_transaction(protocol: Protocol) -> Bench {
+        Bench { protocol, origin: Origin::Transaction, ..Bench::new() }
+    }
+
     /// Runs a line and returns its reply as text: `nil` for null, arrays in brackets. A command that blocks gives its
     /// keys and timeout in parentheses.
     pub(crate) fn run(&mut self, line: &str) -> String {
@@ -88,6 +93,14 @@ impl Bench {
 
     /// Runs a request and returns its reply.
     pub(crate) fn reply(&mut self, words: &[&[u8]]) -> Reply {
+        let out = self.wire_reply(words);
+        let (reply, len) = parse_reply(&out).expect("a reply").expect("a whole reply");
+        assert_eq!(len, out.len(), "{} answers more than once", words[0].escape_ascii());
+        reply
+    }
+
+    /// The same in RESP.
+    pub(crate) fn wire_reply(&mut self, words: &[&[u8]]) -> Vec<u8> {
         let args = Args::new(words);
         let spec = lookup(args);
         assert!(spec.arity.accepts(args.len()), "wrong number of arguments for {}", spec.name);
@@ -106,9 +119,7 @@ impl Bench {
         };
         self.propagated = done.propagated;
         self.events = done.events;
-        let (reply, len) = parse_reply(&done.out).expect("a reply").expect("a whole reply");
-        assert_eq!(len, done.out.len(), "{} answers more than once", spec.name);
-        reply
+        done.out
     }
 
     /// Runs a line and compares its reply with `expected`. With `~` in front, the order doesn't matter.
@@ -155,7 +166,7 @@ impl Bench {
     }
 }
 
-fn lookup(args: Args<'_>) -> &'static Spec {
+pub(crate) fn lookup(args: Args<'_>) -> &'static Spec {
     let name = String::from_utf8_lossy(args.at(0)).to_lowercase();
     let spec = TABLE.iter().find(|spec| spec.name == name).unwrap_or_else(|| panic!("no command {name}"));
     match (spec.run, args.get(1)) {

@@ -1,4 +1,4 @@
-//! Data that few slots have: watched keys, keys that clients wait for or hold copies of, and keys saved for a snapshot.
+//! Data that few slots have: watched keys, keys that clients wait for or hold copies of, keys saved for a snapshot, and a draft.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::ops::Bound;
@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::by_key::ByKey;
 use crate::space::Db;
 use crate::tracking::Held;
+use crate::view::drafts::Draft;
 
 /// Raised when a watched key changes (WATCH). A connection shares it with the slots of its watched keys.
 pub type WatchFlag = Arc<AtomicBool>;
@@ -38,11 +39,16 @@ pub(crate) struct Extras {
     pub(crate) held: Held,
     /// Keys whose old value the walk already has, or knows to have been absent.
     pub(crate) saved: HashSet<(Db, Box<[u8]>)>,
+    pub(crate) draft: Option<Box<Draft>>,
 }
 
 impl Extras {
     pub(crate) fn is_empty(&self) -> bool {
-        self.watched.is_empty() && self.waiting.is_empty() && self.held.is_empty() && self.saved.is_empty()
+        self.watched.is_empty()
+            && self.waiting.is_empty()
+            && self.held.is_empty()
+            && self.saved.is_empty()
+            && self.draft.is_none()
     }
 
     /// Returns whether this is the first watch of the key.

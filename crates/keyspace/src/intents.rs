@@ -1,7 +1,7 @@
 //! Intents: marks on the slots that a transaction over shards has locked. They outlast the slots' own locks.
 //!
 //! A request looks for intents while it holds its slots, and waits elsewhere if it finds one. Keys in such a slot neither expire
-//! nor are evicted, because the transaction's writes must meet the values that it has read. Set the first intent of a slot while
+//! nor are evicted, because the transaction's effects must meet the values that it has read. Set the first intent of a slot while
 //! you hold that slot, so that no command sees it appear.
 
 use std::sync::OnceLock;

@@ -55,12 +55,16 @@ impl SlotSet {
 
     /// Iterates over the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
-        let slice = match self {
+        self.as_slice().iter().copied()
+    }
+
+    #[inline]
+    pub fn as_slice(&self) -> &[Slot] {
+        match self {
             SlotSet::None => &[],
             SlotSet::One(slot) => std::slice::from_ref(slot),
-            SlotSet::Many(slots) => &slots[..],
-        };
-        slice.iter().copied()
+            SlotSet::Many(slots) => slots,
+        }
     }
 
     #[inline]

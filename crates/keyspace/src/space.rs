@@ -34,6 +34,7 @@ use crate::slot::{SLOTS, Slot};
 use crate::slot_set::SlotSet;
 use crate::table::Table;
 use crate::tracking::Tracking;
+use crate::view::drafts::Drafts;
 use crate::view::{KeyView, Scope};
 use crate::walk::Walk;
 
@@ -64,6 +65,7 @@ pub struct Keyspace {
     reclaim: Reclaim,
     tracking: Tracking,
     intents: Intents,
+    drafts: Drafts,
     /// See [`Keyspace::set_foreign`].
     pub(crate) foreign: Bitmap,
     walking: AtomicBool,
@@ -138,6 +140,7 @@ impl Keyspace {
             reclaim: Reclaim::default(),
             tracking: Tracking::default(),
             intents: Intents::default(),
+            drafts: Drafts::new(databases),
             foreign: Bitmap::new(),
             walking: AtomicBool::new(false),
             walk: UnsafeCell::new(None),
@@ -161,6 +164,10 @@ impl Keyspace {
     #[inline]
     pub fn intents(&self) -> &Intents {
         &self.intents
+    }
+
+    pub fn drafts(&self) -> &Drafts {
+        &self.drafts
     }
 
     /// Makes the calling thread a member.
@@ -528,8 +535,7 @@ impl<'a> Exclusive<'a> {
     /// Removes every key of `db`. Cancels a walk under way, because its snapshot can't be completed any more. The
     /// tables are returned, so that another thread can drop them.
     pub fn flush(&mut self, db: Db) -> Flushed {
-        self.cancel_walk();
-        self.make_copies_stale();
+        self.before_replacement();
         let mut tables = Vec::new();
         let (mut keys, mut volatile, mut fielded) = (0, 0, 0);
         let mut from = 0;
@@ -563,8 +569,7 @@ impl<'a> Exclusive<'a> {
         if a == b {
             return;
         }
-        self.cancel_walk();
-        self.make_copies_stale();
+        self.before_replacement();
         let [of_a, of_b] = [self.space.counts(a), self.space.counts(b)];
         if [of_a, of_b] == [[0; 3]; 2] {
             return;
@@ -603,8 +608,7 @@ impl<'a> Exclusive<'a> {
     /// If the numbers of databases differ.
     pub fn exchange(&mut self, other: &mut Exclusive<'_>) {
         assert_eq!(self.space.databases, other.space.databases, "both keyspaces have the same configuration");
-        self.cancel_walk();
-        self.make_copies_stale();
+        self.before_replacement();
         other.cancel_walk();
         let all = |space: &Keyspace| -> Vec<[i64; 3]> {
             (0..space.databases).map(|db| space.counts(Db(db as u16))).collect()
@@ -656,8 +660,10 @@ impl<'a> Exclusive<'a> {
         Slot::all().filter_map(|slot| unsafe { self.space.data(slot) }.extras.as_deref())
     }
 
-    /// Queues that all copies that clients hold of keys are stale.
-    fn make_copies_stale(&mut self) {
+    /// Ends all that refers to the present keys: a walk, the drafts, and the copies that clients hold.
+    fn before_replacement(&mut self) {
+        self.cancel_walk();
+        self.drop_drafts();
         let space = self.space;
         // SAFETY: this thread has exclusive access, and each slot is given once.
         space.tracking.forget_all(|slot| unsafe { space.data_mut(slot) });

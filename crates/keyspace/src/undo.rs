@@ -4,8 +4,8 @@
 //! not wait for another slot while it holds these: two such scripts could deadlock. So its changes are undone, its
 //! slots are released, and it runs again with exclusive access.
 //!
-//! A view that keeps an [`Undo`] copies the old value of each key before its first change. For a large value, the caller can
-//! supply an [`Inverse`] of each command instead, which holds only the elements that the command changes.
+//! A view that keeps an [`Undo`] copies the old value of each key before its first change. A deleted entry is moved. For a large
+//! value, the caller can supply an [`Inverse`] of each command instead, which holds only the elements that the command changes.
 //!
 //! Values and expiries are restored, and clients that watch a key learn only of changes that stay. Hints and statistics (access
 //! times, hits, invalidation messages) may stay changed: they are allowed to be wrong in that direction.
@@ -16,23 +16,26 @@ use foldhash::HashMap;
 use smallvec::SmallVec;
 
 use crate::entry::{Entry, Record};
+use crate::slot::Slot;
 use crate::space::Db;
 
 /// Restores an entry as it was before one command. It also runs if that command has changed nothing.
-pub type Inverse = Box<dyn FnOnce(&mut Entry)>;
+pub type Inverse = Box<dyn FnOnce(&mut Entry) + Send>;
 
 /// The old entries of one key name, per database; `None` if the key did not exist.
 type Before = SmallVec<[(Db, Option<Entry>); 1]>;
 
 /// The old values of the keys that a view has changed. All inverses of a key are older than its copy.
 #[derive(Default)]
-pub(crate) struct Undo {
+pub struct Undo {
     pub(crate) copies: HashMap<Box<[u8]>, Before>,
     pub(crate) inverses: Vec<(Db, Box<[u8]>, Inverse)>,
     /// Number of the last inverses that belong to the running command.
     pub(crate) current: usize,
     /// Changed keys that clients watch.
     pub(crate) watched: RefCell<Vec<(Db, Box<[u8]>)>>,
+    /// Each key that was created (1) or removed (-1). A slot that has lost its last key counts as occupied until the undo ends.
+    pub(crate) resized: SmallVec<[(Db, Slot, i64); 2]>,
     /// The changes are being undone, so nothing is saved.
     pub(crate) is_reverting: bool,
     weight: usize,
@@ -49,13 +52,30 @@ impl Undo {
         self.inverses.iter().rev().take(self.current).any(|(at, name, _)| *at == db && **name == *key)
     }
 
-    /// Copies a key's old value before its first change; later calls do nothing.
-    pub(crate) fn save(&mut self, db: Db, key: &[u8], old: Option<&Record>) {
-        if self.is_reverting || self.has(db, key) {
-            return;
-        }
-        self.weight += old.map_or(0, Record::weight);
-        self.copies.entry(key.into()).or_default().push((db, old.map(Record::to_entry)));
+    /// Whether the next change of the key must save its old value.
+    pub(crate) fn lacks(&self, db: Db, key: &[u8]) -> bool {
+        !self.is_reverting && !self.has(db, key)
+    }
+
+    /// Keeps the old value of a key that has none here yet.
+    pub(crate) fn keep(&mut self, db: Db, key: &[u8], old: Option<Entry>) {
+        self.weight += old.as_deref().map_or(0, Record::weight);
+        self.copies.entry(key.into()).or_default().push((db, old));
+    }
+
+    /// The old entry of a key; `None` if it has no copy, and `Some(None)` if the key did not exist.
+    pub(crate) fn old_entry(&self, db: Db, key: &[u8]) -> Option<Option<&Record>> {
+        self.copies.get(key)?.iter().find(|(at, _)| *at == db).map(|(_, old)| old.as_deref())
+    }
+
+    pub(crate) fn old_entries(&self, db: Db) -> impl Iterator<Item = &Record> {
+        self.copies.values().flatten().filter(move |(at, _)| *at == db).filter_map(|(_, old)| old.as_deref())
+    }
+
+    /// The keys that may have changed. A key may occur several times.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = (Db, &[u8])> {
+        let copied = self.copies.iter().flat_map(|(key, copies)| copies.iter().map(move |(db, _)| (*db, &**key)));
+        copied.chain(self.inverses.iter().map(|(db, key, _)| (*db, &**key)))
     }
 
     /// Rough size of the copies in bytes.

@@ -6,6 +6,7 @@
 
 pub(crate) mod by_slot;
 mod changing;
+pub(crate) mod drafts;
 mod fields;
 mod ownership;
 mod prefetching;
@@ -184,6 +185,11 @@ impl<'a> KeyView<'a> {
         self.scope
     }
 
+    /// Gives the next commands another context. Returns the present one.
+    pub fn replace_scope(&mut self, scope: &'a Scope) -> &'a Scope {
+        std::mem::replace(&mut self.scope, scope)
+    }
+
     /// The keyspace, for its counts and hints.
     pub fn space(&self) -> &'a Keyspace {
         self.space
@@ -280,9 +286,7 @@ impl<'a> KeyView<'a> {
         if !self.may_expire(key) {
             return;
         }
-        if let Some(entry) = self.take_out(db, key, 0) {
-            self.discard(entry, self.scope.lazy.expire);
-        }
+        self.dispose(db, key, 0, self.scope.lazy.expire);
         self.counters.expired.add(1);
         self.rare().notices.push(Notice::Expired(Expired { db, key: key.into() }));
     }
@@ -442,7 +446,7 @@ impl<'a> KeyView<'a> {
         }
         let volatile = i64::from(expiry.is_some()) - i64::from(was_volatile);
         table.add_volatile(volatile);
-        self.count(db, keys, volatile);
+        self.count(db, slot, keys, volatile);
         let fielded = i64::from(field_expiry.is_some()) - i64::from(was_fielded);
         if fielded != 0 {
             table.add_fielded(fielded);
@@ -515,7 +519,7 @@ impl<'a> KeyView<'a> {
         if volatile != 0 {
             table.add_volatile(volatile);
         }
-        self.count(db, keys, volatile);
+        self.count(db, slot, keys, volatile);
         if let Some(at) = expiry {
             note_expiry(self.space, slot, at);
         }
@@ -538,6 +542,12 @@ impl<'a> KeyView<'a> {
         self.remove_raw(db, key)
     }
 
+    /// Removes and frees `key`, and returns whether it existed. With `lazily`, a large value is freed on another thread.
+    pub fn delete(&mut self, db: Db, key: &[u8], lazily: bool) -> bool {
+        self.settle(db, key);
+        self.peek(db, key).is_some() && self.dispose(db, key, self.scope.acting.get(), lazily)
+    }
+
     /// Removes `key`, expired or not.
     pub fn remove_raw(&mut self, db: Db, key: &[u8]) -> Option<Entry> {
         self.take_out(db, key, self.scope.acting.get())
@@ -548,6 +558,12 @@ impl<'a> KeyView<'a> {
         let slot = self.slot_of(key);
         let hash = self.hash_of(key);
         self.before_change(slot, db, hash, key);
+        self.unlink(slot, db, hash, key, by)
+    }
+
+    /// As [`KeyView::take_out`], when the old value is saved.
+    #[inline]
+    fn unlink(&mut self, slot: Slot, db: Db, hash: u64, key: &[u8], by: u64) -> Option<Entry> {
         // SAFETY: the slot is held, and no other reference into it is alive.
         let data = unsafe { self.space.data_mut(slot) };
         let table = data.table_mut(db);
@@ -559,13 +575,14 @@ impl<'a> KeyView<'a> {
             self.counters.fielded[db.index()].add(-1);
         }
         if table.len() == 0 {
-            self.space.set_occupied(db, slot, false);
+            // Scans must still find the keys from before a draft.
+            self.space.set_occupied(db, slot, self.undo().is_some());
             if db != Db(0) {
                 data.give_back();
             }
         }
         self.announce(data, slot, db, key, by);
-        self.count(db, -1, volatile);
+        self.count(db, slot, -1, volatile);
         if is_stream(&entry) {
             self.signal(db, key);
         }
@@ -590,9 +607,12 @@ impl<'a> KeyView<'a> {
     }
 
     #[inline]
-    fn count(&self, db: Db, keys: i64, volatile: i64) {
+    fn count(&mut self, db: Db, slot: Slot, keys: i64, volatile: i64) {
         if keys != 0 {
             self.counters.keys[db.index()].add(keys);
+            if self.rare.is_some() {
+                self.note_resized(db, slot, keys);
+            }
         }
         if volatile != 0 {
             self.counters.expires[db.index()].add(volatile);
@@ -610,10 +630,8 @@ impl<'a> KeyView<'a> {
     /// Saves the old value of `key` for an undo, and for a walk that has not reached the key.
     #[inline]
     fn before_change(&mut self, slot: Slot, db: Db, hash: u64, key: &[u8]) {
-        if let Some(undo) = self.rare.as_mut().and_then(|rare| rare.undo.as_mut()) {
-            // SAFETY: the slot is held, and no mutable reference into it is alive.
-            let data = unsafe { self.space.data(slot) };
-            undo.save(db, key, data.table(db).and_then(|table| table.get(hash, key)));
+        if self.rare.is_some() {
+            self.save_for_undo(slot, db, hash, key);
         }
         self.save_for_walk(slot, db, hash, key);
     }
@@ -653,13 +671,12 @@ fn note_expiry(space: &Keyspace, slot: Slot, at: UnixMs) {
     }
 }
 
-#[cfg(test)]
 impl Scope {
-    /// A default context for tests.
-    pub(crate) fn for_test(now: i64, expiry: Expiry) -> Scope {
+    /// The context in which changes are taken back.
+    pub(crate) fn for_reverting() -> Scope {
         Scope {
-            now: UnixMs(now),
-            expiry,
+            now: UnixMs(0),
+            expiry: Expiry::Ignore,
             access: AccessPolicy::Lru,
             no_touch: false,
             lazy: Lazy::default(),
@@ -668,6 +685,12 @@ impl Scope {
             acting: 0.into(),
             rng: Rng::new(1).into(),
         }
+    }
+
+    /// A default context for tests.
+    #[cfg(test)]
+    pub(crate) fn for_test(now: i64, expiry: Expiry) -> Scope {
+        Scope { now: UnixMs(now), expiry, ..Scope::for_reverting() }
     }
 }
 

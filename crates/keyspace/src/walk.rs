@@ -75,6 +75,7 @@ impl Walk {
     /// # Panics
     /// If another walk is under way.
     pub fn begin(exclusive: &mut Exclusive<'_>, sink: Box<dyn Sink>, bytes: Arc<AtomicUsize>) -> Arc<Walk> {
+        exclusive.drop_drafts();
         let space = exclusive.space();
         let walk = Arc::new(Walk {
             databases: space.databases(),

@@ -4,6 +4,7 @@
 //! keys, which runs them in a session of its own, the client's *guest*. This crate knows no socket, clock or key.
 
 mod cursor;
+mod destination;
 mod frame;
 pub mod info;
 mod liveness;
@@ -12,10 +13,11 @@ mod message;
 mod policy;
 
 pub use cursor::{cursor_after, cursor_from, slot_of_cursor};
+pub use destination::{Destination, Needs, destination};
 pub use frame::{Inbox, Malformed, Outbox};
 pub use liveness::{Health, Liveness, short_wait};
 pub use merge::{Answer, Coverage, Merge};
-pub use message::{Address, Batch, End, Message, Profile, Stop, Topic, Tracking};
+pub use message::{Address, Batch, End, Message, Profile, Reads, Span, Stop, Topic, Tracking};
 pub use policy::{Policy, is_about_one_node, policy_of};
 
 /// Number of slots in a cluster.

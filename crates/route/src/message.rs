@@ -87,7 +87,7 @@ pub struct Batch<'a> {
     pub is_asking: bool,
     /// The requests are about the node itself, so a replica runs them too. [`End::replicas`] is filled.
     pub is_for_any_node: bool,
-    /// Counts the client's sets of watched keys; 0 if it watches none. A guest forgets the keys of other sets.
+    /// The number of the client's set of watched keys; 0 if it watches none. A guest forgets the keys of other sets.
     pub watch: u64,
     /// The gateway knows that a change of a watched key may have gone unnoticed.
     pub is_watch_broken: bool,
@@ -100,6 +100,8 @@ pub struct Batch<'a> {
     pub queue: Option<&'a [u8]>,
     /// In RESP.
     pub requests: &'a [u8],
+    /// The databases and names of all keys that the client watches, if the request is EXEC.
+    pub watched: Vec<(u16, &'a [u8])>,
 }
 
 /// The outcome of a batch.
@@ -116,6 +118,30 @@ pub struct End {
     pub coverage: u64,
     /// The node's replicas, outside of a cluster.
     pub replicas: Vec<Address>,
+    /// Set if a request has run on several shards.
+    pub span: Option<Span>,
+}
+
+/// What requests on several shards mean for the later ones of their client.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Span {
+    pub has_written: bool,
+    pub reads: Reads,
+}
+
+/// Whether a client that caches keys will hear of changes to those that it has read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub enum Reads {
+    #[default]
+    None,
+    Tracked,
+    Untracked,
+}
+
+impl Span {
+    pub fn and(self, other: Span) -> Span {
+        Span { has_written: self.has_written || other.has_written, reads: self.reads.max(other.reads) }
+    }
 }
 
 /// Why an owner has not run a request. Nothing of it was done.
@@ -129,7 +155,7 @@ pub enum Stop {
     Ask(Address),
     /// The node lacks the source of a script.
     NoScript,
-    /// The request needs other shards too.
+    /// The request needs other shards too. Only a node of d44b77b tells its gateway so; later ones coordinate it.
     Spans,
     /// The node answers only with this error now.
     Refused(Vec<u8>),
@@ -184,7 +210,11 @@ impl Writer<'_> {
         self.number(batch.db).number(batch.is_resp3).number(batch.no_touch).option(batch.waits, Writer::number);
         self.number(batch.caches).number(batch.is_asking).number(batch.is_for_any_node);
         self.number(batch.watch).number(batch.is_watch_broken).number(batch.written);
-        self.option(batch.scripts.as_deref(), Writer::texts).option(batch.queue, Writer::text).text(batch.requests)
+        self.option(batch.scripts.as_deref(), Writer::texts).option(batch.queue, Writer::text).text(batch.requests);
+        if !batch.watched.is_empty() {
+            self.number(batch.watched.len() as u64);
+        }
+        batch.watched.iter().fold(self, |writer, (db, key)| writer.number(*db).text(key))
     }
 
     fn end(&mut self, end: &End) -> &mut Self {
@@ -197,7 +227,8 @@ impl Writer<'_> {
             Stop::Refused(error) => writer.kind(5).text(error),
         });
         self.number(end.rest).text(&end.again).number(end.db).number(end.coverage);
-        end.replicas.iter().fold(self.number(end.replicas.len() as u64), Writer::address)
+        end.replicas.iter().fold(self.number(end.replicas.len() as u64), Writer::address);
+        end.span.iter().fold(self, |writer, span| writer.number(span.has_written).kind(span.reads as u8))
     }
 }
 
@@ -229,6 +260,16 @@ impl<'a> Reader<'a> {
 
     fn list<T>(&mut self, read: impl Fn(&mut Self) -> Read<T>) -> Read<Vec<T>> {
         (0..self.number::<u64>()?).map(|_| read(self)).collect()
+    }
+
+    /// A field that earlier versions lack, so that the message ends before it.
+    fn added<T>(&mut self, read: impl FnOnce(&mut Self) -> Read<T>) -> Read<Option<T>> {
+        (!self.0.is_empty()).then(|| read(self)).transpose()
+    }
+
+    fn span(&mut self) -> Read<Span> {
+        let (has_written, all) = (self.flag()?, [Reads::None, Reads::Tracked, Reads::Untracked]);
+        Ok(Span { has_written, reads: *all.get(self.number::<usize>()?).ok_or(Malformed)? })
     }
 
     fn option<T>(&mut self, read: impl FnOnce(&mut Self) -> Read<T>) -> Read<Option<T>> {
@@ -270,6 +311,9 @@ impl<'a> Reader<'a> {
             scripts: self.option(|reader| reader.list(Reader::text))?,
             queue: self.option(Reader::text)?,
             requests: self.text()?,
+            watched: self
+                .added(|reader| reader.list(|reader| Ok((reader.number()?, reader.text()?))))?
+                .unwrap_or_default(),
         })
     }
 
@@ -293,6 +337,7 @@ impl<'a> Reader<'a> {
             db: self.number()?,
             coverage: self.number()?,
             replicas: self.list(Reader::address)?,
+            span: self.added(Reader::span)?,
         })
     }
 }
@@ -353,7 +398,15 @@ mod tests {
         let (follows, ask) = (Stop::Follows(address.clone()), Stop::Ask(address.clone()));
         for stop in [Stop::Wait, follows, ask, Stop::NoScript, Stop::Spans, Stop::Refused(b"BUSY".to_vec())] {
             let replicas = vec![address.clone()];
-            samples.push(Message::End(End { stop: Some(stop), rest: 5, again: vec![1], db: 2, coverage: 3, replicas }));
+            samples.push(Message::End(End {
+                stop: Some(stop),
+                rest: 5,
+                again: vec![1],
+                db: 2,
+                coverage: 3,
+                replicas,
+                span: None,
+            }));
         }
         samples
     }
@@ -365,6 +418,20 @@ mod tests {
             message.encode(&mut bytes);
             assert_eq!(Message::decode(&bytes), Ok(message));
             assert!((0..bytes.len()).all(|len| Message::decode(&bytes[..len]).is_err()));
+        }
+    }
+
+    #[test]
+    fn the_fields_that_earlier_versions_lack_follow_all_others() {
+        let (watched, span) = (vec![(3, &b"key"[..])], Some(Span { has_written: true, reads: Reads::Untracked }));
+        for (new, old) in [
+            (Message::Run(Batch { watched, ..Batch::default() }), Message::Run(Batch::default())),
+            (Message::End(End { span, ..End::default() }), Message::End(End::default())),
+        ] {
+            let (mut long, mut short) = (Vec::new(), Vec::new());
+            new.encode(&mut long);
+            old.encode(&mut short);
+            assert!(long.starts_with(&short) && Message::decode(&long) == Ok(new));
         }
     }
 

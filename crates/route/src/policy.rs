@@ -25,7 +25,10 @@ pub enum Policy {
     Info,
     /// At each primary at which the client has written.
     Wait,
+    /// At the primaries that have its keys.
     Watch,
+    /// At the gateway, if there is one shard.
+    Snapshot,
     Exec,
     /// The primaries learn of the change first. Then it runs at the gateway.
     Listen {
@@ -37,6 +40,11 @@ pub enum Policy {
 }
 
 impl Policy {
+    /// Whether such a request may run as one transaction on several shards.
+    pub fn may_span(self) -> bool {
+        matches!(self, Policy::Keys | Policy::AllShards | Policy::Exec)
+    }
+
     /// A standalone server has this error too, but queues the command in a transaction.
     pub const NO_CLUSTER: Policy = Policy::Refused("ERR This instance has cluster support disabled");
 }
@@ -73,6 +81,7 @@ pub fn policy_of(full_name: &str, is_about_keys: bool) -> Policy {
         ("client", "tracking") => Policy::Tracking,
         ("info", _) => Policy::Info,
         ("wait" | "waitaof", _) => Policy::Wait,
+        ("sync" | "replconf", _) => Policy::Snapshot,
         ("watch", _) => Policy::Watch,
         ("exec", _) => Policy::Exec,
         ("subscribe" | "unsubscribe", _) => listen(Topic::Channel, name == "subscribe"),

@@ -221,11 +221,7 @@ pub(crate) fn run(
 ) -> Outcome {
     let start = out.len();
     let mut answer = Answer::Value;
-    let seed = host.random_seed();
     let run = vm.serve(host, &mut |frame| {
-        if let Some(seed) = seed {
-            frame.session().random = crate::random::Rand48::new(seed);
-        }
         let arguments = push(frame);
         frame.call(arguments, 1);
         let session = frame.session();

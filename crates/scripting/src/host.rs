@@ -26,11 +26,6 @@ pub trait Host {
     /// an answer with a reason the script ends, even if it catches errors. Here a host can also notice that a script
     /// takes long, and serve waiting clients.
     fn should_stop(&mut self) -> Option<Stop>;
-
-    /// A seed for `math.random`, if the host may repeat the run and needs the same numbers then.
-    fn random_seed(&self) -> Option<u32> {
-        None
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -234,7 +234,7 @@ impl Storage {
 
     /// Number of all changes to keys since the start.
     pub fn changes(&self) -> i64 {
-        self.sum(|stats| stats.dirty.get()) + self.txn.counters.changes.load(Ordering::Relaxed)
+        self.sum(|stats| stats.dirty.get())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Takes a client's request through its attempts: locks, runs, votes, and the decision.
+//! Takes a client's request through its attempts: rounds of steps, the votes, and the decision.
 //!
 //! An attempt may be given up until the decider is asked to commit. From then on only the decider's response tells the outcome.
 
@@ -8,69 +8,84 @@ use std::time::Duration;
 use quorate_stdx::Mono;
 
 use crate::host::{Call, Host, Peer, RequestId};
-use crate::message::{Age, Piece, Request, Response, Slot, TxnId};
+use crate::message::{Age, Query, Request, Response, Slot, Terms, TxnId};
+use crate::mistake::Mistake;
+use crate::timing::{BACKOFF, BACKOFF_MAX, DECISION_TIMEOUT, PATIENCE, PATIENCE_MAX, RENEWAL, STALLED, TIMEOUT};
 
-/// A request that has not reached its decision after this time fails. redis-py gives up after 5 s.
-pub const TIMEOUT: Duration = Duration::from_secs(4);
-/// The wait for the decider's response.
-const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The wait after a shard was unavailable. It doubles with each further time, up to `BACKOFF_MAX`.
-const BACKOFF: Duration = Duration::from_millis(5);
-const BACKOFF_MAX: Duration = Duration::from_millis(100);
+/// A request that only reads takes locks after this number of attempts that have met a write.
+const READS_WITHOUT_LOCKS: u32 = 2;
 
-/// The result of [`Host::run`].
+/// How far a request has come after [`Host::run`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ran {
-    /// The run lacked the answers to these queries; there is at least one.
-    Needs(Vec<Piece>),
-    /// The run is complete, and has these writes for slots that it has queried.
-    Complete(Vec<Piece>),
-    /// The request fails with this error, and changes nothing.
+    /// It needs the answers to these queries; there is at least one. Those for one shard run in this order.
+    Needs(Vec<Query>),
+    /// It has its reply, which holds if the attempt commits.
+    Complete,
+    /// It ends with this reply, and changes nothing.
     Failed(Vec<u8>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// The last run has taken effect.
+    /// The last attempt has taken effect.
     Committed,
-    /// Nothing was changed, and the client gets this error.
+    /// Nothing was changed, and the client gets this reply.
     Refused(Vec<u8>),
     /// Nothing was changed, because a slot stayed unavailable or locked.
     TimedOut,
-    /// The last run has taken effect on all shards or on none.
+    /// The last attempt has taken effect on all shards or on none.
     Unknown,
 }
 
 enum Stage {
     Running,
-    Locking {
-        answers: Vec<Piece>,
+    /// `order` has the participant of each query, and `answers` those that have come.
+    Asking {
+        order: Vec<Peer>,
+        answers: BTreeMap<Peer, Vec<Vec<u8>>>,
     },
     /// `commit` is the request for the decider; `None` if no shard has writes.
     Voting {
         commit: Option<(Peer, Request)>,
     },
-    Deciding {
-        since: Mono,
-    },
+    Deciding,
     BackingOff {
         until: Mono,
     },
 }
 
+/// A participant, as an attempt knows it.
+struct Share {
+    /// One of its slots.
+    slot: Slot,
+    /// `None` until it has answered the first request.
+    token: Option<u64>,
+    /// A slot for which it has writes.
+    written: Option<Slot>,
+}
+
 struct Attempt {
     id: TxnId,
     stage: Stage,
-    /// The participants, each with the token of its locks once it has granted some.
-    tokens: BTreeMap<Peer, Option<u64>>,
-    slots: BTreeMap<Slot, Peer>,
+    began_at: Mono,
+    /// When the stage began.
+    since: Mono,
+    /// The time by which its progress has moved the deadline.
+    credit: Duration,
+    shares: BTreeMap<Peer, Share>,
     awaited: BTreeSet<Peer>,
 }
 
 struct Open {
     age: Age,
+    only_reads: bool,
+    /// Describes the client to the participants.
+    context: Vec<u8>,
     deadline: Mono,
     backoff: Duration,
+    /// Number of attempts that a participant has aborted.
+    aborts: u32,
     attempt: Attempt,
 }
 
@@ -78,13 +93,17 @@ struct Open {
 pub struct Coordinator {
     last_id: TxnId,
     open: BTreeMap<RequestId, Open>,
+    /// The participants that have not answered a renewal, each with the time at which it was sent.
+    renewing: BTreeMap<Peer, Mono>,
+    renewed_at: Mono,
     /// Number of attempts that were given up for another one.
     pub retries: u64,
 }
 
 impl Attempt {
-    fn new(id: TxnId, stage: Stage) -> Attempt {
-        Attempt { id, stage, tokens: BTreeMap::new(), slots: BTreeMap::new(), awaited: BTreeSet::new() }
+    fn new(id: TxnId, stage: Stage, now: Mono) -> Attempt {
+        let (shares, awaited) = Default::default();
+        Attempt { id, stage, began_at: now, since: now, credit: Duration::ZERO, shares, awaited }
     }
 
     fn call(&mut self, host: &mut impl Host, request: RequestId, peer: Peer, message: Request) {
@@ -93,88 +112,103 @@ impl Attempt {
     }
 
     fn abort(&self, host: &mut impl Host) {
-        self.tokens.keys().for_each(|peer| host.call(*peer, Call::Notice, Request::Abort { id: self.id }));
-    }
-
-    /// Asks for the locks. Returns false if a slot has no owner.
-    fn lock(&mut self, host: &mut impl Host, request: RequestId, age: Age, queries: Vec<Piece>) -> bool {
-        let mut by_peer: BTreeMap<Peer, Vec<Piece>> = BTreeMap::new();
-        for query in queries {
-            let Some(peer) = self.slots.get(&query.slot).copied().or_else(|| host.owner(query.slot)) else {
-                return false;
-            };
-            self.slots.insert(query.slot, peer);
-            by_peer.entry(peer).or_default().push(query);
-        }
-        self.stage = Stage::Locking { answers: Vec::new() };
-        for (peer, queries) in by_peer {
-            let token = *self.tokens.entry(peer).or_default();
-            self.call(host, request, peer, Request::Lock { id: self.id, age, token, queries });
-        }
-        true
+        self.shares.keys().for_each(|peer| host.call(*peer, Call::Notice, Request::Abort { id: self.id }));
     }
 
     /// Asks all participants but the decider for their votes.
-    fn prepare(&mut self, host: &mut impl Host, request: RequestId, writes: Vec<Piece>) {
-        let mut by_peer: BTreeMap<Peer, Vec<Piece>> = BTreeMap::new();
-        for write in writes {
-            by_peer.entry(self.slots[&write.slot]).or_default().push(write);
-        }
+    fn vote(&mut self, host: &mut impl Host, request: RequestId) {
+        let writers = Vec::from_iter(self.shares.iter().filter_map(|(peer, share)| Some((*peer, share.written?))));
         // This node decides if it has writes. That saves a round trip, and no other node's death leaves the outcome unknown.
-        let is_here = |(_, writes): &(&Peer, &Vec<Piece>)| host.serves(writes[0].slot);
-        let decider = by_peer.iter().find(is_here).or(by_peer.first_key_value()).map(|(peer, _)| *peer);
-        let decider = decider.and_then(|peer| by_peer.remove_entry(&peer));
-        let address = decider.as_ref().map_or(Slot(0), |(_, writes)| writes[0].slot);
-        let participants = by_peer.values().map(|writes| writes[0].slot).collect();
-        let id = self.id;
-        let mut tokens: BTreeMap<Peer, u64> =
-            self.tokens.iter().map(|(peer, token)| (*peer, token.expect("a run follows all grants"))).collect();
-        let commit = decider.map(|(peer, writes)| {
-            let token = tokens.remove(&peer).expect("a slot with writes is locked");
-            (peer, Request::Commit { id, token, writes, participants })
-        });
-        self.stage = Stage::Voting { commit };
-        for (peer, token) in tokens {
-            let writes = by_peer.remove(&peer).unwrap_or_default();
-            self.call(host, request, peer, Request::Prepare { id, token, writes, decider: address });
+        let decider = writers.iter().find(|(_, slot)| host.serves(*slot)).or(writers.first()).copied();
+        let (id, mut commit) = (self.id, None);
+        for (peer, token) in Vec::from_iter(self.shares.iter().map(|(peer, share)| (*peer, share.token))) {
+            let token = token.expect("a run follows all answers");
+            if decider.is_some_and(|(decider, _)| decider == peer) {
+                let participants = writers.iter().filter(|(other, _)| *other != peer).map(|(_, slot)| *slot).collect();
+                commit = Some((peer, Request::Commit { id, token, participants }));
+            } else {
+                let decider = decider.map_or(Slot(0), |(_, slot)| slot);
+                self.call(host, request, peer, Request::Prepare { id, token, decider });
+            }
         }
+        self.stage = Stage::Voting { commit };
     }
 
     /// Whether a node that this attempt waits for has been replaced.
     fn awaits_former_owner(&self, host: &mut impl Host) -> bool {
-        self.awaited.iter().any(|peer| {
-            let slot = self.slots.iter().find(|(_, owner)| *owner == peer);
-            slot.is_some_and(|(slot, _)| host.owner(*slot) != Some(*peer))
-        })
+        self.awaited.iter().any(|peer| host.owner(self.shares[peer].slot) != Some(*peer))
+    }
+}
+
+impl Open {
+    /// It doubles with each abort, so that slow links and busy machines delay a request but never starve it.
+    fn patience(&self) -> Duration {
+        (PATIENCE * (1 << self.aborts.min(8))).min(PATIENCE_MAX)
+    }
+
+    /// Ends a stage in which the attempt has made progress. At most `most` of its time is spared from the timeout.
+    fn credit(&mut self, now: Mono, most: Duration) {
+        let credit = now.since(std::mem::replace(&mut self.attempt.since, now)).min(most);
+        self.attempt.credit += credit;
+        self.deadline = self.deadline + credit;
+    }
+
+    /// Sends the queries to their owners, which are in `order`.
+    fn ask(&mut self, host: &mut impl Host, request: RequestId, queries: Vec<Query>, order: Vec<Peer>) {
+        let mut by_peer: BTreeMap<Peer, Vec<Query>> = BTreeMap::new();
+        queries.into_iter().zip(&order).for_each(|(query, peer)| by_peer.entry(*peer).or_default().push(query));
+        self.attempt.stage = Stage::Asking { order, answers: BTreeMap::new() };
+        let (patience_ms, takes_locks) =
+            (self.patience().as_millis() as u32, !self.only_reads || self.aborts >= READS_WITHOUT_LOCKS);
+        for (peer, queries) in by_peer {
+            let new = Share { slot: queries[0].slots[0], token: None, written: None };
+            let token = self.attempt.shares.entry(peer).or_insert(new).token;
+            let context = if token.is_none() { self.context.clone() } else { Vec::new() };
+            let terms = Terms { age: self.age, patience_ms, takes_locks, context };
+            self.attempt.call(host, request, peer, Request::Run { id: self.attempt.id, token, terms, queries });
+        }
     }
 }
 
 impl Coordinator {
     /// `process` is a random number that no other process of the cluster has, or has had.
     pub fn new(process: u64) -> Coordinator {
-        Coordinator { last_id: TxnId { process, serial: 0 }, open: BTreeMap::new(), retries: 0 }
+        let (open, renewing) = Default::default();
+        Coordinator { last_id: TxnId { process, serial: 0 }, open, renewing, renewed_at: Mono(0), retries: 0 }
     }
 
-    pub fn begin(&mut self, host: &mut impl Host, request: RequestId) {
+    /// With `only_reads`, the request takes no locks unless writes keep disturbing it. The participants' hosts get `context`.
+    pub fn begin(&mut self, host: &mut impl Host, request: RequestId, only_reads: bool, context: Vec<u8>) {
         let (now, id) = (host.now(), self.next_id());
-        let age = Age { unix_ms: now.unix.0, tie: id };
-        let attempt = Attempt::new(id, Stage::Running);
-        self.open.insert(request, Open { age, deadline: now.mono + TIMEOUT, backoff: BACKOFF, attempt });
+        let (age, attempt) = (Age { unix_ms: now.unix.0, tie: id }, Attempt::new(id, Stage::Running, now.mono));
+        let deadline = now.mono + TIMEOUT;
+        self.open.insert(request, Open { age, only_reads, context, deadline, backoff: BACKOFF, aborts: 0, attempt });
         host.run(request, None);
     }
 
+    /// Ends a request whose client is gone, unless the decider has been asked.
+    pub fn cancel(&mut self, host: &mut impl Host, request: RequestId) {
+        if self.open.get(&request).is_some_and(|open| !matches!(open.attempt.stage, Stage::Deciding)) {
+            self.give_up(host, request, Outcome::Refused(Vec::new()));
+        }
+    }
+
     pub fn on_ran(&mut self, host: &mut impl Host, request: RequestId, ran: Ran) {
-        let Some(Open { age, attempt, deadline, .. }) = self.open.get_mut(&request) else { return };
+        let Some(open) = self.open.get_mut(&request) else { return };
+        let now = host.now().mono;
+        open.credit(now, Duration::MAX);
         match ran {
-            Ran::Failed(error) => self.give_up(host, request, Outcome::Refused(error)),
-            Ran::Needs(_) if host.now().mono >= *deadline => self.give_up(host, request, Outcome::TimedOut),
+            Ran::Failed(reply) => self.give_up(host, request, Outcome::Refused(reply)),
             Ran::Needs(queries) => {
-                if !attempt.lock(host, request, *age, queries) {
-                    self.retry(host, request, true);
+                // Locks on other shards would only delay their clients while one shard is silent.
+                let is_heard = |peer: &Peer| self.renewing.get(peer).is_none_or(|at| now.since(*at) < STALLED);
+                match queries.iter().map(|query| host.owner(query.slots[0]).filter(is_heard)).collect() {
+                    Some(order) => open.ask(host, request, queries, order),
+                    None => self.retry(host, request, true),
                 }
             }
-            Ran::Complete(writes) => {
-                attempt.prepare(host, request, writes);
+            Ran::Complete => {
+                open.attempt.vote(host, request);
                 self.advance(host, request);
             }
         }
@@ -182,51 +216,74 @@ impl Coordinator {
 
     /// A participant's response has come; `None` if the request or the response was lost.
     pub fn on_response(&mut self, host: &mut impl Host, call: Call, response: Option<Response>) {
-        let Call::Step { request, id, peer } = call else { return };
-        let Some(attempt) =
-            self.open.get_mut(&request).map(|open| &mut open.attempt).filter(|attempt| attempt.id == id)
-        else {
+        let (request, id, peer) = match call {
+            Call::Step { request, id, peer } => (request, id, peer),
+            Call::Renew { peer } => {
+                self.renewing.remove(&peer);
+                return;
+            }
+            Call::Apply { .. } | Call::Ask { .. } | Call::Notice => return,
+        };
+        let Some(open) = self.open.get_mut(&request).filter(|open| open.attempt.id == id) else {
             // The abort may have overtaken the request for these locks.
-            if matches!(response, Some(Response::Granted { .. } | Response::Refused { .. })) {
+            if matches!(response, Some(Response::Answered { .. } | Response::Refused { .. })) {
                 host.call(peer, Call::Notice, Request::Abort { id });
             }
             return;
         };
-        attempt.awaited.remove(&peer);
-        match (&mut attempt.stage, response) {
-            (Stage::Locking { answers }, Some(Response::Granted { token, answers: more })) => {
-                answers.extend(more);
-                attempt.tokens.insert(peer, Some(token));
+        open.attempt.awaited.remove(&peer);
+        match (&mut open.attempt.stage, response) {
+            (Stage::Asking { order, answers }, Some(Response::Answered { token, answers: mut more, written }))
+                if more.len() == order.iter().filter(|asked| **asked == peer).count() =>
+            {
+                more.reverse();
+                answers.insert(peer, more);
+                let share = open.attempt.shares.get_mut(&peer).expect("it was asked");
+                (share.token, share.written) = (Some(token), written);
+                if let Some(late) = open.attempt.awaited.first().filter(|_| Mistake::EarlyVote.is_planted()) {
+                    host.call(peer, Call::Notice, Request::Prepare { id, token, decider: open.attempt.shares[late].slot });
+                }
                 self.advance(host, request);
             }
-            (Stage::Voting { .. } | Stage::Deciding { .. }, Some(Response::Yes)) => self.advance(host, request),
-            (_, Some(Response::Refused { error })) => self.give_up(host, request, Outcome::Refused(error)),
-            (_, Some(Response::Aborted)) => self.retry(host, request, false),
+            (Stage::Voting { .. } | Stage::Deciding, Some(Response::Yes)) => self.advance(host, request),
+            (_, Some(Response::Refused { reply })) => self.give_up(host, request, Outcome::Refused(reply)),
+            (_, Some(Response::Aborted)) => {
+                open.aborts += 1;
+                self.retry(host, request, false);
+            }
+            (_, Some(Response::Paused)) => {
+                open.deadline = host.now().mono + TIMEOUT;
+                self.retry(host, request, true);
+            }
             (_, Some(Response::Unavailable)) => self.retry(host, request, true),
-            (Stage::Deciding { .. }, _) => self.end(host, request, Outcome::Unknown),
+            (Stage::Deciding, _) => self.end(host, request, Outcome::Unknown),
             _ => self.retry(host, request, true),
         }
     }
 
-    /// Checks the timeouts.
+    /// Checks the timeouts, and renews the locks.
     pub fn tick(&mut self, host: &mut impl Host) {
         let now = host.now().mono;
         for request in Vec::from_iter(self.open.keys().copied()) {
             let Open { attempt, deadline, .. } =
                 self.open.get_mut(&request).expect("each step ends only its own request");
             match attempt.stage {
-                Stage::Deciding { since } if now.since(since) >= DECISION_TIMEOUT => {
+                Stage::Deciding if now.since(attempt.since) >= DECISION_TIMEOUT => {
                     self.end(host, request, Outcome::Unknown)
                 }
-                Stage::Running | Stage::Deciding { .. } => {}
+                Stage::Running | Stage::Deciding => {}
                 _ if now >= *deadline => self.give_up(host, request, Outcome::TimedOut),
                 Stage::BackingOff { until } if now >= until => {
-                    attempt.stage = Stage::Running;
+                    *attempt = Attempt::new(attempt.id, Stage::Running, now);
                     host.run(request, None);
                 }
                 _ if attempt.awaits_former_owner(host) => self.retry(host, request, false),
                 _ => {}
             }
+        }
+        if now.since(self.renewed_at) >= RENEWAL {
+            self.renewed_at = now;
+            self.renew(host);
         }
     }
 
@@ -234,19 +291,41 @@ impl Coordinator {
         self.open.is_empty()
     }
 
+    /// Renews the locks of the attempts whose participants all answer. The others lose theirs when a request needs them.
+    fn renew(&mut self, host: &mut impl Host) {
+        let (now, mut ids) = (host.now().mono, BTreeMap::<Peer, Vec<TxnId>>::new());
+        for open in self.open.values().filter(|open| now.since(open.attempt.began_at) >= RENEWAL) {
+            let (peers, patience) = (open.attempt.shares.keys(), open.patience().max(open.attempt.credit));
+            let is_silent =
+                |peer| self.renewing.get(peer).is_some_and(|at| now.since(*at) >= patience.min(PATIENCE_MAX));
+            if !peers.clone().any(is_silent) {
+                peers.for_each(|peer| ids.entry(*peer).or_default().push(open.attempt.id));
+            }
+        }
+        ids.retain(|peer, _| !self.renewing.contains_key(peer));
+        for (peer, ids) in ids {
+            self.renewing.insert(peer, now);
+            host.call(peer, Call::Renew { peer }, Request::Renew { ids });
+        }
+    }
+
     /// Takes the next step if all responses of the present one have come.
     fn advance(&mut self, host: &mut impl Host, request: RequestId) {
-        let attempt = &mut self.open.get_mut(&request).expect("the caller has found it").attempt;
-        if !attempt.awaited.is_empty() {
+        let open = self.open.get_mut(&request).expect("the caller has found it");
+        if !open.attempt.awaited.is_empty() {
             return;
         }
-        match std::mem::replace(&mut attempt.stage, Stage::Running) {
-            Stage::Locking { answers } => host.run(request, Some(answers)),
-            Stage::Voting { commit: Some((decider, commit)) } => {
-                attempt.stage = Stage::Deciding { since: host.now().mono };
-                attempt.call(host, request, decider, commit);
+        open.credit(host.now().mono, PATIENCE_MAX);
+        match std::mem::replace(&mut open.attempt.stage, Stage::Running) {
+            Stage::Asking { order, mut answers } => {
+                let answers = order.iter().filter_map(|peer| answers.get_mut(peer)?.pop()).collect();
+                host.run(request, Some(answers));
             }
-            Stage::Voting { commit: None } | Stage::Deciding { .. } => self.end(host, request, Outcome::Committed),
+            Stage::Voting { commit: Some((decider, commit)) } => {
+                open.attempt.stage = Stage::Deciding;
+                open.attempt.call(host, request, decider, commit);
+            }
+            Stage::Voting { commit: None } | Stage::Deciding => self.end(host, request, Outcome::Committed),
             Stage::Running | Stage::BackingOff { .. } => unreachable!("these stages await no response"),
         }
     }
@@ -254,16 +333,18 @@ impl Coordinator {
     fn retry(&mut self, host: &mut impl Host, request: RequestId, backs_off: bool) {
         let (now, id) = (host.now().mono, self.next_id());
         let open = self.open.get_mut(&request).expect("the caller has found it");
+        // Work in vain counts as a wait, or attempts could fail for ever. But a long script must get several of them.
+        open.deadline = Mono(open.deadline.0.saturating_sub(open.attempt.credit.min(PATIENCE_MAX).as_micros() as u64));
         if now >= open.deadline {
             return self.give_up(host, request, Outcome::TimedOut);
         }
         self.retries += 1;
         open.attempt.abort(host);
         if backs_off {
-            open.attempt = Attempt::new(id, Stage::BackingOff { until: now + open.backoff });
+            open.attempt = Attempt::new(id, Stage::BackingOff { until: now + open.backoff }, now);
             open.backoff = (open.backoff * 2).min(BACKOFF_MAX);
         } else {
-            open.attempt = Attempt::new(id, Stage::Running);
+            open.attempt = Attempt::new(id, Stage::Running, now);
             host.run(request, None);
         }
     }

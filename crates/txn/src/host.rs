@@ -4,7 +4,7 @@ use quorate_stdx::{Mono, Now, Offset};
 
 use crate::coordinator::Outcome;
 use crate::ledger::Record;
-use crate::message::{Piece, Request, Response, Slot, TxnId};
+use crate::message::{Piece, Query, Request, Response, Slot, Terms, TxnId};
 
 /// A node, by a number of the host's choice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +31,10 @@ pub enum Call {
         id: TxnId,
         peer: Peer,
     },
+    /// For the coordinator too.
+    Renew {
+        peer: Peer,
+    },
     /// For the participant, like `Ask`.
     Apply {
         id: TxnId,
@@ -52,6 +56,9 @@ pub struct Mark {
     pub binds_others: bool,
 }
 
+/// The answers to some queries, and a slot for which their attempt has writes by now.
+pub type Answers = (Vec<Vec<u8>>, Option<Slot>);
+
 /// The role and the slot map must not change during a call of a machine.
 pub trait Host {
     fn now(&self) -> Now;
@@ -65,6 +72,9 @@ pub trait Host {
     /// Whether the log may grow now. It may not during a pause or a failover.
     fn may_write(&self) -> bool;
 
+    /// Whether an operator has paused the clients.
+    fn is_paused(&self) -> bool;
+
     /// Sends a request. The response comes later, or `None` if the request or the response was lost.
     fn call(&mut self, to: Peer, call: Call, request: Request);
 
@@ -73,20 +83,31 @@ pub trait Host {
     /// Begins or ends an intent, which keeps ordinary requests out of a slot.
     fn set_intent(&mut self, slot: Slot, is_set: bool);
 
-    /// Answers queries for slots with an intent.
+    /// Runs steps of an attempt. If it takes locks, the slots have an intent, and the changes go to its draft. Otherwise the host
+    /// watches all that the steps read.
     ///
     /// # Errors
-    /// An error for the client.
-    fn read(&mut self, queries: Vec<Piece>) -> Result<Vec<Piece>, Vec<u8>>;
+    /// A reply for the client.
+    fn answer(&mut self, id: TxnId, terms: &Terms, queries: Vec<Query>) -> Result<Answers, Vec<u8>>;
 
-    /// Checks the memory and the like before a vote. Later nothing may refuse the writes.
+    /// Whether all that an attempt without locks has read is unchanged.
+    fn is_unchanged(&mut self, id: TxnId) -> bool;
+
+    /// Ends the steps of an attempt, and returns its writes. From here on, its draft is only in their slots.
     ///
     /// # Errors
-    /// An error for the client.
-    fn admit(&mut self, writes: &[Piece]) -> Result<(), Vec<u8>>;
+    /// A reply for the client, if `is_vote` and the writes are too large for a record.
+    fn seal(&mut self, id: TxnId, is_vote: bool) -> Result<Vec<Piece>, Vec<u8>>;
 
-    /// Applies the writes, and appends them to the log together with the record, all or nothing.
-    fn log(&mut self, writes: &[Piece], record: Option<Record>);
+    /// Takes the attempt's draft back, if it has one. `is_confirmed` says that it has no writes, and that its reads count.
+    fn forget(&mut self, id: TxnId, is_confirmed: bool);
+
+    /// Keeps the attempt's draft, or applies the writes where there is none. Appends them to the log together with the record, all
+    /// or nothing.
+    fn commit(&mut self, id: TxnId, writes: &[Piece], record: Option<Record>);
+
+    /// Appends a record to the log.
+    fn log(&mut self, record: Record);
 
     fn log_end(&self) -> Offset;
 
@@ -96,8 +117,8 @@ pub trait Host {
     /// Lets an ordinary request try again. The host reports when it has.
     fn resume(&mut self, ticket: Ticket);
 
-    /// Runs a request with these further answers. `None` begins a new attempt, in which no earlier answer holds.
-    fn run(&mut self, request: RequestId, answers: Option<Vec<Piece>>);
+    /// Continues a request with the answers to its last queries. `None` begins a new attempt, in which no earlier answer holds.
+    fn run(&mut self, request: RequestId, answers: Option<Vec<Vec<u8>>>);
 
     /// Ends a request.
     fn finish(&mut self, request: RequestId, outcome: Outcome);

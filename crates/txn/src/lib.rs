@@ -1,12 +1,15 @@
 //! Transactions over shards as pure machines: two-phase locking, and two-phase commit with presumed abort.
 //!
-//! The [`Coordinator`] locks slots at their primaries, reads from them, and has the request run. A run that lacks data names
-//! it, and is repeated when that is locked too. A complete run yields writes for each slot. Then:
+//! The [`Coordinator`] sends the steps of a request to the primaries of their slots, in rounds. Each [`Participant`] locks these
+//! slots, and has its host run the steps. The host keeps their changes as a *draft*. When the request has its reply:
 //!
-//! 1. Each [`Participant`] but one votes. It checks that it has kept its locks. If it has writes, it logs them as
+//! 1. Each participant but one votes. It checks that it has kept its locks. If it has writes, it logs them as
 //!    [`Record::Prepare`], and keeps their slots locked until it learns the outcome.
 //! 2. The last one, the *decider*, logs its own writes together with [`Record::Commit`]. This decides.
 //! 3. The decider tells the others to apply their writes, and logs [`Record::Done`] when all have confirmed.
+//!
+//! A request that only reads takes no locks. In place of a vote, each participant confirms that nothing has changed or is locked.
+//! So all values that the request has read held together between its last answer and the first confirmation.
 //!
 //! A participant may revoke a lock until it has voted. So deadlocks and dead coordinators need no protocol: the vote fails.
 //! After its vote, a participant never ends a lock by a timeout. It asks the decider. The coordinator keeps nothing durable.
@@ -26,9 +29,10 @@ mod mistake;
 mod participant;
 #[cfg(test)]
 mod sim;
+mod timing;
 
-pub use coordinator::{Coordinator, Outcome, Ran, TIMEOUT};
-pub use host::{Call, Caller, Host, Mark, Peer, RequestId, Ticket};
+pub use coordinator::{Coordinator, Outcome, Ran};
+pub use host::{Answers, Call, Caller, Host, Mark, Peer, RequestId, Ticket};
 pub use ledger::{Ledger, Record};
-pub use message::{Age, Piece, Request, Response, Slot, TxnId};
+pub use message::{Age, Piece, Query, Request, Response, Slot, Terms, TxnId};
 pub use participant::Participant;

@@ -64,6 +64,10 @@ impl Locks {
         queues.flatten().map(|(_, waiter)| *waiter)
     }
 
+    pub(crate) fn owner(&self, slot: Slot) -> Option<Owner> {
+        self.owners.get(&slot).copied()
+    }
+
     pub(crate) fn held_by(&self, owner: Owner) -> impl Iterator<Item = Slot> {
         self.held.get(&owner).into_iter().flatten().copied()
     }

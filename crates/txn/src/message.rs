@@ -36,22 +36,43 @@ pub struct Age {
     pub tie: TxnId,
 }
 
-/// A query, an answer or a write for one slot. Only the host understands the bytes.
+/// A write for one slot. Only the host understands the bytes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Piece {
     pub slot: Slot,
     pub bytes: Vec<u8>,
 }
 
+/// A step for the shard that owns all these slots. There is at least one. Only the host understands the bytes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Query {
+    pub slots: Vec<Slot>,
+    pub bytes: Vec<u8>,
+}
+
+/// The conditions of an attempt.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Terms {
+    pub age: Age,
+    /// Its locks last at least this long without a sign of its coordinator.
+    pub patience_ms: u32,
+    /// False if it only reads, and has the result confirmed.
+    pub takes_locks: bool,
+    /// For the host. Only the attempt's first request has it.
+    pub context: Vec<u8>,
+}
+
 /// A `token` proves that the participant has kept the locks since it first granted some.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
     /// Locks the slots of the queries, and answers these. `token` is `None` in the attempt's first request.
-    Lock { id: TxnId, age: Age, token: Option<u64>, queries: Vec<Piece> },
+    Run { id: TxnId, token: Option<u64>, terms: Terms, queries: Vec<Query> },
+    /// These attempts go on.
+    Renew { ids: Vec<TxnId> },
     /// Asks for a vote. Without writes, the participant releases its locks and is done.
-    Prepare { id: TxnId, token: u64, writes: Vec<Piece>, decider: Slot },
+    Prepare { id: TxnId, token: u64, decider: Slot },
     /// Asks for the decision. `participants` has a slot of each other shard that has prepared writes.
-    Commit { id: TxnId, token: u64, writes: Vec<Piece>, participants: Vec<Slot> },
+    Commit { id: TxnId, token: u64, participants: Vec<Slot> },
     /// The attempt will never commit.
     Abort { id: TxnId },
     /// From the decider to the owner of `slot`: the attempt is committed.
@@ -62,9 +83,11 @@ pub enum Request {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Response {
-    Granted {
+    Answered {
         token: u64,
-        answers: Vec<Piece>,
+        answers: Vec<Vec<u8>>,
+        /// A slot for which the attempt has writes by now.
+        written: Option<Slot>,
     },
     /// A vote for the commit; the commit itself; or a confirmation that the writes are applied.
     Yes,
@@ -72,10 +95,10 @@ pub enum Response {
     Aborted,
     /// Nothing was done, and a later request may succeed, perhaps at another node.
     Unavailable,
-    /// Nothing was done, and the client gets this error.
-    Refused {
-        error: Vec<u8>,
-    },
+    /// Nothing was done, because an operator has paused the clients. They wait without a limit.
+    Paused,
+    /// Nothing was done, and the client gets this reply.
+    Refused { reply: Vec<u8> },
     /// The participant stopped leading before its replicas had the result.
     Unknown,
 }
@@ -83,21 +106,26 @@ pub enum Response {
 wire!(struct TxnId { process, serial });
 wire!(struct Age { unix_ms, tie });
 wire!(struct Piece { slot, bytes });
+wire!(struct Query { slots, bytes });
+wire!(struct Terms { age, patience_ms, takes_locks, context });
+// Nodes of d44b77b use the numbers that are missing here for other messages. They still share the end of open votes with ours.
 wire!(enum Request {
-    1 => Lock { id, age, token, queries },
-    2 => Prepare { id, token, writes, decider },
-    3 => Commit { id, token, writes, participants },
     4 => Abort { id },
     5 => Apply { id, slot },
     6 => Ask { id, slot },
+    7 => Run { id, token, terms, queries },
+    8 => Renew { ids },
+    9 => Prepare { id, token, decider },
+    10 => Commit { id, token, participants },
 });
 wire!(enum Response {
-    1 => Granted { token, answers },
     2 => Yes {},
     3 => Aborted {},
     4 => Unavailable {},
-    5 => Refused { error },
     6 => Unknown {},
+    7 => Answered { token, answers, written },
+    8 => Paused {},
+    9 => Refused { reply },
 });
 
 #[cfg(test)]
@@ -109,11 +137,13 @@ mod tests {
     #[test]
     fn a_request_comes_back_from_its_bytes_and_damage_causes_no_panic() {
         let id = TxnId { process: 7, serial: 9 };
-        let pieces = vec![Piece { slot: Slot(16383), bytes: b"abc".to_vec() }, Piece { slot: Slot(0), bytes: vec![] }];
+        let queries = vec![Query { slots: vec![Slot(16383), Slot(0)], bytes: b"abc".to_vec() }];
+        let terms = Terms { age: Age { unix_ms: -1, tie: id }, patience_ms: 50, takes_locks: true, context: vec![1] };
         let requests = [
-            Request::Lock { id, age: Age { unix_ms: -1, tie: id }, token: Some(3), queries: pieces.clone() },
-            Request::Prepare { id, token: 3, writes: pieces.clone(), decider: Slot(5) },
-            Request::Commit { id, token: 3, writes: pieces, participants: vec![Slot(1), Slot(2)] },
+            Request::Run { id, token: Some(3), terms, queries },
+            Request::Renew { ids: vec![id] },
+            Request::Prepare { id, token: 3, decider: Slot(5) },
+            Request::Commit { id, token: 3, participants: vec![Slot(1), Slot(2)] },
             Request::Ask { id, slot: Slot(5) },
         ];
         let mut rng = Rng::new(1);

@@ -1,4 +1,4 @@
-//! A primary's part in transactions: it grants locks, votes, and decides. `recovery.rs` has all that follows a vote.
+//! A primary's part in transactions: it grants locks, has steps run, votes, and decides. `recovery.rs` has all that follows a vote.
 
 mod recovery;
 
@@ -11,23 +11,32 @@ use self::recovery::{Decision, Prepared};
 use crate::host::{Caller, Host, Mark, Ticket};
 use crate::ledger::Record;
 use crate::locks::{Locks, Owner};
-use crate::message::{Age, Piece, Request, Response, Slot, TxnId};
+use crate::message::{Age, Piece, Query, Request, Response, Slot, Terms, TxnId};
 use crate::mistake::Mistake;
-
-/// An attempt that has not voted loses its locks after this silence of its coordinator, if another request needs them.
-const SILENCE_IF_NEEDED: Duration = Duration::from_secs(1);
-/// The same if no request needs them.
-const SILENCE: Duration = Duration::from_secs(5);
-/// Ordinary requests for stalled slots try again at this interval. So those of clients that are gone don't pile up.
-const RETRY_STALLED: Duration = Duration::from_secs(1);
+use crate::timing::{PATIENCE_MAX, RETRY_STALLED, SILENCE, STALLED};
 
 /// An attempt that has not voted.
 struct Locking {
-    age: Age,
+    terms: Terms,
     token: u64,
+    began_at: Mono,
     heard_at: Mono,
+    /// The slots that it has read without keeping their locks.
+    read: BTreeSet<Slot>,
+    /// It has had locks for a long time.
+    is_stalled: bool,
+    /// A request for its stalled slots was turned away.
+    is_missed: bool,
     /// Its request, while it waits for slots.
-    waiting: Option<(Caller, Vec<Piece>)>,
+    waiting: Option<(Caller, Vec<Query>)>,
+}
+
+impl Locking {
+    /// The silence of its coordinator after which another request may take its locks.
+    fn patience(&self) -> Duration {
+        let worked = self.heard_at.since(self.began_at);
+        Duration::from_millis(self.terms.patience_ms.into()).max(worked).min(PATIENCE_MAX)
+    }
 }
 
 /// See the module's text. The host calls [`Participant::advance`] after each batch of inputs, and when more of the log is
@@ -64,9 +73,12 @@ impl Participant {
 
     /// This node is no longer a primary, or its data were replaced.
     pub fn resign(&mut self, host: &mut impl Host) {
-        self.revoke_all(host);
+        while let Some((&id, _)) = self.locking.first_key_value() {
+            self.revoke(host, id, Response::Aborted);
+        }
         let old =
             std::mem::replace(self, Participant { conflicts: self.conflicts, ..Participant::new(self.last_token) });
+        old.prepared.into_keys().for_each(|id| host.forget(id, false));
         old.held.into_iter().for_each(|(_, caller, _)| host.respond(caller, Response::Unknown));
         old.decisions.into_values().for_each(|decision| decision.abandon(host));
         let queued =
@@ -74,9 +86,13 @@ impl Participant {
         queued.chain(old.set_aside).for_each(|ticket| host.resume(ticket));
     }
 
-    /// Revokes the locks of all attempts that have not voted. The host must call it when a slot may have moved.
-    pub fn revoke_all(&mut self, host: &mut impl Host) {
-        while let Some((&id, _)) = self.locking.first_key_value() {
+    /// Revokes the attempts that have not voted, and have used a slot that is no longer ours. The host calls it for each new map.
+    pub fn revoke_moved(&mut self, host: &mut impl Host, is_ours: impl Fn(Slot) -> bool) {
+        let has_moved = |(id, locking): &(&TxnId, &Locking)| {
+            let wanted = locking.waiting.iter().flat_map(|(_, queries)| queries).flat_map(|query| &query.slots);
+            !self.locks.held_by(Owner::Txn(**id)).chain(wanted.chain(&locking.read).copied()).all(&is_ours)
+        };
+        for id in Vec::from_iter(self.locking.iter().filter(has_moved).map(|(id, _)| *id)) {
             self.revoke(host, id, Response::Aborted);
         }
     }
@@ -85,14 +101,19 @@ impl Participant {
         if !self.leads {
             return host.respond(caller, Response::Unavailable);
         }
-        let refusal = match request {
-            Request::Lock { id, age, token, queries } => self.on_lock(host, caller, (id, age, token), queries),
-            Request::Prepare { id, token, writes, decider } => {
-                self.end_locking(host, id, token, &writes).map(|()| self.prepare(host, caller, id, writes, decider))
+        let at_once = match request {
+            Request::Run { id, token, terms, queries } => self.on_run(host, caller, (id, token), terms, queries),
+            Request::Renew { ids } => {
+                let now = host.now().mono;
+                ids.iter().for_each(|id| self.locking.get_mut(id).into_iter().for_each(|known| known.heard_at = now));
+                Err(Response::Yes)
             }
-            Request::Commit { id, token, writes, participants } => self
-                .end_locking(host, id, token, &writes)
-                .map(|()| self.commit(host, caller, id, &writes, participants)),
+            Request::Prepare { id, token, decider } => {
+                self.end_locking(host, id, token, true).map(|writes| self.prepare(host, caller, id, writes, decider))
+            }
+            Request::Commit { id, token, participants } => self
+                .end_locking(host, id, token, false)
+                .map(|writes| self.commit(host, caller, id, &writes, participants)),
             Request::Abort { id } => {
                 self.revoke(host, id, Response::Aborted);
                 self.resolve(host, id, false);
@@ -101,7 +122,7 @@ impl Participant {
             Request::Apply { id, slot } => self.on_apply(host, caller, id, slot),
             Request::Ask { id, slot } => self.on_ask(host, caller, id, slot),
         };
-        if let Err(response) = refusal {
+        if let Err(response) = at_once {
             host.respond(caller, response);
         }
     }
@@ -141,12 +162,19 @@ impl Participant {
     pub fn tick(&mut self, host: &mut impl Host) {
         let now = host.now().mono;
         let is_silent = |(id, locking): &(&TxnId, &Locking)| {
-            let is_needed = || locking.waiting.is_none() && self.locks.behind(Owner::Txn(**id)).next().is_some();
+            let is_needed = || locking.is_missed || self.locks.behind(Owner::Txn(**id)).next().is_some();
             let silence = now.since(locking.heard_at);
-            silence >= SILENCE || (silence >= SILENCE_IF_NEEDED && is_needed())
+            silence >= SILENCE || (silence >= locking.patience() && is_needed())
         };
         for id in Vec::from_iter(self.locking.iter().filter(is_silent).map(|(id, _)| *id)) {
             self.revoke(host, id, Response::Aborted);
+        }
+        let stalls = |(_, locking): &(&TxnId, &Locking)| !locking.is_stalled && now.since(locking.began_at) >= STALLED;
+        for id in Vec::from_iter(self.locking.iter().filter(stalls).map(|(id, _)| *id)) {
+            let waiters = BTreeSet::from_iter(self.locks.behind(Owner::Txn(id)));
+            let Some(locking) = self.locking.get_mut(&id) else { continue };
+            (locking.is_stalled, locking.is_missed) = (true, !waiters.is_empty());
+            waiters.into_iter().for_each(|waiter| self.turn_away(host, waiter));
         }
         if now >= self.retry_at {
             self.resume_set_aside(host);
@@ -168,26 +196,29 @@ impl Participant {
         self.locks.waiters().len() + self.set_aside.len()
     }
 
-    fn on_lock(
+    fn on_run(
         &mut self,
         host: &mut impl Host,
         caller: Caller,
-        (id, age, token): (TxnId, Age, Option<u64>),
-        queries: Vec<Piece>,
+        (id, token): (TxnId, Option<u64>),
+        terms: Terms,
+        queries: Vec<Query>,
     ) -> Result<(), Response> {
         let known = self.locking.get(&id);
         if known.map(|known| known.token) != token || known.is_some_and(|known| known.waiting.is_some()) {
             return Err(Response::Aborted);
         }
-        let slots: BTreeSet<Slot> = queries.iter().map(|query| query.slot).collect();
+        let slots: BTreeSet<Slot> = queries.iter().flat_map(|query| query.slots.iter().copied()).collect();
         if self.prepared.contains_key(&id) || !slots.iter().all(|slot| host.serves(*slot)) {
-            return Err(Response::Unavailable);
+            return Err(unavailable(host));
         }
-        let token = token.unwrap_or_else(|| {
+        let (now, age) = (host.now().mono, terms.age);
+        let locking = self.locking.entry(id).or_insert_with(|| {
             self.last_token = self.last_token.wrapping_add(1);
-            self.last_token
+            let (token, read, is_stalled, is_missed) = (self.last_token, BTreeSet::new(), false, false);
+            Locking { terms, token, began_at: now, heard_at: now, read, is_stalled, is_missed, waiting: None }
         });
-        self.locking.insert(id, Locking { age, token, heard_at: host.now().mono, waiting: Some((caller, queries)) });
+        (locking.heard_at, locking.waiting) = (now, Some((caller, queries)));
         self.enqueue(host, Owner::Txn(id), age, Some(slots));
         Ok(())
     }
@@ -196,11 +227,18 @@ impl Participant {
         self.locks.enqueue(owner, age, slots);
         let rivals = self.locks.rivals(owner);
         let rivals = || rivals.iter().filter_map(|rival| if let Owner::Txn(id) = rival { Some(*id) } else { None });
-        if rivals().any(|id| self.prepared.get(&id).is_some_and(|prepared| prepared.is_stalled)) {
+        let mut is_stalled = rivals().any(|id| self.prepared.get(&id).is_some_and(|prepared| prepared.is_stalled));
+        for id in rivals() {
+            // A younger rival would lose its locks now. That also holds if it is slow, or two long scripts could starve each other.
+            if let Some(rival) = self.locking.get_mut(&id).filter(|rival| rival.is_stalled && rival.terms.age < age) {
+                (rival.is_missed, is_stalled) = (true, true);
+            }
+        }
+        if is_stalled {
             return self.turn_away(host, owner);
         }
         for id in rivals() {
-            if self.locking.get(&id).is_some_and(|rival| rival.age > age) {
+            if self.locking.get(&id).is_some_and(|rival| rival.terms.age > age) {
                 self.conflicts += 1;
                 self.revoke(host, id, Response::Aborted);
             }
@@ -224,42 +262,74 @@ impl Participant {
     }
 
     fn on_granted(&mut self, host: &mut impl Host, id: TxnId, slots: BTreeSet<Slot>) {
-        slots.into_iter().for_each(|slot| host.set_intent(slot, true));
         let locking = self.locking.get_mut(&id).expect("a revoked attempt leaves the queues");
+        if locking.terms.takes_locks {
+            slots.into_iter().for_each(|slot| host.set_intent(slot, true));
+        } else {
+            locking.read.extend(slots);
+            self.locks.release(Owner::Txn(id));
+        }
         let (caller, queries) = locking.waiting.take().expect("an attempt is queued with its request");
-        let response = match host.read(queries) {
-            Ok(answers) => Response::Granted { token: locking.token, answers },
-            Err(error) => Response::Refused { error },
+        let response = match host.answer(id, &locking.terms, queries) {
+            Ok((answers, written)) => Response::Answered { token: locking.token, answers, written },
+            Err(reply) => Response::Refused { reply },
         };
         locking.heard_at = host.now().mono;
         host.respond(caller, response);
     }
 
-    /// Frees the slots of an attempt that has not voted. `response` is for its request, if that waits.
+    /// Takes an attempt back that has not voted. `response` is for its request, if that waits.
     fn revoke(&mut self, host: &mut impl Host, id: TxnId, response: Response) {
-        let Some(locking) = self.locking.remove(&id) else { return };
-        self.locks.held_by(Owner::Txn(id)).for_each(|slot| host.set_intent(slot, false));
-        self.locks.release(Owner::Txn(id));
-        if let Some((caller, _)) = locking.waiting {
+        if self.locking.contains_key(&id) && !Mistake::DraftOutlastsLocks.is_planted() {
+            host.forget(id, false);
+        }
+        if let Some((caller, _)) = self.unlock(host, id).and_then(|locking| locking.waiting) {
             host.respond(caller, response);
         }
     }
 
-    /// Checks whether an attempt may vote or commit. If not, it loses its locks.
-    fn end_locking(&mut self, host: &mut impl Host, id: TxnId, token: u64, writes: &[Piece]) -> Result<(), Response> {
-        let held: BTreeSet<Slot> = self.locks.held_by(Owner::Txn(id)).collect();
-        let has_locks = self.locking.get(&id).is_some_and(|known| known.token == token && known.waiting.is_none())
-            && writes.iter().all(|write| held.contains(&write.slot));
-        let verdict = if !has_locks && !Mistake::VoteWithoutLocks.is_planted() {
-            Err(Response::Aborted)
-        } else if !held.iter().all(|slot| host.serves(*slot)) || !(writes.is_empty() || host.may_write()) {
-            Err(Response::Unavailable)
-        } else if writes.is_empty() {
-            Ok(())
-        } else {
-            host.admit(writes).map_err(|error| Response::Refused { error })
+    /// Frees the slots of an attempt that has not voted.
+    fn unlock(&mut self, host: &mut impl Host, id: TxnId) -> Option<Locking> {
+        let locking = self.locking.remove(&id)?;
+        self.locks.held_by(Owner::Txn(id)).for_each(|slot| host.set_intent(slot, false));
+        self.locks.release(Owner::Txn(id));
+        if locking.is_missed {
+            self.resume_set_aside(host);
+        }
+        Some(locking)
+    }
+
+    /// Checks whether an attempt may vote or commit, and returns its writes. If it may not, it loses its locks.
+    fn end_locking(
+        &mut self,
+        host: &mut impl Host,
+        id: TxnId,
+        token: u64,
+        is_vote: bool,
+    ) -> Result<Vec<Piece>, Response> {
+        let verdict = match self.locking.get(&id).filter(|known| known.token == token && known.waiting.is_none()) {
+            None if Mistake::VoteWithoutLocks.is_planted() => Ok(Vec::new()),
+            None => Err(Response::Aborted),
+            Some(known) if !known.terms.takes_locks && !self.still_holds(host, id, &known.read) => {
+                Err(Response::Aborted)
+            }
+            Some(known) => {
+                let mut slots = self.locks.held_by(Owner::Txn(id)).chain(known.read.iter().copied());
+                match slots.all(|slot| host.serves(slot)).then(|| host.seal(id, is_vote)) {
+                    Some(Err(reply)) => Err(Response::Refused { reply }),
+                    Some(Ok(writes)) if writes.is_empty() || host.may_write() => Ok(writes),
+                    _ => Err(unavailable(host)),
+                }
+            }
         };
         verdict.inspect_err(|_| self.revoke(host, id, Response::Aborted))
+    }
+
+    /// Whether all that an attempt has read without locks is still so. A locked slot may belong to a commit that another shard shows.
+    fn still_holds(&self, host: &mut impl Host, id: TxnId, read: &BTreeSet<Slot>) -> bool {
+        let is_locked = |slot: &Slot| matches!(self.locks.owner(*slot), Some(Owner::Txn(_)));
+        (host.is_unchanged(id) || Mistake::ReadIgnoresChanges.is_planted())
+            && (!read.iter().any(is_locked) || Mistake::ReadIgnoresLocks.is_planted())
     }
 
     /// Sends a response when the replicas have all that this node has logged so far. `hasty` skips the wait if it is planted.
@@ -274,6 +344,10 @@ impl Participant {
     fn confirm(&mut self, host: &mut impl Host, caller: Caller) {
         self.held.push((mark(host, false), caller, Response::Yes));
     }
+}
+
+fn unavailable(host: &impl Host) -> Response {
+    if host.is_paused() { Response::Paused } else { Response::Unavailable }
 }
 
 fn mark(host: &impl Host, binds_others: bool) -> Mark {

@@ -2,7 +2,7 @@
 //!
 //! A primary can fail after any event. Its successor has the log up to any point that is not below the replicated one. The
 //! old primary may run on without replicas, and its log may return while the successor has replicated nothing. Slots move,
-//! writes pause, maps are outdated, and messages are lost or overtake each other.
+//! writes pause, primaries hang, snapshots drop drafts, maps are outdated, and messages are lost or overtake each other.
 
 mod history;
 mod node;
@@ -15,7 +15,7 @@ use quorate_stdx::{Mono, Rng};
 use self::history::{History, Operation};
 use self::node::{Action, Entry, Node};
 use crate::mistake::{Mistake, PLANTED};
-use crate::{Call, Caller, Coordinator, Outcome, Participant, Peer, Piece, Request, RequestId, Response, Slot, Ticket};
+use crate::{Call, Caller, Coordinator, Outcome, Participant, Peer, Request, RequestId, Response, Slot, Ticket};
 
 const SHARDS: usize = 3;
 const SLOTS: usize = 6;
@@ -29,7 +29,7 @@ enum Event {
     Begin,
     Request(Peer, Caller, Request),
     Response(Caller, Option<Response>),
-    Run(Peer, RequestId, Option<Vec<Piece>>),
+    Run(Peer, RequestId, Option<Vec<Vec<u8>>>),
     Resume(Peer, Ticket),
     Replicate(Peer, usize),
     Tick(Peer),
@@ -46,6 +46,8 @@ struct Process {
     coordinator: Coordinator,
     participant: Participant,
     is_ticking: bool,
+    /// It handles no event before this time.
+    hangs_until: u64,
 }
 
 struct Shard {
@@ -110,7 +112,7 @@ impl World {
         let seed = u64::from(self.serial) << 32;
         let node = Node::new(peer, shard, log, replicated, self.owners.map(|owner| owner == shard));
         let (coordinator, participant) = (Coordinator::new(seed), Participant::new(seed));
-        self.processes.insert(peer, Process { node, coordinator, participant, is_ticking: false });
+        self.processes.insert(peer, Process { node, coordinator, participant, is_ticking: false, hangs_until: 0 });
         self.with(peer, |Process { node, participant, .. }| {
             let records = Vec::from_iter(node.ledger.records().cloned());
             participant.lead(node, records.into_iter());
@@ -179,9 +181,12 @@ impl World {
             let RequestId(number) = self.history.add(Operation::ordinary(peer, slot, self.now));
             return self.write(peer, Ticket(number));
         }
-        let slots = (0..2 + self.dice.below(3)).map(|_| (slot(&mut self.dice), self.dice.below(4) > 0)).collect();
+        let may_write = self.dice.below(3) > 0;
+        let slots = (0..2 + self.dice.below(3)).map(|_| (slot(&mut self.dice), may_write && self.dice.below(4) > 0));
+        let slots = slots.collect();
         let request = self.history.add(Operation::spanning(peer, slots, 1 + self.dice.below(3) as usize, self.now));
-        self.with(peer, |process| process.coordinator.begin(&mut process.node, request));
+        let only_reads = self.history.only_reads(request);
+        self.with(peer, |process| process.coordinator.begin(&mut process.node, request, only_reads, Vec::new()));
     }
 
     /// Tries an ordinary write. Every third one needs the whole shard.
@@ -202,6 +207,16 @@ impl World {
     }
 
     fn handle(&mut self, event: Event) {
+        let receiver = match &event {
+            Event::Request(peer, ..) | Event::Run(peer, ..) | Event::Tick(peer) => Some(*peer),
+            Event::Response(caller, _) => self.calls.get(caller).map(|(peer, ..)| *peer),
+            _ => None,
+        };
+        if let Some(process) =
+            receiver.and_then(|peer| self.processes.get(&peer)).filter(|it| it.hangs_until > self.now)
+        {
+            return self.queue.put(process.hangs_until, event);
+        }
         match event {
             Event::Begin => self.begin(),
             Event::Request(to, caller, _) if !self.processes.contains_key(&to) => {
@@ -213,7 +228,9 @@ impl World {
             Event::Response(caller, response) => {
                 let Some((peer, call, _)) = self.calls.remove(&caller) else { return };
                 self.with(peer, |process| match call {
-                    Call::Step { .. } => process.coordinator.on_response(&mut process.node, call, response),
+                    Call::Step { .. } | Call::Renew { .. } => {
+                        process.coordinator.on_response(&mut process.node, call, response)
+                    }
                     _ => process.participant.on_response(&mut process.node, call, response),
                 });
             }
@@ -255,7 +272,13 @@ impl World {
     fn fault(&mut self) {
         let shard = self.dice.below(SHARDS as u64) as usize;
         let peer = self.shards[shard].primary;
-        match self.dice.below(8) {
+        match self.dice.below(10) {
+            8 => self.with(peer, |process| process.node.sync_fully()),
+            9 => {
+                self.trace.note(self.now, || format!("{peer:?} hangs"));
+                let until = self.now + self.dice.below(2 * SECOND);
+                self.with(peer, |process| process.hangs_until = until);
+            }
             0 => {
                 self.trace.note(self.now, || format!("{peer:?} pauses"));
                 self.with(peer, |process| process.node.is_paused = true);
@@ -317,12 +340,13 @@ impl World {
         if source.ledger.pins().any(|pinned| pinned == slot) || source.replicated < source.log.len() {
             return self.later(20 * MS, Event::Move(from, slot, until));
         }
-        let value = source.values[index].clone();
+        self.with(from, |process| process.node.drop_drafts());
+        let value = self.processes[&from].node.values[index].clone();
         self.owners[index] = (self.owners[index] + 1) % SHARDS;
         self.trace.note(self.now, || format!("{slot:?} moves"));
         self.with(from, |process| {
             process.node.serves[index] = false;
-            process.participant.revoke_all(&mut process.node);
+            process.participant.revoke_moved(&mut process.node, |other| other != slot);
         });
         self.with(self.shards[self.owners[index]].primary, |process| process.node.import(slot, value));
         self.spread_map();
@@ -367,7 +391,12 @@ fn each_planted_mistake_is_caught() {
         (Mistake::AbortBeforeReplicated, "atomicity"),
         (Mistake::IntentTimesOut, "atomicity"),
         (Mistake::VoteWithoutLocks, ""),
-        (Mistake::ConfirmationWithoutSlot, "atomicity"),
+        (Mistake::EarlyVote, ""),
+        (Mistake::SnapshotOverDraft, ""),
+        (Mistake::ReadIgnoresChanges, "isolation"),
+        (Mistake::ReadIgnoresLocks, "isolation"),
+        (Mistake::DraftOutlastsLocks, ""),
+        (Mistake::ConfirmationWithoutSlot, ""),
         (Mistake::LostWakeUp, "stuck"),
     ] {
         quorate_sim::assert_caught(mistake, 3000, property, |seed, mistake| play(seed, mistake, false).0);
@@ -377,6 +406,17 @@ fn each_planted_mistake_is_caught() {
 #[test]
 fn seeds_replay_and_reach_the_rare_cases() {
     quorate_sim::assert_replays(0..3, 200, |seed| play(seed, None, true).1);
-    let cases = ["an old log returns", "moves", "Ask {", "Unknown", "Committed", "Resume", "Applied", "Abort {"];
+    let cases = [
+        "an old log returns",
+        "moves",
+        "hangs",
+        "Renew {",
+        "Ask {",
+        "Unknown",
+        "Committed",
+        "Resume",
+        "Applied",
+        "Abort {",
+    ];
     quorate_sim::assert_reached(0..10, &cases, |seed| play(seed, None, true).1);
 }

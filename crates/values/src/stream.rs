@@ -340,8 +340,9 @@ impl Stream {
 
     /// The number of entries that a group has not read yet; `None` if it is unknown.
     pub fn lag(&self, group: &Group) -> Option<i64> {
-        if self.entries_added() == 0 {
-            return Some(0);
+        // Entries that were trimmed before the group read them don't count.
+        if self.len == 0 || group.last_id.max(self.max_deleted_id()) < self.first_id() {
+            return Some(self.len as i64);
         }
         let counted = group.entries_read.filter(|_| !self.may_have_holes_from(group.last_id));
         let read = counted.or_else(|| self.entries_up_to(group.last_id))?;

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Starts an external server at FIRST_PORT, and runs the suite against it. If QUORATE names a binary, the server is the plain port of
-# a cluster with three shards and these DIRECTIVES. The caller ends the process group.
+# a cluster with this number of SHARDS and these DIRECTIVES. The caller ends the process group.
 set -eu
 
 start() {
@@ -18,11 +18,19 @@ start() {
 if [ -z "${QUORATE:-}" ]; then
     start "$FIRST_PORT"
 else
-    for node in 0 1 2; do
+    nodes=
+    for node in $(seq 0 $((SHARDS - 1))); do
+        nodes="$nodes 127.0.0.1:$((FIRST_PORT + 3 + node))"
         # shellcheck disable=SC2086 # The directives are several words.
         start $((FIRST_PORT + 3 + node)) --plain-port $((FIRST_PORT + node)) --cluster-enabled yes --cluster-databases 16 $DIRECTIVES
     done
-    "$QUORATE" cluster create --yes 127.0.0.1:$((FIRST_PORT + 3)) 127.0.0.1:$((FIRST_PORT + 4)) 127.0.0.1:$((FIRST_PORT + 5))
+    if [ "$SHARDS" = 1 ]; then
+        src/redis-cli -p $((FIRST_PORT + 3)) cluster addslotsrange 0 16383
+        timeout 30 sh -c "until src/redis-cli -p $((FIRST_PORT + 3)) cluster info | grep -q state:ok; do sleep 0.05; done"
+    else
+        # shellcheck disable=SC2086 # The addresses are several words.
+        "$QUORATE" cluster create --yes $nodes
+    fi
 fi
 
 # Tests with this tag read the replication stream of the server. Each shard has its own, so the plain port refuses SYNC.

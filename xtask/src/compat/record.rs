@@ -34,9 +34,12 @@ struct Exemptions {
 }
 
 impl Exemption {
+    pub(super) fn is_about(&self, file: &str) -> bool {
+        self.file == file || self.file == super::files::in_suite(file)
+    }
+
     pub(super) fn covers(&self, file: &str, test: &str) -> bool {
-        (self.file == file || self.file == super::files::in_suite(file))
-            && self.tests.iter().any(|pattern| matches(pattern, test))
+        self.is_about(file) && self.tests.iter().any(|pattern| matches(pattern, test))
     }
 }
 

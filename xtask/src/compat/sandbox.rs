@@ -131,6 +131,12 @@ pub(super) const CHANGES: &[Change] = &[
         why: "On the plain port, this error comes only at EXEC. The test must not leave its transaction open for the later ones.",
     },
     Change {
+        file: "tests/unit/multi.tcl",
+        text: "        r config set maxmemory bla\n",
+        instead: "        catch {r config set maxmemory bla} e\n        if {$e ne {QUEUED}} {r discard; fail $e}\n",
+        why: "The plain port refuses this command. The test must not leave its transaction open for the next one.",
+    },
+    Change {
         file: "tests/unit/tracking.tcl",
         text: "redis.call('get', 'key3{t}')\" 2",
         instead: "redis.call('mget', unpack(KEYS))\" 2",
@@ -226,6 +232,8 @@ pub(super) struct Sandbox<'a> {
     server: &'a Server,
     /// Whether to show where the servers' directories stay until the next run.
     keep: bool,
+    /// Number of shards of an external server.
+    shards: u8,
     tree: PathBuf,
     /// Listens at the first port of the sandbox's range.
     ports: TcpListener,
@@ -233,7 +241,7 @@ pub(super) struct Sandbox<'a> {
 
 impl<'a> Sandbox<'a> {
     /// Takes a free range of ports. The name of the sandbox's directory has the number of the range.
-    pub(super) fn new(source: &'a Path, server: &'a Server, keep: bool) -> Result<Sandbox<'a>> {
+    pub(super) fn new(source: &'a Path, server: &'a Server, keep: bool, shards: u8) -> Result<Sandbox<'a>> {
         let mut ranges = (0..).zip(RANGES.step_by(usize::from(RANGE)));
         let bound = |(number, port)| Some((number, TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok()?));
         let (number, ports): (u16, _) = ranges.find_map(bound).context("found no free ports from 12000 to 21999")?;
@@ -244,7 +252,7 @@ impl<'a> Sandbox<'a> {
             "{} is too long for a Unix socket; move the repository to a shorter path",
             longest.display()
         );
-        Ok(Sandbox { source, server, keep, tree, ports })
+        Ok(Sandbox { source, server, keep, shards, tree, ports })
     }
 
     /// Runs one file of the suite, for at most `limit`.
@@ -387,6 +395,7 @@ impl<'a> Sandbox<'a> {
             if let Server::Ours(binary) = self.server {
                 let directives = DIRECTIVES.iter().map(|one| format!("--{} {} ", one.name, one.value));
                 command.env("QUORATE", binary).env("DIRECTIVES", directives.collect::<String>());
+                command.env("SHARDS", self.shards.to_string());
                 command.args(DIRECTIVES.iter().flat_map(|one| ["--config", one.name, one.value]));
             }
         }

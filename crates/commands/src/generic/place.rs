@@ -2,7 +2,7 @@
 
 use quorate_keyspace::{Db, Entry};
 
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Special};
 
 const GENERIC: Spec = Spec { group: Group::Generic, ..Spec::BLANK };
 const SAME: CommandError = CommandError::text("ERR source and destination objects are the same");
@@ -13,6 +13,7 @@ pub(crate) static COPY: Spec = Spec {
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::DENY_OOM),
     keys: &[(Keys::At(1), Access::READ), (Keys::At(2), Access::OVERWRITE)],
+    special: Special::Copy,
     since: "6.2.0",
     complexity: "O(N) for N elements",
     summary: "Copies the value and the expiry of a key to another key.",
@@ -26,6 +27,7 @@ pub(crate) static MOVE: Spec = Spec {
     arity: Arity::Exactly(3),
     flags: Flags::WRITE.and(Flags::FAST),
     keys: &[(Keys::At(1), Access::READ_UPDATE)],
+    special: Special::Move,
     summary: "Moves a key to another database.",
     run: Run::Data(move_key),
     ..GENERIC

@@ -1,6 +1,6 @@
 //! EXISTS, TYPE and TOUCH: the existence, type and access time of keys.
 
-use crate::{Access, Args, Arity, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Arity, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split};
 
 const LOOK: Spec = Spec {
     group: Group::Generic,
@@ -13,12 +13,18 @@ const LOOK: Spec = Spec {
 };
 
 /// EXISTS key [key ...]
-pub(crate) static EXISTS: Spec =
-    Spec { name: "exists", summary: "Counts the given keys that exist.", run: Run::Data(exists), ..LOOK };
+pub(crate) static EXISTS: Spec = Spec {
+    name: "exists",
+    split: Split::Sum,
+    summary: "Counts the given keys that exist.",
+    run: Run::Data(exists),
+    ..LOOK
+};
 
 /// TOUCH key [key ...]
 pub(crate) static TOUCH: Spec = Spec {
     name: "touch",
+    split: Split::Sum,
     since: "3.2.1",
     summary: "Updates the access time of keys, and counts those that exist.",
     run: Run::Data(touch),

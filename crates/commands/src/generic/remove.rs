@@ -1,6 +1,6 @@
 //! DEL and UNLINK: remove keys.
 
-use crate::{Access, Args, Arity, Class, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Arity, Class, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split};
 
 const EACH: &[(Keys, Access)] = &[(Keys::Span { first: 1, last: -1, step: 1 }, Access::REMOVE)];
 const TIPS: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];
@@ -8,6 +8,7 @@ const TIPS: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"]
 /// DEL key [key ...]
 pub(crate) static DEL: Spec = Spec {
     name: "del",
+    split: Split::Sum,
     group: Group::Generic,
     arity: Arity::AtLeast(2),
     flags: Flags::WRITE,
@@ -22,6 +23,7 @@ pub(crate) static DEL: Spec = Spec {
 /// UNLINK key [key ...]
 pub(crate) static UNLINK: Spec = Spec {
     name: "unlink",
+    split: Split::Sum,
     flags: Flags::WRITE.and(Flags::FAST),
     since: "4.0.0",
     summary: "Removes keys, and may free their memory in the background.",

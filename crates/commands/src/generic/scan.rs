@@ -2,11 +2,13 @@
 
 use quorate_values::{Case, glob_is_literal, glob_matches, glob_prefix, parse_u64_leniently};
 
-use crate::{Args, Arity, CommandError, Exec, Flags, Group, Outcome, Run, Spec};
+use crate::split::Shards;
+use crate::{Args, Arity, CommandError, Exec, Flags, Group, Outcome, Run, Spec, Split};
 
 /// DBSIZE
 pub(crate) static DBSIZE: Spec = Spec {
     name: "dbsize",
+    split: Split::Shards(Shards::Count),
     group: Group::Server,
     arity: Arity::Exactly(1),
     flags: Flags::READONLY.and(Flags::FAST),
@@ -20,6 +22,7 @@ pub(crate) static DBSIZE: Spec = Spec {
 /// KEYS pattern
 pub(crate) static KEYS: Spec = Spec {
     name: "keys",
+    split: Split::Shards(Shards::Names),
     group: Group::Generic,
     arity: Arity::Exactly(2),
     flags: Flags::READONLY.and(Flags::EXCLUSIVE).and(Flags::DANGEROUS),
@@ -33,6 +36,7 @@ pub(crate) static KEYS: Spec = Spec {
 /// RANDOMKEY
 pub(crate) static RANDOMKEY: Spec = Spec {
     name: "randomkey",
+    split: Split::Shards(Shards::Random),
     group: Group::Generic,
     arity: Arity::Exactly(1),
     flags: Flags::READONLY.and(Flags::WALKS),
@@ -45,6 +49,7 @@ pub(crate) static RANDOMKEY: Spec = Spec {
 /// SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]
 pub(crate) static SCAN: Spec = Spec {
     name: "scan",
+    split: Split::Shards(Shards::Cursor),
     group: Group::Generic,
     arity: Arity::AtLeast(2),
     flags: Flags::READONLY.and(Flags::WALKS),
@@ -153,7 +158,7 @@ fn keys(cx: &mut Exec<'_, '_>, args: Args<'_>) -> Outcome {
     let place = cx.reply.deferred();
     let mut found = 0;
     if glob_is_literal(pattern) {
-        if cx.keys.peek(cx.db, pattern).is_some() {
+        if cx.keys.has_committed(cx.db, pattern) {
             cx.reply.bulk(pattern);
             found = 1;
         }
@@ -187,7 +192,7 @@ fn randomkey(cx: &mut Exec<'_, '_>, _args: Args<'_>) -> Outcome {
 }
 
 fn dbsize(cx: &mut Exec<'_, '_>, _args: Args<'_>) -> Outcome {
-    let len = cx.keys.space().len(cx.db);
+    let len = cx.keys.space().committed_len(cx.db);
     cx.reply.count(len);
     Ok(())
 }

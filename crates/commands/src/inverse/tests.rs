@@ -12,7 +12,7 @@ use quorate_values::ValueRef;
 use crate::testing::Bench;
 use crate::{Flags, Origin, Run, TABLE};
 
-const KEYS: [&str; 10] = ["list", "list2", "hash", "set", "set2", "zset", "zset2", "stream", "text", "absent"];
+const KEYS: [&str; 11] = ["raw", "list", "list2", "hash", "set", "set2", "zset", "zset2", "stream", "text", "absent"];
 
 /// Requests with an inverse. `N` stands for a number, and `A|B` for one of these words.
 const INVERTED: &str = "lpush list N N; rpush list N; lpushx list N; rpushx list N; lpop list; lpop list N; rpop list N; \
@@ -24,7 +24,8 @@ const INVERTED: &str = "lpush list N N; rpush list N; lpushx list N; rpushx list
     zremrangebyrank zset N N; zremrangebyscore zset N N; zremrangebylex zset2 [1|(2 [3|(5; xadd stream * f N; \
     xadd stream maxlen =|~ N * f N; xadd stream minid =|~ N * f N; xtrim stream maxlen|minid =|~ N; \
     xreadgroup group g N count N streams stream >|0; xack stream g N; xclaim stream g N 0 N; xautoclaim stream g N 0 N; \
-    expire list|hash|text 100; pexpire set|stream 100; expireat zset 99999; pexpireat list 99999999; persist set|list";
+    expire list|hash|text 100; pexpire set|stream 100; expireat zset 99999; pexpireat list 99999999; persist set|list; \
+    append raw N; setrange raw N N; setbit raw N 0|1";
 
 /// Requests that are undone by a copy.
 const COPIED: &str = "lset list N N; linsert list before N N; lmove list list left right; blpop absent list 1; \
@@ -49,7 +50,12 @@ fn filled() -> Bench {
             bench.run(&add.replace('N', &n.to_string()).replace('M', &(n % 7).to_string()));
         }
     }
-    for line in ["xgroup create stream g 0", "xreadgroup group g 1 count 9 streams stream >", "expire set 50"] {
+    for line in [
+        "xgroup create stream g 0",
+        "xreadgroup group g 1 count 9 streams stream >",
+        "expire set 50",
+        "setrange raw 9 x",
+    ] {
         bench.run(line);
     }
     bench

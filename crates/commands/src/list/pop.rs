@@ -6,7 +6,7 @@ use quorate_values::list::End;
 
 use crate::exec::as_list;
 use crate::{
-    Access, Args, Arity, Block, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Timeout,
+    Access, Args, Arity, Block, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split, Timeout,
     TimeoutReply,
 };
 
@@ -20,6 +20,7 @@ const POP: Spec = Spec {
 };
 
 const BPOP: Spec = Spec {
+    split: Split::FirstFound,
     group: Group::List,
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::BLOCKING),
@@ -61,6 +62,7 @@ pub(crate) static BRPOP: Spec = Spec {
 /// LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]
 pub(crate) static LMPOP: Spec = Spec {
     name: "lmpop",
+    split: Split::FirstFound,
     group: Group::List,
     arity: Arity::AtLeast(4),
     flags: Flags::WRITE.and(Flags::MOVABLE_KEYS),

@@ -6,10 +6,12 @@ use super::pop::{taken, wait};
 use super::push;
 use crate::exec::as_list;
 use crate::{
-    Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Timeout, TimeoutReply,
+    Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split, Timeout,
+    TimeoutReply,
 };
 
 const MOVE: Spec = Spec {
+    split: Split::Element,
     group: Group::List,
     flags: Flags::WRITE.and(Flags::DENY_OOM),
     keys: &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)],

@@ -1,7 +1,7 @@
 //! SADD, SREM and SMOVE: add, remove and move members.
 
 use crate::exec::as_set;
-use crate::{Access, Args, Arity, Class, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Arity, Class, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split};
 
 const SET: Spec = Spec { group: Group::Set, ..Spec::BLANK };
 
@@ -20,6 +20,7 @@ pub(crate) static SADD: Spec = Spec {
 /// SMOVE source destination member
 pub(crate) static SMOVE: Spec = Spec {
     name: "smove",
+    split: Split::Member,
     arity: Arity::Exactly(4),
     flags: Flags::WRITE.and(Flags::FAST),
     keys: &[(Keys::At(1), Access::READ_DELETE), (Keys::At(2), Access::INSERT)],

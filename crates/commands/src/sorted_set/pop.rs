@@ -7,7 +7,7 @@ use quorate_values::listpack::Item;
 use super::reply::Scores;
 use crate::exec::as_zset;
 use crate::{
-    Access, Args, Arity, Block, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Timeout,
+    Access, Args, Arity, Block, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split, Timeout,
     TimeoutReply,
 };
 
@@ -21,6 +21,7 @@ const POPPING: Spec = Spec {
 };
 
 const BLOCKING: Spec = Spec {
+    split: Split::FirstFound,
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::BLOCKING),
     keys: &[(Keys::Span { first: 1, last: -2, step: 1 }, Access::READ_DELETE)],
@@ -60,6 +61,7 @@ pub(crate) static BZPOPMIN: Spec = Spec {
 /// ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]
 pub(crate) static ZMPOP: Spec = Spec {
     name: "zmpop",
+    split: Split::FirstFound,
     arity: Arity::AtLeast(4),
     flags: Flags::WRITE.and(Flags::MOVABLE_KEYS),
     keys: &[(Keys::Counted { count_at: 1 }, Access::READ_DELETE)],

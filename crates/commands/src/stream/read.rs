@@ -13,11 +13,12 @@ use quorate_values::stream::{ConsumerNumber, Owner, Pending, StreamId};
 use super::{Reader, STREAM, delivered_again, ids, no_group, reply};
 use crate::block::{Block, Timeout, TimeoutReply};
 use crate::exec::as_stream;
-use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Arity, CommandError, Exec, Flags, Keys, Outcome, Run, Spec, Split};
 
 /// XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]
 pub(crate) static XREAD: Spec = Spec {
     name: "xread",
+    split: Split::Streams,
     arity: Arity::AtLeast(4),
     flags: Flags::READONLY.and(Flags::BLOCKING),
     keys: &[(Keys::After { word: "STREAMS", from: 1, many: true }, Access::READ)],
@@ -31,6 +32,7 @@ pub(crate) static XREAD: Spec = Spec {
 /// STREAMS key [key ...] id [id ...]
 pub(crate) static XREADGROUP: Spec = Spec {
     name: "xreadgroup",
+    split: Split::Streams,
     arity: Arity::AtLeast(7),
     flags: Flags::WRITE.and(Flags::BLOCKING),
     keys: &[(Keys::After { word: "STREAMS", from: 4, many: true }, Access::READ)],
@@ -41,18 +43,18 @@ pub(crate) static XREADGROUP: Spec = Spec {
 };
 
 #[derive(Debug, Clone, Copy)]
-struct Request<'a> {
+pub(crate) struct Request<'a> {
     /// Maximum number of entries from each stream.
     count: usize,
     /// `None` doesn't block.
-    block: Option<Timeout>,
+    pub(crate) block: Option<Timeout>,
     /// The group and the consumer; `None` for XREAD.
-    group: Option<(&'a [u8], &'a [u8])>,
+    pub(crate) group: Option<(&'a [u8], &'a [u8])>,
     no_ack: bool,
     /// Pending entries that have been idle for this many milliseconds are delivered before new ones (CLAIM).
-    min_idle: Option<i64>,
-    keys: &'a [&'a [u8]],
-    ids: &'a [&'a [u8]],
+    pub(crate) min_idle: Option<i64>,
+    pub(crate) keys: &'a [&'a [u8]],
+    pub(crate) ids: &'a [&'a [u8]],
 }
 
 /// The position from which a stream is read.
@@ -65,7 +67,7 @@ enum From {
 }
 
 impl<'a> Request<'a> {
-    fn parse(args: Args<'a>, by_group: bool, now: UnixMs) -> Result<Request<'a>, CommandError> {
+    pub(crate) fn parse(args: Args<'a>, by_group: bool, now: UnixMs) -> Result<Request<'a>, CommandError> {
         const UNBALANCED: &str = "ERR Unbalanced 'xread' list of streams: for each stream key an ID, '+', or '$' must \
             be specified.";
         const UNBALANCED_GROUP: &str = "ERR Unbalanced 'xreadgroup' list of streams: for each stream key an ID or '>' \
@@ -121,6 +123,11 @@ impl<'a> Request<'a> {
             return Err(CommandError::text("ERR Missing GROUP option for XREADGROUP"));
         }
         Ok(request)
+    }
+
+    /// Whether XREADGROUP accepts `text` as a position.
+    pub(crate) fn is_group_position(text: &[u8]) -> bool {
+        text == b">" || ids::strict(text).is_ok()
     }
 
     /// Parses `text` as the position in the stream at `key`. Fails if the request's group doesn't exist there.

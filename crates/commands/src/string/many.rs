@@ -6,7 +6,7 @@ use quorate_values::ValueRef;
 
 use super::set::{self, Condition, Lifetime};
 use crate::spec::Indices;
-use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec};
+use crate::{Access, Args, Arity, Class, CommandError, Exec, Flags, Group, Keys, Outcome, Run, Spec, Split};
 
 const STRING: Spec = Spec { group: Group::String, ..Spec::BLANK };
 const PAIRS: Keys = Keys::Span { first: 1, last: -1, step: 2 };
@@ -14,6 +14,7 @@ const PAIRS: Keys = Keys::Span { first: 1, last: -1, step: 2 };
 /// MGET key [key ...]
 pub(crate) static MGET: Spec = Spec {
     name: "mget",
+    split: Split::Items,
     arity: Arity::AtLeast(2),
     flags: Flags::READONLY.and(Flags::FAST),
     keys: &[(Keys::Span { first: 1, last: -1, step: 1 }, Access::READ)],
@@ -27,6 +28,7 @@ pub(crate) static MGET: Spec = Spec {
 /// MSET key value [key value ...]
 pub(crate) static MSET: Spec = Spec {
     name: "mset",
+    split: Split::Pairs,
     arity: Arity::AtLeast(3),
     flags: Flags::WRITE.and(Flags::DENY_OOM),
     keys: &[(PAIRS, Access::OVERWRITE)],

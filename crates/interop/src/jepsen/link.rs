@@ -48,6 +48,21 @@ impl Link {
         }
     }
 
+    /// Sends the steps together, as requests of their own. Returns the outcome of each.
+    pub(super) fn pipeline(&mut self, steps: &mut [Step]) -> Vec<Outcome> {
+        let requests: Vec<Vec<String>> = steps.iter().map(words).collect();
+        let replies = self.router.route(requests[0][1].as_bytes()).map(|to| self.router.exchange(to, &requests));
+        let outcome = |(step, reply)| match unless_error(reply) {
+            Ok(reply) => take(step, reply).map_or(Outcome::Info, |()| Outcome::Ok),
+            Err(outcome) => outcome,
+        };
+        match replies {
+            Some(Ok(replies)) => steps.iter_mut().zip(replies).map(outcome).collect(),
+            None | Some(Err(Unanswered::NotSent(_))) => vec![Outcome::Fail; steps.len()],
+            Some(Err(Unanswered::Broken(_))) => vec![Outcome::Info; steps.len()],
+        }
+    }
+
     /// Reads all balances.
     pub(super) fn audit(&mut self, audits: &mut Audits) {
         if let Ok((_, replies)) = self.router.send(ACCOUNTS[0].as_bytes(), &[[&["MGET"][..], &ACCOUNTS].concat()]) {
@@ -58,11 +73,7 @@ impl Link {
     /// Returns the last reply, unless it is an error.
     fn send(&mut self, to: SocketAddr, requests: Vec<Vec<String>>) -> Result<Reply, Outcome> {
         match self.router.exchange(to, &requests).map(|mut replies| replies.pop()) {
-            Ok(Some(reply)) => match error_code(&reply) {
-                Some(code) if REFUSALS.contains(&code) => Err(Outcome::Fail),
-                Some(_) => Err(Outcome::Info),
-                None => Ok(reply),
-            },
+            Ok(Some(reply)) => unless_error(reply),
             Err(Unanswered::NotSent(_)) => Err(Outcome::Fail),
             Ok(None) | Err(Unanswered::Broken(_)) => Err(Outcome::Info),
         }
@@ -99,6 +110,14 @@ impl Link {
         };
         let written = self.exec(to, [appends, writes.into()].concat())?;
         Ok(replies.drain(1..=count).chain(written).collect())
+    }
+}
+
+fn unless_error(reply: Reply) -> Result<Reply, Outcome> {
+    match error_code(&reply) {
+        Some(code) if REFUSALS.contains(&code) => Err(Outcome::Fail),
+        Some(_) => Err(Outcome::Info),
+        None => Ok(reply),
     }
 }
 

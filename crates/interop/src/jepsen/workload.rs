@@ -28,6 +28,10 @@ const LONGEST: u32 = 50;
 /// Clients on the host on which no server runs. Each host of a server has one client more, which stays with that server
 /// in a partition.
 const ELSEWHERE: usize = 5;
+/// Requests of a pipeline on a plain port. Each goes to another shard than the one before it.
+const PIPELINE: usize = 8;
+/// Added to a client's number for each further request of a pipeline, because a client has one open request in a history.
+const LANE: u32 = 100;
 /// Attempts to read a list after the run.
 const ATTEMPTS: usize = 30;
 
@@ -102,6 +106,15 @@ impl Player {
         outcome
     }
 
+    fn pipeline(&mut self, mut steps: Vec<Step>) {
+        let called = self.now();
+        let outcomes = self.links[0].pipeline(&mut steps);
+        let returned = self.now();
+        for ((step, outcome), client) in steps.into_iter().zip(outcomes).zip((self.client..).step_by(LANE as usize)) {
+            self.history.push(Transaction { client, called, returned, outcome, steps: vec![step] });
+        }
+    }
+
     fn read_all(&mut self, keys: u32) -> Result<(), String> {
         for key in 0..keys {
             let is_read = (0..ATTEMPTS).any(|attempt| {
@@ -154,6 +167,10 @@ impl Clients {
                 }
                 while !is_over.load(Ordering::Relaxed) {
                     let tag = rng.below(TAGS.len() as u64) as usize;
+                    if spans && rng.below(10) == 0 {
+                        player
+                            .pipeline((tag..tag + PIPELINE).map(|at| lists.step(at % TAGS.len(), &mut rng)).collect());
+                    }
                     // Half of the transactions are single commands.
                     let count = if rng.below(2) == 0 { 1 } else { 2 + rng.below(3) };
                     let transfer = (spans && count > 1 && rng.below(2) == 0).then(|| Transfer::draw(&mut rng));

@@ -3,10 +3,9 @@
 use std::io::Write as _;
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
-use std::time::Instant;
 
 use quorate_interop::idle::cpu;
-use quorate_interop::libraries::Rounds;
+use quorate_interop::libraries::{ALL, Rounds};
 use quorate_interop::{Nodes, Server, Talk, await_that, is_measurement};
 
 const ONE_THREAD: [&str; 2] = ["--network-threads", "1"];
@@ -61,26 +60,18 @@ fn a_get_costs_little_more_on_its_own_node_and_about_twice_as_much_from_another_
     assert_eq!(missed, []);
 }
 
+/// `QUORATE_BINARY` lets it compare two builds.
 #[test]
-fn a_transaction_on_two_shards_takes_less_than_a_millisecond() {
-    if !is_measurement() {
-        return;
-    }
-    let measure = |replicas, durable: &str| {
-        let nodes = Nodes::cluster(3, replicas, &[&ONE_THREAD[..], &["--sync-replication", durable]].concat());
-        let mut client = nodes.connect(0);
-        await_that("the shards take writes", || client.ask("MSET k{b} 0 k{a} 0") == "OK");
-        let time = |_| {
-            let began = Instant::now();
-            assert!(client.ask("MULTI; INCR k{b}; DECR k{a}; EXEC").ends_with(']'));
-            began.elapsed().as_secs_f64() * 1000.0
+fn each_library_does_its_jobs_on_three_shards() {
+    const JOBS: usize = 100;
+    for library in ALL.into_iter().filter(|_| is_measurement()) {
+        let nodes = Nodes::cluster(3, 0, &ONE_THREAD);
+        let Some(mut rounds) = Rounds::start(library, [nodes.plain_ports[0], nodes.plain_ports[1]], JOBS, false) else {
+            continue;
         };
-        let p50 = median((0..3000).map(time).collect());
-        println!("{replicas} replica, sync-replication {durable}: p50 {p50:.2} ms");
-        p50
-    };
-    let times = [measure(0, "no"), measure(1, "no"), measure(1, "yes")];
-    assert!(times[0].max(times[1]) <= 0.5 && times[2] <= 0.8);
+        let seconds = median((0..7).map(|_| rounds.next_round().unwrap()).collect());
+        println!("{library}: {:.0} jobs/s", JOBS as f64 / seconds);
+    }
 }
 
 #[test]

@@ -2,7 +2,9 @@
 
 mod balance;
 mod commands;
+mod cost;
 mod databases;
+mod differential;
 mod faults;
 mod waiting;
 
@@ -22,11 +24,15 @@ struct Shards {
 
 impl Shards {
     fn form(count: usize, more: &str) -> Shards {
+        Shards::of(3, count, more)
+    }
+
+    fn of(primaries: usize, count: usize, more: &str) -> Shards {
         let plain: Vec<SocketAddr> = (0..count).map(|_| ([127, 0, 0, 1], free_port()).into()).collect();
         let start = |plain: &SocketAddr| {
             start(Make::Ours, &Vec::from_iter(format!("--plain-port {} {more}", plain.port()).split_whitespace()))
         };
-        Shards { nodes: join(plain.iter().filter_map(start).collect(), &shares(3)), plain }
+        Shards { nodes: join(plain.iter().filter_map(start).collect(), &shares(primaries)), plain }
     }
 
     fn client(&self, node: usize) -> Client {

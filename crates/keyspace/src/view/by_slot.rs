@@ -27,7 +27,8 @@ impl KeyView<'_> {
         let space = self.space;
         self.held.visit(space, slot, || {
             // SAFETY: the slot is held for the time of the visit.
-            unsafe { space.data(slot) }.table(db).map_or(0, |table| table.len())
+            let (table, draft) = unsafe { (space.data(slot).table(db), self.hidden_draft(slot)) };
+            draft.map_or(table.map_or(0, |table| table.len()), |draft| draft.count(db, table))
         })
     }
 
@@ -57,7 +58,10 @@ impl KeyView<'_> {
     pub fn scan_slot(&self, db: Db, slot: Slot, cursor: u64, budget: usize, each: impl FnMut(&Record)) -> u64 {
         assert!(self.covers(&SlotSet::One(slot)), "a scan of a slot needs its lock");
         // SAFETY: the view holds the slot's lock, or has exclusive access.
-        unsafe { self.space.data(slot) }.table(db).map_or(0, |table| table.scan(cursor, budget, each))
+        match unsafe { (self.space.data(slot).table(db), self.hidden_draft(slot)) } {
+            (table, None) => table.map_or(0, |table| table.scan(cursor, budget, each)),
+            (table, Some(draft)) => draft.scan(db, table, cursor, budget, each),
+        }
     }
 
     /// Up to `most` keys of a slot, including expired ones.
@@ -66,10 +70,14 @@ impl KeyView<'_> {
         let mut keys: Vec<Box<[u8]>> = Vec::new();
         self.held.visit(space, slot, || {
             // SAFETY: the slot is held for the time of the visit.
-            let Some(table) = unsafe { space.data(slot) }.table(db) else { return };
+            let (table, draft) = unsafe { (space.data(slot).table(db), self.hidden_draft(slot)) };
             let mut cursor = 0;
             while keys.len() < most {
-                cursor = table.scan(cursor, BITE, |entry| keys.push(entry.key().into()));
+                let each = |entry: &Record| keys.push(entry.key().into());
+                cursor = match draft {
+                    None => table.map_or(0, |table| table.scan(cursor, BITE, each)),
+                    Some(draft) => draft.scan(db, table, cursor, BITE, each),
+                };
                 if cursor == 0 {
                     break;
                 }

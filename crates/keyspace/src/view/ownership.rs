@@ -38,7 +38,7 @@ impl KeyView<'_> {
         !self.space.foreign.has(slot) && !self.is_reserved(slot)
     }
 
-    /// Whether an intent keeps the keys of `slot`. The intent's owner tries commands under an undo.
+    /// Whether an intent keeps the keys of `slot`. The intent's owner runs commands under an undo.
     fn is_reserved(&self, slot: Slot) -> bool {
         self.space.intents().has(slot) && self.undo().is_none()
     }

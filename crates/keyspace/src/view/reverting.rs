@@ -2,6 +2,7 @@
 
 use super::{EntryMut, KeyView};
 use crate::entry::Record;
+use crate::slot::Slot;
 use crate::space::Db;
 use crate::undo::{Inverse, Undo};
 
@@ -9,6 +10,60 @@ impl KeyView<'_> {
     /// Saves old values from here on. The caller ends with [`KeyView::take_back`] or [`KeyView::keep_changes`].
     pub fn keep_undo(&mut self) {
         self.rare().undo = Some(Undo::default());
+    }
+
+    /// Continues the undo of an earlier view. No other thread may have changed its keys since.
+    pub fn resume_undo(&mut self, undo: Undo) {
+        self.rare().undo = Some(undo);
+    }
+
+    /// Removes the undo from this view, for [`KeyView::resume_undo`].
+    pub fn take_undo(&mut self) -> Option<Undo> {
+        self.rare.as_mut()?.undo.take()
+    }
+
+    /// Whether the next change of `key` must save its old value: the view has an undo, and no draft has that value.
+    pub(super) fn undo_lacks(&self, slot: Slot, db: Db, key: &[u8]) -> bool {
+        self.undo().is_some_and(|undo| undo.lacks(db, key))
+            // SAFETY: the slot is held, and no mutable reference into it is alive.
+            && !unsafe { self.space.data(slot) }.draft().is_some_and(|draft| draft.undo.has(db, key))
+    }
+
+    /// Copies the old value of `key`, unless it is saved already.
+    #[cold]
+    pub(super) fn save_for_undo(&mut self, slot: Slot, db: Db, hash: u64, key: &[u8]) {
+        if self.undo_lacks(slot, db, key) {
+            let old = self.table(slot, db).and_then(|table| table.get(hash, key)).map(Record::to_entry);
+            self.undo_mut().expect("only an undo lacks a value").keep(db, key, old);
+        }
+    }
+
+    /// Removes `key` for client `by`, expired or not, and frees it. An undo takes the entry without a copy.
+    pub(super) fn dispose(&mut self, db: Db, key: &[u8], by: u64, lazily: bool) -> bool {
+        let (slot, hash) = (self.slot_of(key), self.hash_of(key));
+        let is_wanted = self.undo_lacks(slot, db, key);
+        self.save_for_walk(slot, db, hash, key);
+        let Some(entry) = self.unlink(slot, db, hash, key, by) else { return false };
+        match self.undo_mut().filter(|_| is_wanted) {
+            Some(undo) => undo.keep(db, key, Some(entry)),
+            None => self.discard(entry, lazily),
+        }
+        true
+    }
+
+    /// Records that a key was created or removed.
+    #[cold]
+    pub(super) fn note_resized(&mut self, db: Db, slot: Slot, keys: i64) {
+        self.undo_mut().into_iter().for_each(|undo| undo.resized.push((db, slot, keys)));
+    }
+
+    /// Marks the slots as empty that have lost their last key under this undo.
+    fn vacate(&self, undo: &Undo) {
+        for (db, slot, _) in &undo.resized {
+            if self.table(*slot, *db).is_none_or(|table| table.len() == 0) {
+                self.space.set_occupied(*db, *slot, false);
+            }
+        }
     }
 
     #[inline]
@@ -30,7 +85,7 @@ impl KeyView<'_> {
     /// Spares the copy of `key` until [`KeyView::end_inverses`], if `invert` returns an inverse of the next command. A
     /// command that removes or replaces the key still causes a copy.
     pub fn add_inverse(&mut self, db: Db, key: &[u8], invert: impl FnOnce(&Record) -> Option<Inverse>) {
-        if self.undo().is_none_or(|undo| undo.has(db, key)) {
+        if !self.undo_lacks(self.slot_of(key), db, key) {
             return;
         }
         let inverse = self.peek(db, key).filter(|entry| entry.field_expiry().is_none()).and_then(invert);
@@ -50,15 +105,25 @@ impl KeyView<'_> {
 
     /// Makes the changes since [`KeyView::keep_undo`] final, and tells the clients that watch their keys.
     pub fn keep_changes(&mut self) {
-        let Some(undo) = self.rare.as_mut().and_then(|rare| rare.undo.take()) else { return };
+        let Some(undo) = self.take_undo() else { return };
+        self.vacate(&undo);
         for (db, key) in undo.watched.take() {
             // SAFETY: `slot_of` has checked that the slot is held. No other reference into it is alive.
             unsafe { self.space.data_mut(self.slot_of(&key)) }.touch(db, &key);
         }
+        let old = undo.copies.into_values().flatten().filter_map(|(_, old)| old);
+        old.filter(|entry| entry.is_large()).for_each(|entry| self.discard(entry, true));
     }
 
     /// Undoes all changes since [`KeyView::keep_undo`], including the removal of expired keys.
     pub fn take_back(&mut self) {
+        self.undo_changes();
+        if let Some(rare) = &mut self.rare {
+            rare.ready.clear();
+        }
+    }
+
+    pub(super) fn undo_changes(&mut self) {
         let Some(undo) = self.undo_mut() else { return };
         undo.is_reverting = true;
         let (copies, inverses) = (std::mem::take(&mut undo.copies), std::mem::take(&mut undo.inverses));
@@ -66,7 +131,7 @@ impl KeyView<'_> {
             for (db, old) in copies {
                 match old {
                     Some(old) => self.insert(db, old),
-                    None => drop(self.remove_raw(db, &key)),
+                    None => _ = self.dispose(db, &key, self.scope.acting.get(), true),
                 }
             }
         }
@@ -78,9 +143,8 @@ impl KeyView<'_> {
             let entry = entry.expect("a key that was removed has come back as a copy");
             inverse(&mut EntryMut::new(entry, self.space, self.counters, slot, db));
         }
-        let rare = self.rare();
-        rare.undo = None;
-        rare.notices.clear();
-        rare.ready.clear();
+        let undo = self.take_undo().expect("it was there at the start");
+        self.vacate(&undo);
+        self.rare().notices.clear();
     }
 }

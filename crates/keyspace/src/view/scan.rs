@@ -4,7 +4,9 @@ use quorate_values::dict::{position_of_cursor, short_cursor};
 
 use super::{Expired, Expiry, KeyView, MOST_OVERDUE};
 use crate::entry::Record;
+use crate::slot::Slot;
 use crate::space::Db;
+use crate::table::Table;
 
 impl KeyView<'_> {
     /// Scans about `budget` entries of a database from `cursor` on, without expired ones. Returns the next cursor; 0 at
@@ -52,12 +54,15 @@ impl KeyView<'_> {
             }
             self.held.visit_tables(self.space, db, first, left, |slot, table| {
                 let mut seen = 0;
-                inner = table.map_or(0, |table| {
-                    table.scan(inner, left, |entry| {
-                        seen += 1;
-                        each(entry);
-                    })
-                });
+                let mut visit = |entry: &Record| {
+                    seen += 1;
+                    each(entry);
+                };
+                // SAFETY: the slot is held for the time of the visit.
+                inner = match unsafe { self.hidden_draft(slot) } {
+                    None => table.map_or(0, |table| table.scan(inner, left, visit)),
+                    Some(draft) => draft.scan(db, table, inner, left, &mut visit as &mut dyn FnMut(&Record)),
+                };
                 (slot_number, left) = (slot.index() + usize::from(inner == 0), left.saturating_sub(seen));
                 inner == 0 && left > 0
             });
@@ -79,13 +84,23 @@ impl KeyView<'_> {
         let (mut overdue, mut found) = (Vec::new(), None);
         for attempt in 0..64 {
             let from = rng.below(crate::slot::SLOTS as u64) as usize;
-            let Some(slot) = space.next_occupied(db, from).or_else(|| space.next_occupied(db, 0)) else { break };
+            let occupied = |from| {
+                std::iter::successors(space.next_occupied(db, from), |slot| space.next_occupied(db, slot.index() + 1))
+            };
+            // A slot counts as occupied if it has keys with its draft or without it.
+            let has_keys = |slot: &Slot| !space.drafts().has(*slot) || self.count_in(db, *slot) > 0;
+            let Some(slot) = occupied(from).chain(occupied(0)).find(has_keys) else { break };
             found = self.held.visit(space, slot, || {
                 // SAFETY: the slot is held for the time of the visit.
-                let table = unsafe { space.data(slot) }.table(db)?;
-                largest = largest.max(table.len());
-                let taken = attempt == 63 || rng.below(largest as u64) < table.len() as u64;
-                let entry = if taken { table.random(&mut rng) } else { None }?;
+                let (table, draft) = unsafe { (space.data(slot).table(db), self.hidden_draft(slot)) };
+                let len = draft.map_or(table.map_or(0, Table::len), |draft| draft.count(db, table));
+                largest = largest.max(len);
+                let taken = attempt == 63 || rng.below(largest as u64) < len as u64;
+                let entry = match draft {
+                    _ if !taken => None,
+                    None => table?.random(&mut rng),
+                    Some(draft) => draft.random(db, table, &mut rng),
+                }?;
                 let due = entry.expiry().is_some_and(|at| at <= scope.now);
                 if due && scope.expiry != Expiry::Ignore {
                     let expired = Expired { db, key: entry.key().into() };

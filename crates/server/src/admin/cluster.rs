@@ -12,7 +12,7 @@ pub(crate) mod read;
 mod scan;
 mod stats;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
 
 use crate::admin::help::reply_help;
 use crate::control::cluster::Node;
@@ -75,7 +75,8 @@ static SUBCOMMANDS: &[&Spec] = &[
     &of("saveconfig", Exactly(2), ORDER, "3.0.0", "Writes nodes.conf."),
     &of("set-config-epoch", Exactly(3), ORDER, "3.0.0", "Sets the configuration epoch of a new node."),
     &of("setbalance", AtLeast(3), STEER, "7.2.0", "Pauses, resumes or limits the automatic balance."),
-    &of("setslot", AtLeast(4), ORDER, "3.0.0", "Sets the owner or the migration state of a slot."),
+    &of("setslot", AtLeast(4), ORDER, "3.0.0", "Sets the owner or the migration state of a slot.")
+        .with_special(Special::SetSlot),
     &of("shards", Exactly(2), LOOK, "7.0.0", "Lists the shards with their slots and nodes.").with_tips(VARIES),
     &of("slaves", Exactly(3), LOOK.and(Flags::ADMIN), "3.0.0", "Lists the replicas of a primary.")
         .with_tips(VARIES)
@@ -91,6 +92,7 @@ static SUBCOMMANDS: &[&Spec] = &[
     &of("slots", Exactly(2), LOOK, "3.0.0", "Lists slot ranges with their nodes.").with_tips(VARIES),
     &Spec {
         reaches: Some(migrate::needs_exclusive),
+        special: Special::SyncSlots,
         ..of("syncslots", AtLeast(3), SYNC, "9.0.0", "Coordinates the two nodes of a slot migration.")
     },
 ];
@@ -108,8 +110,10 @@ static CLUSTER: Spec = Spec {
 };
 
 static ASKING: Spec = talk("asking", Flags::FAST, "Allows the next request after an ASK redirection.");
-static READONLY: Spec = talk("readonly", CLIENTS, "Lets this connection read from a replica.");
-static READWRITE: Spec = talk("readwrite", CLIENTS, "Ends READONLY for this connection.");
+static READONLY: Spec =
+    talk("readonly", CLIENTS, "Lets this connection read from a replica.").with_special(Special::ReadMode);
+static READWRITE: Spec =
+    talk("readwrite", CLIENTS, "Ends READONLY for this connection.").with_special(Special::ReadMode);
 
 pub(super) static RUNS: [Entry; 6] = [
     (

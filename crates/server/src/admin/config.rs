@@ -1,6 +1,6 @@
 //! CONFIG: reads, changes and saves the configuration.
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
 use quorate_config::{Change, Conditions, Scope};
 
 use crate::admin::config_file;
@@ -29,6 +29,7 @@ static GET: Spec = Spec {
 };
 static SET: Spec = Spec {
     complexity: "O(N) where N is the number of directives",
+    special: Special::ConfigSet,
     tips: TO_ALL_NODES,
     ..sub("set", Arity::AtLeast(4), ANYTIME.and(Flags::EXCLUSIVE), "2.0.0", "Changes directives while the server runs.")
 };

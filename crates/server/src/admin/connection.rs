@@ -2,7 +2,7 @@
 
 use quorate_acl::{DEFAULT, Reason};
 use quorate_cluster::SlotStates;
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Special};
 use quorate_keyspace::Db;
 use quorate_resp::Protocol;
 
@@ -22,16 +22,29 @@ const fn of(name: &'static str, arity: Arity, flags: Flags, since: &'static str,
 }
 
 pub static PING: Spec = Spec {
+    special: Special::Ping,
     tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
-    ..of("ping", Arity::AtLeast(1), Flags::FAST.and(Flags::SENTINEL), "1.0.0", "Returns PONG, or the argument.")
+    ..of(
+        "ping",
+        Arity::AtLeast(1),
+        Flags::FAST.and(Flags::SENTINEL).and(Flags::NO_EFFECT),
+        "1.0.0",
+        "Returns PONG, or the argument.",
+    )
 };
-pub static ECHO: Spec = of("echo", Arity::Exactly(2), ANYTIME, "1.0.0", "Returns the argument.");
-pub static SELECT: Spec = of("select", Arity::Exactly(2), ANYTIME, "1.0.0", "Selects the connection's database.");
+pub static ECHO: Spec = of("echo", Arity::Exactly(2), ANYTIME.and(Flags::NO_EFFECT), "1.0.0", "Returns the argument.");
+pub static SELECT: Spec =
+    of("select", Arity::Exactly(2), ANYTIME.and(Flags::NO_EFFECT), "1.0.0", "Selects the connection's database.")
+        .with_special(Special::Select);
 pub static HELLO: Spec =
-    of("hello", Arity::AtLeast(1), FIRST, "6.0.0", "Sets the protocol version, and describes the server.");
-pub static AUTH: Spec = of("auth", Arity::AtLeast(2), FIRST, "1.0.0", "Authenticates the connection.");
-pub static QUIT: Spec = of("quit", Arity::AtLeast(1), FIRST, "1.0.0", "Closes the connection.");
-pub static RESET: Spec = of("reset", Arity::Exactly(1), FIRST, "6.2.0", "Resets the connection to its initial state.");
+    of("hello", Arity::AtLeast(1), FIRST, "6.0.0", "Sets the protocol version, and describes the server.")
+        .with_special(Special::Login);
+pub static AUTH: Spec =
+    of("auth", Arity::AtLeast(2), FIRST, "1.0.0", "Authenticates the connection.").with_special(Special::Login);
+pub static QUIT: Spec =
+    of("quit", Arity::AtLeast(1), FIRST, "1.0.0", "Closes the connection.").with_special(Special::Quit);
+pub static RESET: Spec = of("reset", Arity::Exactly(1), FIRST, "6.2.0", "Resets the connection to its initial state.")
+    .with_special(Special::Reset);
 
 pub(super) static RUNS: [Entry; 7] = [
     (&PING, &[("", ping)]),

@@ -11,7 +11,7 @@ mod values;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
 use quorate_replication::Order;
 use quorate_values::{Case, glob_matches, parse_double, parse_i64};
 
@@ -31,6 +31,7 @@ pub static DEBUG: Spec = Spec {
     arity: Arity::AtLeast(2),
     flags: Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE).and(Flags::SYSTEM),
     reaches: Some(|args| !args.is(1, "SLEEP-THREAD")),
+    special: Special::Debug,
     since: "1.0.0",
     complexity: "Depends on the subcommand.",
     summary: "Inspects the server or provokes faults, for tests.",

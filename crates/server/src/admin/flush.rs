@@ -3,11 +3,14 @@
 //! They run while every other thread is quiet. The slow part is to free the removed data. This happens after the other
 //! threads have continued: on the freeing thread if the client asks for it (ASYNC).
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
+use quorate_commands::split::Shards;
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Split};
 use quorate_keyspace::{Db, Flushed, SlotSet};
 
 use crate::data::published::Role;
-use crate::data::request::call::{Cx, log_notices};
+use crate::data::request::call::{Cx, gather_notices, log_notices};
+use crate::data::request::gates::VALKEY_IGNORES_SWAP;
+use crate::data::request::route::swapped_databases;
 use crate::data::request::table::Entry;
 
 const FLUSHING: Spec = Spec {
@@ -22,14 +25,25 @@ const FLUSHING: Spec = Spec {
 };
 
 /// FLUSHALL [ASYNC | SYNC]
-pub static FLUSHALL: Spec = Spec { name: "flushall", summary: "Removes all keys of all databases.", ..FLUSHING };
+pub static FLUSHALL: Spec = Spec {
+    name: "flushall",
+    split: Split::Shards(Shards::FlushAll),
+    summary: "Removes all keys of all databases.",
+    ..FLUSHING
+};
 
 /// FLUSHDB [ASYNC | SYNC]
-pub static FLUSHDB: Spec = Spec { name: "flushdb", summary: "Removes all keys of the selected database.", ..FLUSHING };
+pub static FLUSHDB: Spec = Spec {
+    name: "flushdb",
+    split: Split::Shards(Shards::Flush),
+    summary: "Removes all keys of the selected database.",
+    ..FLUSHING
+};
 
 /// SWAPDB index index
 pub static SWAPDB: Spec = Spec {
     name: "swapdb",
+    split: Split::Shards(Shards::Swap),
     group: Group::Server,
     arity: Arity::Exactly(3),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::EXCLUSIVE).and(Flags::DANGEROUS),
@@ -110,29 +124,29 @@ fn settle_watched(cx: &mut Cx<'_, '_>, swapped: [Db; 2]) {
         return;
     }
     let mut view = cx.access.view(SlotSet::None, cx.scope);
+    // With an undo, the view may remove keys of the slots that a swap on several shards has locked.
+    view.keep_undo();
     for (_, key) in watched.iter().filter(|(db, _)| swapped.contains(db)) {
         for db in swapped {
             view.settle(db, key);
         }
     }
-    if view.has_notices() {
-        log_notices(cx.data, &mut view, cx.local);
+    view.keep_changes();
+    match cx.origin {
+        Origin::Client => log_notices(cx.data, &mut view, cx.local),
+        _ => gather_notices(&mut view, cx.local),
     }
 }
 
 fn swapdb(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    // The plain port swaps the databases of all shards in one transaction.
-    if cx.data.is_clustered && cx.origin != Origin::Replication && cx.local.stage.is_none() {
+    // The plain port swaps the databases of all shards in one transaction, or those of the only one.
+    if cx.data.is_clustered && cx.origin != Origin::Replication && !cx.local.by_slot {
         return Err(CommandError::text("ERR SWAPDB is not allowed in cluster mode"));
     }
-    let first = args.int32(1).map_err(|_| CommandError::text("ERR invalid first DB index"))?;
-    let second = args.int32(2).map_err(|_| CommandError::text("ERR invalid second DB index"))?;
-    let databases = cx.data.space.databases();
-    let database = |number: i32| match usize::try_from(number) {
-        Ok(index) if index < databases => Ok(Db(index as u16)),
-        _ => Err(CommandError::text("ERR DB index is out of range")),
-    };
-    let (first, second) = (database(first)?, database(second)?);
+    let [first, second] = swapped_databases(args, cx.data.space.databases())?;
+    if cx.data.is_clustered && cx.origin != Origin::Replication && cx.data.replicas.has_valkey() {
+        return Err(CommandError::text(VALKEY_IGNORES_SWAP));
+    }
     end_imports(cx);
     settle_watched(cx, [first, second]);
     let exclusive = cx.access.exclusive();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
 use quorate_formats::dump;
 use quorate_formats::rdb::{ReadOptions, WriteOptions};
 use quorate_resp::ReplyWriter;
@@ -23,9 +23,9 @@ const fn calling(name: &'static str, reads_only: bool, summary: &'static str) ->
 }
 
 /// FCALL function numkeys [key ...] [arg ...]
-pub static FCALL: Spec = calling("fcall", false, "Calls a function.");
+pub static FCALL: Spec = calling("fcall", false, "Calls a function.").with_special(Special::Fcall);
 /// FCALL_RO function numkeys [key ...] [arg ...]
-pub static FCALL_RO: Spec = calling("fcall_ro", true, "Calls a read-only function.");
+pub static FCALL_RO: Spec = calling("fcall_ro", true, "Calls a read-only function.").with_special(Special::Fcall);
 
 const fn sub(name: &'static str, arity: Arity, flags: Flags, summary: &'static str) -> Spec {
     Spec { name, group: Group::Scripting, arity, flags, since: "7.0.0", summary, run: Run::Server, ..Spec::BLANK }

@@ -3,6 +3,7 @@
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
 
 use crate::admin::help::reply_help;
+use crate::data::clients::client::NodeLogin;
 use crate::data::clients::client::{Blocked, Kind};
 use crate::data::clients::mail::Mail;
 use crate::data::forward::login::{Prover, Secrets, VERSION};
@@ -37,7 +38,7 @@ fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::text("ERR This node doesn't know that version of the link. Finish the upgrade"));
     }
     let challenge: [u8; 16] = rand::random();
-    cx.session.challenge = Some(Box::new(challenge));
+    cx.session.node_login = NodeLogin::Challenged(Box::new(challenge));
     cx.reply().bulk(&challenge);
     Ok(())
 }
@@ -55,7 +56,9 @@ fn open(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if !(is_link || args.is(2, "COMMANDS")) || cx.session.kind != Kind::Normal {
         return Err(CommandError::Syntax);
     }
-    let challenge = cx.session.challenge.take().ok_or(CommandError::text("ERR Send GATEWAY HELLO first"))?;
+    let NodeLogin::Challenged(challenge) = std::mem::take(&mut cx.session.node_login) else {
+        return Err(CommandError::text("ERR Send GATEWAY HELLO first"));
+    };
     let (secrets, challenges) = (Secrets::of(&cx.data.config.load()), [&challenge[..], args.at(3)]);
     if secrets.is_empty() && !is_trusted(cx) {
         return Err(CommandError::text(
@@ -66,7 +69,7 @@ fn open(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::text("NOPERM A link must prove cluster-secret. Give all nodes the same one"));
     }
     cx.session.trust();
-    cx.session.is_peer = true;
+    cx.session.node_login = NodeLogin::Open;
     let run_id = cx.data.run_id;
     let mut reply = cx.reply();
     reply.array(2);

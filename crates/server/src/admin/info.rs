@@ -18,7 +18,7 @@ use std::cell::RefCell;
 use std::sync::{Arc, LazyLock};
 
 use arc_swap::Guard;
-use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::{Args, Arity, Flags, Group, Outcome, Run, Spec, Special};
 use quorate_config::Config;
 use quorate_stdx::Mono;
 use smallvec::SmallVec;
@@ -42,6 +42,7 @@ pub static INFO: Spec = Spec {
     group: Group::Server,
     arity: Arity::AtLeast(1),
     flags: Flags::LOADING.and(Flags::STALE).and(Flags::SENTINEL).and(Flags::DANGEROUS),
+    special: Special::Info,
     tips: &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"],
     since: "1.0.0",
     summary: "Returns the state and the statistics of the server.",
@@ -71,7 +72,7 @@ struct Subject<'a> {
 impl<'a> Subject<'a> {
     fn of(server: &'a Arc<Server>) -> Subject<'a> {
         let mut threads = SmallVec::new();
-        server.serving().for_each(|thread| threads.push(&*thread.stats));
+        server.statistics().for_each(|stats| threads.push(stats));
         Subject { server, config: server.config.load(), now: server.mono(), threads }
     }
 

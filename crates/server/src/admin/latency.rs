@@ -243,7 +243,7 @@ fn histogram(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
 
 /// The durations of a command, on all threads together.
 pub fn sum_of(data: &Data, command: &Command) -> Sum {
-    Sum::of(data.serving().map(|thread| &thread.stats.of(command).durations))
+    Sum::of(data.statistics().map(|stats| &stats.of(command).durations))
 }
 
 fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {

@@ -2,12 +2,14 @@
 
 use std::sync::atomic::Ordering;
 
-use quorate_commands::{Access, Args, Arity, CommandError, Flags, Group, Keys, Outcome, Run, Spec};
+use quorate_commands::{Access, Args, Arity, CommandError, Flags, Group, Keys, Origin, Outcome, Run, Spec};
+use quorate_keyspace::{Slot, SlotSet};
 
 use crate::admin::help::reply_help;
 use crate::data::memory::Survey;
-use crate::data::request::call::Cx;
+use crate::data::request::call::{After, Cx};
 use crate::data::request::table::Entry;
+use crate::data::txn::intents;
 use crate::os::allocator::{self, Allocator};
 
 const fn sub(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
@@ -29,7 +31,13 @@ static STATS: Spec = sub("stats", Arity::Exactly(2), Flags::NONE, "4.0.0", "Retu
 static USAGE: Spec = Spec {
     keys: &[(Keys::At(2), Access::LOOK)],
     complexity: "O(N) in the number of elements of the value.",
-    ..sub("usage", Arity::AtLeast(3), Flags::READONLY, "4.0.0", "Returns the memory usage of a key in bytes.")
+    ..sub(
+        "usage",
+        Arity::AtLeast(3),
+        Flags::READONLY.and(Flags::NO_EFFECT),
+        "4.0.0",
+        "Returns the memory usage of a key in bytes.",
+    )
 };
 static HELP: Spec =
     sub("help", Arity::Exactly(2), Flags::LOADING.and(Flags::STALE), "4.0.0", "Explains the subcommands.");
@@ -74,7 +82,12 @@ fn usage(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         at += 2;
     }
     let db = cx.session.db;
-    let view = cx.view(std::iter::once(key));
+    let view = cx.access.view(SlotSet::One(Slot::of(key)), cx.scope);
+    let (is_client, slots) = (cx.origin == Origin::Client, || view.held_slots());
+    if is_client && intents::postpones(cx.data, &cx.local.published, cx.client, &mut cx.session, slots) {
+        cx.local.after = After::Again;
+        return Ok(());
+    }
     let bytes = view.peek(db, key).map(|entry| entry.sampled_bytes(samples));
     drop(view);
     match bytes {

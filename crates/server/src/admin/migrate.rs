@@ -14,7 +14,9 @@ mod link;
 
 use std::time::Duration;
 
-use quorate_commands::{Access, Args, Arity, Class, CommandError, Flags, Group, Indices, Keys, Origin, Outcome};
+use quorate_commands::{
+    Access, Args, Arity, Class, CommandError, Flags, Group, Indices, Keys, Origin, Outcome, Special,
+};
 use quorate_commands::{Run, Spec};
 use quorate_formats::dump;
 use quorate_formats::rdb::{Version, WriteOptions};
@@ -41,6 +43,7 @@ static MIGRATE: Spec = Spec {
     arity: Arity::AtLeast(6),
     flags: Flags::WRITE.and(Flags::MOVABLE_KEYS).and(Flags::DANGEROUS),
     keys: &[(Keys::Parsed(find_keys), Access::READ_DELETE)],
+    special: Special::Migrate,
     tips: &["nondeterministic_output"],
     since: "2.6.0",
     complexity: "O(N) for values of N bytes, plus their transfer to the other server.",

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use quorate_commands::{Args, CommandError};
+use quorate_commands::{Args, CommandError, Special};
 use quorate_replication::lease::Input;
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_sentinel::hello::{self, CHANNEL};
@@ -25,7 +25,7 @@ use crate::os::ticks::nanos;
 pub fn answer(asked: &Asked<'_>, args: Args<'_>, out: &mut Vec<u8>) -> bool {
     let Ok(command) = resolve(args) else { return false };
     // In RESP2 a subscriber may run only a few commands. Of these, only PING is answered here.
-    if asked.is_subscriber && asked.protocol == Protocol::Resp2 && command.spec.name != "ping" {
+    if asked.is_subscriber && asked.protocol == Protocol::Resp2 && command.spec.special != Special::Ping {
         return false;
     }
     // A network thread refuses commands that the user may not run, and logs them.

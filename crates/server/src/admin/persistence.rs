@@ -1,6 +1,6 @@
 //! SAVE, BGSAVE and LASTSAVE for the RDB file, and BGREWRITEAOF for the append-only file.
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Special};
 
 use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;
@@ -27,6 +27,7 @@ pub static BGSAVE: Spec = Spec {
     name: "bgsave",
     arity: Arity::AtLeast(1),
     complexity: "O(1)",
+    special: Special::BgSave,
     summary: "Saves the dataset in the background.",
     ..SAVING
 };

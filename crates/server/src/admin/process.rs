@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Special};
 
 use crate::control::shutdown;
 use crate::data::clients::client::Blocked;
@@ -24,6 +24,7 @@ pub static SHUTDOWN: Spec = Spec {
         .and(Flags::SENTINEL)
         .and(Flags::ALLOW_BUSY)
         .and(Flags::EXCLUSIVE),
+    special: Special::Shutdown,
     since: "1.0.0",
     complexity: "O(N) when saving, where N is the total number of keys in all databases when saving data, otherwise O(1)",
     summary: "Stops the server, and saves the dataset first if configured.",
@@ -35,7 +36,7 @@ pub static TIME: Spec = Spec {
     name: "time",
     group: Group::Server,
     arity: Arity::Exactly(1),
-    flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST),
+    flags: Flags::LOADING.and(Flags::STALE).and(Flags::FAST).and(Flags::NO_EFFECT),
     tips: &["nondeterministic_output"],
     since: "2.6.0",
     summary: "Returns the server's clock: seconds, and microseconds of the second.",

@@ -1,6 +1,6 @@
 //! The commands of Pub/Sub.
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Split};
 use quorate_sentinel::hello::CHANNEL;
 use quorate_values::{Case, glob_matches};
 
@@ -42,6 +42,7 @@ pub static SUNSUBSCRIBE: Spec =
 
 pub static PUBLISH: Spec = Spec {
     name: "publish",
+    split: Split::Message { is_sharded: false },
     group: Group::PubSub,
     arity: Arity::Exactly(3),
     flags: PUBLISHING,
@@ -54,6 +55,7 @@ pub static PUBLISH: Spec = Spec {
 
 pub static SPUBLISH: Spec = Spec {
     name: "spublish",
+    split: Split::Message { is_sharded: true },
     group: Group::PubSub,
     arity: Arity::Exactly(3),
     flags: PUBLISHING,

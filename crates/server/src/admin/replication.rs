@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec};
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Origin, Outcome, Run, Spec, Special};
 use quorate_replication::primary::{self, Asks, Goal};
 use quorate_replication::{
     Addr, Authority, Input, Order, PeerId, PeerState, PrimaryView, Psync, Replconf, Resync, RoleView, View, resync,
@@ -36,11 +36,13 @@ const fn of(name: &'static str, arity: Arity, flags: Flags, since: &'static str,
     Spec { name, group: Group::Server, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK }
 }
 
-pub static REPLICAOF: Spec = of("replicaof", Arity::Exactly(3), ORDER, "5.0.0", "Follows a primary, or becomes one.");
+pub static REPLICAOF: Spec = of("replicaof", Arity::Exactly(3), ORDER, "5.0.0", "Follows a primary, or becomes one.")
+    .with_special(Special::ReplicaOf);
 pub static REJOIN: Spec =
     of("rejoin", Arity::AtLeast(3), ORDER, "7.2.0", "Follows a primary, and sets aside the writes that it lacks.");
 pub static SLAVEOF: Spec = of("slaveof", Arity::Exactly(3), ORDER, "1.0.0", "Follows a primary, or becomes one.")
-    .replaced_by("5.0.0", "REPLICAOF");
+    .replaced_by("5.0.0", "REPLICAOF")
+    .with_special(Special::ReplicaOf);
 pub static FAILOVER: Spec =
     of("failover", Arity::AtLeast(1), HANDOVER, "6.2.0", "Hands the primary role over to an up-to-date replica.");
 pub static ROLE: Spec = Spec {
@@ -56,15 +58,18 @@ pub static REPLCONF: Spec = of(
     Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::LOADING).and(Flags::STALE).and(Flags::ALLOW_BUSY).and(Flags::SYSTEM),
     "3.0.0",
     "Reports the options and the offset of a replica to its primary.",
-);
+)
+.with_special(Special::ReplConf);
 pub static WAIT: Spec = Spec {
     group: Group::Generic,
+    special: Special::Wait,
     categories: &["keyspace", "connection"],
     ..of("wait", Arity::Exactly(3), Flags::BLOCKING, "3.0.0", "Waits until replicas have this connection's writes.")
         .with_tips(&["request_policy:all_shards", "response_policy:agg_min"])
 };
 pub static WAITAOF: Spec = Spec {
     group: Group::Generic,
+    special: Special::WaitAof,
     categories: &["keyspace", "connection"],
     ..of("waitaof", Arity::Exactly(4), Flags::BLOCKING, "7.2.0", "Waits until this connection's writes are on disk.")
         .with_tips(&["request_policy:all_shards", "response_policy:agg_min"])

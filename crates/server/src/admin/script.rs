@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use quorate_commands::{
-    Access as KeyAccess, Args, Arity, CommandError, Flags, Group, Keys as KeySpec, Origin, Outcome, Run, Spec,
+    Access as KeyAccess, Args, Arity, CommandError, Flags, Group, Keys as KeySpec, Origin, Outcome, Run, Spec, Special,
 };
 use quorate_keyspace::SlotSet;
 use quorate_scripting::{Call, Flags as Declared, Outcome as End, ScriptId};
 
 use crate::admin::help::reply_help;
-use crate::data::forward::spanning;
 use crate::data::published::Role;
 use crate::data::request::blocked;
 use crate::data::request::call::{Access, After, Cx, log_total};
 use crate::data::request::table::Entry;
 use crate::data::request::table::ServerRun;
+use crate::data::request::trial;
 pub(super) use crate::data::scripts::Program;
 use crate::data::scripts::cache::Retention;
 use crate::data::scripts::functions::options;
@@ -23,7 +23,8 @@ use crate::data::scripts::{Interpreter, Kill, Kind};
 use crate::data::state::Data;
 use crate::data::txn::intents;
 
-const RUNNING: Flags = Flags::NO_SCRIPT.and(Flags::STALE).and(Flags::SKIP_MONITOR).and(Flags::MOVABLE_KEYS);
+const RUNNING: Flags =
+    Flags::SCRIPT.and(Flags::NO_SCRIPT).and(Flags::STALE).and(Flags::SKIP_MONITOR).and(Flags::MOVABLE_KEYS);
 
 /// The common part of the specifications of commands that run scripts and functions.
 pub(super) const fn running(reads_only: bool) -> Spec {
@@ -46,11 +47,13 @@ const fn eval_spec(name: &'static str, reads_only: bool, since: &'static str, su
     Spec { name, since, summary, ..running(reads_only) }
 }
 
-pub static EVAL: Spec = eval_spec("eval", false, "2.6.0", "Runs a script.");
-pub static EVALSHA: Spec = eval_spec("evalsha", false, "2.6.0", "Runs a loaded script by its SHA-1 digest.");
-pub static EVAL_RO: Spec = eval_spec("eval_ro", true, "7.0.0", "Runs a read-only script.");
+pub static EVAL: Spec = eval_spec("eval", false, "2.6.0", "Runs a script.").with_special(Special::Eval);
+pub static EVALSHA: Spec =
+    eval_spec("evalsha", false, "2.6.0", "Runs a loaded script by its SHA-1 digest.").with_special(Special::EvalSha);
+pub static EVAL_RO: Spec = eval_spec("eval_ro", true, "7.0.0", "Runs a read-only script.").with_special(Special::Eval);
 pub static EVALSHA_RO: Spec =
-    eval_spec("evalsha_ro", true, "7.0.0", "Runs a loaded read-only script by its SHA-1 digest.");
+    eval_spec("evalsha_ro", true, "7.0.0", "Runs a loaded read-only script by its SHA-1 digest.")
+        .with_special(Special::EvalSha);
 
 const fn sub(name: &'static str, arity: Arity, flags: Flags, since: &'static str, summary: &'static str) -> Spec {
     Spec { name, group: Group::Scripting, arity, flags, since, summary, run: Run::Server, ..Spec::BLANK }
@@ -58,9 +61,11 @@ const fn sub(name: &'static str, arity: Arity, flags: Flags, since: &'static str
 
 static LOAD: Spec =
     sub("load", Arity::Exactly(3), Flags::NO_SCRIPT.and(Flags::STALE), "2.6.0", "Loads a script without running it.")
-        .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]);
+        .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
+        .with_special(Special::ScriptLoad);
 static EXISTS: Spec = sub("exists", Arity::AtLeast(3), Flags::NO_SCRIPT, "2.6.0", "Checks which scripts are loaded.")
-    .with_tips(&["request_policy:all_shards", "response_policy:agg_logical_and"]);
+    .with_tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
+    .with_special(Special::ScriptExists);
 static FLUSH: Spec = sub("flush", Arity::AtLeast(2), Flags::NO_SCRIPT, "2.6.0", "Removes all scripts.")
     .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]);
 static KILL: Spec = sub(
@@ -181,21 +186,6 @@ fn refused_by(cx: &Cx<'_, '_>, reads_only: bool, flags: Option<Declared>) -> Opt
     None
 }
 
-/// Passes a script on that can't run with the present access: to its gateway, or to a run with exclusive access.
-#[inline]
-fn is_passed_on(cx: &mut Cx<'_, '_>, is_loner: bool) -> bool {
-    let is_exclusive = matches!(cx.access, Access::Exclusive(_));
-    if (is_loner || is_exclusive) && cx.origin == Origin::Client && intents::may_span(&cx.local.published, &cx.session)
-    {
-        spanning::hand_back(&mut cx.session);
-    } else if is_loner && !is_exclusive {
-        cx.local.after = After::Again;
-    } else {
-        return false;
-    }
-    true
-}
-
 fn rules_of(flags: Option<Declared>, reads_only: bool) -> Rules {
     Rules {
         read_only: reads_only || flags.is_some_and(|flags| flags.no_writes),
@@ -220,8 +210,16 @@ pub(super) fn run(
         return Err(error);
     }
     let is_loner = interpreter.is_loner(&id);
-    if is_passed_on(cx, is_loner) {
-        return Ok(());
+    match cx.access {
+        Access::Active(_) if is_loner => {
+            cx.local.after = After::Again;
+            return Ok(());
+        }
+        Access::Exclusive(_) if cx.origin == Origin::Client => {
+            trial::begin(cx);
+            trial::admits(cx, cx.command, args);
+        }
+        _ => {}
     }
     let (keys, argv) = args.from(3).split_at(keys);
     let declared = SlotSet::of_keys(keys.iter().copied());
@@ -254,29 +252,44 @@ pub(super) fn run(
     host.local.unmute();
     let outcome = finish(host, own, is_loner.then_some(&id), interpreter);
     interpreter.end(&cx.data.memory, &mut cx.local.meter, &cx.data.trackers);
-    match outcome {
-        Finished::Again if intents::may_span(&cx.local.published, &cx.session) => spanning::hand_back(&mut cx.session),
-        Finished::Again => {
-            interpreter.note_loner(id);
-            cx.local.after = After::Again;
-        }
-        Finished::Done { later } => {
-            answer(cx, end, &reply);
-            if !later.is_empty() {
-                blocked::serve_later(cx.data, cx.local, cx.access.reborrow(), cx.scope, later);
-            }
-            cx.local.effects.clear();
-        }
-    }
+    conclude(cx, interpreter, id, outcome, (end, &reply));
     reply.clear();
     reply.shrink_to(64 << 10);
     cx.local.script_reply = reply;
     Ok(())
 }
 
+/// Answers for a script that is done, or arranges for its next run.
+fn conclude(
+    cx: &mut Cx<'_, '_>,
+    interpreter: &mut Interpreter,
+    id: ScriptId,
+    outcome: Finished,
+    (end, reply): (End, &[u8]),
+) {
+    match outcome {
+        Finished::Again { spans: true } => {
+            intents::coordinate(&mut cx.session);
+            cx.local.after = After::Again;
+        }
+        Finished::Again { spans: false } => {
+            interpreter.note_loner(id);
+            cx.local.after = After::Again;
+        }
+        Finished::Done { .. } if cx.origin == Origin::Client && !trial::end(cx) => {}
+        Finished::Done { later } => {
+            answer(cx, end, reply);
+            if !later.is_empty() {
+                blocked::serve_later(cx.data, cx.local, cx.access.reborrow(), cx.scope, later);
+            }
+            cx.local.effects.clear();
+        }
+    }
+}
+
 enum Finished {
-    /// The script's changes were undone. It has to run again, with exclusive access.
-    Again,
+    /// The script's changes were undone. It has to run again, with exclusive access or on several shards.
+    Again { spans: bool },
     /// The script is done. These clients wait for keys that it has changed, in slots that it did not lock.
     Done { later: Vec<blocked::Late> },
 }
@@ -286,7 +299,7 @@ fn finish(mut host: ScriptHost<'_, '_>, own: Own, loner: Option<&ScriptId>, inte
     own.restore(&mut host.session);
     if host.wants_again() {
         host.take_back();
-        return Finished::Again;
+        return Finished::Again { spans: host.spans() };
     }
     if host.is_aborted() {
         host.take_back();
@@ -305,7 +318,7 @@ fn finish(mut host: ScriptHost<'_, '_>, own: Own, loner: Option<&ScriptId>, inte
             log_total(data, local);
             Finished::Done { later: blocked::serve(data, local, &mut view) }
         }
-        Keys::Exclusive(_) => Finished::Done { later: Vec::new() },
+        Keys::Exclusive(_) | Keys::Remote => Finished::Done { later: Vec::new() },
     }
 }
 
@@ -314,7 +327,9 @@ fn answer(cx: &mut Cx<'_, '_>, end: End, reply: &[u8]) {
     cx.reply().raw(reply);
     if let End::Error { counted } = end {
         cx.local.after = After::Failed;
-        if !counted {
+        let is_void = cx.local.trial.as_ref().is_some_and(|trial| trial.is_stopped())
+            || cx.local.remote.as_ref().is_some_and(|remote| remote.is_over());
+        if !counted && !is_void {
             let text = reply.strip_prefix(b"-").unwrap_or(reply);
             cx.local.stats.error(text.strip_suffix(b"\r\n").unwrap_or(text));
         }

@@ -5,7 +5,7 @@
 
 use quorate_acl::Context;
 use quorate_commands::{
-    Access as KeyAccess, Args, Arity, CommandError, Flags, Group, Keys, Origin, Outcome, Run, Spec,
+    Access as KeyAccess, Args, Arity, CommandError, Flags, Group, Keys, Origin, Outcome, Run, Spec, Special,
 };
 use quorate_keyspace::SlotSet;
 use smallvec::SmallVec;
@@ -22,6 +22,7 @@ use crate::data::request::guard;
 use crate::data::request::nested::run_nested;
 use crate::data::request::table::Entry;
 use crate::data::request::table::{Command, Runner};
+use crate::data::request::trial;
 use crate::data::state::Data;
 use crate::data::stats::Verdict;
 use crate::data::stats::slot_load::TransactionLoad;
@@ -35,6 +36,7 @@ pub static MULTI: Spec = Spec {
     group: Group::Transactions,
     arity: Arity::Exactly(1),
     flags: BASE,
+    special: Special::Multi,
     since: "1.2.0",
     summary: "Begins a transaction.",
     run: Run::Server,
@@ -46,6 +48,7 @@ pub static EXEC: Spec = Spec {
     group: Group::Transactions,
     arity: Arity::Exactly(1),
     flags: Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::SKIP_SLOWLOG),
+    special: Special::Exec,
     since: "1.2.0",
     complexity: "Depends on the queued commands.",
     summary: "Runs the queued commands of a transaction.",
@@ -58,6 +61,7 @@ pub static DISCARD: Spec = Spec {
     group: Group::Transactions,
     arity: Arity::Exactly(1),
     flags: BASE,
+    special: Special::Discard,
     since: "2.0.0",
     complexity: "O(N) in the number of queued commands.",
     summary: "Drops the queued commands of a transaction.",
@@ -71,6 +75,7 @@ pub static WATCH: Spec = Spec {
     arity: Arity::AtLeast(2),
     flags: BASE,
     keys: &[(Keys::Span { first: 1, last: -1, step: 1 }, KeyAccess::LOOK)],
+    special: Special::Watch,
     since: "2.2.0",
     complexity: "O(1) for every key.",
     summary: "Cancels the next transaction if one of the keys changes before EXEC.",
@@ -82,7 +87,8 @@ pub static UNWATCH: Spec = Spec {
     name: "unwatch",
     group: Group::Transactions,
     arity: Arity::Exactly(1),
-    flags: BASE,
+    flags: BASE.and(Flags::NO_EFFECT),
+    special: Special::Unwatch,
     since: "2.2.0",
     summary: "Forgets all watched keys.",
     run: Run::Server,
@@ -120,12 +126,17 @@ fn watch(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         return Err(CommandError::text("ERR WATCH inside MULTI is not allowed"));
     }
     let db = cx.session.db;
-    let watch = cx.session.watch.get_or_insert_default();
     let slots = SlotSet::of_keys(args.from(1).iter().copied());
     let busy = || cx.data.scripts.is_busy();
     let Some(mut view) = cx.access.view_unless(slots, cx.scope, busy) else {
         return Err(cx.data.scripts.busy_error());
     };
+    // A draft may have changed the keys already, and its commit would not tell a later watch.
+    if intents::postpones(cx.data, &cx.local.published, cx.client, &mut cx.session, || view.held_slots()) {
+        cx.local.after = After::Again;
+        return Ok(());
+    }
+    let watch = cx.session.watch.get_or_insert_default();
     for key in args.from(1) {
         if view.is_watched_by(db, key, &watch.flag) {
             continue;
@@ -162,7 +173,7 @@ pub fn forget_watched(cx: &mut Cx<'_, '_>) {
 /// Sentinels promote a server with such a transaction. They give it replicas only after the reply, so that can't wait for any.
 fn only_changes_role(queue: &[Queued]) -> bool {
     queue.iter().all(|queued| !queued.command.shows_data)
-        && queue.iter().any(|queued| matches!(queued.command.spec.name, "replicaof" | "slaveof"))
+        && queue.iter().any(|queued| queued.command.spec.special == Special::ReplicaOf)
 }
 
 fn exec(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
@@ -318,17 +329,14 @@ fn has_changed(watch: &crate::data::clients::client::Watch, view: &quorate_keysp
 
 /// Runs commands of any kind with exclusive access.
 fn exec_exclusively(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
-    if let Some(watch) = cx.session.watch.take() {
-        let mut view = cx.access.view(SlotSet::None, cx.scope);
-        let changed = has_changed(&watch, &view);
-        for (db, key, _) in &watch.keys {
-            view.unwatch(*db, key, &watch.flag);
-        }
-        drop(view);
-        if changed {
-            cx.reply().null_array();
-            return;
-        }
+    let watch = cx.session.watch.take();
+    if watch.as_ref().is_some_and(|watch| has_changed(watch, &cx.access.view(SlotSet::None, cx.scope))) {
+        cx.session.watch = watch;
+        forget_watched(cx);
+        return cx.reply().null_array();
+    }
+    if queue.iter().any(|queued| queued.command.spec.flags.has(Flags::SCRIPT)) {
+        trial::begin(cx);
     }
     cx.local.total.clear();
     let mut load = TransactionLoad::new(cx.out.len());
@@ -349,6 +357,10 @@ fn exec_exclusively(cx: &mut Cx<'_, '_>, queue: &[Queued]) {
             );
         }
     }
-    log_total(cx.data, cx.local);
-    cx.local.effects.clear();
+    cx.session.watch = watch;
+    if trial::end(cx) {
+        forget_watched(cx);
+        log_total(cx.data, cx.local);
+        cx.local.effects.clear();
+    }
 }

@@ -9,7 +9,7 @@ use crate::data::txn::{Event, Sender};
 pub static TXN: Spec = Spec {
     name: "txn",
     group: Group::Cluster,
-    arity: Arity::Exactly(3),
+    arity: Arity::AtLeast(3),
     flags: Flags::ADMIN
         .and(Flags::NO_SCRIPT)
         .and(Flags::NO_MULTI)
@@ -29,11 +29,11 @@ pub(super) static RUNS: [Entry; 1] = [(&TXN, &[("", txn)])];
 
 /// The driver sends the response later, when the replicas have what it shows.
 fn txn(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
-    if !cx.session.is_peer || !cx.data.is_clustered {
+    if !cx.session.is_peer() || !cx.data.is_clustered {
         return Err(CommandError::text("ERR Only the nodes of a cluster send TXN"));
     }
     let number = quorate_values::parse_u64(args.at(1)).ok_or(CommandError::NotInteger)?;
     let sender = Sender { worker: cx.client.worker, client: cx.client.id, number };
-    cx.data.txn.send(cx.data, Event::Message(args.at(2).to_vec(), sender));
+    cx.data.txn.send(cx.data, Event::Message(args.from(2).concat(), sender));
     Ok(())
 }

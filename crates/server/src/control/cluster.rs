@@ -274,6 +274,8 @@ impl Node {
                 if let Some(before) = &server.published().cluster {
                     server.maintenance.compare(server, before, &routing);
                 }
+                // The keys of a slot that has left are deleted next, and a draft would bring some back.
+                everyone.exclusive().drop_drafts();
                 server.publish(|next| next.cluster = Some(routing));
                 crate::data::request::route::after_change(&server.data);
                 if std::mem::take(&mut self.inner.lock().is_map_awaited) || held_some {

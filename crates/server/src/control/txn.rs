@@ -1,12 +1,10 @@
 //! Drives the coordinator and the participant of transactions over shards (crate `txn`), on a thread of its own.
 //!
 //! ```text
-//!   requests on the plain port ──► coordinator ◄──► runner.rs: runs the commands over copies, on a second thread
+//!   requests on the plain port ──► coordinator ◄──► work.rs, runner.rs: turn commands and scripts into steps
 //!                                       │ links.rs
-//!   other nodes ── TXN ──────────► participant ──► store.rs: reads and writes the keys of this shard
+//!   other nodes ── TXN ──────────► participant ──► store.rs: runs the steps on the keys of this shard
 //! ```
-//!
-//! The node that has the client's connection coordinates, also if it is a replica.
 //!
 //! The thread starts with the first event, so a server without such transactions doesn't have it. It takes a batch of events
 //! while it is active in the keyspace. So the role and the slot map stay the same during a batch. Like a network thread, it hands
@@ -19,10 +17,9 @@ mod host;
 mod links;
 mod query;
 mod runner;
-mod split;
-mod stage;
+mod sequence;
 mod store;
-mod watches;
+mod work;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,22 +37,22 @@ use self::blocking::Blocked;
 use self::host::{Node, Origin};
 use self::links::{Purpose, Received};
 use self::query::Message;
-use self::runner::Work;
-use self::watches::Watchers;
-use crate::data::txn::{Event, Inbox, Postponed};
+use self::runner::Results;
+use self::work::{Product, Work};
+use crate::data::txn::{Event, Inbox, Job, Postponed};
 use crate::persist::Storage;
 
 /// The interval of the machines' timeouts.
 const TICK: Duration = Duration::from_millis(5);
-/// The interval at which watches and waits of clients that are gone are ended.
+/// The interval at which the waits of clients that are gone are ended.
 const SWEEP: Duration = Duration::from_millis(100);
 /// Most events of one batch, after which another thread may have exclusive access.
 const BATCH: usize = 64;
 /// A migration's wait for open records ends after this time, well before the cluster's machine gives up its hold.
 const HOLD: Duration = Duration::from_secs(1);
 
-/// The result of a run.
-type Done = (RequestId, Box<Work>, Ran);
+/// How far an attempt on a runner's thread has come, and its result if it is complete.
+type Done = (RequestId, Ran, Option<Product>);
 
 struct Driver {
     node: Node,
@@ -63,7 +60,6 @@ struct Driver {
     participant: Participant,
     awaits: Awaits,
     blocked: Blocked,
-    watchers: Watchers,
     /// The changes of role, the replacements of the ledger and the interrupted batches when this node began to lead; `None` if it
     /// doesn't.
     term: Option<(u64, u64, u64)>,
@@ -83,14 +79,13 @@ pub fn start(server: &Arc<Storage>) -> Inbox {
     let (server, own) = (Arc::clone(server), inbox.clone());
     let run = move || {
         let (sender, results) = crossbeam_channel::unbounded();
-        let node = Node::new(server, poll, own, sender);
+        let node = Node::new(server, poll, Results { sender, inbox: own });
         let driver = Driver {
             coordinator: Coordinator::new(node.process),
             participant: Participant::new(rand::random()),
             node,
             awaits: Awaits::default(),
             blocked: Blocked::default(),
-            watchers: Watchers::default(),
             term: None,
             map: None,
             holds: Vec::new(),
@@ -118,12 +113,17 @@ impl Driver {
                 self.on_event(event);
                 self.participant.advance(&mut self.node);
             }
-            for (request, work, ran) in results.try_iter() {
-                self.node.works.insert(request, work);
-                self.coordinator.on_ran(&mut self.node, request, ran);
+            for (request, ran, product) in results.try_iter() {
+                if let (Some(work), Some(product)) = (self.node.works.get_mut(&request), product) {
+                    work.product = product;
+                }
+                self.node.ran.push((request, ran));
             }
             for (purpose, received) in std::mem::take(&mut self.node.links.received) {
                 self.on_received(purpose, received);
+            }
+            while let Some((request, ran)) = self.node.ran.pop() {
+                self.coordinator.on_ran(&mut self.node, request, ran);
             }
             for (message, purpose) in std::mem::take(&mut self.node.loopback) {
                 self.on_message(message, Origin::Here(purpose));
@@ -147,8 +147,7 @@ impl Driver {
         if !is_idle || has_records() {
             return Some(TICK);
         }
-        let has_clients = !self.awaits.is_empty() || !self.watchers.is_empty() || !self.node.store.watches.is_empty();
-        let sweeps = has_clients || txn.is_polling.load(Ordering::SeqCst);
+        let sweeps = !self.awaits.is_empty() || txn.is_polling.load(Ordering::SeqCst);
         self.blocked.time_left(self.node.store.now.unix).into_iter().chain(sweeps.then_some(SWEEP)).min()
     }
 
@@ -165,8 +164,8 @@ impl Driver {
         }
         let map = self.node.store.map().cloned();
         if self.map.as_ref().map(Arc::as_ptr) != map.as_ref().map(Arc::as_ptr) {
+            self.participant.revoke_moved(&mut self.node, |slot| map.as_ref().is_some_and(|map| map.is_ours(slot.0)));
             self.map = map;
-            self.participant.revoke_all(&mut self.node);
         }
     }
 
@@ -174,16 +173,13 @@ impl Driver {
         match event {
             Event::Job(job) => {
                 let request = RequestId(self.node.next_serial());
-                let watch = job
-                    .watched
-                    .as_ref()
-                    .map(|watched| self.watchers.id_of(&watched.flag, (self.node.process, request.0)));
-                self.node.works.insert(request, Box::new(Work::new(*job, watch)));
-                self.coordinator.begin(&mut self.node, request);
+                self.node.works.insert(request, Work::new(*job));
+                self.begin(request);
             }
             Event::Message(bytes, origin) => match Message::decode(&bytes) {
                 Some(message) => self.on_message(message, Origin::Peer(origin)),
-                None => self.node.server.condemn(origin.client),
+                // A node of another release still needs the connection to end its open votes.
+                None => self.node.reply(Origin::Peer(origin), Response::Unavailable.encode()),
             },
             Event::Postponed(work, slots) => {
                 let slots = slots.map(|slots| slots.iter().map(query::number_of).collect());
@@ -198,14 +194,19 @@ impl Driver {
         }
     }
 
+    fn begin(&mut self, request: RequestId) {
+        let job: &Job = &self.node.works[&request].job;
+        let (only_reads, context) = (work::only_reads(job), job.asker.encode());
+        self.coordinator.begin(&mut self.node, request, only_reads, context);
+    }
+
     fn on_message(&mut self, message: Message, origin: Origin) {
         match message {
             Message::Request { request } => {
-                let caller = self.node.caller(origin, &request);
+                let caller = self.node.caller(origin);
                 self.participant.on_request(&mut self.node, caller, request);
             }
             Message::Await { wait } => self.awaits.add(&mut self.node, wait, origin),
-            Message::Unwatch { ids } => self.node.store.unwatch(ids),
         }
     }
 
@@ -218,13 +219,15 @@ impl Driver {
                     Received::Lost => None,
                 };
                 match call {
-                    Call::Step { .. } => self.coordinator.on_response(&mut self.node, call, response),
+                    Call::Step { .. } | Call::Renew { .. } => {
+                        self.coordinator.on_response(&mut self.node, call, response)
+                    }
                     _ => self.participant.on_response(&mut self.node, call, response),
                 }
             }
             (Purpose::Wait(request, round), Received::Response(bytes)) => {
                 if bool::decode(&bytes) == Some(true) && self.blocked.wake(&self.node, request, round) {
-                    self.coordinator.begin(&mut self.node, request);
+                    self.begin(request);
                 }
             }
             // The next renewal finds the new owner.
@@ -236,6 +239,11 @@ impl Driver {
         let now = self.node.store.now.mono;
         if now.since(self.ticked_at) >= TICK {
             self.ticked_at = now;
+            // A popped element would be lost with its client.
+            let abandoned = self.node.works.iter().filter(|(_, work)| work.job.is_abandoned());
+            for request in Vec::from_iter(abandoned.map(|(request, _)| *request)) {
+                self.coordinator.cancel(&mut self.node, request);
+            }
             self.coordinator.tick(&mut self.node);
             self.participant.tick(&mut self.node);
             self.awaits.tick(&mut self.node);
@@ -246,31 +254,22 @@ impl Driver {
         }
         if now.since(self.swept_at) >= SWEEP {
             self.swept_at = now;
-            self.sweep();
+            // From here on, a new record wakes this thread. `timeout` looks for earlier ones.
+            self.node.server.txn.is_polling.store(false, Ordering::SeqCst);
         }
         self.participant.advance(&mut self.node);
         for (request, outcome) in std::mem::take(&mut self.node.finished) {
             self.blocked.finish(&mut self.node, request, outcome);
         }
-        self.blocked.tick(&mut self.node);
+        for request in self.blocked.tick(&mut self.node) {
+            self.begin(request);
+        }
         self.node.store.serve_blocked();
         self.holds.retain(|(_, until)| now < *until);
         let server = &self.node.server;
         if !self.holds.is_empty() && !server.txn.delays_migration(server) {
             self.holds.drain(..).for_each(|(id, _)| server.drivers().on_slots_unpinned(id));
         }
-    }
-
-    fn sweep(&mut self) {
-        let server = Arc::clone(&self.node.server);
-        // From here on, a new record wakes this thread. `timeout` looks for earlier ones.
-        server.txn.is_polling.store(false, Ordering::SeqCst);
-        let mut ended = self.watchers.take_ended();
-        for peer in self.node.links.connected().into_iter().filter(|_| !ended.is_empty()) {
-            self.node.links.send(&server, peer, &Message::Unwatch { ids: ended.clone() }, None);
-        }
-        ended.extend(self.node.store.watches.orphans(|link| server.clients.lock().contains_key(&link)));
-        self.node.store.unwatch(ended);
     }
 
     fn publish_counters(&self) {

@@ -5,6 +5,7 @@ pub mod client_list;
 pub mod client_memory;
 pub mod client_table;
 pub mod handoff;
+pub mod id;
 pub mod mail;
 pub mod output_limit;
 pub mod permit;

@@ -7,8 +7,8 @@ use quorate_cluster::TransferId;
 use quorate_replication::Input;
 use quorate_stdx::{Mono, Offset};
 
-use crate::data::clients::client::ClientId;
 use crate::data::clients::handoff::Batch;
+use crate::data::clients::id::ClientId;
 use crate::data::txn::Inbox;
 
 /// The server implements this. Commands in `admin/` reach the whole server through [`Any`].

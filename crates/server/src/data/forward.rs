@@ -3,6 +3,7 @@
 //! A client's session on that port is a *front*, and its node is the *gateway*. The front keeps the state of the connection: login,
 //! database, subscriptions, the queue of MULTI. It runs a request itself if nothing about it can go wrong (`front.rs`). Otherwise it
 //! sends a batch of requests over a link to the primary that owns their keys (`batch.rs`), or one request to several nodes (`gather.rs`).
+//! A request on keys of several shards is coordinated by the gateway or by a guest (`spanning.rs`).
 //!
 //! The owner runs a batch in a *guest*: an ordinary session without a socket (`guest.rs`). So gates, blocking, WATCH, scripts, tracking
 //! and the exit of durable writes work as for any client. Each network thread also has a link to itself, in memory.
@@ -12,6 +13,7 @@
 //! write, the gateway closes the client.
 
 mod batch;
+mod bundle;
 mod busy;
 pub mod by_slot;
 mod front;
@@ -27,5 +29,5 @@ pub mod spanning;
 pub mod state;
 pub mod topology;
 mod turn;
-mod walks;
+pub mod walks;
 mod wire;

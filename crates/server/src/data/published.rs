@@ -25,6 +25,8 @@ const CLIENT_MEMORY_MIN: u64 = 128 << 10;
 pub struct Published {
     /// The settings of data commands.
     pub settings: Settings,
+    /// The same for the plain port, where a node of a cluster counts as a standalone server.
+    pub plain_settings: Settings,
     /// How accesses to keys are recorded: LRU or LFU.
     pub access: AccessPolicy,
     /// `notify-keyspace-events`
@@ -185,6 +187,7 @@ impl Published {
     pub fn of(config: &Config) -> Published {
         let mut published = Published {
             settings: Settings::default(),
+            plain_settings: Settings::default(),
             access: AccessPolicy::Lru,
             notify: Class::default(),
             broadcasts: false,
@@ -309,6 +312,7 @@ impl Published {
 
     /// Recomputes the fields that follow from others. Call this before the state is published.
     pub fn settle(&mut self) {
+        self.plain_settings = Settings { is_cluster_node: false, ..self.settings.clone() };
         self.needs_auth = !self.users.default_user().needs_no_login();
         self.gates_open = self.role == Role::Primary
             && self.loading == Loading::No

@@ -16,7 +16,8 @@
 //! 4. *The thread remembers such a script* (a loner), and gives it exclusive access at once from then on. After
 //!    `PROBATION` runs that did not need it, the script runs beside others again.
 //!
-//! Scripts in a transaction run with exclusive access, as the whole transaction does.
+//! Scripts in a transaction run with exclusive access, as the whole transaction does. If a request with exclusive access may meet
+//! a locked slot or another shard, it keeps an undo too (`request/trial.rs`).
 //!
 //! # The cache
 //!

@@ -356,7 +356,12 @@ impl Data {
 
     /// The sum of one statistic over all threads that answer clients.
     pub fn sum(&self, pick: impl Fn(&Statistics) -> i64) -> i64 {
-        self.serving().map(|thread| pick(&thread.stats)).sum()
+        self.statistics().map(pick).sum()
+    }
+
+    /// The statistics of each thread that runs commands for clients.
+    pub fn statistics(&self) -> impl Iterator<Item = &Statistics> {
+        self.serving().map(|thread| &*thread.stats).chain(self.txn.statistics())
     }
 
     /// Wakes the upkeep thread before its next round.
@@ -371,6 +376,7 @@ impl Data {
         for worker in self.workers.get().into_iter().flatten() {
             worker.stats.reset();
         }
+        self.txn.statistics().for_each(Statistics::reset);
         if self.observers.get().is_some() {
             // The observers' thread isn't stopped now, so it resets its statistics itself.
             self.mail(OBSERVERS, Mail::ResetStatistics);

@@ -1,55 +1,35 @@
 //! The part of transactions over shards that other threads share with their driver (`control/txn.rs`): the open records, the
 //! driver's inbox, and the counters.
 
+mod guests;
 pub mod hot_keys;
 pub mod intents;
+mod job;
 
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use crossbeam_channel::Receiver;
 use mio::Waker;
 use parking_lot::Mutex;
-use quorate_acl::User;
 use quorate_cluster::{PairCounts, TransferId};
-use quorate_keyspace::{Db, Slot, SlotSet, Ticket, WatchFlag};
-use quorate_resp::Protocol;
+use quorate_keyspace::{Db, Slot, SlotSet, Ticket};
 use quorate_txn::{Ledger, Record};
 
+use self::guests::Guests;
 use self::hot_keys::HotKeys;
-use crate::data::clients::client::ClientId;
+pub use self::job::{Asker, Call, Job, JobKind, Spanned, Watched};
+use crate::data::clients::id::ClientId;
 use crate::data::published::Published;
 use crate::data::state::Data;
+use crate::data::stats::Statistics;
 
 /// Stands for the driver where a network thread is named that waits for the disk or for replicas.
 pub const DRIVER: usize = usize::MAX - 1;
 /// Set in the tickets with which the driver waits for keys on behalf of other nodes.
 pub const REMOTE_TICKET: u64 = 1 << 63;
-
-/// A client's request that spans shards.
-pub struct Job {
-    pub worker: usize,
-    pub client: ClientId,
-    /// Dead once the client is gone.
-    pub alive: Weak<()>,
-    pub db: Db,
-    pub protocol: Protocol,
-    /// Most bytes of its reply.
-    pub limit: usize,
-    /// `None` if the client may do everything.
-    pub user: Option<Arc<User>>,
-    /// The words of one command, or of each command of a MULTI. WATCH has none.
-    pub commands: Vec<Vec<Vec<u8>>>,
-    pub is_transaction: bool,
-    pub watched: Option<Watched>,
-}
-
-/// The keys of a WATCH, or all that the client watches when it sends EXEC.
-pub struct Watched {
-    /// Identifies the watch. It ends when the last reference is dropped.
-    pub flag: WatchFlag,
-    pub keys: Vec<(Db, Box<[u8]>)>,
-}
+/// Most scripts on several shards that this node runs at a time. Further ones wait for a thread, before they lock anything.
+pub const RUNNERS: usize = 31;
 
 /// The work that an intent has postponed.
 pub enum Postponed {
@@ -102,6 +82,10 @@ impl Inbox {
     pub fn send(&self, event: Event) {
         // The driver and its waker end only with the process.
         let _ = self.events.send(event);
+        self.wake();
+    }
+
+    pub fn wake(&self) {
         if !self.waker.1.swap(true, Ordering::AcqRel) {
             let _ = self.waker.0.wake();
         }
@@ -138,8 +122,6 @@ pub struct Counters {
     pub tried_commands: AtomicU64,
     /// Requests that wait for locks now.
     pub waiting: AtomicU64,
-    /// Changes of keys, for `rdb_changes_since_last_save`.
-    pub changes: AtomicI64,
 }
 
 #[derive(Default)]
@@ -153,6 +135,9 @@ pub struct Transactions {
     /// The driver looks at the ledger regularly, and needs no event for a new record.
     pub is_polling: AtomicBool,
     pub counters: Counters,
+    /// Those of the driver, and of each runner.
+    statistics: [OnceLock<Arc<Statistics>>; 1 + RUNNERS],
+    pub guests: Guests,
     /// The slots that requests on the plain port use together, for the balance.
     pub pairs: Mutex<PairCounts>,
     pub hot_keys: Mutex<HotKeys>,
@@ -166,6 +151,15 @@ impl Transactions {
     /// The first event starts the driver.
     pub fn send(&self, data: &Data, event: Event) {
         self.inbox.get_or_init(|| data.drivers().start_transactions()).send(event);
+    }
+
+    /// The statistics of the driver, which is thread 0, or of a runner.
+    pub fn statistics_of(&self, thread: usize) -> Arc<Statistics> {
+        Arc::clone(self.statistics[thread].get_or_init(Arc::default))
+    }
+
+    pub fn statistics(&self) -> impl Iterator<Item = &Statistics> {
+        self.statistics.iter().filter_map(|statistics| statistics.get().map(|statistics| &**statistics))
     }
 
     /// Follows a record of the log. An open vote keeps its intents on a replica too, so they hold from the moment of a promotion.

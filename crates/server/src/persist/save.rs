@@ -677,6 +677,7 @@ pub fn write_exclusively_as(
         process::extend_timeout();
         output.write_all(bytes)
     };
+    exclusive.drop_drafts();
     put(&head(storage, &options, base))?;
     let published = storage.published();
     let scope = published.scope(storage.now().unix, Rng::new(0));

@@ -4,25 +4,16 @@
 //! and a participant repeats its question until it is answered.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use quorate_stdx::Mono;
 
-use super::{Participant, SILENCE_IF_NEEDED, mark};
+use super::{Participant, mark};
 use crate::host::{Call, Caller, Host, Mark};
 use crate::ledger::Record;
 use crate::locks::Owner;
 use crate::message::{Piece, Request, Response, Slot, TxnId};
 use crate::mistake::Mistake;
-
-/// The wait before the first question for an outcome, and after a question or delivery that has failed.
-const RETRY: Duration = Duration::from_millis(100);
-/// A question or delivery without any response is repeated after this time.
-const NO_RESPONSE: Duration = Duration::from_secs(1);
-/// The slots of a vote without an outcome count as stalled after this time.
-const STALLED: Duration = Duration::from_millis(500);
-/// The client's reply waits this long for the other shards to apply their writes, so that its next KEYS or DBSIZE sees them.
-const CONFIRMATIONS: Duration = Duration::from_secs(1);
+use crate::timing::{CONFIRMATIONS, NO_RESPONSE, PATIENCE_MAX, RETRY, STALLED};
 
 /// A vote without an outcome.
 pub(super) struct Prepared {
@@ -80,7 +71,7 @@ impl Participant {
                     prepared.ask_at = retry_at;
                 }
             }
-            Call::Step { .. } | Call::Notice => {}
+            Call::Step { .. } | Call::Renew { .. } | Call::Notice => {}
         }
     }
 
@@ -108,11 +99,12 @@ impl Participant {
         decider: Slot,
     ) {
         if writes.is_empty() {
-            self.revoke(host, id, Response::Aborted);
+            host.forget(id, true);
+            self.unlock(host, id);
             return self.confirm(host, caller);
         }
-        host.log(&[], Some(Record::Prepare { id, decider, writes: writes.clone() }));
-        self.revoke(host, id, Response::Aborted);
+        host.log(Record::Prepare { id, decider, writes: writes.clone() });
+        self.unlock(host, id);
         self.locks.give(Owner::Txn(id), writes.iter().map(|write| write.slot));
         let now = host.now().mono;
         self.prepared.insert(id, Prepared { decider, writes, since: now, ask_at: now + RETRY, is_stalled: false });
@@ -129,8 +121,8 @@ impl Participant {
         others: Vec<Slot>,
     ) {
         let slot = writes.first().map(|write| write.slot).filter(|_| !others.is_empty());
-        host.log(writes, slot.map(|slot| Record::Commit { id, slot, participants: others.clone() }));
-        self.revoke(host, id, Response::Aborted);
+        host.commit(id, writes, slot.map(|slot| Record::Commit { id, slot, participants: others.clone() }));
+        self.unlock(host, id);
         match slot {
             Some(_) => _ = self.decisions.insert(id, Decision::new(host, others, Some(caller))),
             None => self.confirm(host, caller),
@@ -143,9 +135,11 @@ impl Participant {
             return;
         }
         let Some(prepared) = self.prepared.remove(&id) else { return };
-        match is_committed {
-            true => host.log(&prepared.writes, Some(Record::Applied { id })),
-            false => host.log(&[], Some(Record::Abort { id })),
+        if is_committed {
+            host.commit(id, &prepared.writes, Some(Record::Applied { id }));
+        } else {
+            host.forget(id, false);
+            host.log(Record::Abort { id });
         }
         self.locks.release(Owner::Txn(id));
         if prepared.is_stalled {
@@ -182,15 +176,14 @@ impl Participant {
             self.respond_when_replicated(host, caller, Response::Yes, Mistake::DeliveryBeforeReplicated);
             return Ok(());
         }
-        let is_alive =
-            self.locking.get(&id).is_some_and(|known| host.now().mono.since(known.heard_at) < SILENCE_IF_NEEDED);
+        let is_alive = self.locking.get(&id).is_some_and(|known| host.now().mono.since(known.heard_at) < PATIENCE_MAX);
         if is_alive || !host.serves(slot) || !host.may_write() {
             return Err(Response::Unavailable);
         }
         // Without its locks the attempt can't commit here. A former primary may have logged a commit that no replica got.
         // That log can't return once this record is replicated.
         self.revoke(host, id, Response::Aborted);
-        host.log(&[], Some(Record::Abort { id }));
+        host.log(Record::Abort { id });
         self.respond_when_replicated(host, caller, Response::Aborted, Mistake::AbortBeforeReplicated);
         Ok(())
     }
@@ -243,7 +236,7 @@ impl Participant {
             }
             let is_done = is_replicated && is_confirmed && host.may_write();
             if is_done {
-                host.log(&[], Some(Record::Done { id }));
+                host.log(Record::Done { id });
             }
             !is_done
         });

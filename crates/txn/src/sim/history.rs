@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codec::Wire;
-use crate::{Outcome, Peer, Piece, Ran, RequestId, Slot};
+use crate::{Outcome, Peer, Query, Ran, RequestId, Slot};
 
 pub(super) struct Operation {
     peer: Peer,
@@ -45,18 +45,28 @@ impl History {
         self.0[request.0 as usize].written().next().unwrap()
     }
 
-    pub(super) fn run(&mut self, request: RequestId, answers: Option<Vec<Piece>>) -> Ran {
-        let operation = &mut self.0[request.0 as usize];
+    pub(super) fn only_reads(&self, request: RequestId) -> bool {
+        self.0[request.0 as usize].written().next().is_none()
+    }
+
+    pub(super) fn run(&mut self, request: RequestId, answers: Option<Vec<Vec<u8>>>) -> Ran {
+        let Operation { slots, seen, per_run, .. } = &mut self.0[request.0 as usize];
+        // The order differs between requests, so that they can wait for each other.
+        let mut order = Vec::from_iter(slots.iter().map(|(slot, writes)| (*slot, *writes)));
+        order.rotate_left(request.0 as usize % slots.len());
         match answers {
-            Some(answers) => operation.seen.extend(answers.iter().map(|it| (it.slot, Vec::decode(&it.bytes).unwrap()))),
-            None => operation.seen.clear(),
+            Some(answers) => {
+                let asked = order[seen.len()..].iter().map(|(slot, _)| *slot);
+                seen.extend(asked.zip(answers.iter().map(|answer| Vec::decode(answer).unwrap())));
+            }
+            None => seen.clear(),
         }
-        let missing = operation.slots.keys().filter(|slot| !operation.seen.contains_key(slot));
-        let queries = Vec::from_iter(missing.take(operation.per_run).map(|&slot| Piece { slot, bytes: Vec::new() }));
-        match queries.is_empty() {
-            true => Ran::Complete(operation.written().map(|slot| Piece { slot, bytes: request.0.encode() }).collect()),
-            false => Ran::Needs(queries),
-        }
+        let query = |&(slot, writes): &(Slot, bool)| Query {
+            slots: vec![slot],
+            bytes: if writes { request.0.encode() } else { Vec::new() },
+        };
+        let queries = Vec::from_iter(order[seen.len()..].iter().take(*per_run).map(query));
+        if queries.is_empty() { Ran::Complete } else { Ran::Needs(queries) }
     }
 
     pub(super) fn finish(&mut self, request: RequestId, outcome: Outcome, now: u64) {

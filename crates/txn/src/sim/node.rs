@@ -1,13 +1,15 @@
-//! A simulated primary. Each slot holds a list, and a write appends the number of its request.
+//! A simulated primary. Each slot holds a list, and a write appends the number of its request. Steps change the lists in place.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_stdx::{Mono, Now, Offset, UnixMs};
 
 use super::SLOTS;
 use crate::codec::Wire;
+use crate::mistake::Mistake;
 use crate::{
-    Call, Caller, Host, Ledger, Mark, Outcome, Peer, Piece, Record, Request, RequestId, Response, Slot, Ticket,
+    Answers, Call, Caller, Host, Ledger, Mark, Outcome, Peer, Piece, Query, Record, Request, RequestId, Response, Slot,
+    Terms, Ticket, TxnId,
 };
 
 #[derive(Debug, Clone, Default)]
@@ -24,8 +26,17 @@ pub(super) enum Action {
     /// The log has this length now. The entry is for the trace.
     Logged(usize, #[expect(dead_code, reason = "only the trace shows it")] Entry),
     Resume(Ticket),
-    Run(RequestId, Option<Vec<Piece>>),
+    Run(RequestId, Option<Vec<Vec<u8>>>),
     Finish(RequestId, Outcome),
+}
+
+#[derive(Default)]
+struct Draft {
+    writes: Vec<Piece>,
+    /// The slots whose write is in their list.
+    applied: BTreeSet<Slot>,
+    /// The length of each list that was read without a lock.
+    watched: Vec<(Slot, usize)>,
 }
 
 pub(super) struct Node {
@@ -38,6 +49,7 @@ pub(super) struct Node {
     pub(super) values: [Vec<u64>; SLOTS],
     pub(super) ledger: Ledger,
     intents: BTreeSet<Slot>,
+    drafts: BTreeMap<TxnId, Draft>,
     pub(super) serves: [bool; SLOTS],
     pub(super) map: [Option<Peer>; SLOTS],
     pub(super) is_paused: bool,
@@ -57,6 +69,7 @@ impl Node {
             values: Default::default(),
             ledger: Ledger::default(),
             intents: BTreeSet::new(),
+            drafts: BTreeMap::new(),
             serves,
             map: [None; SLOTS],
             is_paused: false,
@@ -106,7 +119,24 @@ impl Node {
     }
 
     pub(super) fn is_clean(&self) -> bool {
-        self.intents.is_empty() && self.ledger.is_empty()
+        self.intents.is_empty() && self.ledger.is_empty() && self.drafts.is_empty()
+    }
+
+    /// Gives the replicas a snapshot, from which a successor gets its lists.
+    pub(super) fn sync_fully(&mut self) {
+        if !Mistake::SnapshotOverDraft.is_planted() {
+            self.drop_drafts();
+        }
+        for (slot, value) in (0..).map(Slot).zip(self.values.clone()) {
+            self.append(Entry { import: Some((slot, value)), ..Entry::default() });
+        }
+    }
+
+    /// Takes all changes back that are not committed.
+    pub(super) fn drop_drafts(&mut self) {
+        for draft in self.drafts.values_mut() {
+            std::mem::take(&mut draft.applied).iter().for_each(|slot| _ = self.values[usize::from(slot.0)].pop());
+        }
     }
 }
 
@@ -140,20 +170,57 @@ impl Host for Node {
         assert!(if is_set { self.intents.insert(slot) } else { self.intents.remove(&slot) }, "intents come in pairs");
     }
 
-    fn read(&mut self, queries: Vec<Piece>) -> Result<Vec<Piece>, Vec<u8>> {
-        let answer = |Piece { slot, .. }| Piece { slot, bytes: self.values[usize::from(slot.0)].encode() };
-        Ok(queries.into_iter().map(answer).collect())
+    fn is_paused(&self) -> bool {
+        false
     }
 
-    fn admit(&mut self, writes: &[Piece]) -> Result<(), Vec<u8>> {
-        let is_refused = u64::decode(&writes[0].bytes) == Some(7) && self.shard == 0;
-        if is_refused { Err(b"OOM".to_vec()) } else { Ok(()) }
+    /// A query reads its slot. With bytes, it then appends them.
+    fn answer(&mut self, id: TxnId, terms: &Terms, queries: Vec<Query>) -> Result<Answers, Vec<u8>> {
+        let (draft, mut answers) = (self.drafts.entry(id).or_default(), Vec::new());
+        for Query { slots, bytes } in queries {
+            let (slot, list) = (slots[0], &mut self.values[usize::from(slots[0].0)]);
+            assert_eq!(self.intents.contains(&slot), terms.takes_locks, "only a lock has an intent");
+            answers.push(list.encode());
+            draft.watched.push((slot, list.len()));
+            if let Some(number) = u64::decode(&bytes) {
+                list.push(number);
+                draft.applied.insert(slot);
+                draft.writes.push(Piece { slot, bytes });
+            }
+        }
+        Ok((answers, draft.writes.first().map(|write| write.slot)))
     }
 
-    fn log(&mut self, writes: &[Piece], record: Option<Record>) {
+    fn is_unchanged(&mut self, id: TxnId) -> bool {
+        // As on a server, a watch notices only committed changes.
+        let drafted = |slot| self.drafts.values().filter(|draft| draft.applied.contains(slot)).count();
+        self.drafts[&id]
+            .watched
+            .iter()
+            .all(|(slot, len)| self.values[usize::from(slot.0)].len() - drafted(slot) == *len)
+    }
+
+    fn seal(&mut self, id: TxnId, _: bool) -> Result<Vec<Piece>, Vec<u8>> {
+        let writes = self.drafts[&id].writes.clone();
+        let is_refused = self.shard == 0 && writes.iter().any(|write| u64::decode(&write.bytes) == Some(7));
+        if is_refused { Err(b"-ERR too large".to_vec()) } else { Ok(writes) }
+    }
+
+    fn forget(&mut self, id: TxnId, _: bool) {
+        let applied = self.drafts.remove(&id).into_iter().flat_map(|draft| draft.applied);
+        applied.for_each(|slot| _ = self.values[usize::from(slot.0)].pop());
+    }
+
+    fn commit(&mut self, id: TxnId, writes: &[Piece], record: Option<Record>) {
         assert!(!self.is_paused, "the log must not grow during a pause");
+        self.forget(id, false);
         let appends = writes.iter().map(|write| (write.slot, u64::decode(&write.bytes).unwrap())).collect();
         self.append(Entry { appends, record, import: None });
+    }
+
+    fn log(&mut self, record: Record) {
+        assert!(!self.is_paused, "the log must not grow during a pause");
+        self.append(Entry { record: Some(record), ..Entry::default() });
     }
 
     fn log_end(&self) -> Offset {
@@ -168,7 +235,7 @@ impl Host for Node {
         self.actions.push(Action::Resume(ticket));
     }
 
-    fn run(&mut self, request: RequestId, answers: Option<Vec<Piece>>) {
+    fn run(&mut self, request: RequestId, answers: Option<Vec<Vec<u8>>>) {
         self.actions.push(Action::Run(request, answers));
     }
 

@@ -15,7 +15,7 @@ fn transactions_and_scripts_see_the_keys_of_all_shards_and_their_own_changes() {
     eval(&mut client, "for n = 1, 600 do redis.call('rpush', KEYS[1], n) end", "1 deep{a}");
 
     let changes = "multi; del k{b} deep{a}; sadd k{d} x; keys k*; dbsize; scan 0 type set; scan 0 count 0; exec";
-    assert_eq!(say(&mut client, changes), "[2 1 [k{a} k{c} k{d}] 4 [0 [k{d}]] ERR syntax error]");
+    assert_eq!(say(&mut client, changes), "[2 1 [k{c} k{d} k{a}] 4 [0 [k{d}]] ERR syntax error]");
     assert_eq!(eval(&mut client, "return redis.call('dbsize')", "0"), "4");
     let delete = "for _, key in ipairs(redis.call('keys', ARGV[1])) do redis.call('del', key) end return redis.call('randomkey')";
     assert_eq!(eval(&mut client, delete, "0 k*"), "other");

@@ -1,6 +1,6 @@
 //! Writes specifications in the form of COMMAND's replies.
 
-use quorate_commands::{Access, Flags, Keys, Spec, categories};
+use quorate_commands::{Access, Flags, Keys, Spec, Special, categories};
 use quorate_resp::{Protocol, ReplyWriter};
 
 use super::arguments;
@@ -46,7 +46,7 @@ enum Place {
 
 /// The key specifications for clients. A few differ from those by which this server finds the keys.
 fn specifications(spec: &Spec) -> Vec<(Place, Access)> {
-    if spec.name == "migrate" {
+    if spec.special == Special::Migrate {
         // Either the one key is the third argument, or that is empty and the keys are at the end.
         return vec![
             (Place::Of(Keys::At(3)), Access::READ_DELETE),

@@ -97,6 +97,7 @@ fn type_number(value: ValueRef<'_>) -> u32 {
 /// DEBUG DIGEST
 pub(super) fn dataset(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let databases = cx.data.space.databases();
+    cx.access.exclusive().drop_drafts();
     let mut view = cx.access.exclusive().view(cx.scope);
     let mut total = Print::default();
     for number in 0..databases as u16 {

@@ -586,7 +586,7 @@ impl Work<'_> {
         let mut large: Vec<Box<[u8]>> = Vec::new();
         let scope = scope(server);
         member.enter();
-        let mut view = member.view(SlotSet::One(slot), &scope);
+        let mut view = committed(member, slot, &scope);
         let mut next = cursor;
         // The scan takes one step at a time, because a step can't end early when the batch has enough bytes.
         for _ in 0..BITE {
@@ -621,7 +621,7 @@ impl Work<'_> {
         let Work { server, member, tail, progress, pipe, .. } = self;
         let scope = scope(server);
         member.enter();
-        let view = member.view(SlotSet::of_keys(std::iter::once(&*key)), &scope);
+        let view = committed(member, Slot::of(&key), &scope);
         let followed = tail.follow(&server.replog, server.replog.end(), progress, &mut pipe.out);
         let followed = followed.and_then(|()| progress.selection.select(db, &mut pipe.out));
         // A request in the log may have spoiled the copy.
@@ -667,7 +667,7 @@ impl Work<'_> {
     ) -> (R, Offset) {
         let scope = scope(self.server);
         self.member.enter();
-        let view = self.member.view(SlotSet::of_keys(std::iter::once(key)), &scope);
+        let view = committed(&mut self.member, Slot::of(key), &scope);
         let result = look(view.peek_raw(db, key), &self.options, &mut self.payload);
         let end = self.server.replog.end();
         drop(view);
@@ -679,6 +679,17 @@ impl Work<'_> {
     fn follow_log(&mut self, end: Offset) -> Result<(), End> {
         Ok(self.tail.follow(&self.server.replog, end, &mut self.progress, &mut self.pipe.out)?)
     }
+}
+
+/// A view of a slot without the changes of an open transaction. These reach the target through the log, if they are committed.
+fn committed<'v>(
+    member: &'v mut Member,
+    slot: Slot,
+    scope: &'v quorate_keyspace::Scope,
+) -> quorate_keyspace::KeyView<'v> {
+    let mut view = member.view(SlotSet::One(slot), scope);
+    view.drop_draft(slot);
+    view
 }
 
 /// Expired entries are copied too: when they are removed, the log says so.

@@ -59,7 +59,11 @@ impl Inner {
                     set.on_log_closed(server);
                 }
             }
-            Output::Role(role) => self.publish_role(server, &role),
+            Output::Role(role) => {
+                // The stream of a new primary must meet only committed data.
+                everyone.expect("a change of role has exclusive access").exclusive().drop_drafts();
+                self.publish_role(server, &role);
+            }
             Output::Adopt(history) => {
                 server.history.store(Arc::new(history));
                 server.aof.renamed(server);

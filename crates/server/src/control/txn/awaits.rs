@@ -58,7 +58,7 @@ impl Awaits {
             .iter()
             .all(|(key, _)| usize::from(key.db) < databases && node.store.owns(key.slot().index() as u16))
         {
-            return node.answer(origin, false.encode());
+            return node.reply(origin, false.encode());
         }
         for (key, version) in &wait.keys {
             self.serial += 1;
@@ -128,7 +128,7 @@ impl Awaits {
                 self.waking.remove(key);
             }
         }
-        node.answer(origin, is_woken.encode());
+        node.reply(origin, is_woken.encode());
         Some(place)
     }
 }

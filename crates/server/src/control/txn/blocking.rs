@@ -4,30 +4,35 @@
 //! it (`awaits.rs`). Then it runs again. It holds no lock in between.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use quorate_commands::{Args, Flags, Group};
+use quorate_commands::{Args, Group, Split, split};
 use quorate_resp::ReplyWriter;
 use quorate_stdx::UnixMs;
 use quorate_txn::{Host as _, Outcome, RequestId};
 
 use super::host::Node;
 use super::links::Purpose;
-use super::query::{Key, Message, Version, Wait, borrowed, number_of};
-use super::runner::Work;
-use super::split::is_null;
+use super::query::{Key, Message, Version, Wait, borrowed, error_reply, number_of};
+use super::runner::exec;
+use super::work::{Attempt, Product, Work};
 use crate::data::clients::mail::Mail;
-use crate::data::request::dispatch;
+use crate::data::txn::{JobKind, Spanned};
 
 /// The interval at which a waiting request renews its wait. That finds new owners, and clients that are gone.
 pub(super) const RENEWAL: Duration = Duration::from_secs(1);
-const TIMED_OUT: &[u8] = b"LOADING A shard was unavailable or its keys were locked for 4 seconds. Nothing was done";
+/// The interval at which a request runs again that the passing of time may serve.
+const POLL: Duration = Duration::from_millis(100);
+const TIMED_OUT: &str = "LOADING A shard was unavailable or its keys were locked for 4 seconds. Nothing was done";
 
 struct Waiting {
     /// The end of the client's timeout.
     until: Option<UnixMs>,
     kind: &'static str,
+    /// The passing of time may serve it.
+    polls: bool,
     keys: Vec<(Key, Version)>,
     /// Identifies the present calls to the owners.
     round: u64,
@@ -50,34 +55,28 @@ impl Blocked {
     pub(super) fn finish(&mut self, node: &mut Node, request: RequestId, outcome: Outcome) {
         let (server, earlier) = (&node.server, self.waiting.remove(&request));
         let work = node.works.get_mut(&request).expect("a request doesn't end while it runs");
-        let counters = &server.txn.counters;
-        let (counter, error) = match &outcome {
-            Outcome::Committed => (&counters.committed, None),
-            Outcome::Refused(error) => (&counters.refused, Some(&error[..])),
-            Outcome::TimedOut => (&counters.timed_out, Some(TIMED_OUT)),
-            Outcome::Unknown => (&counters.unknown, None),
+        let (counters, is_here) = (&server.txn.counters, matches!(work.attempt, Attempt::Here(..)));
+        let counter = match &outcome {
+            Outcome::Refused(reply) if reply.starts_with(b"-") => &counters.refused,
+            Outcome::Committed | Outcome::Refused(_) => &counters.committed,
+            Outcome::TimedOut => &counters.timed_out,
+            Outcome::Unknown => &counters.unknown,
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        if let Some(error) = error {
-            (work.reply, work.db) = (Vec::new(), work.job.db);
-            ReplyWriter::new(&mut work.reply, work.job.protocol).error(error);
+        work.attempt = Attempt::None;
+        if is_here && work.job.kind == JobKind::Transaction {
+            node.store.count(exec());
         }
-        if outcome == Outcome::Committed {
-            server.txn.note_spanning(server, work.known.keys().map(|key| &key.name[..]));
-            for message in work.messages.drain(..) {
-                match message.is_sharded {
-                    true => server.pubsub.publish_to_shard(server, &message.channel, &message.payload),
-                    false => server.pubsub.publish(server, &message.channel, &message.payload),
-                };
-                server.drivers().publish_to_cluster(message.is_sharded, &message.channel, &message.payload);
-            }
-            if let Some(mut waiting) = wait_of(work) {
-                waiting.until = earlier.map_or(waiting.until, |earlier| earlier.until);
-                self.waiting.insert(request, waiting);
-                return self.renew(node, request);
-            }
+        match outcome {
+            Outcome::Committed => server.txn.note_spanning(server, work.product.notes.keys.iter().map(Vec::as_slice)),
+            Outcome::Refused(reply) => return answer(node, request, Some(Err(reply))),
+            Outcome::TimedOut => return answer(node, request, Some(Err(error_reply(TIMED_OUT)))),
+            Outcome::Unknown => return answer(node, request, None),
         }
-        answer(node, request, outcome != Outcome::Unknown);
+        let Some(mut waiting) = wait_of(work, node.store.now.unix) else { return answer(node, request, Some(Ok(()))) };
+        waiting.until = earlier.map_or(waiting.until, |earlier| earlier.until);
+        self.waiting.insert(request, waiting);
+        self.renew(node, request);
     }
 
     /// An owner has answered a wait. Returns whether the request must run again.
@@ -85,19 +84,28 @@ impl Blocked {
         let Some(waiting) = self.waiting.get_mut(&request).filter(|waiting| waiting.round == round) else {
             return false;
         };
-        let Some(due) =
-            waiting.due.take_if(|_| node.works.get(&request).is_some_and(|work| work.job.alive.strong_count() > 0))
+        let Some(due) = waiting.due.take_if(|_| node.works.get(&request).is_some_and(|work| !work.job.is_abandoned()))
         else {
             return false;
         };
         self.timers.remove(&(due, request))
     }
 
-    pub(super) fn tick(&mut self, node: &mut Node) {
+    /// Returns the requests that must run again.
+    pub(super) fn tick(&mut self, node: &mut Node) -> Vec<RequestId> {
+        let mut again = Vec::new();
         while let Some(&(_, request)) = self.timers.first().filter(|(at, _)| *at <= node.store.now.unix) {
             self.timers.pop_first();
-            self.renew(node, request);
+            let is_in_time = |waiting: &&mut Waiting| waiting.until.is_none_or(|until| node.store.now.unix < until);
+            match self.waiting.get_mut(&request).filter(|waiting| waiting.polls).filter(is_in_time) {
+                Some(waiting) if !node.works[&request].job.is_abandoned() => {
+                    waiting.due = None;
+                    again.push(request);
+                }
+                _ => self.renew(node, request),
+            }
         }
+        again
     }
 
     /// Asks the owners of the keys to wake a request, unless its timeout has passed or its client is gone.
@@ -105,13 +113,13 @@ impl Blocked {
         let (now, round) = (node.store.now.unix, node.next_serial());
         let waiting = self.waiting.get_mut(&request).expect("a request with a timer waits");
         let work = node.works.get_mut(&request).expect("a waiting request doesn't run");
-        if waiting.until.is_some_and(|until| until <= now) || work.job.alive.strong_count() == 0 {
-            work.reply.clear();
-            ReplyWriter::new(&mut work.reply, work.job.protocol).null_array();
+        if waiting.until.is_some_and(|until| until <= now) || work.job.is_abandoned() {
+            work.product.reply.clear();
+            ReplyWriter::new(&mut work.product.reply, work.job.protocol).null_array();
             self.waiting.remove(&request);
-            return answer(node, request, true);
+            return answer(node, request, Some(Ok(())));
         }
-        let renewal = UnixMs(now.0 + RENEWAL.as_millis() as i64);
+        let renewal = UnixMs(now.0 + if waiting.polls { POLL } else { RENEWAL }.as_millis() as i64);
         let due = waiting.until.map_or(renewal, |until| until.min(renewal));
         (waiting.round, waiting.due) = (round, Some(due));
         self.timers.insert((due, request));
@@ -126,47 +134,39 @@ impl Blocked {
     }
 }
 
-/// Sends the reply to the client. If the outcome is not known, its connection is closed instead.
-fn answer(node: &mut Node, request: RequestId, is_known: bool) {
-    let Work { job, reply, db, has_written, .. } = *node.works.remove(&request).expect("a request is answered once");
-    node.server
-        .mail(job.worker, Mail::Spanned { client: job.client, reply: is_known.then_some(reply), db, has_written });
+/// Sends the end of a request to its client: that it is done, its reply if it is not, or `None` if the outcome is unknown.
+fn answer(node: &mut Node, request: RequestId, end: Option<Result<(), Vec<u8>>>) {
+    let Work { job, product, .. } = node.works.remove(&request).expect("a request is answered once");
+    let Product { reply, db, notes } = product;
+    let spanned = match end {
+        Some(Ok(())) => Spanned::Done { reply, db, has_written: notes.has_written, reads: notes.reads },
+        Some(Err(reply)) => Spanned::NotDone { reply },
+        None => Spanned::Unknown,
+    };
+    node.server.mail(job.worker, Mail::Spanned { client: job.client, spanned });
 }
 
 /// The wait of a blocking command that has got nothing. Replaces each `$` of an XREAD by the id that it stands for.
-fn wait_of(work: &mut Work) -> Option<Waiting> {
-    if work.job.is_transaction || !is_null(&work.reply) {
-        return None;
-    }
-    let words = borrowed(&work.job.commands[0]);
-    let args = Args::new(&words);
-    let spec =
-        dispatch::resolve(args).ok().map(|command| command.spec).filter(|spec| spec.flags.has(Flags::BLOCKING))?;
-    let (mut indices, now) = (spec.key_indices(args), work.now.unix);
-    let until = match spec.name {
-        "xread" | "xreadgroup" => {
-            let at = (1..*indices.first()? - 1).rfind(|at| args.is(*at, "BLOCK") && args.int(at + 1).is_ok())?;
-            args.int(at + 1).ok().filter(|millis| *millis > 0).map(|millis| UnixMs(now.0.saturating_add(millis)))
+fn wait_of(work: &mut Work, now: UnixMs) -> Option<Waiting> {
+    let call =
+        work.job.calls.first().filter(|_| work.job.kind == JobKind::Command && split::is_null(&work.product.reply))?;
+    let (spec, block) = (call.command.spec, split::block(call.command.spec, Args::new(&borrowed(&call.words)), now)?);
+    let versions = BTreeMap::from_iter(std::mem::take(&mut work.product.notes.versions));
+    let keys = Vec::from_iter(
+        block.keys.iter().map(|key| (Key::new(work.job.db, key), versions.get(&**key).copied().flatten())),
+    );
+    if spec.split == Split::Streams {
+        let words = &mut Arc::make_mut(&mut work.job).calls[0].words;
+        let ids = words.len() - keys.len();
+        for (id, (_, version)) in words[ids..].iter_mut().zip(&keys).filter(|(id, _)| matches!(&id[..], b"$" | b"+")) {
+            let ((ms, seq), _) = version.unwrap_or_default();
+            *id = format!("{ms}-{seq}").into_bytes();
         }
-        "blmpop" | "bzmpop" => args.deadline(1, now).ok()?,
-        _ => args.deadline(args.len() - 1, now).ok()?,
-    };
-    indices.truncate(if matches!(spec.name, "blmove" | "brpoplpush") { 1 } else { usize::MAX });
-    let keys = indices.iter().map(|index| Key::new(work.job.db, args.at(*index)));
-    let keys: Vec<(Key, Version)> =
-        keys.map(|key| (key.clone(), work.known.get(&key).and_then(|known| known.0))).collect();
+    }
     let kind = match spec.group {
         Group::List => "list",
         Group::SortedSet => "zset",
         _ => "stream",
     };
-    if spec.name == "xread" {
-        let ids = &mut work.job.commands[0][indices.last()? + 1..];
-        for (id, (_, version)) in ids.iter_mut().zip(&keys).filter(|(id, _)| *id == b"$") {
-            let (ms, seq) = version.unwrap_or_default();
-            *id = format!("{ms}-{seq}").into_bytes();
-        }
-    }
-    work.known.clear();
-    Some(Waiting { until, kind, keys, round: 0, due: None })
+    Some(Waiting { until: block.timeout.until, kind, polls: block.polls, keys, round: 0, due: None })
 }

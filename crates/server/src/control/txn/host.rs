@@ -4,20 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::Sender;
 use mio::Poll;
 use quorate_replication::{Input, primary};
 use quorate_resp::encode_request;
 use quorate_stdx::{Now, Offset};
 use quorate_txn::codec::Wire as _;
-use quorate_txn::{Call, Caller, Host, Mark, Outcome, Peer, Piece, Record, Request, RequestId, Response, Slot, Ticket};
+use quorate_txn::{
+    Answers, Call, Caller, Host, Mark, Outcome, Peer, Piece, Query, Ran, Record, Request, RequestId, Response, Slot,
+    Terms, Ticket, TxnId,
+};
 
-use super::Done;
 use super::links::{Links, Purpose, Received};
 use super::query::Message;
-use super::runner::{self, Runner, Task, Work};
+use super::runner::{Results, Runners};
+use super::sequence::Sequence;
 use super::store::Store;
-use crate::data::clients::client::ClientId;
+use super::work::{Attempt, Product, Work};
 use crate::data::clients::mail::Mail;
 use crate::data::forward::topology::address_of;
 use crate::data::txn::{self, DRIVER, Event, Inbox, Postponed, Turn, slot_of};
@@ -42,17 +44,13 @@ pub(super) struct Node {
     /// The messages of this node to itself.
     pub(super) loopback: Vec<(Message, Option<Purpose>)>,
     pub(super) inbox: Inbox,
-    /// The queue of the runner, which starts with the first request.
-    runner: Option<Sender<Task>>,
-    /// Runs brief requests on this thread.
-    own_runner: Option<Box<Runner>>,
-    results: Sender<Done>,
-    /// The spanning requests of our clients, except those that the runner has.
-    pub(super) works: BTreeMap<RequestId, Box<Work>>,
+    runners: Runners,
+    /// The requests that this node coordinates.
+    pub(super) works: BTreeMap<RequestId, Work>,
+    /// How far the attempts that run on this thread have come.
+    pub(super) ran: Vec<(RequestId, Ran)>,
     pub(super) finished: Vec<(RequestId, Outcome)>,
     callers: BTreeMap<Caller, Origin>,
-    /// The connection over which each other process has last asked for locks.
-    gateways: BTreeMap<u64, ClientId>,
     postponed: BTreeMap<Ticket, Postponed>,
     /// Responses that wait for the end of the batch.
     responses: Vec<(Origin, Vec<u8>)>,
@@ -62,21 +60,19 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn new(server: Arc<Storage>, poll: Poll, inbox: Inbox, results: Sender<Done>) -> Node {
+    pub(super) fn new(server: Arc<Storage>, poll: Poll, results: Results) -> Node {
         Node {
             store: Store::new(Arc::clone(&server)),
             server,
             process: rand::random(),
             links: Links::new(poll),
             loopback: Vec::new(),
-            inbox,
-            runner: None,
-            own_runner: None,
-            results,
+            inbox: results.inbox.clone(),
+            runners: Runners::new(results),
+            ran: Vec::new(),
             works: BTreeMap::new(),
             finished: Vec::new(),
             callers: BTreeMap::new(),
-            gateways: BTreeMap::new(),
             postponed: BTreeMap::new(),
             responses: Vec::new(),
             acks: (Offset(0), false),
@@ -85,7 +81,10 @@ impl Node {
     }
 
     pub(super) fn has_work(&self) -> bool {
-        !self.loopback.is_empty() || !self.links.received.is_empty()
+        !self.loopback.is_empty()
+            || !self.links.received.is_empty()
+            || !self.ran.is_empty()
+            || !self.finished.is_empty()
     }
 
     pub(super) fn send(&mut self, to: Peer, message: Message, purpose: Option<Purpose>) {
@@ -95,7 +94,7 @@ impl Node {
         }
     }
 
-    pub(super) fn answer(&mut self, origin: Origin, response: Vec<u8>) {
+    pub(super) fn reply(&mut self, origin: Origin, response: Vec<u8>) {
         self.responses.push((origin, response));
     }
 
@@ -104,10 +103,7 @@ impl Node {
         self.serial
     }
 
-    pub(super) fn caller(&mut self, origin: Origin, request: &Request) -> Caller {
-        if let (Origin::Peer(sender), Request::Lock { id, .. }) = (&origin, request) {
-            self.gateways.insert(id.process, sender.client);
-        }
+    pub(super) fn caller(&mut self, origin: Origin) -> Caller {
         let caller = Caller(self.next_serial());
         self.callers.insert(caller, origin);
         caller
@@ -177,29 +173,45 @@ impl Host for Node {
         self.store.may_write()
     }
 
+    fn is_paused(&self) -> bool {
+        self.store.is_paused()
+    }
+
     fn call(&mut self, to: Peer, call: Call, request: Request) {
         self.send(to, Message::Request { request }, (call != Call::Notice).then_some(Purpose::Call(call)));
     }
 
     fn respond(&mut self, caller: Caller, response: Response) {
         let origin = self.callers.remove(&caller).expect("a request gets one response");
-        self.answer(origin, response.encode());
+        self.reply(origin, response.encode());
     }
 
     fn set_intent(&mut self, slot: Slot, is_set: bool) {
         self.store.set_intent(slot_of(slot), is_set);
     }
 
-    fn read(&mut self, queries: Vec<Piece>) -> Result<Vec<Piece>, Vec<u8>> {
-        self.store.read(queries, &self.gateways)
+    fn answer(&mut self, id: TxnId, terms: &Terms, queries: Vec<Query>) -> Result<Answers, Vec<u8>> {
+        self.store.answer(id, terms, queries)
     }
 
-    fn admit(&mut self, writes: &[Piece]) -> Result<(), Vec<u8>> {
-        self.store.admit(writes)
+    fn is_unchanged(&mut self, id: TxnId) -> bool {
+        self.store.is_unchanged(id)
     }
 
-    fn log(&mut self, writes: &[Piece], record: Option<Record>) {
-        self.store.log(writes, record);
+    fn seal(&mut self, id: TxnId, is_vote: bool) -> Result<Vec<Piece>, Vec<u8>> {
+        self.store.seal(id, is_vote)
+    }
+
+    fn forget(&mut self, id: TxnId, is_confirmed: bool) {
+        self.store.forget(id, is_confirmed);
+    }
+
+    fn commit(&mut self, id: TxnId, writes: &[Piece], record: Option<Record>) {
+        self.store.commit(id, writes, record);
+    }
+
+    fn log(&mut self, record: Record) {
+        self.store.log(record);
     }
 
     fn log_end(&self) -> Offset {
@@ -234,18 +246,20 @@ impl Host for Node {
         }
     }
 
-    fn run(&mut self, request: RequestId, answers: Option<Vec<Piece>>) {
-        let mut work = self.works.remove(&request).expect("a request runs once at a time");
-        if work.is_brief(answers.as_deref()) {
-            let runner = self.own_runner.get_or_insert_with(|| Box::new(Runner::new(Arc::clone(&self.server.data))));
-            let ran = runner.run(&mut work, answers);
-            let _ = self.results.send((request, work, ran));
-            return;
+    fn run(&mut self, request: RequestId, answers: Option<Vec<Vec<u8>>>) {
+        let work = self.works.get_mut(&request).expect("a request lasts until its outcome");
+        if answers.is_none() {
+            let map = Arc::clone(self.store.map().expect("only a node of a cluster coordinates"));
+            work.product = Product::of(&work.job);
+            work.attempt = match work.needs_thread(&map) {
+                true => Attempt::Thread(self.runners.begin(&self.server.data, request, Arc::clone(&work.job), map)),
+                false => Attempt::Here(Sequence::default(), map),
+            };
         }
-        let runner = self
-            .runner
-            .get_or_insert_with(|| runner::start(&self.server.data, self.results.clone(), self.inbox.clone()));
-        let _ = runner.send(Task { request, work, answers });
+        match (&work.attempt, answers) {
+            (Attempt::Thread(thread), answers) => answers.into_iter().for_each(|answers| _ = thread.send(answers)),
+            (_, answers) => self.ran.push((request, work.run_here(answers))),
+        }
     }
 
     fn finish(&mut self, request: RequestId, outcome: Outcome) {

@@ -1,6 +1,6 @@
 //! The driver's connections to other nodes. They are apart from the gateway's links, so that no queue of requests delays a vote.
 //!
-//! A message is the command `TXN number bytes`. Its response is an array of the number and other bytes, and may overtake others.
+//! A message is the command `TXN number bytes...`. Its response is an array of the number and other bytes, and may overtake others.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -27,6 +27,8 @@ const SILENCE: Duration = Duration::from_secs(8);
 /// The shortest time between two warnings about refused connections.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 const READ: usize = 64 << 10;
+/// Most bytes in one argument of a message. The smallest `proto-max-bulk-len` is 1 MiB.
+const CHUNK: usize = 1 << 20;
 
 /// Says who gets the response to a message.
 #[derive(Debug, Clone, Copy)]
@@ -78,10 +80,6 @@ impl Links {
         Peer(index as u32)
     }
 
-    pub(super) fn connected(&self) -> Vec<Peer> {
-        self.connections.keys().copied().collect()
-    }
-
     /// Queues a message until the next [`Links::flush`]. Only one with a purpose is answered.
     pub(super) fn send(&mut self, data: &Data, to: Peer, message: &Message, purpose: Option<Purpose>) {
         if !self.connections.contains_key(&to) {
@@ -99,7 +97,8 @@ impl Links {
         }
         pending.extend(purpose.map(|purpose| (number, purpose)));
         let output = login.as_mut().map_or(&mut link.output, |(_, queued)| queued);
-        encode_request(output, &[b"TXN", number.to_string().as_bytes(), &message.encode()]);
+        let (number, bytes) = (number.to_string(), message.encode());
+        encode_request(output, &Vec::from_iter([b"TXN", number.as_bytes()].into_iter().chain(bytes.chunks(CHUNK))));
     }
 
     fn connect(&self, data: &Data, to: Peer) -> io::Result<Connection> {

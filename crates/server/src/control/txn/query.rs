@@ -1,18 +1,19 @@
-//! The content of the pieces that the machines carry for each slot: queries, answers and writes.
+//! The content of the bytes that the machines carry: steps, their answers, and writes.
 
+use quorate_commands::Flags;
 use quorate_keyspace::{Db, Slot};
+use quorate_resp::{Protocol, ReplyWriter};
 use quorate_txn::codec::Wire;
-use quorate_txn::{Piece, Request, wire};
+use quorate_txn::{Piece, Query, Request, wire};
 
-/// A key up to this weight travels to the coordinator as a copy. The limit doubles with each further query for the key, so that
-/// a script which makes many dependent calls on one key ends up with a copy.
-pub(super) const COPY_UP_TO: u64 = 16 << 10;
-/// Most bytes that an attempt may fetch, and that it may write.
-pub(super) const BYTES_MAX: u64 = 64 << 20;
-pub(super) const TOO_LARGE: &[u8] =
-    b"ERR The request would copy more than 64 MiB between shards, and was not done. Give its keys the same hash tag";
-pub(super) const REPLY_TOO_LONG: &[u8] =
-    b"ERR The reply would exceed the client's output limit, so the request was not done. Ask for less at a time";
+/// Most bytes of the copies for one command, and of the writes in one vote.
+pub(super) const BYTES_MAX: usize = 64 << 20;
+pub(super) const TOO_LARGE: &str =
+    "ERR The request would copy more than 64 MiB between shards, and was not done. Give its keys the same hash tag";
+pub(super) const REPLY_TOO_LONG: &str =
+    "ERR The reply would exceed the client's output limit, so the request was not done. Ask for less at a time";
+pub(super) const MALFORMED: &str =
+    "ERR Two nodes don't understand each other's transactions. Give them the same version and databases";
 
 /// A message between the drivers of two nodes.
 pub(super) enum Message {
@@ -23,13 +24,7 @@ pub(super) enum Message {
     Await {
         wait: Wait,
     },
-    Unwatch {
-        ids: Vec<WatchId>,
-    },
 }
-
-/// The number of a gateway's process, and a number of its choice.
-pub(super) type WatchId = (u64, u64);
 
 pub(super) struct Wait {
     /// Identifies the blocked client in the cluster.
@@ -45,60 +40,55 @@ pub(super) struct Key {
     pub(super) name: Vec<u8>,
 }
 
-/// The last id of a stream; `None` for any other value.
-pub(super) type Version = Option<(u64, u64)>;
+/// The last id of a stream, and a hash of the positions of its groups; `None` for any other value.
+pub(super) type Version = Option<((u64, u64), u64)>;
 
-/// A command on one key.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The content of a [`Query`].
 pub(super) struct Step {
-    pub(super) words: Vec<Vec<u8>>,
-    pub(super) is_resp3: bool,
+    pub(super) action: Action,
+    pub(super) gate: Gate,
+    /// The name of the client's command, if the statistics count it at this step; otherwise empty.
+    pub(super) counts_as: Vec<u8>,
 }
 
-pub(super) enum Query {
-    /// Asks for a copy of a key. The participant tries `steps` on a heavier key, with this time and seed, and takes them back.
-    /// Without steps, a heavier key is an error.
-    Key {
-        key: Key,
-        copy_up_to: u64,
-        steps: Vec<Step>,
-        now: i64,
-        seed: u64,
+pub(super) enum Action {
+    /// Only locks the slots.
+    Lock {},
+    /// Runs a command. One on a whole database sees only the query's slots. All replies of a round may have `room` bytes.
+    Command {
+        db: u16,
+        words: Vec<Vec<u8>>,
+        is_resp3: bool,
+        is_of_script: bool,
+        room: u64,
     },
-    /// Begins to watch a key, or asks whether it has changed since.
+    /// Asks for a copy of a key. Without `is_whole`, an empty payload stands for its value.
+    Copy {
+        key: Key,
+        is_whole: bool,
+    },
+    /// Adds a write to the draft.
+    Write {
+        write: Write,
+    },
+    /// Asks whether a key has changed since the client's WATCH with this number.
     Watch {
         key: Key,
-        id: WatchId,
-        begins: bool,
+        number: u64,
     },
     Save {
         step: SaveStep,
     },
-    /// Only locks its slot. The answer for one slot stands for all of a shard.
-    Shard {},
-    /// Asks for the keys of a shard whose slots are all locked.
-    Names {
-        search: Search,
-    },
 }
 
-/// The keys that KEYS, SCAN, DBSIZE or RANDOMKEY needs.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Search {
-    pub(super) db: u16,
-    pub(super) first_slot: u16,
-    pub(super) pattern: Vec<u8>,
-    /// The type of their values; `None` for any.
-    pub(super) kind: Option<Vec<u8>>,
-    /// This number of random keys is enough; `None` asks for all.
-    pub(super) sample: Option<u64>,
-}
-
-#[derive(Clone, Default)]
-pub(super) struct Found {
-    /// The number of all keys in the database.
-    pub(super) count: u64,
-    pub(super) names: Vec<Vec<u8>>,
+/// The conditions under which an owner refuses a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Gate {
+    Open,
+    /// If it takes no writes.
+    Write,
+    /// Also if its memory is full.
+    Memory,
 }
 
 /// The steps of a primary in a BGSAVE over all shards.
@@ -110,29 +100,30 @@ pub(super) enum SaveStep {
 }
 
 pub(super) enum Answer {
-    Key { key: Key, version: Version, value: Value },
-    Watch { has_changed: bool },
-    Save { next: SaveStep },
-    Shard {},
-    Names { search: Search, found: Found },
-}
-
-pub(super) enum Value {
-    Absent,
-    /// The key may have expired. The run then removes it, like any command.
+    /// `version` is that of the command's first key. `is_untracked` says that the client caches keys of which it won't hear.
+    Reply {
+        bytes: Vec<u8>,
+        version: Version,
+        is_untracked: bool,
+        has_changed: bool,
+    },
+    /// The step has not passed its gate.
+    Refused {
+        error: Vec<u8>,
+    },
+    /// The payload and the expiry of a key that exists at the owner's time `now`.
     Copy {
-        payload: Vec<u8>,
-        expiry: Option<i64>,
+        value: Option<(Vec<u8>, Option<i64>)>,
+        now: i64,
+        is_untracked: bool,
     },
-    Tried {
-        steps: Vec<Tried>,
+    Watch {
+        has_changed: bool,
     },
-}
-
-pub(super) struct Tried {
-    pub(super) step: Step,
-    pub(super) reply: Vec<u8>,
-    pub(super) writes: Vec<Piece>,
+    /// `next` is `None` once the primary's snapshot has begun.
+    Save {
+        next: Option<SaveStep>,
+    },
 }
 
 /// Votes keep these in the log, so their form must not change. A piece without bytes only keeps its slot locked.
@@ -143,35 +134,37 @@ pub(super) enum Write {
     Event { key: Key, class: u32, name: Vec<u8> },
     /// FLUSHDB, FLUSHALL or SWAPDB. Each shard gets it once, and has all of its slots locked.
     Databases { db: u16, request: Vec<u8> },
+    /// PUBLISH or SPUBLISH, in the slot of the channel.
+    Message { channel: Vec<u8>, payload: Vec<u8>, is_sharded: bool },
 }
 
-/// The key, the class and the name of a keyspace notification.
-pub(super) type Event = (Key, u32, Vec<u8>);
-
-wire!(enum Message { 1 => Request { request }, 2 => Await { wait }, 3 => Unwatch { ids } });
+wire!(enum Message { 1 => Request { request }, 2 => Await { wait } });
 wire!(struct Wait { waiter, kind, keys });
 wire!(struct Key { db, name });
-wire!(struct Step { words, is_resp3 });
-wire!(struct Search { db, first_slot, pattern, kind, sample });
-wire!(struct Found { count, names });
-wire!(enum Query {
-    1 => Key { key, copy_up_to, steps, now, seed },
-    2 => Watch { key, id, begins },
-    3 => Save { step },
-    4 => Shard {},
-    5 => Names { search },
+wire!(struct Step { action, gate, counts_as });
+wire!(enum Action {
+    1 => Lock {},
+    2 => Command { db, words, is_resp3, is_of_script, room },
+    3 => Copy { key, is_whole },
+    4 => Write { write },
+    5 => Watch { key, number },
+    6 => Save { step },
 });
+wire!(enum Gate { 1 => Open {}, 2 => Write {}, 3 => Memory {} });
 wire!(enum Answer {
-    1 => Key { key, version, value },
-    2 => Watch { has_changed },
-    3 => Save { next },
-    4 => Shard {},
-    5 => Names { search, found },
+    1 => Reply { bytes, version, is_untracked, has_changed },
+    2 => Refused { error },
+    3 => Copy { value, now, is_untracked },
+    4 => Watch { has_changed },
+    5 => Save { next },
 });
 wire!(enum SaveStep { 1 => Lock {}, 2 => Begin {}, 3 => Check {} });
-wire!(enum Value { 1 => Absent {}, 2 => Copy { payload, expiry }, 3 => Tried { steps } });
-wire!(struct Tried { step, reply, writes });
-wire!(enum Write { 1 => Effect { db, request }, 2 => Event { key, class, name }, 3 => Databases { db, request } });
+wire!(enum Write {
+    1 => Effect { db, request },
+    2 => Event { key, class, name },
+    3 => Databases { db, request },
+    4 => Message { channel, payload, is_sharded },
+});
 
 pub(super) fn number_of(slot: Slot) -> quorate_txn::Slot {
     quorate_txn::Slot(slot.index() as u16)
@@ -185,11 +178,53 @@ impl Key {
     pub(super) fn slot(&self) -> Slot {
         Slot::of(&self.name)
     }
+}
 
-    /// A piece for the slot of this key.
-    pub(super) fn piece(&self, content: &impl Wire) -> Piece {
-        Piece { slot: number_of(self.slot()), bytes: content.encode() }
+impl Step {
+    /// A step that no gate refuses and no statistic counts.
+    pub(super) fn of(action: Action) -> Step {
+        Step { action, gate: Gate::Open, counts_as: Vec::new() }
     }
+
+    /// The query for these slots, which have one owner.
+    pub(super) fn on(&self, slots: impl IntoIterator<Item = Slot>) -> Query {
+        Query { slots: slots.into_iter().map(number_of).collect(), bytes: self.encode() }
+    }
+}
+
+impl Gate {
+    /// The gate of a command outside of a script.
+    pub(super) fn of(flags: Flags) -> Gate {
+        match (flags.has(Flags::DENY_OOM), flags.has(Flags::WRITE)) {
+            (true, _) => Gate::Memory,
+            (false, true) => Gate::Write,
+            (false, false) => Gate::Open,
+        }
+    }
+}
+
+impl Answer {
+    pub(super) fn reply(bytes: Vec<u8>, has_changed: bool) -> Answer {
+        Answer::Reply { bytes, version: None, is_untracked: false, has_changed }
+    }
+
+    /// # Errors
+    /// A reply for the client.
+    pub(super) fn decode_all(answers: Vec<Vec<u8>>) -> Result<Vec<Answer>, Vec<u8>> {
+        answers.into_iter().map(|answer| Answer::decode(&answer).ok_or_else(|| error_reply(MALFORMED))).collect()
+    }
+}
+
+impl Write {
+    pub(super) fn piece(&self, slot: Slot) -> Piece {
+        Piece { slot: number_of(slot), bytes: self.encode() }
+    }
+}
+
+pub(super) fn error_reply(text: impl AsRef<[u8]>) -> Vec<u8> {
+    let mut reply = Vec::new();
+    ReplyWriter::new(&mut reply, Protocol::Resp2).error(text.as_ref());
+    reply
 }
 
 pub(super) fn borrowed(words: &[Vec<u8>]) -> Vec<&[u8]> {

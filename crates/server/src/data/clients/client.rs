@@ -16,6 +16,7 @@ use quorate_replication::{Introduction, LinkId};
 use quorate_resp::{Lent, Protocol, ReplyWriter, RequestParser};
 use quorate_stdx::{Mono, Offset};
 
+pub use crate::data::clients::id::ClientId;
 use crate::data::clients::permit::ConnectionPermit;
 use crate::data::clients::relay_state::RelayState;
 use crate::data::clients::sessions::{Owner, SessionCell};
@@ -44,10 +45,6 @@ fn allocated(bytes: usize) -> usize {
         _ => bytes.next_multiple_of(1 << ((bytes - 1).ilog2() - 2)),
     }
 }
-
-/// A client's ID. No other client gets the same one while the server runs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ClientId(pub u64);
 
 /// A client, shared by all threads that refer to it.
 pub struct Client {
@@ -350,10 +347,9 @@ pub struct Session {
     pub relay: Option<Box<RelayState>>,
     /// Set for a client of the plain port, and for its guests.
     pub plain: Option<Box<Plain>>,
-    /// The reply to GATEWAY HELLO, until GATEWAY OPEN.
-    pub challenge: Option<Box<[u8; 16]>>,
-    /// Another node has logged in with GATEWAY OPEN.
-    pub is_peer: bool,
+    /// Set while the driver has a request of it on several shards. A weak reference tells the driver whether the client is there.
+    pub spanning: Option<Arc<()>>,
+    pub node_login: NodeLogin,
     /// Bytes that it contributes to its thread's sum for `maxmemory-clients`.
     pub weight: usize,
     pub traffic: Traffic,
@@ -361,7 +357,23 @@ pub struct Session {
     pub commands: u64,
 }
 
+/// How far another node has come with its login.
+#[derive(Default)]
+pub enum NodeLogin {
+    #[default]
+    None,
+    /// With the reply to GATEWAY HELLO, until GATEWAY OPEN.
+    Challenged(Box<[u8; 16]>),
+    Open,
+}
+
 impl Session {
+    /// Whether it is the connection of another node.
+    #[inline]
+    pub fn is_peer(&self) -> bool {
+        matches!(self.node_login, NodeLogin::Open)
+    }
+
     /// Whether the client must log in first.
     #[inline]
     pub fn is_stranger(&self, published: &Published) -> bool {
@@ -431,8 +443,8 @@ impl Session {
             is_moving: false,
             relay: None,
             plain: None,
-            challenge: None,
-            is_peer: false,
+            spanning: None,
+            node_login: NodeLogin::None,
             weight: 0,
             traffic: Traffic::default(),
             commands: 0,
@@ -455,6 +467,11 @@ impl Session {
 
     pub fn guest_mut(&mut self) -> Option<&mut Guest> {
         if let Some(Plain::Guest(guest)) = self.plain.as_deref_mut() { Some(guest) } else { None }
+    }
+
+    /// The words of the blocking request with which a client of the plain port waits elsewhere; none if it doesn't.
+    pub fn awaited(&self) -> &[Vec<u8>] {
+        self.front().filter(|front| front.is_blocked() || self.spanning.is_some()).map_or(&[], |front| &front.blocking)
     }
 
     /// Lets a client of the plain port stay after a change of our role, unless it has output from before. It reads no replica's keys.

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crossbeam_queue::SegQueue;
 use mio::Waker;
 use quorate_acl::{Reason, User};
-use quorate_keyspace::{Db, Ticket};
+use quorate_keyspace::Ticket;
 
 use crate::data::clients::client::{ClientId, Peer, Socket};
 use crate::data::clients::handoff::{BatchEnd, ObserverHandoff, ReturnHandoff, UpstreamHandle};
@@ -14,7 +14,7 @@ use crate::data::clients::permit::ConnectionPermit;
 use crate::data::push::maintenance::Notice;
 use crate::data::push::pubsub::Message;
 use crate::data::request::blocked::Waiter;
-use crate::data::txn::Turn;
+use crate::data::txn::{Spanned, Turn};
 
 /// A message to a network thread. "Its clients" are those of the receiving thread.
 pub enum Mail {
@@ -102,14 +102,7 @@ pub enum Mail {
     /// One of its clients has met an intent, and may try again.
     Turn { client: ClientId, turn: Turn },
     /// A request of one of its clients has spanned shards, and is over.
-    Spanned {
-        client: ClientId,
-        /// `None` if the outcome is unknown.
-        reply: Option<Vec<u8>>,
-        /// The database that the request has left selected.
-        db: Db,
-        has_written: bool,
-    },
+    Spanned { client: ClientId, spanned: Spanned },
     /// The next request of one of its clients is for the new primary.
     Relay(ClientId),
     /// The new primary has answered requests of one of its clients.

@@ -18,12 +18,12 @@ use crate::os::log;
 /// Whether the limits for clients apply. Replicas, our primary and other nodes have limits of their own.
 #[inline]
 pub fn applies(session: &Session) -> bool {
-    matches!(session.kind, Kind::Normal | Kind::Monitor) && !session.is_peer
+    matches!(session.kind, Kind::Normal | Kind::Monitor) && !session.is_peer()
 }
 
 /// The limit of the client's class. Another node has none: it asks for many clients, and a bounded amount for each.
 pub fn of_class(published: &Published, session: &Session) -> OutputLimit {
-    if session.is_peer {
+    if session.is_peer() {
         return OutputLimit::default();
     }
     published.output_limits[if session.is_subscriber() { 2 } else { 0 }]

@@ -14,7 +14,6 @@ use quorate_config::{Config, DefaultChannels, Kept, ParseError, UserLines, repla
 use crate::data::clients::client::{Client, ClientId, Closing, Session};
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
-use crate::data::forward::state::Front;
 use crate::data::request::guard;
 use crate::data::request::table::table;
 use crate::data::state::Data;
@@ -186,7 +185,7 @@ pub fn dismiss(data: &Data, victims: Vec<ClientId>) {
 
 /// Whether a client of the plain port waits elsewhere with a request that this user may not send.
 fn awaits_more(session: &Session, user: &User) -> bool {
-    let words: Vec<&[u8]> = session.front().into_iter().flat_map(Front::awaited).map(Vec::as_slice).collect();
+    let words: Vec<&[u8]> = session.awaited().iter().map(Vec::as_slice).collect();
     let command = words.first().and_then(|name| table().find(name));
     command.is_some_and(|command| guard::check(user, command, Args::new(&words)).is_err())
 }

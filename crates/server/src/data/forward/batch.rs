@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_commands::{Args, Flags};
-use quorate_keyspace::Db;
+use quorate_commands::{Args, Flags, Special};
+use quorate_keyspace::{Db, Slot};
 use quorate_resp::{Limits, Request, Requests, encode_request};
 use quorate_route::{Batch, End, Message, Policy, Stop};
 use quorate_scripting::ScriptId;
@@ -12,8 +12,7 @@ use quorate_scripting::ScriptId;
 use crate::data::clients::client::{Closing, ReplyMode, Session};
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::placement::{self, Placement, is_repeatable, policy};
-use crate::data::forward::spanning;
-use crate::data::forward::state::{GuestHandle, Outcome, SentBatch, Sequel, Task};
+use crate::data::forward::state::{GuestHandle, Outcome, SentBatch, Task};
 use crate::data::request::dispatch::resolve;
 use crate::data::request::table::Command;
 
@@ -24,9 +23,12 @@ const HINTS_AT_ONCE: u32 = 3;
 
 /// The scripts that a request names, or the transaction that it runs.
 pub(super) fn scripts_of(session: &Session, command: &Command, args: Args<'_>) -> Vec<ScriptId> {
-    let names_one = |command: &Command| matches!(command.spec.name, "evalsha" | "evalsha_ro");
-    let queue =
-        session.transaction.iter().filter(|_| command.spec.name == "exec").flat_map(|transaction| &transaction.queue);
+    let names_one = |command: &Command| command.spec.special == Special::EvalSha;
+    let queue = session
+        .transaction
+        .iter()
+        .filter(|_| command.spec.special == Special::Exec)
+        .flat_map(|transaction| &transaction.queue);
     let queued = queue.filter(|queued| names_one(queued.command)).map(|queued| queued.words()[1]);
     queued.chain(args.get(1).filter(|_| names_one(command))).filter_map(ScriptId::parse).collect()
 }
@@ -37,7 +39,7 @@ impl Gateway<'_> {
         if !self.links.outgoing[link].is_open() {
             return self.wait();
         }
-        if self.scatter() {
+        if self.scatter() || self.bundle() {
             return;
         }
         let (guest, input) = (self.guest_at(link), std::mem::take(&mut self.session.input));
@@ -52,19 +54,25 @@ impl Gateway<'_> {
             transaction.queue.iter().for_each(|queued| encode_request(&mut queue, &queued.words()));
             queue
         });
-        let is_raised = self.session.watch.as_ref().is_some_and(|watch| watch.flag.load(Ordering::Acquire));
-        let mut batch = Batch {
+        let watch = self.session.watch.as_ref().filter(|_| sent.is_exec);
+        let watched = Vec::from_iter(watch.iter().flat_map(|watch| &watch.keys).map(|(db, key, _)| (db.0, &**key)));
+        // A guest of d44b77b checks only its own watch. It would miss a change from before a slot came to it.
+        let is_owner = |key: &[u8]| self.links.topology.owner(Slot::of(key)) == Some(&self.links.outgoing[link].target);
+        let has_moved = watched.iter().all(|(_, key)| is_owner(key))
+            && self
+                .front
+                .guests
+                .iter()
+                .any(|other| (other.watch == self.front.watch) != (other.number == guest.number));
+        let batch = Batch {
             is_asking: self.front.attempt.asks.is_some(),
-            is_watch_broken: is_raised || self.front.watcher != guest.number,
+            is_watch_broken: watch.is_some_and(|watch| has_moved || watch.flag.load(Ordering::Acquire)),
             scripts: self.front.attempt.sends_scripts.then(|| sources.iter().map(|source| &**source).collect()),
             queue: queue.as_deref(),
             requests: &input[..sent.len],
+            watched,
             ..self.header()
         };
-        if matches!(sent.sequel, Sequel::Watch(_)) && self.session.watch.is_none() {
-            self.front.watch += 1;
-            batch.watch = self.front.watch;
-        }
         self.links.outgoing[link].wire.send(guest.number, &Message::Run(batch));
         self.session.input = input;
         self.begin(Task::Batch(sent));
@@ -72,16 +80,15 @@ impl Gateway<'_> {
 
     /// Finds the requests that go to the guest together, and the sources that its owner has asked for.
     fn collect(&mut self, guest: GuestHandle, input: &[u8]) -> (SentBatch, Vec<Arc<[u8]>>) {
-        let (sent_at, sequel) = (self.now, Sequel::Nothing);
         let mut sent = SentBatch {
             guest,
-            sent_at,
+            sent_at: self.now,
             len: 0,
             count: 0,
             is_repeatable: true,
             is_blocking: false,
             has_replied: false,
-            sequel,
+            is_exec: false,
         };
         let (mut requests, mut sources) = (Requests::new(input), Vec::new());
         let is_alone = self.is_alone();
@@ -106,17 +113,13 @@ impl Gateway<'_> {
                     .filter_map(|id| self.data.scripts.source(id))
                     .collect();
             }
-            match command.spec.name {
+            match command.spec.special {
                 // The client may use the script's name for keys of another node.
-                "eval" | "eval_ro" if counts_keys(args) => self.data.scripts.remember(args.at(1)),
-                "watch" => {
-                    sent.sequel =
-                        Sequel::Watch(args.from(1).iter().map(|key| (self.session.db, (*key).into())).collect())
-                }
-                "exec" => sent.sequel = Sequel::Exec,
+                Special::Eval if counts_keys(args) => self.data.scripts.remember(args.at(1)),
+                Special::Exec => sent.is_exec = true,
                 _ => {}
             }
-            if is_alone || sent.is_blocking || !matches!(sent.sequel, Sequel::Nothing) {
+            if is_alone || sent.is_blocking || sent.is_exec {
                 break;
             }
         }
@@ -133,14 +136,16 @@ impl Gateway<'_> {
 
     /// Whether a request may join the batch for a guest.
     fn may_follow(&self, guest: GuestHandle, command: &Command, args: Args<'_>) -> bool {
-        let is_there = || match self.place(&placement::slots(self.session, command, args)) {
+        let is_there = || match self
+            .place(placement::needs(self.session, command, args), &placement::slots(self.session, command, args))
+        {
             Placement::At(target) => target == self.links.outgoing[guest.link].target,
-            Placement::Nowhere | Placement::Spans => false,
+            Placement::Home(_) | Placement::Gateway | Placement::Nowhere => false,
         };
         policy(self.data.is_clustered, command, args) == Policy::Keys
             && !command.spec.flags.has(Flags::BLOCKING)
             && self.is_admitted(command, args)
-            && (!self.data.is_clustered || (is_there() && !spanning::takes(self.data, self.session, command, args)))
+            && (!self.data.is_clustered || is_there())
     }
 
     /// The owner has answered all requests of the batch that it has run.
@@ -157,13 +162,16 @@ impl Gateway<'_> {
             }
             let count = if done == sent.len { sent.count } else { 1 };
             self.local.stats.gateway.forwarded.add(count as i64);
-            self.apply(sent.sequel, sent.guest, Db(end.db));
+            if sent.is_exec {
+                (self.session.transaction, self.session.watch, self.session.db) = (None, None, Db(end.db));
+            }
+            end.span.into_iter().for_each(|span| self.after_span(span));
             self.count_answered(count);
         }
         let attempt = &mut self.front.attempt;
         match end.stop {
             None => return self.resume(),
-            Some(Stop::Wait) => return self.wait(),
+            Some(Stop::Wait | Stop::Spans) => return self.wait(),
             Some(Stop::Ask(_) | Stop::Follows(_)) if attempt.repeats >= HINTS_AT_ONCE && attempt.repeats % 2 == 1 => {
                 return self.wait();
             }
@@ -173,27 +181,10 @@ impl Gateway<'_> {
                 links.topology.on_follows(&links.outgoing[sent.guest.link].target, primary);
             }
             Some(Stop::NoScript) => attempt.sends_scripts = true,
-            Some(Stop::Spans) => attempt.outcome = Some(Outcome::Spans),
             Some(Stop::Refused(error)) => attempt.outcome = Some(Outcome::Refused(error)),
         }
         attempt.repeats += 1;
         self.resume();
-    }
-
-    fn apply(&mut self, sequel: Sequel, guest: GuestHandle, db: Db) {
-        match sequel {
-            Sequel::Nothing => {}
-            Sequel::Exec => (self.session.transaction, self.session.watch, self.session.db) = (None, None, db),
-            Sequel::Watch(keys) => {
-                // Only one guest can check its keys together with EXEC.
-                let is_split = self.session.watch.is_some() && self.front.watcher != guest.number;
-                let watch = self.session.watch.get_or_insert_default();
-                watch.flag.fetch_or(is_split, Ordering::AcqRel);
-                watch.bytes += keys.iter().map(|(_, key)| key.len()).sum::<usize>();
-                watch.keys.extend(keys.into_iter().map(|(db, key)| (db, key, false)));
-                self.front.watcher = guest.number;
-            }
-        }
     }
 
     /// The guest of the batch is gone, and has not reported its end.

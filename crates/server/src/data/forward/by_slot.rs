@@ -2,7 +2,7 @@
 //!
 //! The export of a slot judges a logged command by its first key, and replicas of Redis rely on one slot for each command.
 
-use quorate_commands::{Args, Effects, Indices, Spec, TABLE};
+use quorate_commands::{Args, Effects, Indices, Keys, Spec, Special, Split, TABLE};
 use quorate_formats::dump;
 use quorate_formats::rdb::WriteOptions;
 use quorate_keyspace::{Db, KeyView, Slot};
@@ -27,16 +27,18 @@ pub fn rewrite(view: &KeyView<'_>, effects: &mut Effects, spec: &Spec, db: Db, a
     let dirty = effects.dirty();
     effects.clear();
     effects.changed(dirty as usize);
-    match spec.name {
-        "del" | "unlink" => args.from(1).iter().for_each(|key| effects.record(db, &[spec.name.as_bytes(), key])),
-        "mset" | "msetnx" => args.from(1).chunks(2).for_each(|pair| effects.record(db, &[b"SET", pair[0], pair[1]])),
-        "smove" => {
+    match spec.split {
+        Split::Sum => args.from(1).iter().for_each(|key| effects.record(db, &[spec.name.as_bytes(), key])),
+        _ if matches!(spec.keys, [(Keys::Span { step: 2, .. }, _)]) => {
+            args.from(1).chunks(2).for_each(|pair| effects.record(db, &[b"SET", pair[0], pair[1]]))
+        }
+        Split::Member => {
             effects.record(db, &[b"SREM", args.at(1), args.at(3)]);
             effects.record(db, &[b"SADD", args.at(2), args.at(3)]);
         }
-        "rpoplpush" | "brpoplpush" => record_move(view, effects, db, args, (false, true)),
-        "lmove" | "blmove" => record_move(view, effects, db, args, (args.is(3, "LEFT"), args.is(4, "LEFT"))),
-        "copy" => {
+        Split::Element if args.len() <= 4 => record_move(view, effects, db, args, (false, true)),
+        Split::Element => record_move(view, effects, db, args, (args.is(3, "LEFT"), args.is(4, "LEFT"))),
+        _ if spec.special == Special::Copy => {
             let named = (3..args.len()).rfind(|at| args.is(*at, "DB")).and_then(|at| args.int(at + 1).ok());
             record_whole(view, effects, named.map_or(db, |number| Db(number as u16)), args.at(2));
         }

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use quorate_commands::{Args, CommandError, Flags};
+use quorate_commands::{Args, CommandError, Flags, Special};
 use quorate_keyspace::{Place, SlotSet};
 use quorate_resp::Protocol;
-use quorate_route::{Policy, is_about_one_node};
+use quorate_route::{Needs, Policy, is_about_one_node};
 use quorate_scripting::ScriptId;
 
 use crate::data::clients::client::{Client, Excess, Kind, ReplyMode};
@@ -22,11 +22,13 @@ use crate::data::request::gates;
 use crate::data::request::guard::{self, Refusal};
 use crate::data::request::table::{Command, table};
 use crate::data::scripts::cache::Retention;
+use crate::data::txn::intents::has_other_shards;
 
 const NOT_IN_MULTI: &str = "ERR This command goes to several nodes, so the plain port refuses it inside a transaction";
 const MIXED: &str = "ERR On the plain port, a transaction can't both use data and change its connection";
 const PASSWORD: &str = "ERR The nodes log in at each other with this password, so it must change in steps. Run ACL SETUSER default \
                         >NEW, then CONFIG SET masterauth NEW, then ACL SETUSER default <OLD";
+const SEVERAL_SNAPSHOTS: &str = "ERR Each shard has a snapshot of its own. Use 'quorate cluster backup'";
 const ONE_DATABASE: &str = "ERR This cluster has one database. Set cluster-databases on all of its nodes";
 
 enum Decision {
@@ -68,10 +70,7 @@ impl Worker {
                 step
             }
             Some(Decision::RunFirst(policy)) => self.run_first(client, words, policy),
-            Some(Decision::Spans(command)) => {
-                self.thread.local.stats.gateway.spanning.add(1);
-                spanning::on_request(&mut self.thread, client, command, args)
-            }
+            Some(Decision::Spans(command)) => spanning::on_request(&mut self.thread, client, command, args),
         }
     }
 
@@ -154,29 +153,36 @@ impl Gateway<'_> {
             return self.refuse(command, error);
         }
         if self.session.transaction.is_some() && !dispatch::runs_inside_multi(command) {
+            let published = &self.local.published;
+            // Only then does it know the state of the shard that will run the transaction.
+            if placement::is_settled_here(published, std::iter::empty()) && !has_other_shards(published) {
+                return Decision::Run;
+            }
             self.session.commands += 1;
             dispatch::queue(self.local, self.session, command, args);
             return Decision::Made(Step::Done);
         }
-        if self.data.is_clustered && spanning::takes(self.data, self.session, command, args) {
+        if self.links.topology.primaries.len() > 1 && placement::saves_all(command, args) {
             return Decision::Spans(command);
         }
         match policy {
-            Policy::Here if command.spec.name == "reset" => Decision::RunAndStartOver,
+            Policy::Here if command.spec.special == Special::Reset => Decision::RunAndStartOver,
             Policy::Watch if self.session.transaction.is_some() => Decision::Run,
             Policy::Here | Policy::Refused(_) => Decision::Run,
             Policy::Info if quorate_route::info::is_own(args.from(1)) => Decision::Run,
             Policy::Info | Policy::EachNode(_) | Policy::Tracking => Decision::RunFirst(policy),
-            Policy::AllShards => Decision::Spans(command),
+            // One shard has all keys, so a snapshot of any of its nodes is complete.
+            Policy::Snapshot if self.links.topology.primaries.len() == 1 => Decision::Run,
+            Policy::Snapshot => self.refuse(command, CommandError::text(SEVERAL_SNAPSHOTS)),
             Policy::Exec => self.decide_exec(command, args),
-            Policy::Keys | Policy::Scan | Policy::Watch => {
+            Policy::Keys | Policy::Scan | Policy::AllShards => {
                 let slots = match place.filter(|_| command.has_one_key_first) {
                     Some(place) => SlotSet::One(place.slot),
                     None => placement::slots(self.session, command, args),
                 };
-                self.route(command, &slots)
+                self.route(command, args, &slots)
             }
-            Policy::ReadShards(_) | Policy::EachShard(_) | Policy::Wait | Policy::Listen { .. } => {
+            Policy::ReadShards(_) | Policy::EachShard(_) | Policy::Wait | Policy::Watch | Policy::Listen { .. } => {
                 self.gather(policy, command, args);
                 Decision::Made(Step::Postponed)
             }
@@ -205,12 +211,12 @@ impl Gateway<'_> {
     fn refusal(&self, command: &Command, policy: Policy, args: Args<'_>) -> Option<CommandError> {
         let is_queued = self.session.transaction.is_some();
         match policy {
-            _ if is_queued && policy == Policy::NO_CLUSTER => None,
+            _ if is_queued && (policy == Policy::NO_CLUSTER || command.spec.flags.has(Flags::NO_MULTI)) => None,
             Policy::Refused(text) => Some(CommandError::text(text)),
-            Policy::EachNode(_) if is_queued && command.full_name != "script|load" => {
+            Policy::EachNode(_) if is_queued && command.spec.special != Special::ScriptLoad => {
                 Some(CommandError::text(NOT_IN_MULTI))
             }
-            Policy::EachNode(_) if command.full_name == "config|set" => {
+            Policy::EachNode(_) if command.spec.special == Special::ConfigSet => {
                 let mut names = args.from(2).iter().step_by(2);
                 let sets_password = names.clone().any(|name| name.eq_ignore_ascii_case(b"requirepass"));
                 if sets_password && self.data.config.load().cluster.secret.is_none() {
@@ -221,7 +227,9 @@ impl Gateway<'_> {
                 Some(CommandError::Bytes([b"ERR The directive '", *name, why].concat()))
             }
             Policy::Here
-                if command.spec.name == "select" && self.data.is_clustered && self.data.space.databases() == 1 =>
+                if command.spec.special == Special::Select
+                    && self.data.is_clustered
+                    && self.data.space.databases() == 1 =>
             {
                 args.int(1).is_ok_and(|db| db > 0).then_some(CommandError::text(ONE_DATABASE))
             }
@@ -232,7 +240,7 @@ impl Gateway<'_> {
     fn refuse(&mut self, command: &'static Command, error: CommandError) -> Decision {
         self.session.commands += 1;
         self.local.stats.rejected(command);
-        if command.spec.name == "exec" {
+        if command.spec.special == Special::Exec {
             self.session.watch = None;
         }
         match error.wire().starts_with(b"LOADING") {
@@ -256,7 +264,6 @@ impl Gateway<'_> {
             }
             Outcome::Refused(error) => self.refuse(command, CommandError::Bytes(error)),
             Outcome::RunHere => Decision::Run,
-            Outcome::Spans => Decision::Spans(command),
         }
     }
 
@@ -267,19 +274,14 @@ impl Gateway<'_> {
             transaction.queue.clear();
             return Decision::Run;
         }
-        let (mut uses_data, mut spans, mut changes_session) = (self.session.watch.is_some(), false, false);
+        let (mut uses_data, mut changes_session) = (self.session.watch.is_some(), false);
         for queued in &transaction.queue {
             let (command, words) = (queued.command, queued.words());
             match policy(self.data.is_clustered, command, Args::new(&words)) {
                 Policy::Here | Policy::Info | Policy::Listen { .. } | Policy::Tracking => {
                     changes_session |=
-                        command.changes_session && !matches!(command.spec.name, "select" | "readonly" | "readwrite");
+                        command.changes_session && !matches!(command.spec.special, Special::Select | Special::ReadMode);
                 }
-                Policy::Scan | Policy::ReadShards(_) | Policy::EachShard(_) => {
-                    uses_data = true;
-                    spans |= self.links.topology.primaries.len() > 1;
-                }
-                Policy::AllShards => (uses_data, spans) = (true, true),
                 // Only SCRIPT LOAD is queued. Other nodes get the source when they need it.
                 Policy::EachNode(_) => {
                     _ = self.data.scripts.cache.add(ScriptId::of(words[2]), words[2], Retention::Pinned)
@@ -291,27 +293,28 @@ impl Gateway<'_> {
             (false, false) => Decision::Run,
             (false, true) => Decision::RunAndStartOver,
             (true, true) => self.refuse(command, CommandError::text(MIXED)),
-            _ if spans => Decision::Spans(command),
             _ => {
                 let watched = self.session.watch.iter().flat_map(|watch| &watch.keys).map(|(_, key, _)| &**key);
                 let slots = placement::slots(self.session, command, args).union(SlotSet::of_keys(watched));
-                self.route(command, &slots)
+                self.route(command, args, &slots)
             }
         }
     }
 
     /// Sends a request to the owner of its slots.
-    fn route(&mut self, command: &'static Command, slots: &SlotSet) -> Decision {
+    fn route(&mut self, command: &'static Command, args: Args<'_>, slots: &SlotSet) -> Decision {
+        let needs =
+            if command.plain.is_some() { Needs::default() } else { placement::needs(self.session, command, args) };
         let asked = self.front.attempt.asks.clone().map(|address| Placement::At(Target::At(address)));
-        let placement = asked.unwrap_or_else(|| self.place(slots));
-        if !matches!(slots, SlotSet::One(_)) && placement != Placement::Spans {
+        let placement = asked.unwrap_or_else(|| self.place(needs, slots));
+        if !matches!(slots, SlotSet::One(_)) && matches!(placement, Placement::At(_)) {
             // The balance must keep these slots together.
             self.data.txn.note_together(&self.local.published, slots);
         }
         let link = match placement {
-            Placement::At(Target::Own) if self.may_run_here(command, slots) => return Decision::Run,
-            Placement::At(target) => self.reach(&target),
-            Placement::Spans => return Decision::Spans(command),
+            Placement::At(Target::Own) if self.may_run_here(command, needs, slots) => return Decision::Run,
+            Placement::At(target) | Placement::Home(target) => self.reach(&target),
+            Placement::Gateway => return Decision::Spans(command),
             Placement::Nowhere => Reach::No,
         };
         match link {

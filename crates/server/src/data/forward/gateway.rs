@@ -1,10 +1,11 @@
 //! A front together with the links of its thread: its guests, its waits and its output.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_resp::Protocol;
-use quorate_route::{Batch, Message, Profile, Topic};
+use quorate_route::{Batch, Message, Profile, Reads, Span, Topic};
 use quorate_stdx::Mono;
 
 use crate::data::clients::client::{Blocked, Client, Kind, ReplyMode, Session};
@@ -12,12 +13,15 @@ use crate::data::forward::links::{Dialer, Links, OWN, Reach};
 use crate::data::forward::placement::basis;
 use crate::data::forward::state::{Attempt, Front, GuestHandle, Outcome, Plain, Target, Task};
 use crate::data::network::thread::Thread;
-use crate::data::push::tracking::{self, Mode};
+use crate::data::push::tracking;
 use crate::data::request::call::Local;
 use crate::data::state::Data;
 
 /// The delay before a request is routed again doubles each time, between these bounds. A new map or link ends it early.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
+
+/// Most invalidated keys that a front remembers while its request is away.
+const INVALIDATED_MAX: usize = 256;
 
 /// No command runs while this lives, because the front is outside of its session.
 pub(super) struct Gateway<'g> {
@@ -149,7 +153,7 @@ impl Gateway<'_> {
         if known.is_none() {
             let number = self.links.next_number();
             self.links.outgoing[link].fronts.insert(number, self.client.id);
-            self.front.guests.push(GuestHandle { link, number, profile: 0, has_written: false });
+            self.front.guests.push(GuestHandle { link, number, profile: 0, has_written: false, watch: 0 });
         }
         let (guest, (profile, version)) = (&mut self.front.guests[at], &self.front.profile);
         let wire = &mut self.links.outgoing[link].wire;
@@ -226,19 +230,42 @@ impl Gateway<'_> {
             link.wire.send(number, &Message::Close);
         }
         self.front.has_lost_writer |= guest.has_written;
+        if let Some(watch) = self.session.watch.as_ref().filter(|_| guest.watch == self.front.watch) {
+            watch.flag.store(true, Ordering::Release);
+        }
         self.links.is_restless = true;
         self.invalidate_all();
     }
 
+    /// A request has run on several shards, and has its reply.
+    pub(super) fn after_span(&mut self, span: Span) {
+        self.front.has_written_anywhere |= span.has_written;
+        // The owners send invalidations on other links than their answers, so they can overtake the reply.
+        match (span.reads, self.front.invalidated.take()) {
+            (Reads::None, _) => {}
+            (Reads::Tracked, Some(keys)) if keys.is_empty() => {}
+            (Reads::Tracked, Some(keys)) => self.invalidate(&Vec::from_iter(keys.iter().map(|key| &**key))),
+            _ => self.invalidate_all(),
+        }
+    }
+
+    /// Tells a client that tracks keys that its copies of these are stale.
+    pub(super) fn invalidate(&mut self, keys: &[&[u8]]) {
+        self.front.invalidated.take_if(|known| known.len() + keys.len() > INVALIDATED_MAX);
+        self.front.invalidated.iter_mut().for_each(|known| known.extend(keys.iter().copied().map(Box::from)));
+        tracking::tell_keys(self.data, self.session, Some(keys));
+    }
+
     /// Tells a client that tracks keys that all of its copies may be stale.
     pub(super) fn invalidate_all(&mut self) {
+        self.front.invalidated = None;
         tracking::tell_keys(self.data, self.session, None);
     }
 
     /// Gives a client that listens a guest at each primary that works.
     pub(super) fn keep_listening(&mut self) {
-        let broadcasts = self.session.tracking.as_ref().is_some_and(|tracking| tracking.mode == Mode::Broadcast);
-        let listens = broadcasts || self.session.is_subscriber() || self.session.kind == Kind::Monitor;
+        let tracks = self.session.tracking.is_some();
+        let listens = tracks || self.session.is_subscriber() || self.session.kind == Kind::Monitor;
         // A new guest would miss the subscription that is about to begin.
         let is_changing = matches!(self.front.task, Task::Gather(_)) || self.front.attempt.outcome.is_some();
         if !listens || is_changing {
@@ -246,7 +273,7 @@ impl Gateway<'_> {
         }
         for at in 0..self.links.topology.primaries.len() {
             let link = self.links.find(&self.links.topology.primaries[at]);
-            if let Some(link) = link.filter(|link| self.links.is_usable(*link) && (*link != OWN || broadcasts)) {
+            if let Some(link) = link.filter(|link| self.links.is_usable(*link) && (*link != OWN || tracks)) {
                 self.guest_at(link);
             }
         }

@@ -1,8 +1,11 @@
 //! Runs one request of a front at several nodes, and merges their replies.
 
-use quorate_commands::Args;
+use std::collections::HashSet;
+
+use quorate_commands::{Args, Special};
+use quorate_keyspace::{Slot, SlotSet};
 use quorate_resp::encode_request;
-use quorate_route::{Answer, Batch, Coverage, End, Merge, Message, Policy, Stop};
+use quorate_route::{Answer, Batch, Coverage, End, Merge, Message, Needs, Policy, Stop};
 use quorate_stdx::Offset;
 
 use crate::data::forward::gateway::Gateway;
@@ -42,7 +45,7 @@ impl Gateway<'_> {
         if !words.is_empty() {
             encode_request(&mut request, words);
         }
-        Gather { kind, merge, began: self.now, request, listen: None, parts: Vec::new() }
+        Gather { kind, merge, began: self.now, request, listen: None, watched: Vec::new(), parts: Vec::new() }
     }
 
     /// The nodes at which the client has a guest.
@@ -65,6 +68,10 @@ impl Gateway<'_> {
                 gather.add(primaries);
                 gather
             }
+            Policy::Watch => {
+                let Some(gather) = self.gather_watch(args) else { return self.wait() };
+                gather
+            }
             Policy::Listen { topic, is_on } => {
                 let mut gather = self.new_gather(GatherKind::Quick, Merge::First, &[]);
                 gather.listen =
@@ -80,6 +87,26 @@ impl Gateway<'_> {
         self.advance(Box::new(gather));
     }
 
+    /// WATCH goes to the owners of its new keys. A key that is watched again must keep its first watch, also if that is lost.
+    fn gather_watch(&mut self, args: Args<'_>) -> Option<Gather> {
+        let mut gather = self.new_gather(GatherKind::Read { covers: false }, Merge::First, &[]);
+        gather.request = args.at(0).to_vec();
+        let (db, watched) = (self.session.db, self.session.watch.iter().flat_map(|watch| &watch.keys));
+        let mut known = HashSet::<&[u8]>::from_iter(watched.filter(|(at, _, _)| *at == db).map(|(_, key, _)| &**key));
+        for key in args.from(1).iter().filter(|key| known.insert(key)) {
+            gather.watched.push((self.links.topology.owner(Slot::of(key))?.clone(), (*key).into()));
+        }
+        gather.add(Vec::from_iter(gather.watched.iter().map(|(owner, _)| owner.clone())));
+        if !gather.parts.iter().all(|part| matches!(self.reach(&part.target), Reach::Usable(_))) {
+            return None;
+        }
+        if self.session.watch.is_none() {
+            (self.session.watch, self.front.watch) = (Some(Box::default()), rand::random_range(1..u64::MAX));
+        }
+        gather.parts.extend(gather.watched.is_empty().then(|| answered(b"+OK\r\n".to_vec())));
+        Some(gather)
+    }
+
     /// WAIT goes to each node at which the client has written. `None` if there is no primary to ask.
     fn gather_wait(&mut self, command: &Command, args: Args<'_>) -> Option<Gather> {
         let mut gather = self.new_gather(GatherKind::Wait, Merge::Min, args.words());
@@ -90,13 +117,13 @@ impl Gateway<'_> {
             gather.add(self.links.topology.primaries.clone());
         }
         if gather.parts.is_empty() {
-            let Placement::At(target) = self.place(&quorate_keyspace::SlotSet::None) else {
+            let Placement::At(target) = self.place(Needs::default(), &SlotSet::None) else {
                 return None;
             };
             matches!(self.reach(&target), Reach::Usable(_)).then(|| gather.add([target]))?;
         }
         // The last part stands for the writes that nobody can confirm any more.
-        let nothing: &[u8] = if command.spec.name == "wait" { b":0\r\n" } else { b"*2\r\n:0\r\n:0\r\n" };
+        let nothing: &[u8] = if command.spec.special == Special::Wait { b":0\r\n" } else { b"*2\r\n:0\r\n:0\r\n" };
         gather.parts.push(answered(nothing.to_vec()));
         Some(gather)
     }
@@ -173,12 +200,20 @@ impl Gateway<'_> {
         let number = self.guest_at(link).number;
         let covers_all = gather.kind == GatherKind::Wait && self.front.has_written_anywhere;
         let guest = self.front.guests.iter_mut().find(|guest| guest.number == number);
-        guest.into_iter().for_each(|guest| guest.has_written |= gather.kind == GatherKind::Write || covers_all);
+        let (target, mut watch) = (&self.links.outgoing[link].target, Vec::new());
+        let keys = Vec::from_iter(gather.watched.iter().filter(|(owner, _)| owner == target).map(|(_, key)| &**key));
+        if let Some(guest) = guest {
+            guest.has_written |= gather.kind == GatherKind::Write || covers_all;
+            if !keys.is_empty() {
+                guest.watch = self.front.watch;
+                encode_request(&mut watch, &[&[&gather.request[..]], &keys[..]].concat());
+            }
+        }
         let own = if link == OWN { self.session.written.0 } else { 0 };
         let batch = Batch {
             is_for_any_node: gather.kind == GatherKind::Nodes,
             written: if covers_all { u64::MAX } else { own },
-            requests: &gather.request,
+            requests: if watch.is_empty() { &gather.request } else { &watch },
             ..self.header()
         };
         let wire = &mut self.links.outgoing[link].wire;
@@ -226,6 +261,10 @@ impl Gateway<'_> {
         if begins_again {
             self.front.attempt.since.get_or_insert(gather.began);
             return self.wait();
+        }
+        if let Some(watch) = self.session.watch.as_mut().filter(|_| !has_error) {
+            watch.bytes += gather.watched.iter().map(|(_, key)| key.len()).sum::<usize>();
+            watch.keys.extend(gather.watched.drain(..).map(|(_, key)| (self.session.db, key, false)));
         }
         let failed: Vec<&Target> =
             gather.parts.iter().filter(|part| part.state != PartState::Answered).map(|part| &part.target).collect();

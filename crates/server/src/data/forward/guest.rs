@@ -3,13 +3,15 @@
 //! A guest's socket never takes a byte. Its output moves to the link where that of other clients is written, so it has passed the
 //! exit of durable writes by then (`worker/durable.rs`). A guest that waits there delays no other guest of its link.
 
+use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_acl::User;
 use quorate_cluster::Route;
-use quorate_commands::Args;
+use quorate_commands::split::Shards;
+use quorate_commands::{Args, Group, Special, Split};
 use quorate_keyspace::{Db, Place, Slot};
 use quorate_resp::{Protocol, Request, Requests};
 use quorate_route::{Batch, End, Malformed, Message, Profile, Stop, Topic};
@@ -20,6 +22,7 @@ use crate::data::clients::transaction::Transaction;
 use crate::data::clients::users;
 use crate::data::forward::batch::scripts_of;
 use crate::data::forward::placement::leads;
+use crate::data::forward::spanning;
 use crate::data::forward::state::{Guest, Plain};
 use crate::data::forward::topology::{address_of, followed};
 use crate::data::network::thread::Thread;
@@ -31,10 +34,18 @@ use crate::data::push::tracking::{self, Mode, Tracking};
 use crate::data::request::call::Access;
 use crate::data::request::dispatch::{self, Step};
 use crate::data::request::table::{Command, Runner};
+use crate::data::request::trial::is_here;
 use crate::data::state::Data;
 
 /// An empty output buffer of a guest keeps at most this much memory, in bytes. A client may have a guest on each shard.
 const KEPT: usize = 4 << 10;
+
+/// Lets the steps of requests on several shards find what a guest watches and tracks now.
+fn announce(data: &Data, client: &Client, session: &Session) {
+    let Some(guest) = session.guest() else { return };
+    let watch = session.watch.as_ref().map(|watch| (guest.watch, &watch.flag));
+    data.txn.guests.note(client.id, guest.front, session.tracking.is_some(), watch);
+}
 
 impl Worker {
     /// Handles a message of a gateway.
@@ -105,7 +116,10 @@ impl Worker {
         }
         session.name = profile.name.to_vec();
         let Some(wanted) = &profile.tracking else {
-            tracking::end(data, &mut session);
+            if session.tracking.is_some() {
+                tracking::end(data, &mut session);
+                announce(data, client, &session);
+            }
             return Ok(());
         };
         let mut prefixes = Prefixes::default();
@@ -121,6 +135,7 @@ impl Worker {
             Tracking { mode, redirect: None, broken: false, noloop: wanted.noloop, caching: false, prefixes, queue };
         session.tracking = Some(Box::new(tracking));
         session.guest_mut().ok_or(Malformed)?.has_pushes = true;
+        announce(data, client, &session);
         if mode == Mode::Broadcast && !self.thread.local.published.broadcasts {
             let has_begun =
                 self.thread.exclusively(true, |parts, _| parts.data.publish(|published| published.broadcasts = true));
@@ -146,18 +161,30 @@ impl Worker {
         let (start, stop) = (session.out.len(), obstacle(data, &local.published, &session, command, args));
         let caches = session.guest().is_some_and(|guest| guest.caches);
         session.tracking.iter_mut().for_each(|tracking| tracking.caching = caches);
-        let step = match (stop, command.spec.name) {
+        if stop.is_none() && spanning::is_needed(&local.published, &session, command, args) {
+            return spanning::on_request(&mut self.thread, client, command, args);
+        }
+        let step = match (stop, command.spec.split) {
             (stop @ Some(_), _) => {
                 session.guest_mut().into_iter().for_each(|guest| guest.stop.clone_from(&stop));
                 Step::Postponed
             }
-            (None, "scan") => self.scan_for_guest(client, words),
-            (None, "keys" | "dbsize") if data.is_clustered => self.walk_for_guest(client, words, command),
+            (None, Split::Shards(Shards::Cursor)) => self.scan_for_guest(client, words),
+            (None, Split::Shards(kind @ (Shards::Names | Shards::Count))) if data.is_clustered => {
+                self.walk_for_guest(client, words, kind)
+            }
             (None, _) => self.run_here(client, words, raw, place),
         };
-        let Thread { presence, local, net, .. } = &mut self.thread;
+        let Thread { data, presence, local, net, .. } = &mut self.thread;
         let mut session = presence.session(client);
         let given = session.guest_mut().and_then(|guest| guest.stop.take());
+        if given == Some(Stop::Spans) {
+            session.blocked = None;
+            return spanning::on_request(&mut self.thread, client, command, args);
+        }
+        if session.watch.is_some() && command.spec.group == Group::Transactions {
+            announce(data, client, &session);
+        }
         // A script can return any error, but a command on keys has these only from the routing.
         let is_routed = given.is_some() || matches!(command.runner, Runner::Data(_));
         let moving = is_routed.then(|| moving(&local.published, &session.out[start..])).flatten();
@@ -207,7 +234,14 @@ impl Worker {
             true => data.drivers().replica_addresses(),
             false => Vec::new(),
         };
-        let mut end = End { stop: guest.stop.take(), db, coverage: guest.coverage, replicas, ..End::default() };
+        let mut end = End {
+            stop: guest.stop.take(),
+            span: guest.span.take(),
+            db,
+            coverage: guest.coverage,
+            replicas,
+            ..End::default()
+        };
         let rest = std::mem::take(&mut session.input);
         (end.rest, end.again) = (rest.len() as u64, if is_new { rest } else { Vec::new() });
         (session.blocked, session.transaction) = (None, None);
@@ -237,14 +271,14 @@ fn obstacle(data: &Data, published: &Published, session: &Session, command: &Com
     if let Some(stop) = absence(data, published) {
         return Some(stop);
     }
-    if published.held && command.spec.name != "info" && data.commit_point.refusal(data).is_some() {
+    if published.held && command.spec.special != Special::Info && data.commit_point.refusal(data).is_some() {
         return Some(Stop::Wait);
     }
-    if let (Some(watch), Some(routing), "exec") = (&session.watch, &published.cluster, command.spec.name) {
+    if let (Some(watch), Some(routing), true) = (&session.watch, &published.cluster, session.transaction.is_some()) {
         // Another node may have changed a key whose slot is not safely here.
-        let is_here =
+        let is_settled =
             |slot: u16| routing.map.is_ours(slot) && !routing.map.is_moving(slot) && !routing.map.is_held(slot);
-        let has_left = watch.keys.iter().any(|(_, key, _)| !is_here(Slot::of(key).index() as u16));
+        let has_left = watch.keys.iter().any(|(_, key, _)| !is_settled(Slot::of(key).index() as u16));
         watch.flag.fetch_or(has_left, Ordering::AcqRel);
     }
     let may_lack = !guest.has_scripts && matches!(command.runner, Runner::Server(_));
@@ -303,6 +337,7 @@ fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), 
     (guest.is_running, guest.has_new_request, guest.coverage) = (true, false, 0);
     (guest.has_scripts, guest.is_for_any_node, guest.caches) =
         (batch.scripts.is_some(), batch.is_for_any_node, batch.caches);
+    guest.watched = batch.watched.iter().map(|(db, key)| (Db(*db), Box::from(*key))).collect();
     if std::mem::replace(&mut guest.watch, batch.watch) != batch.watch
         && let Some(watch) = session.watch.take()
     {
@@ -327,7 +362,14 @@ fn begin(thread: &mut Thread, client: &Client, batch: &Batch<'_>) -> Result<(), 
     batch.scripts.iter().flatten().for_each(|source| data.scripts.remember(source));
     if let Some(queue) = batch.queue {
         session.transaction = Some(Box::new(transaction(queue)));
-        if batch.watch != 0 && (batch.is_watch_broken || session.watch.is_none()) {
+        // This guest must have watched each key that is here now. The coordinator asks the owners of the others.
+        let known = HashSet::<_>::from_iter(
+            session.watch.iter().flat_map(|watch| &watch.keys).map(|(db, key, _)| (db.0, &**key)),
+        );
+        let is_missed =
+            |watched: &(u16, &[u8])| is_here(&local.published, Slot::of(watched.1)) && !known.contains(watched);
+        let is_lost = batch.watched.iter().any(is_missed) || (batch.watched.is_empty() && known.is_empty());
+        if batch.watch != 0 && (batch.is_watch_broken || is_lost) {
             session.watch.get_or_insert_default().flag.store(true, Ordering::Release);
         }
     }

@@ -6,7 +6,6 @@ use quorate_route::{Malformed, Message};
 use crate::data::clients::client::{Closing, Kind};
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::state::{PartState, Task};
-use crate::data::push::tracking;
 
 impl Gateway<'_> {
     /// # Errors
@@ -61,7 +60,7 @@ impl Gateway<'_> {
         let session = &mut *self.session;
         let is_wanted = match (&*texts(&items), items.last()) {
             ([b"invalidate"], Some(Reply::Array(keys))) => {
-                return tracking::tell_keys(self.data, session, Some(&texts(keys)));
+                return self.invalidate(&texts(keys));
             }
             ([b"invalidate"], _) => return self.invalidate_all(),
             ([b"monitor", line], _) if session.kind == Kind::Monitor => return session.out.extend_from_slice(line),

@@ -14,7 +14,6 @@ use crate::data::forward::batch::BATCH_MAX;
 use crate::data::forward::gateway::Gateway;
 use crate::data::forward::links::Reach;
 use crate::data::forward::placement::{self, is_repeatable, policy};
-use crate::data::forward::spanning;
 use crate::data::forward::state::{Scatter, Scattered, Share, Target, Task};
 use crate::data::request::dispatch::resolve;
 use crate::data::request::table::{Command, Runner};
@@ -22,9 +21,7 @@ use crate::data::request::table::{Command, Runner};
 impl Gateway<'_> {
     /// Begins with the requests at the start of the input. Returns false, with nothing done, unless they are for several shards.
     pub(super) fn scatter(&mut self) -> bool {
-        let is_wanted =
-            self.links.topology.primaries.len() > 1 && self.data.config.load().plain.order == PipelineOrder::Key;
-        if !is_wanted || self.is_alone() || self.session.tracking.is_some() || self.session.transaction.is_some() {
+        if !self.may_reorder() || self.data.config.load().plain.order != PipelineOrder::Key {
             return false;
         }
         let (mut requests, mut input, mut at) = (Vec::new(), Requests::new(&self.session.input), 0);
@@ -55,14 +52,23 @@ impl Gateway<'_> {
         true
     }
 
+    /// Whether the next requests may go to several shards at once.
+    pub(super) fn may_reorder(&self) -> bool {
+        let session = &*self.session;
+        self.links.topology.primaries.len() > 1
+            && !self.is_alone()
+            && session.tracking.is_none()
+            && session.transaction.is_none()
+    }
+
     /// The command and the slot of a request that may take part.
-    fn one_slot(&self, args: Args<'_>) -> Option<(&'static Command, Slot)> {
+    pub(super) fn one_slot(&self, args: Args<'_>) -> Option<(&'static Command, Slot)> {
         let command = resolve(args).ok()?;
         let is_simple = matches!(command.runner, Runner::Data(_))
             && !command.spec.flags.has(Flags::BLOCKING)
             && policy(true, command, args) == Policy::Keys
             && self.is_admitted(command, args)
-            && !spanning::takes(self.data, self.session, command, args);
+            && !command.has_patterns(args);
         match placement::slots(self.session, command, args) {
             SlotSet::One(slot) if is_simple => Some((command, slot)),
             _ => None,

@@ -1,104 +1,164 @@
-//! Hands the requests of the plain port that span shards to the driver. The client is blocked until its reply comes as mail.
+//! Hands the requests of the plain port that span shards to this node's driver. The client is blocked until the end comes as mail.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use quorate_commands::{Args, Group};
+use quorate_acl::Context;
+use quorate_commands::Args;
+use quorate_keyspace::{Slot, SlotSet};
+use quorate_resp::ReplyWriter;
+use quorate_route::Span;
 
-use crate::data::clients::client::{Blocked, Client, Session};
+use crate::data::clients::client::{Blocked, Client, ClientId, Closing, Session};
 use crate::data::clients::output_limit;
 use crate::data::clients::transaction::Queued;
+use crate::data::forward::state::{Plain, Task};
+use crate::data::forward::{gateway, placement};
 use crate::data::network::thread::Thread;
+use crate::data::network::worker::Worker;
+use crate::data::published::Published;
+use crate::data::request::call::write_error;
 use crate::data::request::dispatch::{self, Step};
-use crate::data::request::table::{Command, Runner};
+use crate::data::request::guard;
+use crate::data::request::table::Command;
+use crate::data::request::trial::is_here;
 use crate::data::state::Data;
 use crate::data::txn::intents::has_other_shards;
-use crate::data::txn::{Event, Job, Watched};
+use crate::data::txn::{Asker, Call, Event, Job, JobKind, Spanned, Watched};
 
-/// Whether [`on_request`] gets a request in a cluster wherever its keys are. The owners of watched keys keep their flags for the
-/// driver. A script within a transaction may turn to another shard when earlier commands have written. The patterns of SORT
-/// may lead to any shard.
-pub fn takes(data: &Data, session: &Session, command: &Command, args: Args<'_>) -> bool {
-    match (command.spec.name, &session.transaction) {
-        ("watch", None) => true,
-        ("bgsave", None) => args.len() == 1,
-        ("exec", Some(transaction)) if !transaction.broken => {
-            let mut specs = transaction.queue.iter().map(|queued| queued.command.spec);
-            let has_script = specs.any(|spec| spec.group == Group::Scripting && !spec.keys.is_empty());
-            let reaches = |queued: &Queued| {
-                queued.command.spec.reaches.is_some() && has_patterns(queued.command, Args::new(&queued.words()))
-            };
-            session.watch.is_some()
-                || (has_script && has_other_shards(&data.published()))
-                || transaction.queue.iter().any(reaches)
-        }
-        (_, transaction) => transaction.is_none() && has_patterns(command, args),
-    }
+/// Whether a guest must coordinate a request, as far as that is known before it runs.
+pub(super) fn is_needed(published: &Published, session: &Session, command: &Command, args: Args<'_>) -> bool {
+    let Some(guest) = session.guest().filter(|_| !command.has_one_key_first && has_other_shards(published)) else {
+        return false;
+    };
+    let is_foreign = || {
+        let watched = SlotSet::of_keys(guest.watched.iter().map(|(_, key)| &**key));
+        let (map, slots) = (&published.cluster.as_ref()?.map, placement::slots(session, command, args).union(watched));
+        // With one slot, the gateway only has an old map.
+        Some(slots.iter().nth(1).is_some() && slots.iter().any(|slot| !map.is_ours(slot.index() as u16)))
+    };
+    let watches_elsewhere = guest.watched.iter().any(|(_, key)| !is_here(published, Slot::of(key)));
+    !session.transaction.as_ref().is_some_and(|transaction| transaction.broken)
+        && placement::policy(true, command, args).may_span()
+        && (placement::needs(session, command, args).all_shards || watches_elsewhere || is_foreign() == Some(true))
 }
 
-/// Whether a command on keys also uses keys that it doesn't name.
-pub fn has_patterns(command: &Command, args: Args<'_>) -> bool {
-    command.spec.reaches.is_some_and(|reaches| matches!(command.runner, Runner::Data(_)) && reaches(args))
-}
-
-/// Returns a script that has done nothing to its gateway, which then calls [`on_request`].
-pub fn hand_back(session: &mut Session) {
-    session.guest_mut().into_iter().for_each(|guest| guest.stop = Some(quorate_route::Stop::Spans));
-}
-
-/// Handles a request at the gateway. The client's earlier requests are answered, and its user may send this one.
+/// Coordinates a request of a front or a guest. The client's earlier requests are answered, and its user may send this one.
 pub fn on_request(thread: &mut Thread, client: &Arc<Client>, command: &'static Command, args: Args<'_>) -> Step {
-    let mut session = thread.presence.session(client);
+    let Thread { data, presence, local, .. } = thread;
+    let mut session = presence.session(client);
+    local.stats.gateway.spanning.add(1);
     (session.commands, session.last_command) = (session.commands + 1, Some(command));
     session.front_mut().into_iter().for_each(|front| front.note_sent(command.spec.flags, args));
-    submit(&thread.data, client, &mut session, command, args);
+    let Some(transaction) = session.transaction.take() else {
+        submit(data, client, &mut session, JobKind::Command, vec![Call::new(command, args)], None);
+        session.blocked = Some(Blocked::OnAnswer { until: None });
+        return Step::Done;
+    };
+    let Some(watched) = take_watched(&mut session) else {
+        let mut reply = Vec::new();
+        ReplyWriter::new(&mut reply, session.protocol).null_array();
+        dispatch::append_committed_reply(&mut session, &reply);
+        return Step::Done;
+    };
+    let call = |queued: &Queued| {
+        let (command, words) = (queued.command, queued.words());
+        let args = Args::new(&words);
+        // The user's rights may have changed since the command was queued.
+        let denied = guard::judge(&session, command, args).filter(|_| !session.unrestricted);
+        let denied =
+            denied.map(|refusal| guard::explain(data, client, &session, command, args, (refusal, Context::Multi)));
+        let refusal = denied.or_else(|| placement::refusal(command, args)).map(|error| {
+            let mut reply = Vec::new();
+            write_error(&mut reply, 0, &error, &local.stats);
+            reply
+        });
+        Call { refusal, ..Call::new(command, args) }
+    };
+    let calls = transaction.queue.iter().map(call).collect();
+    submit(data, client, &mut session, JobKind::Transaction, calls, watched);
+    session.blocked = Some(Blocked::OnAnswer { until: None });
     Step::Done
 }
 
-fn submit(data: &Data, client: &Client, session: &mut Session, command: &Command, args: Args<'_>) {
-    let (commands, watched) = match command.spec.name {
-        "watch" => match watch(session, args) {
-            watched if watched.keys.is_empty() => return dispatch::append_committed_reply(session, b"+OK\r\n"),
-            watched => (Vec::new(), Some(watched)),
-        },
-        "exec" => {
-            let queue = session.transaction.take().map(|transaction| transaction.queue).unwrap_or_default();
-            let watched = session.watch.take().map(|watch| Watched {
-                flag: watch.flag,
-                keys: watch.keys.into_iter().map(|(db, key, _)| (db, key)).collect(),
-            });
-            (queue.iter().map(|queued| owned(&queued.words())).collect(), watched)
+/// The keys that the client watches, if there are any. `None` if one of them is known to have changed.
+fn take_watched(session: &mut Session) -> Option<Option<Watched>> {
+    let has_changed = session.watch.as_ref().is_some_and(|watch| watch.flag.load(Ordering::Acquire));
+    let (number, keys) = match session.plain.as_deref_mut()? {
+        Plain::Front(front) => {
+            let keys = session.watch.take().into_iter().flat_map(|watch| watch.keys).map(|(db, key, _)| (db, key));
+            (front.watch, keys.collect())
         }
-        _ => (vec![owned(args.words())], None),
+        // A guest's own watch must last until the owners have checked it. Its next batch ends it.
+        Plain::Guest(guest) => (guest.watch, std::mem::take(&mut guest.watched)),
     };
+    (!has_changed).then(|| (!keys.is_empty()).then_some(Watched { number, keys }))
+}
+
+pub(super) fn submit(
+    data: &Data,
+    client: &Client,
+    session: &mut Session,
+    kind: JobKind,
+    calls: Vec<Call>,
+    watched: Option<Watched>,
+) {
+    let alive = Arc::new(());
+    let (front, caches) = match session.guest() {
+        Some(guest) => (guest.front, guest.caches),
+        None => (client.id.0, session.tracking.as_ref().is_some_and(|tracking| tracking.remembers())),
+    };
+    let noloop = session.tracking.as_ref().is_some_and(|tracking| tracking.noloop);
     let job = Job {
         worker: client.worker,
         client: client.id,
-        alive: Arc::downgrade(session.front_mut().expect("a gateway has a front").spanning.insert(Arc::new(()))),
+        alive: Arc::downgrade(&alive),
+        asker: Asker { front, address: session.peer.remote().into_bytes(), no_touch: session.no_touch, caches, noloop },
         db: session.db,
         protocol: session.protocol,
         limit: output_limit::most_pending(&data.published(), session),
-        user: session.user.clone().filter(|_| !session.unrestricted),
-        commands,
-        is_transaction: command.spec.name == "exec",
+        user: session.user.clone(),
+        is_unrestricted: session.unrestricted,
+        kind,
+        calls,
         watched,
     };
-    session.blocked = Some(Blocked::OnAnswer { until: None });
+    session.spanning = Some(alive);
     data.txn.send(data, Event::Job(Box::new(job)));
 }
 
-/// Adds the keys of a WATCH to the session, and returns those that are new. A key that is watched again must keep its first watch,
-/// also if its owner has lost that.
-fn watch(session: &mut Session, args: Args<'_>) -> Watched {
-    let (db, watch) = (session.db, session.watch.get_or_insert_default());
-    let mut known: std::collections::HashSet<&[u8]> =
-        watch.keys.iter().filter(|(at, _, _)| *at == db).map(|(_, key, _)| &**key).collect();
-    let keys: Vec<(_, Box<[u8]>)> =
-        args.from(1).iter().filter(|key| known.insert(key)).map(|key| (db, (*key).into())).collect();
-    watch.bytes += keys.iter().map(|(_, key)| key.len()).sum::<usize>();
-    watch.keys.extend(keys.iter().map(|(db, key)| (*db, key.clone(), false)));
-    Watched { flag: Arc::clone(&watch.flag), keys }
-}
-
-fn owned(words: &[&[u8]]) -> Vec<Vec<u8>> {
-    words.iter().map(|word| word.to_vec()).collect()
+impl Worker {
+    /// Answers a request that has spanned shards.
+    #[cold]
+    pub(crate) fn on_spanned(&mut self, client: ClientId, spanned: Spanned) {
+        let Some(client) = self.thread.client(client) else { return };
+        let mut session = self.thread.presence.session(&client);
+        if session.spanning.take().is_none() {
+            return;
+        }
+        if let Some(&Task::Bundle { len, count }) = session.front().map(|front| &front.task) {
+            gateway::with(&mut self.thread, &client, |gateway| gateway.end_bundle(len, count, spanned));
+            return self.queue_write(&client);
+        }
+        session.blocked = None;
+        self.thread.local.stats.gauges.blocked.add(-1);
+        // The shards have committed all that a reply shows, so it need not wait for this node's log.
+        match spanned {
+            Spanned::Done { reply, db, has_written, reads } => {
+                dispatch::append_committed_reply(&mut session, &reply);
+                session.db = db;
+                let span = Span { has_written, reads };
+                session
+                    .guest_mut()
+                    .into_iter()
+                    .for_each(|guest| guest.span = Some(guest.span.map_or(span, |all| all.and(span))));
+                gateway::with(&mut self.thread, &client, |gateway| gateway.after_span(span));
+            }
+            Spanned::NotDone { reply } => dispatch::append_committed_reply(&mut session, &reply),
+            Spanned::Unknown => session.closing = Some(Closing::AfterReplies),
+        }
+        gateway::with(&mut self.thread, &client, |gateway| gateway.count_answered(0));
+        self.thread.net.links.touched.push(client.id);
+        self.go_on(&client);
+    }
 }

@@ -7,10 +7,9 @@ use std::sync::Arc;
 use quorate_acl::User;
 use quorate_commands::{Args, Flags};
 use quorate_keyspace::{Db, Slot};
-use quorate_route::{Address, Answer, Merge, Stop, Topic};
+use quorate_route::{Address, Answer, Merge, Span, Stop, Topic};
 use quorate_stdx::Mono;
 
-#[expect(clippy::large_enum_variant, reason = "a session has it in a box")]
 pub enum Plain {
     Front(Front),
     Guest(Guest),
@@ -26,11 +25,13 @@ pub enum Target {
 /// A client on the plain port.
 #[derive(Default)]
 pub struct Front {
-    /// Set while a request of it spans shards. The driver sees from a weak reference whether the client is still there.
-    pub spanning: Option<std::sync::Arc<()>>,
     pub task: Task,
     /// The words of its last request that has left for another node or the driver. Empty unless that may block.
-    blocking: Box<[Vec<u8>]>,
+    pub blocking: Box<[Vec<u8>]>,
+    /// The keys that were invalidated since then; `None` stands for all. They may belong behind its reply, if it spans shards.
+    pub invalidated: Option<Vec<Box<[u8]>>>,
+    /// The requests up to this value of `Session::commands` don't run as one transaction.
+    pub unbundled_until: u64,
     pub attempt: Attempt,
     /// When a request last got LOADING. The requests that had arrived by then have waited as long.
     pub gave_up_at: Option<Mono>,
@@ -41,10 +42,8 @@ pub struct Front {
     pub is_described: bool,
     /// The user that `profile` describes.
     pub user: Option<Arc<User>>,
-    /// Number of the current set of watched keys.
+    /// A random number for the current set of watched keys; never 0.
     pub watch: u64,
-    /// The guest that watches them.
-    pub watcher: u64,
     /// A guest that has written is gone, so the next WAIT can confirm nothing.
     pub has_lost_writer: bool,
     /// A request on several shards has written, so WAIT asks each primary about its whole log.
@@ -60,11 +59,7 @@ impl Front {
     pub fn note_sent(&mut self, flags: Flags, args: Args<'_>) {
         let words = if flags.has(Flags::BLOCKING) { args.words() } else { &[] };
         self.blocking = words.iter().map(|word| word.to_vec()).collect();
-    }
-
-    /// The words of the blocking request with which it waits elsewhere; none if it doesn't.
-    pub fn awaited(&self) -> &[Vec<u8>] {
-        if self.is_blocked() || self.spanning.is_some() { &self.blocking } else { &[] }
+        self.invalidated = Some(Vec::new());
     }
 
     /// Whether it waits for keys or replicas at an owner.
@@ -72,7 +67,7 @@ impl Front {
         match &self.task {
             Task::Batch(batch) => batch.is_blocking,
             Task::Gather(gather) => gather.kind == GatherKind::Wait,
-            Task::None | Task::Ready(_) | Task::Waiting(_) | Task::Scatter(_) => false,
+            Task::None | Task::Ready(_) | Task::Waiting(_) | Task::Scatter(_) | Task::Bundle { .. } => false,
         }
     }
 }
@@ -87,6 +82,8 @@ pub struct GuestHandle {
     /// The version of the profile that it has.
     pub profile: u32,
     pub has_written: bool,
+    /// The number of the last set of which it has watched keys.
+    pub watch: u64,
 }
 
 /// The reason why a front is blocked.
@@ -101,6 +98,11 @@ pub enum Task {
     Batch(SentBatch),
     Gather(Box<Gather>),
     Scatter(Box<Scatter>),
+    /// Its first `count` requests, which have `len` bytes, run as one transaction.
+    Bundle {
+        len: usize,
+        count: u64,
+    },
 }
 
 /// The history of the request at the start of a front's input.
@@ -129,7 +131,6 @@ pub enum Outcome {
     Refused(Vec<u8>),
     /// The gateway runs it now.
     RunHere,
-    Spans,
 }
 
 /// Requests that one owner is running.
@@ -144,14 +145,7 @@ pub struct SentBatch {
     pub is_blocking: bool,
     /// Some of their replies have reached the client's output.
     pub has_replied: bool,
-    pub sequel: Sequel,
-}
-
-/// The change of a front after its batch has run.
-pub enum Sequel {
-    Nothing,
-    Watch(Vec<(Db, Box<[u8]>)>),
-    Exec,
+    pub is_exec: bool,
 }
 
 /// A request that several nodes are running.
@@ -163,6 +157,8 @@ pub struct Gather {
     pub request: Vec<u8>,
     /// A change of subscriptions that precedes the request.
     pub listen: Option<Listen>,
+    /// The keys of WATCH. Each part gets those of its node, and `request` is only the command's name.
+    pub watched: Vec<(Target, Box<[u8]>)>,
     pub parts: Vec<Part>,
 }
 
@@ -260,6 +256,10 @@ pub struct Guest {
     pub coverage: u64,
     /// Number of the set of keys that it watches.
     pub watch: u64,
+    /// All keys that its client watches, also at other nodes, if the batch is an EXEC.
+    pub watched: Vec<(Db, Box<[u8]>)>,
+    /// Set if a request of the batch has run on several shards.
+    pub span: Option<Span>,
     /// It has had a subscription, or has tracked keys.
     pub has_pushes: bool,
     pub is_monitor: bool,

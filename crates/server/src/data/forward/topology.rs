@@ -134,7 +134,14 @@ impl Topology {
 
     #[inline]
     pub fn owner(&self, slot: Slot) -> Option<&Target> {
-        self.primaries.get(self.owners.get(slot.index()).map_or(0, |index| usize::from(*index)))
+        self.number_of_owner(slot).map(|number| &self.primaries[number])
+    }
+
+    /// The index of a slot's owner in `primaries`.
+    #[inline]
+    pub fn number_of_owner(&self, slot: Slot) -> Option<usize> {
+        Some(self.owners.get(slot.index()).map_or(0, |index| usize::from(*index)))
+            .filter(|number| *number < self.primaries.len())
     }
 
     /// Whether each slot has an owner.

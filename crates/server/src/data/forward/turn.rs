@@ -357,6 +357,7 @@ impl Worker {
             }
             Plain::Guest(guest) => {
                 stats.guests.add(-1);
+                self.thread.data.txn.guests.forget(client.id, guest.front);
                 if guest.is_monitor {
                     self.thread.data.monitors.remove(client.id);
                 }

@@ -1,21 +1,21 @@
-//! SCAN, KEYS and DBSIZE for guests.
+//! SCAN, KEYS and DBSIZE for guests, and for steps of requests on several shards.
 //!
 //! A node of a cluster also has keys of other shards: those that it imports, and those that it has not deleted yet after an export.
 //! The replies leave them out. A slot that moves key by key is complete on no node, so these commands wait for it.
 
 use std::sync::Arc;
 
+use quorate_commands::split::Shards;
 use quorate_keyspace::{SLOTS, Slot, SlotSet};
-use quorate_resp::{Reply, parse_reply};
+use quorate_resp::{Protocol, Reply, ReplyWriter, parse_reply};
 use quorate_route::{Coverage, Stop, cursor_after, cursor_from, slot_of_cursor};
 use quorate_values::parse_u64_leniently;
 
-use crate::data::clients::client::{Client, Session};
+use crate::data::clients::client::Client;
 use crate::data::network::thread::Thread;
 use crate::data::network::worker::Worker;
 use crate::data::published::Published;
 use crate::data::request::dispatch::Step;
-use crate::data::request::table::Command;
 
 /// Whether this node has all keys of a slot.
 fn is_complete(published: &Published, slot: u16) -> bool {
@@ -27,51 +27,66 @@ fn slot_of(key: &[u8]) -> u16 {
 }
 
 /// Writes the keys that `is_wanted` by their slot.
-fn write_keys(session: &mut Session, keys: &[Reply], is_wanted: impl Fn(u16) -> bool) {
+fn write_keys(reply: &mut ReplyWriter<'_>, keys: &[Reply], is_wanted: impl Fn(u16) -> bool) {
     let keys = keys.iter().filter_map(|key| if let Reply::Bulk(key) = key { Some(key) } else { None });
     let keys: Vec<_> = keys.filter(|key| is_wanted(slot_of(key))).collect();
-    let mut reply = session.reply();
     reply.array(keys.len());
     keys.iter().for_each(|key| reply.bulk(key));
 }
 
-/// Removes the reply behind `start` if it is an array, and returns its elements with the output that has followed.
-fn take_array(session: &mut Session, start: usize) -> Option<(Vec<Reply>, Vec<u8>)> {
-    let Ok(Some((Reply::Array(items), len))) = parse_reply(&session.out[start..]) else { return None };
-    let behind = session.out.split_off(start + len);
-    session.out.truncate(start);
-    Some((items, behind))
+/// Lets `write` replace the reply behind `start`, if that is an array.
+fn replace_array(out: &mut Vec<u8>, start: usize, write: impl FnOnce(&mut ReplyWriter<'_>, &[Reply])) {
+    let Ok(Some((Reply::Array(items), len))) = parse_reply(&out[start..]) else { return };
+    let behind = out.split_off(start + len);
+    out.truncate(start);
+    write(&mut ReplyWriter::new(out, Protocol::Resp2), &items);
+    out.extend_from_slice(&behind);
+}
+
+/// Removes the keys of other slots from the reply to KEYS behind `start`.
+pub fn restrict_keys(out: &mut Vec<u8>, start: usize, is_covered: impl Fn(u16) -> bool) {
+    replace_array(out, start, |reply, keys| write_keys(reply, keys, is_covered));
+}
+
+/// The slot of a client's cursor, and the cursor with which this process goes on; `None` if it is invalid.
+pub fn own_cursor(text: &[u8], process: u64) -> Option<(u16, String)> {
+    parse_u64_leniently(text).map(|cursor| (slot_of_cursor(cursor), cursor_from(cursor, process).to_string()))
+}
+
+/// Lets the reply to SCAN behind `start` end before the first slot from `first` on that is not covered.
+pub fn restrict_scan(out: &mut Vec<u8>, start: usize, (first, process): (u16, u64), is_covered: impl Fn(u16) -> bool) {
+    replace_array(out, start, |reply, page| {
+        let [Reply::Bulk(next), Reply::Array(keys)] = page else { unreachable!("SCAN replies with a cursor and keys") };
+        let next = parse_u64_leniently(next).unwrap_or(0);
+        let last = if next == 0 { SLOTS as u16 - 1 } else { slot_of_cursor(next) };
+        let end = (first..=last).find(|slot| !is_covered(*slot)).unwrap_or(SLOTS as u16);
+        reply.array(2);
+        reply.bulk(cursor_after(next, end, process).to_string().as_bytes());
+        write_keys(reply, keys, |slot| slot < end);
+    });
 }
 
 impl Worker {
     /// Scans up to the first slot that this node doesn't have.
     pub(super) fn scan_for_guest(&mut self, client: &Arc<Client>, words: &[&[u8]]) -> Step {
-        let Some(cursor) = parse_u64_leniently(words[1]) else { return self.run_here(client, words, None, None) };
-        let (first, process) = (slot_of_cursor(cursor), self.thread.data.process_tag());
+        let process = self.thread.data.process_tag();
+        let Some((first, own)) = own_cursor(words[1], process) else { return self.run_here(client, words, None, None) };
         let mut session = self.thread.presence.session(client);
         if !is_complete(&self.thread.local.published, first) {
             session.guest_mut().into_iter().for_each(|guest| guest.stop = Some(Stop::Wait));
             return Step::Postponed;
         }
-        let (start, own) = (session.out.len(), cursor_from(cursor, process).to_string());
+        let start = session.out.len();
         let step = self.run_here(client, &[&[words[0], own.as_bytes()], &words[2..]].concat(), None, None);
         let mut session = self.thread.presence.session(client);
-        let Some((items, behind)) = take_array(&mut session, start) else { return step };
-        if let [Reply::Bulk(next), Reply::Array(keys)] = &items[..] {
-            let next = parse_u64_leniently(next).unwrap_or(0);
-            let last = if next == 0 { SLOTS as u16 - 1 } else { slot_of_cursor(next) };
-            let end =
-                (first..=last).find(|slot| !is_complete(&self.thread.local.published, *slot)).unwrap_or(SLOTS as u16);
-            session.reply().array(2);
-            session.reply().bulk(cursor_after(next, end, process).to_string().as_bytes());
-            write_keys(&mut session, keys, |slot| slot < end);
-        }
-        session.out.extend_from_slice(&behind);
+        restrict_scan(&mut session.out, start, (first, process), |slot| {
+            is_complete(&self.thread.local.published, slot)
+        });
         step
     }
 
     /// Runs KEYS or DBSIZE in a cluster, and records the slots that the reply covers.
-    pub(super) fn walk_for_guest(&mut self, client: &Arc<Client>, words: &[&[u8]], command: &Command) -> Step {
+    pub(super) fn walk_for_guest(&mut self, client: &Arc<Client>, words: &[&[u8]], kind: Shards) -> Step {
         let start = self.thread.presence.session(client).out.len();
         let step = self.run_here(client, words, None, None);
         let Thread { data, presence, local, scope, interrupted, .. } = &mut self.thread;
@@ -87,11 +102,8 @@ impl Worker {
         };
         let covered = Coverage::of((0..SLOTS as u16).filter(|slot| is_complete(*slot)));
         session.guest_mut().into_iter().for_each(|guest| guest.coverage = covered);
-        if command.spec.name == "keys" {
-            if let Some((keys, behind)) = take_array(&mut session, start) {
-                write_keys(&mut session, &keys, is_complete);
-                session.out.extend_from_slice(&behind);
-            }
+        if kind == Shards::Names {
+            restrict_keys(&mut session.out, start, is_complete);
         } else if session.out[start..].starts_with(b":") {
             // Other threads may be deleting foreign keys, so the sum of all slots is of no use.
             let mut view = locker.view(SlotSet::None, scope);
@@ -99,7 +111,7 @@ impl Worker {
                 occupied().filter(|slot| is_complete(slot.index() as u16)).map(|slot| view.count_in(db, slot)).sum();
             let end = session.out[start..].iter().position(|byte| *byte == b'\n').map_or(start, |at| start + at + 1);
             let mut reply = Vec::new();
-            quorate_resp::ReplyWriter::new(&mut reply, session.protocol).count(count);
+            ReplyWriter::new(&mut reply, session.protocol).count(count);
             session.out.splice(start..end, reply);
         }
         step

@@ -217,7 +217,8 @@ pub fn uncounted(data: &Data, maxmemory: u64) -> u64 {
     let snapshot = data.memory.snapshot.load(Ordering::Relaxed) as u64;
     let invalidations = data.memory.waited().max(data.trackers.unsent() as u64);
     let lazily_freed = data.space.reclaim().pending_bytes() as u64;
-    log + snapshot + invalidations + lazily_freed + data.scripts.passing_bytes()
+    let old_values = data.space.drafts().bytes() as u64;
+    log + snapshot + invalidations + lazily_freed + old_values + data.scripts.passing_bytes()
 }
 
 /// Bytes in use over the limit.

@@ -17,7 +17,7 @@ use std::io::{ErrorKind, Read};
 use std::sync::Arc;
 
 use mio::{Interest, Poll, Token};
-use quorate_commands::{Args, Origin};
+use quorate_commands::{Args, Flags, Group, Origin, Special};
 use quorate_keyspace::Scope;
 use quorate_resp::{Limits, Parsed};
 use quorate_stdx::Now;
@@ -341,7 +341,7 @@ fn answer(
             return refuse(local, session, Some(command), &error);
         }
     }
-    if command.spec.name == "shutdown" {
+    if command.spec.special == Special::Shutdown {
         data.scripts.end_all();
     }
     let mut out = std::mem::take(&mut session.out);
@@ -369,12 +369,14 @@ fn answer(
 
 /// Whether the command needs no data.
 fn is_possible(data: &Data, session: &Session, command: &Command, args: Args<'_>) -> bool {
-    match command.full_name.as_str() {
-        "script|kill" | "function|kill" | "function|stats" => session.transaction.is_none(),
-        "shutdown" => session.transaction.is_none() && ends_scripts(data, command, args),
-        "auth" | "hello" | "quit" | "multi" => true,
+    match command.spec.special {
+        _ if command.spec.group == Group::Scripting => {
+            command.spec.flags.has(Flags::ALLOW_BUSY) && session.transaction.is_none()
+        }
+        Special::Shutdown => session.transaction.is_none() && ends_scripts(data, command, args),
+        Special::Login | Special::Quit | Special::Multi => true,
         // They end WATCH, which needs the keys' slots, and a script may hold those.
-        "discard" | "reset" | "unwatch" => session.watch.is_none(),
+        Special::Discard | Special::Reset | Special::Unwatch => session.watch.is_none(),
         _ => false,
     }
 }

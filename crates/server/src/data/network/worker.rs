@@ -348,7 +348,7 @@ impl Worker {
                 self.acknowledge_durable();
             }
             Mail::Turn { client, turn } => self.take_turn(client, turn),
-            Mail::Spanned { client, reply, db, has_written } => self.on_spanned(client, reply, db, has_written),
+            Mail::Spanned { client, spanned } => self.on_spanned(client, spanned),
             Mail::Resume => self.resume(),
         }
     }

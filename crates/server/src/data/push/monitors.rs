@@ -54,21 +54,31 @@ impl Monitors {
 /// Shows a command that was run to the clients that use MONITOR.
 #[inline]
 pub fn show(data: &Data, session: &Session, command: &Command, args: Args<'_>, origin: Origin) {
-    if data.monitors.any() && !command.spec.flags.any(Flags::SKIP_MONITOR.and(Flags::ADMIN)) {
+    if shows(data, command) {
         data.monitors.send(data, &line(session, command, args, origin));
     }
+}
+
+/// Whether a client gets a line for this command.
+#[inline]
+pub fn shows(data: &Data, command: &Command) -> bool {
+    data.monitors.any() && !command.spec.flags.any(Flags::SKIP_MONITOR.and(Flags::ADMIN))
 }
 
 /// Formats a command as MONITOR shows it.
 #[cold]
 pub fn line(session: &Session, command: &Command, args: Args<'_>, origin: Origin) -> Vec<u8> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let source = match (origin, &session.peer) {
         (Origin::Script, _) => "lua".to_owned(),
         (_, Peer::Inet { remote, .. }) => remote.to_string(),
         (_, Peer::Unix(path)) => format!("unix:{path}"),
     };
-    let Db(db) = session.db;
+    line_from(&source, session.db, command, args)
+}
+
+/// The same for a client that has no session here.
+pub fn line_from(source: &str, Db(db): Db, command: &Command, args: Args<'_>) -> Vec<u8> {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut line = format!("+{}.{:06} [{db} {source}]", now.as_secs(), now.subsec_micros());
     for (index, word) in args.words().iter().enumerate() {
         line.push(' ');

@@ -183,6 +183,11 @@ impl PubSub {
         }
     }
 
+    /// [`PubSub::publish_to_shard`] or [`PubSub::publish`].
+    pub fn publish_as(&self, data: &Data, is_sharded: bool, channel: &[u8], payload: &[u8]) -> usize {
+        if is_sharded { self.publish_to_shard(data, channel, payload) } else { self.publish(data, channel, payload) }
+    }
+
     /// Number of subscribers that a message would reach.
     pub fn receivers(&self, channel: &[u8], shard: bool) -> usize {
         if shard {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use parking_lot::{Mutex, RwLock};
 use quorate_keyspace::{Holder, Stale};
 
-use crate::data::clients::client::ClientId;
+use crate::data::clients::id::ClientId;
 use crate::data::push::prefixes::{self, Prefixes};
 
 /// Bytes that a queued message takes besides its keys, rounded up: its allocation and its place in the queue.

@@ -34,8 +34,8 @@ pub struct Link {
     pub member: Option<ReplId>,
     /// With `appendfsync always`, it acknowledges only what its disk has.
     sync_disk: bool,
-    /// It is a cluster node of ours.
-    pub names_node: bool,
+    /// It is a server, but no cluster node of ours.
+    pub may_be_valkey: bool,
     /// A copy of the client's socket.
     socket: Socket,
     /// Position in the log up to which it was written to the socket; set once it is known where the stream starts.
@@ -77,7 +77,7 @@ impl Link {
             worker: client.worker,
             member: introduction.member,
             sync_disk: introduction.sync_disk,
-            names_node: introduction.names_node,
+            may_be_valkey: !introduction.names_node && introduction.port != 0,
             socket,
             position: OnceLock::new(),
             has_lines: AtomicBool::new(!pending.is_empty()),
@@ -304,6 +304,11 @@ pub struct Replicas {
 }
 
 impl Replicas {
+    /// Whether a replica in a cluster runs Valkey. Ours name their node, and tools name no port.
+    pub fn has_valkey(&self) -> bool {
+        self.all().iter().any(|link| link.may_be_valkey)
+    }
+
     pub fn all(&self) -> Arc<Vec<Arc<Link>>> {
         self.links.load_full()
     }

@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use quorate_commands::{Args, CommandError};
+use quorate_commands::Split;
+use quorate_commands::{Args, CommandError, Special};
 use quorate_keyspace::Expiry;
 use quorate_replication::wire::Request as ToPrimary;
 use quorate_replication::{Input, replica};
@@ -235,10 +236,11 @@ pub enum Matter {
 
 impl Matter {
     pub fn of(command: &Command, args: Args<'_>) -> Matter {
-        match command.spec.name {
-            "ping" if args.get(1).is_some_and(quorate_txn::Record::is_text) => Matter::Data,
-            "ping" | "replconf" | "publish" | "spublish" => Matter::Aside,
-            "select" => Matter::Select,
+        match command.spec.special {
+            Special::Ping if args.get(1).is_some_and(quorate_txn::Record::is_text) => Matter::Data,
+            Special::Ping | Special::ReplConf => Matter::Aside,
+            _ if matches!(command.spec.split, Split::Message { .. }) => Matter::Aside,
+            Special::Select => Matter::Select,
             _ => Matter::Data,
         }
     }

@@ -4,32 +4,30 @@
 //! All commands run through this file: those of requests, transactions, scripts, blocked clients and the replication
 //! stream.
 
+mod general;
+
 use std::sync::Arc;
 
 use quorate_commands::{Args, Block, Class, CommandError, Effects, Event, Events, Exec, Flags, Origin, Outcome, Spec};
-use quorate_keyspace::{Db, Exclusive, Expired, Flushed, KeyView, Locker, Notice, Place, Scope, SlotSet};
-use quorate_resp::{FEW_WORDS, Lent, Protocol, ReplyWriter};
+use quorate_keyspace::{Db, Exclusive, Flushed, KeyView, Locker, Notice, Place, Scope, SlotSet};
+use quorate_resp::{Lent, Protocol, ReplyWriter};
 use quorate_stdx::Now;
 
 use crate::data::clients::client::{Client, Session};
 use crate::data::clients::output_limit;
 use crate::data::clients::sessions::{Everyone, SessionMut};
-use crate::data::memory::own_expiries;
 use crate::data::memory::{Memory, Meter};
 use crate::data::network::net::Net;
 use crate::data::published::Published;
 use crate::data::push::monitors;
-use crate::data::push::tracking;
 use crate::data::replication::appender::Appender;
 use crate::data::request::blocked;
-use crate::data::request::route;
-use crate::data::request::table::{Command, DataRun, Runner};
+use crate::data::request::held_back::Trial;
+use crate::data::request::table::{Command, DataRun};
 use crate::data::scripts::Interpreter;
 use crate::data::state::Data;
-use crate::data::stats::slot_load::{self, Load};
 use crate::data::stats::slowlog;
 use crate::data::stats::{Statistics, Verdict};
-use crate::data::txn::intents;
 use crate::os::log;
 use crate::os::ticks::{Tick, Ticker};
 
@@ -70,18 +68,20 @@ pub struct Local {
     /// The current request may use several slots of a cluster, so its effects are logged slot by slot.
     pub by_slot: bool,
     /// Set while the commands of a request on several shards run.
-    pub stage: Option<Arc<dyn Stage>>,
+    pub remote: Option<Arc<dyn Remote>>,
+    /// Set while a request with exclusive access may still be taken back.
+    pub trial: Option<Box<Trial>>,
 }
 
-/// Runs the commands of a request whose keys are on several shards (`control/txn/stage.rs`).
-pub trait Stage: Send + Sync {
+/// Runs the commands of a request on several shards at the owners of their keys (`control/txn/runner.rs`).
+pub trait Remote: Send + Sync {
     fn run(&self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin);
 
     /// Whether a script must end, because its result will not be used.
-    fn must_stop(&self) -> bool;
+    fn is_over(&self) -> bool;
 
-    /// The same for each run of the request.
-    fn random_seed(&self) -> u32;
+    /// Ends the request with this error. It changes nothing.
+    fn fail(&self, error: &str);
 }
 
 /// The next step after a command of the server has returned without an error.
@@ -118,11 +118,18 @@ impl Local {
     /// Writes no effects down until [`Local::unmute`], if nothing reads the log. The caller must hold its slots meanwhile: a new
     /// reader gets the changes from its snapshot, which needs those locks first.
     pub fn mute_without_log(&mut self, data: &Data) {
-        self.set_heard(data.replog.is_on() || self.by_slot || self.stage.is_some());
+        self.set_heard(data.replog.is_on() || self.by_slot);
     }
 
     pub fn unmute(&mut self) {
         self.set_heard(true);
+    }
+
+    /// Forgets the effects and events of commands that are taken back.
+    pub fn discard_effects(&mut self) {
+        self.events.take();
+        self.effects.clear();
+        self.total.clear();
     }
 
     fn set_heard(&mut self, heard: bool) {
@@ -179,7 +186,8 @@ impl Local {
             saw_busy: false,
             no_room: false,
             by_slot: false,
-            stage: None,
+            remote: None,
+            trial: None,
             appender: Appender::default(),
         }
     }
@@ -348,7 +356,7 @@ pub enum End {
 #[inline(always)]
 pub fn run_data(view: &mut KeyView<'_>, local: &mut Local, job: &Job<'_>, out: &mut Vec<u8>) -> End {
     view.set_writes(job.spec.flags.has(Flags::WRITE));
-    let end = run_lending(view, local, job, out, None);
+    let end = run_lending(view, local, job, out, (None, local.by_slot));
     if local.by_slot {
         crate::data::forward::by_slot::rewrite(view, &mut local.effects, job.spec, job.db, job.args);
     }
@@ -362,7 +370,7 @@ fn run_lending(
     local: &mut Local,
     job: &Job<'_>,
     out: &mut Vec<u8>,
-    lent: Option<&mut Lent>,
+    (lent, is_plain_port): (Option<&mut Lent>, bool),
 ) -> End {
     let start = out.len();
     local.effects.clear();
@@ -375,7 +383,7 @@ fn run_lending(
         lent,
         effects: &mut local.effects,
         events: &mut local.events,
-        settings: &local.published.settings,
+        settings: if is_plain_port { &local.published.plain_settings } else { &local.published.settings },
         origin: job.origin,
         block: None,
     };
@@ -591,7 +599,7 @@ pub fn call_plain(
     let job = Job { spec, run, args, db, protocol, origin, limit };
     // The plain port reads and rewrites the replies in its buffers.
     let lent = session.plain.is_none().then_some(&mut session.lent);
-    let end = run_lending(&mut view, local, &job, &mut session.out, lent);
+    let end = run_lending(&mut view, local, &job, &mut session.out, (lent, false));
     local.effects.set_heard(true);
     let is_ordinary = view.is_ordinary();
     if !is_ordinary || !local.effects.is_none() {
@@ -613,186 +621,4 @@ pub fn call_plain(
         output_limit::on_cut(session, 0);
     }
     true
-}
-
-impl Cx<'_, '_> {
-    /// Runs one data command of a client, or blocks the client.
-    #[inline]
-    pub fn call_data(
-        &mut self,
-        run: fn(&mut Exec<'_, '_>, Args<'_>) -> Outcome,
-        args: Args<'_>,
-        raw: Option<&[u8]>,
-        place: Option<Place>,
-    ) -> End {
-        let spec = self.command.spec;
-        let db = self.session.db;
-        // `place` was computed for the first argument, in the database that was selected at that time.
-        let place = place.filter(|place| self.command.has_one_key_first && place.db == db);
-        let slots = match place {
-            Some(place) => SlotSet::One(place.slot),
-            None if spec.flags.any(Flags::EXCLUSIVE.and(Flags::WALKS)) => SlotSet::None,
-            None => SlotSet::of_keys(spec.keys_of(args)),
-        };
-        let job = Job { spec, run, args, db, protocol: self.session.protocol, origin: self.origin, limit: self.limit };
-        let waits = !matches!(self.origin, Origin::Client | Origin::Replication);
-        let Some(mut view) = self.access.view_unless(slots, self.scope, || !waits && self.data.scripts.is_busy())
-        else {
-            return self.answer_busy();
-        };
-        if !self.local.published.fast_path {
-            if intents::postpones(self.data, &self.local.published, self.client, &mut self.session, || {
-                view.held_slots()
-            }) {
-                self.local.after = After::Again;
-                return End::Failed;
-            }
-            if let Some(error) = route::absent_here(self.local, &view, self.origin, self.command, &self.session, args) {
-                write_error(self.out, self.out.len(), &error, &self.local.stats);
-                return End::Failed;
-            }
-        }
-        if let Some(place) = place {
-            view.set_known_hash(args.at(1), place);
-        } else if args.len() > FEW_WORDS && !spec.flags.has(Flags::WALKS) {
-            // `ahead.rs` has done this for shorter requests.
-            view.prefetch(db, spec.keys_of(args));
-        }
-        let end = run_data(&mut view, self.local, &job, self.out);
-        if self.session.tracking.is_some() {
-            tracking::remember(&mut view, self.client, &self.session, self.command, args);
-        }
-        log_effects(self.data, &mut view, self.local, db, args, raw);
-        if !self.local.published.fast_path && self.local.effects.dirty() > 0 {
-            own_expiries::note(self.data, self.local, &view, self.origin, db, spec.keys_of(args));
-        }
-        if let End::Blocks(block) = &end {
-            blocked::begin(self.data, self.client, &mut self.session, self.command, args, block, &mut view);
-        }
-        let later = blocked::serve(self.data, self.local, &mut view);
-        let overdue = if spec.keys.is_empty() { view.take_overdue() } else { Vec::new() };
-        drop(view);
-        for expired in overdue {
-            self.settle(&expired);
-        }
-        if !later.is_empty() {
-            blocked::serve_later(self.data, self.local, self.access.reborrow(), self.scope, later);
-        }
-        end
-    }
-
-    /// Removes an expired key that a scan has met, if it is still there.
-    #[cold]
-    fn settle(&mut self, expired: &Expired) {
-        let slots = SlotSet::of_keys(std::iter::once(&*expired.key));
-        let Some(mut view) = self.access.view_unless(slots, self.scope, || self.data.scripts.is_busy()) else {
-            return;
-        };
-        view.settle(expired.db, &expired.key);
-        if view.has_notices() {
-            log_notices(self.data, &mut view, self.local);
-        }
-    }
-
-    /// Answers a command whose slot is held by a busy script.
-    #[cold]
-    fn answer_busy(&mut self) -> End {
-        if self.origin == Origin::Replication {
-            self.local.after = After::Again;
-            return End::Failed;
-        }
-        let start = self.out.len();
-        write_error(self.out, start, &self.data.scripts.busy_error(), &self.local.stats);
-        End::Failed
-    }
-
-    /// Runs the command, of whatever kind, and updates the statistics.
-    pub fn call(&mut self, args: Args<'_>, raw: Option<&[u8]>) {
-        self.call_at(args, raw, None);
-    }
-
-    /// As [`Cx::call`]. `place` is the place of the first argument, if it is known already.
-    #[inline]
-    pub fn call_at(&mut self, args: Args<'_>, raw: Option<&[u8]>, place: Option<Place>) {
-        // If two requests came together, the end of the first is the start of the second.
-        let ticker = self.local.ticker;
-        let started = self.local.ended.take().unwrap_or_else(|| ticker.now());
-        let appends = self.local.appender.appends;
-        let start = self.out.len();
-        self.session.shows_data |= self.command.shows_data;
-        let verdict = match self.command.runner {
-            Runner::Data(run) => match self.call_data(run, args, raw, place) {
-                End::Failed if self.local.after == After::Again => Verdict::Again,
-                End::Failed => Verdict::Failed,
-                End::Replied | End::Blocks(_) => Verdict::Done,
-            },
-            Runner::Server(run) => self.call_server(run, args, raw),
-            Runner::Container => unreachable!("a container is resolved to its subcommand before it is called"),
-        };
-        if verdict == Verdict::Again {
-            return;
-        }
-        let (began, called) = (Began { started, appends }, (self.command, args, self.origin));
-        let nanos = account(self.data, &mut self.session, self.local, called, began, verdict);
-        // The commands of a transaction have counted one by one.
-        if self.local.published.measures_load && self.command.spec.name != "exec" {
-            let bytes_in = raw.map_or_else(|| slot_load::request_bytes(args), <[u8]>::len) as u64;
-            let bytes_out = self.out.len().saturating_sub(start) as u64;
-            self.local.published.note_load(self.command.spec, args, Load { nanos, bytes_in, bytes_out });
-        }
-    }
-
-    /// Records that a tracking client is about to read these keys. The command of the server locks them itself.
-    #[cold]
-    fn remember_before(&mut self, args: Args<'_>) {
-        if self.command.spec.keys.is_empty() {
-            return;
-        }
-        let slots = SlotSet::of_keys(self.command.spec.keys_of(args));
-        let mut view = self.access.view(slots, self.scope);
-        tracking::remember(&mut view, self.client, &self.session, self.command, args);
-    }
-
-    fn call_server(
-        &mut self,
-        run: crate::data::request::table::ServerRun,
-        args: Args<'_>,
-        raw: Option<&[u8]>,
-    ) -> Verdict {
-        let start = self.out.len();
-        self.local.effects.clear();
-        let db = self.session.db;
-        if self.session.tracking.is_some() && self.origin == Origin::Client {
-            self.remember_before(args);
-        }
-        self.session.has_changed |= self.command.changes_session;
-        let outcome = run(self, args);
-        let verdict = match outcome {
-            Ok(()) => match std::mem::take(&mut self.local.after) {
-                After::Nothing => Verdict::Done,
-                After::Failed => Verdict::Failed,
-                After::Again => {
-                    self.local.after = After::Again;
-                    return Verdict::Again;
-                }
-            },
-            Err(error) => {
-                write_error(self.out, start, &error, &self.local.stats);
-                Verdict::Failed
-            }
-        };
-        if matches!(self.access, Access::Exclusive(_)) {
-            // The statistics must follow the settings that the command has just published.
-            self.local.adopt(self.data.published());
-        }
-        if self.origin == Origin::Client {
-            let mut view = self.access.view(SlotSet::None, self.scope);
-            log_effects(self.data, &mut view, self.local, db, args, raw);
-            drop(view);
-            if !self.local.ready.is_empty() {
-                blocked::serve_noted(self.data, self.local, self.access.exclusive(), self.scope);
-            }
-        }
-        verdict
-    }
 }

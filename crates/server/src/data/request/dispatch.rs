@@ -4,7 +4,7 @@ mod replicated;
 
 use std::sync::Arc;
 
-use quorate_commands::{Args, CommandError, Flags, Origin};
+use quorate_commands::{Args, CommandError, Flags, Origin, Special};
 use quorate_keyspace::{Place, Scope, SlotSet};
 
 use crate::data::clients::client::{Blocked, Client, Closing, Kind, ReplyMode, Session, Watch};
@@ -51,7 +51,7 @@ pub fn request(
         Err(error) => {
             let (mut session, locker) = thread.presence.split(client);
             let step = refuse_unresolved(&mut thread.local, &mut session, args, &error);
-            if named(args).is_some_and(|command| command.spec.name == "exec") {
+            if named(args).is_some_and(|command| command.spec.special == Special::Exec) {
                 forget_watched(&mut session, &mut Access::Active(locker), &thread.scope);
             }
             step
@@ -77,7 +77,7 @@ pub fn resolved(thread: &mut Thread, client: &Arc<Client>, request: Request<'_>)
     let if_present = match admit(data, client, local, &mut session, command, args) {
         Ok(if_present) => if_present,
         Err(step) => {
-            if step == Step::Done && command.spec.name == "exec" {
+            if step == Step::Done && command.spec.special == Special::Exec {
                 forget_watched(&mut session, &mut Access::Active(locker), scope);
             }
             return step;
@@ -193,7 +193,7 @@ pub(crate) fn refuse_unresolved(
 /// which ends the scripts.
 #[cold]
 fn kept_by_busy_script(data: &Data, command: &Command, args: Args<'_>) -> Option<CommandError> {
-    let is_shutdown = command.spec.name == "shutdown";
+    let is_shutdown = command.spec.special == Special::Shutdown;
     let is_free = ends_scripts(data, command, args) || (command.spec.flags.has(Flags::ALLOW_BUSY) && !is_shutdown);
     (!is_free && data.scripts.is_busy()).then(|| data.scripts.busy_error())
 }
@@ -231,7 +231,7 @@ fn run(
     if !local.published.fast_path
         && let Some(error) = route::absent_exclusively(&local.published, &mut access, scope, &session, command, args)
     {
-        if command.spec.name == "exec" {
+        if command.spec.special == Special::Exec {
             forget_watched(&mut session, &mut access, scope);
         }
         return send_elsewhere(local, &mut session, command, &error);
@@ -308,7 +308,7 @@ fn answered_replica(session: &mut Session, command: Option<&Command>, reply: &[u
 /// the connection. Returns the offset in `out` where the other replies begin.
 #[cold]
 fn answered_importer(session: &mut Session, command: &Command, out: &[u8], start: usize) -> usize {
-    if command.spec.name == "syncslots" {
+    if command.spec.special == Special::SyncSlots {
         return out.len();
     }
     if !out[start..].starts_with(b"-") {
@@ -410,7 +410,7 @@ fn wrong_subcommand(complaint: &str, container: &str, name: &[u8]) -> CommandErr
 #[cold]
 pub(crate) fn refuse(local: &mut Local, session: &mut Session, command: Option<&Command>, error: &CommandError) {
     let text = error.wire();
-    if command.is_some_and(|command| command.spec.name == "exec") {
+    if command.is_some_and(|command| command.spec.special == Special::Exec) {
         session.transaction = None;
         let why = text.strip_prefix(b"ERR ").unwrap_or(&text);
         let text = [b"EXECABORT Transaction discarded because of: ", why].concat();
@@ -422,7 +422,7 @@ pub(crate) fn refuse(local: &mut Local, session: &mut Session, command: Option<&
 /// Redirects a request that belongs to another node. An open transaction can't succeed afterwards.
 #[cold]
 pub(crate) fn send_elsewhere(local: &mut Local, session: &mut Session, command: &Command, error: &CommandError) {
-    if command.spec.name == "exec" {
+    if command.spec.special == Special::Exec {
         session.transaction = None;
     }
     if let Some(guest) = session.guest_mut() {
@@ -450,7 +450,7 @@ fn answer_error(local: &mut Local, session: &mut Session, command: Option<&Comma
         ));
         session.closing = Some(Closing::AfterReplies);
     }
-    if command.is_some_and(|command| command.spec.name == "quit") {
+    if command.is_some_and(|command| command.spec.special == Special::Quit) {
         session.closing = Some(Closing::AfterReplies);
     }
 }
@@ -471,7 +471,7 @@ fn is_queued(session: &Session, command: &Command) -> bool {
 
 /// Whether a command runs at once within a transaction.
 pub(crate) fn runs_inside_multi(command: &Command) -> bool {
-    matches!(command.full_name.as_str(), "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
+    command.spec.special.is_never_queued()
 }
 
 /// Queues a command of a transaction, and replies QUEUED.
@@ -499,7 +499,7 @@ pub(crate) fn needs_exclusive(session: &Session, command: &Command, args: Args<'
         let is_data = matches!(queued.command.runner, Runner::Data(_));
         is_data && !spec.flags.any(Flags::EXCLUSIVE.and(Flags::WALKS)) && !(spec.reaches.is_some() && reaches())
     };
-    command.spec.name == "exec"
+    command.spec.special == Special::Exec
         && session.transaction.as_ref().is_some_and(|transaction| !transaction.queue.iter().all(plain))
 }
 

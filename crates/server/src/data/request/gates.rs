@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quorate_commands::{Args, CommandError, Flags};
+use quorate_commands::{Args, CommandError, Flags, Special, Split};
 
 use crate::data::clients::client::{Closing, Kind, Session};
 use crate::data::clients::transaction::Queued;
@@ -27,6 +27,10 @@ const STRANGERS_TOTAL: u64 = 4 << 20;
 
 /// Shortest time between two warnings about HTTP requests. A web page can send any number of them.
 const HTTP_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+pub const OUT_OF_MEMORY: CommandError = CommandError::text("OOM command not allowed when used memory > 'maxmemory'.");
+pub const VALKEY_IGNORES_SWAP: &str =
+    "ERR A replica runs Valkey, which would ignore SWAPDB in a cluster. Nothing was done";
 
 /// Whether an unknown command is a line of an HTTP request. A web page can make a browser send one to any address that
 /// the browser reaches, with commands in its body. A proxy may omit the space behind `Host:`.
@@ -229,8 +233,8 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
     {
         return Gate::Refused(CommandError::text("ERR Replica can't interact with the keyspace"));
     }
-    if no_room && needs_memory(session, command, flags) {
-        return Gate::Refused(CommandError::text("OOM command not allowed when used memory > 'maxmemory'."));
+    if no_room && has(Flags::DENY_OOM) && !runs_nothing(session, command) {
+        return Gate::Refused(OUT_OF_MEMORY);
     }
     let only_listens = || session.protocol == quorate_resp::Protocol::Resp2 && session.is_subscriber();
     // On a replica, and while loading, the plain port lets only requests without data get this far.
@@ -260,7 +264,7 @@ fn pass_slowly(data: &Data, published: &Published, session: &Session, command: &
         return Gate::Refused(CommandError::text("LOADING Redis is loading the dataset in memory"));
     }
     // The hello message of a Sentinel may be what ends the pause.
-    let is_hello = session.observes && command.spec.name == "publish";
+    let is_hello = session.observes && command.spec.split == Split::Message { is_sharded: false };
     let may_write = writes || has(Flags::MAY_REPLICATE);
     // Clients whose replies don't wait may read old data.
     let reads = session.waits != Some(false) && has(Flags::READONLY);
@@ -304,7 +308,7 @@ fn pass_sync_set(data: &Data, writes: bool, reads: bool) -> Option<Gate> {
 /// Whether writes are held back only for the MIGRATE of this client.
 fn is_awaited(data: &Data, published: &Published, session: &Session) -> bool {
     session.export_deadline.is_some()
-        && session.last_command.is_some_and(|command| command.spec.name == "migrate")
+        && session.last_command.is_some_and(|command| command.spec.special == Special::Migrate)
         && !published.handover
         && published.pause.is_none_or(|pause| unix_now() >= pause.until)
         && data.fence.is_held_only_by(quorate_keyspace::HoldReason::Export)
@@ -328,25 +332,21 @@ fn sets_off(data: &Data, session: &Session, command: &Command, flag: Flags) -> b
         let declared = flags_of(data, queued.command, Args::new(&words));
         declared.unwrap_or(queued.command.spec.flags).has(flag)
     };
-    let transaction = session.transaction.as_ref().filter(|_| command.spec.name == "exec");
+    let transaction = session.transaction.as_ref().filter(|_| command.spec.special == Special::Exec);
     transaction.is_some_and(|transaction| transaction.queue.iter().any(has))
+}
+
+/// Whether it is an EXEC after the change of a watched key.
+fn runs_nothing(session: &Session, command: &Command) -> bool {
+    let is_broken = session.watch.as_ref().is_some_and(|watch| watch.flag.load(Ordering::Acquire));
+    is_broken && command.spec.special == Special::Exec
 }
 
 /// Whether a command has a flag. EXEC has it only if all queued commands do.
 fn always_has(session: &Session, command: &Command, flags: Flags, flag: Flags) -> bool {
-    let queued = session.transaction.as_ref().filter(|_| command.spec.name == "exec");
+    let queued = session.transaction.as_ref().filter(|_| command.spec.special == Special::Exec);
     flags.has(flag)
         && queued.is_none_or(|transaction| transaction.queue.iter().all(|one| one.command.spec.flags.has(flag)))
-}
-
-/// Whether a command is refused when memory is short: if it has `DENY_OOM`, or if EXEC would run one that has it.
-fn needs_memory(session: &Session, command: &Command, flags: Flags) -> bool {
-    match &session.transaction {
-        Some(transaction) if command.spec.name == "exec" => {
-            transaction.queue.iter().any(|queued| queued.command.spec.flags.has(Flags::DENY_OOM))
-        }
-        _ => flags.has(Flags::DENY_OOM),
-    }
 }
 
 pub(crate) fn refuse_write(
@@ -356,7 +356,7 @@ pub(crate) fn refuse_write(
     writes: bool,
 ) -> Option<CommandError> {
     let is_primary = matches!(published.role, Role::Primary);
-    if is_primary && (writes || command.spec.name == "ping") && published.refuses_writes_after_failed_save() {
+    if is_primary && (writes || command.spec.special == Special::Ping) && published.refuses_writes_after_failed_save() {
         return Some(CommandError::text(
             "MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to disk. Commands \
              that may modify the data set are disabled, because this instance is configured to report errors during \
@@ -365,7 +365,7 @@ pub(crate) fn refuse_write(
         ));
     }
     if let Some(why) =
-        published.append_failure.as_ref().filter(|_| is_primary && (writes || command.spec.name == "ping"))
+        published.append_failure.as_ref().filter(|_| is_primary && (writes || command.spec.special == Special::Ping))
     {
         return Some(CommandError::Text(Cow::Owned(format!("MISCONF Errors writing to the AOF file: {why}"))));
     }

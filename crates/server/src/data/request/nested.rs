@@ -1,68 +1,106 @@
-//! Runs a command within a transaction or a script that has exclusive access.
+//! Runs a command within a transaction or a script that has exclusive access, or that runs on several shards.
 
-use quorate_commands::{Args, Origin, Readers};
+use quorate_commands::{Args, Origin, Readers, Split};
 use quorate_keyspace::SlotSet;
 
 use crate::data::forward::placement;
 use crate::data::push::monitors;
 use crate::data::push::tracking;
 use crate::data::request::call::{After, Cx, End, Job, gather, gather_effects, run_data, write_error};
-use crate::data::request::table::{Command, Runner};
+use crate::data::request::table::{Command, DataRun, Runner, ServerRun};
+use crate::data::request::trial;
 use crate::data::stats::Verdict;
 use crate::data::stats::slowlog;
 
-/// Runs a command within the context of another one, with exclusive access. Its effects are added to those of the
-/// whole.
+/// Runs a command within the context of another one. Its effects are added to those of the whole.
 pub fn run_nested(cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin, readers: Readers) {
     if cx.local.by_slot
         && let Some(error) = placement::refusal(command, args)
     {
         return write_error(cx.out, cx.out.len(), &error, &cx.local.stats);
     }
-    if let Some(stage) = cx.local.stage.clone() {
-        return stage.run(cx, command, args, origin);
+    if let Some(remote) = cx.local.remote.clone() {
+        return remote.run(cx, command, args, origin);
+    }
+    if cx.local.trial.is_some() && !trial::admits(cx, command, args) {
+        return;
     }
     let started = cx.local.ticker.now();
-    let db = cx.session.db;
-    let mut verdict = Verdict::Done;
-    match command.runner {
-        Runner::Data(run) => {
-            let job = Job { spec: command.spec, run, args, db, protocol: cx.session.protocol, origin, limit: cx.limit };
-            let mut view = cx.access.view(SlotSet::None, cx.scope);
-            if matches!(run_data(&mut view, cx.local, &job, cx.out), End::Failed) {
-                verdict = Verdict::Failed;
-            }
-            if cx.session.tracking.is_some() {
-                tracking::remember(&mut view, cx.client, &cx.session, command, args);
-            }
-            cx.local.stats.dirty.add(cx.local.effects.dirty() as i64);
-            cx.local.effects.restrict(readers, db, args.words());
-            gather_effects(&mut view, cx.local, db, args);
-            // Waiting clients are served when the whole is in the log, so their commands follow it.
-            cx.local.ready.extend(view.take_ready());
+    let verdict = match (command.runner, command.spec.split, &mut cx.local.trial) {
+        (Runner::Data(run), ..) => run_on_keys(cx, (command, run), args, origin, readers),
+        (_, Split::Message { is_sharded }, Some(trial)) => {
+            let count = trial.held_back.publish(cx.data, args, is_sharded);
+            cx.reply().count(count);
+            Verdict::Done
         }
-        Runner::Server(run) => {
-            let start = cx.out.len();
-            cx.local.effects.clear();
-            let outer = (std::mem::replace(&mut cx.command, command), std::mem::replace(&mut cx.origin, origin));
-            cx.session.has_changed |= command.changes_session && origin != Origin::Script;
-            let outcome = run(cx, args);
-            (cx.command, cx.origin) = outer;
-            if let Err(error) = outcome {
-                write_error(cx.out, start, &error, &cx.local.stats);
-                verdict = Verdict::Failed;
-            }
-            if std::mem::take(&mut cx.local.after) == After::Failed {
-                verdict = Verdict::Failed;
-            }
-            cx.local.stats.dirty.add(cx.local.effects.dirty() as i64);
-            cx.local.effects.restrict(readers, db, args.words());
-            gather(cx.local, db, args);
-        }
-        Runner::Container => unreachable!("a container is resolved to its subcommand before it is queued"),
-    }
+        (Runner::Server(run), ..) => run_on_server(cx, (command, run), args, origin, readers),
+        (Runner::Container, ..) => unreachable!("a container is resolved to its subcommand before it is queued"),
+    };
     let elapsed = cx.local.ticker.since(started);
-    cx.local.called(command, elapsed, verdict);
     slowlog::note(cx.data, &cx.session, cx.local, command, args, elapsed);
-    monitors::show(cx.data, &cx.session, command, args, origin);
+    let Some(mut trial) = cx.local.trial.take() else {
+        cx.local.called(command, elapsed, verdict);
+        return monitors::show(cx.data, &cx.session, command, args, origin);
+    };
+    trial.held_back.count(cx.local, command, elapsed, verdict);
+    if monitors::shows(cx.data, command) {
+        trial.held_back.lines.push(monitors::line(&cx.session, command, args, origin));
+    }
+    cx.local.trial = Some(trial);
+}
+
+#[inline]
+fn run_on_keys(
+    cx: &mut Cx<'_, '_>,
+    (command, run): (&Command, DataRun),
+    args: Args<'_>,
+    origin: Origin,
+    readers: Readers,
+) -> Verdict {
+    let (db, local) = (cx.session.db, &mut *cx.local);
+    let job = Job { spec: command.spec, run, args, db, protocol: cx.session.protocol, origin, limit: cx.limit };
+    let mut view = cx.access.view(SlotSet::None, cx.scope);
+    if let Some(trial) = &mut local.trial {
+        trial.lend(&mut view, &local.published, db, command, args);
+    }
+    let end = run_data(&mut view, local, &job, cx.out);
+    if cx.session.tracking.is_some() {
+        tracking::remember(&mut view, cx.client, &cx.session, command, args);
+    }
+    match &mut local.trial {
+        Some(trial) => {
+            trial.take_from(&mut view);
+            trial.held_back.dirty += local.effects.dirty();
+        }
+        None => local.stats.dirty.add(local.effects.dirty() as i64),
+    }
+    local.effects.restrict(readers, db, args.words());
+    gather_effects(&mut view, local, db, args);
+    // Waiting clients are served when the whole is in the log, so their commands follow it.
+    local.ready.extend(view.take_ready());
+    if matches!(end, End::Failed) { Verdict::Failed } else { Verdict::Done }
+}
+
+#[inline]
+fn run_on_server(
+    cx: &mut Cx<'_, '_>,
+    (command, run): (&'static Command, ServerRun),
+    args: Args<'_>,
+    origin: Origin,
+    readers: Readers,
+) -> Verdict {
+    let (start, db) = (cx.out.len(), cx.session.db);
+    cx.local.effects.clear();
+    let outer = (std::mem::replace(&mut cx.command, command), std::mem::replace(&mut cx.origin, origin));
+    cx.session.has_changed |= command.changes_session && origin != Origin::Script;
+    let outcome = run(cx, args);
+    (cx.command, cx.origin) = outer;
+    if let Err(error) = &outcome {
+        write_error(cx.out, start, error, &cx.local.stats);
+    }
+    let has_failed = std::mem::take(&mut cx.local.after) == After::Failed || outcome.is_err();
+    cx.local.stats.dirty.add(cx.local.effects.dirty() as i64);
+    cx.local.effects.restrict(readers, db, args.words());
+    gather(cx.local, db, args);
+    if has_failed { Verdict::Failed } else { Verdict::Done }
 }

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_cluster::{Address, Asked, Map, NodeEndpoint, Route};
-use quorate_commands::{Args, CommandError, Flags, Indices, Keys, Origin, Spec};
+use quorate_commands::{Args, CommandError, Flags, Indices, Keys, Origin, Spec, Special};
 use quorate_config::{Config, EndpointKind};
-use quorate_keyspace::{KeyView, Scope, Slot, SlotSet};
+use quorate_keyspace::{Db, KeyView, Scope, Slot, SlotSet};
 
 use crate::data::clients::client::{Kind, Session};
 use crate::data::published::{Published, Role};
@@ -27,6 +27,8 @@ use crate::data::state::Data;
 #[derive(Debug)]
 pub struct Routing {
     pub map: Arc<Map>,
+    /// This node has every slot, and none is moving.
+    pub has_all: bool,
     reads_when_down: bool,
     pubsub_when_down: bool,
     endpoint: EndpointKind,
@@ -44,6 +46,7 @@ const AFTER_RESET: Duration = Duration::from_secs(60);
 impl Routing {
     pub fn new(map: Arc<Map>, config: &Config) -> Routing {
         Routing {
+            has_all: !map.has_moving() && !map.holds_any() && (0..quorate_cluster::SLOTS).all(|slot| map.is_ours(slot)),
             map,
             reads_when_down: config.cluster.reads_when_down,
             is_balanced: config.cluster.balance,
@@ -131,15 +134,15 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
     let spec = command.spec;
     let was_asking = session.asking;
     let asking = was_asking || spec.flags.has(Flags::ASKING);
-    let ends_transaction = matches!(command.full_name.as_str(), "exec" | "discard" | "reset");
-    if session.transaction.is_none() && spec.name != "multi" || ends_transaction {
+    let ends_transaction = spec.special.ends_transaction();
+    if session.transaction.is_none() && spec.special != Special::Multi || ends_transaction {
         session.asking = false;
     }
     let mut asked = Asked {
         writes: writes(data, command, args),
         readonly: session.readonly,
         asking,
-        moves_keys: spec.name == "migrate",
+        moves_keys: spec.special == Special::Migrate,
     };
     let mut slot = None;
     let (mut is_split, mut changes_database) = (false, false);
@@ -147,7 +150,7 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
         let of = Slot::of(key);
         is_split |= *slot.get_or_insert(of) != of;
     };
-    if spec.name == "exec" {
+    if spec.special == Special::Exec {
         let queue = || session.transaction.iter().flat_map(|transaction| &transaction.queue);
         asked.readonly |= queue().all(|queued| queued.command.spec.flags.has(Flags::PUBSUB));
         for queued in queue() {
@@ -189,12 +192,10 @@ pub fn judge(data: &Data, routing: &Routing, session: &mut Session, command: &Co
 /// Whether a request is a script or a function, or an EXEC with one.
 #[cold]
 fn runs_script(session: &Session, command: &Command) -> bool {
-    let is_script = |command: &Command| {
-        matches!(command.spec.name, "eval" | "evalsha" | "fcall" | "eval_ro" | "evalsha_ro" | "fcall_ro")
-    };
+    let is_script = |command: &Command| command.spec.flags.has(Flags::SCRIPT);
     match &session.transaction {
         Some(transaction) => {
-            command.spec.name == "exec" && transaction.queue.iter().any(|queued| is_script(queued.command))
+            command.spec.special == Special::Exec && transaction.queue.iter().any(|queued| is_script(queued.command))
         }
         None => is_script(command),
     }
@@ -219,7 +220,7 @@ fn judge_plain(routing: &Routing, session: &Session, command: &Command, args: Ar
 
 /// The slots that decide where a request belongs. For EXEC, they are those of the queued commands.
 pub fn slots_of(session: &Session, command: &Command, args: Args<'_>) -> SlotSet {
-    if command.spec.name != "exec" {
+    if command.spec.special != Special::Exec {
         return SlotSet::of_keys(routed_keys(command, args).into_iter().map(|index| args.at(index)));
     }
     let queue = session.transaction.iter().flat_map(|transaction| &transaction.queue);
@@ -231,16 +232,27 @@ pub fn slots_of(session: &Session, command: &Command, args: Args<'_>) -> SlotSet
 
 /// Whether a request names a database.
 fn uses_other_database(command: &Command, args: Args<'_>) -> bool {
-    command.spec.name == "select" || named_destination(command.spec, args).is_some()
+    command.spec.special == Special::Select || named_destination(command.spec, args).is_some()
 }
 
 /// The database to which MOVE or COPY writes, as the request names it, and the key there.
 pub fn named_destination<'a>(spec: &Spec, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
-    match spec.name {
-        "move" => args.get(2).zip(args.get(1)),
-        "copy" => args.get((3..args.len()).rfind(|at| args.is(*at, "DB"))? + 1).zip(args.get(2)),
+    match spec.special {
+        Special::Move => args.get(2).zip(args.get(1)),
+        Special::Copy => args.get((3..args.len()).rfind(|at| args.is(*at, "DB"))? + 1).zip(args.get(2)),
         _ => None,
     }
+}
+
+/// The two databases that SWAPDB names, among this number of databases.
+pub fn swapped_databases(args: Args<'_>, databases: usize) -> Result<[Db; 2], CommandError> {
+    let first = args.int32(1).map_err(|_| CommandError::text("ERR invalid first DB index"))?;
+    let second = args.int32(2).map_err(|_| CommandError::text("ERR invalid second DB index"))?;
+    let database = |number: i32| match usize::try_from(number) {
+        Ok(index) if index < databases => Ok(Db(index as u16)),
+        _ => Err(CommandError::text("ERR DB index is out of range")),
+    };
+    Ok([database(first)?, database(second)?])
 }
 
 /// Routes a request of a client that has sent CLIENT CAPA redirect, outside of a cluster. A replica sends it to the
@@ -259,7 +271,7 @@ pub fn judge_on_replica(
         writes(data, command, args) || (command.spec.flags.has(Flags::READONLY) && !session.readonly)
     };
     let is_for_primary = match &session.transaction {
-        Some(transaction) if command.spec.name == "exec" => transaction.queue.iter().any(|queued| {
+        Some(transaction) if command.spec.special == Special::Exec => transaction.queue.iter().any(|queued| {
             let words = queued.words();
             belongs_there(queued.command, Args::new(&words))
         }),
@@ -293,7 +305,7 @@ fn writes(data: &Data, command: &Command, args: Args<'_>) -> bool {
 
 /// The error if a node that sends us slots may not send this request.
 pub fn refuse_import(routing: &Routing, session: &Session, command: &Command, args: Args<'_>) -> Option<CommandError> {
-    if command.spec.name == "syncslots" {
+    if command.spec.special == Special::SyncSlots {
         return None;
     }
     let id = session.import.filter(|id| routing.map.has_import(*id));
@@ -411,7 +423,9 @@ pub fn absent_exclusively(
     args: Args<'_>,
 ) -> Option<CommandError> {
     let routing = published.cluster.as_ref().filter(|routing| routing.map.has_moving())?;
-    if matches!(session.kind, Kind::Primary | Kind::Importer) || looks_itself(command) || command.spec.name == "migrate"
+    if matches!(session.kind, Kind::Primary | Kind::Importer)
+        || looks_itself(command)
+        || command.spec.special == Special::Migrate
     {
         return None;
     }
@@ -426,7 +440,7 @@ fn absent_of_any(
     command: &Command,
     args: Args<'_>,
 ) -> Option<CommandError> {
-    if command.spec.name != "exec" {
+    if command.spec.special != Special::Exec {
         return absent(routing, view, session, command.spec.keys_of(args));
     }
     let queue = session.transaction.iter().flat_map(|transaction| &transaction.queue);

@@ -1,6 +1,6 @@
 //! Reads a SHUTDOWN. The request path must know what it asks for before it runs, because it may have to stop a busy script.
 
-use quorate_commands::{Args, CommandError};
+use quorate_commands::{Args, CommandError, Special};
 use quorate_config::{Saving, ShutdownOptions};
 
 use crate::data::request::table::Command;
@@ -34,7 +34,7 @@ impl Order {
 
 /// Whether this is a SHUTDOWN NOSAVE that will not be refused. Stopping a script may end the process.
 pub fn ends_scripts(data: &Data, command: &Command, args: Args<'_>) -> bool {
-    command.spec.name == "shutdown"
+    command.spec.special == Special::Shutdown
         && matches!(Order::parse(args), Ok(Order::Begin(ShutdownOptions { save: Saving::Never, safe, force, .. }))
             if !safe || force || !data.is_clustered)
 }

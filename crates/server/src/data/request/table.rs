@@ -70,6 +70,11 @@ pub struct Command {
 }
 
 impl Command {
+    /// Whether it is a command on keys that also uses keys which it doesn't name.
+    pub fn has_patterns(&self, args: Args<'_>) -> bool {
+        self.spec.reaches.is_some_and(|reaches| matches!(self.runner, Runner::Data(_)) && reaches(args))
+    }
+
     /// Finds a subcommand by name, ignoring case.
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Command> {
         self.subcommands.iter().copied().find(|command| command.spec.name.as_bytes().eq_ignore_ascii_case(name))
@@ -82,6 +87,8 @@ pub struct Table {
     /// A hash table with open addressing. It has each name in lower and in upper case, because nearly all clients use
     /// one of these.
     cells: Vec<(Word, Option<&'static Command>)>,
+    /// The top-level commands before any rename.
+    originals: Vec<&'static Command>,
     count: usize,
     catalog: Catalog,
 }
@@ -141,7 +148,7 @@ impl Table {
         for (spec, runs) in server {
             commands.push(join(spec, None, runs, &mut count));
         }
-        let catalog = catalog(&commands);
+        let (catalog, originals) = (catalog(&commands), commands.clone());
         for command in &mut commands {
             if let Some((_, name)) = renames.iter().find(|(old, _)| *old == command.spec.name) {
                 *command = renamed(command, name);
@@ -162,7 +169,7 @@ impl Table {
                 cells[at] = (*spelling, Some(*command));
             }
         }
-        Table { commands, cells, count, catalog }
+        Table { commands, cells, originals, count, catalog }
     }
 
     /// Finds a top-level command by name, ignoring case.
@@ -188,6 +195,17 @@ impl Table {
             at = (at + 1) % CELLS;
         }
         None
+    }
+
+    /// A top-level command by its original name, even if it is renamed or disabled.
+    ///
+    /// # Panics
+    /// If there is none.
+    pub fn by_own_name(&self, name: &str) -> &'static Command {
+        let usual = self.find(name.as_bytes()).filter(|command| command.spec.name == name);
+        usual
+            .or_else(|| self.originals.iter().copied().find(|command| command.spec.name == name))
+            .expect("the name is ours")
     }
 
     /// All top-level commands, sorted by name.

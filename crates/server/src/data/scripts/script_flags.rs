@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quorate_commands::{Args, Flags};
+use quorate_commands::{Args, Flags, Special};
 use quorate_scripting::{Flags as Declared, ScriptId};
 
 use crate::data::request::table::Command;
@@ -11,12 +11,12 @@ use crate::data::state::Data;
 /// The flags of EVAL, EVALSHA and FCALL, changed by the script's first line or by the function's own flags. `None` for
 /// other commands, and for scripts without such a line.
 pub fn flags_of(data: &Data, command: &Command, args: Args<'_>) -> Option<Flags> {
-    let source = match command.spec.name {
-        "fcall" | "fcall_ro" => {
+    let source = match command.spec.special {
+        Special::Fcall => {
             return Some(flags_for(data.libraries.library_set().find(args.at(1))?.function().flags));
         }
-        "eval" | "eval_ro" => Arc::from(args.at(1)),
-        "evalsha" | "evalsha_ro" => data.scripts.source(&ScriptId::parse(args.at(1))?)?,
+        Special::Eval => Arc::from(args.at(1)),
+        Special::EvalSha => data.scripts.source(&ScriptId::parse(args.at(1))?)?,
         _ => return None,
     };
     quorate_scripting::declared_flags(&source).map(flags_for)

@@ -7,12 +7,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use quorate_acl::Context;
-use quorate_commands::{Args, CommandError, Flags, Origin, Readers, add_inverses};
+use quorate_commands::{Args, CommandError, Flags, Origin, Readers, Split, add_inverses};
 use quorate_keyspace::{Db, Exclusive, KeyView, Scope, Slot, SlotSet};
 use quorate_resp::{Protocol, ReplyWriter};
 use quorate_scripting::{Host, LogLevel, Replicate, Stop};
-use quorate_stdx::Now;
-use smallvec::SmallVec;
+use quorate_stdx::{Mono, Now};
 
 use crate::data::clients::client::{Client, Session};
 use crate::data::clients::sessions::SessionMut;
@@ -25,9 +24,11 @@ use crate::data::request::call::{Access, Cx, End, Job, Local, gather, gather_eff
 use crate::data::request::dispatch::{named, resolve};
 use crate::data::request::gates;
 use crate::data::request::guard;
+use crate::data::request::held_back::HeldBack;
 use crate::data::request::nested::run_nested;
 use crate::data::request::route;
 use crate::data::request::table::{Command, Runner};
+use crate::data::request::trial;
 use crate::data::scripts::functions::write_log;
 use crate::data::scripts::{Busy, BusyScript, Kind, MOST_UNDO, Run};
 use crate::data::state::Data;
@@ -42,9 +43,7 @@ const TOO_LONG: CommandError =
     CommandError::text("ERR The reply to this command is far beyond the client's output limit. Ask for less at a time");
 /// A shutdown stops a script that has run for this time, even if `busy-reply-threshold` is longer.
 const SHUTDOWN_WAITS: Duration = Duration::from_secs(5);
-
-/// Most calls whose statistics are held back. If a script with more calls runs again, some calls count twice.
-const MOST_HELD_BACK: usize = 4096;
+const KILLED: &str = "ERR Script killed by user. Nothing was done";
 
 /// The data that a script may use.
 pub enum Keys<'k, 'b> {
@@ -52,6 +51,8 @@ pub enum Keys<'k, 'b> {
     Held(KeyView<'k>),
     /// Everything, by exclusive access.
     Exclusive(&'k mut Exclusive<'b>),
+    /// None: its commands run at the owners of their keys.
+    Remote,
 }
 
 /// The limits of a script.
@@ -74,8 +75,8 @@ pub struct ScriptHost<'h, 'b> {
     pub local: &'h mut Local,
     /// The time for expiry, which stands still while the script runs.
     pub scope: &'h Scope,
-    /// The same for commands of the server.
-    pub now: Now,
+    /// The same for commands of the server, from the first one on. So it is later than that of any script that had its keys before.
+    now: Option<Now>,
     pub keys: Keys<'h, 'b>,
     /// The command that runs the script (EVAL, FCALL ...).
     call: Args<'h>,
@@ -91,6 +92,7 @@ pub struct ScriptHost<'h, 'b> {
 /// The part of the host that changes while the script runs.
 struct State {
     started: Instant,
+    began: Mono,
     /// The value of `busy-reply-threshold`.
     threshold: Duration,
     /// Set once the script has run for longer than that.
@@ -105,27 +107,13 @@ struct State {
     slot: Option<Slot>,
     /// The script has to run again, with exclusive access.
     again: bool,
+    /// It has to run again on several shards.
+    spans: bool,
     /// A shutdown has stopped the script, and its changes can be taken back.
     is_aborted: bool,
     /// The script has done nothing so far that needs exclusive access.
     harmless: bool,
     held_back: HeldBack,
-}
-
-/// Everything that others may see only when the script is certain not to run again.
-#[derive(Default)]
-struct HeldBack {
-    dirty: u64,
-    /// Commands that have run: each with its duration in nanoseconds and its outcome.
-    calls: SmallVec<[(&'static Command, u64, Verdict); 8]>,
-    messages: Vec<Message>,
-    lines: Vec<Vec<u8>>,
-}
-
-struct Message {
-    channel: Vec<u8>,
-    payload: Vec<u8>,
-    shard: bool,
 }
 
 impl<'h, 'b> ScriptHost<'h, 'b> {
@@ -146,7 +134,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 Keys::Held(view)
             }
             Access::Exclusive(exclusive) => Keys::Exclusive(exclusive),
-            Access::Withheld => unreachable!("no script is run by a script"),
+            Access::Withheld => Keys::Remote,
         };
         let slot = declared.iter().next();
         // As for every other request, memory that is about to be freed counts as room.
@@ -158,7 +146,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             session: cx.session.reborrow(),
             local: cx.local,
             scope: cx.scope,
-            now: cx.now,
+            now: None,
             keys,
             call,
             declared,
@@ -168,6 +156,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             limit: cx.limit.saturating_add(BEYOND_LIMIT + cx.data.memory.used() as usize),
             state: State {
                 started: Instant::now(),
+                began: cx.now.mono,
                 threshold: cx.data.config.load().busy_reply_threshold.0,
                 busy: None,
                 looked_at: None,
@@ -176,6 +165,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 short_of_memory,
                 slot,
                 again: false,
+                spans: false,
                 is_aborted: false,
                 harmless: true,
                 held_back: HeldBack::default(),
@@ -196,6 +186,11 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         self.state.again
     }
 
+    /// Whether exclusive access would not be enough, because it needs other shards.
+    pub fn spans(&self) -> bool {
+        self.state.spans
+    }
+
     /// Whether to take everything back, because the server shuts down.
     pub fn is_aborted(&self) -> bool {
         self.state.is_aborted
@@ -207,7 +202,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         match self.keys {
             Keys::Held(_) => self.state.is_aborted = true,
             Keys::Exclusive(_) if self.state.wrote => self.data.drivers().exit_in_script(),
-            Keys::Exclusive(_) => {}
+            Keys::Exclusive(_) | Keys::Remote => {}
         }
         Stop::Shutdown
     }
@@ -222,30 +217,12 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         if let Keys::Held(view) = &mut self.keys {
             view.take_back();
         }
-        self.local.events.take();
-        self.local.effects.clear();
-        self.local.total.clear();
+        self.local.discard_effects();
     }
 
     /// Publishes everything that was held back.
     pub fn reveal(&mut self) {
-        let held_back = &mut self.state.held_back;
-        self.local.stats.dirty.add(std::mem::take(&mut held_back.dirty) as i64);
-        for (command, elapsed, verdict) in held_back.calls.drain(..) {
-            self.local.called(command, elapsed, verdict);
-        }
-        for line in std::mem::take(&mut held_back.lines) {
-            self.data.monitors.send(self.data, &line);
-        }
-        for message in std::mem::take(&mut held_back.messages) {
-            let Message { channel, payload, shard } = &message;
-            if *shard {
-                self.data.pubsub.publish_to_shard(self.data, channel, payload);
-            } else {
-                self.data.pubsub.publish(self.data, channel, payload);
-            }
-            self.local.publish_to_cluster(self.data, self.session.waits, *shard, channel, payload);
-        }
+        self.state.held_back.reveal(self.data, self.local, self.session.waits);
     }
 
     /// Marks a slow script as busy, and regularly serves the other clients of this thread.
@@ -278,11 +255,12 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
 
     /// Shows the command that runs the script to MONITOR, before the script's own commands.
     pub fn show(&mut self, command: &'static Command, args: Args<'_>, origin: Origin) {
-        if self.data.monitors.any() && self.local.stage.is_none() {
+        if self.data.monitors.any() {
             let line = monitors::line(&self.session, command, args, origin);
-            match self.keys {
-                Keys::Held(_) => self.state.held_back.lines.push(line),
-                Keys::Exclusive(_) => self.data.monitors.send(self.data, &line),
+            match (&self.keys, &mut self.local.trial) {
+                (Keys::Held(_), _) => self.state.held_back.lines.push(line),
+                (_, Some(trial)) => trial.held_back.lines.push(line),
+                (_, None) => self.data.monitors.send(self.data, &line),
             }
         }
     }
@@ -337,7 +315,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             return Some(error);
         }
         if self.state.short_of_memory && !self.rules.allow_oom && !self.state.wrote && flags.has(Flags::DENY_OOM) {
-            return Some(CommandError::text("OOM command not allowed when used memory > 'maxmemory'."));
+            return Some(gates::OUT_OF_MEMORY);
         }
         let stale = matches!(&published.role, Role::Replica(replica) if !replica.link_up && !replica.serves_stale);
         (stale && !flags.has(Flags::STALE))
@@ -367,9 +345,15 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
         let db = self.session.db;
         match command.runner {
             Runner::Data(_) => {
-                let counts_shards = || spec.keys.is_empty() && intents::may_span(&self.local.published, &self.session);
-                let reaches_far = spec.flags.has(Flags::WALKS) || spec.needs_exclusive(args) || counts_shards();
-                if reaches_far || !self.declared.covers(&SlotSet::of_keys(spec.keys_of(args))) {
+                let reaches_far = spec.flags.has(Flags::WALKS) || spec.needs_exclusive(args);
+                let may_span =
+                    !self.local.published.fast_path && intents::may_span(&self.local.published, &self.session);
+                let slots = SlotSet::of_keys(spec.keys_of(args));
+                self.state.spans = may_span
+                    && (reaches_far
+                        || spec.keys.is_empty()
+                        || !slots.iter().all(|slot| trial::is_here(&self.local.published, slot)));
+                if reaches_far || self.state.spans || !self.declared.covers(&slots) {
                     return false;
                 }
                 if !spec.flags.has(Flags::WRITE) {
@@ -382,7 +366,8 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
                 }
             }
             Runner::Server(_) => {
-                matches!(spec.name, "ping" | "echo" | "select" | "time" | "publish" | "spublish")
+                (spec.flags.has(Flags::NO_EFFECT) && spec.keys.is_empty())
+                    || matches!(spec.split, Split::Message { .. })
             }
             Runner::Container => true,
         }
@@ -410,9 +395,9 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     fn run_without_data(&mut self, command: &'static Command, args: Args<'_>, reply: &mut Vec<u8>) -> Verdict {
         let db = self.session.db;
         self.local.effects.clear();
-        let outcome = match command.spec.name {
-            name @ ("publish" | "spublish") => {
-                self.publish_later(args, name == "spublish", reply);
+        let outcome = match command.spec.split {
+            Split::Message { is_sharded } => {
+                self.publish_later(args, is_sharded, reply);
                 Ok(())
             }
             _ => {
@@ -434,9 +419,7 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     }
 
     fn publish_later(&mut self, args: Args<'_>, shard: bool, reply: &mut Vec<u8>) {
-        let (channel, payload) = (args.at(1).to_vec(), args.at(2).to_vec());
-        let count = self.data.pubsub.receivers(&channel, shard);
-        self.state.held_back.messages.push(Message { channel, payload, shard });
+        let count = self.state.held_back.publish(self.data, args, shard);
         if !self.data.is_clustered {
             self.local.effects.force();
         }
@@ -444,8 +427,12 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
     }
 
     fn context<'c>(&'c mut self, command: &'static Command, out: &'c mut Vec<u8>) -> Cx<'c, 'b> {
+        let now = match command.runner {
+            Runner::Server(_) => *self.now.get_or_insert_with(|| self.data.now()),
+            _ => Now { mono: self.state.began, unix: self.scope.now },
+        };
         let access = match &mut self.keys {
-            Keys::Held(_) => Access::Withheld,
+            Keys::Held(_) | Keys::Remote => Access::Withheld,
             Keys::Exclusive(exclusive) => Access::Exclusive(exclusive),
         };
         Cx {
@@ -458,14 +445,14 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             net: None,
             out,
             limit: self.limit,
-            now: self.now,
+            now,
             origin: Origin::Script,
             command,
         }
     }
 
     fn run(&mut self, command: &'static Command, args: Args<'_>, reply: &mut Vec<u8>) {
-        if matches!(self.keys, Keys::Exclusive(_)) {
+        if !matches!(self.keys, Keys::Held(_)) {
             if command.spec.flags.has(Flags::NO_SCRIPT) {
                 // Only a debugging aid allows such a command. It may use any session, so no other thread may serve its
                 // clients now.
@@ -482,15 +469,9 @@ impl<'h, 'b> ScriptHost<'h, 'b> {
             Runner::Server(_) | Runner::Container => self.run_without_data(command, args, reply),
         };
         let elapsed = self.local.ticker.since(started);
-        let calls = &mut self.state.held_back.calls;
-        calls.push((command, elapsed, verdict));
-        if calls.len() >= MOST_HELD_BACK {
-            for (command, elapsed, verdict) in calls.drain(..) {
-                self.local.called(command, elapsed, verdict);
-            }
-        }
+        self.state.held_back.count(self.local, command, elapsed, verdict);
         slowlog::note(self.data, &self.session, self.local, command, args, elapsed);
-        if self.data.monitors.any() && !command.spec.flags.any(Flags::SKIP_MONITOR.and(Flags::ADMIN)) {
+        if monitors::shows(self.data, command) {
             self.state.held_back.lines.push(monitors::line(&self.session, command, args, Origin::Script));
         }
     }
@@ -514,7 +495,7 @@ impl Host for ScriptHost<'_, '_> {
             self.state.harmless = false;
             self.state.again = matches!(self.keys, Keys::Held(_));
         }
-        if command.spec.flags.has(Flags::WRITE) && !self.state.again {
+        if command.spec.flags.has(Flags::WRITE) && !self.state.again && !matches!(self.keys, Keys::Remote) {
             // A script that was killed a moment ago ends at its next check.
             self.state.wrote |= self.run.may_write();
         }
@@ -557,17 +538,16 @@ impl Host for ScriptHost<'_, '_> {
         Some(user.is_none_or(|user| guard::check(user, command, args).is_ok()))
     }
 
-    fn random_seed(&self) -> Option<u32> {
-        self.local.stage.as_ref().map(|stage| stage.random_seed())
-    }
-
     fn should_stop(&mut self) -> Option<Stop> {
-        if self.state.again {
+        if self.state.again || self.local.trial.as_ref().is_some_and(|trial| trial.is_stopped()) {
             return Some(Stop::Again);
         }
-        if let Some(stage) = &self.local.stage {
-            // This thread holds no slot, so the script never counts as busy.
-            return stage.must_stop().then_some(Stop::Again).or(self.run.is_killed().then_some(Stop::ScriptKill));
+        if let Some(remote) = &self.local.remote {
+            // This thread holds no slot, so the script never counts as busy. Its writes can be taken back, so it can always be killed.
+            if self.run.is_killed() {
+                remote.fail(KILLED);
+            }
+            return remote.is_over().then_some(Stop::Again);
         }
         let elapsed = self.state.started.elapsed();
         if elapsed < progress::SCRIPT_MAX {

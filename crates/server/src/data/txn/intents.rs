@@ -3,7 +3,7 @@
 //! A request looks for intents under the slot locks with which it would run. If it finds one, it does nothing, and joins the queue
 //! of the lock (`txn/locks.rs`). A replica has the intents too, but its clients and its primary's stream ignore them.
 
-use quorate_commands::{Args, Flags, Spec};
+use quorate_commands::{Args, Flags, Spec, Special};
 use quorate_keyspace::{Db, SlotSet};
 
 use crate::data::clients::client::{Blocked, Client, Kind, Session};
@@ -29,12 +29,13 @@ pub fn postpones(
 ) -> bool {
     let is_locked = are_locked(data, published, &slots) && session.kind != Kind::Primary;
     if is_locked {
-        postpone(data, client, session, |client| Event::Postponed(client, Some(slots())));
+        postpone(data, client, session, Some(slots()));
     }
     is_locked
 }
 
-/// The same for a request with exclusive access. One that may use keys which it doesn't name waits for all slots.
+/// The same for a request with exclusive access. A command that may use keys which it doesn't name waits for all slots. A
+/// script waits for its declared keys here, and for others when it meets them (`request/trial.rs`).
 pub fn postpones_exclusive(
     data: &Data,
     published: &Published,
@@ -45,15 +46,17 @@ pub fn postpones_exclusive(
     if published.role != Role::Primary || session.kind == Kind::Primary {
         return false;
     }
-    if spec.name == "setslot" && args.int(2).is_ok_and(|wanted| data.txn.pins(|slot| i64::from(slot) == wanted)) {
-        postpone(data, client, session, Event::Pinned);
+    if spec.special == Special::SetSlot
+        && args.int(2).is_ok_and(|wanted| data.txn.pins(|slot| i64::from(slot) == wanted))
+    {
+        block(data, client, session, Event::Pinned);
         return true;
     }
     if !data.space.intents().any() {
         return false;
     }
     let mut slots = slots_of(spec, args);
-    if let Some(transaction) = session.transaction.as_ref().filter(|_| spec.name == "exec") {
+    if let Some(transaction) = session.transaction.as_ref().filter(|_| spec.special == Special::Exec) {
         let watched = session.watch.iter().flat_map(|watch| &watch.keys).map(|(_, key, _)| &**key);
         let queued = transaction.queue.iter().map(|queued| {
             let words = queued.words();
@@ -66,7 +69,7 @@ pub fn postpones_exclusive(
     match slots {
         Some(slots) => postpones(data, published, client, session, || slots.clone()),
         None => {
-            postpone(data, client, session, |client| Event::Postponed(client, None));
+            postpone(data, client, session, None);
             true
         }
     }
@@ -74,15 +77,26 @@ pub fn postpones_exclusive(
 
 /// The slots that a command uses; `None` if they can be any.
 fn slots_of(spec: &Spec, args: Args<'_>) -> Option<SlotSet> {
-    let is_script = spec.name.starts_with("eval") || spec.name.starts_with("fcall");
-    let is_unbounded = is_script
-        || (spec.flags.has(Flags::WRITE) && spec.keys.is_empty())
-        || spec.reaches.is_some_and(|reaches| reaches(args));
+    let is_unbounded =
+        (spec.flags.has(Flags::WRITE) && spec.keys.is_empty()) || spec.reaches.is_some_and(|reaches| reaches(args));
     (!is_unbounded).then(|| SlotSet::of_keys(spec.keys_of(args)))
 }
 
+/// Lets a client try again when these slots are free. `None` stands for all.
 #[cold]
-fn postpone(data: &Data, client: &Client, session: &mut Session, event: impl FnOnce(Postponed) -> Event) {
+pub fn postpone(data: &Data, client: &Client, session: &mut Session, slots: Option<SlotSet>) {
+    block(data, client, session, |client| Event::Postponed(client, slots));
+}
+
+/// Has the request of a guest run on several shards. It has done nothing yet.
+#[cold]
+pub fn coordinate(session: &mut Session) {
+    session.blocked = Some(Blocked::OnPause);
+    session.guest_mut().into_iter().for_each(|guest| guest.stop = Some(quorate_route::Stop::Spans));
+}
+
+#[cold]
+fn block(data: &Data, client: &Client, session: &mut Session, event: impl FnOnce(Postponed) -> Event) {
     session.blocked = Some(Blocked::OnPause);
     data.txn.send(data, event(Postponed::Client { worker: client.worker, client: client.id }));
 }
@@ -93,12 +107,12 @@ pub fn serve_later(data: &Data, db: Db, key: &[u8], slots: SlotSet) {
     data.txn.send(data, Event::Postponed(Postponed::Key(db, key.into()), Some(slots)));
 }
 
-/// Whether this node is in a cluster in which it doesn't have all slots.
+/// Whether this node is in a cluster in which it doesn't have all slots, or is about to give some away.
 pub fn has_other_shards(published: &Published) -> bool {
-    published.cluster.as_ref().is_some_and(|routing| !(0..quorate_cluster::SLOTS).all(|slot| routing.map.is_ours(slot)))
+    published.cluster.as_ref().is_some_and(|routing| !routing.has_all)
 }
 
-/// Whether a script of this session goes back to its gateway if it needs more than its declared slots.
+/// Whether a script of this session runs on several shards if it needs their keys.
 #[inline]
 pub fn may_span(published: &Published, session: &Session) -> bool {
     session.guest().is_some() && has_other_shards(published)

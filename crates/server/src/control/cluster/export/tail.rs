@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_cluster::Slots;
-use quorate_commands::{Args, Spec};
+use quorate_commands::split::{Shards, Split};
+use quorate_commands::{Args, Spec, Special};
 use quorate_keyspace::{Db, Slot, place_in_walk};
 use quorate_replog::{Position, ReplicationLog};
 use quorate_resp::{Request, Requests};
@@ -164,11 +165,11 @@ impl Progress {
     pub(super) fn follow(&mut self, words: &[&[u8]], raw: &[u8], out: &mut Vec<u8>) -> Result<(), Unmovable> {
         let args = Args::new(words);
         let Ok(command) = dispatch::resolve(args) else { return Ok(()) };
-        match command.spec.name {
-            "multi" => self.group = Some(Vec::new()),
-            "exec" => self.end_group(out),
-            "select" => self.log_db = args.get(1).and_then(database).unwrap_or(self.log_db),
-            "flushall" | "flushdb" | "swapdb" => {
+        match command.spec.special {
+            Special::Multi => self.group = Some(Vec::new()),
+            Special::Exec => self.end_group(out),
+            Special::Select => self.log_db = args.get(1).and_then(database).unwrap_or(self.log_db),
+            _ if matches!(command.spec.split, Split::Shards(Shards::Flush | Shards::FlushAll | Shards::Swap)) => {
                 return Err(Unmovable(format!("{} was run during the migration", command.spec.name.to_uppercase())));
             }
             _ => {

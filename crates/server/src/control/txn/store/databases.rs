@@ -2,31 +2,35 @@
 
 use std::sync::Arc;
 
-use quorate_commands::{Args, Origin, Readers};
-use quorate_keyspace::{Db, Scope, Slot};
-use quorate_txn::codec::Wire as _;
-use quorate_txn::{Piece, Record};
+use quorate_commands::split::Shards;
+use quorate_commands::{Args, Origin, Readers, Split};
+use quorate_keyspace::{Db, KeyView, Scope, Slot, SlotSet};
+use quorate_resp::{Reply, Requests, parse_reply, push_int};
+use quorate_stdx::Rng;
+use quorate_txn::Record;
 
-use super::{Store, append, apply_to_keys, words_of};
-use crate::control::txn::query::{BYTES_MAX, Event, Found, Search, TOO_LARGE, Write, borrowed};
+use super::drafts::{Draft, Order, Scopes};
+use super::{Store, append, job, take_effect};
+use crate::control::txn::query::{MALFORMED, Write};
 use crate::control::txn::runner::private_client;
+use crate::data::forward::walks;
 use crate::data::published::{Loading, Published, Role};
-use crate::data::request::call::{Access, Cx};
+use crate::data::request::call::{Access, Cx, Job, Local, run_data, write_error};
 use crate::data::request::dispatch;
 use crate::data::request::nested::run_nested;
-use crate::data::request::table::Command;
+use crate::data::request::table::Runner;
 use crate::data::state::Data;
 use crate::os::log;
 
-/// Entries of a slot to scan at a time.
-const BITE: usize = 1024;
+/// Most tries of a command whose drafts another thread drops meanwhile, or that picks keys of other shards.
+const TRIES: usize = 64;
 
-pub(super) const FOREIGN_REPLICA: &[u8] =
-    b"ERR A replica runs Valkey, which would ignore SWAPDB in a cluster. Nothing was done";
-
-/// The command of a write on whole databases.
-pub(super) fn resolve(args: Args<'_>) -> Option<&'static Command> {
-    dispatch::resolve(args).ok().filter(|command| matches!(command.spec.name, "flushdb" | "flushall" | "swapdb"))
+/// The kind of a write on whole databases.
+pub(super) fn kind_of(request: &[u8]) -> Option<Shards> {
+    match dispatch::resolve(Args::new(&Requests::new(request).read()?.words)).ok()?.spec.split {
+        Split::Shards(kind @ (Shards::Flush | Shards::FlushAll | Shards::Swap)) => Some(kind),
+        _ => None,
+    }
 }
 
 /// All that decides whether this node may log a write: its role, its ledger, its slots, and whether writes are paused.
@@ -37,74 +41,38 @@ fn standing(data: &Data, published: &Published) -> impl PartialEq + use<> {
 }
 
 impl Store {
-    /// Counts and lists the keys of this shard's slots, which are all locked.
-    pub(super) fn search(&mut self, search: &Search) -> Result<Found, Vec<u8>> {
-        let (db, now, most) = (Db(search.db), self.now.unix, search.sample.unwrap_or(u64::MAX));
-        let space = &self.data.space;
-        let occupied =
-            std::iter::successors(space.next_occupied(db, 0), |slot| space.next_occupied(db, slot.index() + 1));
-        let mut slots: Vec<Slot> = occupied.filter(|slot| self.owns(slot.index() as u16)).collect();
-        let first = rand::random_range(0..slots.len().max(1));
-        slots.rotate_left(first);
-
-        let (mut found, mut bytes) = (Found::default(), 0);
-        for slot in slots {
-            let mut view = self.view(slot);
-            found.count += view.count_in(db, slot) as u64;
-            let mut cursor = Some(0);
-            while let Some(from) = cursor.filter(|_| (found.names.len() as u64) < most) {
-                let next = view.scan_slot(db, slot, from, BITE, |entry| {
-                    let is_alive = entry.expiry().is_none_or(|at| at >= now);
-                    if is_alive && search.accepts(entry.key(), entry.value().type_name().as_bytes()) {
-                        bytes += entry.key().len() as u64 + 4;
-                        found.names.push(entry.key().to_vec());
-                    }
-                });
-                if bytes > BYTES_MAX {
-                    return Err(TOO_LARGE.to_vec());
-                }
-                cursor = Some(next).filter(|next| *next != 0);
+    /// Runs a command that only looks at `slots`, and locks each of them itself.
+    pub(super) fn look(
+        &mut self,
+        draft: &mut Draft,
+        scopes: &Scopes,
+        order: &Order<'_>,
+        slots: &SlotSet,
+    ) -> Result<Vec<u8>, &'static str> {
+        for _ in 0..TRIES {
+            let mut drafted = Vec::new();
+            for slot in Vec::from_iter(slots.iter().filter(|slot| draft.needs_redo(*slot))) {
+                let mut view = self.member.view(SlotSet::One(slot), &scopes.step);
+                draft.resume(&mut view, &mut self.local, scopes, &SlotSet::One(slot));
+                view.add_to_drafts();
+                drafted.extend(view.space().drafts().has(slot).then_some(slot));
             }
-        }
-        Ok(found)
-    }
-
-    /// As [`Store::log`], with exclusive access. Returns the events of the writes.
-    ///
-    /// The thread is quiet until it has that access, so the role or the slot map may change. Then nothing is logged, and the
-    /// participant starts over from its ledger, as if a failover had cut the log here.
-    pub(super) fn log_exclusively(&mut self, writes: &[Piece], record: Option<Record>, scope: &Scope) -> Vec<Event> {
-        let Store { data, member, local, ready, now, .. } = self;
-        let (before, mut events) = (standing(data, &local.published), Vec::new());
-        // No new map can get the address of this one while it lives.
-        let _kept = Arc::clone(&local.published);
-        member.leave();
-        let is_logged = member.exclusively_and_stay_unless(
-            || false,
-            |exclusive| {
-                local.adopt(data.published());
-                if standing(data, &local.published) != before {
-                    return false;
+            let reply = match (order.command.runner, order.command.spec.split) {
+                (Runner::Data(_), Split::Shards(kind)) => {
+                    let mut view = self.member.view(SlotSet::None, &scopes.step);
+                    // An undo lets the view see the drafts.
+                    view.keep_undo();
+                    walk(&mut view, &mut self.local, (order, kind), slots, self.data.process_tag())
                 }
-                let mut client = private_client(data);
-                let (client, mut session) = client.split();
-                for piece in writes.iter().filter(|piece| !piece.bytes.is_empty()) {
-                    let Some(Write::Databases { db, request }) = Write::decode(&piece.bytes) else {
-                        let mut view = exclusive.view(scope);
-                        events.extend(apply_to_keys(&mut view, local, std::slice::from_ref(piece)));
-                        ready.extend(view.take_ready());
-                        continue;
-                    };
-                    let words = words_of(&request).unwrap_or_default();
-                    let words = borrowed(&words);
-                    let Some(command) = words.first().and_then(|_| resolve(Args::new(&words))) else {
-                        log::warning("A write of a transaction over shards has failed: its command is unknown");
-                        continue;
-                    };
-                    session.db = Db(db);
-                    let (session, access, origin) =
-                        (session.reborrow(), Access::Exclusive(exclusive), Origin::Replication);
-                    let (local, out, now) = (&mut *local, &mut Vec::new(), *now);
+                (Runner::Server(run), _)
+                    if order.command.spec.only_reads() && !order.command.spec.needs_exclusive(order.args) =>
+                {
+                    let (client, mut session) = self.client.get_or_insert_with(|| private_client(&self.data)).split();
+                    (session.db, session.protocol) = (order.db, order.protocol);
+                    let (data, local, access, mut reply) =
+                        (&self.data, &mut self.local, Access::Active(&mut self.member), Vec::new());
+                    let (scope, out, limit, now, command) =
+                        (&scopes.step, &mut reply, order.limit, self.now, order.command);
                     let mut cx = Cx {
                         data,
                         client,
@@ -114,21 +82,119 @@ impl Store {
                         local,
                         net: None,
                         out,
-                        limit: usize::MAX,
+                        limit,
                         now,
-                        origin,
+                        origin: Origin::Transaction,
                         command,
                     };
-                    run_nested(&mut cx, command, Args::new(&words), origin, Readers::All);
+                    run(&mut cx, order.args).unwrap_or_else(|error| write_error(cx.out, 0, &error, &cx.local.stats));
+                    reply
                 }
-                ready.append(&mut local.ready);
-                append(data, local, record);
-                true
-            },
-        );
-        if is_logged != Some(true) {
+                _ => return Err(MALFORMED),
+            };
+            if drafted.iter().all(|slot| self.data.space.drafts().has(*slot)) {
+                return Ok(reply);
+            }
+        }
+        Err("LOADING The keys of the request are being moved. Nothing was done")
+    }
+
+    /// As [`Store::commit`], with exclusive access. Returns whether the writes are logged.
+    ///
+    /// The thread is quiet until it has that access, so the role or the slot map may change. Then nothing is logged, and the
+    /// participant starts over from its ledger, as if a failover had cut the log here.
+    pub(super) fn commit_exclusively(
+        &mut self,
+        writes: &[(Slot, Write)],
+        record: Option<Record>,
+        scope: &Scope,
+    ) -> bool {
+        let Store { data, member, local, ready, now, .. } = self;
+        let before = standing(data, &local.published);
+        // No new map can get the address of this one while it lives.
+        let _kept = Arc::clone(&local.published);
+        member.leave();
+        let commit = |exclusive: &mut quorate_keyspace::Exclusive<'_>| {
+            local.adopt(data.published());
+            if standing(data, &local.published) != before {
+                return false;
+            }
+            exclusive.drop_drafts();
+            let mut client = private_client(data);
+            let (client, mut session) = client.split();
+            for (slot, write) in writes {
+                let Write::Databases { db, request } = write else {
+                    let mut view = exclusive.view(scope);
+                    take_effect(&mut view, local, *slot, write, false);
+                    ready.extend(view.take_ready());
+                    continue;
+                };
+                let mut requests = Requests::new(request);
+                let words = requests.read().filter(|_| kind_of(request).is_some()).map(|request| request.words);
+                let Some((command, args)) =
+                    words.as_deref().map(Args::new).and_then(|args| Some((dispatch::resolve(args).ok()?, args)))
+                else {
+                    log::warning("A write of a transaction over shards has failed: its command is unknown");
+                    continue;
+                };
+                session.db = Db(*db);
+                let (session, access, origin) = (session.reborrow(), Access::Exclusive(exclusive), Origin::Replication);
+                let (local, out, now, limit) = (&mut *local, &mut Vec::new(), *now, usize::MAX);
+                // Unlike an effect, a swap must see which keys have expired.
+                let scope = &local.published.scope(now.unix, Rng::new(0));
+                let mut cx =
+                    Cx { data, client, session, access, scope, local, net: None, out, limit, now, origin, command };
+                run_nested(&mut cx, command, args, origin, Readers::All);
+            }
+            ready.append(&mut local.ready);
+            append(data, local, record);
+            true
+        };
+        let is_logged = member.exclusively_and_stay_unless(|| false, commit) == Some(true);
+        if !is_logged {
             (self.is_outdated, self.interruptions) = (true, self.interruptions + 1);
         }
-        events
+        is_logged
     }
+}
+
+/// Runs DBSIZE, KEYS, RANDOMKEY or SCAN, and leaves out the keys of other slots. `process` tags the cursors.
+fn walk(
+    view: &mut KeyView<'_>,
+    local: &mut Local,
+    (order, kind): (&Order<'_>, Shards),
+    slots: &SlotSet,
+    process: u64,
+) -> Vec<u8> {
+    let is_covered = |slot: u16| Slot::new(slot.into()).is_some_and(|slot| slots.contains(slot));
+    let mut run = |args: Args<'_>| {
+        let (mut reply, job) = (Vec::new(), job(order.command, args, order.db, order.protocol, Origin::Transaction));
+        run_data(view, local, &Job { limit: order.limit, ..job }, &mut reply);
+        reply
+    };
+    let mut reply = Vec::new();
+    match kind {
+        Shards::Names => {
+            reply = run(order.args);
+            walks::restrict_keys(&mut reply, 0, is_covered);
+        }
+        Shards::Cursor => match walks::own_cursor(order.args.at(1), process) {
+            Some((first, cursor)) => {
+                reply = run(Args::new(&[&[order.args.at(0), cursor.as_bytes()], order.args.from(2)].concat()));
+                walks::restrict_scan(&mut reply, 0, (first, process), is_covered);
+            }
+            None => reply = run(order.args),
+        },
+        Shards::Random => {
+            let is_ours = |reply: &Vec<u8>| match parse_reply(reply) {
+                Ok(Some((Reply::Bulk(key), _))) => slots.contains(Slot::of(&key)),
+                _ => true,
+            };
+            reply = (0..TRIES).map(|_| run(order.args)).find(is_ours).unwrap_or_else(|| b"$-1\r\n".to_vec());
+        }
+        _ => {
+            push_int(&mut reply, slots.iter().map(|slot| view.count_in(order.db, slot) as i64).sum());
+        }
+    }
+    reply
 }

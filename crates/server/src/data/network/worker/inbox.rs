@@ -303,7 +303,7 @@ fn is_forwarding(session: &Session) -> bool {
         Some(Blocked::OnLink) => !front.is_blocked(),
         // A transaction over shards may still hold the slot, also one of this client.
         Some(Blocked::OnPause) => true,
-        _ => front.spanning.is_some() && front.awaited().is_empty(),
+        _ => session.spanning.is_some() && session.awaited().is_empty(),
     })
 }
 

@@ -185,7 +185,10 @@ impl Worker {
             }
             Parsed::Incomplete(missing) => {
                 session.sends_long |= missing > 0 && input.len() + missing > SHARE;
-                if input.len() + missing > local.published.query_limit && session.kind != Kind::Primary {
+                if input.len() + missing > local.published.query_limit
+                    && session.kind != Kind::Primary
+                    && !session.is_peer()
+                {
                     crate::os::log::warning("Closing client that reached max query buffer length");
                     local.stats.input_overflows.add(1);
                     session.closing = Some(Closing::Now);

@@ -8,7 +8,7 @@
 //! - scripts. Primaries before Redis 5 propagate scripts as they are. A script that failed there after some changes
 //!   fails here at the same place. But if a script can't even start here, we lack its changes.
 
-use quorate_commands::{Args, CommandError, Flags};
+use quorate_commands::{Args, CommandError, Flags, Special};
 use quorate_resp::{Reply, Request, Requests, parse_reply};
 
 use crate::data::request::dispatch;
@@ -54,7 +54,7 @@ pub fn of_reply(command: &Command, reply: &[u8], transaction: &[u8]) -> Option<F
     if reply.starts_with(b"-") {
         return is_lacking(command, reply).then(|| Failure::new(&command.full_name, reply));
     }
-    match command.spec.name == "exec" && memchr::memmem::find(reply, b"\r\n-").is_some() {
+    match command.spec.special == Special::Exec && memchr::memmem::find(reply, b"\r\n-").is_some() {
         true => of_transaction(reply, transaction),
         false => None,
     }
@@ -80,7 +80,7 @@ fn queued(transaction: &[u8]) -> Vec<Option<&'static Command>> {
     let (mut requests, mut commands) = (Requests::new(transaction), Vec::new());
     while let Some(Request { words, .. }) = requests.read() {
         let command = dispatch::resolve(Args::new(&words)).ok();
-        commands.extend(command.filter(|command| command.spec.name != "multi").map(Some));
+        commands.extend(command.filter(|command| command.spec.special != Special::Multi).map(Some));
     }
     commands
 }
@@ -88,8 +88,8 @@ fn queued(transaction: &[u8]) -> Vec<Option<&'static Command>> {
 /// Whether this error to this command means that we lack a change of our primary.
 fn is_lacking(command: &Command, error: &[u8]) -> bool {
     let error = error.strip_prefix(b"-").unwrap_or(error);
-    match command.spec.name {
-        "eval" | "evalsha" | "fcall" => {
+    match command.spec.special {
+        Special::Eval | Special::EvalSha | Special::Fcall => {
             let is_compiled = memchr::memmem::find(error, b"Error compiling").is_none();
             error.starts_with(b"NOSCRIPT") || !is_compiled || error.starts_with(b"ERR Function not found")
         }
@@ -99,7 +99,7 @@ fn is_lacking(command: &Command, error: &[u8]) -> bool {
 
 /// Whether later requests depend on a command that changes no data itself.
 fn is_framing(command: &Command) -> bool {
-    matches!(command.spec.name, "select" | "multi" | "exec" | "discard")
+    matches!(command.spec.special, Special::Select | Special::Multi | Special::Exec | Special::Discard)
 }
 
 #[cfg(test)]

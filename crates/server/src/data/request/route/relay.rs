@@ -19,7 +19,7 @@
 
 use std::sync::atomic::Ordering;
 
-use quorate_commands::{Args, CommandError, Flags};
+use quorate_commands::{Args, CommandError, Flags, Special};
 use quorate_config::Config;
 use quorate_resp::Protocol;
 use quorate_stdx::Mono;
@@ -61,7 +61,7 @@ pub fn divert(
         && data.commit_point.is_on()
         && session.waits != Some(false)
         && session.roles != data.commit_point.roles();
-    let shows_data = command.shows_data || command.spec.name == "exec";
+    let shows_data = command.shows_data || command.spec.special == Special::Exec;
     if destination(session, command, args) == Destination::Here && !(is_misled && shows_data) {
         return None;
     }
@@ -84,7 +84,7 @@ pub fn divert(
         watch.flag.store(true, Ordering::Release);
     }
     // Other commands are queued, and an EXEC that must fail does so here.
-    let is_ready = command.spec.name == "exec" && !transaction.broken && has_watched_here.is_none();
+    let is_ready = command.spec.special == Special::Exec && !transaction.broken && has_watched_here.is_none();
     Some(if is_ready { Gate::Relay } else { Gate::Open })
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_commands::Args;
+use quorate_commands::{Args, Special};
 use quorate_keyspace::Db;
 use quorate_resp::{Limits, Request, Requests, encode_request};
 use quorate_scripting::ScriptId;
@@ -42,7 +42,7 @@ pub(super) fn collect(
         let args = Args::new(&words);
         let Some(command) = relayed_command(data, published, session, args) else { break };
         match relay::destination(session, command, args) {
-            Destination::Primary if command.spec.name == "exec" => {
+            Destination::Primary if command.spec.special == Special::Exec => {
                 add_transaction(data, session, &mut batch, &mut done)
             }
             Destination::Primary => add(data, &mut batch, command, &words, ReplyUse::Pass),
@@ -56,7 +56,7 @@ pub(super) fn collect(
                 break;
             }
         }
-        if command.spec.name == "watch" {
+        if command.spec.special == Special::Watch {
             // A watch without keys stands for those at the new primary. It fails an EXEC that runs here after all.
             session.watch.get_or_insert_default().flag.store(true, Ordering::Release);
             batch.leaves_watch = true;
@@ -87,10 +87,10 @@ fn relayed_command(data: &Data, published: &Published, session: &Session, args: 
 }
 
 fn add(data: &Data, batch: &mut Batch, command: &Command, words: &[&[u8]], reply: ReplyUse) {
-    let names = match command.full_name.as_str() {
-        "evalsha" | "evalsha_ro" => &words[1..2],
-        "script|exists" => &words[2..],
-        "eval" | "eval_ro" => {
+    let names = match command.spec.special {
+        Special::EvalSha => &words[1..2],
+        Special::ScriptExists => &words[2..],
+        Special::Eval => {
             // The client may use the script's name after this server has become the primary again.
             data.scripts.remember(words[1]);
             &[]
@@ -110,7 +110,7 @@ fn add_transaction(data: &Data, session: &Session, batch: &mut Batch, done: &mut
     for queued in session.transaction.iter().flat_map(|transaction| &transaction.queue) {
         let words = queued.words();
         add(data, batch, queued.command, &words, ReplyUse::Drop);
-        if queued.command.spec.name == "select" {
+        if queued.command.spec.special == Special::Select {
             let db = Args::new(&words).int(1).ok().and_then(|db| db.try_into().ok()).map(Db);
             done.selects =
                 db.filter(|db| u64::from(db.0) < u64::from(data.config.load().general.databases)).or(done.selects);

@@ -1,0 +1,200 @@
+//! Compares a cluster with one Redis: the replies to drawn requests, the messages of subscribers, and the data.
+//!
+//! Each request goes to another gateway. The replicas among them have wrong clocks, the memory is full at times, and the primaries
+//! keep dropping their drafts. `QUORATE_SEED` is the first seed, and `QUORATE_REQUESTS` the number of requests.
+
+mod requests;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use quorate_client::{Client, Reply};
+use quorate_interop::{Make, Server, await_that, pause, setting, shown};
+use quorate_stdx::Rng;
+
+use self::requests::{Words, words};
+use super::Shards;
+
+/// Requests of one seed. Each seed begins with the same data.
+const SESSION: u64 = 1000;
+/// Returns the fields of a hash that expire, and keeps them. A digest has their times, which no two servers share.
+const PERSIST_FIELDS: &str = "local all = {} for n = 1, 99 do \
+    if (redis.pcall('hpersist', KEYS[1], 'fields', 1, n)[1] or 0) > 0 then all[#all + 1] = n end end return all";
+const HOUR_MS: i64 = 3_600_000;
+
+/// A client of a gateway, and one of Redis with the same settings.
+struct Pair {
+    ours: Client,
+    redis: Client,
+}
+
+fn exchange(client: &mut Client, requests: &[Words]) -> Vec<Reply> {
+    requests.iter().for_each(|request| client.push(request));
+    client.flush().expect("the server takes requests");
+    requests.iter().map(|_| client.receive().expect("the server answers")).collect()
+}
+
+fn short(text: &str) -> String {
+    let runs = text.as_bytes().chunk_by(|one, other| one == other).map(|run| &run[..run.len().min(12)]);
+    runs.flatten().take(600).map(|byte| *byte as char).collect()
+}
+
+fn listed(requests: &[Words]) -> String {
+    Vec::from_iter(requests.iter().map(|request| short(&request.join(" ")))).join("\n")
+}
+
+impl Pair {
+    #[track_caller]
+    fn compare(&mut self, requests: &[Words], place: &str) {
+        let (expected, given) = (exchange(&mut self.redis, requests), exchange(&mut self.ours, requests));
+        if let Some(at) = (0..requests.len()).find(|at| expected[*at] != given[*at]) {
+            let [expected, given] = [&expected[at], &given[at]].map(|reply| short(&shown(reply)));
+            panic!("{place}\n{}\nRedis: {expected}\nours:  {given}", listed(&requests[at.saturating_sub(20)..=at]));
+        }
+    }
+
+    /// Compares the messages that two subscribers have got since the last call. Only each channel has an order.
+    fn compare_messages(&mut self, place: &str) {
+        self.redis.push(&["ping"]);
+        self.redis.flush().unwrap();
+        let parts = |reply: Reply| match reply {
+            Reply::Array(items) => Vec::from_iter(items.iter().map(shown)),
+            other => panic!("{place}: {other:?}"),
+        };
+        let messages = std::iter::repeat_with(|| parts(self.redis.receive().unwrap()));
+        let mut expected = Vec::from_iter(messages.take_while(|message| message[0] != "pong"));
+        let mut next =
+            || parts(self.ours.receive().unwrap_or_else(|error| panic!("{place}: a message is missing: {error}")));
+        let mut given = Vec::from_iter(expected.iter().map(|_| next()));
+        for messages in [&mut expected, &mut given] {
+            messages.sort_by_key(|message| message[..message.len() - 1].to_vec());
+        }
+        assert!(
+            given == expected,
+            "{place}\nRedis: {}\nours:  {}",
+            short(&expected.concat().join(" ")),
+            short(&given.concat().join(" "))
+        );
+    }
+
+    fn compare_data(&mut self, place: &str) {
+        for db in ["select 1", "select 0"] {
+            self.compare(&[words(db), words("dbsize")], place);
+            let Ok(Reply::Array(keys)) = self.redis.call(&["keys", "*"]) else { panic!("Redis has no keys") };
+            let keys = Vec::from_iter(keys.iter().map(shown));
+            let may_be_hash = keys.iter().filter(|key| key.starts_with(['H', 'D', 'T']));
+            self.compare(
+                &Vec::from_iter(may_be_hash.map(|key| requests::eval(PERSIST_FIELDS, words(&format!("1 {key}"))))),
+                place,
+            );
+            self.compare(&Vec::from_iter(keys.iter().map(|key| words(&format!("debug digest-value {key}")))), place);
+        }
+        let groups = ["{a}", "{b}", "{c}"].map(|tag| [format!("xpending X{tag} g"), format!("xinfo groups X{tag}")]);
+        self.compare(&Vec::from_iter(groups.as_flattened().iter().map(|line| words(line))), place);
+    }
+}
+
+/// Plays one seed, and returns the number of its requests.
+fn play(seed: u64, gateways: &mut [Pair], [subscribers, operator]: &mut [Pair; 2]) -> u64 {
+    let (mut rng, mut count) = (Rng::new(seed), 0);
+    operator.compare(&requests::filling(), "the filling");
+    while count < SESSION {
+        let index = rng.below(gateways.len() as u64) as usize;
+        let (gateway, place) = (&mut gateways[index], format!("seed {seed}, request {count}, gateway {index}"));
+        let requests = requests::draw(&mut rng);
+        match rng.below(100) {
+            // Gateways queue the commands of a transaction themselves, so a full shard shows at EXEC.
+            0..8 => {
+                let (last, first) = requests.split_last().expect("there is a request");
+                gateway.compare(first, &place);
+                operator.compare(&[words("config set maxmemory 1")], &place);
+                gateway.compare(
+                    std::slice::from_ref(last),
+                    &format!("{place}, with a full memory, after {}", listed(first)),
+                );
+                operator.compare(&[words("config set maxmemory 0")], &place);
+            }
+            8 => {
+                let key =
+                    format!("{}{{{}}}", ["T", "D"][rng.below(2) as usize], ["a", "b", "c"][rng.below(3) as usize]);
+                operator.compare(&[words(&format!("pexpire {key} 1"))], &place);
+                let since = Instant::now();
+                await_that("the key has expired", || since.elapsed() > Duration::from_millis(2));
+                gateway
+                    .compare(&[vec![words(&format!("mget {key} T{{a}} T{{b}}"))], requests.clone()].concat(), &place);
+            }
+            _ => gateway.compare(&requests, &place),
+        }
+        subscribers.compare_messages(&place);
+        count += requests.len() as u64;
+    }
+    operator.compare_data(&format!("the data after seed {seed}"));
+    count
+}
+
+/// Ends the loop of another thread, even after a panic.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Release);
+    }
+}
+
+fn behaves_like_redis(primaries: usize) -> Option<Shards> {
+    let redis = Server::of(Make::Redis88, &["--enable-debug-command", "yes"])?;
+    let shards = Shards::of(primaries, 2 * primaries, "--cluster-databases 16 --enable-debug-command yes");
+    let (leaders, replicas) = shards.nodes.split_at(primaries);
+    let skew = |hours: i64| {
+        for (replica, sign) in replicas.iter().zip([1, -1, 1]) {
+            assert_eq!(replica.ask(&format!("CONFIG SET wall-clock-offset {}", sign * hours * HOUR_MS)), "OK");
+        }
+    };
+    skew(1);
+    let pair = |node: usize| Pair { ours: shards.client(node), redis: redis.connect() };
+    let mut gateways = Vec::from_iter((0..4 * primaries).map(|index| pair(index / 2)));
+    gateways.iter_mut().skip(1).step_by(2).for_each(|gateway| {
+        for client in [&mut gateway.ours, &mut gateway.redis] {
+            client.call(&["hello", "3"]).unwrap();
+        }
+    });
+    let mut others = [pair(primaries), pair(0)];
+    let subscriptions = ["psubscribe C*", "subscribe C{a}", "ssubscribe C{b}", "ssubscribe C{c}"];
+    others[0].compare(&subscriptions.map(words), "the subscriptions");
+
+    let (is_over, mut count) = (AtomicBool::new(false), 0);
+    std::thread::scope(|scope| {
+        let _stop = Stop(&is_over);
+        scope.spawn(|| {
+            // A digest reads all keys, so it drops the drafts.
+            for leader in leaders.iter().cycle().take_while(|_| !is_over.load(Ordering::Acquire)) {
+                leader.ask("DEBUG DIGEST");
+                (0..15).for_each(|_| pause());
+            }
+        });
+        for seed in (setting("QUORATE_SEED", 0)..).take(setting("QUORATE_REQUESTS", 4000).div_ceil(SESSION) as usize) {
+            count += play(seed, &mut gateways, &mut others);
+        }
+    });
+    skew(0);
+    for (leader, replica) in leaders.iter().zip(replicas) {
+        await_that("a replica has the data of its primary", || {
+            leader.ask("DEBUG DIGEST") == replica.ask("DEBUG DIGEST")
+        });
+    }
+    println!("{primaries} shards: {count} of {count} replies are those of Redis");
+    Some(shards)
+}
+
+#[test]
+fn one_shard_is_one_redis_and_coordinates_nothing() {
+    let Some(shards) = behaves_like_redis(1) else { return };
+    assert_eq!(shards.sum("txn_tried_commands"), 0);
+}
+
+#[test]
+fn three_shards_are_one_redis() {
+    let Some(shards) = behaves_like_redis(3) else { return };
+    assert!(shards.sum("txn_committed") > 100);
+    await_that("no slot is locked", || shards.sum("txn_locked_slots") == 0);
+}

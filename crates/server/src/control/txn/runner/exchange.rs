@@ -1,0 +1,305 @@
+//! Runs the commands of one attempt from a runner's thread: sends their steps through the driver, and waits for the answers.
+
+use std::sync::Arc;
+
+use crossbeam_channel::Receiver;
+use parking_lot::Mutex;
+use quorate_cluster::Map;
+use quorate_commands::{Args, Flags, Origin, Special, Split};
+use quorate_keyspace::{Db, Slot};
+use quorate_txn::{Query, Ran, RequestId};
+use rand::seq::IteratorRandom;
+
+use super::Results;
+use crate::control::txn::query::{Action, Answer, Gate, REPLY_TOO_LONG, SaveStep, Step, borrowed, error_reply};
+use crate::control::txn::sequence::{self, Notes, Sequence, Setting, Source};
+use crate::data::forward::placement::saves_all;
+use crate::data::request::call::{After, Cx, Remote, write_error};
+use crate::data::request::route::named_destination;
+use crate::data::request::table::{Command, Runner, ServerRun};
+use crate::data::scripts::script_flags::flags_of;
+use crate::data::stats::{Verdict, slowlog};
+use crate::data::txn::{Call, Watched};
+
+/// The reason why an attempt runs no further command.
+pub(super) enum Over {
+    /// The coordinator has given it up.
+    Abandoned,
+    /// The request ends with this reply, and changes nothing.
+    Failed(Vec<u8>),
+}
+
+impl From<Vec<u8>> for Over {
+    fn from(reply: Vec<u8>) -> Over {
+        Over::Failed(reply)
+    }
+}
+
+pub(in crate::control::txn) struct Exchange {
+    request: RequestId,
+    pub(super) map: Arc<Map>,
+    source: Source,
+    is_transaction: bool,
+    driver: (Results, Receiver<Vec<Vec<u8>>>),
+    pub(super) notes: Notes,
+    /// Their keys can't be used any more, because the swap happens at the commit.
+    pub(super) swapped: Vec<Db>,
+    over: Option<Over>,
+    /// The error with which an owner has refused a step of the present command.
+    refusal: Option<Vec<u8>>,
+    /// A step of the present command has changed something.
+    has_changed: bool,
+}
+
+impl Exchange {
+    pub(super) fn new(
+        request: RequestId,
+        map: Arc<Map>,
+        source: Source,
+        driver: (Results, Receiver<Vec<Vec<u8>>>),
+    ) -> Exchange {
+        let (notes, swapped, over, refusal, has_changed) = Default::default();
+        let is_transaction = source == Source::Transaction;
+        Exchange { request, map, source, is_transaction, driver, notes, swapped, over, refusal, has_changed }
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.over.is_some()
+    }
+
+    /// The notes of the attempt, or the reply with which it has failed; `None` if it was given up.
+    pub(super) fn end(&mut self, is_too_long: bool) -> Option<Result<Notes, Vec<u8>>> {
+        match self.over.take() {
+            Some(Over::Abandoned) => None,
+            Some(Over::Failed(reply)) => Some(Err(reply)),
+            None if is_too_long => Some(Err(error_reply(REPLY_TOO_LONG))),
+            None => Some(Ok(std::mem::take(&mut self.notes))),
+        }
+    }
+
+    /// Takes one round. There is at least one query.
+    pub(super) fn ask(&mut self, queries: Vec<Query>) -> Result<Vec<Answer>, Over> {
+        self.driver.0.send((self.request, Ran::Needs(queries), None));
+        let answers = Answer::decode_all(self.driver.1.recv().map_err(|_| Over::Abandoned)?)?;
+        for answer in &answers {
+            match answer {
+                Answer::Refused { error } => _ = self.refusal.get_or_insert_with(|| error.clone()),
+                Answer::Reply { has_changed, .. } => self.has_changed |= has_changed,
+                _ => {}
+            }
+        }
+        Ok(answers)
+    }
+
+    /// As [`Exchange::ask`], for steps whose refusal ends the request.
+    pub(super) fn demand(&mut self, setting: &Setting<'_>, queries: Vec<Query>) -> Result<Vec<Answer>, Over> {
+        let answers = if queries.is_empty() { Vec::new() } else { self.ask(queries)? };
+        match answers.iter().find(|answer| matches!(answer, Answer::Refused { .. })) {
+            Some(Answer::Refused { error }) => Err(setting.refusal(error).into()),
+            _ => Ok(answers),
+        }
+    }
+
+    /// Runs `work` unless the attempt is over. Its failure ends the attempt.
+    fn unless_over(
+        &mut self,
+        cx: &mut Cx<'_, '_>,
+        work: impl FnOnce(&mut Self, &mut Cx<'_, '_>, &Setting<'_>) -> Result<(), Over>,
+    ) {
+        let (map, start) = (Arc::clone(&self.map), cx.out.len());
+        let setting = Setting {
+            map: &map,
+            db: cx.session.db,
+            protocol: cx.session.protocol,
+            limit: cx.limit,
+            source: self.source,
+            is_transaction: self.is_transaction,
+        };
+        if self.over.is_none() {
+            (self.refusal, self.has_changed) = (None, false);
+            self.over = work(self, cx, &setting).err();
+            // As on one server, a script can catch the error of its first write.
+            let is_first = matches!(self.source, Source::Script { has_written: false, .. }) && !self.has_changed;
+            if let Some(error) = self.refusal.take().filter(|_| is_first) {
+                cx.out.truncate(start);
+                cx.reply().error(&error);
+                self.over = None;
+            }
+        }
+        if self.over.is_some() {
+            cx.out.truncate(start);
+            cx.reply().error(b"ERR the request ends here");
+        }
+    }
+
+    pub(super) fn run_sequence(&mut self, cx: &mut Cx<'_, '_>, watched: Option<&Watched>, calls: &[Call]) {
+        self.unless_over(cx, |exchange, cx, setting| exchange.sequence(cx, setting, watched, calls));
+    }
+
+    fn sequence(
+        &mut self,
+        cx: &mut Cx<'_, '_>,
+        setting: &Setting<'_>,
+        watched: Option<&Watched>,
+        calls: &[Call],
+    ) -> Result<(), Over> {
+        for call in calls.iter().filter(|_| !self.swapped.is_empty()) {
+            self.check_swapped(setting.db, call.command, Args::new(&borrowed(&call.words)))?;
+        }
+        let mut sequence = Sequence::default();
+        let mut queries = watched.map(|watched| sequence.watch(watched)).unwrap_or_default();
+        loop {
+            queries.extend(sequence.advance(calls, setting, &mut self.notes, cx.out)?);
+            if queries.is_empty() {
+                return Ok(());
+            }
+            let answers = self.ask(std::mem::take(&mut queries))?;
+            sequence.on_answers(answers, setting, &mut self.notes)?;
+        }
+    }
+
+    fn check_swapped(&self, db: Db, command: &Command, args: Args<'_>) -> Result<(), Over> {
+        let may_use =
+            self.swapped.contains(&db) || (!self.swapped.is_empty() && named_destination(command.spec, args).is_some());
+        match may_use && matches!(command.runner, Runner::Data(_)) {
+            true => Err(error_reply(
+                "ERR A request on several shards can't use a database after its SWAPDB. Nothing was done",
+            )
+            .into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Runs a command that needs the owners. Returns false, with nothing done, for any other one.
+    fn run_at_owners(&mut self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>) -> bool {
+        let (spec, had_written) = (command.spec, std::mem::take(&mut self.notes.has_written));
+        let is_taken = sequence::takes(&self.map, command, args);
+        let has_keys = matches!(command.runner, Runner::Data(_));
+        let is_ours = is_taken
+            || has_keys
+            || matches!(spec.split, Split::Shards(_))
+            || (self.source == Source::Client && saves_all(command, args));
+        if is_ours {
+            self.unless_over(cx, |exchange, cx, setting| {
+                exchange.check_swapped(setting.db, command, args)?;
+                match spec.split {
+                    _ if is_taken => exchange.sequence(cx, setting, None, &[Call::new(command, args)]),
+                    Split::Shards(kind) => exchange.run_on_databases(cx, setting, (command, kind), args),
+                    _ if has_keys => exchange.combine(cx, setting, command, args),
+                    _ => exchange.save(cx, setting),
+                }
+            });
+        }
+        // As on one server, a script that has begun to write may go on, however full the memory is. But each shard that it
+        // turns to must have let it begin.
+        if let Source::Script { gate, has_written } = &mut self.source
+            && self.notes.has_written
+        {
+            (*gate, *has_written) = (gate.or(Some(Gate::of(spec.flags))), true);
+        }
+        self.notes.has_written |= had_written;
+        is_ours
+    }
+
+    fn save(&mut self, cx: &mut Cx<'_, '_>, setting: &Setting<'_>) -> Result<(), Over> {
+        let shards = super::databases::by_shard(setting.map);
+        let mut steps = Vec::from_iter(shards.into_iter().map(|slots| (slots, SaveStep::Lock)));
+        while !steps.is_empty() {
+            let queries =
+                steps.iter().map(|(slots, step)| Step::of(Action::Save { step: *step }).on(slots.clone())).collect();
+            let next = |((slots, _), answer): ((Vec<Slot>, _), _)| match answer {
+                Answer::Save { next } => Some((vec![slots[0]], next?)),
+                _ => None,
+            };
+            steps = steps.into_iter().zip(self.demand(setting, queries)?).filter_map(next).collect();
+        }
+        cx.reply().simple("Background saving started");
+        Ok(())
+    }
+
+    /// Locks the declared keys of a script. Returns the source from before.
+    fn begin_script(&mut self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>) -> Source {
+        let gate = flags_of(cx.data, command, args).map(Gate::of);
+        self.unless_over(cx, |exchange, _, setting| {
+            exchange.notes.note(command, args);
+            let step = Step { gate: gate.unwrap_or(Gate::Open), ..Step::of(Action::Lock {}) };
+            let mut slots = Vec::from_iter(command.spec.keys_of(args).map(Slot::of));
+            if slots.is_empty() && step.gate != Gate::Open && setting.is_transaction {
+                // The home must let it begin, as it does outside of a transaction. Any of its slots will do.
+                let own = Slot::all().filter(|slot| setting.map.is_ours(slot.index() as u16));
+                slots.extend(own.choose(&mut rand::rng()));
+            }
+            exchange.demand(setting, slots.into_iter().map(|slot| step.on([slot])).collect()).map(drop)
+        });
+        std::mem::replace(&mut self.source, Source::Script { gate, has_written: false })
+    }
+}
+
+impl Remote for Mutex<Exchange> {
+    fn run(&self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>, origin: Origin) {
+        if self.lock().run_at_owners(cx, command, args) {
+            return;
+        }
+        let is_script = command.spec.flags.has(Flags::SCRIPT);
+        let source = is_script.then(|| self.lock().begin_script(cx, command, args));
+        match command.runner {
+            Runner::Server(run) if !self.is_over() && (is_script || only_reports(command, args)) => {
+                run_here(cx, command, run, args, origin);
+            }
+            _ => {
+                let name = command.full_name.to_uppercase();
+                self.fail(&format!("ERR {name} can't be part of a request on several shards. Nothing was done"));
+                cx.reply().null();
+            }
+        }
+        if let Some(source) = source {
+            self.lock().source = source;
+        }
+    }
+
+    fn is_over(&self) -> bool {
+        self.lock().is_over()
+    }
+
+    fn fail(&self, error: &str) {
+        self.lock().over.get_or_insert_with(|| Over::Failed(error_reply(error)));
+    }
+}
+
+fn run_here(cx: &mut Cx<'_, '_>, command: &'static Command, run: ServerRun, args: Args<'_>, origin: Origin) {
+    let (start, started) = (cx.out.len(), cx.local.ticker.now());
+    let outer = (std::mem::replace(&mut cx.command, command), std::mem::replace(&mut cx.origin, origin));
+    let outcome = run(cx, args);
+    (cx.command, cx.origin) = outer;
+    let has_failed = std::mem::take(&mut cx.local.after) == After::Failed || outcome.is_err();
+    match (outcome, command.spec.special) {
+        (Err(error), _) => write_error(cx.out, start, &error, &cx.local.stats),
+        // No replica and no file has the writes of a transaction before its end.
+        (Ok(()), special @ (Special::Wait | Special::WaitAof)) => {
+            cx.out.truncate(start);
+            cx.out.extend_from_slice(if special == Special::Wait { b":0\r\n" } else { b"*2\r\n:0\r\n:0\r\n" });
+        }
+        (Ok(()), _) => {}
+    }
+    let nanos = cx.local.ticker.since(started);
+    cx.local.called(command, nanos, if has_failed { Verdict::Failed } else { Verdict::Done });
+    slowlog::note(cx.data, &cx.session, cx.local, command, args, nanos);
+}
+
+/// Whether a command of the server may run in several attempts, and needs neither keys nor the client's own session.
+fn only_reports(command: &Command, args: Args<'_>) -> bool {
+    let reports = match command.full_name.split_once('|').unwrap_or((&command.full_name, "")) {
+        ("debug", _) => return args.is(1, "PROTOCOL") || args.is(1, "SLEEP"),
+        ("ping" | "echo" | "select" | "time" | "unwatch" | "readonly" | "readwrite" | "wait" | "waitaof", _) => {
+            return true;
+        }
+        (_, "reset" | "purge" | "usage") => false,
+        ("command" | "info" | "lastsave" | "latency" | "lolwut" | "memory" | "pubsub" | "slowlog", _) | (_, "help") => {
+            true
+        }
+        ("script", "load" | "exists") | ("function", "list" | "stats" | "dump") | ("config", "get") => true,
+        ("acl", "cat" | "genpass" | "getuser" | "list" | "users" | "whoami") => true,
+        _ => false,
+    };
+    reports && !command.spec.needs_exclusive(args)
+}

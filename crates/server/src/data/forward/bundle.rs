@@ -1,0 +1,70 @@
+//! Runs the requests of a pipeline as one transaction if they often change the shard. Each change would cost a round trip otherwise.
+//!
+//! One server may also run them without interruption, so no client can tell. If the transaction is refused, they go one by one.
+
+use quorate_commands::Args;
+use quorate_resp::{Limits, Request, Requests};
+
+use crate::data::clients::client::Closing;
+use crate::data::forward::batch::BATCH_MAX;
+use crate::data::forward::gateway::Gateway;
+use crate::data::forward::spanning;
+use crate::data::forward::state::Task;
+use crate::data::txn::{Call, JobKind, Spanned};
+
+/// Most requests of one transaction.
+const REQUESTS_MAX: usize = 1000;
+/// With fewer changes of the shard, batches take no more round trips than a transaction.
+const CHANGES_MIN: usize = 5;
+
+impl Gateway<'_> {
+    /// Begins with the requests at the start of the input. Returns false, with nothing done, unless that is worth it.
+    pub(super) fn bundle(&mut self) -> bool {
+        if !self.may_reorder() || self.session.commands < self.front.unbundled_until {
+            return false;
+        }
+        let (mut input, mut calls) = (Requests::new(&self.session.input), Vec::new());
+        input.limits = Limits::authenticated(self.local.published.settings.max_string);
+        let (mut len, mut changes, mut last) = (0, 0, None);
+        while len < BATCH_MAX
+            && calls.len() < REQUESTS_MAX
+            && let Some(Request { words, bytes }) = input.read()
+            && let Some((command, slot)) = self.one_slot(Args::new(&words))
+            && let Some(link) = self.links.topology.owner(slot).and_then(|owner| self.links.find(owner))
+            && self.links.is_usable(link)
+        {
+            changes += usize::from(last.replace(link).is_some_and(|last| last != link));
+            len += bytes.len();
+            calls.push(Call::new(command, Args::new(&words)));
+        }
+        if changes < CHANGES_MIN {
+            // They would be parsed again for each of their batches.
+            self.front.unbundled_until = self.session.commands + calls.len() as u64;
+            return false;
+        }
+        self.session.last_command = calls.last().map(|call| call.command);
+        self.local.stats.gateway.spanning.add(1);
+        self.front.blocking = Box::default();
+        self.begin(Task::Bundle { len, count: calls.len() as u64 });
+        spanning::submit(self.data, self.client, self.session, JobKind::Pipeline, calls, None);
+        true
+    }
+
+    /// The transaction of the first `count` requests, which have `len` bytes, is over.
+    pub(super) fn end_bundle(&mut self, len: usize, count: u64, spanned: Spanned) {
+        match spanned {
+            Spanned::Done { reply, has_written, .. } => {
+                self.write(&reply);
+                self.session.input.drain(..len);
+                self.front.has_written_anywhere |= has_written;
+                self.count_answered(count);
+            }
+            Spanned::NotDone { .. } => self.front.unbundled_until = self.session.commands + count,
+            Spanned::Unknown => {
+                self.local.stats.gateway.unknown.add(1);
+                self.session.closing = Some(Closing::AfterReplies);
+            }
+        }
+        self.resume();
+    }
+}

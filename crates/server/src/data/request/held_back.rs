@@ -1,0 +1,101 @@
+//! All that a request keeps to itself until it is certain that its changes stay.
+
+use quorate_commands::{Args, Flags, add_inverses};
+use quorate_keyspace::{Db, KeyView, Slot, Undo};
+use smallvec::SmallVec;
+
+use crate::data::published::Published;
+use crate::data::request::call::Local;
+use crate::data::request::table::Command;
+use crate::data::state::Data;
+use crate::data::stats::Verdict;
+
+/// Most calls whose statistics are held back. If a script with more calls runs again, some calls count twice.
+const MOST_CALLS: usize = 4096;
+
+#[derive(Default)]
+pub struct HeldBack {
+    /// The number of changes.
+    pub dirty: u64,
+    /// Commands that have run: each with its duration in nanoseconds and its outcome.
+    calls: SmallVec<[(&'static Command, u64, Verdict); 8]>,
+    messages: Vec<Message>,
+    /// For MONITOR.
+    pub lines: Vec<Vec<u8>>,
+}
+
+struct Message {
+    channel: Vec<u8>,
+    payload: Vec<u8>,
+    is_sharded: bool,
+}
+
+/// The state of a request with exclusive access that may still be taken back (`trial.rs`).
+pub struct Trial {
+    pub(super) undo: Option<Undo>,
+    /// The slots that it has used. It waits for them too, so that each try gets further.
+    pub(super) slots: Vec<Slot>,
+    pub(super) obstacle: Option<Obstacle>,
+    pub held_back: HeldBack,
+    /// The length of the output and the database at its start.
+    pub(super) start: (usize, Db),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    Locked,
+    /// A command that can't be taken back, or that uses keys which it doesn't name.
+    Unbounded,
+    Elsewhere,
+}
+
+impl Trial {
+    pub fn is_stopped(&self) -> bool {
+        self.obstacle.is_some()
+    }
+
+    /// Lends the undo to the view of the next command on keys.
+    pub fn lend(&mut self, view: &mut KeyView<'_>, published: &Published, db: Db, command: &Command, args: Args<'_>) {
+        view.resume_undo(self.undo.take().expect("each command returns it"));
+        if command.spec.flags.has(Flags::WRITE) {
+            add_inverses(view, db, command.spec, args, &published.settings.limits);
+        }
+    }
+
+    pub fn take_from(&mut self, view: &mut KeyView<'_>) {
+        view.end_inverses();
+        self.undo = view.take_undo();
+    }
+}
+
+impl HeldBack {
+    #[inline]
+    pub fn count(&mut self, local: &Local, command: &'static Command, nanos: u64, verdict: Verdict) {
+        self.calls.push((command, nanos, verdict));
+        if self.calls.len() >= MOST_CALLS {
+            self.calls.drain(..).for_each(|(command, nanos, verdict)| local.called(command, nanos, verdict));
+        }
+    }
+
+    /// Takes the message of PUBLISH or SPUBLISH, and returns the number of its receivers.
+    pub fn publish(&mut self, data: &Data, args: Args<'_>, is_sharded: bool) -> usize {
+        self.messages.push(Message { channel: args.at(1).to_vec(), payload: args.at(2).to_vec(), is_sharded });
+        data.pubsub.receivers(args.at(1), is_sharded)
+    }
+
+    /// `waits` is the client's choice of CLIENT SYNC-REPLICATION.
+    #[inline]
+    pub fn reveal(&mut self, data: &Data, local: &mut Local, waits: Option<bool>) {
+        local.stats.dirty.add(std::mem::take(&mut self.dirty) as i64);
+        for (command, nanos, verdict) in self.calls.drain(..) {
+            local.called(command, nanos, verdict);
+        }
+        for line in std::mem::take(&mut self.lines) {
+            data.monitors.send(data, &line);
+        }
+        for Message { channel, payload, is_sharded } in std::mem::take(&mut self.messages) {
+            data.pubsub.publish_as(data, is_sharded, &channel, &payload);
+            local.publish_to_cluster(data, waits, is_sharded, &channel, &payload);
+        }
+    }
+}

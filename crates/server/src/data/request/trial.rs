@@ -1,0 +1,90 @@
+//! Runs a script, or a transaction with one, with exclusive access although it may not use every key.
+//!
+//! A script can't tell beforehand which keys it needs. So it runs with an undo, and nobody learns of it before its end. If it meets
+//! a slot that a transaction has locked, it is taken back and waits for that slot. If it meets a slot of another shard on the plain
+//! port, it is taken back and runs on several shards.
+
+use quorate_commands::{Args, Flags, Origin, Split};
+use quorate_keyspace::{Slot, SlotSet, Undo};
+
+use crate::data::published::{Published, Role};
+use crate::data::request::call::{After, Cx};
+use crate::data::request::held_back::{HeldBack, Obstacle, Trial};
+use crate::data::request::table::{Command, Runner};
+use crate::data::txn::intents;
+
+/// Begins a trial if the request needs one. It has a script and exclusive access.
+pub fn begin(cx: &mut Cx<'_, '_>) {
+    let published = &cx.local.published;
+    let meets_locks = cx.data.space.intents().any() && published.role == Role::Primary;
+    if cx.origin == Origin::Client && (meets_locks || intents::may_span(published, &cx.session)) {
+        let (undo, slots, held_back) = (Some(Undo::default()), Vec::new(), HeldBack::default());
+        let start = (cx.out.len(), cx.session.db);
+        cx.local.trial = Some(Box::new(Trial { undo, slots, obstacle: None, held_back, start }));
+    }
+}
+
+/// Ends the trial, if there is one. Returns false if the request is taken back, and must run again.
+#[inline]
+pub fn end(cx: &mut Cx<'_, '_>) -> bool {
+    cx.local.trial.take().is_none_or(|trial| conclude(cx, *trial))
+}
+
+#[cold]
+fn conclude(cx: &mut Cx<'_, '_>, Trial { undo, slots, obstacle, mut held_back, start }: Trial) -> bool {
+    let mut view = cx.access.view(SlotSet::None, cx.scope);
+    view.resume_undo(undo.expect("each command returns it"));
+    let Some(obstacle) = obstacle else {
+        view.keep_changes();
+        held_back.reveal(cx.data, cx.local, cx.session.waits);
+        return true;
+    };
+    view.take_back();
+    drop(view);
+    cx.local.discard_effects();
+    cx.local.ready.clear();
+    cx.out.truncate(start.0);
+    (cx.session.db, cx.local.after) = (start.1, After::Again);
+    match obstacle {
+        _ if intents::may_span(&cx.local.published, &cx.session) => intents::coordinate(&mut cx.session),
+        Obstacle::Locked => {
+            intents::postpone(cx.data, cx.client, &mut cx.session, Some(SlotSet::of_slots(slots.into_iter())))
+        }
+        Obstacle::Unbounded | Obstacle::Elsewhere => intents::postpone(cx.data, cx.client, &mut cx.session, None),
+    }
+    false
+}
+
+/// Whether a script of the plain port may use this slot without other nodes.
+pub fn is_here(published: &Published, slot: Slot) -> bool {
+    let number = slot.index() as u16;
+    published.cluster.as_ref().is_none_or(|routing| routing.map.is_ours(number) && !routing.map.is_moving(number))
+}
+
+/// Whether a command of the request may run. If not, it has got a reply that nobody will see.
+pub fn admits(cx: &mut Cx<'_, '_>, command: &Command, args: Args<'_>) -> bool {
+    let (spec, may_span) = (command.spec, intents::may_span(&cx.local.published, &cx.session));
+    let Some(trial) = cx.local.trial.as_deref_mut() else { return true };
+    let is_bounded = match command.runner {
+        Runner::Data(_) => !matches!(spec.split, Split::Shards(_)) && !command.has_patterns(args),
+        _ => spec.flags.any(Flags::SCRIPT.and(Flags::NO_EFFECT)) || matches!(spec.split, Split::Message { .. }),
+    };
+    if !is_bounded {
+        trial.obstacle.get_or_insert(Obstacle::Unbounded);
+    }
+    for slot in spec.keys_of(args).map(Slot::of) {
+        if trial.slots.last() != Some(&slot) {
+            trial.slots.push(slot);
+        }
+        if may_span && !is_here(&cx.local.published, slot) {
+            trial.obstacle.get_or_insert(Obstacle::Elsewhere);
+        } else if cx.data.space.intents().has(slot) {
+            trial.obstacle.get_or_insert(Obstacle::Locked);
+        }
+    }
+    let is_stopped = trial.is_stopped();
+    if is_stopped {
+        cx.reply().error(b"ERR the request ends here");
+    }
+    !is_stopped
+}

@@ -1,0 +1,108 @@
+//! A client's request on several shards, on its way to the driver and back.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+
+use quorate_acl::User;
+use quorate_commands::{Args, Flags};
+use quorate_keyspace::Db;
+use quorate_resp::Protocol;
+use quorate_route::Reads;
+use quorate_txn::wire;
+
+use crate::data::clients::client::{ClientId, Peer};
+use crate::data::request::table::Command;
+
+#[derive(Clone)]
+pub struct Job {
+    /// The front or the guest that waits for the reply, and its network thread.
+    pub client: ClientId,
+    pub worker: usize,
+    /// Dead once that client is gone.
+    pub alive: Weak<()>,
+    pub asker: Asker,
+    pub db: Db,
+    pub protocol: Protocol,
+    /// Most bytes of its reply.
+    pub limit: usize,
+    pub user: Option<Arc<User>>,
+    /// Its user may do everything.
+    pub is_unrestricted: bool,
+    pub kind: JobKind,
+    pub calls: Vec<Call>,
+    pub watched: Option<Watched>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum JobKind {
+    Command,
+    /// The commands between MULTI and EXEC.
+    Transaction,
+    /// Requests that the client has sent together. Each has a reply of its own.
+    Pipeline,
+}
+
+#[derive(Clone)]
+pub struct Call {
+    pub command: &'static Command,
+    pub words: Vec<Vec<u8>>,
+    /// Its reply, if it may not run.
+    pub refusal: Option<Vec<u8>>,
+}
+
+/// The client, as the owners of its keys must know it.
+#[derive(Clone)]
+pub struct Asker {
+    /// Its ID at the gateway, by which an owner finds its guest.
+    pub front: u64,
+    /// Its IP address and port.
+    pub address: Vec<u8>,
+    /// CLIENT NO-TOUCH.
+    pub no_touch: bool,
+    /// It caches the keys that it reads.
+    pub caches: bool,
+    /// It wants no invalidations for its own writes.
+    pub noloop: bool,
+}
+
+wire!(struct Asker { front, address, no_touch, caches, noloop });
+
+/// The keys that a client watches when it sends EXEC.
+#[derive(Clone)]
+pub struct Watched {
+    /// The number under which its guests watch them.
+    pub number: u64,
+    pub keys: Vec<(Db, Box<[u8]>)>,
+}
+
+/// The end of a [`Job`].
+pub enum Spanned {
+    /// `db` is the database that it has left selected.
+    Done { reply: Vec<u8>, db: Db, has_written: bool, reads: Reads },
+    /// Nothing was changed.
+    NotDone { reply: Vec<u8> },
+    /// It has taken effect on all shards or on none.
+    Unknown,
+}
+
+impl Job {
+    /// Whether it is a blocking command whose client is gone. Other requests run even then, as on one server.
+    pub fn is_abandoned(&self) -> bool {
+        self.alive.strong_count() == 0
+            && self.kind == JobKind::Command
+            && self.calls[0].command.spec.flags.has(Flags::BLOCKING)
+    }
+}
+
+impl Call {
+    pub fn new(command: &'static Command, args: Args<'_>) -> Call {
+        Call { command, words: args.words().iter().map(|word| word.to_vec()).collect(), refusal: None }
+    }
+}
+
+impl Asker {
+    pub fn peer(&self) -> Peer {
+        let address = std::str::from_utf8(&self.address).ok().and_then(|address| address.parse::<SocketAddr>().ok());
+        address.map_or(Peer::Unix(String::new()), |address| Peer::Inet { remote: address, local: address })
+    }
+}
