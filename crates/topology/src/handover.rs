@@ -201,6 +201,14 @@ pub fn favourites(replicas: &Reply) -> Option<Vec<Address>> {
     Some(chosen.filter_map(|replica| Address::of(replica.get("ip")?, replica.get("port")?)).collect())
 }
 
+/// One of `candidates` that a Sentinel still remembers as a primary, from its reply to SENTINEL REPLICAS. After a promotion, a
+/// Sentinel of Redis would take that role for an old one, and demote the server at once.
+pub fn remembered_as_primary(replicas: &Reply, candidates: &[Address]) -> Option<Address> {
+    let all = Pairs::list(replicas);
+    let stale = all.iter().filter(|replica| replica.get("role-reported") == Some("master"));
+    stale.filter_map(|replica| Address::of(replica.get("ip")?, replica.get("port")?)).find(|at| candidates.contains(at))
+}
+
 /// Reads the reply to SENTINEL GET-MASTER-ADDR-BY-NAME.
 pub fn named_primary(reply: &Reply) -> Option<Address> {
     let Reply::Array(items) = reply else { return None };
@@ -217,6 +225,14 @@ mod tests {
 
     fn list(words: &str) -> Reply {
         Reply::Array(words.split(' ').map(|word| Reply::Bulk(word.into())).collect())
+    }
+
+    #[test]
+    fn only_the_stale_role_of_a_candidate_delays_a_handover() {
+        let replicas = ["ip h port 1 role-reported slave", "ip h port 2 role-reported master"].map(list);
+        let (replicas, at) = (Reply::Array(replicas.into()), |port| Address::of("h", port).unwrap());
+        assert_eq!(remembered_as_primary(&replicas, &[at("1"), at("2")]), Some(at("2")));
+        assert_eq!(remembered_as_primary(&replicas, &[at("1")]), None);
     }
 
     #[test]

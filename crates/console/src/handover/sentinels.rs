@@ -14,11 +14,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use quorate_resp::Reply;
 use quorate_topology::handover::{self, FailoverState, HELLO, Hello, SentinelView, ServerState};
 use quorate_topology::{Address, Attached};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::hold::Hold;
 use super::peer::{Failure, Peer};
@@ -114,7 +115,10 @@ impl<'a> Handover<'a> {
             let hellos: Vec<Hello> = heard.borrow().values().cloned().collect();
             let failure = match self.find(&hellos, run_id).await {
                 Found::Ready(mut sentinel) if state.failover == FailoverState::None => {
-                    match self.ask_sentinel(&mut sentinel, &mut may_coordinate).await.map_err(|error| error.downcast())
+                    match self
+                        .ask_sentinel(&mut sentinel, &hellos, &mut may_coordinate)
+                        .await
+                        .map_err(|error| error.downcast())
                     {
                         Ok(()) => continue,
                         Err(Ok(failure)) if self.hold == Hold::None => failure,
@@ -165,19 +169,36 @@ impl<'a> Handover<'a> {
     }
 
     /// Makes one attempt. The next look at the primary shows whether it has succeeded.
-    async fn ask_sentinel(&mut self, sentinel: &mut Sentinel<'_>, may_coordinate: &mut bool) -> Result<()> {
+    async fn ask_sentinel(
+        &mut self,
+        sentinel: &mut Sentinel<'_>,
+        hellos: &[Hello],
+        may_coordinate: &mut bool,
+    ) -> Result<()> {
         let replicas = sentinel.peer.ask(&["SENTINEL", "SLAVES", &sentinel.name]).await?;
         let favourites = handover::favourites(&replicas).with_context(|| self.all_excluded())?;
         if *may_coordinate {
             *may_coordinate = self.coordinate(sentinel).await?;
         } else if favourites.is_empty() {
             self.wait_for(format!("{} to know a replica that is up", sentinel.peer), AGAIN).await;
+        } else if let Some(replica) = self.remembered_as_primary(hellos, &favourites).await {
+            self.wait_for(format!("all Sentinels to know that {replica} is a replica"), AGAIN).await;
         } else if let Err(error) = self.hold_and_promote(sentinel, &favourites).await {
             // If the hold must stay, the caller ends the handover and says so.
             let _ = self.release().await;
             return Err(error);
         }
         Ok(())
+    }
+
+    /// Sentinels that don't answer soon are left out.
+    async fn remembered_as_primary(&self, hellos: &[Hello], candidates: &[Address]) -> Option<Address> {
+        let ask = async |hello: &Hello| {
+            let mut peer = Peer::at(hello.from.clone(), self.routes.sentinels);
+            let replicas = timeout(REACTION, peer.ask(&["SENTINEL", "SLAVES", &hello.name])).await.ok()?.ok()?;
+            handover::remembered_as_primary(&replicas, candidates)
+        };
+        join_all(hellos.iter().map(ask)).await.into_iter().flatten().next()
     }
 
     /// Returns false if this way does not work: the Sentinel does not know it, or the primary refuses its FAILOVER.
