@@ -67,6 +67,8 @@ pub struct BalanceSettings {
     pub replicas: Option<usize>,
     /// `cluster-shards`, if the replicas vote. Then a majority needs no three shards, and departures may leave this few.
     pub fewest_shards: Option<usize>,
+    /// `sync-replication`
+    pub is_durable: bool,
     /// A deliberate bug, which proves that the simulation's checkers work.
     #[cfg(test)]
     pub(crate) planted: Option<Planted>,
@@ -123,7 +125,7 @@ pub(crate) struct Scene {
 }
 
 /// A node as this one sees it.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct Known {
     pub(crate) id: NodeId,
     /// `None` for a primary.
@@ -136,6 +138,8 @@ pub(crate) struct Known {
     pub(crate) has_failed: bool,
     /// Its last packet has announced its departure.
     pub(crate) leaves: bool,
+    /// Its IP address; empty if that is unknown, or all nodes have the same one.
+    pub(crate) host: Arc<str>,
 }
 
 impl Known {

@@ -16,8 +16,12 @@ use crate::config::Config;
 use crate::directives;
 use crate::include;
 use crate::line;
+use crate::profile;
 use crate::replace;
 use crate::spec::{Flags, How, Refusal};
+
+/// As the value of `dir`, it stands for the folder of the file with that line.
+const CONFIG_DIR: &[u8] = b"$CONFIG_DIR";
 
 /// The deepest level of nested includes. It also stops a file that includes itself.
 const DEPTH_MAX: usize = 16;
@@ -165,7 +169,19 @@ pub(crate) fn load_each(mode: Mode, sources: &[Source]) -> Result<Loaded, ParseE
             lines_before += 1;
         }
     }
-    Ok(reader.loaded)
+    let mut loaded = reader.loaded;
+    for (name, value) in profile::defaults(&loaded.config) {
+        let spec = directives::find(name.as_bytes()).expect("a profile names only directives");
+        if mode == Mode::Server && !loaded.seen.contains(spec.name) {
+            spec.set(&mut loaded.config, &[value.as_bytes()], How::Replace).expect("a profile has only valid values");
+        }
+    }
+    Ok(loaded)
+}
+
+/// The folder of a file as the argument of `dir`. A link to the file leads there too.
+fn folder_of(file: &Path) -> Option<Vec<Vec<u8>>> {
+    Some(vec![file.canonicalize().ok()?.parent()?.as_os_str().as_encoded_bytes().to_vec()])
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, ParseError> {
@@ -220,6 +236,7 @@ impl Reader {
             let words = match arguments {
                 // One quoted argument may hold several. The command line passes them like this.
                 [one] if spec.flags.has(Flags::MANY) => line::arguments(one).ok().filter(|words| !words.is_empty()),
+                [one] if spec.name == "dir" && one == CONFIG_DIR => place().file.and_then(|file| folder_of(&file)),
                 _ => None,
             };
             let arguments: Vec<&[u8]> = words.as_deref().unwrap_or(arguments).iter().map(Vec::as_slice).collect();

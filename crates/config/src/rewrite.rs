@@ -16,6 +16,7 @@ use crate::directives;
 use crate::included::{self, Merged, read_back};
 use crate::line;
 use crate::parse::{Kept, Loaded, Mode, Source, load};
+use crate::profile::Profile;
 use crate::replace;
 use crate::spec::{How, Spec};
 
@@ -77,6 +78,12 @@ pub fn rewritten(old: &[u8], config: &Config, scope: Scope, users: UserLines<'_>
 }
 
 fn updated(old: &[u8], config: &Config, scope: Scope, users: UserLines<'_>) -> Vec<u8> {
+    let text = updated_once(old, config, scope, users);
+    // The added lines may have changed the defaults of a profile.
+    if config.general.profile == Profile::None { text } else { updated_once(&text, config, scope, users) }
+}
+
+fn updated_once(old: &[u8], config: &Config, scope: Scope, users: UserLines<'_>) -> Vec<u8> {
     let old_lines: Vec<&[u8]> = line::without_mark(old).split(|&byte| byte == b'\n').collect();
     if says(old, config, scope, users) {
         let lines: Vec<Vec<u8>> = old_lines.iter().map(|line| line.to_vec()).collect();

@@ -1,5 +1,5 @@
-//! The views of a deployment for operators: `quorate status`, `top` and `dashboard`. Also `quorate handover`, and `up`, `down` and
-//! `chaos` for local deployments.
+//! The views of a deployment for operators: `quorate status`, `top` and `dashboard`. Also `quorate init` and `handover`, and `up`,
+//! `down` and `chaos` for local deployments.
 //!
 //! All of them see a deployment from outside, as `quorate-topology` explores it. They know nothing of our server, so they work with
 //! Redis and Valkey too. This crate adds the connections, the terminal and the web page.
@@ -14,6 +14,7 @@ mod connection;
 mod dashboard;
 mod handover;
 mod history;
+mod init;
 mod json;
 mod listener;
 mod local;
@@ -56,7 +57,7 @@ impl std::fmt::Display for WrongArguments {
 impl std::error::Error for WrongArguments {}
 
 /// The subcommands of `quorate` that this crate implements.
-pub const COMMANDS: &[&str] = &["chaos", "dashboard", "down", "handover", "set-aside", "status", "top", "up"];
+pub const COMMANDS: &[&str] = &["chaos", "dashboard", "down", "handover", "init", "set-aside", "status", "top", "up"];
 
 /// The command line of each of [`COMMANDS`].
 pub fn commands() -> Vec<clap::Command> {
@@ -65,6 +66,7 @@ pub fn commands() -> Vec<clap::Command> {
         dashboard::Options::command(),
         local::Down::command(),
         handover::Options::command(),
+        init::Options::command(),
         set_aside::Options::command(),
         status::Options::command(),
         top::Options::command(),
@@ -79,6 +81,7 @@ pub fn run(command: &str, words: &[OsString]) -> ExitCode {
         "chaos" => perform("quorate chaos", words, FAILURE, local::play),
         "down" => perform("quorate down", words, FAILURE, local::down),
         "handover" => perform("quorate handover", words, FAILURE, handover::hand_over),
+        "init" => perform("quorate init", words, FAILURE, init::run),
         "set-aside" => perform("quorate set-aside", words, FAILURE, set_aside::run),
         "up" => perform("quorate up", words, FAILURE, local::up),
         "status" => perform("quorate status", words, status::UNKNOWN, status::show),

@@ -18,6 +18,7 @@ use std::path::PathBuf;
 
 pub(crate) use chaos::{Chaos, down, play};
 pub use deployment::{Deployment, Plan, Strategy};
+pub(crate) use directives::quoted;
 pub(crate) use roster::{Roster, RosterFolder};
 pub(crate) use up::{Up, up};
 

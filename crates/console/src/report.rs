@@ -16,6 +16,7 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
     for group in topology.groups() {
         let (title, rows) = match &group {
             Group::Tree { name, branches, sentinels } => {
+                placed.extend(branches.iter().map(|branch| branch.address.clone()));
                 let mut rows: Vec<Vec<String>> =
                     branches.iter().map(|branch| server_row(topology, &branch.address, branch.depth)).collect();
                 rows.extend(sentinels.iter().map(|address| sentinel_row(topology, address, name.as_deref())));
@@ -27,6 +28,7 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
                 (format!("{} independent servers; {} of them grant a lock", nodes.len(), nodes.len() / 2 + 1), rows)
             }
             Group::Cluster { shards } => {
+                placed.extend(shards.iter().flat_map(|shard| shard.primary.iter().chain(&shard.replicas)).cloned());
                 let rows = shards.iter().flat_map(|shard| shard_rows(topology, shard)).collect();
                 let count = shards.iter().filter(|shard| !shard.slots.is_empty()).count();
                 (format!("cluster of {}{}", counted(count as u64, "shard"), balance(topology, shards)), rows)
@@ -62,6 +64,9 @@ pub(crate) fn report(topology: &Topology, health: &Health) -> String {
             ]
         };
         add(&mut text, "warnings", &health.warnings.iter().map(row).collect::<Vec<_>>());
+    }
+    if topology.is_on_one_host() {
+        text += "All nodes are on one host, so each process counts as a host.\n";
     }
     // Writing to a string can't fail.
     let _ = writeln!(text, "{}", conclusion(topology, health));

@@ -81,6 +81,8 @@ impl Error {
 pub struct Contexts {
     incoming: Arc<ServerConfig>,
     outgoing: Outgoing,
+    /// When the certificate expires, in Unix seconds; `None` if that can't be read.
+    pub expires_at: Option<i64>,
 }
 
 /// The settings for outgoing connections; a program that accepts none needs only these.
@@ -110,6 +112,7 @@ impl Contexts {
         let (provider, authorities) = (Arc::new(provider), Arc::new(authorities));
         let versions = versions(settings)?;
         Ok(Contexts {
+            expires_at: own.cert.first().and_then(|certificate| crate::expiry::not_after(certificate)),
             incoming: Arc::new(incoming(settings, &provider, &versions, &authorities, own)?),
             outgoing: Outgoing::of(&provider, &versions, Trust::in_any_name(authorities), Some(theirs))?,
         })

@@ -7,13 +7,10 @@ use std::num::NonZeroU32;
 use aws_lc_rs::cipher::{self, DecryptionContext, PaddedBlockDecryptingKey, UnboundCipherKey};
 use aws_lc_rs::{iv::FixedLength, pbkdf2};
 
+use crate::der::{INTEGER, Items, OBJECT, OCTETS, SEQUENCE};
+
 /// Most rounds of PBKDF2. More would delay the start for long; OpenSSL makes 2,048.
 const MOST_ROUNDS: u32 = 10_000_000;
-
-const SEQUENCE: u8 = 0x30;
-const INTEGER: u8 = 0x02;
-const OCTETS: u8 = 0x04;
-const OBJECT: u8 = 0x06;
 
 const PBES2: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x05, 0x0d];
 const PBKDF2: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x05, 0x0c];
@@ -76,30 +73,6 @@ fn derive(mut parameters: Items<'_>, password: &[u8], key: &mut [u8]) -> Option<
 fn number(bytes: &[u8]) -> Option<u32> {
     let bytes = bytes.strip_prefix(&[0]).unwrap_or(bytes);
     (bytes.len() <= 4).then(|| bytes.iter().fold(0, |number, byte| number << 8 | u32::from(*byte)))
-}
-
-/// A sequence of DER items.
-struct Items<'a>(&'a [u8]);
-
-impl<'a> Items<'a> {
-    /// Takes the next item and returns its content, if its tag is `kind`; otherwise the item stays.
-    fn take(&mut self, kind: u8) -> Option<&'a [u8]> {
-        let (&[tag, first], rest) = self.0.split_first_chunk()?;
-        if tag != kind {
-            return None;
-        }
-        let (length, rest) = match first {
-            0..=0x7f => (usize::from(first), rest),
-            0x81 | 0x82 => {
-                let (length, rest) = rest.split_at_checked(usize::from(first - 0x80))?;
-                (length.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)), rest)
-            }
-            _ => return None,
-        };
-        let (content, rest) = rest.split_at_checked(length)?;
-        self.0 = rest;
-        Some(content)
-    }
 }
 
 #[cfg(test)]

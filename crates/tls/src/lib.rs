@@ -9,8 +9,10 @@
 
 mod blocking;
 mod contexts;
+mod der;
 mod encrypted_key;
 mod encryption;
+mod expiry;
 mod files;
 mod sessions;
 mod stream;

@@ -106,6 +106,8 @@ pub struct Cluster {
     pub moving: Vec<OpenSlot>,
     /// The node only votes, and takes no slots.
     pub is_witness: bool,
+    /// The node votes even without slots.
+    pub always_votes: bool,
     /// None if the cluster doesn't balance itself.
     pub balance: Option<Balance>,
     /// Conditions that the node reports, but that an operator may have intended.
@@ -167,7 +169,7 @@ impl Cluster {
             info.get("cluster_directives").unwrap_or_default().split(',').filter_map(|pair| pair.split_once('='));
         let common =
             digests.chain(directives).take(MOST_TEXTS).map(|(name, value)| (name.to_owned(), value.to_owned()));
-        Cluster { warnings, common: common.collect(), ..self }
+        Cluster { warnings, common: common.collect(), always_votes: info.get("cluster_vote").is_some(), ..self }
     }
 
     /// The entry of the reporting node.

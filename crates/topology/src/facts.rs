@@ -137,6 +137,10 @@ pub struct Facts {
     pub recent: Option<Work>,
     /// Problems that the node itself reports, as texts for people.
     pub complaints: Vec<String>,
+    /// Conditions that the node reports, but that an operator may have intended.
+    pub warnings: Vec<String>,
+    /// `availability-zone`
+    pub zone: Option<String>,
     /// The reason for which a primary takes no writes. None if it takes writes, or is no primary.
     pub refusal: Option<Refusal>,
     /// The servers that must have a write before its client gets the reply. None without `sync-replication`, and for a
@@ -188,6 +192,8 @@ impl Facts {
             totals: Totals::read(&info, answers.get(&Question::Durations)),
             recent: None,
             complaints: complaints(&info),
+            warnings: warnings(&info),
+            zone: info.get("availability_zone").filter(|zone| !zone.is_empty()).map(str::to_owned),
             refusal: Refusal::of(&info).or_else(|| said_misconf(answers).then_some(Refusal::CannotSave)),
             is_durable: info.get("sync_repl_wait_reason").is_some(),
             sync_lagging: info.number("sync_repl_lagging_members"),
@@ -363,6 +369,23 @@ fn planned(info: &Info) -> Planned {
     }
 }
 
+/// Seconds until the node's certificate expires.
+fn certificate_lasts(info: &Info) -> Option<u64> {
+    // Valkey shows 0 without a certificate.
+    info.get("tls_server_cert_expires_in_seconds").filter(|_| make(info) == Make::Quorate)?.parse().ok()
+}
+
+fn warnings(info: &Info) -> Vec<String> {
+    let mut warnings =
+        Vec::from_iter(info.numbered("config_warning").take(MOST_TEXTS).map(|(_, text)| text.to_owned()));
+    if let Some(days) =
+        certificate_lasts(info).map(|seconds| seconds.div_ceil(86_400)).filter(|days| (1..=30).contains(days))
+    {
+        warnings.push(format!("its certificate expires within {days} days. Replace it; see quorate init --renew"));
+    }
+    warnings
+}
+
 fn complaints(info: &Info) -> Vec<String> {
     let mut complaints = Vec::new();
     if info.flag("loading") {
@@ -398,6 +421,9 @@ fn complaints(info: &Info) -> Vec<String> {
         let text = "no majority has confirmed its clock since its machine booted, so it keeps expired keys. Start the other \
                     servers, and check their clocks";
         complaints.push(text.to_owned());
+    }
+    if certificate_lasts(info) == Some(0) {
+        complaints.push("its certificate has expired. Replace it; see quorate init --renew".to_owned());
     }
     complaints.extend(info.get("sync_repl_obstacle").map(str::to_owned));
     complaints.extend(info.numbered("cluster_problem").take(MOST_TEXTS).map(|(_, text)| text.to_owned()));

@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::address::Address;
 use crate::cluster::{Cluster, SLOTS};
-use crate::facts::{Facts, Make, Part, Role};
+use crate::facts::{Attached, Facts, Make, Part, Role};
 use crate::groups::{Group, Shard};
 use crate::node::{Fault, Node, State, Topology};
 use crate::recovery;
 use crate::sentinel::Watched;
+use crate::survival::Danger;
 
 /// The problem of a cluster's primary without a replica. A cluster with too few nodes for replicas always has it.
 pub const NO_REPLICA: &str = "has no replica that could take over";
@@ -68,6 +69,15 @@ impl Findings {
     fn add(&mut self, verdict: HealthVerdict, node: Option<&Address>, text: impl Into<String>) {
         self.0.insert(Problem { verdict, node: node.cloned(), text: text.into() });
     }
+
+    fn add_danger(&mut self, Danger { text, is_of_placement }: Danger) {
+        match is_of_placement {
+            true => {
+                self.add(HealthVerdict::Degraded, None, format!("{text}. Spread the nodes over more hosts or zones"))
+            }
+            false => self.add(HealthVerdict::Healthy, None, format!("{text}. Add a node that votes")),
+        }
+    }
 }
 
 impl Topology {
@@ -88,6 +98,10 @@ impl Topology {
                 Group::Independent { nodes } => self.judge_majority(nodes, &mut found),
                 Group::Cluster { shards } => self.judge_cluster(shards, &mut found),
             }
+        }
+        // Another problem explains more, and a node that is away would count as a copy.
+        if found.0.iter().all(|problem| problem.verdict == HealthVerdict::Healthy) {
+            groups.iter().filter_map(|group| self.danger(group)).for_each(|danger| found.add_danger(danger));
         }
         if self.live().next().is_none() {
             let text = if self.nodes.is_empty() { "there is no node to ask" } else { "no node answered" };
@@ -121,6 +135,10 @@ impl Topology {
         for complaint in &facts.complaints {
             found.add(HealthVerdict::Degraded, address, complaint.as_str());
         }
+        for warning in &facts.warnings {
+            found.add(HealthVerdict::Healthy, address, warning.as_str());
+        }
+        self.judge_sync_set(&node.address, facts, found);
         judge_set_aside(&node.address, &facts.copy, found);
         if let Role::Replica { of, is_linked: false, is_syncing, down_for } = &facts.role {
             let text = match is_syncing {
@@ -144,6 +162,20 @@ impl Topology {
         }
         if let Some(cluster) = &facts.cluster {
             judge_view(&node.address, cluster, found);
+        }
+    }
+
+    /// Writes wait only for the members of the sync set, so another replica may lack them.
+    fn judge_sync_set(&self, address: &Address, facts: &Facts, found: &mut Findings) {
+        let is_durable =
+            |replica: &&Attached| self.node(&replica.address).and_then(Node::live).is_some_and(|it| it.is_durable);
+        let replicas = facts.replicas.iter().filter(is_durable).count() as u64;
+        if let Some(members) = facts.sync_members.filter(|members| (2..=replicas).contains(members)) {
+            let text = format!(
+                "waits for only {} of its {replicas} durable replicas; the rest are outside of its sync set",
+                members - 1
+            );
+            found.add(HealthVerdict::Degraded, Some(address), text);
         }
     }
 
@@ -186,6 +218,8 @@ impl Topology {
                 Some(top),
                 format!("{what} takes no writes: its primary does not answer"),
             ),
+            // A replica outside of a cluster may follow one of its nodes, which is judged there.
+            Some(facts) if facts.primary().and_then(|of| self.node(of)?.part()) == Some(Part::ClusterNode) => {}
             Some(facts) if !facts.is_primary() => {
                 let text = match (is_watched, facts.primary()) {
                     (true, Some(of)) => format!("is the primary of {what} for Sentinels, but follows {of}"),

@@ -34,6 +34,7 @@ mod question;
 pub mod recovery;
 mod refusal;
 mod sentinel;
+mod survival;
 
 pub use activity::{Durations, Totals, Work};
 pub use address::Address;

@@ -382,6 +382,7 @@ mod tests {
     fn own() -> Own {
         let report = Report {
             zone: "".into(),
+            is_durable: None,
             is_empty: false,
             is_synced: true,
             is_busy: false,

@@ -86,6 +86,8 @@ pub(super) struct CoordinatorState {
     number: u64,
     pub(super) members: BTreeMap<NodeId, Member>,
     liveness: BTreeMap<NodeId, Liveness>,
+    /// When each of the recent primaries last had slots.
+    led_at: BTreeMap<NodeId, Mono>,
     pub(super) task: Option<Ordered>,
     pub(super) rests_until: Mono,
     /// Number of failed changes in a row.
@@ -115,6 +117,7 @@ impl CoordinatorState {
             number: 0,
             members: BTreeMap::new(),
             liveness: BTreeMap::new(),
+            led_at: BTreeMap::new(),
             task: None,
             rests_until: now,
             setbacks: 0,
@@ -260,6 +263,9 @@ impl CoordinatorState {
 
     /// Updates the state of all nodes for the plan.
     pub(super) fn plan_nodes(&mut self, now: Mono, own: &Own, scene: &Scene, wanted: Measure) {
+        self.led_at.extend(scene.nodes.iter().filter(|known| known.is_voter()).map(|known| (known.id, now)));
+        self.led_at.retain(|_, at| now.since(*at) < STABLE);
+        let is_between_roles = |known: &Known| known.leaves && !known.is_voter() && self.led_at.contains_key(&known.id);
         let report = |id: NodeId| match id == own.id {
             true => Some(&own.report),
             false => self.members.get(&id).map(|member| &member.report),
@@ -270,6 +276,9 @@ impl CoordinatorState {
         let measure = if differs { Measure::Slots } else { wanted };
         // A node that has died must stop counting before its successor begins to, or they would be enough for another shard.
         let is_settled = |member: &Member| now.since(member.since) >= STABLE && now.since(member.heard) < STABLE;
+        let durability = |known: &Known| report(known.id).and_then(|report| report.is_durable);
+        let mut primaries = scene.nodes.iter().filter(|known| known.is_voter());
+        let is_durable = primaries.any(|known| durability(known) == Some(true));
         let entry = |known: &Known| {
             let member = self.members.get(&known.id);
             let is_heard = known.id == own.id || member.is_none_or(|member| now.since(member.heard) <= LEASE);
@@ -290,7 +299,7 @@ impl CoordinatorState {
                     false => Presence::Away,
                 },
                 takes_part: report(known.id).is_some(),
-                is_settled: known.id == own.id || member.is_some_and(is_settled),
+                is_settled: (known.id == own.id || member.is_some_and(is_settled)) && !is_between_roles(known),
                 // A replica that does not tell may have returned a moment ago.
                 is_synced: report(known.id).map_or_else(|| has_been(true, LOSS), |report| report.is_synced),
                 is_empty: report(known.id).is_some_and(|report| report.is_empty),
@@ -303,7 +312,12 @@ impl CoordinatorState {
                     .unwrap_or_default(),
                 leaves: known.leaves,
                 is_gone: known.has_failed && has_been(false, LEASE),
-                zone: report(known.id).map(|report| report.zone.clone()).unwrap_or_default(),
+                zone: report(known.id)
+                    .map(|report| &report.zone)
+                    .filter(|zone| !zone.is_empty())
+                    .unwrap_or(&known.host)
+                    .clone(),
+                lacks_durability: is_durable && durability(known) == Some(false),
             }
         };
         let planned = scene.nodes.iter().map(entry).collect();

@@ -209,6 +209,7 @@ impl Cluster {
         };
         let report = Report {
             zone: settings.zone.clone(),
+            is_durable: Some(settings.is_durable),
             is_empty: load.is_empty && self.is_ok(),
             is_synced: me.is_primary() || self.has_all_data(),
             is_busy: moves_some && balancer.doing.is_none(),
@@ -236,7 +237,10 @@ impl Cluster {
         let has_role = |node: &&Node| {
             !node.is_in_handshake() && (node.is_primary() || node.primary().is_some() || node.is_failed())
         };
+        let mut hosts = self.nodes.iter().filter(has_role).filter_map(|node| node.address.ip.as_ref());
+        let are_apart = hosts.next().is_some_and(|first| hosts.any(|host| host != first));
         let known = |node: &Node| Known {
+            host: node.address.ip.clone().filter(|_| are_apart).unwrap_or_default(),
             id: node.id,
             of: node.primary(),
             slots: node.slots.len() as u64,

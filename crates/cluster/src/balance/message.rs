@@ -82,6 +82,8 @@ pub(crate) struct StatusReport {
 pub(crate) struct Report {
     /// `availability-zone`; empty if unknown.
     pub(crate) zone: Arc<str>,
+    /// `sync-replication`; `None` from an earlier release.
+    pub(crate) is_durable: Option<bool>,
     /// It holds no keys, and sees that the cluster works. So it can serve slots at once.
     pub(crate) is_empty: bool,
     /// It is a primary, or has all data of its primary.
@@ -173,7 +175,8 @@ impl StatusReport {
         } = &self.report;
         put(out, [self.term, self.run, self.sent.0, self.echo.0, *weight, *lightest]);
         out.push(bits([self.backs, self.is_outdated, self.doing.is_some(), self.done.is_some()]));
-        out.push(bits([false, *is_empty, *is_synced, *is_busy]));
+        let durability = [self.report.is_durable.is_some(), self.report.is_durable == Some(true)];
+        out.push(bits([false, *is_empty, *is_synced, *is_busy, durability[0], durability[1]]));
         out.extend([*strain, *measure as u8]);
         if let Some(task) = &self.doing {
             put_task(out, task);
@@ -198,7 +201,7 @@ impl StatusReport {
     fn decode(fields: &mut Fields<'_>) -> Option<StatusReport> {
         let [term, run, sent, echo, weight, lightest] = fields.numbers()?;
         let [backs, is_outdated, is_doing, has_done] = fields.bits()?;
-        let [_unused, is_empty, is_synced, is_busy] = fields.bits()?;
+        let [_unused, is_empty, is_synced, is_busy, tells_durability, is_durable] = fields.bits()?;
         let [strain, measure] = fields.take()?;
         let measure = *Measure::ALL.get(usize::from(measure))?;
         let doing = if is_doing { Some(fields.task()?) } else { None };
@@ -219,6 +222,7 @@ impl StatusReport {
         let (pairs, shares) = fields.later(|fields| Some((fields.list(Fields::pair)?, fields.list(Fields::share)?)))?;
         let report = Report {
             zone,
+            is_durable: tells_durability.then_some(is_durable),
             is_empty,
             is_synced,
             is_busy,
@@ -256,7 +260,7 @@ fn put_list<T>(out: &mut Vec<u8>, items: &[T], put_item: impl Fn(&mut Vec<u8>, &
 }
 
 /// Four flags in a byte.
-fn bits(flags: [bool; 4]) -> u8 {
+fn bits<const N: usize>(flags: [bool; N]) -> u8 {
     flags.iter().rev().fold(0, |bits, flag| (bits << 1) | u8::from(*flag))
 }
 
@@ -298,9 +302,9 @@ impl Fields<'_> {
         Some(numbers)
     }
 
-    fn bits(&mut self) -> Option<[bool; 4]> {
+    fn bits<const N: usize>(&mut self) -> Option<[bool; N]> {
         let [byte] = self.take()?;
-        Some([0, 1, 2, 3].map(|bit| (byte >> bit) & 1 == 1))
+        Some(std::array::from_fn(|bit| (byte >> bit) & 1 == 1))
     }
 
     fn text(&mut self) -> Option<Arc<str>> {
@@ -383,6 +387,7 @@ mod tests {
         ];
         let report = Report {
             zone: "eu-1\u{fc}".into(),
+            is_durable: None,
             is_empty: false,
             is_synced: true,
             is_busy: false,

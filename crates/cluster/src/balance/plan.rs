@@ -7,6 +7,7 @@
 //! 3. Empty a node that leaves. A replica takes over from it. If the cluster has no replicas, or the other nodes are too few for as
 //!    many shards, its slots move.
 //! 4. Found a new shard if there are enough nodes. Its replicas come first, so that its slots never have fewer copies than before.
+//!    If all of them would be in its own zone, one changes places with a replica of another shard.
 //! 5. Make other nodes without work additional replicas.
 //! 6. Give a shard whose replicas are all in its primary's zone one from another zone, if there is one to spare.
 //! 7. Bring the slots of a group, which requests use together, to the primary with its largest share.
@@ -64,8 +65,10 @@ pub(crate) struct PlannedNode {
     pub(crate) leaves: bool,
     /// A majority has not reached it for some seconds.
     pub(crate) is_gone: bool,
-    /// `availability-zone`; empty if unknown.
+    /// `availability-zone`, or else its host; empty if unknown.
     pub(crate) zone: Arc<str>,
+    /// It has no `sync-replication`, although a primary has. Keys would lose their promise there.
+    pub(crate) lacks_durability: bool,
     /// Its parts of the groups of slots.
     pub(crate) shares: Vec<Share>,
 }
@@ -191,7 +194,11 @@ impl<'s> Table<'s> {
             Some(lead) => self.planned[lead].takes_part || self.planned[lead].slots == 0,
             None => entry.slots > 0 || entry.is_empty,
         };
-        can_serve && entry.takes_part && !entry.leaves && entry.presence != Presence::Lost
+        can_serve
+            && entry.takes_part
+            && (entry.slots > 0 || !entry.lacks_durability)
+            && !entry.leaves
+            && entry.presence != Presence::Lost
     }
 
     /// The number of replicas that the shards have now. A node that leaves changes it neither by itself nor by its replacement: it
@@ -254,7 +261,7 @@ impl<'s> Table<'s> {
     /// Whether a node can get other work without harm.
     fn is_spare(&self, node: usize) -> bool {
         let entry = &self.planned[node];
-        if !entry.is_ready() || entry.leaves {
+        if !entry.is_ready() || entry.leaves || entry.lacks_durability {
             return false;
         }
         let Some(of) = entry.of else { return entry.slots == 0 && entry.is_empty };
@@ -418,7 +425,8 @@ impl<'s> Table<'s> {
 
     /// Whether slots of `from` will have as many copies at `to`, or at least as many as they should.
     fn is_as_safe(&self, to: usize, from: usize) -> bool {
-        self.replicas[to].copies >= self.replicas[from].present.min(self.wanted)
+        let stays_durable = !self.planned[to].lacks_durability || self.planned[from].lacks_durability;
+        stays_durable && self.replicas[to].copies >= self.replicas[from].present.min(self.wanted)
     }
 
     /// The primary of the next new shard, if the nodes are enough for one more.
@@ -435,12 +443,39 @@ impl<'s> Table<'s> {
         })
     }
 
+    /// As [`Table::follow`], for a new shard. If its last replica would be in its own zone like all others, that node first frees a
+    /// replica of another shard.
+    fn follow_apart(&self, new: usize) -> Option<Change> {
+        let (change, leader, them) = (self.follow(new)?, &self.planned[new], &self.replicas[new]);
+        let Change::Follow { node, .. } = change else { return Some(change) };
+        let entry = &self.planned[place(self.planned, node)?];
+        if them.apart > 0 || them.attached + 1 < self.wanted || entry.is_apart_from(leader) {
+            return Some(change);
+        }
+        let can_give = |lead: &usize| {
+            let is_movable =
+                |other: &PlannedNode| other.is_copy() && other.is_ready() && !other.leaves && !other.lacks_durability;
+            let mut replicas = self.planned.iter().filter(|other| other.of == Some(self.planned[*lead].id));
+            entry.is_apart_from(&self.planned[*lead])
+                && replicas.any(|other| is_movable(other) && other.is_apart_from(leader))
+        };
+        let givers = || self.lasting_shards().filter(can_give);
+        // That shard can spare its replica when this node has its data.
+        if givers().any(|lead| entry.of == Some(self.planned[lead].id) && !entry.is_copy()) {
+            return None;
+        }
+        let giver = givers()
+            .find(|lead| self.replicas[*lead].copies == self.wanted && entry.of != Some(self.planned[*lead].id));
+        let is_idle = entry.of.and_then(|of| place(self.planned, of)).is_none_or(|of| self.planned[of].slots == 0);
+        Some(giver.filter(|_| is_idle).map_or(change, |lead| Change::Follow { node, of: self.planned[lead].id }))
+    }
+
     /// Takes the next step for a new shard.
     fn found(&self, new: usize) -> Option<Change> {
         let them = &self.replicas[new];
         if them.attached < self.wanted {
             // The others are enough once some more nodes answer.
-            return if self.shards < self.possible_now { self.follow(new) } else { None };
+            return if self.shards < self.possible_now { self.follow_apart(new) } else { None };
         }
         if them.copies < self.wanted {
             return None;
@@ -533,7 +568,8 @@ impl<'s> Table<'s> {
             #[cfg(test)]
             _ if self.wishes.planted == Some(super::Planted::ReleasesAtOnce) => true,
             Some(lead) if self.planned[lead].slots > 0 => self.replicas[lead].copies >= self.wanted,
-            _ => true,
+            // A primary that has just handed its slots over is about to become a replica.
+            _ => entry.is_settled || entry.presence != Presence::Up || !entry.takes_part,
         };
         self.planned.iter().filter(is_unneeded).map(|entry| entry.id)
     }
@@ -576,6 +612,15 @@ impl<'s> Table<'s> {
                     "requests use slot {} with those of other shards, but their keys are too large to move",
                     second.group
                 ));
+            }
+        }
+        for entry in self.planned.iter().filter(|entry| entry.is_ready() && entry.slots == 0 && !entry.leaves) {
+            if entry.lacks_durability {
+                lacks
+                    .push(format!("{} gets no work, because it lacks the sync-replication of the primaries", entry.id));
+            } else if entry.of.is_none() && !entry.is_empty {
+                let remedy = "Back them up if you need them, and send it FLUSHALL";
+                lacks.push(format!("{} gets no work, because it has keys but no slots. {remedy}", entry.id));
             }
         }
         let released: Vec<NodeId> = self.released().collect();
@@ -688,6 +733,7 @@ mod tests {
     /// A primary with these slots; or, without any, a new node.
     fn primary(number: u8, slots: u64) -> PlannedNode {
         PlannedNode {
+            lacks_durability: false,
             id: id(number),
             of: None,
             slots,

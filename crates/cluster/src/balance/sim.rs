@@ -166,6 +166,7 @@ impl World {
     fn add(&mut self, zone: &str) -> NodeId {
         let id = NodeId::random(&mut self.rng);
         let entry = PlannedNode {
+            lacks_durability: false,
             id,
             of: None,
             slots: 0,
@@ -320,6 +321,7 @@ impl World {
             is_up: self.is_reachable(entry.id),
             has_failed: self.hosts[&entry.id].silent_since.is_some_and(|since| self.now.since(since) > FAILOVER),
             leaves: entry.leaves,
+            host: "".into(),
         };
         let nodes: Vec<Known> = self.planned.iter().map(known).collect();
         let is_whole = nodes.iter().all(|known| known.is_up || !known.is_voter());
@@ -367,10 +369,11 @@ impl World {
 
     fn own(&self, id: NodeId, side: usize) -> Own {
         let nodes = &self.scenes[side].nodes;
-        let known = nodes.binary_search_by_key(&id, |known| known.id).ok().map(|place| nodes[place]);
+        let known = nodes.binary_search_by_key(&id, |known| known.id).ok().map(|place| &nodes[place]);
         let entry = &self.planned[self.place(id)];
         let report = Report {
             zone: entry.zone.clone(),
+            is_durable: None,
             is_empty: entry.is_empty,
             is_synced: entry.is_synced,
             is_busy: false,

@@ -2,6 +2,7 @@
 
 use crate::choice::Choice;
 use crate::config::Config;
+use crate::profile::Profile;
 use crate::quantity::{INT, decimal};
 use crate::spec::{
     Apply, Flags, Form, Lines, Refusal, Spec, checked_text, choice, kept, number, special, switch, text,
@@ -10,6 +11,8 @@ use crate::text::{Text, shown};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct General {
+    /// `profile`
+    pub profile: Profile,
     /// `daemonize`: run in the background.
     pub daemonize: bool,
     /// `supervised`: the supervisor to notify when the server is ready.
@@ -58,6 +61,7 @@ pub struct General {
 impl Default for General {
     fn default() -> General {
         General {
+            profile: Profile::None,
             daemonize: false,
             supervised: Supervised::No,
             pid_file: None,
@@ -210,6 +214,15 @@ const NO_TITLE: &str = "process lists show the original command line";
 const PLACED: &str = "the kernel distributes the threads; `taskset` or a cpuset can restrict the process";
 
 pub(super) static TABLE: &[Spec] = &[
+    choice(
+        "profile",
+        Profile::words,
+        |c| c.general.profile.as_word(),
+        |c, word| c.general.profile = Choice::named(word),
+    )
+    .is(Flags::IMMUTABLE)
+    .ours()
+    .means("Take [the defaults for production](production.md#profiles). Each directive can still be set."),
     switch("daemonize", |c| c.general.daemonize, |c, on| c.general.daemonize = on)
         .is(Flags::IMMUTABLE)
         .means("Run in the background."),
@@ -299,7 +312,10 @@ pub(super) static TABLE: &[Spec] = &[
         .is(Flags::PROTECTED.and(Flags::NOT_WHILE_LOADING))
         .applies(Apply::Directory)
         .takes("path")
-        .means("The working directory, which has the snapshot, the append-only files and all other state."),
+        .means(
+            "The working directory, which has the snapshot, the append-only files and all other state. \
+            In a file, `$CONFIG_DIR` is the folder of that file.",
+        ),
     number(
         "hz",
         decimal(0, INT),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::choice::Choice;
 use crate::config::{from_millis, millis};
 use crate::quantity::decimal;
-use crate::spec::{Flags, NO_UNIT, Spec, choice, number};
+use crate::spec::{Flags, NO_UNIT, Spec, choice, number, switch};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Plain {
@@ -13,6 +13,8 @@ pub struct Plain {
     pub port: u16,
     /// `plain-tls-port`; 0 disables it.
     pub tls_port: u16,
+    /// `plain-port-shared`
+    pub is_shared: bool,
     /// `plain-wait-limit`: how long a request waits for a primary.
     pub wait_limit: Duration,
     /// `plain-pipeline-order`
@@ -42,7 +44,13 @@ impl Plain {
 impl Default for Plain {
     fn default() -> Plain {
         // redis-py gives up after 5 s.
-        Plain { port: 0, tls_port: 0, wait_limit: Duration::from_secs(4), order: PipelineOrder::Connection }
+        Plain {
+            port: 0,
+            tls_port: 0,
+            is_shared: false,
+            wait_limit: Duration::from_secs(4),
+            order: PipelineOrder::Connection,
+        }
     }
 }
 
@@ -57,6 +65,10 @@ pub(super) static TABLE: &[Spec] = &[
         .ours()
         .takes(NO_UNIT)
         .means("The same for clients with TLS. 0 is off."),
+    switch("plain-port-shared", |c| c.plain.is_shared, |c, on| c.plain.is_shared = on)
+        .is(Flags::IMMUTABLE)
+        .ours()
+        .means("Let several nodes of one deployment on one machine listen at the same plain port, which then outlives each."),
     number(
         "plain-wait-limit",
         decimal(100, 3_600_000),

@@ -63,6 +63,12 @@ impl Plan {
         (self.port + 1000..).take(if self.strategy == Strategy::Sentinel { 3 } else { 0 }).collect()
     }
 
+    /// The shards of a cluster.
+    fn shards(&self) -> usize {
+        let nodes = usize::from(self.nodes);
+        if directives::has_profile(&self.directives) { (nodes / 3).max(1) } else { primaries(nodes) }
+    }
+
     /// The servers' password, as a word of a configuration file.
     fn password(&self) -> Option<String> {
         directives::password(&self.directives).map(directives::quoted)
@@ -107,7 +113,7 @@ pub struct Deployment {
     pub(super) folder: Folder,
     /// `cluster-secret` of all nodes.
     secret: String,
-    /// `plain-port` of the first server, if it is still to be started.
+    /// The `plain-port` that the first servers share, if they are still to be started.
     pub(super) plain_port: Option<u16>,
 }
 
@@ -159,7 +165,11 @@ impl Deployment {
         let Plan { strategy, port: first, silence, .. } = self.plan;
         let mut lines = "replica-announce-ip 127.0.0.1\n".to_owned();
         lines.extend(self.plan.password().map(|password| format!("masterauth {password}\n")));
-        lines.extend(self.plain_port.filter(|_| index == 0).map(|port| format!("plain-port {port}\n")));
+        if directives::has_profile(&self.plan.directives) {
+            // No two servers on one machine can have these defaults.
+            lines += "plain-port 0\nmetrics-port 0\n";
+        }
+        lines.extend(self.plain_port.map(|port| format!("plain-port {port}\nplain-port-shared yes\n")));
         match strategy {
             Strategy::Cluster => {
                 lines += "cluster-enabled yes\ncluster-announce-ip 127.0.0.1\n";
@@ -184,7 +194,7 @@ impl Deployment {
         let listed = self.folder.nodes().map(|node| node.port).collect();
         let seeds: Vec<u16> = if has_begun { listed } else { self.plan.servers() };
         let seeds: Vec<String> = seeds.into_iter().map(|port| here(port).to_string()).collect();
-        let shards = primaries(nodes);
+        let shards = self.plan.shards();
         let replicas = nodes / shards - 1;
         format!(
             "cluster-join {}\ncluster-shards {shards}\ncluster-replicas {replicas}\ncluster-balance yes\n",
@@ -222,7 +232,7 @@ impl Deployment {
     pub async fn await_health(&self, within: Duration) -> (bool, String) {
         let (nodes, all) = (usize::from(self.plan.nodes), self.folder.nodes().count());
         // The user may have asked for too few nodes to give each primary a replica.
-        let has_replicas = self.plan.strategy != Strategy::Cluster || nodes >= 2 * primaries(nodes);
+        let has_replicas = self.plan.strategy != Strategy::Cluster || nodes >= 2 * self.plan.shards();
         let is_well = |explorer: &Explorer| {
             let topology = explorer.topology();
             explorer.is_settled() && topology.live().count() >= all && readiness::is_ready(topology, has_replicas)

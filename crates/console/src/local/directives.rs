@@ -27,6 +27,11 @@ pub(super) fn password(words: &[String]) -> Option<&str> {
     value(words, "requirepass").filter(|password| !password.is_empty())
 }
 
+/// Whether the servers form one shard by a profile.
+pub(super) fn has_profile(words: &[String]) -> bool {
+    value(words, "profile").is_some_and(|profile| !profile.eq_ignore_ascii_case("none"))
+}
+
 /// Whether the servers may have users whose passwords `quorate up` doesn't know.
 pub(super) fn may_define_users(words: &[String]) -> bool {
     ["aclfile", "include", "user"].iter().any(|name| value(words, name).is_some())
@@ -41,6 +46,6 @@ pub(super) fn check(words: &[String]) -> Result<()> {
 }
 
 /// A value as one word of a configuration file.
-pub(super) fn quoted(value: &str) -> String {
+pub(crate) fn quoted(value: &str) -> String {
     format!("\"{}\"", value.as_bytes().escape_ascii())
 }

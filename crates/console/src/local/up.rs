@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::deployment::{Deployment, Plan, Strategy};
@@ -20,12 +20,13 @@ const USUAL_PORT: u16 = 6379;
 #[derive(clap::Parser)]
 #[command(
     name = "quorate up",
-    override_usage = "quorate up [OPTIONS] <STRATEGY> [-- DIRECTIVES...]\n       quorate up <COMMAND>",
+    override_usage = "quorate up [OPTIONS] [STRATEGY] [-- DIRECTIVES...]\n       quorate up <COMMAND>",
     args_conflicts_with_subcommands = true,
     subcommand_negates_reqs = true,
     disable_help_subcommand = true,
     about = "Start a deployment on this machine and leave it running",
-    after_help = "Examples:\n  quorate up cluster --dashboard       then open http://127.0.0.1:7379\n  \
+    after_help = "Examples:\n  quorate up                           three nodes with profile store, as in production\n  \
+                  quorate up cluster --dashboard       then open http://127.0.0.1:7379\n  \
                   quorate up cluster --self-forming    the nodes form the cluster, and balance it\n  \
                   quorate up sentinel --nodes 5        a primary, four replicas and three Sentinels\n  \
                   quorate up sentinel --durable        no acknowledged write is lost\n  \
@@ -37,18 +38,18 @@ const USUAL_PORT: u16 = 6379;
                   quorate down --delete                stops all nodes and deletes their data"
 )]
 pub(crate) struct Up {
-    /// Kind of deployment to start.
-    #[arg(value_enum, required = true)]
+    /// Kind of deployment to start (default: one shard with `profile store`).
+    #[arg(value_enum)]
     strategy: Option<Strategy>,
     #[command(subcommand)]
     resize: Option<Resize>,
-    /// Number of servers (default: 3 for replication and sentinel, 6 for cluster, 5 for redlock).
+    /// Number of servers (default: 6 for cluster, 5 for redlock, otherwise 3).
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(MOST_SERVERS)))]
     nodes: Option<u16>,
     /// Port of the first server; the others follow, and Sentinels begin 1000 ports higher.
     #[arg(long, default_value_t = FIRST_PORT, value_parser = clap::value_parser!(u16).range(1..=50_000))]
     port: u16,
-    /// Port at which the first server looks like one standalone server; 0 for none (default: 6379 if that is free and --port is 7000).
+    /// Port at which the deployment looks like one standalone server; 0 for none (default: 6379 if that is free and --port is 7000).
     #[arg(long, value_name = "PORT", conflicts_with = "binary")]
     plain_port: Option<u16>,
     /// Serve the dashboard with actions, at port 7379 unless PORT is given.
@@ -80,7 +81,16 @@ pub(crate) async fn up(mut options: Up) -> Result<u8> {
     if let Some(order) = options.resize.take() {
         return resize(order).await;
     }
-    let strategy = options.strategy.context("name the kind of deployment, such as cluster")?;
+    if options.strategy.is_none() {
+        ensure!(
+            options.binary.is_none(),
+            "another program has no profiles; name the kind of deployment, such as cluster"
+        );
+        (options.self_forming, options.durable) = (true, false);
+        options.nodes.get_or_insert(3);
+        options.directives.splice(0..0, ["--profile", "store"].map(str::to_owned));
+    }
+    let strategy = options.strategy.unwrap_or(Strategy::Cluster);
     ensure!(
         strategy == Strategy::Cluster || !options.self_forming,
         "only a cluster forms by itself; omit --self-forming"
@@ -128,7 +138,7 @@ pub(crate) async fn up(mut options: Up) -> Result<u8> {
     Ok(0)
 }
 
-/// The plain port of the first server. A deployment at other ports may run beside another one, and leaves the usual port to that.
+/// The plain port that the servers share. A deployment at other ports may run beside another one, and leaves the usual port to that.
 fn plain_port(options: &Up, strategy: Strategy) -> Result<Option<u16>> {
     let listen = |port| std::net::TcpListener::bind(("127.0.0.1", port));
     let Some(port) = options.plain_port else {

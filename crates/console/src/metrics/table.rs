@@ -25,6 +25,11 @@ const fn odd(info: &'static str, name: &'static str, help: &'static str) -> Fiel
 }
 
 pub(super) static FIELDS: &[Field] = &[
+    gauge(
+        "tls_server_cert_expires_in_seconds",
+        "quorate_tls_certificate_expires_in_seconds",
+        "Seconds until its certificate expires.",
+    ),
     gauge("uptime_in_seconds", "redis_uptime_in_seconds", "Seconds since the process started."),
     gauge("process_id", "redis_process_id", "PID of the process."),
     // Clients

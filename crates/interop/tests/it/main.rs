@@ -86,6 +86,7 @@ mod plain_faults;
 mod plain_libraries;
 mod plain_port;
 mod probes;
+mod production;
 mod readme_picture;
 mod redlock;
 mod refusals;

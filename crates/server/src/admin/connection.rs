@@ -8,6 +8,7 @@ use quorate_resp::Protocol;
 
 use crate::data::clients::client::{Closing, Kind, ReplyMode};
 use crate::data::clients::client_list::is_printable;
+use crate::data::forward::login::{NODE_USER, Secrets};
 use crate::data::push::{pubsub, tracking};
 use crate::data::request::call::Cx;
 use crate::data::request::guard;
@@ -120,6 +121,10 @@ fn quit(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
 
 /// Authenticates the client if name and password are right. `word` is the name of its command, for the ACL log.
 fn let_in(cx: &mut Cx<'_, '_>, word: &[u8], user: &[u8], password: &[u8]) -> Outcome {
+    if user == NODE_USER && cx.data.is_clustered && Secrets::of(&cx.data.config.load()).accept_password(password) {
+        cx.session.trust();
+        return Ok(());
+    }
     // In a transaction that changes users, this thread's own copy is outdated.
     let published = cx.data.published();
     let Some(known) = published.users.get(user).filter(|known| known.lets_in(password)) else {

@@ -126,6 +126,7 @@ fn serve(options: &Options, mut config: Config, user_lines: &[Kept]) -> anyhow::
          /path/to/redis.conf"
     });
     clean_texts(options, &config);
+    config.idle_directives().iter().for_each(|text| log::warning(&format!("WARNING: {text}")));
     let supervisor = Supervisor::find(config.general.supervised);
     if config.general.daemonize && supervisor == Supervisor::None {
         process::daemonize().context("can't daemonize the process")?;

@@ -1,9 +1,12 @@
 //! The fields of INFO about a node's part in its cluster: its problems in words, and digests of what all nodes should
 //! have in common. They are not in CLUSTER INFO, because some clients allow no colon in a value there.
 
+use quorate_config::Vote;
+use quorate_formats::Digest;
+
 use crate::control::cluster::Node;
 use crate::control::server::Server;
-use quorate_formats::Digest;
+use crate::data::forward::login;
 
 /// Directives that make a key behave differently, or a failover take another course, if the nodes disagree.
 const COMMON: [&str; 8] = [
@@ -21,6 +24,11 @@ const COMMON: [&str; 8] = [
 pub(crate) fn fields(server: &Server, node: &Node, mut field: impl FnMut(&str, String)) {
     let mut found = node.look(|machine| machine.problems());
     found.warnings.extend(crate::control::cluster::open_bus(server).map(str::to_owned));
+    let config = server.config.load();
+    if login::is_outdated(&config, &server.published().users) {
+        let text = "has a masterauth that it doesn't accept itself, so a failover may fail. Set masterauth to the present password";
+        found.problems.push(text.to_owned());
+    }
     for (kind, texts) in [("problem", found.problems), ("warning", found.warnings)] {
         for (number, text) in texts.iter().enumerate() {
             // A text may quote another node. Some clients take a value with `=` for a list of pairs.
@@ -38,7 +46,9 @@ pub(crate) fn fields(server: &Server, node: &Node, mut field: impl FnMut(&str, S
         [user.name().to_vec(), user.flags().concat().into_bytes()].into_iter().chain(selectors)
     });
     field("cluster_users_digest", digest(users));
-    let config = server.config.load();
+    if config.cluster.vote != Vote::Primary {
+        field("cluster_vote", "always".to_owned());
+    }
     let pair = |name: &str| {
         let value = quorate_config::get(&config, &[name.as_bytes()]).pop().map(|(_, value)| value).unwrap_or_default();
         format!("{name}={}", String::from_utf8_lossy(&value))

@@ -87,6 +87,12 @@ pub(super) fn server(lines: &mut Lines, &Subject { server, ref config, now: mome
     if !config.general.availability_zone.is_empty() {
         lines.field("availability_zone", config.general.availability_zone.to_string());
     }
+    if let Some(at) = server.tls.load().as_ref().and_then(|contexts| contexts.expires_at) {
+        lines.field("tls_server_cert_expires_in_seconds", (at - server.now().unix.0 / 1000).max(0));
+    }
+    for (number, text) in config.idle_directives().into_iter().enumerate() {
+        lines.named(format!("config_warning{number}"), text);
+    }
     lines.flag("io_threads_active", server.workers.get().is_some_and(|workers| workers.len() > 1));
     if let Some(shutdown) = &*server.acceptor.shutdown.lock() {
         lines.field("shutdown_in_milliseconds", shutdown.time_left().as_millis());

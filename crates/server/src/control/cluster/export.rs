@@ -44,6 +44,7 @@ use tail::{Progress, Tail, Unmovable};
 use valkey::Stage;
 
 use crate::control::server::Server;
+use crate::data::forward::login::Credentials;
 use crate::os::log;
 use crate::os::process::{self, Yielder};
 
@@ -240,11 +241,8 @@ impl Pipe {
             heard: now,
             marked: now,
         };
-        if let Some(password) = &config.replication.password {
-            let mut words = vec![b"AUTH".to_vec()];
-            words.extend(config.replication.user.as_ref().map(|user| user.as_bytes().to_vec()));
-            words.push(password.reveal().to_vec());
-            pipe.call(&words)?;
+        if let Some(credentials) = Credentials::of(&config) {
+            pipe.call(&Vec::from_iter(credentials.request().into_iter().map(<[u8]>::to_vec)))?;
         }
         Ok(pipe)
     }

@@ -63,7 +63,13 @@ fn balance(config: &Config) -> BalanceSettings {
     let joins = !config.cluster.join.is_empty();
     let replicas = joins.then(|| config.cluster.replicas.into());
     let fewest_shards = (joins && config.cluster.vote == Vote::Always).then(|| config.cluster.shards.into());
-    BalanceSettings { measure, zone: config.general.availability_zone.to_string().into(), replicas, fewest_shards }
+    BalanceSettings {
+        measure,
+        zone: config.general.availability_zone.to_string().into(),
+        replicas,
+        fewest_shards,
+        is_durable: config.replication.sync,
+    }
 }
 
 pub(super) fn bus_port(config: &Config) -> u16 {

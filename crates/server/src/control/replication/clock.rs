@@ -24,6 +24,7 @@ use quorate_stdx::{Mono, UnixMs};
 
 use super::settings;
 use crate::data::clients::client::Peer;
+use crate::data::forward::login::Credentials;
 use crate::data::published::Role;
 use crate::data::request::call::Cx;
 use crate::data::state::Data;
@@ -85,9 +86,8 @@ fn compare(data: &Data, address: SocketAddr, streams: impl Fn() -> bool) -> io::
     let tls = contexts.as_ref().filter(|_| config.tls.replication).map(|contexts| contexts.outgoing());
     let stream = dial::connect(&config, &address.ip().to_string(), address.port(), TIMEOUT)?;
     let mut client = Client::over(stream, tls, TIMEOUT)?;
-    if let Some(password) = &config.replication.password {
-        let user = config.replication.user.as_ref().map(quorate_config::Text::as_bytes);
-        client.call(&[b"AUTH".as_slice()].into_iter().chain(user).chain([password.reveal()]).collect::<Vec<_>>())?;
+    if let Some(credentials) = Credentials::of(&config) {
+        client.call(&credentials.request())?;
     }
     let (stamp, _, now) = ask(data, &mut client, &[])?;
     let time = data.ttl_clock.shared(now).map_or("-".to_owned(), |time| time.0.to_string());

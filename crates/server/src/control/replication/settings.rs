@@ -7,6 +7,8 @@ use quorate_config::Config;
 use quorate_replication::{Addr, Config as Settings, Secret};
 use quorate_stdx::ReplId;
 
+use crate::data::forward::login::Credentials;
+
 /// The version that we announce to our primary: the first one of Valkey that has the newest format which we can read. A
 /// primary of Valkey chooses the format of its snapshot by this version. To an older one it can't send hash fields that
 /// expire, and then it sends no snapshot at all. Redis' primaries ignore the version.
@@ -15,6 +17,7 @@ const ANNOUNCED: &str = "9.0.0";
 /// `member` is our id in the sync set and that of our shard, if `sync-replication` is on.
 pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings {
     let replication = &config.replication;
+    let credentials = Credentials::of(config);
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     Settings {
         timeout: replication.timeout,
@@ -27,8 +30,8 @@ pub fn of(config: &Config, member: Option<(ReplId, Option<ReplId>)>) -> Settings
         backlog_ttl: replication.backlog_ttl.filter(|_| member.is_none()).unwrap_or_default(),
         min_replicas: replication.min_replicas as usize,
         max_lag: replication.max_lag.unwrap_or(Duration::ZERO),
-        user: replication.user.as_ref().map(|user| text(user.as_bytes())),
-        password: replication.password.as_ref().map(|password| Secret(text(password.reveal()))),
+        user: credentials.as_ref().and_then(|own| own.user.as_deref()).map(text),
+        password: credentials.as_ref().map(|own| Secret(text(&own.password))),
         port: match replication.announce_port {
             0 if config.tls.replication && config.tls.port > 0 => config.tls.port,
             0 => config.network.port,

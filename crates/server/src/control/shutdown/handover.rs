@@ -20,6 +20,7 @@ use quorate_replication::lease::Standing;
 
 use crate::control::server::Server;
 use crate::data::clients::mail::Mail;
+use crate::data::forward::login::Credentials;
 use crate::data::published::{Loading, Role};
 use crate::os::log;
 use crate::os::process;
@@ -122,9 +123,10 @@ fn begin(server: &Arc<Server>) -> Handover {
 }
 
 fn run(server: &Server, config: &Config, is_called_off: &AtomicBool) {
-    let replication = &config.replication;
+    let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
+    let as_node = Credentials::of(config).map(|own| Login { user: own.user.map(text), password: text(own.password) });
     // The default user may do more than the user of replication.
-    let servers = [login(None, &config.security.password), login(replication.user.as_ref(), &replication.password)];
+    let servers = [login(None, &config.security.password), as_node];
     let of_sentinels = login(config.shutdown.sentinel_user.as_ref(), &config.shutdown.sentinel_password);
     let tls = server.tls.load_full().filter(|_| config.tls.replication || config.network.port == 0);
     let means = StepDown {

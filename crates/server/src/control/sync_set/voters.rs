@@ -24,6 +24,7 @@ use quorate_syncset::{Addr, BEAT, Input, Membership, Reply, Request, Verdict};
 
 use super::{SERVER_USER, UNKNOWN_HOST};
 use crate::control::server::Server;
+use crate::data::forward::login::Credentials;
 use crate::os::dial;
 use crate::os::log;
 
@@ -189,10 +190,14 @@ fn is_sentinel(server: &Server, addr: &Addr) -> bool {
 
 /// Tries each login that may fit. Returns the last error if none works.
 fn log_in(client: &mut Client, config: &Config, is_sentinel: bool) -> io::Result<Option<String>> {
-    let (replication, shutdown) = (&config.replication, &config.shutdown);
-    let own = (replication.user.as_ref().map(Text::as_bytes), replication.password.as_ref());
-    let as_server = (Some(SERVER_USER), replication.password.as_ref());
-    let at_sentinels = (shutdown.sentinel_user.as_ref().map(Text::as_bytes), shutdown.sentinel_password.as_ref());
+    let (credentials, shutdown) = (Credentials::of(config), &config.shutdown);
+    let password = credentials.as_ref().map(|own| &*own.password);
+    let (own, as_server) =
+        ((credentials.as_ref().and_then(|own| own.user.as_deref()), password), (Some(SERVER_USER), password));
+    let at_sentinels = (
+        shutdown.sentinel_user.as_ref().map(Text::as_bytes),
+        shutdown.sentinel_password.as_ref().map(|own| own.reveal()),
+    );
     // The likely user comes first, because the voter logs each failure.
     let logins = if is_sentinel { vec![as_server, own, at_sentinels] } else { vec![own, as_server] };
     let mut refusal = None;
@@ -200,7 +205,7 @@ fn log_in(client: &mut Client, config: &Config, is_sentinel: bool) -> io::Result
         let Some(password) = password else { continue };
         let mut words: Vec<&[u8]> = vec![b"AUTH"];
         words.extend(user);
-        words.push(password.reveal());
+        words.push(password);
         match client.call(&words)? {
             Answer::Error(error) if error.starts_with(b"WRONGPASS") => {
                 refusal = Some(String::from_utf8_lossy(&error).into_owned());

@@ -6,11 +6,45 @@
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::hmac::{HMAC_SHA256, Key, sign};
 use quorate_acl::Users;
-use quorate_config::{Config, Secret};
+use quorate_config::{Config, Profile, Secret};
 use quorate_resp::{Reply, encode_request};
 
 /// The version of the messages on a link.
 pub const VERSION: &[u8] = b"1";
+
+/// The user as which a node logs in with its `cluster-secret`. No other user has a space in its name.
+pub const NODE_USER: &[u8] = b"cluster node";
+
+/// The arguments of AUTH with which this node logs in at the others, to replicate, to vote and to move slots.
+pub struct Credentials {
+    pub user: Option<Vec<u8>>,
+    pub password: Vec<u8>,
+}
+
+impl Credentials {
+    /// Without `masterauth`, they follow from `cluster-secret`, so the clients' password may change at any time.
+    pub fn of(config: &Config) -> Option<Credentials> {
+        if let Some(password) = &config.replication.password {
+            let user = config.replication.user.as_ref().map(|user| user.as_bytes().to_vec());
+            return Some(Credentials { user, password: password.reveal().to_vec() });
+        }
+        // Nodes of earlier releases don't know this user, but may need no login.
+        let is_needed = config.security.password.is_some() || config.general.profile != Profile::None;
+        let password = Secrets::of(config).passwords().next().filter(|_| is_needed && config.cluster.enabled)?;
+        Some(Credentials { user: Some(NODE_USER.to_vec()), password })
+    }
+
+    pub fn request(&self) -> Vec<&[u8]> {
+        [&b"AUTH"[..]].into_iter().chain(self.user.as_deref()).chain([&*self.password]).collect()
+    }
+}
+
+/// Whether a node with these users would refuse this node's `masterauth`.
+pub fn is_outdated(config: &Config, users: &Users) -> bool {
+    let name = config.replication.user.as_ref().map_or(quorate_acl::DEFAULT, |user| user.as_bytes());
+    let password = config.replication.password.as_ref();
+    password.is_some_and(|password| users.get(name).is_some_and(|user| !user.lets_in(password.reveal())))
+}
 
 /// The kind of traffic on a connection after the login.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,6 +74,16 @@ impl Secrets {
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// The passwords of [`NODE_USER`]. They don't show the secret, which also guards the bus.
+    fn passwords(&self) -> impl Iterator<Item = Vec<u8>> {
+        let hex = |key| String::from_iter(sign(key, b"quorate node").as_ref().iter().map(|byte| format!("{byte:02x}")));
+        self.0.iter().map(hex).map(String::into_bytes)
+    }
+
+    pub fn accept_password(&self, password: &[u8]) -> bool {
+        self.passwords().any(|valid| verify_slices_are_equal(&valid, password).is_ok())
     }
 
     fn proofs(&self, prover: Prover, [owners, gateways]: [&[u8]; 2]) -> impl Iterator<Item = Vec<u8>> {

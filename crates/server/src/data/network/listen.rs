@@ -391,6 +391,9 @@ fn bind_tcp(address: SocketAddr, config: &Config) -> io::Result<TcpListener> {
         socket.set_only_v6(true)?;
     }
     socket.set_reuse_address(true)?;
+    if config.plain.is_shared && [config.plain.port, config.plain.tls_port].contains(&address.port()) {
+        socket.set_reuse_port(true)?;
+    }
     if config.network.mark != 0 {
         socket.set_mark(config.network.mark)?;
     }

@@ -1,0 +1,48 @@
+//! The size of the machine, for the defaults of a profile.
+
+use std::path::Path;
+use std::sync::LazyLock;
+
+use quorate_stdx::file;
+
+/// The memory that this process may use, in bytes: that of the machine, or less by the limit of a cgroup.
+pub(crate) fn memory() -> Option<u64> {
+    static MEMORY: LazyLock<Option<u64>> =
+        LazyLock::new(|| memory_by(|path| String::from_utf8(file::read_text(path).ok()?).ok()));
+    *MEMORY
+}
+
+fn memory_by(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let kilobytes = |text: String| {
+        text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok())
+    };
+    let mut limits = Vec::from_iter(read(Path::new("/proc/meminfo")).and_then(kilobytes).map(|total| total << 10));
+    for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
+        let (root, name, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", group] => ("/sys/fs/cgroup", "memory.max", group),
+            [_, "memory", group] => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+            _ => continue,
+        };
+        let limit = |group: &Path| read(&Path::new(root).join(group).join(name))?.trim().parse::<u64>().ok();
+        limits.extend(Path::new(group.trim_start_matches('/')).ancestors().filter_map(limit));
+    }
+    limits.into_iter().min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_least_limit_of_the_machine_and_of_all_enclosing_cgroups_counts() {
+        let memory = |files: &[(&str, &str)]| {
+            let all = [files, &[("/proc/meminfo", "MemTotal:    8 kB\nMemFree: 1 kB\n")]].concat();
+            memory_by(|path| all.iter().find(|(name, _)| Path::new(name) == path).map(|(_, text)| (*text).to_owned()))
+        };
+        assert_eq!(memory(&[]), Some(8192));
+        let (inner, outer) = (("/sys/fs/cgroup/a/b/memory.max", "max\n"), ("/sys/fs/cgroup/a/memory.max", "500\n"));
+        assert_eq!(memory(&[("/proc/self/cgroup", "0::/a/b\n"), inner, outer]), Some(500));
+        let old = ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "700\n");
+        assert_eq!(memory(&[("/proc/self/cgroup", "3:cpu:/x\n4:memory:/x\n"), old]), Some(700));
+    }
+}

@@ -1,0 +1,116 @@
+//! Profiles: sets of defaults for a whole deployment. A directive that a source sets keeps its value.
+
+use std::net::IpAddr;
+
+use crate::choice::Choice;
+use crate::config::Config;
+use crate::machine;
+
+/// The value of the directive `profile`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Profile {
+    None,
+    /// Three copies on disks.
+    Store,
+    /// Three copies in memory, with eviction.
+    Cache,
+}
+
+impl Choice for Profile {
+    const WORDS: &'static [(&'static str, Profile)] =
+        &[("none", Profile::None), ("store", Profile::Store), ("cache", Profile::Cache)];
+}
+
+type Defaults = &'static [(&'static str, &'static str)];
+
+const COMMON: Defaults = &[
+    ("cluster-enabled", "yes"),
+    ("cluster-shards", "1"),
+    ("cluster-replicas", "2"),
+    ("cluster-vote", "always"),
+    ("cluster-balance", "yes"),
+    ("cluster-databases", "16"),
+    ("cluster-node-timeout", "2000"),
+    ("sync-replication", "yes"),
+    ("save", ""),
+    ("metrics-port", "9121"),
+];
+const STORE: Defaults = &[("appendonly", "yes"), ("appendfsync", "always")];
+const CACHE: Defaults = &[("maxmemory-policy", "allkeys-lru")];
+const UNENCRYPTED: Defaults = &[("plain-port", "6379"), ("port", "6380")];
+const ENCRYPTED: Defaults = &[
+    ("plain-tls-port", "6379"),
+    ("tls-port", "6380"),
+    ("port", "0"),
+    ("tls-ca-cert-file", "ca.crt"),
+    ("tls-auth-clients", "no"),
+    ("tls-replication", "yes"),
+    ("tls-cluster", "yes"),
+];
+
+/// The part of the machine's memory for keys, in percent. The rest is for buffers, snapshots and the page cache.
+const MEMORY_SHARE: u64 = 60;
+
+/// The defaults that the profile of `config` changes. Some follow from its other directives.
+pub(crate) fn defaults(config: &Config) -> Vec<(&'static str, String)> {
+    let own = match config.general.profile {
+        Profile::None => return Vec::new(),
+        Profile::Store => STORE,
+        Profile::Cache => CACHE,
+    };
+    let ports = if config.tls.certificate.is_some() { ENCRYPTED } else { UNENCRYPTED };
+    let mut all =
+        Vec::from_iter([COMMON, own, ports].concat().into_iter().map(|(name, value)| (name, value.to_owned())));
+    all.extend(machine::memory().map(|bytes| ("maxmemory", (bytes / 100 * MEMORY_SHARE).to_string())));
+    // Several nodes can then share a machine, each with an address of its own.
+    if let [only] = &config.network.bind[..]
+        && let Ok(address) = only.to_string().parse::<IpAddr>()
+        && address.is_loopback()
+    {
+        all.extend(["bind-source-addr", "metrics-bind"].map(|name| (name, address.to_string())));
+    }
+    all
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{Mode, Scope, Source, UserLines, directives, load, rewritten};
+
+    use super::*;
+
+    fn read(text: &str) -> Config {
+        load(Mode::Server, &[Source::Text(text.replace("; ", "\n").into_bytes())]).unwrap().config
+    }
+
+    fn values(config: &Config, names: &str) -> String {
+        let value = |name: &str| String::from_utf8(directives::find(name.as_bytes()).unwrap().get(config)).unwrap();
+        Vec::from_iter(names.split(' ').map(value)).join(" ")
+    }
+
+    #[test]
+    fn a_profile_changes_only_what_no_line_sets_wherever_that_line_is() {
+        let names = "appendonly cluster-replicas plain-port port maxmemory-policy";
+        assert_eq!(values(&read("profile store"), names), "yes 2 6379 6380 noeviction");
+        assert_eq!(values(&read("appendonly no; PROFILE Store; port 6379"), names), "no 2 6379 6379 noeviction");
+        assert_eq!(values(&read("profile store; profile cache"), names), "no 2 6379 6380 allkeys-lru");
+        assert_eq!(read("profile none"), Config::default());
+        assert!(read("profile cache").memory.max > 0);
+    }
+
+    #[test]
+    fn a_certificate_encrypts_every_port_and_a_loopback_address_is_used_for_all() {
+        let config = read("profile store; tls-cert-file a.crt; bind 127.0.0.2");
+        assert_eq!(values(&config, "port plain-port tls-port plain-tls-port tls-cluster"), "0 0 6380 6379 yes");
+        assert_eq!(values(&config, "bind-source-addr metrics-bind"), "127.0.0.2 127.0.0.2");
+    }
+
+    #[test]
+    fn a_rewrite_adds_no_default_of_the_profile_and_keeps_values_that_differ_from_it() {
+        let rewrite = |old: &str, config: &Config| {
+            String::from_utf8(rewritten(old.as_bytes(), config, Scope::Changed, UserLines::default())).unwrap()
+        };
+        assert_eq!(rewrite("profile store\n", &read("profile store")), "profile store\n");
+        let config = read("profile store; appendonly no; tls-cert-file a.crt; port 6380");
+        assert_eq!(read(&rewrite("", &config)), config);
+    }
+}

@@ -1,0 +1,248 @@
+//! `quorate init`: writes a folder for each host of a deployment, with its configuration, certificates and secrets.
+//!
+//! It replaces no file. Each new folder is written under another name first, so a failure leaves nothing behind.
+
+mod certificates;
+mod folder;
+mod host;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use serde_json::{Value, json};
+
+use self::certificates::{Authority, Identity};
+use self::folder::{Access, NewFolder, read};
+use self::host::Host;
+
+/// The copies of a shard in a profile.
+const FEWEST_HOSTS: usize = 3;
+const PLAN: &str = "init.json";
+const HOSTS: &str = "hosts";
+const PASSWORD: &str = "password";
+
+#[derive(clap::Parser)]
+#[command(
+    name = "quorate init",
+    about = "Write the configuration, certificates and secrets for each host of a deployment",
+    group = clap::ArgGroup::new("task").required(true).args(["hosts", "add", "renew"]),
+    after_help = "Examples:\n  quorate init shop --hosts db1 db2 db3     writes shop/db1, shop/db2 and shop/db3\n  \
+                  quorate init shop --add db4 db5 db6       three more hosts make a second shard\n  \
+                  quorate init shop --renew                 new certificates for all hosts"
+)]
+pub(crate) struct Options {
+    /// Folder for the deployment. Keep it: it has the key that signs further certificates.
+    folder: PathBuf,
+    /// Names or IP addresses of at least three hosts.
+    #[arg(long, value_name = "HOST", num_args = 1.., value_parser = Host::parse)]
+    hosts: Vec<Host>,
+    /// Write the folders of further hosts.
+    #[arg(long, value_name = "HOST", num_args = 1.., value_parser = Host::parse)]
+    add: Vec<Host>,
+    /// Write new certificates for all hosts.
+    #[arg(long)]
+    renew: bool,
+    /// A store keeps each write on disk. A cache has no files, and evicts keys.
+    #[arg(long, default_value = "store", value_parser = ["store", "cache"], requires = "hosts")]
+    profile: String,
+    /// A further name in each certificate, such as that of a load balancer.
+    #[arg(long, value_name = "HOST", value_parser = Host::parse, conflicts_with_all = ["add", "renew"])]
+    alias: Vec<Host>,
+    /// Use your own certificates from this folder: ca.crt, and HOST.crt and HOST.key for each host.
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["renew", "alias"])]
+    certificates: Option<PathBuf>,
+    /// Encrypt nothing.
+    #[arg(long, conflicts_with_all = ["add", "renew", "certificates", "alias"])]
+    no_tls: bool,
+}
+
+/// All that the hosts of a deployment share.
+struct Plan {
+    profile: String,
+    secret: String,
+    password: String,
+    aliases: Vec<Host>,
+    /// The hosts at which a new node looks for the cluster.
+    seeds: Vec<Host>,
+    has_tls: bool,
+}
+
+/// The source of the hosts' certificates.
+enum Certificates {
+    None,
+    Ours(Box<Authority>),
+    InFolder(PathBuf),
+}
+
+pub(crate) async fn run(options: Options) -> Result<u8> {
+    let text = match &options {
+        Options { renew: true, .. } => renew(&options.folder)?,
+        Options { hosts, .. } if hosts.is_empty() => add(&options)?,
+        _ => create(&options)?,
+    };
+    print!("{text}");
+    Ok(0)
+}
+
+fn random_word() -> String {
+    rand::random::<[u8; 20]>().map(|byte| format!("{byte:02x}")).concat()
+}
+
+fn create(options: &Options) -> Result<String> {
+    ensure!(options.hosts.len() >= FEWEST_HOSTS, "name at least {FEWEST_HOSTS} hosts, so that one of them may fail");
+    host::require_distinct(&options.hosts)?;
+    let plan = Plan {
+        profile: options.profile.clone(),
+        secret: random_word(),
+        password: random_word(),
+        aliases: options.alias.clone(),
+        seeds: options.hosts.clone(),
+        has_tls: !options.no_tls,
+    };
+    let certificates = match &options.certificates {
+        _ if options.no_tls => Certificates::None,
+        Some(folder) => Certificates::InFolder(folder.clone()),
+        None => Certificates::Ours(Box::new(Authority::new()?)),
+    };
+    let folder = NewFolder::begin(&options.folder)?;
+    if let Certificates::Ours(authority) = &certificates {
+        folder.write("ca.key", &authority.key(), Access::Owner)?;
+    }
+    if let Some(authority) = certificates.authority()? {
+        folder.write("ca.crt", &authority, Access::All)?;
+    }
+    folder.write(PASSWORD, &format!("{}\n", plan.password), Access::Owner)?;
+    folder.write(HOSTS, &host::lines(&options.hosts), Access::All)?;
+    folder.write(PLAN, &format!("{:#}\n", plan.to_json()), Access::Owner)?;
+    for host in &options.hosts {
+        plan.write_host(&folder.path().join(host.name()), host, &certificates)?.finish()?;
+    }
+    folder.finish()?;
+    Ok(plan.next_steps(&options.folder, &options.hosts))
+}
+
+fn add(options: &Options) -> Result<String> {
+    let (folder, plan) = (&options.folder, Plan::read(&options.folder)?);
+    host::require_distinct(&[&plan.seeds[..], &options.add].concat())?;
+    let certificates = match &options.certificates {
+        Some(_) if !plan.has_tls => bail!("this deployment has no TLS; leave --certificates out"),
+        None if !plan.has_tls => Certificates::None,
+        Some(folder) => Certificates::InFolder(folder.clone()),
+        None => Certificates::Ours(Box::new(Authority::read(folder)?)),
+    };
+    let write = |host: &Host| plan.write_host(&folder.join(host.name()), host, &certificates);
+    for (new, host) in options.add.iter().map(write).collect::<Result<Vec<_>>>()?.into_iter().zip(&options.add) {
+        new.finish()?;
+        folder::append(&folder.join(HOSTS), &host::lines(std::slice::from_ref(host)))?;
+    }
+    Ok(plan.next_steps(folder, &options.add))
+}
+
+fn renew(folder: &Path) -> Result<String> {
+    let plan = Plan::read(folder)?;
+    ensure!(plan.has_tls, "this deployment has no TLS");
+    let authority = Authority::read(folder)?;
+    let path = folder.join(format!("renewed-{}", jiff::Timestamp::now().strftime("%Y-%m-%d-%H%M%S")));
+    let all = NewFolder::begin(&path)?;
+    for host in &plan.seeds {
+        let own = NewFolder::begin(&all.path().join(host.name()))?;
+        write_identity(&own, &authority.issue(host, &plan.aliases)?)?;
+        own.finish()?;
+    }
+    all.finish()?;
+    Ok(format!(
+        "Wrote {}. Copy each host's two files into its folder there. Then send this to any host:\n\n  \
+         CONFIG SET tls-cert-file node.crt\n",
+        path.display()
+    ))
+}
+
+fn write_identity(folder: &NewFolder, identity: &Identity) -> Result<()> {
+    folder.write("node.crt", &identity.certificate, Access::All)?;
+    folder.write("node.key", &identity.key, Access::Owner)
+}
+
+impl Certificates {
+    fn authority(&self) -> Result<Option<String>> {
+        match self {
+            Certificates::None => Ok(None),
+            Certificates::Ours(authority) => Ok(Some(authority.certificate.clone())),
+            Certificates::InFolder(folder) => read(&folder.join("ca.crt")).map(Some),
+        }
+    }
+
+    fn of(&self, host: &Host, aliases: &[Host]) -> Result<Option<Identity>> {
+        match self {
+            Certificates::None => Ok(None),
+            Certificates::Ours(authority) => authority.issue(host, aliases).map(Some),
+            Certificates::InFolder(folder) => {
+                let [certificate, key] = ["crt", "key"].map(|end| read(&folder.join(format!("{}.{end}", host.name()))));
+                Ok(Some(Identity { certificate: certificate?, key: key? }))
+            }
+        }
+    }
+}
+
+impl Plan {
+    fn to_json(&self) -> Value {
+        let aliases = Vec::from_iter(self.aliases.iter().map(Host::name));
+        json!({ "profile": self.profile, "secret": self.secret, "aliases": aliases, "tls": self.has_tls })
+    }
+
+    fn read(folder: &Path) -> Result<Plan> {
+        let text = read(&folder.join(PLAN)).context("quorate init has not written this folder; begin with --hosts")?;
+        let (password, hosts) = (read(&folder.join(PASSWORD))?, read(&folder.join(HOSTS))?);
+        let parse = |stored: Value| {
+            let aliases = stored["aliases"].as_array()?.iter().map(|alias| Host::parse(alias.as_str()?).ok());
+            Some(Plan {
+                profile: stored["profile"].as_str()?.to_owned(),
+                secret: stored["secret"].as_str()?.to_owned(),
+                password: password.trim_end_matches(['\r', '\n']).to_owned(),
+                aliases: aliases.collect::<Option<_>>()?,
+                seeds: hosts.split_whitespace().map(|host| Host::parse(host).ok()).collect::<Option<_>>()?,
+                has_tls: stored["tls"].as_bool()?,
+            })
+        };
+        let plan = serde_json::from_str(&text).ok().and_then(parse).filter(|plan| !plan.seeds.is_empty());
+        plan.with_context(|| format!("can't parse {PLAN} or {HOSTS} in {}", folder.display()))
+    }
+
+    fn write_host(&self, path: &Path, host: &Host, certificates: &Certificates) -> Result<NewFolder> {
+        let folder = NewFolder::begin(path)?;
+        let seeds = Vec::from_iter(self.seeds.iter().map(Host::in_address)).join(" ");
+        let mut lines = format!("profile {}\ndir $CONFIG_DIR\ncluster-join {seeds}\n", self.profile);
+        lines.extend(host.directive());
+        for (name, value) in [("cluster-secret", &self.secret), ("requirepass", &self.password)] {
+            lines += &format!("{name} {}\n", crate::local::quoted(value));
+        }
+        if let (Some(identity), Some(authority)) = (certificates.of(host, &self.aliases)?, certificates.authority()?) {
+            lines += "tls-cert-file node.crt\ntls-key-file node.key\n";
+            write_identity(&folder, &identity)?;
+            folder.write("ca.crt", &authority, Access::All)?;
+        }
+        folder.write("quorate.conf", &lines, Access::Owner)?;
+        Ok(folder)
+    }
+
+    fn next_steps(&self, folder: &Path, hosts: &[Host]) -> String {
+        let (first, folder) = (&hosts[0], folder.display());
+        let (tls, scheme) = if self.has_tls {
+            (format!(" --tls --cacert {folder}/ca.crt"), "rediss")
+        } else {
+            (String::new(), "redis")
+        };
+        let starts = String::from_iter(
+            hosts.iter().map(|host| format!("  quorate server {folder}/{}/quorate.conf\n", host.name())),
+        );
+        format!(
+            "Wrote a folder for each host. Copy it to its host, where it will also hold the data, and start the server:\n\n{starts}\n\
+             Then check the deployment, and connect to any host:\n\n  \
+             export REDISCLI_AUTH=$(cat {folder}/password)\n  \
+             quorate status{tls} {address}:6380\n  \
+             redis-cli{tls} -h {name}\n\n\
+             In a program: {scheme}://default:PASSWORD@{address}:6379\n",
+            address = first.in_address(),
+            name = first.name(),
+        )
+    }
+}

@@ -1,0 +1,78 @@
+//! Writes a folder that appears with all of its files, or not at all.
+
+use std::fs::{self, DirBuilder, OpenOptions};
+use std::io::Write as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, ensure};
+use quorate_stdx::file;
+
+/// Who may read a file.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Access {
+    Owner,
+    All,
+}
+
+/// It is removed when it is dropped before [`NewFolder::finish`].
+pub(super) struct NewFolder {
+    partial: PathBuf,
+    goal: PathBuf,
+}
+
+impl NewFolder {
+    pub(super) fn begin(goal: &Path) -> Result<NewFolder> {
+        let name = goal.file_name().filter(|_| fs::symlink_metadata(goal).is_err());
+        let name = name.with_context(|| {
+            format!("{} exists already, and nothing is overwritten; choose another name", goal.display())
+        })?;
+        let partial = goal.with_file_name(format!(".{}.{}", name.display(), std::process::id()));
+        DirBuilder::new().mode(0o700).create(&partial).with_context(|| format!("can't create {}", goal.display()))?;
+        Ok(NewFolder { partial, goal: goal.to_owned() })
+    }
+
+    /// Its path until it is finished.
+    pub(super) fn path(&self) -> &Path {
+        &self.partial
+    }
+
+    pub(super) fn write(&self, name: &str, text: &str, access: Access) -> Result<()> {
+        let mode = match access {
+            Access::Owner => 0o600,
+            Access::All => 0o644,
+        };
+        let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(self.partial.join(name));
+        file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
+            .with_context(|| format!("can't write {}", self.goal.join(name).display()))
+    }
+
+    pub(super) fn finish(self) -> Result<()> {
+        // The kernel replaces nothing but an empty folder.
+        file::sync_folder(&self.partial)
+            .and_then(|()| fs::rename(&self.partial, &self.goal))
+            .with_context(|| format!("can't create {}", self.goal.display()))
+    }
+}
+
+impl Drop for NewFolder {
+    fn drop(&mut self) {
+        // After the rename there is nothing to remove.
+        let _ = fs::remove_dir_all(&self.partial);
+    }
+}
+
+pub(super) fn read(path: &Path) -> Result<String> {
+    let bytes = file::read_text(path).with_context(|| format!("can't read {}", path.display()))?;
+    let text = String::from_utf8(bytes).unwrap_or_default();
+    ensure!(!text.trim().is_empty(), "{} is empty, or no text", path.display());
+    Ok(text)
+}
+
+/// Adds lines to a file that an editor may have left without its last line break.
+pub(super) fn append(path: &Path, lines: &str) -> Result<()> {
+    let gap = if read(path)?.ends_with('\n') { "" } else { "\n" };
+    let file = OpenOptions::new().append(true).open(path);
+    file.and_then(|mut file| write!(file, "{gap}{lines}").and_then(|()| file.sync_all()))
+        .with_context(|| format!("can't write {}", path.display()))
+}

@@ -1,0 +1,169 @@
+//! Follows docs/production.md, with loopback addresses as hosts.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+
+use quorate_interop::{await_that, binary, is_redis_installed};
+
+struct Shop {
+    place: tempfile::TempDir,
+    /// The first three numbers of the hosts' addresses. No other test has them.
+    network: String,
+    servers: BTreeMap<u8, Child>,
+    password: String,
+}
+
+fn said(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).trim().to_owned()
+}
+
+impl Shop {
+    fn new(test: u8) -> Shop {
+        let network = format!("127.{}.{}", 200 + test, 1 + std::process::id() % 250);
+        Shop { place: tempfile::tempdir().unwrap(), network, servers: BTreeMap::new(), password: String::new() }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.place.path().join(name.replace('#', &self.network))
+    }
+
+    /// `#` stands for the network.
+    fn run(&self, program: impl AsRef<Path>, line: &str) -> Output {
+        let mut command = Command::new(program.as_ref());
+        command.args(line.replace('#', &self.network).split(' ')).current_dir(self.place.path());
+        command.env("REDISCLI_AUTH", &self.password).env_remove("QUORATE_AUTH").output().unwrap()
+    }
+
+    #[track_caller]
+    fn init(&mut self, line: &str) -> String {
+        let output = self.run(binary(), &format!("init shop {line}"));
+        assert!(output.status.success(), "{}", said(&output));
+        self.password = std::fs::read_to_string(self.path("shop/password")).unwrap().trim().to_owned();
+        said(&output)
+    }
+
+    /// Moves a host's folder to another place, and starts its server.
+    fn start(&mut self, host: u8) {
+        let home = self.path(&format!("host{host}"));
+        if !home.exists() {
+            std::fs::rename(self.path(&format!("shop/#.{host}")), &home).unwrap();
+        }
+        let log = std::fs::File::options().append(true).create(true).open(home.join("log")).unwrap();
+        let mut command = Command::new(binary());
+        command.arg("server").arg(home.join("quorate.conf")).args(["--network-threads", "1"]);
+        self.servers.insert(host, command.stdout(log).stderr(Stdio::inherit()).spawn().unwrap());
+    }
+
+    fn kill(&mut self, host: u8) {
+        let mut server = self.servers.remove(&host).unwrap();
+        server.kill().and_then(|()| server.wait()).unwrap();
+    }
+
+    fn ask(&self, host: u8, port: u16, line: &str) -> String {
+        said(&self.run("redis-cli", &format!("--tls --cacert shop/ca.crt -h #.{host} -p {port} {line}")))
+    }
+
+    #[track_caller]
+    fn await_health(&self, wanted: &str) {
+        await_that(&format!("the deployment is healthy, with {wanted}"), || {
+            let output = self.run(binary(), "status --tls --cacert shop/ca.crt #.1:6380");
+            output.status.success() && said(&output).contains(wanted) && said(&output).contains("nothing is wrong")
+        });
+    }
+}
+
+impl Drop for Shop {
+    fn drop(&mut self) {
+        for host in Vec::from_iter(self.servers.keys().copied()) {
+            self.kill(host);
+            if std::thread::panicking() {
+                println!("{}", std::fs::read_to_string(self.path(&format!("host{host}/log"))).unwrap_or_default());
+            }
+        }
+    }
+}
+
+fn three_hosts(test: u8) -> Shop {
+    let mut shop = Shop::new(test);
+    assert!(shop.init("--hosts #.1 #.2 #.3").contains(&format!("rediss://default:PASSWORD@{}.1:6379", shop.network)));
+    (1..=3).for_each(|host| shop.start(host));
+    shop.await_health("3 nodes");
+    shop
+}
+
+#[test]
+fn three_hosts_survive_a_new_password_the_loss_of_each_and_a_power_failure_that_empties_one() {
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = three_hosts(0);
+    assert_eq!(shop.ask(2, 6379, "-n 15 set hello world"), "OK");
+    assert_eq!(shop.ask(2, 6379, "acl setuser default >new"), "OK");
+    assert_eq!(shop.ask(3, 6379, "config rewrite"), "OK");
+    shop.password = "new".to_owned();
+    assert_eq!([shop.ask(1, 6379, "config set requirepass new"), shop.ask(1, 6379, "config rewrite")], ["OK", "OK"]);
+
+    for host in 1..=3 {
+        shop.kill(host);
+        await_that("another host takes a write", || shop.ask(host % 3 + 1, 6379, &format!("set key{host} 1")) == "OK");
+        shop.start(host);
+        shop.await_health("3 nodes");
+    }
+
+    let primary = (1..=3).find(|host| shop.ask(*host, 6380, "role").starts_with("master")).unwrap();
+    (1..=3).for_each(|host| shop.kill(host));
+    std::fs::remove_dir_all(shop.path(&format!("host{primary}/appendonlydir"))).unwrap();
+    (1..=3).for_each(|host| shop.start(host));
+    shop.await_health("3 nodes");
+    assert_eq!([shop.ask(1, 6379, "exists key1 key2 key3"), shop.ask(2, 6379, "-n 15 get hello")], ["3", "world"]);
+}
+
+#[test]
+fn further_hosts_become_a_shard_and_certificates_are_renewed_in_place() {
+    if !is_redis_installed() {
+        return;
+    }
+    let mut shop = three_hosts(1);
+    assert_eq!(shop.ask(1, 6379, "mset a 1 b 2 c 3"), "OK");
+    shop.init("--add #.4 #.5 #.6");
+    (4..=6).for_each(|host| shop.start(host));
+    shop.await_health("cluster of 2 shards");
+    assert_eq!(shop.ask(6, 6379, "exists a b c"), "3");
+
+    let text = shop.init("--renew");
+    let renewed = text.split(' ').nth(1).unwrap().trim_end_matches('.');
+    for (host, name) in (1..=6).flat_map(|host| [(host, "node.crt"), (host, "node.key")]) {
+        std::fs::copy(shop.path(&format!("{renewed}/#.{host}/{name}")), shop.path(&format!("host{host}/{name}")))
+            .unwrap();
+    }
+    assert_eq!(shop.ask(5, 6379, "config set tls-cert-file node.crt"), "OK");
+    assert!(shop.ask(5, 6380, "info server").contains("tls_server_cert_expires_in_seconds:70"));
+    shop.await_health("6 nodes");
+}
+
+#[test]
+fn init_keeps_secrets_private_overwrites_nothing_and_leaves_nothing_after_a_failure() {
+    let mut shop = Shop::new(2);
+    shop.init("--hosts db1 db2 db3");
+    for name in ["password", "ca.key", "init.json", "db1/quorate.conf", "db2/node.key"] {
+        assert_eq!(shop.path("shop").join(name).metadata().unwrap().permissions().mode() & 0o077, 0, "{name}");
+    }
+    let read = || std::fs::read_to_string(shop.path("shop/db1/quorate.conf")).unwrap();
+    let before = read();
+    assert!(before.lines().count() <= 8, "{before}");
+    for (line, error) in [
+        ("shop --hosts a b c", "exists already"),
+        ("shop --add db4 DB1", "has the host db1 already"),
+        ("other --hosts a b", "at least 3 hosts"),
+        ("other --hosts a b ../c", "expected a host name"),
+        ("other --hosts db1 db2 db3 --certificates shop", "can't read shop/db1.crt"),
+        ("other --renew", "begin with --hosts"),
+    ] {
+        let output = shop.run(binary(), &format!("init {line}"));
+        assert!(!output.status.success() && said(&output).contains(error), "{line}: {}", said(&output));
+    }
+    assert_eq!(read(), before);
+    assert_eq!((std::fs::read_dir(shop.place.path()).unwrap().count(), shop.path("shop/db4").exists()), (1, false));
+}

@@ -1,0 +1,186 @@
+//! Finds the hosts and zones whose loss a deployment would not survive, by removing each in turn.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::address::Address;
+use crate::groups::{Branch, Group, Shard};
+use crate::node::Topology;
+
+type Nodes<'t> = BTreeSet<&'t Address>;
+
+/// The result of a loss that a deployment doesn't survive.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Danger {
+    /// What is lost, and what follows from it.
+    pub(crate) text: String,
+    /// The same nodes would survive if each had a host of its own. Otherwise there are too few of them.
+    pub(crate) is_of_placement: bool,
+}
+
+impl Topology {
+    /// Whether there are several nodes, and all are on one host. Each process then counts as a host.
+    pub fn is_on_one_host(&self) -> bool {
+        self.live().count() > 1 && self.by_place(|address| Some(format!("host {}", address.host))).len() == 1
+    }
+
+    /// The first danger of a group, all of whose nodes answer.
+    pub(crate) fn danger(&self, group: &Group) -> Option<Danger> {
+        let zone = |address: &Address| Some(format!("zone {}", self.node(address)?.live()?.zone.as_ref()?));
+        let hosts = self.by_place(|address| Some(format!("host {}", address.host)));
+        // No deployment survives the loss of its only zone or host.
+        let shared = [hosts, self.by_place(zone)].into_iter().filter(|places| places.len() > 1).flatten();
+        let single = self.by_place(|address| Some(address.to_string())).into_iter().map(|place| (place, false));
+        single.chain(shared.map(|place| (place, true))).find_map(|((place, lost), is_of_placement)| {
+            let text = format!("the loss of {place} would {}", self.result_of(group, &lost)?);
+            Some(Danger { text, is_of_placement })
+        })
+    }
+
+    fn by_place(&self, place: impl Fn(&Address) -> Option<String>) -> BTreeMap<String, Nodes<'_>> {
+        let mut places: BTreeMap<String, Nodes<'_>> = BTreeMap::new();
+        for (node, _) in self.live() {
+            if let Some(place) = place(&node.address) {
+                places.entry(place).or_default().insert(&node.address);
+            }
+        }
+        places
+    }
+
+    /// What the group can't do without these nodes; `None` if it keeps its data and its service.
+    fn result_of(&self, group: &Group, lost: &Nodes<'_>) -> Option<String> {
+        match group {
+            Group::Tree { name, branches, sentinels } => {
+                self.result_for_tree(name.as_deref(), branches, sentinels, lost)
+            }
+            Group::Independent { nodes } => {
+                (!keeps(nodes, lost, nodes.len() / 2 + 1)).then(|| "leave no majority that grants locks".to_owned())
+            }
+            Group::Cluster { shards } => self.result_for_cluster(shards, lost),
+        }
+    }
+
+    fn result_for_tree(
+        &self,
+        name: Option<&str>,
+        branches: &[Branch],
+        sentinels: &[Address],
+        lost: &Nodes<'_>,
+    ) -> Option<String> {
+        let copies = Vec::from_iter(branches.iter().map(|branch| branch.address.clone()));
+        // A single server promises nothing.
+        if copies.len() < 2 || !lost.contains(&copies[0]) {
+            return None;
+        }
+        if !keeps(&copies, lost, 1) {
+            return Some(format!("take all copies of {}", copies[0]));
+        }
+        let views =
+            sentinels.iter().filter_map(|sentinel| self.node(sentinel)?.live()).flat_map(|facts| &facts.watched);
+        let quorum = views.filter(|watched| Some(&*watched.name) == name).map(|watched| watched.quorum).min()?;
+        let needed = (sentinels.len() / 2 + 1).max(usize::try_from(quorum).unwrap_or(usize::MAX));
+        (!keeps(sentinels, lost, needed)).then(|| format!("leave too few Sentinels to replace {}", copies[0]))
+    }
+
+    fn result_for_cluster(&self, shards: &[Shard], lost: &Nodes<'_>) -> Option<String> {
+        let serving = || shards.iter().filter(|shard| !shard.slots.is_empty());
+        for shard in serving() {
+            let copies = Vec::from_iter(shard.primary.iter().chain(&shard.replicas).cloned());
+            if !keeps(&copies, lost, 1) {
+                let slots: u32 = shard.slots.iter().map(|range| range.count()).sum();
+                return Some(format!("take all copies of {slots} slots"));
+            }
+        }
+        let mut voters = BTreeSet::from_iter(serving().filter_map(|shard| shard.primary.clone()));
+        let always = self.live().filter(|(_, facts)| facts.cluster.as_ref().is_some_and(|view| view.always_votes));
+        voters.extend(always.map(|(node, _)| node.address.clone()));
+        let voters = Vec::from_iter(voters);
+        (!voters.is_empty() && !keeps(&voters, lost, voters.len() / 2 + 1))
+            .then(|| format!("leave no majority of the {} voters, so no shard could fail over", voters.len()))
+    }
+}
+
+/// Whether at least `needed` of `nodes` remain.
+fn keeps(nodes: &[Address], lost: &Nodes<'_>, needed: usize) -> bool {
+    nodes.iter().filter(|node| !lost.contains(node)).count() >= needed
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_resp::Reply;
+
+    use crate::node::{Node, State};
+    use crate::question::Question;
+    use crate::{Facts, HealthVerdict};
+
+    use super::*;
+
+    /// Each shard has the addresses of its nodes, the primary first. `h1:1/a` is in the zone `a`.
+    fn cluster(shards: &[&str], info: &str) -> Topology {
+        let (mut lines, mut all) = (Vec::new(), Vec::new());
+        for (index, shard) in shards.iter().enumerate() {
+            let (first, primary) = (all.len(), shard.split([' ', '/']).next().unwrap());
+            let slots = format!("{}-{}", index * 16384 / shards.len(), (index + 1) * 16384 / shards.len() - 1);
+            for node in shard.split(' ') {
+                let (at, zone) = node.split_once('/').unwrap_or((node, ""));
+                let (host, port) = primary.split_once(':').unwrap();
+                let (part, role) = match all.len() == first {
+                    true => (format!("master - 0 0 1 connected {slots}"), "master".to_owned()),
+                    false => (
+                        format!("slave {first:040} 0 0 1 connected"),
+                        format!("slave master_host:{host} master_port:{port} master_link_status:up"),
+                    ),
+                };
+                lines.push(format!("{:040} {at}@1 {part}", all.len()));
+                all.push((at, format!("redis_mode:cluster role:{role} availability_zone:{zone} {info}")));
+            }
+        }
+        let node = |(index, (at, info)): (usize, &(&str, String))| {
+            let mut own = lines.clone();
+            own[index] = own[index].replace("@1 ", "@1 myself,");
+            let answer = |question: &Question| match question {
+                Question::Info => Reply::Bulk(info.replace(' ', "\r\n").into()),
+                Question::ClusterNodes => Reply::Bulk(own.join("\n").into()),
+                Question::ClusterInfo => Reply::Bulk("cluster_state:ok".into()),
+                _ => Reply::Null,
+            };
+            let facts = Facts::ask(|questions| Some(questions.iter().map(answer).collect())).map(|(_, facts)| facts);
+            let address = Address::parse(at).unwrap();
+            (address.clone(), Node { address, state: State::Up, facts, is_seed: false })
+        };
+        Topology { nodes: all.iter().enumerate().map(node).collect(), ..Topology::default() }
+    }
+
+    fn judged(shards: &[&str], info: &str) -> (HealthVerdict, String) {
+        let health = cluster(shards, info).health();
+        let first = health.problems.iter().chain(&health.warnings).next();
+        (health.verdict, first.map_or(String::new(), |problem| problem.text.split('.').next().unwrap().to_owned()))
+    }
+
+    #[test]
+    fn a_cluster_is_healthy_if_it_survives_each_host_and_each_zone() {
+        let (fine, bad) =
+            ((HealthVerdict::Healthy, String::new()), |text: &str| (HealthVerdict::Degraded, text.to_owned()));
+        assert_eq!(judged(&["a:1 b:2", "b:1 c:2", "c:1 a:2"], ""), fine);
+        assert_eq!(judged(&["a:1 a:2", "a:3 a:4", "a:5 a:6"], ""), fine);
+        assert_eq!(judged(&["a:1/x b:1/y c:1/z"], "cluster_vote:always"), fine);
+        assert_eq!(
+            judged(&["a:1 b:2", "b:1 a:2", "c:1 c:2"], ""),
+            bad("the loss of host c would take all copies of 5462 slots")
+        );
+        let no_majority = "would leave no majority of the 3 voters, so no shard could fail over";
+        assert_eq!(judged(&["a:1 b:1", "a:2 b:2", "c:1 b:3"], ""), bad(&format!("the loss of host a {no_majority}")));
+        assert_eq!(
+            judged(&["a:1/x b:1/x c:1/y"], "cluster_vote:always"),
+            bad(&format!("the loss of zone x {no_majority}"))
+        );
+    }
+
+    #[test]
+    fn too_few_voters_are_a_warning() {
+        let (verdict, text) = judged(&["a:1 b:1"], "cluster_vote:always");
+        assert!(
+            verdict == HealthVerdict::Healthy && text.starts_with("the loss of a:1 would leave no majority"),
+            "{text}"
+        );
+    }
+}
