@@ -21,7 +21,7 @@ use crate::replace;
 use crate::spec::{Flags, How, Refusal};
 
 /// As the value of `dir`, it stands for the folder of the file with that line.
-const CONFIG_DIR: &[u8] = b"$CONFIG_DIR";
+pub(crate) const CONFIG_DIR: &[u8] = b"$CONFIG_DIR";
 
 /// The deepest level of nested includes. It also stops a file that includes itself.
 const DEPTH_MAX: usize = 16;
@@ -180,7 +180,7 @@ pub(crate) fn load_each(mode: Mode, sources: &[Source]) -> Result<Loaded, ParseE
 }
 
 /// The folder of a file as the argument of `dir`. A link to the file leads there too.
-fn folder_of(file: &Path) -> Option<Vec<Vec<u8>>> {
+pub(crate) fn folder_of(file: &Path) -> Option<Vec<Vec<u8>>> {
     Some(vec![file.canonicalize().ok()?.parent()?.as_os_str().as_encoded_bytes().to_vec()])
 }
 

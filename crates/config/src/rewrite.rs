@@ -15,7 +15,7 @@ use crate::config::Config;
 use crate::directives;
 use crate::included::{self, Merged, read_back};
 use crate::line;
-use crate::parse::{Kept, Loaded, Mode, Source, load};
+use crate::parse::{CONFIG_DIR, Kept, Loaded, Mode, Source, folder_of, load};
 use crate::profile::Profile;
 use crate::replace;
 use crate::spec::{How, Spec};
@@ -57,8 +57,22 @@ impl Default for UserLines<'_> {
 pub fn rewrite(path: &Path, config: &Config, scope: Scope, users: UserLines<'_>) -> io::Result<()> {
     change(path, |old| {
         let old = included::merged(old, Mode::Server, users);
-        Merged { text: updated(&old.text, config, scope, users), ..old }
+        let text = updated(&old.text, config, scope, users);
+        Merged { text: with_config_dir(text, &old.text, path), ..old }
     })
+}
+
+/// Keeps the line `dir $CONFIG_DIR` of the old text while it holds, so that the folder can still move.
+fn with_config_dir(text: Vec<u8>, old: &[u8], path: &Path) -> Vec<u8> {
+    let names = |line: &[u8], folder: &[u8]| {
+        line::arguments(line::trimmed(line)).is_ok_and(
+            |words| matches!(&words[..], [name, value] if name.eq_ignore_ascii_case(b"dir") && value == folder),
+        )
+    };
+    let kept = old.split(|&byte| byte == b'\n').find(|line| names(line, CONFIG_DIR));
+    let Some((kept, folder)) = kept.zip(folder_of(path)) else { return text };
+    let lines = text.split(|&byte| byte == b'\n').map(|line| if names(line, &folder[0]) { kept } else { line });
+    Vec::from_iter(lines).join(&b'\n')
 }
 
 /// Replaces the text of a file by the result of `new`. `new` gets the old text, which is empty if there is no file yet.

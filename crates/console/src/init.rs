@@ -42,7 +42,7 @@ pub(crate) struct Options {
     /// Write new certificates for all hosts.
     #[arg(long)]
     renew: bool,
-    /// A store keeps each write on disk. A cache has no files, and evicts keys.
+    /// A store keeps each write on disk. A cache keeps its keys only in memory, and evicts them.
     #[arg(long, default_value = "store", value_parser = ["store", "cache"], requires = "hosts")]
     profile: String,
     /// A further name in each certificate, such as that of a load balancer.

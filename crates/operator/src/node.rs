@@ -89,8 +89,10 @@ impl Node {
     /// # Errors
     /// The connection breaks, the node refuses, or it loads for over a minute.
     pub(crate) fn call(&mut self, words: &[impl AsRef<[u8]>]) -> Result<Reply> {
+        // The second word of AUTH may be a password.
+        let shown = if words.first().is_some_and(|word| word.as_ref().eq_ignore_ascii_case(b"AUTH")) { 1 } else { 2 };
         let name = || {
-            String::from_utf8_lossy(&words.iter().take(2).map(|word| word.as_ref()).collect::<Vec<_>>().join(&b' '))
+            String::from_utf8_lossy(&words.iter().take(shown).map(|word| word.as_ref()).collect::<Vec<_>>().join(&b' '))
                 .into_owned()
         };
         let begun = Instant::now();

@@ -138,6 +138,10 @@ impl Topology {
         for warning in &facts.warnings {
             found.add(HealthVerdict::Healthy, address, warning.as_str());
         }
+        if facts.plain_ports.contains(&node.address.port) {
+            let text = "is a plain port, which hides the other nodes and their problems. Name the node's normal port";
+            found.add(HealthVerdict::Degraded, address, text);
+        }
         self.judge_sync_set(&node.address, facts, found);
         judge_set_aside(&node.address, &facts.copy, found);
         if let Role::Replica { of, is_linked: false, is_syncing, down_for } = &facts.role {

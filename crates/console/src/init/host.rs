@@ -23,7 +23,13 @@ impl Host {
             let has_letters = label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
             has_letters && !label.is_empty() && !label.starts_with('-')
         };
-        match name.len() <= LONGEST_NAME && name.split('.').all(is_label) && !RESERVED.contains(&&*name) {
+        // A name that ends in a number is an address with a mistake.
+        let ends_in_number = name.rsplit('.').next().is_some_and(|last| last.bytes().all(|byte| byte.is_ascii_digit()));
+        match name.len() <= LONGEST_NAME
+            && name.split('.').all(is_label)
+            && !ends_in_number
+            && !RESERVED.contains(&&*name)
+        {
             true => Ok(Host(name)),
             false => Err("expected a host name or an IP address, without a port".to_owned()),
         }
@@ -68,7 +74,7 @@ mod tests {
         let address = |text| Host::parse(text).map(|host| host.in_address()).ok();
         assert_eq!(address("DB1.example.com").as_deref(), Some("db1.example.com"));
         assert_eq!(address("0::1").as_deref(), Some("[::1]"));
-        for wrong in ["", "..", "a/b", "a b", "a\nport 1", "db1:6379", "-a", "password", "Ca.key"] {
+        for wrong in ["", "..", "a/b", "a b", "a\nport 1", "db1:6379", "-a", "10.0.0.300", "password", "Ca.key"] {
             assert_eq!(address(wrong), None, "{wrong}");
         }
     }

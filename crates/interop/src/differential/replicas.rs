@@ -70,6 +70,18 @@ pub fn compare_replicas(start: impl Fn(&[&str]) -> Option<Server>, count: usize,
     Some(())
 }
 
+/// A group's lag is not replicated, but computed. Quorate does that as Redis 8 does, unlike Redis 7 and Valkey.
+fn without_lag(read: &str, reply: &Reply) -> Reply {
+    let group = |group: &Reply| {
+        let fields = items(Some(group)).chunks(2).filter(|field| field[0] != Reply::Bulk(b"lag".to_vec()));
+        Reply::Array(fields.flatten().cloned().collect())
+    };
+    match reply {
+        Reply::Array(groups) if read == "XINFO GROUPS @" => Reply::Array(groups.iter().map(group).collect()),
+        _ => reply.clone(),
+    }
+}
+
 fn compare_key(clients: &mut [Client; 3], key: &str, past: &[Request]) {
     let [primary, theirs, ours] = clients.each_mut().map(|client| {
         READS.iter().for_each(|(read, _)| client.push(&read.replace('@', key).split(' ').collect::<Vec<_>>()));
@@ -84,6 +96,7 @@ fn compare_key(clients: &mut [Client; 3], key: &str, past: &[Request]) {
         READS.iter().enumerate().filter(|(_, (read, _))| is_counted || *read != "XINFO GROUPS @")
     {
         let [primary, theirs, ours] = [&primary, &theirs, &ours].map(|replies| &items(Some(replies))[index]);
+        let [primary, theirs, ours] = &[primary, theirs, ours].map(|reply| without_lag(read, reply));
         if matches!(primary, Reply::Error(_)) || !rule.are_alike(primary, theirs) || rule.are_alike(primary, ours) {
             continue;
         }

@@ -105,6 +105,12 @@ fn three_hosts_survive_a_new_password_the_loss_of_each_and_a_power_failure_that_
     shop.password = "new".to_owned();
     assert_eq!([shop.ask(1, 6379, "config set requirepass new"), shop.ask(1, 6379, "config rewrite")], ["OK", "OK"]);
 
+    assert!(std::fs::read_to_string(shop.path("host1/quorate.conf")).unwrap().contains("dir $CONFIG_DIR\n"));
+    assert!(said(&shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6379")).contains("is a plain port"));
+    assert!(shop.run(binary(), "cluster backup --tls --cacert shop/ca.crt #.1:6380 backup").status.success());
+    let without_tls = said(&shop.run(binary(), "cluster backup #.1:6380 other"));
+    assert!(without_tls.contains("AUTH") && !without_tls.contains("AUTH new"), "{without_tls}");
+
     for host in 1..=3 {
         shop.kill(host);
         await_that("another host takes a write", || shop.ask(host % 3 + 1, 6379, &format!("set key{host} 1")) == "OK");

@@ -59,3 +59,22 @@ fn clients_that_block_on_several_shards_get_each_element_once() {
     say(&mut client, "xadd s{a} 2-1 f new");
     assert_eq!(readers.each_mut().map(reply), ["[[s{a} [[2-1 [f new]]]]]"; 2]);
 }
+
+#[test]
+fn a_reader_of_groups_on_several_shards_hears_at_once_that_a_stream_is_gone() {
+    let shards = Shards::form(3, "");
+    let (mut reader, mut other) = (shards.client(0), shards.client(1));
+    for removal in ["del s{a}", "flushall"] {
+        // Its wait is renewed after a second, which would show the loss too.
+        await_that("the reader is woken within its timeout", || {
+            say(&mut other, "xgroup create s{a} g $ mkstream; xgroup create s{b} g $ mkstream");
+            let runs = shards.sum("txn_committed");
+            reader.push(&["xreadgroup", "group", "g", "c", "block", "900", "streams", "s{a}", "s{b}", ">", ">"]);
+            reader.flush().unwrap();
+            await_that("it has found nothing", || shards.sum("txn_committed") > runs);
+            (0..25).for_each(|_| quorate_interop::pause());
+            say(&mut other, removal);
+            render(&reader.receive().unwrap()).starts_with("NOGROUP")
+        });
+    }
+}

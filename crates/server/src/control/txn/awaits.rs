@@ -4,6 +4,7 @@
 //! longest. That client may be gone, or be served elsewhere. So while the key has elements, each tick wakes twice as many more.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use quorate_keyspace::{Db, Ticket};
 use quorate_stdx::Mono;
@@ -69,6 +70,7 @@ impl Awaits {
         }
         let keys = BTreeSet::from_iter(wait.keys.iter().map(|(key, _)| key.clone()));
         self.waiters.insert(id, Waiter { wait, place, renewed_at: node.store.now.mono, origin });
+        node.store.data.waiters.has_remote.store(true, Ordering::Relaxed);
         keys.into_iter().for_each(|key| self.look(node, key, 1));
     }
 
@@ -128,6 +130,7 @@ impl Awaits {
                 self.waking.remove(key);
             }
         }
+        node.store.data.waiters.has_remote.store(!self.is_empty(), Ordering::Relaxed);
         node.reply(origin, is_woken.encode());
         Some(place)
     }

@@ -143,6 +143,8 @@ pub struct Waiters {
     all: Mutex<Table>,
     /// Number of requests with `wakes_on_loss`.
     minding_loss: AtomicUsize,
+    /// Requests on several shards wait for keys of this node. They may have `wakes_on_loss`.
+    pub has_remote: AtomicBool,
     /// Number of requests with `polls`.
     polling: AtomicUsize,
 }
@@ -181,9 +183,9 @@ impl Waiters {
         polling
     }
 
-    /// Whether any request has `wakes_on_loss`.
+    /// Whether any request may have `wakes_on_loss`.
     pub fn anybody_minds_loss(&self) -> bool {
-        self.minding_loss.load(Ordering::Relaxed) > 0
+        self.minding_loss.load(Ordering::Relaxed) > 0 || self.has_remote.load(Ordering::Relaxed)
     }
 
     /// Number of keys whose loss ends a request (`total_blocking_keys_on_nokey`).
