@@ -34,7 +34,7 @@ pub enum Split {
     Shards(Shards),
 }
 
-/// What a command on whole databases needs from the shards.
+/// The kinds of commands on whole databases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shards {
     Count,

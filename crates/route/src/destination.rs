@@ -1,6 +1,6 @@
 //! Decides which node runs a request about data.
 
-/// What a request needs besides the slots that it names.
+/// The needs of a request, besides the slots that it names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Needs {
     /// It uses whole databases, or keys that only its patterns find.

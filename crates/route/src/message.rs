@@ -122,7 +122,7 @@ pub struct End {
     pub span: Option<Span>,
 }
 
-/// What requests on several shards mean for the later ones of their client.
+/// The effect of requests on several shards on the later ones of their client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Span {
     pub has_written: bool,

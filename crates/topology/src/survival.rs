@@ -11,7 +11,7 @@ type Nodes<'t> = BTreeSet<&'t Address>;
 /// The result of a loss that a deployment doesn't survive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Danger {
-    /// What is lost, and what follows from it.
+    /// Names the loss and its result.
     pub(crate) text: String,
     /// The same nodes would survive if each had a host of its own. Otherwise there are too few of them.
     pub(crate) is_of_placement: bool,
@@ -46,7 +46,7 @@ impl Topology {
         places
     }
 
-    /// What the group can't do without these nodes; `None` if it keeps its data and its service.
+    /// The harm that the loss of these nodes does to the group; `None` if it keeps its data and its service.
     fn result_of(&self, group: &Group, lost: &Nodes<'_>) -> Option<String> {
         match group {
             Group::Tree { name, branches, sentinels } => {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use quorate_stdx::file;
 
-/// Who may read a file.
+/// The readers of a file.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Access {
     Owner,

@@ -104,7 +104,7 @@ pub fn saves_all(command: &Command, args: Args<'_>) -> bool {
     command.spec.special == Special::BgSave && args.len() == 1
 }
 
-/// What a request needs besides its [`slots`].
+/// The needs of a request, besides its [`slots`].
 pub(super) fn needs(session: &Session, command: &Command, args: Args<'_>) -> Needs {
     let Some(transaction) = &session.transaction else {
         let all_shards = command.has_patterns(args) || policy(true, command, args) == Policy::AllShards;

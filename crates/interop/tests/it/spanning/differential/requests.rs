@@ -27,7 +27,7 @@ const COMMANDS: &str = "mget K K K; mset T V T V T N; msetnx D N D N; del D D T;
 const BLOCKING: &str = "blpop L L 0.01; brpoplpush L L 0.01; bzpopmin D Z 0.01; blmpop 0.01 2 D L right; \
     xreadgroup group g c count 1 block 10 streams X X > >";
 
-/// Runs each argument as a command, whose words commas separate.
+/// Runs each argument as a command. Commas separate its words.
 const RUN_ALL: &str = "local all = {} for _, line in ipairs(ARGV) do local words = {} \
     for word in line:gmatch('[^,]+') do words[#words + 1] = word end all[#all + 1] = redis.CALL(unpack(words)) end return all";
 
