@@ -105,10 +105,11 @@ fn clients_find_keys_that_have_moved_after_a_failover_of_their_old_primary() {
 fn a_restart_keeps_keys_that_have_moved_although_their_move_was_called_off() {
     let mut cluster = Nodes::form(2, 0, &["--appendonly", "yes", "--appendfsync", "always"]);
     begin_to_move(&cluster, 0, 1);
+    let file = cluster.node(1).directory().join("nodes.conf");
+    await_that("nodes.conf has the migration", || std::fs::read_to_string(&file).unwrap().contains("-<-"));
     for node in [0, 1] {
         expect_ok(cluster.node(node), &format!("CLUSTER SETSLOT {SLOT} STABLE"));
     }
-    let file = cluster.node(1).directory().join("nodes.conf");
     await_that("nodes.conf has no migration", || !std::fs::read_to_string(&file).unwrap().contains("-<-"));
     let port = cluster.node(1).connect().call(&["CONFIG", "GET", "cluster-port"]).unwrap();
     let Reply::Array(pair) = port else { panic!("{port:?}") };

@@ -30,8 +30,10 @@ fn ask(server: &Server, line: &str) -> String {
 }
 
 /// The number of keys. INFO never waits for replicas.
+/// The keys in database 0. Those of a snapshot count only when the server has loaded all of it, and serves clients.
 fn keys(server: &Server) -> u64 {
-    server.info("db0").split(['=', ',']).nth(1).map_or(0, |count| count.parse().unwrap())
+    let count = server.info("db0").split(['=', ',']).nth(1).map_or(0, |count| count.parse().unwrap());
+    if server.info("loading") == "0" { count } else { 0 }
 }
 
 fn folder(server: &Server) -> PathBuf {

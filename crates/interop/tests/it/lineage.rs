@@ -163,6 +163,7 @@ fn a_durable_server_that_stops_still_passes_on_the_job_of_a_relayed_worker() {
     worker.flush().unwrap();
     await_that("the worker waits", || old.figure("blocked_clients") == 1);
     assert_eq!(old.ask(&format!("FAILOVER TO 127.0.0.1 {}", new.port())), "OK");
+    await_that("the handover has ended", || old.info("master_failover_state") == "no-failover");
     await_that("it waits at the new primary", || new.figure("blocked_clients") == 1);
     old.signal("-TERM");
     await_that("the old primary has saved", || old.log().contains("DB saved on disk"));

@@ -277,7 +277,9 @@ fn hostile_words_are_refused_and_nothing_is_believed() {
             .starts_with("ERR Invalid value")
     );
     assert_eq!(sentinel.named_primary(), Some(deployment.servers[0].port()));
-    let file = std::fs::read_to_string(sentinel.file()).unwrap();
+    let read = || std::fs::read_to_string(sentinel.file()).unwrap();
+    await_that("the Sentinel has written its file", || read().contains("current-epoch"));
+    let file = read();
     assert!(!file.contains("evil") && file.contains("current-epoch 0"), "{file}");
 }
 

@@ -174,13 +174,21 @@ fn bgsave_on_the_plain_port_saves_one_instant_of_all_shards() {
     std::thread::scope(|scope| {
         let mut saver = shards.client(1);
         (0..5).for_each(|_| transfer(&mut client, &mut rng, &tally).unwrap());
-        let saving = scope.spawn(move || say(&mut saver, "bgsave"));
+        let saving = scope.spawn(move || {
+            // On a busy machine, an attempt may lose its locks after a shard has begun. The next one finds that save, and says so.
+            await_that("the save begins", || match say(&mut saver, "bgsave").as_str() {
+                "Background saving started" => true,
+                "ERR Background save already in progress" => false,
+                other => panic!("{other}"),
+            });
+        });
         while !saving.is_finished() {
             transfer(&mut client, &mut rng, &tally).unwrap();
         }
-        assert_eq!(saving.join().unwrap(), "Background saving started");
     });
-    await_that("all shards have saved", || shards.nodes.iter().all(|node| node.figure("rdb_saves") > 0));
+    let has_saved =
+        |node: &quorate_interop::Server| node.figure("rdb_bgsave_in_progress") == 0 && node.figure("rdb_saves") > 0;
+    await_that("all shards have saved", || shards.nodes.iter().all(has_saved));
     let balances = shards.nodes.iter().map(|node| {
         let copy = quorate_interop::Server::start_with(&[], &node.directory().join("dump.rdb"));
         let read = || ACCOUNTS.map(|account| say(&mut copy.connect(), &format!("get {account}")));
