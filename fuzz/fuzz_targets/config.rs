@@ -4,9 +4,13 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use quorate_config::shared::SharedSettings;
 use quorate_config::{Mode, Scope, Source, UserLines, load, rewritten};
 
 fuzz_target!(|text: &[u8]| {
+    if let Ok(shared) = SharedSettings::parse(text) {
+        assert_eq!(SharedSettings::parse(&shared.text()).map(|again| again.text()), Ok(shared.text()));
+    }
     // An `include` would read files of this machine, so the run could not be repeated.
     if text.to_ascii_lowercase().windows(7).any(|word| word == b"include") {
         return;

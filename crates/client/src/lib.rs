@@ -49,6 +49,11 @@ impl Client {
         encode_request(&mut self.output, arguments);
     }
 
+    /// The same for requests that are encoded already.
+    pub fn push_bytes(&mut self, requests: &[u8]) {
+        self.output.extend_from_slice(requests);
+    }
+
     /// Sends the requests that were added with [`Client::push`].
     pub fn flush(&mut self) -> io::Result<()> {
         let sent = self.connection.write_all(&self.output);

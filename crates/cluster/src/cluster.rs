@@ -240,6 +240,11 @@ impl Cluster {
         self.me
     }
 
+    /// `None` until this node is in a cluster that has an ID.
+    pub fn cluster_id(&self) -> Option<crate::ClusterId> {
+        self.membership.cluster
+    }
+
     /// Whether this node's offset is comparable with those of its primary and the other replicas.
     pub(crate) fn has_history(&self) -> bool {
         if self.config.has(crate::config::Planted::ComparesHistories) {

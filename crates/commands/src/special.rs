@@ -40,6 +40,7 @@ pub enum Special {
     ScriptLoad,
     ScriptExists,
     ConfigSet,
+    GatewayAdopt,
 }
 
 impl Special {

@@ -22,6 +22,7 @@ mod quantity;
 pub mod replace;
 mod rewrite;
 mod sentinel_lines;
+pub mod shared;
 mod spec;
 mod text;
 

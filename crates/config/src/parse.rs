@@ -62,6 +62,13 @@ pub struct Loaded {
     pub(crate) seen: HashSet<&'static str>,
 }
 
+impl Loaded {
+    /// Whether a line sets this directive.
+    pub fn sets(&self, name: &[u8]) -> bool {
+        directives::find(name).is_some_and(|spec| self.seen.contains(spec.name))
+    }
+}
+
 /// A line that the server interprets.
 #[derive(Debug, Clone)]
 pub struct Kept {

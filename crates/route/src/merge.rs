@@ -8,6 +8,8 @@ use crate::{SLOTS, info};
 pub enum Merge {
     /// The first reply, if all nodes succeed.
     First,
+    /// The first reply, if no node refuses and more than half of them answer.
+    Majority,
     /// The reply of any node that succeeds.
     Any,
     Sum,
@@ -48,12 +50,13 @@ impl Merge {
             // NOTBUSY is the least telling error of SCRIPT KILL.
             return writer.raw(raw().min_by_key(|error| error.starts_with(b"-NOTBUSY")).unwrap_or_default());
         }
-        if good.is_empty() || (needs_all && good.len() < answers.len()) {
+        let has_majority = self == Merge::Majority && good.len() == raw().count() && 2 * good.len() > answers.len();
+        if good.is_empty() || (needs_all && good.len() < answers.len() && !has_majority) {
             return writer.error(&failures(answers));
         }
         match self {
             Merge::Kills if !good[0].starts_with(b":") => writer.raw(good[0]),
-            Merge::First | Merge::Any => writer.raw(good[0]),
+            Merge::First | Merge::Majority | Merge::Any => writer.raw(good[0]),
             Merge::Sum | Merge::Kills => writer.int(parsed().flat_map(numbers).fold(0, i64::saturating_add)),
             Merge::Min => {
                 let least = parsed().map(numbers).reduce(|a, b| a.iter().zip(b).map(|(a, b)| b.min(*a)).collect());

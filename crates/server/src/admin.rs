@@ -26,6 +26,7 @@ pub mod process;
 pub mod pubsub;
 pub mod replication;
 pub mod script;
+mod shared_settings;
 pub mod slowlog;
 pub mod sync_set;
 pub mod transactions;

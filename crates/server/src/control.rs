@@ -10,6 +10,7 @@ pub mod observers;
 pub mod relay;
 pub mod replication;
 pub mod server;
+pub mod shared_settings;
 pub mod shutdown;
 pub mod sync_set;
 pub mod txn;

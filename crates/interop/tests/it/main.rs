@@ -101,6 +101,7 @@ mod sentinel_lease;
 mod sentinel_libraries;
 mod sentinel_outage;
 mod sessions;
+mod shared_settings;
 mod soak;
 mod socket_io;
 mod spanning;

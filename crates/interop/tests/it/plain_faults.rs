@@ -142,7 +142,8 @@ fn slots_move_under_requests_and_a_dead_shard_delays_only_its_own() {
     assert_eq!(other.ask("SET b 1; SET a 2; EVAL return(redis.call('get',KEYS[1])) 1 b"), "OK; OK; 1");
     assert_eq!(nodes.node(0).ask("CONFIG SET plain-wait-limit 100"), "OK");
     assert!(blocked.hear().starts_with("LOADING"));
-    assert!(other.ask("CONFIG SET maxmemory-samples 7").starts_with("ERR The command succeeded on 2 of 3 nodes"));
+    assert_eq!(other.ask("CONFIG SET maxmemory-samples 7"), "OK", "the dead node gets it when it returns");
+    assert!(other.ask("CONFIG RESETSTAT").starts_with("ERR The command succeeded on 2 of 3 nodes"));
 }
 
 /// With a secret, the login takes two round trips.

@@ -1,15 +1,14 @@
 //! CONFIG: reads, changes and saves the configuration.
 
 use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
-use quorate_config::{Change, Conditions, Scope};
+use quorate_config::shared::Subject;
+use quorate_config::{Change, Conditions, Scope, directives};
 
-use crate::admin::config_file;
 use crate::admin::help::reply_help;
+use crate::admin::{config_file, shared_settings};
 use crate::control::apply;
-use crate::data::clients::client_memory;
 use crate::data::clients::users;
 use crate::data::published::Loading;
-use crate::data::push::tracking;
 use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;
 use crate::data::request::table::ServerRun;
@@ -94,13 +93,9 @@ fn set(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
         let (server, own) = (cx.server(), cx.client.id);
         users::bring_up_to_date(server, &mut cx.everyone(), own);
     }
-    let published = cx.data.published();
-    // The new limits must be in force before the client gets its reply.
-    tracking::limit_exclusively(cx.server(), cx.access.exclusive(), cx.scope, published.tracked_keys_max);
-    cx.with_output_in_place(|cx| {
-        let (server, now) = (cx.server(), cx.now);
-        client_memory::make_room(server, &published, &mut cx.everyone(), now)
-    });
+    let names = pairs.iter().filter_map(|(name, _)| directives::find(name)).map(|spec| spec.name.into());
+    shared_settings::share(cx, names.map(Subject::Directive));
+    shared_settings::enforce_limits(cx);
     cx.reply().ok();
     Ok(())
 }

@@ -5,6 +5,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quorate_commands::{CommandError, Outcome};
@@ -27,12 +28,16 @@ static WRITING: Mutex<()> = Mutex::new(());
 ///
 /// # Errors
 /// There is no file, it can't be written, or the disk hangs.
-pub(super) fn rewrite(server: &Server, scope: Scope) -> Outcome {
+pub(super) fn rewrite(server: &Arc<Server>, scope: Scope) -> Outcome {
     let Some(path) = server.config_file.clone() else {
         return Err(CommandError::text("ERR The server is running without a config file"));
     };
     let (config, users) = (server.config.load_full(), server.published().users.clone());
-    let rewrite = move || write(&path, &config, scope, &KeptLines::of(&config, &users, users::terms(&config)));
+    let owner = Arc::clone(server);
+    let rewrite = move || {
+        write(&path, &config, scope, &KeptLines::of(&config, &users, users::terms(&config)))
+            .inspect(|()| owner.shared.on_new_sources())
+    };
     let written = if server.disk.state(server.mono()) == DiskState::Works {
         let _writing = WRITING.lock();
         *WAITING.lock() = None;

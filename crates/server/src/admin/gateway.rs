@@ -1,8 +1,9 @@
 //! GATEWAY: the login of another node, which forwards the requests of its plain port. `data/forward/login.rs` has the other end.
 
-use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec};
+use quorate_commands::{Args, Arity, CommandError, Flags, Group, Outcome, Run, Spec, Special};
 
 use crate::admin::help::reply_help;
+use crate::admin::shared_settings::{adopt, settings};
 use crate::data::clients::client::NodeLogin;
 use crate::data::clients::client::{Blocked, Kind};
 use crate::data::clients::mail::Mail;
@@ -11,27 +12,35 @@ use crate::data::request::call::Cx;
 use crate::data::request::table::Entry;
 
 const ANYTIME: Flags = Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::FAST);
-const LOGIN: Flags = ANYTIME.and(Flags::ADMIN).and(Flags::NO_AUTH).and(Flags::NO_MULTI).and(Flags::SKIP_SLOWLOG);
+const OF_NODES: Flags = ANYTIME.and(Flags::ADMIN).and(Flags::NO_MULTI).and(Flags::SKIP_SLOWLOG);
+const LOGIN: Flags = OF_NODES.and(Flags::NO_AUTH);
 
 const fn sub(name: &'static str, arity: Arity, flags: Flags, summary: &'static str) -> Spec {
     Spec { name, group: Group::Server, arity, flags, since: "7.2.0", summary, run: Run::Server, ..Spec::BLANK }
 }
 
+static ADOPT: Spec = Spec {
+    special: Special::GatewayAdopt,
+    ..sub("adopt", Arity::AtLeast(3), OF_NODES.and(Flags::EXCLUSIVE), "Applies directives and users from another node.")
+};
 static HELLO: Spec = sub("hello", Arity::Exactly(3), LOGIN, "Returns a challenge for the login of another node.");
 static HELP: Spec = sub("help", Arity::Exactly(2), ANYTIME, "Explains the subcommands.");
 static OPEN: Spec = sub("open", Arity::Exactly(5), LOGIN, "Logs another node in, which then acts for any user.");
+static SETTINGS: Spec =
+    sub("settings", Arity::Exactly(3), OF_NODES, "Returns the shared directives and users to another node.");
 
 pub static GATEWAY: Spec = Spec {
     name: "gateway",
     group: Group::Server,
     arity: Arity::AtLeast(2),
-    subcommands: &[&HELLO, &HELP, &OPEN],
+    subcommands: &[&ADOPT, &HELLO, &HELP, &OPEN, &SETTINGS],
     since: "7.2.0",
     summary: "A container for the commands with which nodes link their plain ports.",
     ..Spec::BLANK
 };
 
-pub(super) static RUNS: [Entry; 1] = [(&GATEWAY, &[("hello", hello), ("help", help), ("open", open)])];
+pub(super) static RUNS: [Entry; 1] =
+    [(&GATEWAY, &[("adopt", adopt), ("hello", hello), ("help", help), ("open", open), ("settings", settings)])];
 
 fn hello(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if args.at(2) != VERSION {
@@ -93,6 +102,10 @@ fn help(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
             "OPEN (LINK|COMMANDS) <challenge> <proof>",
             "    Log a node in. <proof> shows that it knows cluster-secret; without a secret, it must have sent AUTH.",
             "    After LINK, the connection carries the requests of that node's plain port.",
+            "SETTINGS <digest>",
+            "    Return the directives and users that were changed on the plain port, unless they have this digest.",
+            "ADOPT <setting> [<setting> ...]",
+            "    Apply those of another node's settings that are newer than ours.",
         ],
     );
     Ok(())

@@ -16,6 +16,7 @@ use crate::control::cluster::Node;
 use crate::control::relay::Relay;
 use crate::control::replication::lease::LeaseDriver;
 use crate::control::replication::{Control, settings};
+use crate::control::shared_settings::Shared;
 use crate::control::sync_set::witness::Witness;
 use crate::control::sync_set::{self, SyncSetThread};
 use crate::data::clients::client::ClientId;
@@ -35,6 +36,8 @@ pub struct Server {
     pub cluster: OnceLock<Node>,
     /// The absolute path of the configuration file.
     pub config_file: Option<PathBuf>,
+    /// The directives and users that clients have changed on the plain port.
+    pub shared: Shared,
     /// The main thread, for requests of other threads.
     pub acceptor: AcceptorHandle,
     /// The relay from a former primary to the new one.
@@ -77,6 +80,7 @@ impl Server {
             control,
             cluster: OnceLock::new(),
             config_file,
+            shared: Shared::default(),
             acceptor: AcceptorHandle::default(),
             relay: Relay::default(),
             lease,
@@ -119,6 +123,10 @@ impl Drivers for Arc<Server> {
         replicas
             .map(|replica| quorate_route::Address { host: replica.addr.host.as_str().into(), port: replica.addr.port })
             .collect()
+    }
+
+    fn await_saved_settings(&self) {
+        self.shared.await_saved();
     }
 
     fn accept(&self, listener: mio::Token) {

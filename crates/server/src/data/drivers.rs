@@ -36,6 +36,10 @@ pub trait Drivers: Any + Send + Sync {
 
     /// The addresses that our replicas have announced.
     fn replica_addresses(&self) -> Vec<quorate_route::Address>;
+
+    /// Waits a short time until the changes of directives and users are on disk.
+    fn await_saved_settings(&self);
+
     /// Has the log written to the append-only file, or synced. A network thread calls this before it sends replies.
     fn write_log(&self);
 

@@ -8,11 +8,11 @@ use std::thread::JoinHandle;
 
 use anyhow::Context as _;
 use mio::Registry;
-use quorate_acl::{Terms, Users};
 use quorate_config::{Config, Kept, Mode, ParseError, Rename};
 
 use crate::control::acceptor::Acceptor;
 use crate::control::server::Server;
+use crate::control::shared_settings::Stored;
 use crate::data::clients::handoff::OBSERVERS;
 use crate::data::clients::mail::Mail;
 use crate::data::clients::sessions::Everyone;
@@ -32,21 +32,29 @@ use crate::program::command_line::Options;
 
 /// Runs a server until it shuts down.
 pub fn run(options: &Options) -> ExitCode {
-    let (config, user_lines) = match configuration(options) {
+    let (config, besides) = match configuration(options) {
         Ok(read) => read,
         Err(error) => {
             eprintln!("\n*** FATAL CONFIG FILE ERROR (Redis {}) ***\n{error}", crate::REDIS_VERSION);
             return ExitCode::FAILURE;
         }
     };
-    let ended = serve(options, config, &user_lines).inspect_err(|error| log::fatal(&format!("{error:#}")));
+    let ended = serve(options, config, besides).inspect_err(|error| log::fatal(&format!("{error:#}")));
     log::flush();
     if ended.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
+/// What the sources of the configuration give besides the directives.
+struct Besides {
+    user_lines: Vec<Kept>,
+    shared: Stored,
+    /// Lines for the log.
+    notes: Vec<String>,
+}
+
 /// Reads the configuration, and performs the steps whose errors belong on the terminal: it renames commands, changes to
 /// `dir` and opens the log file.
-fn configuration(options: &Options) -> Result<(Config, Vec<Kept>), ParseError> {
+fn configuration(options: &Options) -> Result<(Config, Besides), ParseError> {
     let sources = options.sources().map_err(|error| ParseError::of(format!("can't read standard input: {error}")))?;
     let loaded = quorate_config::load(Mode::Server, &sources)?;
     let mut config = loaded.config;
@@ -60,6 +68,7 @@ fn configuration(options: &Options) -> Result<(Config, Vec<Kept>), ParseError> {
     }
     let here = std::env::current_dir().unwrap_or_default();
     config.general.directory = Some(std::os::unix::ffi::OsStrExt::as_bytes(here.as_os_str()).into());
+    let (shared, notes) = Stored::read(sources, &mut config).map_err(ParseError::of)?;
     log::set_level(config.general.log_level.into());
     log::set_form(config.general.log_format, config.general.log_time);
     if config.general.syslog {
@@ -67,7 +76,7 @@ fn configuration(options: &Options) -> Result<(Config, Vec<Kept>), ParseError> {
     }
     log::set_file(&config.general.log_file.to_string())
         .map_err(|error| ParseError::of(format!("Can't open the log file: {}", plain(&error))))?;
-    Ok((config, loaded.users))
+    Ok((config, Besides { user_lines: loaded.users, shared, notes }))
 }
 
 /// The TLS settings from which encrypted connections are made; `None` without TLS.
@@ -85,27 +94,6 @@ pub(crate) fn contexts(config: &Config) -> anyhow::Result<Option<quorate_tls::Co
     Ok(Some(contexts))
 }
 
-/// The users at the start, from the configuration or from the ACL file.
-///
-/// # Errors
-/// A line or the ACL file is invalid, or both exist.
-pub(crate) fn users_of(config: &Config, lines: &[Kept], terms: Terms<'_>) -> Result<Users, String> {
-    let mut users = users::of(config, terms);
-    if !users::have_file(config) {
-        users::read_lines(&mut users, lines, terms).map_err(|error| error.to_string())?;
-        return Ok(users);
-    }
-    if !lines.is_empty() {
-        return Err(
-            "Configuring Redis with users defined in redis.conf and at the same setting an ACL file path is invalid. This \
-             setup is very likely to lead to configuration errors and security holes, please define either an ACL file or \
-             declare users directly in your redis.conf, but not both."
-                .to_owned(),
-        );
-    }
-    users::load(config, terms).map_err(|why| format!("Aborting Redis startup because of ACL errors: {why}"))
-}
-
 fn rename_commands(renames: &[Rename]) -> Result<(), ParseError> {
     let mut names = table::Names::default();
     for rename in renames {
@@ -115,7 +103,7 @@ fn rename_commands(renames: &[Rename]) -> Result<(), ParseError> {
     Ok(())
 }
 
-fn serve(options: &Options, mut config: Config, user_lines: &[Kept]) -> anyhow::Result<()> {
+fn serve(options: &Options, mut config: Config, besides: Besides) -> anyhow::Result<()> {
     log::set_role(b'C');
     process::greet();
     let names_a_file = options.file.is_some() || options.from_stdin || !options.lines.is_empty();
@@ -125,6 +113,7 @@ fn serve(options: &Options, mut config: Config, user_lines: &[Kept]) -> anyhow::
         "Warning: no config file specified, using the default config. In order to specify a config file use quorate server \
          /path/to/redis.conf"
     });
+    besides.notes.iter().for_each(|text| log::warning(text));
     clean_texts(options, &config);
     config.idle_directives().iter().for_each(|text| log::warning(&format!("WARNING: {text}")));
     let supervisor = Supervisor::find(config.general.supervised);
@@ -137,7 +126,7 @@ fn serve(options: &Options, mut config: Config, user_lines: &[Kept]) -> anyhow::
     if let Err(error) = process::set_oom_score(&config, config.replication.primary.is_some()) {
         log::warning(&format!("Unable to write oom_score_adj: {}", plain(&error)));
     }
-    let ended = serve_in_place(options, config, user_lines);
+    let ended = serve_in_place(options, config, besides);
     process::remove_pid_file();
     if ended.is_ok() {
         log::warning("Redis is now ready to exit, bye bye...");
@@ -158,11 +147,13 @@ fn network_threads(config: &Config) -> usize {
     }
 }
 
-fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> anyhow::Result<()> {
+fn serve_in_place(options: &Options, config: Config, mut besides: Besides) -> anyhow::Result<()> {
     let seed = rand::random();
     let threads = network_threads(&config);
     let contexts = contexts(&config)?;
-    let users = users_of(&config, user_lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
+    let mut users =
+        users::configured(&config, &besides.user_lines, users::terms(&config)).map_err(anyhow::Error::msg)?;
+    besides.shared.set_users(&mut users, &config);
     crate::data::forward::login::check(&config, &users).map_err(anyhow::Error::msg)?;
     let server = Server::open(config, options.file.clone(), seed).map_err(anyhow::Error::msg)?;
     server.publish(|published| published.users = Arc::new(users));
@@ -177,6 +168,7 @@ fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> any
     let bus = crate::control::cluster::open(&server, seed)?;
     let mut acceptor = Acceptor::open(&server)?;
     process::write_pid_file(&server.config.load());
+    server.shared.restore(besides.shared);
     let (mut threads, only_poll) = start_workers(&server.data, threads, seed)?;
     threads.push(crate::data::memory::upkeep::start(&server.data, !seed).context("can't start the upkeep thread")?);
     threads
@@ -202,6 +194,7 @@ fn serve_in_place(options: &Options, config: Config, user_lines: &[Kept]) -> any
         threads.push(thread.context("can't start the thread of the sync set")?);
     }
     threads.push(lead_on(&server, source, seed).context("can't start the control thread")?);
+    server.shared.start(&server);
     only_poll.map_or(Ok(()), |poll| acceptor.share_with(poll))?;
     acceptor.run();
     process::notify("STOPPING=1");

@@ -70,7 +70,7 @@ fn start(path: &Path) -> (Config, Saved, Users) {
     let loaded = quorate_config::load(Mode::Sentinel, &[Source::File(path.to_owned())]).unwrap();
     let lines: Vec<&[Vec<u8>]> = loaded.sentinel.iter().map(|kept| kept.arguments.as_slice()).collect();
     let saved = saved::parse(&lines, &Periods::default()).unwrap();
-    let users = crate::program::start::users_of(&loaded.config, &loaded.users, terms(&loaded.config)).unwrap();
+    let users = crate::data::clients::users::configured(&loaded.config, &loaded.users, terms(&loaded.config)).unwrap();
     (loaded.config, saved, users)
 }
 

@@ -1,11 +1,14 @@
 //! ACL SETUSER, DELUSER, LOAD and SAVE: the commands that change users or their file.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_acl::{DEFAULT, Terms, User, Users};
 use quorate_commands::{Args, CommandError, Outcome};
 use quorate_config::Config;
+use quorate_config::shared::Subject;
 
+use crate::admin::shared_settings::share;
 use crate::data::clients::users;
 use crate::data::request::call::Cx;
 use crate::os::log;
@@ -31,6 +34,7 @@ pub(super) fn setuser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     let terms = users::terms(&cx.data.config.load());
     let users = with_user(&cx.data.published().users, args, terms)?;
     put_in_force(cx, users);
+    share(cx, [Subject::User(args.at(2).to_vec())]);
     cx.reply().ok();
     Ok(())
 }
@@ -40,6 +44,8 @@ pub(super) fn deluser(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if count > 0 {
         put_in_force(cx, users);
     }
+    // Another node may have a user that this one lacks.
+    share(cx, args.from(2).iter().map(|name| Subject::User(name.to_vec())));
     cx.reply().count(count);
     Ok(())
 }
@@ -74,8 +80,17 @@ pub(crate) fn without_users(users: &Users, args: Args<'_>) -> Result<(Users, usi
 
 pub(super) fn load(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let config = cx.data.config.load_full();
-    let users = read_file(&config, users::terms(&config))?;
+    let (before, users) = (Arc::clone(&cx.data.published().users), read_file(&config, users::terms(&config))?);
+    let names = BTreeSet::from_iter(before.iter().chain(users.iter()).map(|user| user.name()));
+    let changed =
+        Vec::from_iter(names.into_iter().filter(|name| before.get(name) != users.get(name)).map(<[u8]>::to_vec));
     put_in_force(cx, users);
+    let server = cx.server();
+    server.shared.on_new_sources();
+    if cx.session.front().is_some() && !changed.is_empty() {
+        // The other nodes read their own files first. They get these users a moment later.
+        server.shared.record(server, changed.into_iter().map(Subject::User));
+    }
     cx.reply().ok();
     Ok(())
 }
@@ -84,6 +99,7 @@ pub(super) fn save(cx: &mut Cx<'_, '_>, _: Args<'_>) -> Outcome {
     let config = cx.data.config.load_full();
     let users = Arc::clone(&cx.data.published().users);
     write_file(&config, &users)?;
+    cx.server().shared.on_new_sources();
     cx.reply().ok();
     Ok(())
 }

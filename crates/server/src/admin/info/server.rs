@@ -90,7 +90,11 @@ pub(super) fn server(lines: &mut Lines, &Subject { server, ref config, now: mome
     if let Some(at) = server.tls.load().as_ref().and_then(|contexts| contexts.expires_at) {
         lines.field("tls_server_cert_expires_in_seconds", (at - server.now().unix.0 / 1000).max(0));
     }
-    for (number, text) in config.idle_directives().into_iter().enumerate() {
+    let refused = server.shared.waiting().into_iter();
+    let refused = refused.map(|setting| {
+        format!("it can't apply {}, as changed on the plain port. Its log has the reason", setting.subject)
+    });
+    for (number, text) in config.idle_directives().into_iter().chain(refused).enumerate() {
         lines.named(format!("config_warning{number}"), text);
     }
     lines.flag("io_threads_active", server.workers.get().is_some_and(|workers| workers.len() > 1));

@@ -33,6 +33,27 @@ pub fn of(config: &Config, terms: Terms<'_>) -> Users {
     users
 }
 
+/// The users at the start, from the configuration or from the ACL file.
+///
+/// # Errors
+/// A line or the ACL file is invalid, or both exist.
+pub fn configured(config: &Config, lines: &[Kept], terms: Terms<'_>) -> Result<Users, String> {
+    let mut users = of(config, terms);
+    if !have_file(config) {
+        read_lines(&mut users, lines, terms).map_err(|error| error.to_string())?;
+        return Ok(users);
+    }
+    if !lines.is_empty() {
+        return Err(
+            "Configuring Redis with users defined in redis.conf and at the same setting an ACL file path is invalid. This \
+             setup is very likely to lead to configuration errors and security holes, please define either an ACL file or \
+             declare users directly in your redis.conf, but not both."
+                .to_owned(),
+        );
+    }
+    load(config, terms).map_err(|why| format!("Aborting Redis startup because of ACL errors: {why}"))
+}
+
 /// Replaces all passwords of the default user (`requirepass`).
 pub fn set_password(users: &mut Users, password: Option<&[u8]>) {
     let mut user = User::clone(users.default_user());

@@ -19,7 +19,7 @@ fn part(target: Target) -> Part {
         Target::Own => "this node".to_owned(),
         Target::At(address) => address.to_string(),
     };
-    Part { target, state: PartState::Unsent, answer: Answer { node, reply: None }, coverage: 0 }
+    Part { target, state: PartState::Unsent, answer: Answer { node, reply: None }, coverage: 0, is_old: false }
 }
 
 /// A part whose reply is known from the start.
@@ -45,7 +45,25 @@ impl Gateway<'_> {
         if !words.is_empty() {
             encode_request(&mut request, words);
         }
-        Gather { kind, merge, began: self.now, request, listen: None, watched: Vec::new(), parts: Vec::new() }
+        let (fallback, watched, parts) = (Vec::new(), Vec::new(), Vec::new());
+        Gather { kind, merge, began: self.now, request, fallback, listen: None, watched, parts }
+    }
+
+    /// A request that has changed settings reaches the other nodes as their new values. A node that misses them gets them later.
+    fn gather_at_nodes(&mut self, merge: Merge, words: &[&[u8]]) -> Gather {
+        let (settings, mut gather) =
+            (std::mem::take(&mut self.front.settings), self.new_gather(GatherKind::Nodes, merge, words));
+        if !settings.is_empty() {
+            self.data.drivers().await_saved_settings();
+            gather.fallback = std::mem::take(&mut gather.request);
+            encode_request(
+                &mut gather.request,
+                &[vec![b"GATEWAY".to_vec(), b"ADOPT".to_vec()], settings.into()].concat(),
+            );
+            // Outside of a cluster, a primary that misses them never gets them.
+            gather.merge = if self.data.is_clustered { Merge::Majority } else { merge };
+        }
+        gather
     }
 
     /// The nodes at which the client has a guest.
@@ -139,7 +157,7 @@ impl Gateway<'_> {
                 };
                 let targets: Vec<_> = primaries.into_iter().chain(others.into_iter().map(Target::At)).collect();
                 targets.iter().for_each(|target| self.links.forgive(target));
-                (self.new_gather(GatherKind::Nodes, merge, words), targets)
+                (self.gather_at_nodes(merge, words), targets)
             }
             Policy::Info => {
                 let own_counts = primaries.contains(&Target::Own) && leads(&self.local.published);
@@ -170,7 +188,7 @@ impl Gateway<'_> {
                         gather.parts[at].target = Target::Own;
                         PartState::NotDone
                     }
-                    Reach::Usable(link) => PartState::Sent(self.send_part(&gather, link)),
+                    Reach::Usable(link) => PartState::Sent(self.send_part(&gather, link, gather.parts[at].is_old)),
                     Reach::Soon if !is_late && waited < self.wait_limit() => PartState::Unsent,
                     Reach::Soon | Reach::No => PartState::NotDone,
                 },
@@ -196,7 +214,7 @@ impl Gateway<'_> {
     }
 
     /// Returns the number of the guest.
-    fn send_part(&mut self, gather: &Gather, link: usize) -> u64 {
+    fn send_part(&mut self, gather: &Gather, link: usize, is_old: bool) -> u64 {
         let number = self.guest_at(link).number;
         let covers_all = gather.kind == GatherKind::Wait && self.front.has_written_anywhere;
         let guest = self.front.guests.iter_mut().find(|guest| guest.number == number);
@@ -210,10 +228,11 @@ impl Gateway<'_> {
             }
         }
         let own = if link == OWN { self.session.written.0 } else { 0 };
+        let request = if is_old { &gather.fallback } else { &gather.request };
         let batch = Batch {
             is_for_any_node: gather.kind == GatherKind::Nodes,
             written: if covers_all { u64::MAX } else { own },
-            requests: if watch.is_empty() { &gather.request } else { &watch },
+            requests: if watch.is_empty() { request } else { &watch },
             ..self.header()
         };
         let wire = &mut self.links.outgoing[link].wire;
@@ -242,6 +261,11 @@ impl Gateway<'_> {
                     (part.state, part.answer.reply) = (PartState::Answered, Some([b"-", &*error, b"\r\n"].concat()));
                 }
                 _ => {}
+            }
+            let is_unknown =
+                part.answer.reply.as_ref().is_some_and(|reply| reply.starts_with(b"-ERR unknown subcommand"));
+            if is_unknown && !part.is_old && !gather.fallback.is_empty() {
+                (part.state, part.answer.reply, part.is_old) = (PartState::Unsent, None, true);
             }
             gather.add(replicas.into_iter().map(Target::At));
         }

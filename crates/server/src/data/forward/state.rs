@@ -50,6 +50,8 @@ pub struct Front {
     pub has_written_anywhere: bool,
     /// The current request has closed its own connection, which ends behind the reply.
     pub closes: bool,
+    /// The directives and users that the current request has changed, as arguments of GATEWAY ADOPT.
+    pub settings: Box<[Vec<u8>]>,
     /// Its socket may hold input that was not read.
     pub has_unread: bool,
 }
@@ -155,6 +157,8 @@ pub struct Gather {
     pub began: Mono,
     /// In RESP; empty if the nodes only have to confirm earlier messages.
     pub request: Vec<u8>,
+    /// The request for nodes of an earlier release that don't know `request`; empty if all do.
+    pub fallback: Vec<u8>,
     /// A change of subscriptions that precedes the request.
     pub listen: Option<Listen>,
     /// The keys of WATCH. Each part gets those of its node, and `request` is only the command's name.
@@ -188,6 +192,8 @@ pub struct Part {
     pub state: PartState,
     pub answer: Answer,
     pub coverage: u64,
+    /// Its node gets [`Gather::fallback`].
+    pub is_old: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

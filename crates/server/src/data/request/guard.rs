@@ -46,7 +46,9 @@ pub fn check(user: &User, command: &Command, args: Args<'_>) -> Result<(), Denie
     let channels = channels_of(command, args);
     user.check(&Request {
         command: CommandId(command.index),
-        is_free: command.spec.flags.has(Flags::NO_AUTH),
+        // A gateway sends GATEWAY ADOPT in place of a command that it has checked. No client may send it.
+        is_free: command.spec.flags.has(Flags::NO_AUTH)
+            || command.spec.special == quorate_commands::Special::GatewayAdopt,
         first_argument: args.get(1),
         keys: &keys,
         channels: &channels,

@@ -69,7 +69,7 @@ pub(crate) fn change(rng: &mut Rng, users: Users, terms: Terms<'_>) -> Users {
 
 fn start(path: &Path) -> (Config, Users) {
     let loaded = quorate_config::load(Mode::Server, &[Source::File(path.to_owned())]).unwrap();
-    let users = crate::program::start::users_of(&loaded.config, &loaded.users, terms(&loaded.config)).unwrap();
+    let users = configured(&loaded.config, &loaded.users, terms(&loaded.config)).unwrap();
     (loaded.config, users)
 }
 

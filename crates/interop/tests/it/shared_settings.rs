@@ -1,0 +1,97 @@
+//! Tests that directives and users which clients change on the plain port belong to the whole deployment.
+
+use std::os::unix::fs::PermissionsExt as _;
+
+use quorate_interop::{Make, Nodes, Server, Talk, await_that, free_port};
+
+const LIBRARY: &str = "#!lua name=shop\nredis.register_function('one', function() return 1 end)";
+const CHANGES: &str = "CONFIG SET maxmemory-samples 7 notify-keyspace-events Ex; ACL SETUSER app on >secret ~app:* +get (~x +set); ACL DELUSER old";
+
+fn has_changes(node: &Server) -> bool {
+    node.ask("CONFIG GET maxmemory-samples; ACL USERS") == "[maxmemory-samples 7]; [app default]"
+}
+
+#[test]
+fn a_node_that_was_down_gets_the_changes_and_all_keep_them_through_a_power_failure() {
+    let mut nodes = Nodes::cluster(1, 2, &[]);
+    assert_eq!(nodes.connect(0).ask("ACL SETUSER old on"), "OK");
+    nodes.nodes[2].as_mut().unwrap().kill();
+    assert_eq!(nodes.connect(1).ask(CHANGES), "OK; OK; 1");
+    assert!(has_changes(nodes.node(0)), "a running node has them before the reply");
+    nodes.connect(1).call(&["FUNCTION", "LOAD", LIBRARY]).unwrap();
+    let users = nodes.node(1).ask("ACL LIST");
+
+    nodes.restart(2);
+    await_that("it has caught up", || {
+        has_changes(nodes.node(2)) && nodes.node(2).ask("FUNCTION LIST").contains("shop")
+    });
+    assert_eq!(nodes.node(2).ask("ACL LIST"), users);
+    let file = |node: &Server| node.directory().join("shared-settings.conf");
+    nodes.await_all("each has saved them", |node| {
+        std::fs::read_to_string(file(node)).is_ok_and(|text| text.contains("user app"))
+    });
+    assert_eq!(file(nodes.node(0)).metadata().unwrap().permissions().mode() & 0o077, 0);
+
+    nodes.nodes.iter_mut().flatten().for_each(Server::kill);
+    nodes.restart(1);
+    assert!(has_changes(nodes.node(1)), "they are in force before the first request, without any other node");
+    assert_eq!(nodes.node(1).ask("ACL LIST"), users);
+}
+
+#[test]
+fn a_change_without_a_majority_is_an_error_and_no_client_can_pose_as_a_node() {
+    let mut nodes = Nodes::cluster(1, 2, &[]);
+    let mut admin = nodes.connect(0);
+    assert_eq!(admin.ask("ACL SETUSER tuner on nopass +config; AUTH tuner any; CONFIG SET hz 11"), "OK; OK; OK");
+    assert_eq!(nodes.node(2).ask("CONFIG GET hz"), "[hz 11]");
+    for mut client in [nodes.connect(0), nodes.node(0).connect()] {
+        for request in [["GATEWAY", "ADOPT", "directive hz 12 99999999999999 1"], ["GATEWAY", "SETTINGS", "1"]] {
+            assert!(matches!(client.call(&request).unwrap(), quorate_client::Reply::Error(_)), "{request:?}");
+        }
+    }
+    (1..3).for_each(|node| nodes.kill(node));
+    assert!(admin.ask("CONFIG SET hz 13").starts_with("ERR The command succeeded on 1 of 3 nodes"));
+}
+
+#[test]
+fn the_later_change_counts_whether_it_is_on_the_plain_port_or_in_the_file() {
+    let plain = free_port();
+    let mut server =
+        Server::configured(Make::Ours, &format!("plain-port {plain}\nhz 11\ntimeout 100\ntcp-keepalive 100"));
+    let address = (server.address().ip(), plain).into();
+    let connect = || quorate_client::Client::connect(address, quorate_interop::TIMEOUT).unwrap();
+    assert_eq!(connect().ask("CONFIG SET hz 12 timeout 200 tcp-keepalive 200; ACL SETUSER app on"), "OK; OK");
+    let saved = |server: &Server, text: &str| {
+        std::fs::read_to_string(server.directory().join("shared-settings.conf")).unwrap().contains(text)
+    };
+    await_that("they are saved", || saved(&server, "user app"));
+    let edit = |server: &Server, from, to| {
+        std::fs::write(server.file(), std::fs::read_to_string(server.file()).unwrap().replace(from, to))
+    };
+    edit(&server, "hz 11", "hz 13").unwrap();
+    server.restart();
+    assert_eq!(server.ask("CONFIG GET hz; CONFIG GET timeout; ACL USERS"), "[hz 13]; [timeout 200]; [app default]");
+
+    // A change on the normal port lasts if it is rewritten into the file.
+    assert_eq!(server.ask("ACL DELUSER app; CONFIG REWRITE; CONFIG SET tcp-keepalive 300"), "1; OK; OK");
+    await_that("the rewrite is noted", || saved(&server, "replaces 200"));
+    edit(&server, "timeout 200", "timeout 100").unwrap();
+    server.restart();
+    assert_eq!(
+        server.ask("CONFIG GET timeout; CONFIG GET tcp-keepalive; ACL USERS"),
+        "[timeout 100]; [tcp-keepalive 200]; [default]"
+    );
+}
+
+#[test]
+fn outside_of_a_cluster_settings_go_to_new_replicas_and_never_to_another_primary() {
+    let (nodes, other) = (Nodes::replicated(1, &[]), Nodes::replicated(0, &[]));
+    assert_eq!(nodes.connect(1).ask(CHANGES), "OK; OK; 0");
+    let late = Server::start(&["--replicaof", "127.0.0.1", &nodes.node(0).port().to_string()]);
+    await_that("a new replica has them", || has_changes(&late));
+
+    assert_eq!(other.connect(0).ask("CONFIG SET hz 11"), "OK");
+    late.ask(&format!("REPLICAOF 127.0.0.1 {}", other.node(0).port()));
+    await_that("it has those of its new primary", || late.ask("CONFIG GET hz") == "[hz 11]");
+    assert_eq!(other.node(0).ask("ACL USERS"), "[default]");
+}

@@ -1,0 +1,58 @@
+//! The commands' side of the settings that nodes share: a change on the plain port, and GATEWAY SETTINGS and ADOPT.
+
+use quorate_commands::{Args, CommandError, Outcome};
+use quorate_config::shared::{Setting, Subject};
+
+use crate::data::clients::client_memory;
+use crate::data::push::tracking;
+use crate::data::request::call::Cx;
+
+const NO_NODE: CommandError = CommandError::text("NOPERM Only other nodes may send this command");
+
+/// Records that the present command has changed these subjects, if its client is on the plain port. The gateway then sends the
+/// new values to the other nodes.
+pub(super) fn share(cx: &mut Cx<'_, '_>, subjects: impl IntoIterator<Item = Subject>) {
+    let server = cx.server();
+    if let Some(front) = cx.session.front_mut() {
+        front.settings = server.shared.record(server, subjects).into();
+    }
+}
+
+/// Frees what exceeds new limits. They must be in force before the client gets its reply.
+pub(super) fn enforce_limits(cx: &mut Cx<'_, '_>) {
+    let published = cx.data.published();
+    tracking::limit_exclusively(cx.server(), cx.access.exclusive(), cx.scope, published.tracked_keys_max);
+    cx.with_output_in_place(|cx| {
+        let (server, now) = (cx.server(), cx.now);
+        client_memory::make_room(server, &published, &mut cx.everyone(), now)
+    });
+}
+
+pub(super) fn settings(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    if !cx.session.is_peer() {
+        return Err(NO_NODE);
+    }
+    let digest = quorate_values::parse_u64_leniently(args.at(2)).ok_or(CommandError::Syntax)?;
+    let Some(lines) = cx.server().shared.lines_unless(cx.server(), digest) else {
+        cx.reply().ok();
+        return Ok(());
+    };
+    let mut reply = cx.reply();
+    reply.array(lines.len());
+    lines.iter().for_each(|line| reply.bulk(line));
+    Ok(())
+}
+
+pub(super) fn adopt(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    // The plain port refuses this command, so only a gateway can give it to a guest.
+    if !cx.session.is_peer() && !cx.session.guest().is_some_and(|guest| guest.is_for_any_node) {
+        return Err(NO_NODE);
+    }
+    let settings: Option<Vec<Setting>> = args.from(2).iter().map(|line| Setting::parse(line)).collect();
+    let (server, own) = (cx.server(), cx.client.id);
+    let adopted = server.shared.adopt(server, &mut cx.everyone(), own, &settings.ok_or(CommandError::Syntax)?);
+    enforce_limits(cx);
+    adopted.map_err(|error| CommandError::Bytes(error.into_bytes()))?;
+    cx.reply().ok();
+    Ok(())
+}

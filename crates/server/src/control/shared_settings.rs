@@ -1,0 +1,242 @@
+//! Keeps the directives and users that clients change on the plain port the same at all nodes, also across restarts.
+//!
+//! The gateway records a change, saves it, and sends it to the other nodes before it replies. `exchange.rs` brings it to the nodes that
+//! missed it, and `file.rs` stores it. `quorate_config::shared` decides which of two changes counts.
+
+mod exchange;
+mod file;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+use quorate_acl::{DEFAULT, Terms, User, Users};
+use quorate_config::shared::{Effect, Setting, SharedSettings, Subject};
+use quorate_config::{Change, Conditions, Config, Source, directives};
+
+pub use self::file::Stored;
+use crate::control::apply;
+use crate::control::server::Server;
+use crate::data::clients::client::ClientId;
+use crate::data::clients::sessions::Everyone;
+use crate::data::clients::users;
+use crate::data::published::Loading;
+use crate::os::clock::unix_now;
+use crate::os::log;
+
+/// The longest wait of a network thread for the file. After it, the change relies on the other nodes' disks.
+const SAVE_WAIT: Duration = Duration::from_millis(300);
+
+#[derive(Default)]
+pub struct Shared {
+    state: Mutex<State>,
+    /// Signals work for the thread that writes the file, and the end of that work.
+    file_signal: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    settings: SharedSettings,
+    /// The sources of this node's configuration.
+    sources: Vec<Source>,
+    /// The subjects whose lines the file lacks.
+    unsaved: BTreeSet<Subject>,
+    /// The file must be written anew.
+    is_outdated: bool,
+    /// The server has written or read its configuration or ACL file.
+    has_new_sources: bool,
+    is_saving: bool,
+    has_threads: bool,
+}
+
+impl State {
+    fn needs_saving(&self) -> bool {
+        !self.unsaved.is_empty() || self.is_outdated || self.has_new_sources
+    }
+}
+
+/// The value that a subject has with this configuration and these users.
+fn value_of(subject: &Subject, config: &Config, users: &Users) -> Vec<u8> {
+    match subject {
+        Subject::Directive(name) => directives::find(name).map(|spec| spec.get(config)),
+        Subject::User(name) => users.get(name).map(|user| user.rules()),
+    }
+    .unwrap_or_default()
+}
+
+/// Applies directives together, because some are only valid together. If that fails, applies each that is valid alone.
+/// Returns the others with their errors.
+fn set_directives<'s>(
+    settings: &[&'s Setting],
+    mut set: impl FnMut(&[(&[u8], &[u8])]) -> Result<(), String>,
+) -> Vec<(&'s Subject, String)> {
+    let pair = |setting: &&'s Setting| match &setting.subject {
+        Subject::Directive(name) => Some((&setting.subject, (&name[..], &setting.value[..]))),
+        Subject::User(_) => None,
+    };
+    let (subjects, pairs): (Vec<_>, Vec<_>) = settings.iter().filter_map(pair).unzip();
+    if pairs.is_empty() || (pairs.len() > 1 && set(&pairs).is_ok()) {
+        return Vec::new();
+    }
+    subjects.into_iter().zip(pairs).filter_map(|(subject, pair)| Some((subject, set(&[pair]).err()?))).collect()
+}
+
+/// Applies the users among `settings`. Returns those with invalid rules, each with its error.
+fn set_users<'s>(settings: &[&'s Setting], users: &mut Users, terms: Terms<'_>) -> Vec<(&'s Subject, String)> {
+    let mut refused = Vec::new();
+    for Setting { subject, value, .. } in settings {
+        let Subject::User(name) = subject else { continue };
+        if value.is_empty() {
+            users.remove(name);
+            continue;
+        }
+        let words = Vec::from_iter([&b"reset"[..]].into_iter().chain(value.split(|byte| *byte == b' ')));
+        let rules = quorate_acl::merge(&words).ok().filter(|_| quorate_acl::is_valid_name(name));
+        match rules.as_ref().map(|rules| User::new(name, terms).with(rules, terms)) {
+            Some(Ok(user)) => users.insert(user),
+            Some(Err((_, error))) => refused.push((subject, format!("ERR {error}"))),
+            None => refused.push((subject, "ERR invalid user".to_owned())),
+        }
+    }
+    refused
+}
+
+/// `requirepass` replaces the passwords of the default user, so these two subjects belong together.
+fn implied_by(subject: &Subject) -> Option<Subject> {
+    matches!(subject, Subject::Directive(name) if name == b"requirepass").then(|| Subject::User(DEFAULT.to_vec()))
+}
+
+impl Shared {
+    /// Takes over the settings that the server has read at its start.
+    pub fn restore(&self, stored: Stored) {
+        let mut state = self.state.lock();
+        (state.settings, state.sources) = (stored.settings, stored.sources);
+        state.is_outdated = !state.settings.is_empty();
+    }
+
+    /// Starts the threads. A node without a plain port gets them with its first setting.
+    pub fn start(&self, server: &Arc<Server>) {
+        let mut state = self.state.lock();
+        if state.is_outdated || server.config.load().plain.is_on() {
+            self.on_change(server, &mut state);
+        }
+    }
+
+    /// Locks the state, after it has learned of the node's cluster.
+    fn lock(&self, server: &Server) -> MutexGuard<'_, State> {
+        let cluster = server.node().and_then(|node| node.look(|cluster| cluster.cluster_id()));
+        let mut state = self.state.lock();
+        let has_file = !state.settings.is_empty();
+        if cluster.is_some_and(|id| state.settings.belong_to(id.to_string().as_bytes())) && has_file {
+            state.is_outdated = true;
+            self.file_signal.notify_all();
+        }
+        state
+    }
+
+    fn on_change(&self, server: &Arc<Server>, state: &mut State) {
+        self.file_signal.notify_all();
+        if std::mem::replace(&mut state.has_threads, true) {
+            return;
+        }
+        for (name, run) in [("settings", exchange::run as fn(&Arc<Server>)), ("settings-file", file::run)] {
+            let server = Arc::clone(server);
+            if let Err(error) = std::thread::Builder::new().name(name.to_owned()).spawn(move || run(&server)) {
+                log::warning(&format!(
+                    "Can't start the thread '{name}', so changes on the plain port may be lost: {error}"
+                ));
+            }
+        }
+    }
+
+    /// Records the present values of these subjects, and returns their lines for the other nodes. Needs exclusive access.
+    pub fn record(&self, server: &Arc<Server>, subjects: impl IntoIterator<Item = Subject>) -> Vec<Vec<u8>> {
+        let (config, users, mut state) = (server.config.load(), &server.published().users, self.lock(server));
+        let mut lines = Vec::new();
+        for subject in subjects.into_iter().flat_map(|subject| [implied_by(&subject), Some(subject)]).flatten() {
+            let value = value_of(&subject, &config, users);
+            lines.push(state.settings.record(subject.clone(), value, unix_now(), server.process_tag()).line());
+            state.unsaved.insert(subject);
+        }
+        self.on_change(server, &mut state);
+        lines
+    }
+
+    /// Waits until the file has all changes, but not for a disk that hangs.
+    pub fn await_saved(&self) {
+        self.file_signal.wait_while_for(
+            &mut self.state.lock(),
+            |state| state.is_saving || state.needs_saving(),
+            SAVE_WAIT,
+        );
+    }
+
+    /// Must follow each command that writes or reads the configuration file or the ACL file.
+    pub fn on_new_sources(&self) {
+        let mut state = self.state.lock();
+        state.has_new_sources = !state.settings.is_empty();
+        self.file_signal.notify_all();
+    }
+
+    /// The lines of all settings; `None` if they have this digest.
+    pub fn lines_unless(&self, server: &Server, digest: u64) -> Option<Vec<Vec<u8>>> {
+        let settings = &self.lock(server).settings;
+        (settings.digest() != digest).then(|| settings.iter().map(|(setting, _)| setting.line()).collect())
+    }
+
+    /// The settings of the deployment that this node could not apply.
+    pub fn waiting(&self) -> Vec<Setting> {
+        let state = self.state.lock();
+        state
+            .settings
+            .iter()
+            .filter(|(_, effect)| *effect == Effect::Waiting)
+            .map(|(setting, _)| setting.clone())
+            .collect()
+    }
+
+    /// Puts in force those of `settings` that are new or still waiting. `own` is the client whose command does it.
+    ///
+    /// # Errors
+    /// The reply for the first setting that this node refuses. It stays waiting, and the others are in force.
+    pub fn adopt(
+        &self,
+        server: &Arc<Server>,
+        everyone: &mut Everyone<'_, '_>,
+        own: ClientId,
+        settings: &[Setting],
+    ) -> Result<(), String> {
+        let mut state = self.lock(server);
+        settings.iter().for_each(|setting| _ = state.settings.merge(setting));
+        let entries = || settings.iter().filter_map(|setting| state.settings.get(&setting.subject));
+        let waiting = || entries().filter(|(_, effect)| *effect == Effect::Waiting).map(|(setting, _)| setting);
+        let implied = waiting().filter_map(|setting| state.settings.get(&implied_by(&setting.subject)?));
+        let due = Vec::from_iter(waiting().chain(implied.map(|(setting, _)| setting)).cloned());
+        if due.is_empty() {
+            return Ok(());
+        }
+        let due = Vec::from_iter(&due);
+        let conditions = Conditions { loading: server.published().loading != Loading::No, local: true };
+        let mut refused = set_directives(&due, |pairs| {
+            let change = Change::of(&server.config.load(), pairs, conditions);
+            change.and_then(|change| apply::apply(server, &change)).map_err(|error| error.to_string())
+        });
+        if due.iter().any(|setting| matches!(setting.subject, Subject::User(_))) {
+            let mut users = Users::clone(&server.published().users);
+            refused.extend(set_users(&due, &mut users, users::terms(&server.config.load())));
+            users::put_in_force(server, everyone, own, users);
+        }
+        for Setting { subject, .. } in due {
+            match refused.iter().find(|(other, _)| *other == subject) {
+                Some((_, error)) => {
+                    log::warning(&format!("Can't apply {subject}, as changed on the plain port: {error}"))
+                }
+                None => state.settings.set_effect(subject, Effect::Applied),
+            }
+            state.unsaved.insert(subject.clone());
+        }
+        self.on_change(server, &mut state);
+        refused.into_iter().next().map_or(Ok(()), |(_, error)| Err(error))
+    }
+}

@@ -1,0 +1,163 @@
+//! The thread that compares the shared settings with those of other nodes. It sends nothing while all are known to agree.
+//!
+//! Outside of a cluster, settings only go from a primary to its replicas. So REPLICAOF never changes the passwords of another deployment.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use quorate_client::Client;
+use quorate_cluster::NodeId;
+use quorate_config::shared::{Setting, SharedSettings};
+use quorate_resp::Reply;
+use quorate_route::Address;
+use quorate_stdx::Mono;
+
+use crate::control::server::Server;
+use crate::data::clients::client::ClientId;
+use crate::data::clients::sessions::Everyone;
+use crate::data::forward::login::{Login, Next, Purpose};
+use crate::data::forward::topology::{address_of, followed};
+use crate::data::published::Loading;
+use crate::os::{dial, log};
+
+/// The thread looks for new nodes and changes at this interval.
+const TICK: Duration = Duration::from_millis(200);
+/// The limit of each step of an exchange, and the pause after one has failed.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// The gateway sends a change to all nodes that it reaches. They check each other this much later, once for a whole series of changes.
+const CHECK_DELAY: Duration = Duration::from_secs(3);
+/// The interval between attempts to apply a setting that this node has refused.
+const RETRY: Duration = Duration::from_secs(30);
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct Peer {
+    address: Address,
+    /// Tells a new node from an earlier one at its address.
+    id: Option<NodeId>,
+    /// It gets our settings.
+    takes: bool,
+    /// We get its settings.
+    gives: bool,
+}
+
+/// What the thread knows about a peer.
+#[derive(Default)]
+struct Contact {
+    /// Our digest at the last exchange that succeeded.
+    agreed: Option<u64>,
+    due: Option<Mono>,
+}
+
+pub(super) fn run(server: &Arc<Server>) {
+    let (mut contacts, mut retry_at) = (HashMap::<Peer, Contact>::new(), Mono(0));
+    while !server.stopping.load(Ordering::Acquire) {
+        let peers = peers(server);
+        contacts.retain(|peer, _| peers.contains(peer));
+        for peer in peers {
+            let (digest, contact) =
+                (server.shared.lock(server).settings.digest(), contacts.entry(peer.clone()).or_default());
+            let delay = if contact.agreed.is_some() { CHECK_DELAY } else { Duration::ZERO };
+            if contact.agreed == Some(digest) || *contact.due.get_or_insert(server.mono() + delay) > server.mono() {
+                continue;
+            }
+            match exchange(server, &peer, digest) {
+                Ok(()) => *contact = Contact { agreed: Some(digest), due: None },
+                Err(error) => {
+                    log::verbose(&format!("Can't compare the shared settings with {}: {error}", peer.address));
+                    contact.due = Some(server.mono() + TIMEOUT);
+                }
+            }
+        }
+        if server.published().loading != Loading::No {
+            // Some directives are refused only now.
+            retry_at = Mono(0);
+        } else if server.mono() >= retry_at {
+            adopt(server, &server.shared.waiting());
+            retry_at = server.mono() + RETRY;
+        }
+        std::thread::sleep(TICK);
+    }
+}
+
+fn peers(server: &Arc<Server>) -> Vec<Peer> {
+    if server.is_clustered {
+        let published = server.published();
+        let nodes = published.cluster.iter().flat_map(|routing| routing.map.other_nodes());
+        return nodes
+            .filter_map(|node| Some(Peer { address: address_of(node)?, id: Some(node.id), takes: true, gives: true }))
+            .collect();
+    }
+    let peer = |address, is_replica| Peer { address, id: None, takes: is_replica, gives: !is_replica };
+    let replicas = server.drivers().replica_addresses().into_iter().map(|address| peer(address, true));
+    followed(&server.config.load()).map(|address| peer(address, false)).into_iter().chain(replicas).collect()
+}
+
+fn adopt(server: &Arc<Server>, settings: &[Setting]) {
+    if !settings.is_empty() {
+        // The log has the refusals.
+        let _ = Everyone::run(&mut server.space.join(), |everyone| {
+            server.shared.adopt(server, everyone, ClientId(0), settings)
+        });
+    }
+}
+
+fn exchange(server: &Arc<Server>, peer: &Peer, digest: u64) -> io::Result<()> {
+    if digest == SharedSettings::default().digest() && !peer.gives {
+        return Ok(());
+    }
+    let Some(mut client) = connect(server, &peer.address)? else { return Ok(()) };
+    let lines = match client.call(&["GATEWAY", "SETTINGS", &digest.to_string()])? {
+        Reply::Array(lines) => lines,
+        Reply::Error(error) if !is_unknown(&error) => return Err(io::Error::other(String::from_utf8_lossy(&error))),
+        _ => return Ok(()),
+    };
+    let parse = |line: &Reply| if let Reply::Bulk(line) = line { Setting::parse(line) } else { None };
+    let (settings, mut theirs) = (Vec::from_iter(lines.iter().filter_map(parse)), SharedSettings::default());
+    settings.iter().for_each(|setting| _ = theirs.merge(setting));
+    let (wanted, missing) = {
+        let ours = &server.shared.lock(server).settings;
+        let missing =
+            ours.iter().filter(|(setting, _)| peer.takes && theirs.lacks(setting)).map(|(setting, _)| setting.line());
+        (
+            Vec::from_iter(settings.into_iter().filter(|setting| peer.gives && ours.lacks(setting))),
+            Vec::from_iter(missing),
+        )
+    };
+    adopt(server, &wanted);
+    if missing.is_empty() {
+        return Ok(());
+    }
+    match client.call(&[vec![b"GATEWAY".to_vec(), b"ADOPT".to_vec()], missing].concat())? {
+        // With other errors, the node has kept the settings, and tries them again by itself.
+        Reply::Error(error) if error.starts_with(b"BUSY") => Err(io::Error::other("it runs a script")),
+        _ => Ok(()),
+    }
+}
+
+/// Whether an error comes from Redis, Valkey or an earlier release.
+fn is_unknown(error: &[u8]) -> bool {
+    error.starts_with(b"ERR unknown")
+}
+
+/// `None` if the peer has no plain port in its release.
+fn connect(server: &Server, to: &Address) -> io::Result<Option<Client>> {
+    let (config, contexts) = (server.config.load_full(), server.tls.load_full());
+    let is_encrypted = if server.is_clustered { config.tls.cluster } else { config.tls.replication };
+    let tls = contexts.as_ref().filter(|_| is_encrypted).map(|contexts| contexts.outgoing());
+    let mut client = Client::over(dial::connect(&config, &to.host, to.port, TIMEOUT)?, tls, TIMEOUT)?;
+    let mut login = Login::new(&config, Purpose::Commands);
+    client.push_bytes(login.first());
+    loop {
+        client.flush()?;
+        match login.on_reply(&client.receive()?) {
+            Ok(Next::Send(request)) => client.push_bytes(&request),
+            Ok(Next::Wait) => {}
+            Ok(Next::Done) => return Ok(Some(client)),
+            Err(error) if is_unknown(error.as_bytes()) => return Ok(None),
+            Err(error) => return Err(io::Error::other(error)),
+        }
+    }
+}
