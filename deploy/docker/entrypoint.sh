@@ -6,6 +6,6 @@ case "${1:-}" in
     # The container ends with this process. So it has to stay, and to stop the nodes.
     up) shift && set -- quorate up --foreground "$@" ;;
     chaos | check-aof | check-rdb | cluster | completions | dashboard | demo | down | handover | help | lock | manual | set-aside | \
-        init | migrate | pod | sentinel | server | status | top) set -- quorate "$@" ;;
+        init | migrate | password | pod | sentinel | server | status | top) set -- quorate "$@" ;;
 esac
 exec "$@"

@@ -61,6 +61,11 @@ impl NodeConnection {
         Ok(NodeConnection { stream, input: ReplyReader::default(), limit, owes_name: false })
     }
 
+    /// Changes the longest wait for an answer.
+    pub(crate) fn with_limit(self, limit: Duration) -> NodeConnection {
+        NodeConnection { limit, ..self }
+    }
+
     /// Gives the connection the name [`OBSERVER`] with its next request.
     pub(crate) fn name_as_observer(&mut self) {
         self.owes_name = true;

@@ -5,6 +5,7 @@
 mod certificates;
 mod folder;
 mod host;
+pub(crate) mod password;
 
 use std::path::{Path, PathBuf};
 

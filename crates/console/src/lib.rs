@@ -1,4 +1,4 @@
-//! The views of a deployment for operators: `quorate status`, `top` and `dashboard`. Also `quorate init` and `handover`, and `up`,
+//! The views of a deployment for operators: `quorate status`, `top` and `dashboard`. Also `quorate init`, `password` and `handover`, and `up`,
 //! `down` and `chaos` for local deployments.
 //!
 //! All of them see a deployment from outside, as `quorate-topology` explores it. They know nothing of our server, so they work with
@@ -57,7 +57,8 @@ impl std::fmt::Display for WrongArguments {
 impl std::error::Error for WrongArguments {}
 
 /// The subcommands of `quorate` that this crate implements.
-pub const COMMANDS: &[&str] = &["chaos", "dashboard", "down", "handover", "init", "set-aside", "status", "top", "up"];
+pub const COMMANDS: &[&str] =
+    &["chaos", "dashboard", "down", "handover", "init", "password", "set-aside", "status", "top", "up"];
 
 /// The command line of each of [`COMMANDS`].
 pub fn commands() -> Vec<clap::Command> {
@@ -67,6 +68,7 @@ pub fn commands() -> Vec<clap::Command> {
         local::Down::command(),
         handover::Options::command(),
         init::Options::command(),
+        init::password::Options::command(),
         set_aside::Options::command(),
         status::Options::command(),
         top::Options::command(),
@@ -82,6 +84,7 @@ pub fn run(command: &str, words: &[OsString]) -> ExitCode {
         "down" => perform("quorate down", words, FAILURE, local::down),
         "handover" => perform("quorate handover", words, FAILURE, handover::hand_over),
         "init" => perform("quorate init", words, FAILURE, init::run),
+        "password" => perform("quorate password", words, FAILURE, init::password::run),
         "set-aside" => perform("quorate set-aside", words, FAILURE, set_aside::run),
         "up" => perform("quorate up", words, FAILURE, local::up),
         "status" => perform("quorate status", words, status::UNKNOWN, status::show),

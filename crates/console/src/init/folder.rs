@@ -38,12 +38,7 @@ impl NewFolder {
     }
 
     pub(super) fn write(&self, name: &str, text: &str, access: Access) -> Result<()> {
-        let mode = match access {
-            Access::Owner => 0o600,
-            Access::All => 0o644,
-        };
-        let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(self.partial.join(name));
-        file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
+        write_new(&self.partial.join(name), text, access)
             .with_context(|| format!("can't write {}", self.goal.join(name).display()))
     }
 
@@ -60,6 +55,21 @@ impl Drop for NewFolder {
         // After the rename there is nothing to remove.
         let _ = fs::remove_dir_all(&self.partial);
     }
+}
+
+fn write_new(path: &Path, text: &str, access: Access) -> std::io::Result<()> {
+    let mode = match access {
+        Access::Owner => 0o600,
+        Access::All => 0o644,
+    };
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
+    // Half a file would pass for a whole one.
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).inspect_err(|_| _ = fs::remove_file(path))
+}
+
+/// Writes a file that must not exist yet.
+pub(super) fn create(path: &Path, text: &str, access: Access) -> Result<()> {
+    write_new(path, text, access).with_context(|| format!("can't write {}", path.display()))
 }
 
 pub(super) fn read(path: &Path) -> Result<String> {

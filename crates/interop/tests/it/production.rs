@@ -44,6 +44,15 @@ impl Shop {
         said(&output)
     }
 
+    /// Returns the password from before.
+    #[track_caller]
+    fn change_password(&mut self, options: &str) -> String {
+        let output = self.run(binary(), &format!("password shop{options}"));
+        assert!(output.status.success(), "{}", said(&output));
+        let new = std::fs::read_to_string(self.path("shop/password")).unwrap().trim().to_owned();
+        std::mem::replace(&mut self.password, new)
+    }
+
     /// Moves a host's folder to another place, and starts its server.
     fn start(&mut self, host: u8) {
         let home = self.path(&format!("host{host}"));
@@ -100,10 +109,14 @@ fn three_hosts_survive_a_new_password_the_loss_of_each_and_a_power_failure_that_
     }
     let mut shop = three_hosts(0);
     assert_eq!(shop.ask(2, 6379, "-n 15 set hello world"), "OK");
-    assert_eq!(shop.ask(2, 6379, "acl setuser default >new"), "OK");
-    assert_eq!(shop.ask(3, 6379, "config rewrite"), "OK");
-    shop.password = "new".to_owned();
-    assert_eq!([shop.ask(1, 6379, "config set requirepass new"), shop.ask(1, 6379, "config rewrite")], ["OK", "OK"]);
+    shop.kill(3);
+    let old = shop.change_password("");
+    assert_eq!([shop.ask(1, 6379, "ping"), shop.ask(2, 6379, &format!("auth {old}"))], ["PONG", "OK"]);
+    shop.change_password(" --end-old");
+    shop.start(3);
+    shop.await_health("3 nodes");
+    assert!((1..=3).all(|host| shop.ask(host, 6379, &format!("auth {old}")).starts_with("WRONGPASS")));
+    assert_eq!(shop.ask(1, 6379, "config rewrite"), "OK");
 
     assert!(std::fs::read_to_string(shop.path("host1/quorate.conf")).unwrap().contains("dir $CONFIG_DIR\n"));
     assert!(said(&shop.run(binary(), "status --tls --cacert shop/ca.crt #.1:6379")).contains("is a plain port"));

@@ -1,0 +1,119 @@
+//! `quorate password`: changes the password of a deployment that `quorate init` has set up, while clients go on.
+//!
+//! The new password is in a file before any node gets it. So after a failure at any step, the same command completes the change.
+
+use std::fs;
+use std::io::BufRead as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use quorate_resp::Reply;
+use quorate_stdx::file;
+use quorate_topology::{Address, Fault};
+
+use super::folder::{Access, create, read};
+use super::{PASSWORD, Plan, random_word};
+use crate::connection::NodeConnection;
+use crate::options::ConnectOptions;
+
+/// The password that is about to come into force.
+const NEXT: &str = "password.new";
+/// The limit for an answer. A change waits a moment for nodes that are down.
+const LIMIT: Duration = Duration::from_secs(10);
+
+#[derive(clap::Parser)]
+#[command(
+    name = "quorate password",
+    about = "Change the password of a deployment. The old one works until the next change, or until --end-old",
+    after_help = "Examples:\n  quorate password shop              makes a new password, and writes it to shop/password\n  \
+                  quorate password shop --end-old    when all applications have it"
+)]
+pub(crate) struct Options {
+    /// Folder that quorate init has written.
+    folder: PathBuf,
+    /// Read the new password from standard input (default: a random one).
+    #[arg(long)]
+    stdin: bool,
+    /// Make no new password, and end all but the one in the folder.
+    #[arg(long, conflicts_with = "stdin")]
+    end_old: bool,
+    /// Port of the applications on the hosts.
+    #[arg(long, default_value_t = 6379)]
+    port: u16,
+}
+
+pub(crate) async fn run(options: Options) -> Result<u8> {
+    let (folder, plan) = (&options.folder, Plan::read(&options.folder)?);
+    let (current, next) = (folder.join(PASSWORD), folder.join(NEXT));
+    let mut connection = connect(folder, &plan, options.port).await?;
+    if options.end_old {
+        ensure!(!next.exists(), "a change is not complete; run quorate password {} first", folder.display());
+        order(&mut connection, &["CONFIG", "SET", "requirepass", &plan.password]).await?;
+        // CONFIG SET does nothing for a value that the directive has already.
+        order(&mut connection, &["ACL", "SETUSER", "default", "resetpass", &format!(">{}", plan.password)]).await?;
+        println!("Only the password in {} works now. Open connections stay.", current.display());
+        return Ok(0);
+    }
+    let wanted = options.stdin.then(from_stdin).transpose()?;
+    if !next.exists() {
+        create(&next, &format!("{}\n", wanted.clone().unwrap_or_else(random_word)), Access::Owner)?;
+    }
+    let new = read(&next)?.trim_end_matches(['\r', '\n']).to_owned();
+    ensure!(
+        wanted.is_none_or(|wanted| wanted == new),
+        "a change to another password is not complete; finish it without --stdin"
+    );
+    let rules = [format!(">{}", plan.password), format!(">{new}")];
+    order(&mut connection, &["ACL", "SETUSER", "default", "resetpass", &rules[0], &rules[1]]).await?;
+    fs::rename(&next, &current)
+        .and_then(|()| file::sync_folder(folder))
+        .with_context(|| format!("can't write {}", current.display()))?;
+    println!(
+        "The new password is in {}. The old one works, too. When all applications have the new one, run:",
+        current.display()
+    );
+    println!("\n  quorate password {} --end-old", folder.display());
+    Ok(0)
+}
+
+fn from_stdin() -> Result<String> {
+    let line = std::io::stdin().lock().lines().next().transpose().context("can't read standard input")?;
+    let password = line.as_deref().unwrap_or_default().trim_start_matches('\u{feff}');
+    ensure!(!password.trim().is_empty(), "standard input has no password");
+    Ok(password.to_owned())
+}
+
+/// Logs in at the first host that answers.
+async fn connect(folder: &Path, plan: &Plan, port: u16) -> Result<NodeConnection> {
+    let encryption =
+        quorate_tls::Encryption { tls: plan.has_tls, cacert: Some(folder.join("ca.crt")), ..Default::default() };
+    let options = ConnectOptions {
+        user: None,
+        passwords: vec![plan.password.clone()],
+        limit: Duration::from_secs(2),
+        tls: encryption.outgoing()?,
+    };
+    let mut faults = Vec::new();
+    for host in &plan.seeds {
+        match NodeConnection::connect(&Address { host: host.name().into(), port }, &options).await {
+            Ok(connection) => return Ok(connection.with_limit(LIMIT)),
+            Err(fault @ Fault::Denied(_)) => {
+                faults.push(format!("{}: {fault} (is {PASSWORD} in the folder the present one?)", host.name()))
+            }
+            Err(fault) => faults.push(format!("{}: {fault}", host.name())),
+        }
+    }
+    bail!("no host can be used at port {port}, so nothing has changed. {}", faults.join("; "))
+}
+
+async fn order(connection: &mut NodeConnection, words: &[&str]) -> Result<()> {
+    let replies = connection.ask(&[words.to_vec()]).await.map_err(|fault| anyhow!("{fault}"));
+    match replies.as_deref() {
+        Ok([Reply::Error(error)]) => {
+            bail!("{}. Check quorate status, and run this again", String::from_utf8_lossy(error))
+        }
+        Ok(_) => Ok(()),
+        Err(error) => bail!("the host has failed: {error}. Run this again"),
+    }
+}
