@@ -5,7 +5,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use quorate_interop::{Make, Nodes, Server, Talk, await_that, free_port};
 
 const LIBRARY: &str = "#!lua name=shop\nredis.register_function('one', function() return 1 end)";
-const CHANGES: &str = "CONFIG SET maxmemory-samples 7 notify-keyspace-events Ex; ACL SETUSER app on >secret ~app:* +get (~x +set); ACL DELUSER old";
+const CHANGES: &str = "CONFIG SET maxmemory-samples 7 notify-keyspace-events Ex; \
+    ACL SETUSER app on >secret ~app:* +get (~x +set); ACL DELUSER old";
 
 fn has_changes(node: &Server) -> bool {
     node.ask("CONFIG GET maxmemory-samples; ACL USERS") == "[maxmemory-samples 7]; [app default]"

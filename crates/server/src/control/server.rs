@@ -16,7 +16,7 @@ use crate::control::cluster::Node;
 use crate::control::relay::Relay;
 use crate::control::replication::lease::LeaseDriver;
 use crate::control::replication::{Control, settings};
-use crate::control::shared_settings::Shared;
+use crate::control::shared_settings::state::Shared;
 use crate::control::sync_set::witness::Witness;
 use crate::control::sync_set::{self, SyncSetThread};
 use crate::data::clients::client::ClientId;

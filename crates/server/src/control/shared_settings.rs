@@ -5,17 +5,17 @@
 
 mod exchange;
 mod file;
+pub mod state;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::MutexGuard;
 use quorate_acl::{DEFAULT, Terms, User, Users};
-use quorate_config::shared::{Effect, Setting, SharedSettings, Subject};
-use quorate_config::{Change, Conditions, Config, Source, directives};
+use quorate_config::shared::{Effect, Setting, Subject};
+use quorate_config::{Change, Conditions, Config, directives};
 
 pub use self::file::Stored;
+use self::state::{Shared, State};
 use crate::control::apply;
 use crate::control::server::Server;
 use crate::data::clients::client::ClientId;
@@ -24,37 +24,6 @@ use crate::data::clients::users;
 use crate::data::published::Loading;
 use crate::os::clock::unix_now;
 use crate::os::log;
-
-/// The longest wait of a network thread for the file. After it, the change relies on the other nodes' disks.
-const SAVE_WAIT: Duration = Duration::from_millis(300);
-
-#[derive(Default)]
-pub struct Shared {
-    state: Mutex<State>,
-    /// Signals work for the thread that writes the file, and the end of that work.
-    file_signal: Condvar,
-}
-
-#[derive(Default)]
-struct State {
-    settings: SharedSettings,
-    /// The sources of this node's configuration.
-    sources: Vec<Source>,
-    /// The subjects whose lines the file lacks.
-    unsaved: BTreeSet<Subject>,
-    /// The file must be written anew.
-    is_outdated: bool,
-    /// The server has written or read its configuration or ACL file.
-    has_new_sources: bool,
-    is_saving: bool,
-    has_threads: bool,
-}
-
-impl State {
-    fn needs_saving(&self) -> bool {
-        !self.unsaved.is_empty() || self.is_outdated || self.has_new_sources
-    }
-}
 
 /// The value that a subject has with this configuration and these users.
 fn value_of(subject: &Subject, config: &Config, users: &Users) -> Vec<u8> {
@@ -163,37 +132,10 @@ impl Shared {
         lines
     }
 
-    /// Waits until the file has all changes, but not for a disk that hangs.
-    pub fn await_saved(&self) {
-        self.file_signal.wait_while_for(
-            &mut self.state.lock(),
-            |state| state.is_saving || state.needs_saving(),
-            SAVE_WAIT,
-        );
-    }
-
-    /// Must follow each command that writes or reads the configuration file or the ACL file.
-    pub fn on_new_sources(&self) {
-        let mut state = self.state.lock();
-        state.has_new_sources = !state.settings.is_empty();
-        self.file_signal.notify_all();
-    }
-
     /// The lines of all settings; `None` if they have this digest.
     pub fn lines_unless(&self, server: &Server, digest: u64) -> Option<Vec<Vec<u8>>> {
         let settings = &self.lock(server).settings;
         (settings.digest() != digest).then(|| settings.iter().map(|(setting, _)| setting.line()).collect())
-    }
-
-    /// The settings of the deployment that this node could not apply.
-    pub fn waiting(&self) -> Vec<Setting> {
-        let state = self.state.lock();
-        state
-            .settings
-            .iter()
-            .filter(|(_, effect)| *effect == Effect::Waiting)
-            .map(|(setting, _)| setting.clone())
-            .collect()
     }
 
     /// Puts in force those of `settings` that are new or still waiting. `own` is the client whose command does it.
