@@ -18,6 +18,7 @@ use crate::failover::election::Election;
 use crate::failover::health::HealthCheck;
 use crate::failover::isolation::Isolation;
 use crate::failover::manual::Manual;
+use crate::failover::quick::Quick;
 use crate::failover::restart::Restart;
 use crate::interface::{Consent, Input, LinkId, Output, ReplicaStatus, Timer};
 use crate::membership::identity::Membership;
@@ -92,6 +93,7 @@ pub struct Cluster {
     pub(crate) status: ReplicaStatus,
     pub(crate) health_check: HealthCheck,
     pub(crate) isolation: Isolation,
+    pub(crate) quick: Quick,
     pub(crate) balance: Balance,
     pub(crate) next_tick: Mono,
     /// When one of a few random nodes is pinged before its time.
@@ -162,6 +164,7 @@ impl Cluster {
             status: ReplicaStatus::default(),
             health_check: HealthCheck::default(),
             isolation: Isolation::default(),
+            quick: Quick::default(),
             balance: Balance::new(saved.balance, now.mono),
             next_tick: now.mono + TICK,
             next_question: now.mono + crate::bus::links::QUESTION_PERIOD,
@@ -582,8 +585,9 @@ impl Machine for Cluster {
         let election = self.election.wakes_at().map(|at| (at, Timer::Election));
         let stream = self.manual.wakes_at(self.now.mono).map(|at| (at, Timer::Stream));
         let isolation = self.isolation_wakes_at().map(|at| (at, Timer::Isolation));
+        let watch = self.quick.wakes_at().map(|at| (at, Timer::Watch));
         let tick = (self.next_tick, Timer::Tick);
-        [Some(tick), election, stream, isolation].into_iter().flatten().min_by_key(|(at, _)| *at)
+        [Some(tick), election, stream, isolation, watch].into_iter().flatten().min_by_key(|(at, _)| *at)
     }
 }
 
@@ -591,10 +595,12 @@ impl Cluster {
     fn on_timeout(&mut self) {
         // This comes first: writes must wait for a map that an earlier input has changed.
         self.tend_isolation();
+        self.tend_watches();
         if self.now.mono >= self.next_tick {
             let now = self.now.mono;
             self.banned.retain(|_, until| *until > now);
             let is_answered = self.tend_nodes();
+            self.watch_primary();
             self.tend_manual();
             self.look_for_orphans();
             self.tend_identity();
@@ -648,7 +654,8 @@ impl Cluster {
     }
 
     fn on_replication(&mut self, status: ReplicaStatus) {
-        self.status = status;
+        let offset = if self.keeps_offset(&status) { self.status.offset } else { status.offset };
+        self.status = ReplicaStatus { offset, ..status };
         if (status.has_history || self.myself().is_primary()) && self.data != DataOrigin::Primary {
             self.data = DataOrigin::Primary;
             self.is_conf_dirty = true;

@@ -42,6 +42,8 @@ pub struct Config {
     pub replicas: usize,
     /// `sync-replication`: imported slots wait until their source knows the new owner.
     pub is_durable: bool,
+    /// `cluster-quick-failover`: with durable writes, a silent primary is suspected long before the node timeout.
+    pub quick_failover: bool,
     pub vote_policy: VotePolicy,
     /// `cluster-balance`; `None` if it is off.
     pub balance: Option<BalanceSettings>,
@@ -113,6 +115,12 @@ pub enum Planted {
     IgnoresSeeds,
     /// Heartbeats don't report failed nodes, so a node that has missed the FAIL message never learns of the failure.
     TellsFailuresOnce,
+    /// A node counts its own standstill as the silence of a primary.
+    AccusesAfterPause,
+    /// Needless failovers don't make the nodes more patient.
+    NeverWaitsLonger,
+    /// A node that hears a suspected primary again says so only in its next heartbeats.
+    KeepsOldReports,
 }
 
 impl Default for Config {
@@ -134,6 +142,7 @@ impl Default for Config {
             shards: 3,
             replicas: 1,
             is_durable: false,
+            quick_failover: false,
             vote_policy: VotePolicy::Primary,
             balance: None,
             announce: Announce {
@@ -157,6 +166,10 @@ impl Config {
         cfg!(any(test, debug_assertions)) && self.planted == Some(bug)
     }
 
+    pub(crate) fn is_quick(&self) -> bool {
+        self.quick_failover && self.is_durable
+    }
+
     /// Time limit of an election: twice the node timeout, at least 2 s.
     pub(crate) fn election_timeout(&self) -> Duration {
         (self.node_timeout * 2).max(Duration::from_secs(2))
@@ -165,6 +178,9 @@ impl Config {
     /// Tick interval while nothing is under way: 1/20 of the node timeout, so that the timeout stays accurate, but at least 100 and
     /// at most 500 ms.
     pub(crate) fn calm_tick(&self) -> Duration {
+        if self.is_quick() {
+            return TICK;
+        }
         (self.node_timeout / 20).clamp(TICK, CALM_TICK)
     }
 

@@ -5,6 +5,7 @@ pub(crate) mod failure;
 pub(crate) mod health;
 pub(crate) mod isolation;
 pub(crate) mod manual;
+pub(crate) mod quick;
 pub(crate) mod replica_migration;
 pub(crate) mod restart;
 pub(crate) mod voters;

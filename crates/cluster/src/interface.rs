@@ -133,6 +133,8 @@ pub struct ReplicaStatus {
     /// How long no network thread has made progress. An idle thread counts as progress.
     pub rests_for: Duration,
     pub disk: DiskHealth,
+    /// Heartbeats wait until nodes.conf is written.
+    pub is_saving: bool,
     /// This node has `sync-replication`.
     pub is_durable: bool,
     /// With `sync-replication`: this node has all acknowledged writes, as far as it knows, or more of them than its primary.
@@ -311,4 +313,6 @@ pub enum Timer {
     Stream,
     /// A check whether this primary may be cut off.
     Isolation,
+    /// A look at a primary that owes an answer.
+    Watch,
 }

@@ -16,11 +16,12 @@ impl Config {
             found.extend(idle.map(|(name, _)| format!("{name} has no effect without {needed}")));
         };
         let (has_profile, usual) = (self.general.profile != Profile::None, Plain::default());
+        let is_quick = cluster.quick_failover && !has_profile;
         let (waits, has_witnesses) = (replication.min_sync_replicas > 0, !replication.witnesses.is_empty());
         check(
             "sync-replication yes",
             replication.sync,
-            &[("min-sync-replicas", waits), ("sync-witnesses", has_witnesses)],
+            &[("min-sync-replicas", waits), ("sync-witnesses", has_witnesses), ("cluster-quick-failover", is_quick)],
         );
         check(
             "appendonly yes",
@@ -31,6 +32,7 @@ impl Config {
         let of_cluster = [
             ("cluster-join", !cluster.join.is_empty()),
             ("cluster-vote", cluster.vote != Vote::Primary),
+            ("cluster-quick-failover", is_quick),
             ("cluster-balance", cluster.balance),
             ("cluster-databases", cluster.databases > 1),
         ];

@@ -31,6 +31,7 @@ const COMMON: Defaults = &[
     ("cluster-balance", "yes"),
     ("cluster-databases", "16"),
     ("cluster-node-timeout", "2000"),
+    ("cluster-quick-failover", "yes"),
     ("sync-replication", "yes"),
     ("save", ""),
     ("metrics-port", "9121"),

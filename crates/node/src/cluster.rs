@@ -141,6 +141,7 @@ impl ClusterPart {
             memory,
             rests_for,
             disk,
+            is_saving: self.own.0 > self.persisted,
             lacks_writes,
             syncs,
             followers,

@@ -36,6 +36,11 @@ mod passing {
     }
 
     #[test]
+    fn a_silent_primary_is_replaced_at_once_and_flapping_links_lose_nothing() {
+        assert_all_pass(seeds(8), |seed, is_traced| year::play(seed, &Plan::profile(seed), None, is_traced));
+    }
+
+    #[test]
     fn a_drained_primary_follows_the_node_that_has_once_replaced_it() {
         assert_eq!(year::play(293, &Plan::year(293), None, false).0, Ok(()));
     }
@@ -146,6 +151,20 @@ fn dead_nodes_that_keep_their_votes_are_caught() {
 #[test]
 fn seeds_that_found_a_second_cluster_are_caught() {
     is_caught_in_a_year(Bug::Cluster(InCluster::IgnoresSeeds), "a second cluster");
+}
+
+#[test]
+fn each_rule_that_keeps_quick_failovers_calm_is_needed() {
+    let bugs = [
+        (InCluster::AccusesAfterPause, "FreezeAll"),
+        (InCluster::NeverWaitsLonger, "Stutter"),
+        (InCluster::KeepsOldReports, "FlapReplicas"),
+    ];
+    for (bug, incident) in bugs {
+        assert_caught(Bug::Cluster(bug), 200, incident, |seed, bug| {
+            year::play(seed, &Plan::profile(seed), bug, false).0
+        });
+    }
 }
 
 fn is_caught_in_an_outage(bug: Bug, property: &str) {

@@ -84,6 +84,11 @@ impl World {
         if let Process::Server(server) = &self.hosts[host].process { Some(server) } else { None }
     }
 
+    /// The monotonic clock of the process on a host.
+    pub(crate) fn mono_at(&self, host: usize) -> quorate_stdx::Mono {
+        quorate_stdx::Mono(self.env.now - self.hosts[host].started)
+    }
+
     pub(crate) fn sentinel(&self, host: usize) -> Option<&Watcher> {
         if let Process::Sentinel(watcher) = &self.hosts[host].process { Some(watcher) } else { None }
     }

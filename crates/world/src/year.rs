@@ -4,6 +4,8 @@
 //! After each incident the cluster must become whole again: with every promised key, work for each node, and no dead node in any
 //! table. With durable writes, each acknowledged key is promised. Otherwise all are but those that were written around an accident.
 
+mod quick;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -44,13 +46,25 @@ pub(crate) enum Incident {
     HandOver,
     /// `quorate cluster del-node` of a replica. A new node takes its place.
     DeleteReplica,
+    /// A primary loses power, freezes, or is cut off in one direction or both. See `quick.rs` for this and the rest.
+    Silence,
+    /// The primary of a shard stands still several times.
+    Stutter,
+    /// All nodes stand still together.
+    FreezeAll,
+    /// The links between a primary and its replicas fail in turn.
+    FlapReplicas,
+    /// Any links fail and return.
+    FlapAll,
 }
 
-use Incident::{DeleteReplica, Grow, HandOver, LoseDisk, LosePower, LoseSeeds, NewAddress, Replace, Return, Shrink};
+use Incident::*;
 
 pub(crate) struct Plan {
     nodes: usize,
     is_durable: bool,
+    /// The nodes have the cluster's settings of `profile store`.
+    has_profile: bool,
     incidents: Vec<Incident>,
 }
 
@@ -62,14 +76,26 @@ impl Plan {
             [Grow, Grow, Grow, Shrink, Shrink, LoseDisk, NewAddress, Replace, Return, LoseSeeds, LosePower, LosePower];
         let incidents = (0..12).map(|_| kinds[dice.below(kinds.len() as u64) as usize]).collect();
         let nodes = if seed % 16 == 7 { 6 + dice.below(7) as usize } else { FEWEST_NODES };
-        Plan { nodes, is_durable: seed % 32 == 9, incidents }
+        Plan { nodes, is_durable: seed % 32 == 9, has_profile: false, incidents }
     }
 
     /// An operator's steps in a cluster with durable writes.
     pub(crate) fn maintenance(seed: u64) -> Plan {
         let mut dice = Rng::new(!seed);
         let incidents = (0..3).map(|_| [HandOver, DeleteReplica, Grow][dice.below(3) as usize]).collect();
-        Plan { nodes: 4 + dice.below(3) as usize, is_durable: true, incidents }
+        Plan { nodes: 4 + dice.below(3) as usize, is_durable: true, has_profile: false, incidents }
+    }
+
+    /// Silent primaries and flapping links in one or two shards of three copies.
+    pub(crate) fn profile(seed: u64) -> Plan {
+        let mut dice = Rng::new(!seed);
+        let kinds = [Silence, Silence, Stutter, FreezeAll, FlapReplicas, FlapAll, FlapAll, HandOver];
+        let incidents = (0..4).map(|_| kinds[dice.below(kinds.len() as u64) as usize]).collect();
+        Plan { nodes: if seed % 4 == 3 { 6 } else { 3 }, is_durable: true, has_profile: true, incidents }
+    }
+
+    fn copies(&self) -> usize {
+        if self.has_profile { 3 } else { 2 }
     }
 }
 
@@ -82,6 +108,8 @@ struct Year {
     backups: Vec<Option<Image>>,
     /// A dead node has returned as a spare replica. Only an empty node founds a shard, so there may be one too few.
     has_returned: bool,
+    /// The copies that each shard should have.
+    copies: usize,
 }
 
 pub(crate) fn play(seed: u64, plan: &Plan, bug: Option<Bug>, is_traced: bool) -> Outcome {
@@ -90,8 +118,14 @@ pub(crate) fn play(seed: u64, plan: &Plan, bug: Option<Bug>, is_traced: bool) ->
         node_timeout: Duration::from_secs(world.pick(&[2, 3, 5])),
         seeds: SEEDS,
         shards: 1,
+        replicas: plan.copies() - 1,
+        quick_failover: plan.has_profile,
         vote_policy: VotePolicy::Always,
-        balance: Some(BalanceSettings { replicas: Some(1), fewest_shards: Some(1), ..BalanceSettings::default() }),
+        balance: Some(BalanceSettings {
+            replicas: Some(plan.copies() - 1),
+            fewest_shards: Some(1),
+            ..BalanceSettings::default()
+        }),
         announce: Announce { port: PORT, bus_port: PORT, ..Config::default().announce },
         ..Config::default()
     };
@@ -102,7 +136,8 @@ pub(crate) fn play(seed: u64, plan: &Plan, bug: Option<Bug>, is_traced: bool) ->
     };
     let (is_durable, backlog) = (plan.is_durable, world.pick(&[4, 1000]));
     let settings = Settings { persistence, is_durable, backlog, cluster: Some(cluster), ..Settings::default() };
-    let mut year = Year { world, settings, members: Vec::new(), backups: Vec::new(), has_returned: false };
+    let mut year =
+        Year { world, settings, members: Vec::new(), backups: Vec::new(), has_returned: false, copies: plan.copies() };
     let result = year.play(plan);
     year.world.end(result)
 }
@@ -197,6 +232,7 @@ impl Year {
             }
             LosePower => return self.lose_power(any),
             HandOver | DeleteReplica => return self.maintain(incident, free),
+            Silence | Stutter | FreezeAll | FlapReplicas | FlapAll => return self.suffer_quickly(incident),
             Grow | Shrink | LoseSeeds => {}
         }
         Ok(())
@@ -315,7 +351,7 @@ impl Year {
         let defects = [
             (!primaries().all(is_shard), "a node without work, or a shard without a copy"),
             (primaries().any(|lead| lead.slots.len().abs_diff(share) > share / 5), "uneven shards"),
-            (!self.has_returned && primaries().count() < count / 2, "too few shards"),
+            (!self.has_returned && primaries().count() < count / self.copies, "too few shards"),
             (any(&|host| self.machine(host).info().voters != count), "a wrong number of voters"),
             (
                 self.settings.is_durable && any(&|host| !self.server(host).has_all_writes()),

@@ -428,6 +428,7 @@ impl Cluster {
     }
 
     fn on_pong(&mut self, sender: NodeId) {
+        self.end_watch(sender);
         let now = self.now;
         let node = self.node_mut(sender);
         node.pong_received = Some(now);
@@ -499,6 +500,9 @@ impl Cluster {
             }
             if !is_down {
                 self.note_reached(place, entry);
+            }
+            if is_down || entry.ping_sent != 0 {
+                self.watch(entry.node);
             }
         }
     }

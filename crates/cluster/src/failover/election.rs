@@ -138,6 +138,7 @@ impl Cluster {
         let may = by_hand
             || (primary.is_failed()
                 && !self.config.no_failover
+                && !self.must_be_patient(primary)
                 && (self.are_our_data_fresh() || self.has_best_copy_left(primary)));
         may && !primary.slots.is_empty()
     }
@@ -167,8 +168,11 @@ impl Cluster {
         let by_hand = self.may_start_by_hand();
         let rank = if by_hand { 0 } else { self.rank(primary) };
         let is_alone = self.rivals(primary).next().is_none();
+        // A report of the failure carries the final offset of its sender.
+        let has_reported = |rival: &Node| self.nodes[primary].reports.contains_key(&rival.id);
+        let is_best = self.config.is_quick() && rank == 0 && self.rivals(primary).all(has_reported);
         let turn = if by_hand { Duration::ZERO } else { TURN * self.count_failed_before(primary) };
-        let delay = turn + if by_hand || is_alone { Duration::ZERO } else { COMPARISON };
+        let delay = turn + if by_hand || is_alone || is_best { Duration::ZERO } else { COMPARISON };
         let random = Duration::from_micros(self.rng.below(FIXED_DELAY.as_micros() as u64));
         let offset = self.status.offset;
         self.announce(Event::ElectionDelayed { delay, rank, offset });
@@ -379,7 +383,8 @@ impl Cluster {
             return Err("its master is up");
         }
         // So the replicas of this primary hear of the winner before another one asks.
-        let is_soon = |at: Mono| now.since(at) < self.config.node_timeout * 2;
+        let pause = if self.config.is_quick() { FIRST_TIMEOUT / 2 } else { self.config.node_timeout * 2 };
+        let is_soon = |at: Mono| now.since(at) < pause;
         if node.voted.is_some_and(|(at, for_whom)| for_whom != header.sender && is_soon(at)) && !votes_twice {
             return Err("can't vote about this master so soon again");
         }

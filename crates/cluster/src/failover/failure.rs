@@ -96,7 +96,12 @@ impl Cluster {
         let is_silent = |node: &Node| node.is_fine() && !node.is_in_handshake() && node.silence(now) > timeout;
         let silent = places.iter().map(|place| self.nodes.at(*place)).filter(|node| is_silent(node));
         let silent: Vec<NodeId> = silent.map(|node| node.id).collect();
-        for &id in &silent {
+        self.suspect(&silent);
+    }
+
+    pub(crate) fn suspect(&mut self, silent: &[NodeId]) {
+        let now = self.now.mono;
+        for &id in silent {
             let node = self.node_mut(id);
             node.health = Health::Suspected;
             node.missed_at = Some(now);
@@ -106,7 +111,7 @@ impl Cluster {
         if !silent.is_empty() {
             self.spread_suspicion();
         }
-        for id in silent {
+        for &id in silent {
             self.fail_if_agreed(id);
         }
     }
@@ -173,8 +178,10 @@ impl Cluster {
 
     /// A node has answered: ends its suspicion or failure.
     pub(crate) fn note_alive(&mut self, id: NodeId) {
-        let (now, limit) = (self.now.mono, self.config.node_timeout * RETURN_TIMEOUTS);
-        let node = &self.nodes[id];
+        let (now, node, timeout) = (self.now.mono, &self.nodes[id], self.config.node_timeout);
+        // A quick election has ended long before. A replica that joins the sync set later must not start another.
+        let limit =
+            if self.config.is_quick() && !self.has_resigned(node) { timeout / 4 } else { timeout * RETURN_TIMEOUTS };
         match node.health {
             Health::Fine => return,
             Health::Suspected => self.announce(Event::NoLongerSuspected(id)),
@@ -193,6 +200,8 @@ impl Cluster {
         node.missed_at = None;
         self.note_changed();
         self.has_news |= was_failed;
+        self.is_map_dirty |= was_failed && self.config.is_quick();
+        self.withdraw_suspicion(id);
     }
 
     fn note_changed(&mut self) {

@@ -10,6 +10,8 @@
 //! failover gains nothing, and a failed primary would stop the other shards, too. It holds new writes back from then on, because it
 //! may be unable to store the news of its successor. A replica with a bad disk asks for votes after all others.
 //!
+//! With `cluster-quick-failover`, neither waits for the node timeout.
+//!
 //! **The node restarted with less data than one of its replicas**; see `restart`.
 //!
 //! **The node was elected without all acknowledged writes** (`sync-replication`). The sync set has other voters than the
@@ -49,9 +51,14 @@ pub(crate) struct HealthCheck {
 }
 
 impl Cluster {
+    /// How long this node hopes that its own fault passes, once it is known.
+    fn own_patience(&self) -> Duration {
+        if self.config.is_quick() { Duration::ZERO } else { self.config.node_timeout }
+    }
+
     /// `rests_for`: how long no network thread has made progress.
     pub(crate) fn note_rest(&mut self, rests_for: Duration) {
-        let hangs = rests_for >= self.config.node_timeout.max(SHORTEST);
+        let hangs = rests_for >= self.own_patience().max(SHORTEST);
         if hangs == self.health_check.hangs {
             return;
         }
@@ -79,7 +86,7 @@ impl Cluster {
         self.health_check.stopped_since = since;
         let is_successor = |node: &Node| node.is_fine() && node.offset > 0 && !node.has_bad_disk();
         // A replica without a link may be too old to take over. But the one that takes over ends its link.
-        let gives_up = since.is_some_and(|since| now.since(since) >= self.config.node_timeout)
+        let gives_up = since.is_some_and(|since| now.since(since) >= self.own_patience())
             && self.myself().leads_shard()
             && (self.status.followers.count > 0 || self.health_check.gives_up)
             && self.able_replicas(self.me).any(is_successor);

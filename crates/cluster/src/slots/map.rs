@@ -24,6 +24,8 @@ pub struct Map {
     held: Slots,
     /// Imported slots by migration.
     imports: BTreeMap<TransferId, Slots>,
+    /// The nodes that count as failed; only with `cluster-quick-failover`.
+    failed: Vec<u16>,
     /// This node.
     me: u16,
     /// The primary that this node follows.
@@ -101,6 +103,7 @@ impl Map {
         let moving = |slots: &BTreeMap<u16, NodeId>| {
             slots.iter().filter(|_| leads).filter_map(|(&slot, node)| Some((slot, place(*node)?))).collect()
         };
+        let failed = cluster.nodes.iter().filter(|node| cluster.config.is_quick() && node.is_failed());
         Map {
             is_ok: cluster.is_ok(),
             may_serve: cluster.is_ok() || cluster.state.lacks_only_coverage,
@@ -110,6 +113,7 @@ impl Map {
             importing: moving(&cluster.importing),
             held: cluster.held(),
             imports: cluster.imports.iter().map(|(id, import)| (*id, import.slots.clone())).collect(),
+            failed: failed.filter_map(|node| place(node.id)).collect(),
             me: place(cluster.id()).expect("we know ourselves"),
             primary: cluster.myself().primary().and_then(place),
         }
@@ -121,6 +125,11 @@ impl Map {
 
     pub fn other_nodes(&self) -> impl Iterator<Item = &NodeEndpoint> {
         self.nodes.iter().enumerate().filter(|(index, _)| *index != usize::from(self.me)).map(|(_, node)| node)
+    }
+
+    /// The nodes whose replies are not worth a wait once they have lost their slots. Without its lease, such a node commits nothing.
+    pub fn failed_nodes(&self) -> impl Iterator<Item = &NodeEndpoint> {
+        self.failed.iter().filter_map(|index| self.nodes.get(usize::from(*index)))
     }
 
     /// Whether this node or its primary has `slot`.

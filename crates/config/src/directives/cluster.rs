@@ -76,6 +76,8 @@ pub struct Cluster {
     pub endpoint: EndpointKind,
     /// `cluster-vote`
     pub vote: Vote,
+    /// `cluster-quick-failover`
+    pub quick_failover: bool,
     /// `cluster-balance`: the cluster gives its nodes their work by itself.
     pub balance: bool,
     /// `cluster-balance-by`
@@ -115,6 +117,7 @@ impl Default for Cluster {
             slot_stats: SlotStats::default(),
             endpoint: EndpointKind::Ip,
             vote: Vote::Primary,
+            quick_failover: false,
             balance: false,
             balance_by: BalanceBy::Slots,
         }
@@ -546,6 +549,9 @@ pub(super) static TABLE: &[Spec] = &[
         .means(
             "When this node votes in failovers: while it has slots, also as a replica, or as a witness without data.",
         ),
+    switch("cluster-quick-failover", |c| c.cluster.quick_failover, |c, on| c.cluster.quick_failover = on)
+        .ours()
+        .means("Replace a silent primary within a fraction of a second, without the node timeout. It needs `sync-replication`."),
     switch("cluster-balance", |c| c.cluster.balance, |c, on| c.cluster.balance = on)
         .ours()
         .means("Let the cluster give this node its role and its slots."),

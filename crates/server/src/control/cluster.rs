@@ -344,6 +344,10 @@ impl Inner {
     fn tell_status(&mut self, server: &Server) {
         let (now, config, counts) = (server.now(), server.config.load(), &server.control.counts);
         let lacks_writes = server.commit_point.is_on() && server.commit_point.leadership().lacks_writes(now.mono);
+        let rests_for = match config.cluster.quick_failover && config.replication.sync {
+            true => server.progress().is_stuck_for(now.mono, crate::os::process::processor_time),
+            false => server.progress().rests_for(now.mono),
+        };
         let facts = Facts {
             state: server.node_state(),
             streamed_at: Some(server.streamed_at.load(Ordering::Relaxed)).filter(|at| *at > 0).map(Mono),
@@ -354,7 +358,7 @@ impl Inner {
             has_all_writes: server.sync_set.as_ref().is_some_and(|set| set.is_member()),
             lacks_writes,
             memory: memory_use(server),
-            rests_for: server.progress().rests_for(now.mono),
+            rests_for,
             disk: disk_health(server),
             syncs: counts.full.load(Ordering::Relaxed) + counts.partial.load(Ordering::Relaxed),
             followers: isolation::followers(server),

@@ -252,6 +252,12 @@ pub fn recent_cpu_time() -> CpuTime {
     last.get_or_insert_with(|| (Instant::now(), cpu_time(false))).1
 }
 
+/// The same, in and outside of the kernel together.
+pub fn processor_time() -> Duration {
+    let CpuTime { system, user } = recent_cpu_time();
+    system + user
+}
+
 /// Resident set size of this process in bytes.
 pub fn resident_bytes() -> u64 {
     let text = fs::read_to_string("/proc/self/statm").unwrap_or_default();

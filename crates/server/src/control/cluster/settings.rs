@@ -28,6 +28,7 @@ pub(super) fn of(config: &Config) -> Settings {
         shards: cluster.shards.into(),
         replicas: cluster.replicas.into(),
         is_durable: config.replication.sync,
+        quick_failover: cluster.quick_failover,
         vote_policy: match cluster.vote {
             Vote::Primary => VotePolicy::Primary,
             Vote::Always => VotePolicy::Always,

@@ -149,6 +149,15 @@ impl Topology {
         !self.primaries.is_empty() && !self.owners.contains(&NOBODY)
     }
 
+    /// Whether the cluster has found a node failed.
+    pub fn has_failed(&self, node: &Target) -> bool {
+        self.map
+            .iter()
+            .flat_map(|map| map.failed_nodes())
+            .filter_map(address_of)
+            .any(|failed| *node == Target::At(failed))
+    }
+
     /// All nodes of the cluster but this one.
     pub fn other_nodes(&self) -> Vec<Address> {
         self.map.iter().flat_map(|map| map.other_nodes()).filter_map(address_of).collect()

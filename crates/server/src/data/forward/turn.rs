@@ -293,7 +293,10 @@ impl Worker {
                     link.wire.send(0, &Message::Ping);
                 }
                 link.liveness.set_stranded(now, is_busy && is_replaced);
-                link.health = link.liveness.health(now, limits, is_replaced);
+                link.health = match is_busy && is_replaced && links.topology.has_failed(&link.target) {
+                    true => Health::Dead,
+                    false => link.liveness.health(now, limits, is_replaced),
+                };
                 failed.extend((link.health == Health::Dead).then_some((index, "the other node is silent")));
             }
         }

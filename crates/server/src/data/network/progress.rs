@@ -18,6 +18,8 @@ pub const TIMEOUT: Duration = Duration::from_secs(1);
 pub const SCRIPT_MAX: Duration = Duration::from_secs(60);
 /// Time without a step after which a thread gets no new connections, if another thread makes progress.
 const BUSY: Duration = Duration::from_millis(500);
+/// A process computes if it uses one in so many parts of the time. It may have to share its processor.
+const COMPUTING_SHARE: u32 = 16;
 /// How often to check while a thread is at work.
 const SOON: Duration = Duration::from_millis(100);
 /// How often to check while all threads idle.
@@ -47,6 +49,8 @@ struct Thread {
 pub struct Progress {
     threads: Vec<Thread>,
     looked_at: Mono,
+    /// When the process was last seen to compute while no thread took a step, and its processor time then.
+    computed: Option<(Mono, Duration)>,
 }
 
 impl Progress {
@@ -74,6 +78,22 @@ impl Progress {
         self.threads.iter().map(|thread| now.since(thread.moved_at)).min().unwrap_or_default()
     }
 
+    /// Like [`Progress::rests_for`], but a long command that computes counts as progress, for up to [`SCRIPT_MAX`].
+    pub fn is_stuck_for(&mut self, now: Mono, processor_time: impl FnOnce() -> Duration) -> Duration {
+        let rest = self.rests_for(now);
+        if rest < SOON || rest >= SCRIPT_MAX {
+            self.computed = None;
+            return rest;
+        }
+        let used = processor_time();
+        let (at, before) = *self.computed.get_or_insert((now, used));
+        if used.saturating_sub(before) >= now.since(at).max(SOON) / COMPUTING_SHARE {
+            self.computed = Some((now, used));
+            return Duration::ZERO;
+        }
+        now.since(at)
+    }
+
     pub fn hangs(&self, now: Mono) -> bool {
         self.rests_for(now) >= TIMEOUT
     }
@@ -90,6 +110,19 @@ impl Progress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_thread_that_computes_is_not_stuck_and_one_that_sleeps_is() {
+        for (percent, expected) in [(30, false), (1, true)] {
+            let (mut progress, mut longest) = (Progress::default(), Duration::ZERO);
+            for tenth in 0..30 {
+                let now = Mono(tenth * 100_000);
+                progress.look(now, [Pace { steps: 1, idles: false }].into_iter());
+                longest = longest.max(progress.is_stuck_for(now, || Duration::from_millis(tenth * percent)));
+            }
+            assert_eq!(longest >= TIMEOUT, expected, "{percent} %");
+        }
+    }
 
     fn at(millis: u64) -> Mono {
         Mono(millis * 1000)
