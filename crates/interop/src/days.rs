@@ -8,7 +8,7 @@
 //! | `directives.rs`, `dataset.rs`, `clients.rs` | the configuration, the data and the load that the settings mean |
 //! | `site.rs` | the operator's means: start, stop, tools, waiting |
 //! | `planned.rs`, `membership.rs`, `restore.rs`, `accidents.rs` | the steps |
-//! | `checks.rs`, `oracles.rs` | observe the deployment, and judge the observations |
+//! | `checks.rs`, `survival.rs`, `oracles.rs` | observe the deployment, and judge the observations |
 //! | `play.rs`, `shrink.rs` | play one day, and make a failed one smaller |
 //!
 //! The model, the oracles, the drawing and the shrinking are pure functions.
@@ -29,6 +29,7 @@ mod play;
 mod restore;
 mod shrink;
 mod site;
+mod survival;
 
 pub use day::{Action, Day, Setting, Step};
 pub use draw::{Restrictions, draw, seed_of_commit, tally};

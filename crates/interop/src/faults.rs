@@ -7,6 +7,7 @@
 //! them. `journal.rs` records all that as shell commands. The Jepsen test and the operator days use these, too.
 //!
 //! `suite.rs` measures the faults in `cases.rs` with the clients of `written.rs`, and `table.rs` prints the results.
+//! `pauses.rs` does the same for a deployment with a profile, and `load.rs` takes its processor time.
 
 mod cases;
 pub(crate) mod deployment;
@@ -18,17 +19,21 @@ mod hosts;
 pub(crate) mod journal;
 mod lan;
 mod latency;
+mod load;
+mod pauses;
 mod suite;
 mod table;
 mod written;
 
 pub use cases::{CLUSTER_CASES, Case, SENTINEL_CASES};
 pub use deployment::Topology;
+pub use disk::Disk;
 pub use hardware::SlowDisk;
 pub use lan::Lan;
 pub(crate) use lan::run as run_program;
+pub use pauses::{Failure, Pause, Trial, measure_pause};
 pub use suite::{Plan, Row, run};
-pub use table::{growth_table, table};
+pub use table::{growth_table, pause_table, table};
 
 /// Whether this process can create hosts; if not, prints the reason.
 pub fn are_possible() -> bool {

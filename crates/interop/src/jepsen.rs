@@ -35,7 +35,7 @@ use crate::faults::deployment::{Deployment, Layout, Program};
 use crate::router::Discovery;
 
 /// The `plain-port` of each server, which has a host of its own.
-const PLAIN_PORT: u16 = 6380;
+const PLAIN_PORT: u16 = crate::faults::deployment::SERVER_PORT + crate::faults::deployment::PLAIN_OFFSET;
 
 #[derive(Debug, Clone)]
 pub struct Plan {
@@ -119,8 +119,8 @@ pub fn run(plan: &Plan, seed: u64) -> Result<Run, String> {
     if plan.faults.contains(&Fault::Migration) && plan.topology != Topology::Cluster {
         return Err("migration needs --topology cluster".to_owned());
     }
-    if plan.spans && (plan.topology != Topology::Cluster || plan.server.is_some()) {
-        return Err("--plain needs --topology cluster, and a server of Quorate".to_owned());
+    if plan.spans && (!plan.topology.is_cluster() || plan.server.is_some()) {
+        return Err("--plain needs a cluster, and a server of Quorate".to_owned());
     }
     if plan.planted.is_some() && !plan.spans {
         return Err("--plant needs --plain".to_owned());
@@ -168,7 +168,7 @@ fn layout(plan: &Plan) -> Layout {
         has_disks: plan.has_disks,
         lines: format!("repl-diskless-sync-delay 0\nrepl-ping-replica-period 1\nrepl-timeout 5\n{disks}{plain}"),
         failover_timeout: Duration::from_secs(3),
-        ..Layout::new(plan.topology, program, Duration::from_secs(1))
+        ..Layout::new(plan.topology, program, Duration::from_secs(if plan.topology.has_profile() { 2 } else { 1 }))
     }
 }
 

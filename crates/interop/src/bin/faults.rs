@@ -4,8 +4,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
-use clap::{Args, Parser};
-use quorate_interop::faults::{CLUSTER_CASES, Case, Plan, Row, SENTINEL_CASES, are_possible, growth_table, run, table};
+use clap::{Args, Parser, ValueEnum as _};
+use quorate_interop::faults::{
+    CLUSTER_CASES, Case, Failure, Plan, Row, SENTINEL_CASES, Trial, are_possible, growth_table, measure_pause,
+    pause_table, run, table,
+};
 use quorate_interop::jobs::in_parallel;
 
 /// Test Sentinel or Cluster under real network faults. Each node gets a temporary network namespace.
@@ -35,6 +38,58 @@ enum Options {
         #[command(flatten)]
         common: Common,
     },
+    /// Measure the pause of writes in a deployment with `profile store`.
+    Profile(Profile),
+}
+
+#[derive(Args)]
+struct Profile {
+    /// Failures to play.
+    #[arg(default_values = ["power-off", "freeze", "partition", "mute", "deaf", "silent-replica", "hung-disk"])]
+    failures: Vec<Failure>,
+    /// Use nine nodes in three shards, and not three nodes in one.
+    #[arg(long)]
+    three_shards: bool,
+    /// Round trip between two hosts, in milliseconds.
+    #[arg(long, value_name = "MS", default_value_t = 0)]
+    round_trip: u64,
+    /// Let no client write for this time before the failure.
+    #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+    idle: u64,
+    /// Duration of busy and cpu-limit, in seconds.
+    #[arg(long, default_value_t = 1200)]
+    seconds: u64,
+    /// Number of runs of each failure.
+    #[arg(long, default_value_t = 10)]
+    runs: usize,
+    /// Number of runs at the same time. Too many of them starve each other.
+    #[arg(long, default_value_t = 1)]
+    jobs: usize,
+}
+
+/// Plays the failures, and prints the table. Returns whether all runs have ended without a lost write.
+fn measure_pauses(options: &Profile) -> bool {
+    let trial = Trial {
+        has_three_shards: options.three_shards,
+        round_trip: Duration::from_millis(options.round_trip),
+        idleness: Duration::from_secs(options.idle),
+        load_for: Duration::from_secs(options.seconds),
+    };
+    let play = |failure: &Failure| {
+        let name = failure.to_possible_value().map_or_else(String::new, |value| value.get_name().to_owned());
+        let runs = in_parallel(options.jobs, (1..=options.runs).collect(), |number| {
+            let pause = measure_pause(*failure, &trial);
+            eprintln!(
+                "{name}, run {number}: {}",
+                pause.as_ref().map_or_else(|why| format!("FAILED {why}"), |pause| format!("{pause:?}"))
+            );
+            pause.ok()
+        });
+        (name, Vec::from_iter(runs.into_iter().flatten()))
+    };
+    let failures = Vec::from_iter(options.failures.iter().map(play));
+    print!("{}", pause_table(&failures));
+    failures.iter().all(|(_, runs)| runs.len() == options.runs && runs.iter().all(|run| run.lost == 0))
 }
 
 #[derive(Args)]
@@ -102,6 +157,7 @@ fn main() -> ExitCode {
             println!("three primaries with a replica each");
             measure(&CLUSTER_CASES, &faults, node_timeout, &common)
         }
+        Options::Profile(options) => measure_pauses(&options),
     };
     if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }

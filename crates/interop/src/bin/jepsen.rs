@@ -56,8 +56,15 @@ struct Options {
 
 /// The other topologies are those of the operator days.
 fn topologies() -> impl TypedValueParser<Value = Topology> {
-    let all =
-        [Topology::Replication, Topology::Sentinel, Topology::RedisSentinel, Topology::TwoNodes, Topology::Cluster];
+    let all = [
+        Topology::Replication,
+        Topology::Sentinel,
+        Topology::RedisSentinel,
+        Topology::TwoNodes,
+        Topology::Cluster,
+        Topology::Store,
+        Topology::StoreShards,
+    ];
     PossibleValuesParser::new(all.iter().filter_map(Topology::to_possible_value))
         .try_map(|name| Topology::from_str(&name, false))
 }

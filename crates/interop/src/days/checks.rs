@@ -115,12 +115,17 @@ impl Site {
         if let Some(violation) = self.await_status(Truth::Healthy, &entry)? {
             // The report is wrong only if the deployment really works.
             self.heal()?;
-            let write = |tag: &String| (tag.clone(), vec![words(&format!("SET {tag}probe 1"))]);
-            self.wait("the deployment takes writes", |site| site.query(&TAGS.iter().map(write).collect::<Vec<_>>()))?;
+            self.wait("the deployment takes writes", Site::probe)?;
             let is_still_wrong = self.await_status(Truth::Healthy, &entry)?.is_some();
             self.violations.extend(is_still_wrong.then_some(violation));
         }
         self.heal()
+    }
+
+    /// Writes to each shard.
+    pub(super) fn probe(&self) -> Result<(), String> {
+        let write = |tag: &String| (tag.clone(), vec![words(&format!("SET {tag}probe 1"))]);
+        self.query(&TAGS.iter().map(write).collect::<Vec<_>>()).map(drop)
     }
 
     /// Waits until `quorate status` tells the truth. Returns the violation if it never does.

@@ -16,7 +16,6 @@ use quorate_client::{Client, Reply};
 
 use super::dataset::{SCANNED, TAGS, key, words};
 use super::day::Setting;
-use super::directives::PLAIN_PORT;
 use super::model::Model;
 use super::oracles::{Notice, Write};
 use crate::faults::deployment::Deployment;
@@ -298,7 +297,7 @@ impl Player {
         {
             address = directory.resolve(host, port)?;
         }
-        address.set_port(PLAIN_PORT);
+        address.set_port(address.port() + crate::faults::deployment::PLAIN_OFFSET);
         Some(address)
     }
 

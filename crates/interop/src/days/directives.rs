@@ -7,11 +7,10 @@ use super::dataset::CACHE_BYTES;
 use super::day::Setting::{self, *};
 use super::model::Model;
 use crate::deployment::NAME;
-use crate::faults::deployment::{Role, SENTINEL_PORT, SERVER_PORT};
+use crate::faults::deployment::{PLAIN_OFFSET, Role};
 
 /// The user of clients and tools, if there are several users.
 pub(super) const ADMIN: &str = "admin";
-pub(super) const PLAIN_PORT: u16 = 6400;
 pub(super) const SENTINEL_PASSWORD: &str = "password-of-sentinels";
 /// The directive `timeout`.
 pub(super) const IDLE: Duration = Duration::from_secs(2);
@@ -33,6 +32,7 @@ pub(super) struct Process<'a> {
     /// Whether it runs the last release, which lacks some directives.
     pub(super) is_released: bool,
     pub(super) name: &'a str,
+    pub(super) port: u16,
     pub(super) password: &'a str,
     /// The folder with the certificates.
     pub(super) folder: &'a Path,
@@ -64,6 +64,8 @@ impl Process<'_> {
         }
         lines.extend(model.settings.iter().filter_map(|setting| {
             Some(match setting {
+                // production.md: the nodes trust each other by their secret.
+                Password if model.topology.has_profile() && is_clustered => format!("requirepass {password}"),
                 Password => format!("requirepass {password}\nmasterauth {password}"),
                 Users => self.users(is_clustered),
                 SentinelPassword if self.is_quorate && !self.is_released && model.needs_login_at_sentinels() => {
@@ -73,8 +75,8 @@ impl Process<'_> {
                     format!("cluster-announce-hostname {name}\ncluster-preferred-endpoint-type hostname")
                 }
                 Names => format!("replica-announce-ip {name}"),
-                PlainClient if model.has_tls() => format!("plain-tls-port {PLAIN_PORT}"),
-                PlainClient => format!("plain-port {PLAIN_PORT}"),
+                PlainClient if model.has_tls() => format!("plain-port 0\nplain-tls-port {}", self.port + PLAIN_OFFSET),
+                PlainClient => format!("plain-port {}", self.port + PLAIN_OFFSET),
                 Databases if is_clustered => "cluster-databases 16".to_owned(),
                 LongLeaseWait => "primary-lease-wait 90".to_owned(),
                 Maxmemory => "maxmemory 100mb\nmaxmemory-policy allkeys-lru".to_owned(),
@@ -137,7 +139,7 @@ impl Process<'_> {
 
     /// tls.md. TLS gets the usual port, so that all addresses are the same with and without it.
     fn of_tls(&self) -> Option<String> {
-        let port = if self.role == Role::Sentinel { SENTINEL_PORT } else { SERVER_PORT };
+        let port = self.port;
         let plain = if self.model.has(TlsBesidePlain) { port + 1 } else { 0 };
         let bus =
             if self.model.topology.is_cluster() && self.role != Role::Separate { "\ntls-cluster yes" } else { "" };

@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use quorate_stdx::Rng;
 
 use super::day::{Action, Day, Setting, Step, name};
-use super::model::{ALTERNATIVES, Model};
+use super::model::{ALTERNATIVES, Model, OF_PROFILE};
 use crate::faults::Topology;
 
 /// Attempts to draw a day, or a step, before the restrictions count as impossible.
@@ -115,13 +115,20 @@ fn percent(setting: Setting, has_pressure: bool) -> u64 {
 
 fn deployment(rng: &mut Rng, restrictions: &Restrictions) -> Option<Model> {
     let topologies = if restrictions.topology.is_empty() { Topology::value_variants() } else { &restrictions.topology };
-    // Clusters have more kinds of steps, so they are drawn twice as often.
-    let weighted = |topology: &Topology| {
-        vec![*topology; 1 + usize::from(matches!(topology, Topology::Cluster | Topology::JoinedCluster))]
+    let weighted = |topology: &Topology| match topology {
+        // production.md recommends it.
+        Topology::Store => vec![*topology; 4],
+        // Clusters have more kinds of steps.
+        Topology::Cluster | Topology::JoinedCluster | Topology::StorePairs => vec![*topology; 2],
+        _ => vec![*topology],
     };
     let topology = one_of(rng, &topologies.iter().flat_map(weighted).collect::<Vec<_>>());
-    let needed = (topology == Topology::Witness).then_some(Setting::Durable);
-    let mut model = Model::new(topology, restrictions.with.iter().copied().chain(needed).collect());
+    let needed: &[Setting] = match topology {
+        Topology::Witness => &[Setting::Durable],
+        _ if topology.has_profile() => &OF_PROFILE,
+        _ => &[],
+    };
+    let mut model = Model::new(topology, restrictions.with.iter().chain(needed).copied().collect());
     if model.conflict().is_some() || restrictions.without.iter().any(|setting| model.has(*setting)) {
         return None;
     }

@@ -15,7 +15,9 @@ impl Site {
         // A new machine does not inherit the address of the one that has left this host.
         if self.deployment.data(host).exists() {
             self.deployment.remove_files(host, |_| true)?;
-            self.deployment.renumber(host)?;
+            if self.model.topology != Topology::StorePairs {
+                self.deployment.renumber(host)?;
+            }
         }
         self.configure(host, primary)?;
         Ok(host)
@@ -152,6 +154,10 @@ impl Site {
 
     /// durable.md: a primary needs its replica before it can take writes. Otherwise the slots may come first.
     pub(super) fn add_shard(&mut self, step: Step) -> Done {
+        if self.model.topology.has_profile() {
+            // production.md: three further hosts become a shard.
+            return (0..self.model.copies()).try_for_each(|_| self.add_replica(0));
+        }
         let primary = self.provide(Role::Server, 0)?;
         self.start(&[primary])?;
         let (new, entry) = (self.deployment.endpoint(primary), self.entry(primary));
@@ -164,6 +170,9 @@ impl Site {
 
     /// The primary leaves first, and its replica follows another one until it leaves, too.
     pub(super) fn remove_shard(&mut self, step: Step) -> Done {
+        if self.model.topology.has_profile() {
+            return (0..self.model.copies()).try_for_each(|_| self.remove_node(step));
+        }
         let pairs = self.pairs()?;
         let (primary, replica) = step.choose(&pairs).ok_or_else(|| "no shard has exactly one replica".to_owned())?;
         self.remove(primary)?;

@@ -16,6 +16,8 @@ pub(super) const ALTERNATIVES: [&[Setting]; 5] = [
     &[Delay, LongDelay],
     &[SomeReleased, AllReleased, SomeRedis, SomeValkey],
 ];
+/// production.md: what `profile store` switches on.
+pub(super) const OF_PROFILE: [Setting; 4] = [Durable, Always, VotingReplicas, PlainClient];
 const PERSISTENCE: &[Setting] = ALTERNATIVES[0];
 const BUILDS: &[Setting] = ALTERNATIVES[4];
 
@@ -75,7 +77,7 @@ pub(super) fn spare_hosts(day: &Day) -> usize {
     let needs = day.steps.iter().map(|step| {
         model.apply(*step);
         let meanwhile = step.action == ReplaceNode || step.action == Restore && day.topology.is_cluster();
-        model.extra_servers + 2 * usize::from(model.has_extra_shard) + usize::from(meanwhile)
+        model.extra_servers + model.copies() * usize::from(model.has_extra_shard) + usize::from(meanwhile)
     });
     needs.max().unwrap_or(0)
 }
@@ -127,6 +129,12 @@ impl Model {
 
     fn has_three_copies(&self) -> bool {
         matches!(self.topology, Topology::Replication | Topology::Sentinel | Topology::RedisSentinel)
+            || self.topology.has_profile()
+    }
+
+    /// The servers of a shard.
+    pub(super) fn copies(&self) -> usize {
+        2 + usize::from(self.has_three_copies())
     }
 
     /// Why the settings don't fit together; `None` if they do.
@@ -150,6 +158,10 @@ impl Model {
             (self.has(Cache) && self.has(Maxmemory), "a cache has its own maxmemory"),
             (self.has(Cache) && self.has(Expiries), "a cache may evict each key with an expiry"),
             (self.has(Cache) && self.has(SlowLoad), "a cache has too many keys for a delay after each"),
+            (
+                topology.has_profile() && !OF_PROFILE.iter().all(|setting| self.has(*setting)),
+                "the profile has these settings",
+            ),
             (topology == Topology::Witness && !self.has(Durable), "a witness serves durable writes"),
             (self.has(VotingReplicas) && !topology.is_cluster(), "only a cluster has voting replicas"),
             (self.has(SentinelPassword) && topology.discovery() != Discovery::Sentinels, "there are no Sentinels"),
@@ -184,11 +196,14 @@ impl Model {
         match action {
             AddNode => self.extra_servers < if topology == Topology::SmallCluster { 1 } else { 2 },
             RemoveNode => self.extra_servers > 0,
-            AddShard => is_by_hand && !self.has_extra_shard,
+            AddShard => (is_by_hand || topology == Topology::Store) && !self.has_extra_shard,
             RemoveShard => self.has_extra_shard,
             MoveReplica | Rebalance => is_by_hand,
             ChangePassword => self.has(Password),
             ChangeCertificate => self.has_tls(),
+            ChangePersistence => !topology.has_profile(),
+            // The day gives no machine with two nodes another address.
+            NewAddress | NewAddresses if topology == Topology::StorePairs => false,
             SwitchDurable => self.after(action).conflict().is_none(),
             // The new cluster gets the shape of the first.
             Restore => !topology.is_cluster() || self.extra_servers == 0 && !self.has_extra_shard,

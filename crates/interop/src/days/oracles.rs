@@ -27,6 +27,8 @@ pub enum Oracle {
     Copies,
     /// `quorate status` tells the truth.
     Status,
+    /// While `quorate status` reports health, writes go on without any one machine.
+    Survival,
     /// No process crashes, and none grows without bounds.
     Process,
     /// A cache evicts only what its writes need, and `maxmemory` bounds its resident memory.

@@ -1,12 +1,16 @@
 //! Starts a deployment, restarts it, and changes its configuration, as the manual says.
 
+use quorate_client::Reply;
+
+use super::clients::LIMITS;
 use super::day::{Setting, Step, Target};
 use super::directives::{SENTINEL_PASSWORD, persistence};
 use super::site::{Done, Site};
 use crate::deployment::NAME;
 use crate::faults::Topology;
-use crate::faults::deployment::{Program, Role};
+use crate::faults::deployment::{PLAIN_OFFSET, Program, Role};
 use crate::faults::health::Shards;
+use crate::faults::journal::quoted;
 use crate::router::Discovery;
 
 impl Site {
@@ -207,6 +211,9 @@ impl Site {
     /// users.md: both passwords are valid until everyone uses the new one.
     pub(super) fn change_password(&mut self) -> Done {
         let new = format!("{}-again", self.password);
+        if self.model.topology.has_profile() {
+            return self.change_shared_password(new);
+        }
         let (sentinels, servers) = self.sentinels_and_others();
         servers.iter().try_for_each(|host| self.order(*host, &format!("ACL SETUSER default >{new}")))?;
         servers.iter().try_for_each(|host| self.order(*host, &format!("CONFIG SET masterauth {new}")))?;
@@ -219,6 +226,34 @@ impl Site {
             self.order(host, "CONFIG REWRITE")?;
         }
         Ok(())
+    }
+
+    /// production.md: the requests of `quorate password`. No file is edited, so each later start relies on the shared settings.
+    fn change_shared_password(&mut self, new: String) -> Done {
+        self.order_all(&[
+            "ACL",
+            "SETUSER",
+            "default",
+            "resetpass",
+            &format!(">{}", self.password),
+            &format!(">{new}"),
+        ])?;
+        self.password.clone_from(&new);
+        self.tell_login();
+        self.await_clients()?;
+        self.order_all(&["CONFIG", "SET", "requirepass", &new])
+    }
+
+    /// Sends a request to a plain port.
+    fn order_all(&self, words: &[&str]) -> Done {
+        let (deployment, host) = (&self.deployment, self.deployment.servers()[0]);
+        let (mut address, directory) = (deployment.address(host), deployment.directory.get());
+        address.set_port(address.port() + PLAIN_OFFSET);
+        self.note(format!("cli {host} -p {} {}", address.port(), quoted(words)));
+        match deployment.hosts.lan.within(host, || directory.connect(address, LIMITS)?.call(words))? {
+            Ok(Reply::Simple(_)) => Ok(()),
+            other => Err(format!("the plain port of host {host} answers {words:?} with {other:?}").into()),
+        }
     }
 
     /// tls.md: replaces the files, and sets the directives again.

@@ -164,12 +164,24 @@ fn take(site: &mut Site, step: Step, day: &Day) -> Done {
     step.accident.inspect(|accident| site.schedule(step, *accident));
     act(site, step)?;
     site.model = after;
+    // Clients must not notice a planned step, so there the cut comes afterwards.
+    let mut is_cut_due = site.model.topology.has_profile();
+    if is_cut_due && !promise.is_unnoticed {
+        is_cut_due = !site.judge_survival(step)?;
+    }
     site.heal()?;
     site.clear_set_aside(step)?;
     site.settle()?;
     site.await_clients()?;
     site.judge_step(promise, begun)?;
     (site.has_accident, site.was_interrupted) = (false, false);
+    if is_cut_due {
+        let cut = Step { action: Action::Partition, pick: 0, accident: None };
+        site.judge_survival(step)?;
+        site.settle()?;
+        site.await_clients()?;
+        site.judge_step(site.model.promise(cut), begun)?;
+    }
     Ok(())
 }
 

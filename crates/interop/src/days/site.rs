@@ -84,12 +84,15 @@ impl Site {
     /// Creates the hosts, without processes.
     pub(super) fn create(day: &Day, builds: &Builds) -> Result<Site, String> {
         let model = Model::new(day.topology, day.settings.clone());
+        let delay =
+            [(Setting::Delay, 5), (Setting::LongDelay, 60)].into_iter().find(|(setting, _)| model.has(*setting));
         let layout = Layout {
             is_durable: model.has(Setting::Durable),
             has_disks: day.has_action(super::Action::PowerLoss) || day.has_action(super::Action::FullDisk),
             has_names: model.has(Setting::Names),
             has_ipv6: model.has(Setting::Ipv6),
             failover_timeout: 3 * TIMEOUT,
+            delay: Duration::from_millis(delay.map_or(0, |(_, millis)| millis)),
             spare_hosts: spare_hosts(day),
             ..Layout::new(day.topology, Program::Quorate(builds.server.clone()), TIMEOUT)
         };
@@ -111,12 +114,6 @@ impl Site {
             known_halves: BTreeSet::new(),
             old_folders: BTreeMap::new(),
         };
-        for (setting, millis) in [(Setting::Delay, 5), (Setting::LongDelay, 60)] {
-            if site.model.has(setting) {
-                let clients = site.deployment.client_host();
-                site.deployment.hosts.lan.delay(clients, Duration::from_millis(millis))?;
-            }
-        }
         for (host, (role, _)) in site.deployment.nodes.clone() {
             if day.topology != Topology::RedisSentinel || role != Role::Sentinel {
                 let program = site.program(host, role)?;
@@ -210,8 +207,9 @@ impl Site {
         let (name, folder) = (self.deployment.name(host), self.deployment.hosts.path().to_owned());
         let (role, is_quorate, is_released) =
             (self.deployment.role(host), self.is_quorate(host), self.is_released(host));
-        let (model, password) = (&self.model, &self.password);
-        let lines = Process { model, role, is_quorate, is_released, name: &name, password, folder: &folder }.lines();
+        let (model, password, port) = (&self.model, &self.password, self.deployment.address(host).port());
+        let lines =
+            Process { model, role, is_quorate, is_released, name: &name, port, password, folder: &folder }.lines();
         Ok(self.deployment.configure(host, primary, &lines)?)
     }
 

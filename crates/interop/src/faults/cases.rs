@@ -89,11 +89,11 @@ pub const SENTINEL_CASES: [Case; 15] = [
     sentinel("deaf-replicas", "packets from the primary to its replicas are lost", || vec![Cut(from_primary(1..3))])
         .keeps_primary(),
     sentinel("lossy-sentinels", "10 % of the packets from the primary to the Sentinels are lost", || {
-        vec![Lossy(from_primary(3..6))]
+        vec![Lossy(from_primary(3..6), 10)]
     })
     .keeps_primary(),
     sentinel("lossy-replicas", "10 % of the packets from the primary to its replicas are lost", || {
-        vec![Lossy(from_primary(1..3))]
+        vec![Lossy(from_primary(1..3), 10)]
     })
     .keeps_primary(),
     sentinel("partition-replica", "a replica is cut off", || vec![isolate(&[1])]).keeps_primary(),

@@ -20,6 +20,10 @@ use crate::router::{Directory, Discovery, Limits, SharedDirectory, text};
 use crate::{binary, is_redis_installed};
 
 pub(crate) const SERVER_PORT: u16 = 6379;
+/// The distance from the normal port of a server to its plain port.
+pub(crate) const PLAIN_OFFSET: u16 = 21;
+/// The distance between the ports of two servers on one machine.
+const NEIGHBOUR_OFFSET: u16 = 100;
 pub(crate) const SENTINEL_PORT: u16 = 26379;
 /// Time limits for questions to a process.
 const LIMITS: Limits = Limits { connect: Duration::from_secs(5), reply: Duration::from_secs(5) };
@@ -44,6 +48,12 @@ pub enum Topology {
     JoinedCluster,
     /// A cluster of a primary, a voting replica and a witness, with `cluster-join`.
     SmallCluster,
+    /// Three nodes with `profile store`.
+    Store,
+    /// Nine such nodes in three shards.
+    StoreShards,
+    /// Six such nodes in two shards, with two on each machine. The next two also share a machine.
+    StorePairs,
 }
 
 impl Topology {
@@ -55,10 +65,11 @@ impl Topology {
     /// The roles of the first hosts.
     fn roles(self) -> Vec<Role> {
         let (servers, others): (usize, &[Role]) = match self {
-            Topology::Replication => (3, &[]),
+            Topology::Replication | Topology::Store => (3, &[]),
+            Topology::StoreShards => (9, &[]),
             Topology::Sentinel | Topology::RedisSentinel => (3, &[Role::Sentinel; 3]),
             Topology::TwoNodes => (2, &[Role::Sentinel]),
-            Topology::Cluster | Topology::JoinedCluster => (6, &[]),
+            Topology::Cluster | Topology::JoinedCluster | Topology::StorePairs => (6, &[]),
             Topology::Witness => (2, &[Role::Separate]),
             Topology::SmallCluster => (2, &[Role::Witness]),
         };
@@ -70,11 +81,16 @@ impl Topology {
             Topology::Replication | Topology::Witness => Discovery::Configured,
             Topology::Sentinel | Topology::RedisSentinel | Topology::TwoNodes => Discovery::Sentinels,
             Topology::Cluster | Topology::JoinedCluster | Topology::SmallCluster => Discovery::Nodes,
+            Topology::Store | Topology::StoreShards | Topology::StorePairs => Discovery::Nodes,
         }
     }
 
     pub(crate) fn forms_itself(self) -> bool {
-        matches!(self, Topology::JoinedCluster | Topology::SmallCluster)
+        matches!(self, Topology::JoinedCluster | Topology::SmallCluster) || self.has_profile()
+    }
+
+    pub fn has_profile(self) -> bool {
+        matches!(self, Topology::Store | Topology::StoreShards | Topology::StorePairs)
     }
 
     pub(crate) fn is_cluster(self) -> bool {
@@ -123,6 +139,8 @@ pub(crate) struct Layout {
     /// `down-after-milliseconds`, or `cluster-node-timeout`.
     pub(crate) timeout: Duration,
     pub(crate) failover_timeout: Duration,
+    /// The time that each packet between two servers or Sentinels takes.
+    pub(crate) delay: Duration,
     /// Hosts without a process at the start.
     pub(crate) spare_hosts: usize,
 }
@@ -139,6 +157,7 @@ impl Layout {
             lines: String::new(),
             timeout,
             failover_timeout: Duration::from_secs(20),
+            delay: Duration::ZERO,
             spare_hosts: 0,
         }
     }
@@ -189,8 +208,17 @@ impl Deployment {
         }
         let mut hosts = Hosts::create(roles.len() + layout.spare_hosts + 1)?;
         hosts.has_names = layout.has_names;
+        if topology == Topology::StorePairs {
+            let pairs = [(3, 0), (4, 1), (5, 2), (7, 6)]
+                .into_iter()
+                .filter(|(host, _)| *host < roles.len() + layout.spare_hosts);
+            pairs.for_each(|(host, machine)| hosts.lan.share(host, machine));
+        }
         if layout.has_ipv6 {
             hosts.lan.use_ipv6()?;
+        }
+        if !layout.delay.is_zero() {
+            hosts.lan.delay(roles.len() + layout.spare_hosts, layout.delay)?;
         }
         let node = |role| match (topology, role) {
             (Topology::RedisSentinel, Role::Sentinel) => (role, Program::Other("redis-server".into())),
@@ -245,7 +273,11 @@ impl Deployment {
 
     pub(crate) fn address(&self, host: usize) -> SocketAddr {
         let port = if self.role(host) == Role::Sentinel { SENTINEL_PORT } else { SERVER_PORT };
-        SocketAddr::new(self.hosts.lan.address(host), port)
+        SocketAddr::new(self.hosts.lan.address(host), port + self.port_offset(host))
+    }
+
+    fn port_offset(&self, host: usize) -> u16 {
+        if self.hosts.lan.machine(host) == host { 0 } else { NEIGHBOUR_OFFSET }
     }
 
     /// How configuration files name a host.
@@ -299,11 +331,21 @@ impl Deployment {
         self.hosts.configure(host, &(text + lines))
     }
 
-    /// The directives that name the other members of a topology with a witness, or with `cluster-join`.
+    /// The directives that name the other members of a topology with a witness, or with `cluster-join`, and its profile.
     fn lines_of_voters(&self, host: usize) -> String {
         let seeds: Vec<String> = self.nodes.keys().take(3).map(|seed| self.endpoint(*seed)).collect();
         let join = format!("cluster-join {}\ncluster-replicas 1\ncluster-balance yes\ncluster-shards", seeds.join(" "));
+        let profile = |shards| {
+            let (seeds, metrics) = (seeds.join(" "), 9121 + self.port_offset(host));
+            let plain = self.address(host).port() + PLAIN_OFFSET;
+            format!(
+                "profile store\ncluster-join {seeds}\ncluster-shards {shards}\nplain-port {plain}\nmetrics-port {metrics}\n"
+            )
+        };
         match (self.layout.topology, self.role(host)) {
+            (Topology::Store, _) => profile(1),
+            (Topology::StorePairs, _) => profile(2),
+            (Topology::StoreShards, _) => profile(3),
             (Topology::Witness, _) => format!("sync-witnesses {}\n", self.endpoint(2)),
             (Topology::JoinedCluster, _) => format!("{join} 3\n"),
             (Topology::SmallCluster, Role::Witness) => format!("{join} 1\ncluster-vote witness\n"),

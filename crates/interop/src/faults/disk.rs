@@ -20,7 +20,7 @@ const WITHOUT_FLUSH: u32 = 2;
 /// The beginning of the folders' names. The ID of the process follows.
 const PREFIX: &str = "quorate-disk-";
 
-pub(crate) struct Disk {
+pub struct Disk {
     folder: tempfile::TempDir,
 }
 
@@ -29,7 +29,7 @@ impl Disk {
     ///
     /// # Errors
     /// The reason if this machine has no `mkfs.ext4`, or does not let this process mount a file.
-    pub(crate) fn create() -> Result<Disk, String> {
+    pub fn create() -> Result<Disk, String> {
         remove_stale_disks();
         let named = tempfile::Builder::new().prefix(&format!("{PREFIX}{}-", std::process::id())).tempdir();
         let disk = Disk { folder: named.map_err(|error| error.to_string())? };
@@ -45,7 +45,7 @@ impl Disk {
     }
 
     /// The folder for the server's data.
-    pub(crate) fn path(&self) -> PathBuf {
+    pub fn path(&self) -> PathBuf {
         self.folder.path().join("data")
     }
 
@@ -69,7 +69,10 @@ impl Disk {
     }
 
     /// Switches the power off and on again. No process may use the disk.
-    pub(crate) fn lose_power(&self) -> Result<(), String> {
+    ///
+    /// # Errors
+    /// The reason if the disk can't be mounted again.
+    pub fn lose_power(&self) -> Result<(), String> {
         let root = File::open(self.path()).map_err(|error| error.to_string())?;
         // SAFETY: the kernel reads a `u32` for this opcode, and writes nothing to this process's memory.
         let done = unsafe { ioctl(&root, Setter::<SHUT_DOWN, u32>::new(WITHOUT_FLUSH)) };

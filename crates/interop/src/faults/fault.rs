@@ -9,8 +9,8 @@ use super::deployment::Deployment;
 
 /// The additional time of an fsync on a slow disk. Two of them fit into a client's timeout.
 const SLOW_SYNC: Duration = Duration::from_millis(80);
-/// Percentage of the packets that a bad plug loses.
-const LOST: u32 = 10;
+/// The same on a disk that hangs.
+const HUNG_SYNC: Duration = Duration::from_secs(3600);
 
 /// Pairs of a sending and a receiving host.
 pub(crate) type Ends = Vec<(usize, usize)>;
@@ -30,10 +30,12 @@ pub(crate) enum Fault {
     Block(usize),
     /// All packets are lost.
     Cut(Ends),
-    /// 10 % of the packets are lost.
-    Lossy(Ends),
+    /// This percentage of the packets is lost.
+    Lossy(Ends, u32),
     /// Each fsync takes 80 ms longer.
     SlowDisk(usize),
+    /// No fsync ends.
+    HungDisk(usize),
     /// The process stands still for 80 ms of every 100 ms, as under the CPU limit of a container.
     Throttle(usize),
     /// The server's disk has no free space. It needs a disk of its own.
@@ -74,7 +76,8 @@ impl Fault {
                 sent.ok_or("the server takes no command")?;
             }
             Fault::Cut(ends) => return deployment.hosts.lan.cut(ends),
-            Fault::Lossy(ends) => return deployment.hosts.lan.add_loss(ends, LOST),
+            Fault::Lossy(ends, percent) => return deployment.hosts.lan.add_loss(ends, *percent),
+            Fault::HungDisk(host) => deployment.hosts.hardware.slow_disk(*host, HUNG_SYNC)?,
             Fault::SlowDisk(host) => deployment.hosts.hardware.slow_disk(*host, SLOW_SYNC)?,
             Fault::Throttle(host) => deployment.hosts.throttle(*host)?,
             Fault::FullDisk(host) => deployment.set_disk_full(*host, true)?,
@@ -102,8 +105,8 @@ impl Fault {
             Fault::Throttle(host) => deployment.hosts.end_throttle(*host),
             Fault::FullDisk(host) => deployment.set_disk_full(*host, false),
             Fault::Cut(ends) => deployment.hosts.lan.mend(ends).map(drop),
-            Fault::Lossy(ends) => deployment.hosts.lan.remove_loss(ends).map(drop),
-            Fault::SlowDisk(host) => deployment.hosts.hardware.mend_disk(*host),
+            Fault::Lossy(ends, _) => deployment.hosts.lan.remove_loss(ends).map(drop),
+            Fault::SlowDisk(host) | Fault::HungDisk(host) => deployment.hosts.hardware.mend_disk(*host),
             Fault::Restart(_) | Fault::Block(_) | Fault::Clock(..) | Fault::Failover(_) | Fault::NewSentinels => Ok(()),
         }
     }

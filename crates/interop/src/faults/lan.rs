@@ -22,6 +22,8 @@ pub struct Lan {
     names: Vec<String>,
     /// The present address of each host.
     addresses: Vec<IpAddr>,
+    /// For each host, the one whose namespace and address it uses. That is usually itself.
+    machines: Vec<usize>,
     pub(crate) journal: Journal,
     /// The threads that delay packets end with it.
     relays: Arc<()>,
@@ -37,7 +39,13 @@ impl Lan {
         remove_stale_namespaces();
         let tag = format!("qf{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         let addresses = (0..hosts).map(|host| Lan::ip(host).into()).collect();
-        let mut lan = Lan { names: Vec::new(), addresses, journal: Journal::default(), relays: Arc::default() };
+        let mut lan = Lan {
+            names: Vec::new(),
+            addresses,
+            machines: (0..hosts).collect(),
+            journal: Journal::default(),
+            relays: Arc::default(),
+        };
         lan.journal.abbreviate(&tag, "$NET");
         for host in 0..hosts {
             let name = format!("{tag}-{host}");
@@ -71,7 +79,17 @@ impl Lan {
     }
 
     pub(crate) fn address(&self, host: usize) -> IpAddr {
-        self.addresses[host]
+        self.addresses[self.machines[host]]
+    }
+
+    /// Lets the process of `host` run in the namespace of `machine`, and share its address and its cables.
+    pub(crate) fn share(&mut self, host: usize, machine: usize) {
+        self.journal.note(format!("# Left out: the process of host {host} runs on host {machine}."));
+        self.machines[host] = machine;
+    }
+
+    pub(crate) fn machine(&self, host: usize) -> usize {
+        self.machines[host]
     }
 
     /// Gives a host its next address, and takes the old one away.
@@ -121,7 +139,7 @@ impl Lan {
         let (device, to_near) = (latency::DEVICE, self.addresses[near]);
         let family = if to_near.is_ipv4() { "-4" } else { "-6" };
         self.journal.note(format!("# Left out: each packet between two hosts takes {delay:?}, as with tc's netem."));
-        for host in (0..self.names.len()).filter(|host| *host != near) {
+        for host in (0..self.names.len()).filter(|host| *host != near && self.machines[*host] == *host) {
             let created = self.within(host, || latency::create(delay, &self.relays))?;
             created.map_err(|error| format!("can't create a TUN device: {error}"))?;
             let lines = format!(
@@ -180,7 +198,8 @@ impl Lan {
     }
 
     fn at_each(&self, ends: &[(usize, usize)], line: impl Fn(&str) -> String) -> Result<Instant, String> {
-        let mut first = None;
+        let ends = ends.iter().map(|(from, to)| (self.machines[*from], self.machines[*to]));
+        let (ends, mut first) = (std::collections::BTreeSet::from_iter(ends.filter(|(from, to)| from != to)), None);
         for (host, name) in self.names.iter().enumerate() {
             let own = ends.iter().filter(|(from, _)| *from == host);
             let lines: String = own.map(|(from, to)| line(&end(*from, *to))).collect();
@@ -208,12 +227,12 @@ impl Lan {
     /// # Errors
     /// The reason if this process can't enter the namespace.
     pub fn enter(&self, host: usize) -> Result<(), String> {
-        enter(&self.names[host])
+        enter(&self.names[self.machines[host]])
     }
 
     /// Like [`Lan::enter`], for threads that outlive the borrow.
     pub fn entrance(&self, host: usize) -> impl FnOnce() -> Result<(), String> + Send + use<> {
-        let name = self.names[host].clone();
+        let name = self.names[self.machines[host]].clone();
         move || enter(&name)
     }
 }

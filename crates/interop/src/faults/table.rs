@@ -76,6 +76,21 @@ pub fn growth_table(asynchronous: &[(&str, Duration)], durable: &[(&str, Duratio
     format!("\n| fault | asynchronous outage, ms | durable outage, ms | growth, ms |\n|---|---|---|---|\n{lines}")
 }
 
+/// Formats a Markdown table with a row for each failure and its runs.
+pub fn pause_table(failures: &[(String, Vec<super::Pause>)]) -> String {
+    let line = |(name, runs): &(String, Vec<super::Pause>)| {
+        let mut times = Vec::from_iter(runs.iter().map(|run| run.longest.as_millis()));
+        times.sort_unstable();
+        let sum = |count: fn(&super::Pause) -> usize| runs.iter().map(count).sum::<usize>();
+        let (median, worst) = (times.get(times.len() / 2)?, times.last()?);
+        let (failovers, errors) = (sum(|run| run.failovers), sum(|run| run.errors));
+        let (lost, all) = (sum(|run| run.lost), sum(|run| run.acknowledged));
+        Some(format!("| {name} | {} | {median} | {worst} | {failovers} | {errors} | {lost} of {all} |\n", runs.len()))
+    };
+    let head = "| failure | runs | median pause, ms | worst pause, ms | failovers | errors | lost writes |";
+    format!("{head}\n{}|\n", "|---".repeat(7)) + &String::from_iter(failures.iter().filter_map(line))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -33,6 +33,7 @@ pub(super) type Written = Vec<Write>;
 struct Shared {
     stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicUsize>,
+    errors: Arc<AtomicUsize>,
 }
 
 fn write(mut router: Router, key: &str, shared: &Shared) -> Written {
@@ -44,6 +45,8 @@ fn write(mut router: Router, key: &str, shared: &Shared) -> Written {
         {
             written.push(Write { number, server, sent, acknowledged: Instant::now() });
             shared.acknowledged.fetch_add(1, Ordering::Relaxed);
+        } else {
+            shared.errors.fetch_add(1, Ordering::Relaxed);
         }
         std::thread::sleep(PACE);
     }
@@ -70,6 +73,11 @@ impl Clients {
     /// Acknowledged writes of all clients so far.
     pub(super) fn acknowledged(&self) -> usize {
         self.shared.acknowledged.load(Ordering::Relaxed)
+    }
+
+    /// Requests so far that got an error or no reply.
+    pub(super) fn errors(&self) -> usize {
+        self.shared.errors.load(Ordering::Relaxed)
     }
 
     /// Stops the clients, and returns the acknowledged writes of each.
@@ -101,6 +109,11 @@ pub(super) fn outage<'a>(clients: impl IntoIterator<Item = &'a Written>, since: 
     times.sort();
     let gaps = times.windows(2).filter(|pair| pair[1] > since).map(|pair| pair[1] - pair[0]);
     gaps.max().unwrap_or_default()
+}
+
+/// The time from `since` to a client's first acknowledged write.
+pub(super) fn first_after(client: &Written, since: Instant) -> Duration {
+    client.first().map_or(Duration::MAX, |write| write.acknowledged.saturating_duration_since(since))
 }
 
 /// When the writes were acknowledged that are missing in the reply to SMEMBERS.

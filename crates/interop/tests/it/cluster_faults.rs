@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use quorate_interop::faults::{CLUSTER_CASES, Plan, Row, are_possible, run, table};
+use quorate_interop::deadline::MISSED_DEADLINE;
+use quorate_interop::faults::{CLUSTER_CASES, Failure, Plan, Row, Trial, are_possible, measure_pause, run, table};
 
 /// How long a primary that is cut off may take writes: `max-unreplicated-age`, and a margin for busy machines. This is
 /// less than the node timeout of 1 s.
@@ -54,6 +55,18 @@ fn a_durable_primary_that_is_cut_off_loses_nothing_although_its_clock_jumps_back
     if let Some(row) = play_in("clock-jump", true) {
         assert_eq!((row.lost, row.overlap), ((0, 0), Duration::ZERO), "{row:?}");
     }
+}
+
+#[test]
+fn with_a_profile_a_silent_primary_is_replaced_before_the_node_timeout() {
+    if !are_possible() {
+        return;
+    }
+    let none = Duration::ZERO;
+    let trial = Trial { has_three_shards: false, round_trip: none, idleness: none, load_for: none };
+    let pause = measure_pause(Failure::Partition, &trial).unwrap_or_else(|why| panic!("{why}"));
+    assert!(pause.lost == 0 && pause.failovers > 0, "{pause:?}");
+    assert!(pause.longest < Duration::from_secs(2), "{MISSED_DEADLINE}{pause:?}");
 }
 
 #[test]

@@ -45,6 +45,11 @@ fn a_cluster_gets_a_replica_and_loses_a_primary() {
     ends_well("cluster rdb,types,blocking-pops,subscribers add-node:0,kill:8");
 }
 
+#[test]
+fn a_store_gets_a_new_password_and_survives_a_host_whenever_status_says_so() {
+    ends_well("store durable,always,password,voting-replicas,plain-client change-password:0,kill:0");
+}
+
 /// A primary returns with old data and without its sync set.
 #[test]
 fn status_names_the_way_out_of_an_outage_of_a_durable_cluster() {

@@ -1,0 +1,96 @@
+//! Takes processor time from the servers: with busy processes beside them, or with the CPU limit of a cgroup.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::time::Duration;
+
+/// Each limited server gets this many microseconds in each period of 100 ms.
+const QUOTA: u32 = 10_000;
+
+/// Dropping it ends the busy processes, and removes the cgroups.
+#[derive(Default)]
+pub(super) struct Load {
+    spinners: Vec<Child>,
+    /// Each with the server in it.
+    groups: Vec<(PathBuf, u32)>,
+}
+
+fn write(path: &Path, value: impl ToString) -> Result<(), String> {
+    fs::write(path, value.to_string()).map_err(|error| format!("{}: {error}", path.display()))
+}
+
+/// The cgroup of this process that controls processor time, and whether it is of version 1.
+fn own_cgroup() -> Result<(PathBuf, bool), String> {
+    let text = fs::read_to_string("/proc/self/cgroup").map_err(|error| error.to_string())?;
+    let lines = || text.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
+    match (
+        lines().find(|(names, _)| names.split(',').any(|name| name == "cpu")),
+        lines().find(|(names, _)| names.is_empty()),
+    ) {
+        (Some((_, path)), _) => Ok((format!("/sys/fs/cgroup/cpu{path}").into(), true)),
+        (None, Some((_, path))) => Ok((format!("/sys/fs/cgroup{path}").into(), false)),
+        (None, None) => Err("this process has no cgroup".to_owned()),
+    }
+}
+
+impl Load {
+    pub(super) fn busy() -> Result<Load, String> {
+        let (mut load, cores) = (Load::default(), std::thread::available_parallelism().map_or(1, usize::from));
+        (0..2 * cores).try_for_each(|_| load.spin().map(drop))?;
+        Ok(load)
+    }
+
+    /// The busy process in each cgroup uses the quota up, so the server stands still for most of each period.
+    pub(super) fn limit(servers: &[u32]) -> Result<Load, String> {
+        let (mut load, (parent, is_first_version)) = (Load::default(), own_cgroup()?);
+        for server in servers {
+            let group = parent.join(format!("quorate-test-{server}"));
+            fs::create_dir(&group).map_err(|error| format!("{}: {error}", group.display()))?;
+            load.groups.push((group.clone(), *server));
+            write(&group.join(if is_first_version { "cpu.cfs_quota_us" } else { "cpu.max" }), QUOTA)?;
+            write(&group.join("cgroup.procs"), server)?;
+            write(&group.join("cgroup.procs"), load.spin()?)?;
+        }
+        Ok(load)
+    }
+
+    /// Starts a busy process, which ends with this one at the latest.
+    fn spin(&mut self) -> Result<u32, String> {
+        let child = Command::new("sh")
+            .args(["-c", "while kill -0 $PPID; do :; done"])
+            .spawn()
+            .map_err(|error| error.to_string())?;
+        let pid = child.id();
+        self.spinners.push(child);
+        Ok(pid)
+    }
+
+    /// # Errors
+    /// A limit has never throttled its server, so nothing was tested.
+    pub(super) fn run_for(self, time: Duration) -> Result<(), String> {
+        std::thread::sleep(time);
+        for (group, _) in &self.groups {
+            let stat = fs::read_to_string(group.join("cpu.stat")).unwrap_or_default();
+            let periods =
+                stat.lines().find_map(|line| line.strip_prefix("nr_throttled ")).filter(|periods| *periods != "0");
+            eprintln!("a server was throttled in {} periods", periods.ok_or("the limit has had no effect")?);
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Load {
+    fn drop(&mut self) {
+        for spinner in &mut self.spinners {
+            // It may have ended already.
+            let _ = spinner.kill().and_then(|()| spinner.wait());
+        }
+        for (group, server) in &self.groups {
+            let moved = write(&group.with_file_name("cgroup.procs"), server);
+            if let Err(error) = fs::remove_dir(group) {
+                eprintln!("can't remove {}: {error} ({moved:?})", group.display());
+            }
+        }
+    }
+}
