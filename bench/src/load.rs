@@ -60,6 +60,8 @@ pub(super) struct Load {
     last_progress: Instant,
     /// Total time without any reply to process.
     idle: Duration,
+    /// How long one look for replies may sleep.
+    nap: Timespec,
 }
 
 struct Connection {
@@ -145,6 +147,7 @@ impl Load {
             events: Vec::with_capacity(clients.max(1)),
             last_progress: Instant::now(),
             idle: Duration::ZERO,
+            nap: Timespec { tv_sec: 0, tv_nsec: 0 },
         })
     }
 
@@ -157,6 +160,11 @@ impl Load {
             load.exactly(clients as u64)?;
         }
         Ok(Load { batch: case.batch(keys), pipeline: case.pipeline, reply: case.reply, ..load })
+    }
+
+    /// Makes it sleep while it waits for replies, for servers that share its core.
+    pub(super) fn sleeping(self) -> Load {
+        Load { nap: Timespec { tv_sec: 0, tv_nsec: TURN.subsec_nanos().into() }, ..self }
     }
 
     /// Ends all connections so that their ports are free at once.
@@ -301,8 +309,7 @@ impl Load {
 
     /// Whether there are replies now.
     fn look(&mut self) -> Result<bool> {
-        let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
-        match epoll::wait(&self.epoll, spare_capacity(&mut self.events), Some(&at_once)) {
+        match epoll::wait(&self.epoll, spare_capacity(&mut self.events), Some(&self.nap)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => Ok(!self.events.is_empty()),
             Err(error) => Err(error).context("can't wait for replies"),
         }

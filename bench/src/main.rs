@@ -42,6 +42,7 @@ mod ring;
 mod server;
 mod stalls;
 mod stats;
+mod store;
 mod surroundings;
 mod throughput;
 mod training;
@@ -73,6 +74,7 @@ const SCENARIOS: &[(&str, &str)] = &[
     ("migration", "latency while the slots move to another node"),
     ("snapshot-memory", "extra memory of BGSAVE under full write load"),
     ("replica", "CPU time that an attached replica adds to a write, and that it takes itself"),
+    ("store", "SETs a second of three nodes with profile store, beside two asynchronous replicas"),
     ("connect", "CPU time of a connection with one PING"),
     ("start", "CPU time of a start from a snapshot and from an append-only file"),
     ("fanout", "CPU time per message to one of 100 subscribers"),
@@ -190,6 +192,7 @@ fn measure(options: &Options, report: &mut Report) -> Result<()> {
             "migration" => latencies(Disturbance::Migration)?,
             "snapshot-memory" => memory::during_snapshot(&launcher, &kinds, keys, repeats)?,
             "replica" => replica::cost(&launcher, &kinds, &effort)?,
+            "store" => store::throughput(&launcher, &kinds, &effort)?,
             "connect" => beginnings::connections(&launcher, &kinds, &effort)?,
             "start" => beginnings::starts(&launcher, &kinds, &effort)?,
             "fanout" => fanout::cost(&launcher, &kinds, &effort)?,

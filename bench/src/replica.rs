@@ -20,7 +20,7 @@ use super::stalls::{filled, until};
 use super::stats::Samples;
 
 /// A replica that shares its core with the load generator may fall behind. The primary must not drop it for that.
-const LONG_TIMEOUTS: &[&str] =
+pub(super) const LONG_TIMEOUTS: &[&str] =
     &["--repl-diskless-sync-delay", "0", "--client-output-buffer-limit", "replica 0 0 0", "--repl-timeout", "600"];
 
 struct Primary {
@@ -105,7 +105,7 @@ impl Primary {
     }
 }
 
-fn caught_up(primary: &Server, replica: &Server) -> Result<()> {
+pub(super) fn caught_up(primary: &Server, replica: &Server) -> Result<()> {
     let (mut primary, mut replica) = (primary.client()?, replica.client()?);
     until("the replica has caught up", Duration::from_millis(10), || {
         ensure!(replica.info("replication", "master_link_status")? == "up", "the replica lost its link");

@@ -24,6 +24,8 @@ pub(super) enum Unit {
     Millis,
     Nanos,
     PerSecond,
+    /// The same, for figures that may be below a thousand.
+    Rate,
     /// A ratio within one server.
     Times,
 }
@@ -34,14 +36,14 @@ impl Unit {
             Unit::Bytes => "bytes",
             Unit::Millis => "ms",
             Unit::Nanos => "ns",
-            Unit::PerSecond => "1/s",
+            Unit::PerSecond | Unit::Rate => "1/s",
             Unit::Times => "times",
         }
     }
 
     fn show(self, value: f64) -> String {
         match self {
-            Unit::Bytes | Unit::Nanos => format!("{value:.0}"),
+            Unit::Bytes | Unit::Nanos | Unit::Rate => format!("{value:.0}"),
             Unit::Millis if value < 10.0 => format!("{value:.2}"),
             Unit::Millis => format!("{value:.0}"),
             Unit::PerSecond => format!("{:.0}k", value / 1e3),

@@ -148,13 +148,15 @@ pub(super) struct Launch<'a> {
     pub(super) threads: Option<u32>,
     /// A program that runs the server, such as valgrind, with its arguments.
     pub(super) under: &'a [&'a str],
+    /// `None` for any free port.
+    pub(super) port: Option<u16>,
     /// Whether the server also listens for TLS connections.
     pub(super) encrypted: bool,
 }
 
 impl Launch<'_> {
     pub(super) fn of(kind: Kind, affinity: Affinity) -> Launch<'static> {
-        Launch { kind, affinity, reply: Reply::Ok, extra: &[], threads: None, under: &[], encrypted: false }
+        Launch { kind, affinity, reply: Reply::Ok, extra: &[], threads: None, under: &[], port: None, encrypted: false }
     }
 }
 
@@ -177,7 +179,7 @@ impl Launcher {
     /// Starts a server and waits until it answers.
     pub(super) fn start(&self, launch: &Launch<'_>) -> Result<Server> {
         let directory = tempfile::Builder::new().prefix("quorate-bench-").tempdir()?;
-        let port = free_port();
+        let port = launch.port.unwrap_or_else(free_port);
         let mut words: Vec<OsString> = launch.under.iter().map(OsString::from).collect();
         words.push(self.program(launch.kind)?.into());
         match launch.kind {

@@ -1,0 +1,118 @@
+//! Measures the safe deployment: three nodes with `profile store`, beside peers with two asynchronous replicas.
+//!
+//! The clients use the plain port of the primary. All processes share all cores, and the deployments take turns. So the figures are
+//! throughputs, and only their ratios mean anything.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+use quorate_stdx::free_port;
+
+use super::cases::{CLIENTS, SET_P16};
+use super::disturbances::follow;
+use super::load::{Bounds, Load};
+use super::options::{Append, Effort};
+use super::progress;
+use super::replica::{LONG_TIMEOUTS, caught_up};
+use super::report::{Figure, Unit};
+use super::server::{Affinity, Kind, Launch, Launcher, Server};
+use super::stalls::until;
+use super::transport::Endpoint;
+
+/// The numbers of clients, each with the length of their pipelines.
+const LOADS: [(usize, usize); 3] = [(1, 1), (CLIENTS, 1), (CLIENTS, 16)];
+
+struct Deployment {
+    /// The primary comes first.
+    servers: Vec<Server>,
+    loads: Vec<Load>,
+    /// For each load, the SETs a second in each round.
+    rates: [Vec<f64>; LOADS.len()],
+}
+
+pub(super) fn throughput(launcher: &Launcher, kinds: &[Kind], effort: &Effort) -> Result<Vec<Figure>> {
+    launcher.cores.move_to(Affinity::Anywhere)?;
+    let mut figures = Vec::new();
+    for (append, policy) in [(Append::Everysec, "everysec"), (Append::Always, "always")] {
+        let start = |kind: &Kind| Deployment::start(launcher, *kind, append, effort).with_context(|| kind.name());
+        let mut deployments = kinds.iter().map(start).collect::<Result<Vec<_>>>()?;
+        for round in 0..effort.rounds {
+            progress::show(&format!("store, appendfsync {policy}, round {}/{}", round + 1, effort.rounds));
+            (0..kinds.len()).try_for_each(|turn| deployments[(round + turn) % kinds.len()].round(effort))?;
+        }
+        for (index, (clients, pipeline)) in LOADS.into_iter().enumerate() {
+            let mut figure = Figure::new(format!("SETs of {clients} × {pipeline}, appendfsync {policy}"), Unit::Rate);
+            for (kind, deployment) in kinds.iter().zip(&deployments) {
+                figure.push(*kind, deployment.rates[index].iter().copied().collect());
+            }
+            figures.push(figure);
+        }
+    }
+    progress::clear();
+    launcher.cores.move_to(Affinity::LoadCore)?;
+    Ok(figures)
+}
+
+/// Starts three nodes that form a shard. Returns them with their plain ports, the primary first.
+fn start_ours(launcher: &Launcher, directives: &[&str]) -> Result<Vec<(Server, u16)>> {
+    let ports = [(); 3].map(|()| [(); 3].map(|()| free_port()));
+    let seeds = ports.map(|[port, bus, _]| format!("127.0.0.1:{port}@{bus}")).join(" ");
+    let mut nodes = Vec::new();
+    for [port, bus, plain] in ports {
+        let own = format!(
+            "--profile store --metrics-port 0 --cluster-port {bus} --plain-port {plain} --cluster-join {seeds}"
+        );
+        let extra = Vec::from_iter(own.split(' ').chain(directives.iter().copied()));
+        nodes.push((
+            launcher.start(&Launch {
+                port: Some(port),
+                extra: &extra,
+                ..Launch::of(Kind::Quorate, Affinity::Anywhere)
+            })?,
+            plain,
+        ));
+    }
+    until("the shard has three members", Duration::from_millis(50), || {
+        nodes.rotate_left(1);
+        Ok(nodes[0].0.client()?.info("replication", "sync_repl_members")? == "3")
+    })?;
+    let mut client = super::client::Client::connect(nodes[0].1)?;
+    until("the shard takes writes", Duration::from_millis(50), || Ok(client.call(&["SET", "ready", "1"]).is_ok()))?;
+    Ok(nodes)
+}
+
+impl Deployment {
+    fn start(launcher: &Launcher, kind: Kind, append: Append, effort: &Effort) -> Result<Deployment> {
+        let directives = [append.arguments(), LONG_TIMEOUTS].concat();
+        let (servers, port) = if kind == Kind::Quorate {
+            let (servers, ports): (Vec<Server>, Vec<u16>) = start_ours(launcher, &directives)?.into_iter().unzip();
+            (servers, ports[0])
+        } else {
+            let launch = Launch { extra: &directives, ..Launch::of(kind, Affinity::Anywhere) };
+            let servers = (0..3).map(|_| launcher.start(&launch)).collect::<Result<Vec<_>>>()?;
+            servers[1..].iter().try_for_each(|replica| follow(replica, &servers[0]).map(drop))?;
+            let port = servers[0].port;
+            (servers, port)
+        };
+        let connect = |(clients, pipeline)| {
+            Load::connect(&Endpoint::plain(port), clients, pipeline, SET_P16.batch(effort.keys), SET_P16.reply)
+                .map(Load::sleeping)
+        };
+        Ok(Deployment {
+            servers,
+            loads: LOADS.into_iter().map(connect).collect::<Result<_>>()?,
+            rates: Default::default(),
+        })
+    }
+
+    fn round(&mut self, effort: &Effort) -> Result<()> {
+        let bounds = Bounds { warmup: effort.warmup, window: effort.window, requests: u64::MAX };
+        for (load, rates) in self.loads.iter_mut().zip(&mut self.rates) {
+            let window = load.measure(bounds, || Ok(Duration::ZERO))?;
+            rates.push(window.requests as f64 / window.elapsed.as_secs_f64());
+            // Asynchronous replicas must not work in the time of the next measurement.
+            self.servers[1..].iter().try_for_each(|replica| caught_up(&self.servers[0], replica))?;
+        }
+        Ok(())
+    }
+}
