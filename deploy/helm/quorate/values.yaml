@@ -1,4 +1,7 @@
 # The kind of deployment:
+#   store        recommended: three copies of each key, with durable writes. Any client sees one server. Set `replicas` to 3;
+#                each three further pods become a shard. The values `durable` and `cluster` are not needed.
+#   cache        the same, with the keys only in memory, and with eviction
 #   cluster      nodes that share the keys. They replace failed nodes, and divide the work anew when nodes come or go.
 #   sentinel     a primary and its replicas, with three Sentinels that replace a failed primary
 #   replication  a primary and its replicas, without a failover. The first pod is always the primary.

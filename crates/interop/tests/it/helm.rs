@@ -52,6 +52,23 @@ fn all_examples_fit_kubernetes_and_restrict_their_pods() {
 }
 
 #[test]
+fn the_mode_store_is_one_shard_with_the_profile_behind_the_plain_port() {
+    let Some(documents) = manifests("quorate", &["--set", "mode=store,replicas=3"]) else { return };
+    let named = |kind: &str, name: &str| {
+        documents.iter().find(|it| it["kind"] == kind && it["metadata"]["name"] == name).unwrap()
+    };
+    assert_eq!(named("Service", "quorate")["spec"]["ports"][0]["targetPort"], "plain");
+    assert!(
+        named("ConfigMap", "quorate-settings")["data"]["server.conf"].as_str().unwrap().contains("\nprofile store")
+    );
+    let command = named("StatefulSet", "quorate")["spec"]["template"]["spec"]["containers"][0]["command"].to_string();
+    assert!(
+        command.contains(r#""--mode","cluster""#) && command.contains(r#""--shards","1","--replicas","2""#),
+        "{command}"
+    );
+}
+
+#[test]
 fn services_and_policies_also_apply_to_a_second_zone() {
     let Some(mut documents) = manifests("quorate", &["--set", "serviceMonitor.enabled=true"]) else { return };
     documents.extend(manifests("quorate-b", &["--set", "joins=quorate,zone=b"]).unwrap());

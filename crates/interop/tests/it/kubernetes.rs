@@ -60,6 +60,14 @@ fn all_runs() -> Vec<Run> {
             runs.push(run);
         }
     }
+    runs.push(Run {
+        name: "store".to_owned(),
+        mode: Mode::Store,
+        has_volumes: true,
+        is_durable: true,
+        has_tls: true,
+        ..runs[0].clone()
+    });
     runs.into_iter().chain(upgrades).collect()
 }
 

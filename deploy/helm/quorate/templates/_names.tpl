@@ -1,3 +1,10 @@
+{{/* Turns the modes `store` and `cache` into the cluster that they are. Each template begins with this. */}}
+{{- define "quorate.profile" -}}
+{{- if has .Values.mode (list "store" "cache") -}}
+{{- $_ := mergeOverwrite .Values (dict "profile" .Values.mode "mode" "cluster" "cluster" (dict "shards" 1 "replicas" 2)) -}}
+{{- end -}}
+{{- end }}
+
 {{/* The release that the nodes belong to: this one, or the one whose cluster they join. */}}
 {{- define "quorate.cluster" -}}
 {{ .Values.joins | default .Release.Name }}
@@ -106,6 +113,10 @@ helm.sh/chart: {{ .root.Chart.Name }}-{{ .root.Chart.Version }}
 {{- fail "without networkPolicy.clients, everyone could connect; name some, or set networkPolicy.enabled to false" }}
 {{- else if regexMatch "(?im)^[ \\t]*plain-(tls-)?port[ \\t]" .Values.config }}
 {{- fail "a Service depends on the plain port; remove it from config" }}
+{{- else if and .Values.profile (not .Values.persistence.enabled) }}
+{{- fail "with the modes store and cache, each pod needs a volume for its votes; set persistence.enabled to true" }}
+{{- else if and .Values.profile (not .Values.joins) (lt (int .Values.replicas) 3) }}
+{{- fail "the modes store and cache keep three copies; raise replicas to 3" }}
 {{- else if and .Values.durable (or (and (not .Values.joins) (lt (int .Values.replicas) 2)) (and (eq .Values.mode "cluster") (lt (int .Values.cluster.replicas) 1))) }}
 {{- fail "durable needs a replica for each primary: raise replicas, and cluster.replicas in a cluster" }}
 {{- else if eq .Values.mode "cluster" }}

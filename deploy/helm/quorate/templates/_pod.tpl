@@ -178,7 +178,9 @@ cluster-preferred-endpoint-type hostname
 primary-lease-wait {{ include "quorate.dnsCache" . | add 60 }}
 {{- end }}
 dir /data
-{{- if .Values.persistence.enabled }}
+{{- if .Values.profile }}
+profile {{ .Values.profile }}
+{{- else if .Values.persistence.enabled }}
 appendonly yes
 {{- else }}
 save ""

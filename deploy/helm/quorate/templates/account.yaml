@@ -1,3 +1,4 @@
+{{- include "quorate.profile" . -}}
 {{- if or (not .Values.joins) (include "quorate.hasOldPods" .) }}
 # Lets a pod find the others, learn whether it will return, and notice a new password.
 apiVersion: v1

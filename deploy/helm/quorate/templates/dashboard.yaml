@@ -1,3 +1,4 @@
+{{- include "quorate.profile" . -}}
 {{- if and .Values.dashboard.enabled (not .Values.joins) }}
 {{- $seeds := list }}
 {{- range $index := until 3 }}

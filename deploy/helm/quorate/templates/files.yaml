@@ -1,3 +1,4 @@
+{{- include "quorate.profile" . -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:

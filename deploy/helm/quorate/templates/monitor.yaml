@@ -1,3 +1,4 @@
+{{- include "quorate.profile" . -}}
 {{- if and .Values.serviceMonitor.enabled (not .Values.joins) }}
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor

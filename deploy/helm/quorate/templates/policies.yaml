@@ -1,3 +1,4 @@
+{{- include "quorate.profile" . -}}
 {{- if not .Values.joins }}
 {{- $components := eq .Values.mode "sentinel" | ternary (list "server" "sentinel") (list "server") }}
 {{- if include "quorate.hasRouter" . }}

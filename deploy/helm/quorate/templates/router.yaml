@@ -1,3 +1,4 @@
+{{- include "quorate.profile" . -}}
 {{- if include "quorate.hasRouter" . }}
 apiVersion: apps/v1
 kind: Deployment

@@ -1,3 +1,4 @@
+{{- include "quorate.profile" . -}}
 {{- /*
 After `kubectl scale`, the number of pods belongs to kubectl, and Helm 4 refuses to apply another one. So this Job sets the new number
 before the upgrade, which then agrees with it.

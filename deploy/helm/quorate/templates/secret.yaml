@@ -1,3 +1,4 @@
+{{- include "quorate.profile" . -}}
 {{- if not (or .Values.auth.secret .Values.joins) }}
 {{- $old := (lookup "v1" "Secret" .Release.Namespace .Release.Name).data | default dict }}
 apiVersion: v1

@@ -1,3 +1,4 @@
+{{- include "quorate.profile" . -}}
 {{- if eq .Values.mode "sentinel" }}
 {{- /* Kubernetes refuses to take volumes away, and the chart 0.1.0 always gave them to Sentinels. */}}
 {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (printf "%s-sentinel" .Release.Name) }}

@@ -1,3 +1,4 @@
+{{- include "quorate.profile" . -}}
 {{- include "quorate.check" . }}
 apiVersion: apps/v1
 kind: StatefulSet

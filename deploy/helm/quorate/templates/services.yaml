@@ -1,7 +1,8 @@
+{{- include "quorate.profile" . -}}
 {{- if not .Values.joins }}
 {{- $mode := .Values.mode }}
 {{- $hasRouter := include "quorate.hasRouter" . | empty | not }}
-# Clients connect here: to any node of a cluster, and otherwise to a port that leads to the primary.
+# Clients connect here: to any node with `mode: cluster`, and otherwise to a port that leads to the primary.
 apiVersion: v1
 kind: Service
 metadata:
@@ -14,7 +15,7 @@ spec:
     statefulset.kubernetes.io/pod-name: {{ .Release.Name }}-0
     {{- end }}
   ports:
-    - { name: redis, port: 6379, targetPort: {{ and (eq $mode "sentinel") (not $hasRouter) | ternary "plain" 6379 }} }
+    - { name: redis, port: 6379, targetPort: {{ or (not (empty .Values.profile)) (and (eq $mode "sentinel") (not $hasRouter)) | ternary "plain" 6379 }} }
 ---
 # Here the whole deployment looks like one standalone server.
 apiVersion: v1

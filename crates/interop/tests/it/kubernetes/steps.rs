@@ -23,6 +23,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
+    Store,
     Cluster,
     Sentinel,
     Replication,
@@ -131,12 +132,13 @@ impl Run {
     }
 
     fn replicas_of_a_shard(&self) -> usize {
-        usize::from(!self.is_small)
+        if self.mode == Mode::Store { 2 } else { usize::from(!self.is_small) }
     }
 
     fn allows(&self, step: Step) -> bool {
         match step {
-            Step::AddZone | Step::RemoveZone => self.mode == Mode::Cluster,
+            Step::AddZone | Step::RemoveZone => matches!(self.mode, Mode::Cluster | Mode::Store),
+            Step::SwitchDurable => self.mode != Mode::Store,
             Step::PowerFailure => self.has_volumes,
             Step::RemoveRouter => self.mode == Mode::Sentinel,
             _ => true,
@@ -164,7 +166,11 @@ impl Operator<'_> {
             Step::ChangePassword => self.change_password(),
             Step::AddZone => {
                 let mut values = self.values.clone();
-                (values["joins"], values["zone"]) = (json!(NAME), json!(1));
+                values["joins"] = json!(NAME);
+                // All nodes of a store vote, so one zone must not get most of them.
+                if self.run.mode != Mode::Store {
+                    values["zone"] = json!(1);
+                }
                 self.helm("install", "db-b", &chart::folder(), &values, &[]);
                 self.servers += self.run.servers();
             }
@@ -232,7 +238,7 @@ impl Operator<'_> {
             self.release.is_rolled_out()?;
             let servers = self.release.names("server");
             expect("servers", servers.len(), self.servers)?;
-            if self.run.mode == Mode::Cluster {
+            if matches!(self.run.mode, Mode::Cluster | Mode::Store) {
                 for server in &servers {
                     let shards = self.servers / (1 + self.run.replicas_of_a_shard());
                     expect("nodes", self.number(server, &["CLUSTER", "INFO"], "cluster_known_nodes"), self.servers)?;

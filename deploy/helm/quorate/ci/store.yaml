@@ -1,0 +1,3 @@
+# The recommended deployment.
+mode: store
+replicas: 3
