@@ -55,8 +55,8 @@ const KEPT: &[&str] =
     &["PATH", "LANG", "TERM", "RUSTUP_TOOLCHAIN", "http_proxy", "https_proxy", "no_proxy", "SSL_CERT_FILE"];
 /// The port at which README shows the dashboard.
 const DASHBOARD: u16 = 7379;
-/// Number of nodes that `quorate up cluster` starts.
-const NODES: usize = 6;
+/// Number of nodes that `quorate up` starts.
+const NODES: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn run(options: &Options) -> Result<ExitCode> {
@@ -249,12 +249,11 @@ mod tests {
     fn the_first_screen_runs_tests_and_fails_over() {
         let readme = fs::read_to_string(root().join("README.md")).unwrap();
         let expected = [
-            "cargo run --release -- up cluster --dashboard",
+            "cargo run --release -- up --dashboard",
             CHECKS,
-            "redis-cli -c -p 7000 set hello world",
-            "target/release/quorate chaos kill server-1",
-            "sleep 1",
-            "redis-cli -c -p 7001 get hello",
+            "redis-cli set hello world",
+            "target/release/quorate chaos kill primary",
+            "redis-cli get hello",
             "target/release/quorate down --delete",
         ];
         assert_eq!(first_screen(&readme), expected);

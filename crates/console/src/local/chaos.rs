@@ -58,7 +58,7 @@ pub(crate) enum Chaos {
 
 #[derive(clap::Args)]
 pub(crate) struct Node {
-    /// Name or port of the node.
+    /// Name or port of the node, or `primary` for the first server that is one.
     node: String,
     #[command(flatten)]
     folder: DeploymentFolder,
@@ -75,11 +75,14 @@ pub(crate) async fn play(chaos: Chaos) -> Result<u8> {
             let rows: Vec<Vec<String>> = folder.processes.iter().map(row).collect();
             crate::text::table(&rows).iter().for_each(|line| println!("{line}"));
         }
-        Chaos::Kill(node) => signal(&node, Signal::KILL, "was killed")?,
-        Chaos::Pause(node) => signal(&node, Signal::STOP, "is paused")?,
+        Chaos::Kill(node) => signal(&node, Signal::KILL, "was killed").await?,
+        Chaos::Pause(node) => signal(&node, Signal::STOP, "is paused").await?,
         Chaos::Partition { nodes, folder } => {
             let mut folder = Folder::open(&folder.dir)?;
-            let names = nodes.iter().map(|node| Ok(folder.find(node)?.name.clone())).collect::<Result<Vec<_>>>()?;
+            let mut names = Vec::new();
+            for node in &nodes {
+                names.push(find(&folder, node).await?.name.clone());
+            }
             let side = folder.processes.iter().map(|process| process.side).max().unwrap_or(0) + 1;
             for process in folder.processes.iter_mut().filter(|process| names.contains(&process.name)) {
                 ensure!(process.source.is_some(), "{} is no node; choose a server or a Sentinel", process.name);
@@ -105,9 +108,23 @@ fn state(folder: &Folder, process: &Process) -> &'static str {
     }
 }
 
-fn signal(node: &Node, signal: Signal, what: &str) -> Result<()> {
+async fn find<'f>(folder: &'f Folder, name: &str) -> Result<&'f Process> {
+    if name != "primary" {
+        return folder.find(name);
+    }
+    let answers = |process: &&Process| process.source.is_some() && folder.runs(process) && !folder.is_paused(process);
+    for process in folder.processes.iter().filter(answers) {
+        let role = deployment::ask(folder, process.port, &["ROLE"]).await;
+        if matches!(role, Ok(Reply::Array(role)) if role.first() == Some(&Reply::Bulk("master".into()))) {
+            return Ok(process);
+        }
+    }
+    bail!("no running server is a primary; quorate status shows their roles")
+}
+
+async fn signal(node: &Node, signal: Signal, what: &str) -> Result<()> {
     let folder = Folder::open(&node.folder.dir)?;
-    let process = folder.find(&node.node)?;
+    let process = find(&folder, &node.node).await?;
     folder.signal(process, signal)?;
     if signal == Signal::KILL {
         process.await_end()?;
@@ -134,7 +151,7 @@ fn listed(names: &[String]) -> String {
 
 async fn heal(node: &Node) -> Result<()> {
     let mut folder = Folder::open(&node.folder.dir)?;
-    let process = folder.find(&node.node)?.clone();
+    let process = find(&folder, &node.node).await?.clone();
     let name = &process.name;
     if folder.runs(&process) {
         folder.signal(&process, Signal::CONT)?;

@@ -26,7 +26,7 @@ const USUAL_PORT: u16 = 6379;
     disable_help_subcommand = true,
     about = "Start a deployment on this machine and leave it running",
     after_help = "Examples:\n  quorate up                           three nodes with profile store, as in production\n  \
-                  quorate up cluster --dashboard       then open http://127.0.0.1:7379\n  \
+                  quorate up --dashboard               then open http://127.0.0.1:7379\n  \
                   quorate up cluster --self-forming    the nodes form the cluster, and balance it\n  \
                   quorate up sentinel --nodes 5        a primary, four replicas and three Sentinels\n  \
                   quorate up sentinel --durable        no acknowledged write is lost\n  \
@@ -179,9 +179,17 @@ async fn launch(options: &Up, count: u16, deployment: &mut Deployment) -> Result
     if let Some(line) = deployment.serve_dashboard().await? {
         println!("\n{line}");
     }
-    println!("\n{}", how_to_connect(&deployment.plan));
-    if let Some(port) = deployment.plain_port {
-        println!("As one server, for any client: redis://127.0.0.1:{port}");
+    match deployment.plain_port {
+        Some(port) if options.strategy.is_none() => {
+            let option = if port == 6379 { String::new() } else { format!(" -p {port}") };
+            let login =
+                if super::directives::password(&deployment.plan.directives).is_some() { " --askpass" } else { "" };
+            println!("\nConnect with: redis-cli{option}{login}\nIn a program: redis://127.0.0.1:{port}");
+        }
+        Some(port) => {
+            println!("\n{}\nAs one server, for any client: redis://127.0.0.1:{port}", how_to_connect(&deployment.plan))
+        }
+        None => println!("\n{}", how_to_connect(&deployment.plan)),
     }
     let rows = commands(&options.folder.dir).map(|(command, effect)| vec![command, format!("# {effect}")]);
     println!("\n{}", crate::text::table(&rows).join("\n"));

@@ -26,16 +26,20 @@ fn count(state: &Value) -> usize {
 }
 
 #[test]
-fn the_readme_s_one_command_leads_to_a_cluster_and_its_dashboard() {
+fn the_readme_s_one_command_leads_to_a_dashboard_and_an_address_that_outlives_the_primary() {
     let readme = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../README.md");
     let readme = std::fs::read_to_string(readme).unwrap();
-    assert!(readme.contains(" -- up cluster --dashboard\n"), "README.md must show this command");
-    let port = free_port();
-    let local = Local::up(&["cluster", "--dashboard", &port.to_string()]);
-    await_that("the page shows six healthy nodes", || {
+    assert!(readme.contains(" -- up --dashboard\n"), "README.md must show this command");
+    let (port, plain) = (free_port(), free_port());
+    let local = Local::up(&["--dashboard", &port.to_string(), "--plain-port", &plain.to_string()]);
+    await_that("the page shows three healthy nodes", || {
         let state = state(port);
-        (state["verdict"].as_str(), count(&state)) == (Some("healthy"), 6)
+        (state["verdict"].as_str(), count(&state)) == (Some("healthy"), 3)
     });
+    let call = |words: &[&str]| Client::connect(([127, 0, 0, 1], plain).into(), TIMEOUT).unwrap().call(words).unwrap();
+    assert_eq!(call(&["SET", "hello", "world"]), Reply::Simple("OK".into()));
+    local.must(&["chaos", "kill", "primary"]);
+    assert_eq!(call(&["GET", "hello"]), Reply::Bulk("world".into()));
     assert!(get(port, "/").unwrap().contains("<title>Quorate</title>"));
     let log = std::fs::read_to_string(local.place().join("quorate-local/dashboard/log")).unwrap();
     assert!(log.contains("The token for actions is "), "{log}");
@@ -43,7 +47,7 @@ fn the_readme_s_one_command_leads_to_a_cluster_and_its_dashboard() {
     assert_eq!(get(port, "/"), None);
     // The README names the default port.
     let help = local.must(&["up", "--help"]);
-    assert!(help.contains("quorate up cluster --dashboard ") && readme.contains("http://127.0.0.1:7379"), "{help}");
+    assert!(help.contains("quorate up --dashboard ") && readme.contains("http://127.0.0.1:7379"), "{help}");
 }
 
 #[test]

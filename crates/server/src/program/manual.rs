@@ -32,7 +32,7 @@ pub fn command() -> Command {
             "Under the name of one of these programs, quorate behaves like it: redis-server, redis-sentinel,\n\
              redis-check-rdb, redis-check-aof, and the same names with valkey-.\n\n\
              Examples:\n  \
-             quorate up cluster --dashboard          start a cluster on this machine, with a live page\n  \
+             quorate up --dashboard                  start three nodes on this machine, with a live page\n  \
              quorate server /etc/quorate/main.conf   run a server\n  \
              quorate status 127.0.0.1:6379           show the state of a deployment",
         )
