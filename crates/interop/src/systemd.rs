@@ -1,4 +1,4 @@
-//! Boots Debian with systemd in a container. The container has a private network, and its changes to files end with it.
+//! Boots Debian with systemd in a container. Its changes to files end with it.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
@@ -18,11 +18,21 @@ pub struct Container {
 }
 
 impl Container {
-    /// Boots a container that sees the folder `shared` as `/media`. If this system can't, prints a line and returns `None`.
+    /// Boots a container that has a private network, and sees the folder `shared` as `/media`. If this system can't, prints a line
+    /// and returns `None`.
     ///
     /// # Panics
     /// If systemd does not come up.
     pub fn boot(shared: &Path) -> Option<Container> {
+        Container::boot_with(shared, "--private-network")
+    }
+
+    /// The same in the network of the calling thread. The container keeps `/var/lib/quorate` in the folder `data`.
+    pub fn boot_as_host(shared: &Path, data: &Path) -> Option<Container> {
+        Container::boot_with(shared, &format!("--bind={}:/var/lib/quorate", data.display()))
+    }
+
+    fn boot_with(shared: &Path, option: &str) -> Option<Container> {
         let root = peers::installed("debian");
         if !root.join("lib/systemd/systemd").is_file() {
             quorate_stdx::skip_without("Debian with systemd");
@@ -32,7 +42,7 @@ impl Container {
             return None;
         }
         let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", include_str!("systemd.sh"), "sh"]).args([&root, shared]);
+        command.args(["--mount", "sh", "-c", include_str!("systemd.sh"), "sh"]).args([&root, shared]).arg(option);
         let mut script = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("unshare can be started");
         let output = BufReader::new(script.stdout.take().expect("its output is a pipe"));
         let mut container = Container { script, init: String::new() };

@@ -1,5 +1,5 @@
-# Boots systemd in a container with a private network, until standard input ends. Run it in a mount namespace of its own.
-# Arguments: the root folder, which stays as it is, and a folder that the container sees as /media.
+# Boots systemd in a container until standard input ends. Run it in a mount namespace of its own.
+# Arguments: the root folder, which stays as it is, a folder that the container sees as /media, and an option of systemd-nspawn.
 set -eu
 mount -t tmpfs none /run
 # The container gets a control group below that of this process.
@@ -9,7 +9,7 @@ mkdir "$group"
 (
     echo 0 > "$group/cgroup.procs"
     export SYSTEMD_NSPAWN_LOCK=0
-    exec systemd-nspawn --quiet --boot --register=no --keep-unit --private-network --console=passive --link-journal=no \
+    exec systemd-nspawn --quiet --boot --register=no --keep-unit "$3" --console=passive --link-journal=no \
         --machine="quorate-test-$$" --directory="$1" --volatile=overlay --bind-ro="$2:/media" systemd.unit=basic.target
 ) &
 echo "$!"

@@ -1,4 +1,6 @@
-//! Follows docs/production.md, with loopback addresses as hosts.
+//! Tests `quorate init` and the deployment that it writes, with loopback addresses as hosts. `page.rs` follows docs/production.md.
+
+mod page;
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
