@@ -55,6 +55,7 @@ pub enum Event {
     CameBackEmpty,
     CameBackBehind,
     LeadsNothing,
+    ElectionRecalled,
     WritesWait,
     WritesGoOn,
     StraysKept(Slots),
@@ -152,7 +153,7 @@ impl std::fmt::Display for Event {
             Event::Migrating { to } => write!(f, "Migrating to orphaned master {to}"),
             Event::DataPlaneHangs | Event::DataPlaneGetsOn | Event::DiskStopsWrites => f.write_str(self.health_check()),
             Event::CameBackEmpty | Event::CameBackBehind | Event::LeadsNothing => f.write_str(self.health_check()),
-            Event::WritesWait | Event::WritesGoOn => f.write_str(self.health_check()),
+            Event::WritesWait | Event::WritesGoOn | Event::ElectionRecalled => f.write_str(self.health_check()),
             Event::Forgotten { node, by } => write!(f, "Node {node} is forgotten at the request of node {by}"),
             Event::ExportBegins { .. } | Event::ImportBegins { .. } => self.fmt_transfer(f),
             Event::TransferInDoubt { .. } | Event::TransferEnded { .. } => self.fmt_transfer(f),
@@ -186,6 +187,9 @@ impl Event {
             Event::DataPlaneGetsOn => "Commands make progress again: this node answers the cluster again",
             Event::DiskStopsWrites => "The disk has stopped writes for the node timeout: a replica should take over",
             Event::CameBackEmpty => "This primary has restarted without its data: it waits for a replica to take over",
+            Event::ElectionRecalled => {
+                "This node has won an election that its nodes.conf lacks, so it is a primary again"
+            }
             Event::CameBackBehind => {
                 "This primary has restarted with older data than a replica, which should take over"
             }

@@ -18,6 +18,8 @@
 //! stand for election. It does if its primary has resigned with less data. It also does if the primary stays away, and most voters
 //! have restarted as well: then the cluster has not gone on without this replica.
 //!
+//! **A replica with an old nodes.conf** may have replaced its primary meanwhile. The others tell it, and it restarts as that primary.
+//!
 //! DIFFERS: from Redis, where the primary leads with whatever it has, and its replicas copy that. With `sync-replication`, the sync
 //! set judges the copies of nodes that have data.
 
@@ -30,6 +32,7 @@ use crate::bus::packet::Header;
 use crate::cluster::Cluster;
 use crate::event::Event;
 use crate::node::{Health, Node};
+use crate::slots::claims::Claim;
 use crate::state::WRITABLE_DELAY;
 
 /// A primary's report of its own failure counts for this long. The primary repeats it twice a second.
@@ -188,6 +191,20 @@ impl Cluster {
         {
             self.tell(|node| node.id == primary);
         }
+    }
+
+    /// Another node says that this one owns slots. It is believed if nothing has contradicted it since the start.
+    pub(crate) fn recall_election(&mut self, claim: Claim<'_>) {
+        let Some(primary) = self.myself().primary().and_then(|primary| self.nodes.get(primary)) else { return };
+        let is_newer = claim.config_epoch > primary.config_epoch.max(self.myself().config_epoch);
+        if !is_newer || primary.claims_heard || primary.slots != *claim.slots || self.has_foreign_data() {
+            return;
+        }
+        self.announce(Event::ElectionRecalled);
+        self.myself_mut().config_epoch = claim.config_epoch;
+        self.current_epoch = self.current_epoch.max(claim.config_epoch);
+        self.restart.compares_until = Some(self.new_deadline());
+        self.replace_primary();
     }
 
     /// Whether this replica may replace its failed primary, although its data may be old.

@@ -4,7 +4,8 @@
 //! given a slot away and a third node has missed that. The third node would defend the old owner's greater epoch against the new
 //! owner, and send it an UPDATE. So a slot that its owner's own heartbeat does not claim is *unclaimed*. It stays with its owner,
 //! but any other claim to it wins. No node sends an UPDATE for unclaimed slots, or for an owner from which it has had no heartbeat
-//! with the present epoch since its own start.
+//! with the present epoch since its own start. Within a shard, slots change hands only by failovers, so there the greater epoch is
+//! always right. Its node may be lost for good, while an earlier primary returns.
 
 use crate::bus::packet::{Body, Header};
 use crate::cluster::Cluster;
@@ -62,13 +63,19 @@ impl Cluster {
 
     /// The UPDATE for a node that claims a slot whose owner has a greater epoch.
     pub(crate) fn correction(&self, sender: NodeId, header: &Header) -> Option<Body> {
+        // A replica that owns the slots of its primary has forgotten its election. Redis can't be told so.
+        let node = &self.nodes[sender];
+        let has_forgotten = header.primary.is_some() && node.leads_shard() && node.slots == header.slots;
+        if has_forgotten && node.config_epoch > header.config_epoch && header.identity.is_some() {
+            return Some(Body::Update { config_epoch: node.config_epoch, node: sender, slots: node.slots.clone() });
+        }
         let claimant = self.nodes.get(header.primary.unwrap_or(sender))?;
         if claimant.slots == header.slots {
             return None;
         }
         let has_better_claim = |owner: &&Node| {
             let is_other = owner.id != sender && Some(owner.id) != header.primary;
-            let is_known = owner.id == self.me || owner.claims_heard;
+            let is_known = owner.id == self.me || owner.claims_heard || owner.shard() == claimant.shard();
             is_other && is_known && owner.config_epoch > header.config_epoch
         };
         let owners = self.nodes.owners_of(&header.slots.without(&self.unclaimed));
@@ -94,8 +101,11 @@ impl Cluster {
     /// the claim beats that of its owner, so that old news does no harm.
     pub(crate) fn on_update(&mut self, claim: Claim<'_>) {
         let Some(node) = self.nodes.get(claim.node).filter(|node| !node.is_in_handshake()) else { return };
-        if node.config_epoch > claim.config_epoch || claim.node == self.me {
+        if node.config_epoch > claim.config_epoch {
             return;
+        }
+        if claim.node == self.me {
+            return self.recall_election(claim);
         }
         let was_primary = node.is_primary();
         if node.config_epoch == claim.config_epoch && !was_primary {

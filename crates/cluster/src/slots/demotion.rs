@@ -3,6 +3,8 @@
 //!
 //! - The heartbeat is older than the sender's promotion. Each pair of nodes has two links, and either may be faster.
 //! - The heartbeat has overtaken the claim of the slots' new owner.
+//!
+//! Both pass soon. A node that goes on calling itself a replica has an old nodes.conf, and is believed.
 
 use std::time::Duration;
 
@@ -28,9 +30,15 @@ impl Cluster {
             && header.config_epoch < node.config_epoch
             && !inherited.is_empty();
         if header.current_epoch < node.config_epoch || is_candidate {
-            return false;
+            let (now, patience) = (self.now.mono, self.config.node_timeout.max(CLAIM_WAIT));
+            let node = self.node_mut(sender);
+            let is_lasting = now.since(*node.demoted_since.get_or_insert(now)) >= patience;
+            // A primary that answers takes the slots back. Otherwise the sender must recall its election.
+            return is_lasting
+                && self.nodes.get(primary).is_some_and(|node| node.is_heard() && node.is_fine() && node.is_primary());
         }
         if !inherited.is_empty() && header.config_epoch > node.config_epoch {
+            self.node_mut(sender).claims_heard = false;
             self.on_update(Claim { node: primary, config_epoch: header.config_epoch, slots: &inherited });
         }
         let now = self.now.mono;
