@@ -251,9 +251,19 @@ impl Topology {
             copy: facts.copy.clone().renamed(|address| self.known_as(address).clone()),
             watch: self.watch_of(&node.address),
         };
-        let all = |part: Part| Vec::from_iter(self.live().filter(|(_, facts)| facts.part == part).map(server));
-        let plans = recovery::plans(&all(Part::Server), self.nodes.values().all(|node| node.live().is_some()));
-        for plan in plans.into_iter().chain(recovery::plans_of_cluster(&all(Part::ClusterNode))) {
+        // A new node at the address of a lost primary is not that primary.
+        let is_idle = |facts: &Facts| {
+            facts
+                .cluster
+                .as_ref()
+                .and_then(Cluster::myself)
+                .is_some_and(|me| me.slots.is_empty() && me.primary.is_none())
+        };
+        let all =
+            |part: Part| Vec::from_iter(self.live().filter(|(_, it)| it.part == part && !is_idle(it)).map(server));
+        let all_answer = self.nodes.values().all(|node| node.live().is_some());
+        let plans = recovery::plans(&all(Part::Server), all_answer);
+        for plan in plans.into_iter().chain(recovery::plans_of_cluster(&all(Part::ClusterNode), all_answer)) {
             if plan.is_outage {
                 found.add(HealthVerdict::Down, Some(&plan.subject), plan.to_string());
             } else if !groups.iter().any(|group| matches!(group, Group::Independent { .. })) {
@@ -457,9 +467,11 @@ fn judge_view(address: &Address, cluster: &Cluster, found: &mut Findings) {
     for member in &cluster.members {
         let name = member.address.as_ref().map_or_else(|| member.id.clone(), Address::to_string);
         if member.has("fail") && member.address.is_none() {
-            let text = format!(
-                "node {name} has failed, and has no address. If it is lost for good, run quorate cluster del-node"
-            );
+            let remedy = match member.slots.is_empty() {
+                true => format!("If the cluster doesn't forget it, run quorate cluster del-node HOST:PORT {name}"),
+                false => "If it is lost for good and no replica takes over, run quorate cluster recover".to_owned(),
+            };
+            let text = format!("node {name} has failed, and has no address. {remedy}");
             found.add(HealthVerdict::Degraded, None, text);
         } else if member.has("fail") {
             found.add(

@@ -195,22 +195,41 @@ pub fn plans(servers: &[Server], all_answer: bool) -> Vec<Plan> {
     plans
 }
 
-/// A plan for each primary of a cluster that has lost its sync set. It does not resign by itself, because it may hold a backup.
-pub fn plans_of_cluster(nodes: &[Server]) -> Vec<Plan> {
+/// A plan for each primary of a cluster whose sync set is lost, split, or can't elect it. `all_answer` is as in [`plans`].
+pub fn plans_of_cluster(nodes: &[Server], all_answer: bool) -> Vec<Plan> {
     let plan = |primary: &Server| {
         let is_member = |node: &&Server| {
             node.copy.follows.as_ref() == Some(&primary.address) && node.copy.shard.is_some() && !node.copy.is_linked
         };
-        let successor = leader(&Vec::from_iter(nodes.iter().filter(is_member)), None)?.address.clone();
-        Some(Plan {
-            subject: primary.address.clone(),
-            trouble: format!("has lost the sync set to which its replica {successor} belongs"),
-            is_outage: true,
-            steps: vec![Step::Command(successor, ["CLUSTER", "FAILOVER", "FORCE"].map(str::to_owned).into())],
-        })
+        let mut copies = Vec::from_iter(nodes.iter().filter(is_member));
+        if primary.copy.is_open() && primary.copy.shard.is_some() {
+            let subject = copies.iter().find(|node| node.copy.shard != primary.copy.shard)?.address.clone();
+            let steps = vec![Step::BackUp(subject.clone()), command(&subject, "SYNCSET LEAVE")];
+            let trouble = "belongs to another sync set than its primary".to_owned();
+            return Some(Plan { subject, trouble, is_outage: true, steps });
+        }
+        let is_rival = |node: &&Server| node.copy.follows.is_none() && node.copy.shard == primary.copy.shard;
+        let trouble = match primary.copy.refusal? {
+            // It does not resign by itself, because it may hold a backup.
+            Refusal::NeedsReplica if primary.copy.shard.is_none() => {
+                format!("has lost the sync set to which its replica {} belongs", leader(&copies, None)?.address)
+            }
+            Refusal::Incomplete | Refusal::Deposed if all_answer && nodes.iter().filter(is_rival).count() == 1 => {
+                copies.push(primary);
+                "can't lead its sync set".to_owned()
+            }
+            _ => return None,
+        };
+        let best = leader(&copies, None)?.address.clone();
+        let steps =
+            vec![command(&best, if best == primary.address { "SYNCSET FORCE" } else { "CLUSTER FAILOVER FORCE" })];
+        Some(Plan { subject: primary.address.clone(), trouble, is_outage: true, steps })
     };
-    let has_none = |node: &&Server| node.copy.refusal == Some(Refusal::NeedsReplica) && node.copy.shard.is_none();
-    nodes.iter().filter(has_none).filter_map(plan).collect()
+    nodes.iter().filter(|node| node.copy.follows.is_none()).filter_map(plan).collect()
+}
+
+fn command(at: &Address, line: &str) -> Step {
+    Step::Command(at.clone(), line.split(' ').map(str::to_owned).collect())
 }
 
 fn belong_together(one: &Server, other: &Server) -> bool {
@@ -227,7 +246,6 @@ fn plan(group: &[&Server], all_answer: bool) -> Option<Plan> {
     let (subject, trouble) = trouble(group)?;
     let watch = group.iter().find_map(|server| server.watch.as_ref());
     let leader = leader(group, watch)?;
-    let command = |at: &Address, line: &str| Step::Command(at.clone(), line.split(' ').map(str::to_owned).collect());
     let mut steps = Vec::new();
     match watch {
         Some(watch) if watch.primary != leader.address => {
