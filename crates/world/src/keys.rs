@@ -84,4 +84,9 @@ impl Ledger {
         self.promised.set(key, self.is_promising);
         self.served_at = now;
     }
+
+    /// From now on, acknowledged writes must survive only in some file, and the primary may lack them.
+    pub(crate) fn end_promise(&mut self) {
+        (self.is_promising, self.promised) = (false, Keys::default());
+    }
 }

@@ -24,6 +24,20 @@ mod passing {
         assert_all_pass(seeds(100), |seed, is_traced| day::outage::play(seed, None, is_traced));
     }
 
+    #[test]
+    fn a_cluster_recovers_from_an_outage_and_drops_no_write() {
+        assert_all_pass(seeds(8), |seed, is_traced| year::play(seed, &Plan::outage(seed), None, is_traced));
+    }
+
+    /// The winner of the last failover loses its folder (124, 610) or gets an old one (239, 568, 657). Or a sync set loses its last
+    /// complete member (393), or splits (485).
+    #[test]
+    fn a_cluster_recovers_from_rare_outages() {
+        for seed in [124, 610, 239, 568, 657, 393, 485] {
+            assert_eq!(year::play(seed, &Plan::outage(seed), None, false).0, Ok(()), "seed {seed}");
+        }
+    }
+
     /// Two of three Sentinels return with old files, and fail over in an epoch that the third one has already used.
     #[test]
     fn sentinels_agree_although_two_failovers_have_one_epoch() {

@@ -74,6 +74,10 @@ impl World {
         items[self.draw(items.len())]
     }
 
+    pub(crate) fn shuffled(&mut self, mut hosts: Vec<usize>) -> Vec<usize> {
+        (0..hosts.len()).rev().map(|last| hosts.swap_remove(self.draw(last + 1))).collect()
+    }
+
     pub(crate) fn narrate(&mut self, line: impl FnOnce() -> String) {
         self.env.trace.note(self.env.now, || format!("== {}", line()));
     }

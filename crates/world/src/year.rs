@@ -4,6 +4,7 @@
 //! After each incident the cluster must become whole again: with every promised key, work for each node, and no dead node in any
 //! table. With durable writes, each acknowledged key is promised. Otherwise all are but those that were written around an accident.
 
+mod outage;
 mod quick;
 
 use std::collections::BTreeSet;
@@ -46,6 +47,8 @@ pub(crate) enum Incident {
     HandOver,
     /// `quorate cluster del-node` of a replica. A new node takes its place.
     DeleteReplica,
+    /// See `outage.rs`.
+    Outage,
     /// A primary loses power, freezes, or is cut off in one direction or both. See `quick.rs` for this and the rest.
     Silence,
     /// The primary of a shard stands still several times.
@@ -92,6 +95,14 @@ impl Plan {
         let kinds = [Silence, Silence, Stutter, FreezeAll, FlapReplicas, FlapAll, FlapAll, HandOver];
         let incidents = (0..4).map(|_| kinds[dice.below(kinds.len() as u64) as usize]).collect();
         Plan { nodes: if seed % 4 == 3 { 6 } else { 3 }, is_durable: true, has_profile: true, incidents }
+    }
+
+    /// An outage of one or two shards. Half of them have durable writes, and half of these the profile.
+    pub(crate) fn outage(seed: u64) -> Plan {
+        let (is_durable, has_profile) = (seed % 2 == 1, seed % 4 == 3);
+        let nodes = FEWEST_NODES
+            + Rng::new(!seed).below(if has_profile { 2 } else { 3 }) as usize * if has_profile { 3 } else { 1 };
+        Plan { nodes, is_durable, has_profile, incidents: vec![Outage] }
     }
 
     fn copies(&self) -> usize {
@@ -231,6 +242,7 @@ impl Year {
                 (0..SEEDS).for_each(|host| self.start_new(host));
             }
             LosePower => return self.lose_power(any),
+            Outage => return self.suffer_outage(),
             HandOver | DeleteReplica => return self.maintain(incident, free),
             Silence | Stutter | FreezeAll | FlapReplicas | FlapAll => return self.suffer_quickly(incident),
             Grow | Shrink | LoseSeeds => {}

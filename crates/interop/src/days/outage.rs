@@ -20,13 +20,18 @@ impl Site {
     pub(super) fn outage(&mut self, step: Step) -> Done {
         let mut rng = Rng::new(u64::from(step.pick) << 8 | self.deployment.nodes.len() as u64);
         let mut hosts: Vec<usize> = self.deployment.nodes.keys().copied().collect();
+        let shards = self.deployment.check_links()?;
         hosts.iter().try_for_each(|host| Fault::Pause(*host).cause(&mut self.deployment).map(drop))?;
         hosts.iter().try_for_each(|host| Fault::Kill(*host).cause(&mut self.deployment).map(drop))?;
-        let mut servers = self.deployment.servers();
-        // One copy of each shard stays intact.
-        let is_cluster = self.model.topology.is_cluster();
-        for _ in 0..rng.below(if is_cluster { 2 } else { servers.len() as u64 }) {
-            let host = servers.swap_remove(rng.below(servers.len() as u64) as usize);
+        let mut victims = Vec::new();
+        for (primary, mut copies) in shards {
+            copies.push(primary);
+            // One copy of each shard stays intact.
+            for _ in 0..rng.below(copies.len() as u64) {
+                victims.push(copies.swap_remove(rng.below(copies.len() as u64) as usize));
+            }
+        }
+        for host in victims {
             match rng.below(3) {
                 0 if self.old_folders.contains_key(&host) => self.put_old_folder_back(host)?,
                 1 => self.deployment.remove_files(host, |name| name == "appendonlydir" || name == "dump.rdb")?,
@@ -58,6 +63,13 @@ impl Site {
             let host = *self.deployment.nodes.keys().find(is_there).ok_or_else(|| format!("status names {at}"))?;
             // A Sentinel may be faster. Then the next report has other commands.
             let _ = self.order(host, command);
+            self.has_needed_operator = true;
+        }
+        // All processes run, so the nodes that the cluster misses are lost for good.
+        let entry = self.deployment.endpoint(self.deployment.servers()[0]);
+        if let Some(line) = tool_for_lost_nodes(&report, &entry).filter(|_| commands(&report).is_empty()) {
+            self.note(self.tool_line(&line));
+            self.run_tool(&line)?;
             self.has_needed_operator = true;
         }
         let primaries: Vec<usize> =
@@ -99,6 +111,13 @@ impl Site {
 fn commands(report: &str) -> Vec<(&str, &str)> {
     let plans = report.lines().filter_map(|line| Some(line.split_once("which lose no write: (")?.1));
     plans.flat_map(|plan| plan.split(" (")).filter_map(|step| step.split_once(") at ")?.1.split_once(": ")).collect()
+}
+
+/// The command of `quorate cluster` that a report names for nodes that are lost for good.
+fn tool_for_lost_nodes(report: &str, entry: &str) -> Option<String> {
+    let awaited = report.lines().find_map(|line| Some(line.split_once("run quorate cluster del-node with its ID ")?.1));
+    let recovery = report.contains("run quorate cluster recover\n").then(|| format!("cluster recover --yes {entry}"));
+    recovery.or(awaited.map(|id| format!("cluster del-node --yes {entry} {id}")))
 }
 
 /// The numbers of the clients' writes in a file.

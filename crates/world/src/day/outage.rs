@@ -32,17 +32,21 @@ pub(crate) fn play(seed: u64, bug: Option<Bug>, is_traced: bool) -> Outcome {
     day.world.end(result)
 }
 
-fn address(host: usize) -> Address {
+pub(crate) fn address(host: usize) -> Address {
     Address { host: ip_of(host), port: PORT }
+}
+
+/// The host of a step, and its command. A backup has none.
+pub(crate) fn words_of(step: &Step) -> (usize, Vec<&str>) {
+    match step {
+        Step::BackUp(at) => (host_at(&at.host), Vec::new()),
+        Step::Command(at, words) => (host_at(&at.host), words.iter().map(String::as_str).collect()),
+    }
 }
 
 impl Day {
     fn processes(&self) -> Vec<usize> {
         [&self.servers[..], &self.sentinels, &self.settings.witnesses].concat()
-    }
-
-    fn shuffled(&mut self, mut hosts: Vec<usize>) -> Vec<usize> {
-        (0..hosts.len()).rev().map(|last| hosts.swap_remove(self.world.draw(last + 1))).collect()
     }
 
     fn folders(&mut self) -> Vec<Folder> {
@@ -62,12 +66,12 @@ impl Day {
         self.world.narrate(|| "the outage begins".to_owned());
         // Only such disks have every acknowledged write after a power failure.
         if self.settings.persistence != Persistence::Always {
-            self.end_promise();
+            self.world.env.ledger.end_promise();
         }
         self.world.pass_some(500 * MS)?;
         let (how, gap) = (self.any_stop(), self.world.pick(&[1, 1, 700 * MS]));
         let hosts = self.processes();
-        for host in self.shuffled(hosts.clone()) {
+        for host in self.world.shuffled(hosts.clone()) {
             self.world.stop(host, how);
             self.world.pass_some(gap)?;
         }
@@ -80,7 +84,7 @@ impl Day {
         let stranger = self.reuse_address()?;
         let gap = self.world.pick(&[10 * MS, 10 * MS, SECOND, 4 * SECOND, 14 * SECOND]);
         let copies = if events == 0 && gap < SECOND { self.compared_copies(&old) } else { Vec::new() };
-        for host in self.shuffled(self.processes()) {
+        for host in self.world.shuffled(self.processes()) {
             self.world.start(host);
             self.world.pass_some(gap)?;
             self.check_lineages()?;
@@ -158,7 +162,7 @@ impl Day {
         self.world.narrate(|| format!("before the outage: event {event} with host {replica}"));
         match event {
             0 | 1 => {
-                self.end_promise();
+                self.world.env.ledger.end_promise();
                 self.world.at_server(primary, |server, env| server.remove(env, event == 0));
             }
             2 => self.world.stop(replica, Stop::Kill),
@@ -179,7 +183,7 @@ impl Day {
                 }
                 self.world.pass_some(3 * SECOND)?;
                 if self.world.draw(3) == 0 {
-                    self.end_promise();
+                    self.world.env.ledger.end_promise();
                     self.world.at_server(replica, |server, _| server.force());
                     self.world.pass_some(3 * SECOND)?;
                 }
@@ -205,12 +209,7 @@ impl Day {
             2 => folder.data = old.data.clone(),
             _ => folder.save(None),
         }
-        self.end_promise();
-    }
-
-    /// From now on, acknowledged writes must survive only in some file, and the primary may lack them.
-    fn end_promise(&mut self) {
-        (self.world.env.ledger.is_promising, self.world.env.ledger.promised) = (false, Keys::default());
+        self.world.env.ledger.end_promise();
     }
 
     fn check_lineages(&self) -> Result<(), String> {
@@ -290,10 +289,7 @@ impl Day {
 
     fn obey(&mut self, step: &Step) -> Result<(), String> {
         self.world.narrate(|| format!("the operator: {step}"));
-        let (host, words) = match step {
-            Step::BackUp(at) => (host_at(&at.host), Vec::new()),
-            Step::Command(at, words) => (host_at(&at.host), words.iter().map(String::as_str).collect()),
-        };
+        let (host, words) = words_of(step);
         if let ["SENTINEL", "FAILOVER", name, "TO", to, _] = words[..] {
             let (name, replica) = (name.to_owned(), quorate_sentinel::Addr::new(to, PORT));
             self.world.at_sentinel(host, quorate_sentinel::Order::FailoverTo { name, replica });
