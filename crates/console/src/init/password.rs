@@ -25,7 +25,7 @@ const LIMIT: Duration = Duration::from_secs(10);
 #[derive(clap::Parser)]
 #[command(
     name = "quorate password",
-    about = "Change the password of a deployment. The old one works until the next change, or until --end-old",
+    about = "Change the password of a deployment. The old ones work until --end-old",
     after_help = "Examples:\n  quorate password shop              makes a new password, and writes it to shop/password\n  \
                   quorate password shop --end-old    when all applications have it"
 )]
@@ -64,13 +64,12 @@ pub(crate) async fn run(options: Options) -> Result<u8> {
         wanted.is_none_or(|wanted| wanted == new),
         "a change to another password is not complete; finish it without --stdin"
     );
-    let rules = [format!(">{}", plan.password), format!(">{new}")];
-    order(&mut connection, &["ACL", "SETUSER", "default", "resetpass", &rules[0], &rules[1]]).await?;
+    order(&mut connection, &["ACL", "SETUSER", "default", &format!(">{new}")]).await?;
     fs::rename(&next, &current)
         .and_then(|()| file::sync_folder(folder))
         .with_context(|| format!("can't write {}", current.display()))?;
     println!(
-        "The new password is in {}. The old one works, too. When all applications have the new one, run:",
+        "The new password is in {}. The old ones work, too. When all applications have the new one, run:",
         current.display()
     );
     println!("\n  quorate password {} --end-old", folder.display());
@@ -98,9 +97,10 @@ async fn connect(folder: &Path, plan: &Plan, port: u16) -> Result<NodeConnection
     for host in &plan.seeds {
         match NodeConnection::connect(&Address { host: host.name().into(), port }, &options).await {
             Ok(connection) => return Ok(connection.with_limit(LIMIT)),
-            Err(fault @ Fault::Denied(_)) => {
-                faults.push(format!("{}: {fault} (is {PASSWORD} in the folder the present one?)", host.name()))
-            }
+            Err(fault @ Fault::Denied(_)) => faults.push(format!(
+                "{}: {fault} (is {PASSWORD} in the folder the present one? See production.md)",
+                host.name()
+            )),
             Err(fault) => faults.push(format!("{}: {fault}", host.name())),
         }
     }
