@@ -108,7 +108,14 @@ fn import_database(
         let [next, Reply::Array(found)] = &parts[..] else { bail!("{from} sends an invalid reply to SCAN") };
         let found: Vec<Vec<u8>> = found.iter().filter_map(bytes).collect();
         for (target, keys) in by_target(cluster, found)? {
-            send(source, (target, db), &keys, how, &cluster.credentials)?;
+            // MIGRATE has TLS only if the source has certificates. But only MIGRATE moves a key without losing a write to it.
+            match cluster.credentials.tls.is_some() {
+                true if how.copy => copy(source, cluster, (target, db), &keys, how)?,
+                true => send(source, (target, db), &keys, how, &cluster.credentials).context(
+                    "can't move keys over TLS; give the source tls-cluster yes and certificates, or use --copy",
+                )?,
+                false => send(source, (target, db), &keys, how, &cluster.credentials)?,
+            }
             count(keys.len());
         }
         cursor = text(next);
@@ -140,6 +147,35 @@ fn by_target(cluster: &mut ClusterView, keys: Vec<Vec<u8>>) -> Result<BTreeMap<S
         targets.entry(cluster.node(owner)?.address).or_default().push(key);
     }
     Ok(targets)
+}
+
+/// Copies keys through this process, with DUMP and RESTORE.
+fn copy(
+    source: &mut Node,
+    cluster: &mut ClusterView,
+    (to, db): (SocketAddr, u32),
+    keys: &[Vec<u8>],
+    how: &ImportOptions,
+) -> Result<()> {
+    let reads = keys.iter().flat_map(|key| [&b"DUMP"[..], b"PTTL"].map(|name| vec![name.to_vec(), key.clone()]));
+    let (replies, mut restores) = (source.call_all(&Vec::from_iter(reads))?, Vec::new());
+    ensure_no_error(source.address, &replies)?;
+    for (key, pair) in keys.iter().zip(replies.chunks(2)) {
+        // Other replies mean that the key has expired since SCAN.
+        if let [Reply::Bulk(payload), Reply::Int(ttl @ (-1 | 1..))] = pair {
+            let words = [&b"RESTORE"[..], key, ttl.max(&0).to_string().as_bytes(), payload].map(<[u8]>::to_vec);
+            restores.push(Vec::from_iter(words.into_iter().chain(how.replace.then(|| b"REPLACE".to_vec()))));
+        }
+    }
+    let target = cluster.members.iter_mut().find(|member| member.address == to).context("a primary has left")?;
+    target.node.in_database(db, |node| ensure_no_error(to, &node.call_all(&restores)?))
+}
+
+fn ensure_no_error(node: SocketAddr, replies: &[Reply]) -> Result<()> {
+    match replies.iter().find_map(|reply| if let Reply::Error(text) = reply { Some(text) } else { None }) {
+        Some(text) => bail!("{node} answers: {}", String::from_utf8_lossy(text)),
+        None => Ok(()),
+    }
 }
 
 fn send(

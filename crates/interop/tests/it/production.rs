@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
-use quorate_interop::{await_that, binary, is_redis_installed};
+use quorate_interop::{Server, await_that, binary, is_redis_installed};
 
 struct Shop {
     place: tempfile::TempDir,
@@ -113,6 +113,7 @@ fn three_hosts_survive_a_new_password_the_loss_of_each_and_a_power_failure_that_
     assert_eq!(shop.ask(2, 6379, "-n 15 set hello world"), "OK");
     shop.kill(3);
     let old = shop.change_password("");
+    shop.change_password("");
     assert_eq!([shop.ask(1, 6379, "ping"), shop.ask(2, 6379, &format!("auth {old}"))], ["PONG", "OK"]);
     shop.change_password(" --end-old");
     shop.start(3);
@@ -139,6 +140,33 @@ fn three_hosts_survive_a_new_password_the_loss_of_each_and_a_power_failure_that_
     (1..=3).for_each(|host| shop.start(host));
     shop.await_health("3 nodes");
     assert_eq!([shop.ask(1, 6379, "exists key1 key2 key3"), shop.ask(2, 6379, "-n 15 get hello")], ["3", "world"]);
+}
+
+#[test]
+fn a_backup_can_be_restored_over_tls() {
+    if !is_redis_installed() {
+        return;
+    }
+    let shop = three_hosts(3);
+    assert_eq!([shop.ask(1, 6379, "set kept 1"), shop.ask(1, 6379, "-n 15 set expiring 2 ex 1000")], ["OK", "OK"]);
+    let cluster = |verb: &str, rest: &str| {
+        let output = shop.run(binary(), &format!("cluster {verb} --tls --cacert shop/ca.crt #.1:6380 {rest}"));
+        (output.status.success(), said(&output))
+    };
+    await_that("the backup has both keys", || {
+        (1..=3).all(|host| shop.ask(host, 6380, "info keyspace").contains("db15"))
+    });
+    assert!(cluster("backup", "backup").0);
+    let files = std::fs::read_dir(shop.path("backup")).unwrap().map(|entry| entry.unwrap().path());
+    let file = files.filter(|path| path.extension().is_some_and(|it| it == "rdb")).last().unwrap();
+    assert_eq!(shop.ask(1, 6379, "flushall"), "OK");
+
+    let source = Server::start_with(&[], &file);
+    let import = || cluster("import", &format!("--from {} --copy --yes", source.address()));
+    assert!(import().1.contains("[OK] 2 keys copied"));
+    assert_eq!([shop.ask(2, 6379, "ttl kept"), shop.ask(2, 6379, "-n 15 get expiring")], ["-1", "2"]);
+    assert!(shop.ask(2, 6379, "-n 15 ttl expiring").parse::<i64>().unwrap() > 0);
+    assert!(matches!(import(), (false, text) if text.contains("BUSYKEY")));
 }
 
 #[test]
