@@ -190,7 +190,9 @@ fn balance(topology: &Topology, shards: &[Shard]) -> String {
     let nodes = shards.iter().flat_map(|shard| shard.primary.iter().chain(&shard.replicas));
     let facts = nodes.filter_map(|address| topology.node(address)?.live());
     let reports = facts.filter_map(|facts| facts.cluster.as_ref()?.balance.as_ref());
-    let Some(balance) = reports.min_by_key(|balance| balance.state == "coordinated") else { return String::new() };
+    // Only the coordinator knows the state.
+    let ignorance = |state: &str| ["coordinated", "no-coordinator"].iter().position(|it| *it == state);
+    let Some(balance) = reports.min_by_key(|balance| ignorance(&balance.state)) else { return String::new() };
     let change = if balance.change.is_empty() { String::new() } else { format!(": {}", plain(&balance.change)) };
     format!(", balance {}{change}", plain(&balance.state))
 }
