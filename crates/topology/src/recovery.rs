@@ -198,10 +198,9 @@ pub fn plans(servers: &[Server], all_answer: bool) -> Vec<Plan> {
 /// A plan for each primary of a cluster whose sync set is lost, split, or can't elect it. `all_answer` is as in [`plans`].
 pub fn plans_of_cluster(nodes: &[Server], all_answer: bool) -> Vec<Plan> {
     let plan = |primary: &Server| {
-        let is_member = |node: &&Server| {
-            node.copy.follows.as_ref() == Some(&primary.address) && node.copy.shard.is_some() && !node.copy.is_linked
-        };
-        let mut copies = Vec::from_iter(nodes.iter().filter(is_member));
+        let replicas = Vec::from_iter(nodes.iter().filter(|node| node.copy.follows.as_ref() == Some(&primary.address)));
+        let mut copies = replicas.clone();
+        copies.retain(|node| node.copy.shard.is_some() && !node.copy.is_linked);
         if primary.copy.is_open() && primary.copy.shard.is_some() {
             let subject = copies.iter().find(|node| node.copy.shard != primary.copy.shard)?.address.clone();
             let steps = vec![Step::BackUp(subject.clone()), command(&subject, "SYNCSET LEAVE")];
@@ -209,12 +208,13 @@ pub fn plans_of_cluster(nodes: &[Server], all_answer: bool) -> Vec<Plan> {
             return Some(Plan { subject, trouble, is_outage: true, steps });
         }
         let is_rival = |node: &&Server| node.copy.follows.is_none() && node.copy.shard == primary.copy.shard;
+        let is_stuck = must_force(&replicas, primary) || primary.copy.refusal == Some(Refusal::Deposed);
         let trouble = match primary.copy.refusal? {
             // It does not resign by itself, because it may hold a backup.
             Refusal::NeedsReplica if primary.copy.shard.is_none() => {
                 format!("has lost the sync set to which its replica {} belongs", leader(&copies, None)?.address)
             }
-            Refusal::Incomplete | Refusal::Deposed if all_answer && nodes.iter().filter(is_rival).count() == 1 => {
+            _ if is_stuck && all_answer && nodes.iter().filter(is_rival).count() == 1 => {
                 copies.push(primary);
                 "can't lead its sync set".to_owned()
             }

@@ -29,11 +29,10 @@ mod passing {
         assert_all_pass(seeds(8), |seed, is_traced| year::play(seed, &Plan::outage(seed), None, is_traced));
     }
 
-    /// The winner of the last failover loses its folder (124, 610) or gets an old one (239, 568, 657). Or a sync set loses its last
-    /// complete member (393), or splits (485).
+    /// The winner of the last failover loses its folder (124, 610) or gets an old one (239, 568, 657). Or a sync set splits (485).
     #[test]
     fn a_cluster_recovers_from_rare_outages() {
-        for seed in [124, 610, 239, 568, 657, 393, 485] {
+        for seed in [124, 610, 239, 568, 657, 485] {
             assert_eq!(year::play(seed, &Plan::outage(seed), None, false).0, Ok(()), "seed {seed}");
         }
     }

@@ -57,12 +57,17 @@ impl Year {
 
     fn damage(&mut self, host: usize, old: Folder, wipes: &mut usize) {
         let kind = self.world.draw(if *wipes > 0 { 4 } else { 3 });
-        let what = ["gets an old folder", "gets an old file", "loses its data file", "loses its folder"][kind];
+        let what = ["gets an old folder", "gets an old file", "loses its data", "loses its folder"][kind];
         self.world.narrate(|| format!("host {host} {what}"));
         match kind {
             0 => *self.world.folder(host) = old,
             1 => self.world.folder(host).data = old.data,
-            2 => self.world.folder(host).save(None),
+            2 if self.world.draw(2) == 0 => self.world.folder(host).save(None),
+            2 => {
+                let nodes = self.world.folder(host).nodes.take();
+                self.world.wipe(host);
+                self.world.folder(host).nodes = nodes;
+            }
             _ => {
                 self.world.wipe(host);
                 *wipes -= 1;
