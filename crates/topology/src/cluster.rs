@@ -108,6 +108,8 @@ pub struct Cluster {
     pub is_witness: bool,
     /// The node votes even without slots.
     pub always_votes: bool,
+    /// The node has a `profile`, which promises to survive any host.
+    pub has_profile: bool,
     /// None if the cluster doesn't balance itself.
     pub balance: Option<Balance>,
     /// Conditions that the node reports, but that an operator may have intended.
@@ -169,7 +171,8 @@ impl Cluster {
             info.get("cluster_directives").unwrap_or_default().split(',').filter_map(|pair| pair.split_once('='));
         let common =
             digests.chain(directives).take(MOST_TEXTS).map(|(name, value)| (name.to_owned(), value.to_owned()));
-        Cluster { warnings, common: common.collect(), always_votes: info.get("cluster_vote").is_some(), ..self }
+        let (always_votes, has_profile) = (info.get("cluster_vote").is_some(), info.flag("cluster_profile"));
+        Cluster { warnings, common: common.collect(), always_votes, has_profile, ..self }
     }
 
     /// The entry of the reporting node.

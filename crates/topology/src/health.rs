@@ -70,12 +70,15 @@ impl Findings {
         self.0.insert(Problem { verdict, node: node.cloned(), text: text.into() });
     }
 
-    fn add_danger(&mut self, Danger { text, is_of_placement }: Danger) {
+    fn add_danger(&mut self, Danger { text, is_of_placement, breaks_promise }: Danger) {
         match is_of_placement {
             true => {
                 self.add(HealthVerdict::Degraded, None, format!("{text}. Spread the nodes over more hosts or zones"))
             }
-            false => self.add(HealthVerdict::Healthy, None, format!("{text}. Add a node that votes")),
+            false => {
+                let verdict = if breaks_promise { HealthVerdict::Degraded } else { HealthVerdict::Healthy };
+                self.add(verdict, None, format!("{text}. Add a node that votes"));
+            }
         }
     }
 }

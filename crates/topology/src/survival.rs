@@ -15,6 +15,8 @@ pub(crate) struct Danger {
     pub(crate) text: String,
     /// The same nodes would survive if each had a host of its own. Otherwise there are too few of them.
     pub(crate) is_of_placement: bool,
+    /// A node has a profile.
+    pub(crate) breaks_promise: bool,
 }
 
 impl Topology {
@@ -32,7 +34,9 @@ impl Topology {
         let single = self.by_place(|address| Some(address.to_string())).into_iter().map(|place| (place, false));
         single.chain(shared.map(|place| (place, true))).find_map(|((place, lost), is_of_placement)| {
             let text = format!("the loss of {place} would {}", self.result_of(group, &lost)?);
-            Some(Danger { text, is_of_placement })
+            let breaks_promise =
+                self.live().any(|(_, facts)| facts.cluster.as_ref().is_some_and(|view| view.has_profile));
+            Some(Danger { text, is_of_placement, breaks_promise })
         })
     }
 
@@ -91,7 +95,11 @@ impl Topology {
             }
         }
         let mut voters = BTreeSet::from_iter(serving().filter_map(|shard| shard.primary.clone()));
-        let always = self.live().filter(|(_, facts)| facts.cluster.as_ref().is_some_and(|view| view.always_votes));
+        // A new node votes only once it has work.
+        let has_work = |address: &Address| serving().any(|shard| shard.replicas.contains(address));
+        let always = self.live().filter(|(node, facts)| {
+            facts.cluster.as_ref().is_some_and(|view| view.always_votes && (view.is_witness || has_work(&node.address)))
+        });
         voters.extend(always.map(|(node, _)| node.address.clone()));
         let voters = Vec::from_iter(voters);
         (!voters.is_empty() && !keeps(&voters, lost, voters.len() / 2 + 1))
@@ -176,7 +184,8 @@ mod tests {
     }
 
     #[test]
-    fn too_few_voters_are_a_warning() {
+    fn too_few_voters_are_a_warning_unless_there_is_a_profile() {
+        assert_eq!(judged(&["a:1 b:1"], "cluster_vote:always\r\ncluster_profile:1").0, HealthVerdict::Degraded);
         let (verdict, text) = judged(&["a:1 b:1"], "cluster_vote:always");
         assert!(
             verdict == HealthVerdict::Healthy && text.starts_with("the loss of a:1 would leave no majority"),

@@ -1,7 +1,7 @@
 //! The fields of INFO about a node's part in its cluster: its problems in words, and digests of what all nodes should
 //! have in common. They are not in CLUSTER INFO, because some clients allow no colon in a value there.
 
-use quorate_config::Vote;
+use quorate_config::{Profile, Vote};
 use quorate_formats::Digest;
 
 use crate::control::cluster::Node;
@@ -48,6 +48,9 @@ pub(crate) fn fields(server: &Server, node: &Node, mut field: impl FnMut(&str, S
     field("cluster_users_digest", digest(users));
     if config.cluster.vote != Vote::Primary {
         field("cluster_vote", "always".to_owned());
+    }
+    if config.general.profile != Profile::None {
+        field("cluster_profile", "1".to_owned());
     }
     let pair = |name: &str| {
         let value = quorate_config::get(&config, &[name.as_bytes()]).pop().map(|(_, value)| value).unwrap_or_default();
