@@ -199,7 +199,9 @@ impl Lan {
 
     fn at_each(&self, ends: &[(usize, usize)], line: impl Fn(&str) -> String) -> Result<Instant, String> {
         let ends = ends.iter().map(|(from, to)| (self.machines[*from], self.machines[*to]));
-        let (ends, mut first) = (std::collections::BTreeSet::from_iter(ends.filter(|(from, to)| from != to)), None);
+        // Hosts may share a cable. The order must stay, because callers cut the clients off first.
+        let (mut seen, mut first) = (std::collections::BTreeSet::new(), None);
+        let ends = Vec::from_iter(ends.filter(|(from, to)| from != to && seen.insert((*from, *to))));
         for (host, name) in self.names.iter().enumerate() {
             let own = ends.iter().filter(|(from, _)| *from == host);
             let lines: String = own.map(|(from, to)| line(&end(*from, *to))).collect();
