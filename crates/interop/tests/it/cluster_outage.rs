@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Reply};
-use quorate_interop::{Nodes, Server, TIMEOUT, assert_in_time};
+use quorate_interop::{Nodes, Server, TIMEOUT, assert_in_time, await_that};
 
 const PRIMARIES: usize = 3;
 const SLOTS: usize = 16384;
@@ -154,4 +154,22 @@ fn a_killed_primary_is_replaced_within_moments_and_nothing_acknowledged_is_lost(
     assert_eq!(lost, 0);
     // The limit is a tenth of the node timeout of 15 s. A failover by timeout takes far longer, and this one far less.
     assert!(outages[outages.len() / 2] < Duration::from_millis(1500));
+}
+
+/// The first load may end with an error, and would then remove the keys of the second one.
+#[test]
+fn a_replica_whose_primary_is_replaced_during_a_full_sync_loads_one_snapshot_at_a_time() {
+    let mut nodes = Nodes::form(1, 2, &["--key-load-delay", "4000", "--save", ""]);
+    let fill = "for i = 1, 500 do redis.call('SET', KEYS[1] .. i, i) end return 1";
+    assert_eq!(nodes.node(0).call(&["EVAL", fill, "1", "{a}"]), Some(Reply::Int(1)));
+    nodes.await_all("each node has the keys", |node| node.call(&["DBSIZE"]) == Some(Reply::Int(500)));
+    nodes.restart(2);
+    let (successor, replica) = (nodes.node(1), nodes.node(2));
+    let loads = || replica.log().matches("Loading DB in memory").count();
+    await_that("the replica loads a snapshot", || loads() >= 2);
+    successor.ask("CLUSTER FAILOVER TAKEOVER");
+    await_that("it follows the successor", || replica.info("master_port") == successor.port().to_string());
+    replica.await_link();
+    assert!(!replica.log().contains("already exists"), "{}", replica.log());
+    assert_eq!(replica.call(&["DBSIZE"]), Some(Reply::Int(500)));
 }

@@ -60,6 +60,8 @@ pub struct Control {
     inner: Mutex<Inner>,
     nudge: Sender<()>,
     nudged: Receiver<()>,
+    /// Held while a link's thread takes a snapshot. The thread of an earlier link may still be loading its own.
+    full_sync: Mutex<()>,
     /// How replicas were synchronised.
     pub counts: Counts,
 }
@@ -129,7 +131,7 @@ impl Control {
             sleeps_until: Mono(0),
             tail: Tail::default(),
         };
-        Control { inner: Mutex::new(inner), nudge, nudged, counts: Counts::default() }
+        Control { inner: Mutex::new(inner), nudge, nudged, full_sync: Mutex::new(()), counts: Counts::default() }
     }
 
     /// The machine's replication ID and its predecessor.

@@ -347,6 +347,10 @@ fn synchronise(
     framing: Framing,
     related: bool,
 ) -> io::Result<bool> {
+    let _alone = job.server.control.full_sync.lock();
+    if job.upstream.has_ended() {
+        return Ok(false);
+    }
     let (server, ours) = (job.server, job.server.keys());
     let loaded = match server.config.load().replication.diskless_load {
         DisklessLoad::SwapDb => beside(job, orders, input, framing, related)?,
