@@ -12,7 +12,7 @@ use quorate_stdx::UnixMs;
 
 use crate::line::{arguments, quoted};
 
-/// What a setting is about.
+/// The directive or user that a setting changes.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     /// Under its first name.

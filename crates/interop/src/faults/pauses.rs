@@ -21,7 +21,7 @@ const TAG: &str = "{pause}";
 const LENGTH: Duration = Duration::from_millis(1500);
 const LONG_SCRIPT: &str = "local ends = os.clock() + 3; while os.clock() < ends do end";
 
-/// What happens to the primary of the clients' keys, unless it says otherwise.
+/// A failure to play. Most of them strike the primary that has the clients' keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Failure {
     /// Its host disappears.

@@ -44,7 +44,7 @@ pub fn run(options: &Options) -> ExitCode {
     if ended.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// What the sources of the configuration give besides the directives.
+/// The users and shared settings that the server reads at its start, besides the directives.
 struct Besides {
     user_lines: Vec<Kept>,
     shared: Stored,

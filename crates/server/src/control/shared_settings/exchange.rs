@@ -43,7 +43,7 @@ struct Peer {
     gives: bool,
 }
 
-/// What the thread knows about a peer.
+/// The state of the exchange with one peer.
 #[derive(Default)]
 struct Contact {
     /// Our digest at the last exchange that succeeded.

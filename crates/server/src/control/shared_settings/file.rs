@@ -30,7 +30,7 @@ pub struct Stored {
     pub(super) sources: Vec<Source>,
 }
 
-/// What the node's own configuration and ACL file say.
+/// The directives and users in the node's own config file and ACL file.
 struct Own {
     loaded: Loaded,
     users: Users,

@@ -1,4 +1,4 @@
-//! What a node knows of the shared settings, and which of them its file still lacks.
+//! A node's copy of the shared settings, and the changes that it has not saved yet.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
