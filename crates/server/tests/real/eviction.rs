@@ -7,6 +7,7 @@ use crate::server::{Server, info, run, show};
 #[test]
 fn news_of_evicted_keys_is_no_reason_to_evict_more() {
     const KEYS: u64 = 300;
+    let mut counts = Vec::new();
     // Within milliseconds, evictions are reported to the thread that watches the limit and to the threads of clients.
     for _ in 0..10 {
         let server = Server::start(&[
@@ -35,11 +36,12 @@ fn news_of_evicted_keys_is_no_reason_to_evict_more() {
         let limit = used - 40_000;
         run(&mut client, &["CONFIG", "SET", "maxmemory", &limit.to_string()]);
         // Each command checks the limit first.
-        let evicted = (0..10).map(|_| info(&mut client, "evicted_keys")).max().expect("ten answers");
-        // About 45 evictions free enough memory, and rarely a few more happen (51, once in 900 runs). If the
-        // invalidations counted as used memory, each eviction would cause the next ones.
-        assert!((10..=90).contains(&evicted), "{evicted}");
+        counts.push((0..10).map(|_| info::<u64>(&mut client, "evicted_keys")).max().expect("ten answers"));
     }
+    counts.sort_unstable();
+    // About 45 evictions free enough memory. A single sample of the allocator may be wrong by the size of 50 keys. If the
+    // invalidations counted as used memory, each eviction would cause the next ones, until no key is left.
+    assert!((10..=60).contains(&counts[5]) && counts[9] < 2 * KEYS / 3, "{counts:?}");
 }
 
 /// A single network thread knows its own memory use before the next request.
