@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use quorate_stdx::{Offset, ReplId};
 
-use crate::{Addr, Data, Membership, Replica};
+use crate::{Addr, Data, Membership, Replica, Report};
 
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
@@ -114,18 +114,27 @@ impl Answers {
     }
 
     /// Whether all members have lost data. The server `id` has the data `own`. Only answers of this term or a later one
-    /// count. A silent member has lost its folder if one of our `replicas` has its address and another id. Any other server there
+    /// count. A silent member has lost its folder if one of our replicas has its address and another id. Any other server there
     /// proves nothing, because addresses are used again.
-    pub(crate) fn have_all_lost(&self, id: ReplId, own: &Data, term: u64, replicas: &[Replica]) -> bool {
+    pub(crate) fn have_all_lost(&self, id: ReplId, own: &Data, term: u64, report: &Report) -> bool {
         let data = |member: &ReplId| if *member == id { Some(*own) } else { self.data(member, term) };
         let has_lost = |membership: &Membership, member: &ReplId| {
             let is_successor = |new: &Replica| new.id != *member && membership.voters.get(member) == Some(&new.addr);
-            let is_replaced = !self.by.contains_key(member) && replicas.iter().any(is_successor);
+            let is_replaced = !self.by.contains_key(member) && report.replicas.iter().any(is_successor);
             is_replaced || data(member).is_some_and(|data| !data.is_complete)
         };
-        let mut memberships = self.counting().peekable();
-        memberships.peek().is_some()
-            && memberships.all(|membership| membership.sync.iter().all(|member| has_lost(membership, member)))
+        if self.holding().is_some() {
+            return self.counting().all(|membership| membership.sync.iter().all(|member| has_lost(membership, member)));
+        }
+        // A lost folder may have been part of the majority, so the answers may never show which membership holds. Then each
+        // voter that can have data counts as a member.
+        let is_witness = |membership: &Membership, voter: &ReplId| {
+            !membership.sync.contains(voter) && report.witnesses.contains(&membership.voters[voter])
+        };
+        let have_voters_lost = |membership: &Membership| {
+            membership.voters.keys().all(|voter| is_witness(membership, voter) || has_lost(membership, voter))
+        };
+        self.standing(|_| true).is_some() && self.memberships.values().all(have_voters_lost)
     }
 
     pub(crate) fn is_member(&self, id: ReplId) -> bool {
@@ -236,12 +245,27 @@ mod tests {
     fn all_members_of_all_memberships_that_may_count_must_have_lost_data() {
         let mut answers = unheard_removal();
         let own = lost(7).unwrap();
-        assert!(!answers.have_all_lost(id('a'), &own, 0, &[]));
+        assert!(!answers.have_all_lost(id('a'), &own, 0, &Report::default()));
         answers.add(id('b'), &addr('b'), 1, Some(&membership((1, 5), 'a', "ab", "abc")), lost(7));
-        assert!(answers.have_all_lost(id('a'), &own, 0, &[]));
+        assert!(answers.have_all_lost(id('a'), &own, 0, &Report::default()));
         assert_eq!(answers.richer(id('a'), &own, |_| true), None);
         assert_eq!(answers.richer(id('a'), &lost(6).unwrap(), |_| true), Some(&addr('b')));
-        assert!(!answers.have_all_lost(id('a'), &own, 2, &[]), "the answers are too old");
+        assert!(!answers.have_all_lost(id('a'), &own, 2, &Report::default()), "the answers are too old");
+    }
+
+    /// `a` has lost its folder. The witness `e` has not stored the membership that names it.
+    #[test]
+    fn if_no_answer_shows_which_membership_holds_all_voters_with_data_must_have_lost_some() {
+        let (mut answers, newest) = (Answers::default(), membership((1, 5), 'a', "ab", "abce"));
+        let new = Replica { id: id('d'), addr: addr('a'), is_online: true, acked: Offset(0), is_heard: true };
+        let (own, report) =
+            (lost(7).unwrap(), Report { replicas: vec![new], witnesses: vec![addr('e')], ..Report::default() });
+        answers.add(id('b'), &addr('b'), 1, Some(&newest), None);
+        answers.add(id('e'), &addr('e'), 0, None, None);
+        answers.add(id('c'), &addr('c'), 1, Some(&newest), None);
+        assert!(answers.holding().is_none() && !answers.have_all_lost(id('b'), &own, 0, &report), "c may still load");
+        answers.add(id('c'), &addr('c'), 1, Some(&newest), lost(7));
+        assert!(answers.have_all_lost(id('b'), &own, 0, &report));
     }
 
     #[test]

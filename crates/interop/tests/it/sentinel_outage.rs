@@ -1,5 +1,7 @@
 //! Tests a primary that returns without its data after an outage in which its Sentinels ended, too.
 
+use std::path::PathBuf;
+
 use quorate_client::{Client, Reply};
 use quorate_interop::Make::Ours;
 use quorate_interop::deployment::{Deployment, NAME};
@@ -185,21 +187,49 @@ fn an_empty_primary_answers_no_read_before_it_is_confirmed() {
     assert!(matches!(reply, Err(_) | Ok(Reply::Bulk(_))), "{reply:?}");
 }
 
-#[test]
-fn a_durable_shard_needs_one_failover_for_its_empty_primary() {
+/// Three members and their Sentinels, which have all ended as soon as `is_due`. The primary has lost its folder.
+fn durable_shard_after_outage(is_due: impl Fn(&Deployment) -> bool) -> Deployment {
     let lines = "sync-replication yes\nappendonly yes\nappendfsync everysec";
     let sentinel_lines = format!("sentinel down-after-milliseconds {NAME} 2000");
     let mut deployment = Deployment::start_with(&[Ours; 3], lines, &[Ours; 3], &sentinel_lines).unwrap();
     let primary = &deployment.servers[0];
     await_that("all are members", || primary.info("sync_repl_members") == "3");
+    await_that("the outage is due", || is_due(&deployment));
     assert_eq!(primary.call(&["SET", "key", "old"]), ok());
     end_all(&mut deployment);
     let folder = deployment.servers[0].file().with_file_name("");
     std::fs::remove_dir_all(folder.join("appendonlydir")).unwrap();
     std::fs::remove_file(folder.join("sync-set.conf")).unwrap();
+    deployment
+}
+
+fn votes_of(sentinel: &Server) -> PathBuf {
+    sentinel.file().with_added_extension("votes")
+}
+
+fn assert_one_failover_restores(mut deployment: Deployment) {
     deployment.servers.iter_mut().chain(&mut deployment.sentinels).for_each(Server::restart);
     await_that("a replica leads", || deployment.servers[1..].iter().any(|it| it.call(&["SET", "new", "1"]) == ok()));
     await_that("all servers have the key", || deployment.servers.iter().all(|server| value(server).is_some()));
     await_that("the Sentinel has switched", || deployment.sentinels[0].log().contains("+switch-master"));
     assert_eq!(deployment.sentinels[0].log().matches("+switch-master").count(), 1);
+}
+
+#[test]
+fn a_durable_shard_needs_one_failover_for_its_empty_primary() {
+    assert_one_failover_restores(durable_shard_after_outage(|_| true));
+}
+
+/// The three members were the majority that stored the last membership, and one of them has lost it.
+#[test]
+fn a_durable_shard_recovers_although_its_witnesses_have_stored_no_membership() {
+    let text = |sentinel: &Server| std::fs::read_to_string(votes_of(sentinel)).unwrap_or_default();
+    let two_vote = |all: &Deployment| all.sentinels.iter().filter(|it| text(it).contains("\nvote ")).count() == 2;
+    let deployment = durable_shard_after_outage(two_vote);
+    for sentinel in &deployment.sentinels {
+        let without_votes: String =
+            text(sentinel).split_inclusive('\n').filter(|it| !it.starts_with("vote ")).collect();
+        std::fs::write(votes_of(sentinel), without_votes).unwrap();
+    }
+    assert_one_failover_restores(deployment);
 }

@@ -41,8 +41,8 @@ impl Candidate {
 
     /// Names the voter whose answer was missing in the round that ends.
     pub(super) fn name_awaited(&mut self, core: &mut Core) {
-        let is_only_obstacle = self.election.is_none()
-            && self.answers.have_all_lost(core.id(), &core.own_data(), 0, &core.report.replicas);
+        let is_only_obstacle =
+            self.election.is_none() && self.answers.have_all_lost(core.id(), &core.own_data(), 0, &core.report);
         if let Some(voter) = self.awaited(core).filter(|_| is_only_obstacle && self.richer(core).is_none()).cloned() {
             self.tell(core, Event::Misses { voter });
         }
@@ -56,7 +56,7 @@ impl Candidate {
             return true;
         }
         let hearing = if core.has_lost_committed() { LONG_HEARING } else { HEARING };
-        self.answers.have_all_lost(core.id(), &own, term, &core.report.replicas)
+        self.answers.have_all_lost(core.id(), &own, term, &core.report)
             && now.since(self.since) >= hearing
             && self.awaited(core).is_none()
             && self.richer(core).is_none()

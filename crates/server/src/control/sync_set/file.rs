@@ -28,7 +28,8 @@ pub(super) struct VotesFile {
 
 impl VotesFile {
     /// Locks and reads the file. If it is missing or damaged, votes may be lost. Then the voter gets a new id from `seed`,
-    /// because it could otherwise vote twice in a term.
+    /// because it could otherwise vote twice in a term. A new file gets its id at once: a leader may name it in a membership
+    /// before this voter has stored a vote, and after a restart with another id, that vote would be missing for ever.
     ///
     /// # Errors
     /// Another process has the lock. The text is for the operator.
@@ -52,12 +53,18 @@ impl VotesFile {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(plain(&error)),
         };
+        let is_new = matches!(known, Ok(None));
         let known = known.unwrap_or_else(|error| {
             log::warning(&format!("Can't read {}: {error}. This process votes as a new member", path.display()));
             None
         });
         let (member, saved) = known.unwrap_or_else(|| (ReplId::random(&mut Rng::new(seed)), Saved::default()));
-        Ok((VotesFile { path, member, locked, is_inherited }, saved))
+        let mut file = VotesFile { path, member, locked, is_inherited };
+        if is_new {
+            // If this fails, so does the first vote, which reports it.
+            let _ = file.write(&saved);
+        }
+        Ok((file, saved))
     }
 
     pub(super) fn member(&self) -> ReplId {
@@ -108,6 +115,13 @@ fn parse(text: &str) -> Result<Option<(ReplId, Saved)>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_id_survives_a_restart_before_the_first_vote() {
+        let folder = tempfile::tempdir().unwrap();
+        let member = |seed| VotesFile::open(&folder.path().join("votes"), seed).unwrap().0.member();
+        assert_eq!(member(1), member(2));
+    }
 
     #[test]
     fn the_lock_lasts_through_writes_and_ends_with_its_owner() {
