@@ -656,7 +656,9 @@ impl Cluster {
     fn on_replication(&mut self, status: ReplicaStatus) {
         let offset = if self.keeps_offset(&status) { self.status.offset } else { status.offset };
         self.status = ReplicaStatus { offset, ..status };
-        if (status.has_history || self.myself().is_primary()) && self.data != DataOrigin::Primary {
+        // While the address of our primary is unknown, replication still follows an earlier one, perhaps of another shard.
+        let is_about_ours = self.following.as_ref().map(|(id, ..)| *id) == self.myself().primary();
+        if ((status.has_history && is_about_ours) || self.myself().is_primary()) && self.data != DataOrigin::Primary {
             self.data = DataOrigin::Primary;
             self.is_conf_dirty = true;
         }
