@@ -18,7 +18,7 @@ fn sleeps(pid: u32) -> u64 {
 #[test]
 fn a_server_of_which_nobody_wants_anything_is_seldom_awake() {
     const SECOND: Duration = Duration::from_secs(1);
-    let server = Server::start(&["--network-threads", "2"]);
+    let server = Server::start(&["--network-threads", "2", "--maxmemory", "1gb", "--appendonly", "yes"]);
     // Each thread would wake ten times a second if it polled without backing off.
     await_that("the server wakes fewer than 25 times per second", || {
         let before = sleeps(server.pid());

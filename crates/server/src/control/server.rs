@@ -152,6 +152,7 @@ impl Drivers for Arc<Server> {
     fn wake_pollers(&self) {
         self.control.wake();
         self.persistence.wake();
+        self.aof.wake_poller();
         if let Some(node) = self.node() {
             node.wake();
         }

@@ -126,7 +126,7 @@ impl Upkeep {
             || data.waiters.anybody_polls();
         !has_due
             && !published.measures_keys
-            && published.memory.max == 0
+            && (published.memory.max == 0 || data.memory.used() < published.memory.max / 2)
             && !published.settings.refuses_locks
             && data.migrations.count() == 0
     }

@@ -117,6 +117,11 @@ impl Aof {
         self.wake.notify_all();
         self.marks.wake_syncer();
     }
+
+    /// Ends the idle backoff of the check for growth.
+    pub fn wake_poller(&self) {
+        self.wake.notify_all();
+    }
 }
 
 /// Starts the thread. It ends soon after the server's `stopping` is set.
@@ -147,7 +152,8 @@ impl Rewriter {
             if state.phase == Phase::Off && !state.wanted {
                 storage.aof.wake.wait(&mut state);
             } else {
-                storage.aof.wake.wait_for(&mut state, TICK);
+                let period = if state.wanted { TICK } else { storage.idle.period(TICK) };
+                storage.aof.wake.wait_for(&mut state, period);
             }
         }
     }
