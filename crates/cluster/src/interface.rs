@@ -168,7 +168,7 @@ pub struct MemoryUse {
     pub used: u64,
     /// The part of `used` that moves with the node's slots, roughly.
     pub dataset: u64,
-    /// `maxmemory`; 0 if there is no limit.
+    /// `maxmemory`; 0 if there is no limit, or if the node evicts keys to make room for slots.
     pub limit: u64,
 }
 

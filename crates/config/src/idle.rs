@@ -41,7 +41,10 @@ impl Config {
         check(
             "cluster-balance yes",
             cluster.balance,
-            &[("cluster-balance-by", cluster.balance_by != BalanceBy::Slots)],
+            &[
+                ("cluster-balance-by", cluster.balance_by != BalanceBy::Slots),
+                ("cluster-balance-evicts", cluster.balance_evicts && !has_profile),
+            ],
         );
         let of_port = [
             ("plain-wait-limit", plain.wait_limit != usual.wait_limit),

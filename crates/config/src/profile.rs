@@ -37,7 +37,7 @@ const COMMON: Defaults = &[
     ("metrics-port", "9121"),
 ];
 const STORE: Defaults = &[("appendonly", "yes"), ("appendfsync", "always")];
-const CACHE: Defaults = &[("maxmemory-policy", "allkeys-lru")];
+const CACHE: Defaults = &[("maxmemory-policy", "allkeys-lru"), ("cluster-balance-evicts", "yes")];
 const UNENCRYPTED: Defaults = &[("plain-port", "6379"), ("port", "6380")];
 const ENCRYPTED: Defaults = &[
     ("plain-tls-port", "6379"),

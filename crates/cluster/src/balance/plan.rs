@@ -581,7 +581,8 @@ impl<'s> Table<'s> {
         let mut ending = self.dissolved().into_iter().chain(self.shards().filter(has_no_successor));
         let from = ending.find(|from| self.heirs(*from).next().is_some() && self.missing_room(*from) > 0)?;
         Some(format!(
-            "the keys of {} don't fit on the other primaries, which lack {} MiB of memory. Raise maxmemory, delete keys or add nodes",
+            "the keys of {} don't fit on the other primaries, which lack {} MiB of memory. Raise maxmemory, delete keys or add nodes. \
+             In a cache, set cluster-balance-evicts yes",
             self.planned[from].id,
             self.missing_room(from).div_ceil(1 << 20)
         ))

@@ -82,6 +82,8 @@ pub struct Cluster {
     pub balance: bool,
     /// `cluster-balance-by`
     pub balance_by: BalanceBy,
+    /// `cluster-balance-evicts`
+    pub balance_evicts: bool,
 }
 
 impl Default for Cluster {
@@ -120,6 +122,7 @@ impl Default for Cluster {
             quick_failover: false,
             balance: false,
             balance_by: BalanceBy::Slots,
+            balance_evicts: false,
         }
     }
 }
@@ -563,7 +566,17 @@ pub(super) static TABLE: &[Spec] = &[
     )
     .ours()
     .means("The measure by which `cluster-balance` shares out the slots. `load` is CPU time."),
+    switch("cluster-balance-evicts", |c| c.cluster.balance_evicts, |c, on| c.cluster.balance_evicts = on)
+        .ours()
+        .means("Evict keys by `maxmemory-policy` to make room for slots that move here. A full cache needs it to shrink."),
 ];
+
+impl Config {
+    /// Whether this node makes room for the keys of slots that it gets, as it does for the writes of clients.
+    pub fn evicts_for_slots(&self) -> bool {
+        self.cluster.balance_evicts && self.memory.policy != crate::Policy::NoEviction
+    }
+}
 
 fn set_join(config: &mut Config, arguments: &[&[u8]], _: How) -> Result<(), Refusal> {
     let addresses = arguments.iter().filter(|argument| !argument.is_empty());

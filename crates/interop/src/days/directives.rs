@@ -81,7 +81,11 @@ impl Process<'_> {
                 LongLeaseWait => "primary-lease-wait 90".to_owned(),
                 Maxmemory => "maxmemory 100mb\nmaxmemory-policy allkeys-lru".to_owned(),
                 // The values are all the same letter, and real ones can't be compressed so well.
-                Cache => format!("maxmemory {CACHE_BYTES}\nmaxmemory-policy volatile-lru\nrdbcompression no"),
+                Cache => {
+                    // As with `profile cache`.
+                    let moves = if model.topology.has_profile() { "\ncluster-balance-evicts yes" } else { "" };
+                    format!("maxmemory {CACHE_BYTES}\nmaxmemory-policy volatile-lru\nrdbcompression no{moves}")
+                }
                 IdleTimeout => format!("timeout {}", IDLE.as_secs()),
                 OutputLimit => "client-output-buffer-limit normal 2mb 0 0".to_owned(),
                 SteadyClock => "ttl-clock steady".to_owned(),

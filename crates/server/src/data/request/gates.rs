@@ -192,8 +192,9 @@ fn pass_in_cluster(
     }
 }
 
-fn is_nearly_full(data: &Data, published: &Published) -> bool {
-    published.memory.max > 0 && data.memory.used() > published.memory.max / 10 * 9
+fn lacks_room(data: &Data, published: &Published) -> bool {
+    let limit = published.memory.max;
+    limit > 0 && data.memory.used() > limit / 10 * 9 && !data.config.load().evicts_for_slots()
 }
 
 /// Checks for a node that sends us slots: the migration must still be under way.
@@ -210,7 +211,7 @@ fn pass_import(
         None if data.txn.awaits_flush(data) => Gate::Refused(CommandError::text(
             "ERR The node is about to flush or swap a database, and takes no slots now",
         )),
-        None if routing.is_balanced && command.spec.flags.has(Flags::DENY_OOM) && is_nearly_full(data, published) => {
+        None if routing.is_balanced && command.spec.flags.has(Flags::DENY_OOM) && lacks_room(data, published) => {
             Gate::Refused(CommandError::text("OOM The node uses 90 % of its maxmemory, and takes no more slots"))
         }
         None => pass_slowly(data, published, session, command, asked),
