@@ -172,6 +172,12 @@ impl Answers {
         voters.filter(move |(id, addr)| !self.by.contains_key(*id) && !is_replaced(addr)).map(|(_, addr)| addr)
     }
 
+    /// The addresses of the voters that count and have answered without data, apart from `id`. They are witnesses, or still load.
+    pub(crate) fn without_data(&self, id: ReplId) -> impl Iterator<Item = &Addr> {
+        let voters = self.counting().flat_map(|membership| membership.voters.keys()).filter(move |voter| **voter != id);
+        voters.filter_map(|voter| self.by.get(voter)).filter(|answer| answer.data.is_none()).map(|answer| &answer.from)
+    }
+
     /// The membership that holds, and all newer ones. Their members may have the only copy of a committed write.
     pub(crate) fn counting(&self) -> impl Iterator<Item = &Membership> {
         let first = self.holding().map(Membership::number);

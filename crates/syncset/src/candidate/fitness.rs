@@ -68,9 +68,10 @@ impl Candidate {
         self.answers.richer(core.id(), &core.own_data(), counts)
     }
 
-    /// A silent voter that may have the committed writes which this server has lost.
+    /// A voter that may have the committed writes which this server has lost. It is silent, or still loads its data.
     fn awaited(&self, core: &Core) -> Option<&Addr> {
-        let mut others = self.answers.missing().filter(|addr| !core.report.witnesses.contains(addr));
+        let unknown = self.answers.missing().chain(self.answers.without_data(core.id()));
+        let mut others = unknown.filter(|addr| !core.report.witnesses.contains(addr));
         others.next().filter(|_| core.has_lost_committed() && !core.bugs.has(Planted::IgnoresOutsiders))
     }
 }
