@@ -367,7 +367,8 @@ impl Node {
     /// Takes note of the node's epoch. The slots that are known for an earlier epoch may have other owners by now.
     pub(crate) fn raise_epoch(&mut self, epoch: Epoch) {
         if epoch > self.config_epoch {
-            (self.config_epoch, self.claims_heard) = (epoch, false);
+            // A vote for its successor was about an earlier time as a primary.
+            (self.config_epoch, self.claims_heard, self.voted) = (epoch, false, None);
         }
     }
 

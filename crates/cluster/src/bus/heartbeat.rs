@@ -30,7 +30,8 @@ impl Cluster {
             sender: self.me,
             current_epoch: self.current_epoch,
             config_epoch: lead.config_epoch,
-            offset: self.status.offset,
+            // The log of an empty primary grows too. Its replicas must see that it has less than they have.
+            offset: if !self.status.has_data && self.yields() { 0 } else { self.status.offset },
             slots: lead.slots.clone(),
             primary: me.primary(),
             ip: self.config.announce.ip.clone(),

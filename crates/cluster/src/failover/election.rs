@@ -139,8 +139,16 @@ impl Cluster {
             || (primary.is_failed()
                 && !self.config.no_failover
                 && !self.must_be_patient(primary)
+                && !self.lacks_the_same(primary)
                 && (self.are_our_data_fresh() || self.has_best_copy_left(primary)));
         may && !primary.slots.is_empty()
+    }
+
+    /// Whether this node has only a copy of a primary that has resigned because it lacks acknowledged writes. Its offset may be
+    /// the highest, but it could lead no more than that primary.
+    fn lacks_the_same(&self, primary: &Node) -> bool {
+        let is_copy = self.status.is_durable && self.status.is_linked && !self.has_all_writes();
+        is_copy && self.has_resigned(primary) && !primary.has_bad_disk()
     }
 
     /// Whether this node's data are fresh enough to lead with. A node that has started empty, and has reached no primary since,
