@@ -109,8 +109,8 @@ pub struct Cluster {
     pub(crate) has_turned: bool,
     /// The primary and its address that replication was told last.
     following: Option<(NodeId, Arc<str>, u16)>,
-    /// An operator has named this node's primary, and replication has not been told yet.
-    pub(crate) has_consent: bool,
+    /// What an operator has decided about this replica's data, while replication has not been told.
+    pub(crate) consent: Option<Consent>,
     /// Other nodes had all data of this one when it left its shard.
     pub(crate) has_left_covered: bool,
     published: Option<Arc<Map>>,
@@ -174,7 +174,7 @@ impl Cluster {
             is_map_dirty: true,
             has_turned: true,
             following: None,
-            has_consent: false,
+            consent: None,
             has_left_covered: false,
             published: None,
             out: VecDeque::new(),
@@ -510,16 +510,17 @@ impl Cluster {
             Some((primary.id, ip, primary.address.port_for(self.config.follows_otherwise)))
         });
         // While its primary's address is unknown, a replica continues to follow the last known one.
-        let has_consent = wanted.is_some() && std::mem::take(&mut self.has_consent);
-        if (wanted != self.following || has_consent) && (wanted.is_some() || self.myself().is_primary()) {
+        let given = self.consent.take_if(|_| wanted.is_some());
+        if (wanted != self.following || given.is_some()) && (wanted.is_some() || self.myself().is_primary()) {
             self.following.clone_from(&wanted);
             match wanted {
                 Some((node, ip, port)) => {
-                    let consent = match (has_consent, self.has_foreign_data()) {
+                    let consent = match (given, self.has_foreign_data()) {
                         _ if self.config.has(crate::config::Planted::MovesWithoutConsent) => Consent::None,
-                        (false, false) => Consent::None,
-                        (false, true) if !self.has_left_covered => Consent::Replace,
-                        _ => Consent::Discard,
+                        (Some(given), _) => given,
+                        (None, false) => Consent::None,
+                        (None, true) if self.has_left_covered => Consent::Discard,
+                        (None, true) => Consent::Replace,
                     };
                     self.push(Output::Follow { node, ip: ip.to_string(), port, consent });
                 }

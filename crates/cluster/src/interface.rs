@@ -192,7 +192,7 @@ pub struct Followers {
 pub enum Consent {
     /// We keep them. They are those of the same shard, so the primary has lost its own.
     None,
-    /// They belong to another shard, and are set aside.
+    /// They are set aside: they belong to another shard, or an operator has sent REJOIN.
     Replace,
     /// They are dropped: the primary that we have left has them, or an operator has named the new one.
     Discard,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::bus::packet::Heartbeat;
 use crate::cluster::Cluster;
-use crate::interface::Output;
+use crate::interface::{Consent, Output};
 use crate::node::{Address, Contact, Role};
 use crate::{Epoch, NodeId, ShardId, Slots, Steering, TransferId};
 
@@ -29,6 +29,8 @@ pub enum Order {
         /// Whether this node has no keys.
         is_empty: bool,
     },
+    /// REJOIN: a replica that keeps its data sets them aside, and loads those of its primary.
+    Rejoin,
     /// REPLICATE NO ONE: a replica becomes a primary without keys and slots, and stays in the cluster.
     Detach,
     Reset {
@@ -141,6 +143,7 @@ impl Cluster {
             }
             Order::Forget(node) => self.forget(node, BAN).into(),
             Order::Replicate { primary, is_empty } => self.replicate(primary, is_empty).into(),
+            Order::Rejoin => self.rejoin().into(),
             Order::Detach => {
                 self.detach();
                 Answer::Ok
@@ -226,9 +229,15 @@ impl Cluster {
             return Err("To set a master the node must be empty and without assigned slots.".into());
         }
         self.follow(primary);
-        self.has_consent = true;
+        self.consent = Some(Consent::Discard);
         self.state.is_stale = true;
         self.tell(|_| true);
+        Ok(())
+    }
+
+    fn rejoin(&mut self) -> Result<(), &'static str> {
+        self.myself().primary().ok_or("This node follows no primary. Send REJOIN to a replica")?;
+        (self.consent, self.is_map_dirty) = (Some(Consent::Replace), true);
         Ok(())
     }
 

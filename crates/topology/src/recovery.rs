@@ -195,17 +195,15 @@ pub fn plans(servers: &[Server], all_answer: bool) -> Vec<Plan> {
     plans
 }
 
-/// A plan for each primary of a cluster whose sync set is lost, split, or can't elect it. `all_answer` is as in [`plans`].
+/// A plan for each primary of a cluster whose sync set is lost, split, or can't elect it, or whose replica keeps other data.
+/// `all_answer` is as in [`plans`].
 pub fn plans_of_cluster(nodes: &[Server], all_answer: bool) -> Vec<Plan> {
     let plan = |primary: &Server| {
         let replicas = Vec::from_iter(nodes.iter().filter(|node| node.copy.follows.as_ref() == Some(&primary.address)));
         let mut copies = replicas.clone();
         copies.retain(|node| node.copy.shard.is_some() && !node.copy.is_linked);
-        if primary.copy.is_open() && primary.copy.shard.is_some() {
-            let subject = copies.iter().find(|node| node.copy.shard != primary.copy.shard)?.address.clone();
-            let steps = vec![Step::BackUp(subject.clone()), command(&subject, "SYNCSET LEAVE")];
-            let trouble = "belongs to another sync set than its primary".to_owned();
-            return Some(Plan { subject, trouble, is_outage: true, steps });
+        if primary.copy.is_open() {
+            return replicas.iter().find_map(|replica| plan_of_replica(replica, &primary.copy));
         }
         let is_rival = |node: &&Server| node.copy.follows.is_none() && node.copy.shard == primary.copy.shard;
         let is_stuck = must_force(&replicas, primary) || primary.copy.refusal == Some(Refusal::Deposed);
@@ -226,6 +224,22 @@ pub fn plans_of_cluster(nodes: &[Server], all_answer: bool) -> Vec<Plan> {
         Some(Plan { subject: primary.address.clone(), trouble, is_outage: true, steps })
     };
     nodes.iter().filter(|node| node.copy.follows.is_none()).filter_map(plan).collect()
+}
+
+/// The plan for a replica in a cluster that doesn't follow its primary, although that one takes writes.
+fn plan_of_replica(Server { address, copy, .. }: &Server, primary: &Copy) -> Option<Plan> {
+    let back_up = Step::BackUp(address.clone());
+    let is_of_other_shard =
+        copy.shard.as_ref().zip(primary.shard.as_ref()).is_some_and(|(ours, theirs)| ours != theirs);
+    let (trouble, steps) = if is_of_other_shard && !copy.is_linked {
+        ("belongs to another sync set than its primary".to_owned(), vec![back_up, command(address, "SYNCSET LEAVE")])
+    } else if copy.keeps_data && copy.knows_rejoin {
+        let steps = (!copy.sets_aside).then_some(back_up).into_iter().chain([command(address, "REJOIN")]);
+        (format!("keeps {} keys that its primary would replace", copy.keys), steps.collect())
+    } else {
+        return None;
+    };
+    Some(Plan { subject: address.clone(), trouble, is_outage: true, steps })
 }
 
 fn command(at: &Address, line: &str) -> Step {

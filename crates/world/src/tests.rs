@@ -30,9 +30,11 @@ mod passing {
     }
 
     /// The winner of the last failover loses its folder (124, 610) or gets an old one (239, 568, 657). Or a sync set splits (485).
+    /// A replica moves to a primary without an address (1140), is only a copy of a closed primary (3303), still loads (3447), meets
+    /// earlier votes (7161), follows an empty primary with a log (12686), or has another dataset (14864).
     #[test]
     fn a_cluster_recovers_from_rare_outages() {
-        for seed in [124, 610, 239, 568, 657, 485] {
+        for seed in [124, 610, 239, 568, 657, 485, 1140, 3303, 3447, 7161, 12686, 14864] {
             assert_eq!(year::play(seed, &Plan::outage(seed), None, false).0, Ok(()), "seed {seed}");
         }
     }

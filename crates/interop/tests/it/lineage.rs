@@ -154,6 +154,26 @@ fn replicas_keep_their_keys_from_an_old_snapshot_and_status_names_the_way_out() 
 }
 
 #[test]
+fn a_replica_in_a_cluster_keeps_another_dataset_until_it_is_told_to_rejoin() {
+    let mut nodes = quorate_interop::Nodes::cluster(1, 1, &["--save", "3600 1", "--repl-diskless-sync-delay", "0"]);
+    let other = Server::start(&[]);
+    assert_eq!(other.ask("MSET a 1 b 2; SAVE"), "OK; OK");
+    assert_eq!(nodes.node(0).ask("SET new 1"), "OK");
+    assert_eq!(nodes.node(0).ask("REJOIN"), "ERR This node follows no primary. Send REJOIN to a replica");
+    let file = nodes.node(1).directory().join("dump.rdb");
+    nodes.signal(1, "STOP");
+    std::fs::copy(other.directory().join("dump.rdb"), file).unwrap();
+    nodes.restart(1);
+    let (replica, at) = (nodes.node(1), nodes.node(1).address());
+    await_that("status names the way out", || {
+        quorate(&["status", &at.to_string()]).1.contains(&format!("(1) at {at}: REJOIN"))
+    });
+    assert_eq!(replica.ask("REJOIN"), "OK");
+    replica.await_link();
+    assert_eq!((replica.ask("DBSIZE").as_str(), replica.figure("set_aside_snapshots")), ("1", 1));
+}
+
+#[test]
 fn a_durable_server_that_stops_still_passes_on_the_job_of_a_relayed_worker() {
     let nodes = quorate_interop::Nodes::replicated(2, &["--sync-replication", "yes", "--save", "3600 1"]);
     let (old, new) = (nodes.node(0), nodes.node(1));

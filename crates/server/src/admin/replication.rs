@@ -39,7 +39,7 @@ const fn of(name: &'static str, arity: Arity, flags: Flags, since: &'static str,
 pub static REPLICAOF: Spec = of("replicaof", Arity::Exactly(3), ORDER, "5.0.0", "Follows a primary, or becomes one.")
     .with_special(Special::ReplicaOf);
 pub static REJOIN: Spec =
-    of("rejoin", Arity::AtLeast(3), ORDER, "7.2.0", "Follows a primary, and sets aside the writes that it lacks.");
+    of("rejoin", Arity::AtLeast(1), ORDER, "7.2.0", "Follows a primary, and sets aside the writes that it lacks.");
 pub static SLAVEOF: Spec = of("slaveof", Arity::Exactly(3), ORDER, "1.0.0", "Follows a primary, or becomes one.")
     .replaced_by("5.0.0", "REPLICAOF")
     .with_special(Special::ReplicaOf);
@@ -100,10 +100,13 @@ fn replicaof(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     follow(cx, args, if cx.session.observes { Authority::Automatic } else { Authority::Operator })
 }
 
-/// REJOIN host port [NEWSHARD]
+/// REJOIN [host port [NEWSHARD]]
 fn rejoin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
     if cx.data.is_clustered {
-        return Err(CommandError::text("ERR REJOIN not allowed in cluster mode."));
+        return super::cluster::rejoin(cx, args);
+    }
+    if args.len() < 3 {
+        return Err(CommandError::text("ERR Outside of a cluster, REJOIN needs the host and the port of the primary"));
     }
     let changes_shard = args.get(3).is_some();
     if changes_shard && (!args.is(3, "newshard") || args.get(4).is_some()) {

@@ -112,6 +112,7 @@ impl Year {
         let (host, words) = words_of(step);
         match words[..] {
             ["CLUSTER", "FAILOVER", "FORCE"] => self.order(host, Order::FailoverForce),
+            ["REJOIN"] => self.order(host, Order::Rejoin),
             _ => drop(self.world.at_server(host, |server, env| server.obey(env, &words))),
         }
     }

@@ -20,6 +20,14 @@ pub(super) fn give(cx: &mut Cx<'_, '_>, order: Order) -> Outcome {
     Ok(())
 }
 
+/// REJOIN in a cluster, where a replica knows its primary.
+pub(in crate::admin) fn rejoin(cx: &mut Cx<'_, '_>, args: Args<'_>) -> Outcome {
+    if args.len() > 1 {
+        return Err(error("In a cluster, REJOIN takes no arguments. It follows the node's own primary"));
+    }
+    give(cx, Order::Rejoin)
+}
+
 /// Parses a node's ID. `otherwise` is the beginning of the error.
 fn named(args: Args<'_>, index: usize, otherwise: &str) -> Result<NodeId, CommandError> {
     let name = args.at(index);
