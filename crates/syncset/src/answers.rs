@@ -172,10 +172,10 @@ impl Answers {
         voters.filter(move |(id, addr)| !self.by.contains_key(*id) && !is_replaced(addr)).map(|(_, addr)| addr)
     }
 
-    /// The addresses of the voters that count and have answered without data, apart from `id`. They are witnesses, or still load.
-    pub(crate) fn without_data(&self, id: ReplId) -> impl Iterator<Item = &Addr> {
-        let voters = self.counting().flat_map(|membership| membership.voters.keys()).filter(move |voter| **voter != id);
-        voters.filter_map(|voter| self.by.get(voter)).filter(|answer| answer.data.is_none()).map(|answer| &answer.from)
+    /// The addresses of the voters that count, pass `may_load`, and have answered without data.
+    pub(crate) fn without_data(&self, may_load: impl Fn(ReplId) -> bool) -> impl Iterator<Item = &Addr> {
+        let voters = self.counting().flat_map(|membership| membership.voters.keys()).filter(move |id| may_load(**id));
+        voters.filter_map(|id| self.by.get(id)).filter(|answer| answer.data.is_none()).map(|answer| &answer.from)
     }
 
     /// The membership that holds, and all newer ones. Their members may have the only copy of a committed write.

@@ -70,7 +70,9 @@ impl Candidate {
 
     /// A voter that may have the committed writes which this server has lost. It is silent, or still loads its data.
     fn awaited(&self, core: &Core) -> Option<&Addr> {
-        let unknown = self.answers.missing().chain(self.answers.without_data(core.id()));
+        // A server connects to its primary only after it has loaded its files.
+        let may_load = |id| id != core.id() && core.replica(id).is_none();
+        let unknown = self.answers.missing().chain(self.answers.without_data(may_load));
         let mut others = unknown.filter(|addr| !core.report.witnesses.contains(addr));
         others.next().filter(|_| core.has_lost_committed() && !core.bugs.has(Planted::IgnoresOutsiders))
     }
