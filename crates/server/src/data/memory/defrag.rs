@@ -38,7 +38,7 @@ const ENTRIES: usize = 64;
 const TRUST: u32 = 20;
 /// Time to work without a pause.
 const CYCLE: Duration = Duration::from_micros(500);
-/// Free pages may take this part of `maxmemory` beyond that limit. The gaps between entries may take as much.
+/// Free pages and the gaps between entries may together take this part of `maxmemory` beyond that limit.
 const SLACK_PART: u64 = 16;
 /// The least such slack, bytes. Each size class of each arena has pages that are not full.
 const SLACK_MIN: u64 = 2 << 20;
@@ -165,7 +165,10 @@ fn exceeds(maxmemory: u64, needed: u64, spare: u64) -> bool {
 }
 
 fn must_purge(maxmemory: u64, allocator: &Allocator) -> bool {
-    exceeds(maxmemory, allocator.active, allocator.free)
+    let gaps = allocator.active.saturating_sub(allocator.allocated);
+    // A few free pages stay, or each eviction would be followed by a page fault.
+    exceeds(maxmemory, allocator.allocated, gaps + allocator.free)
+        && exceeds(maxmemory, allocator.active.max(maxmemory), 4 * allocator.free)
 }
 
 fn must_move(maxmemory: u64, allocator: &Allocator) -> bool {
@@ -356,6 +359,16 @@ impl Cycle {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn free_pages_go_if_the_gaps_have_used_the_slack() {
+        let purges = |allocated: u64, gaps: u64, free: u64| {
+            let (allocated, active, free) = (allocated << 20, (allocated + gaps) << 20, free << 20);
+            must_purge(640 << 20, &Allocator { allocated, active, free, ..Allocator::default() })
+        };
+        assert_eq!([purges(640, 0, 39), purges(640, 0, 41), purges(300, 0, 300)], [false, true, false]);
+        assert_eq!([purges(640, 39, 9), purges(640, 39, 11)], [false, true]);
+    }
 
     #[test]
     fn the_effort_grows_with_what_is_wasted_and_nothing_is_done_about_little() {
