@@ -91,6 +91,7 @@ fn command(frame: &mut Frame<'_>, on_error: OnError) -> Results {
             return raise_or_return(on_error);
         }
     };
+    let is_unread = frame.is_statement();
     let session = frame.session();
     if session.ask() {
         return Err(frame.raise(b"stopped"));
@@ -100,7 +101,11 @@ fn command(frame: &mut Frame<'_>, on_error: OnError) -> Results {
     let Some(host) = host(session) else {
         return Err(raise_nonexistent(frame, if on_error == OnError::Raise { b"call" } else { b"pcall" }));
     };
-    host.call(&argv, &mut wire);
+    if is_unread {
+        host.call_unread(&argv, &mut wire)
+    } else {
+        host.call(&argv, &mut wire)
+    }
     let pushed = reply::push(frame, &wire)?;
     if wire.capacity() <= KEPT_REPLY {
         frame.session().reply = wire;
@@ -282,4 +287,25 @@ fn replicate_commands(frame: &mut Frame<'_>) -> Results {
 fn nothing(frame: &mut Frame<'_>) -> Results {
     frame.push_boolean(false);
     Ok(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_reply_of_a_call_that_is_a_statement_is_unread() {
+        let script = "
+            local call = redis.call
+            call('0') redis.pcall('2', call('echo', '1')) local a = call('3')
+            if call('4') then call('5') end
+            local function passes() return call('6') end
+            passes() pcall(call, '7')
+            for _ in call, '8', 'x' do break end
+            return {call('9')}";
+        let mut trial = crate::trial::Trial::default();
+        let mut engine = crate::Engine::new(crate::Options::default());
+        crate::trial::run_under(&mut engine, &mut trial, script, Protocol::Resp2);
+        assert_eq!((trial.commands.len(), trial.unread), (10, vec![0, 2, 5]));
+    }
 }

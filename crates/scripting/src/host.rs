@@ -10,6 +10,11 @@ pub trait Host {
     /// command in a script: its existence, arity, flags, keys and permissions.
     fn call(&mut self, argv: &[&[u8]], reply: &mut Vec<u8>);
 
+    /// As [`Host::call`], for a command whose reply matters only if it is an error.
+    fn call_unread(&mut self, argv: &[&[u8]], reply: &mut Vec<u8>) {
+        self.call(argv, reply);
+    }
+
     /// `redis.setresp`: sets the protocol version of the following replies.
     fn set_protocol(&mut self, protocol: Protocol);
 

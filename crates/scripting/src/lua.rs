@@ -3,6 +3,7 @@
 //! This module runs native functions in protected calls, and limits the memory and the time of scripts. The sandbox
 //! decides which functions scripts find, and the engine decides which scripts run.
 
+mod caller;
 mod frame;
 
 use std::alloc::{Layout, alloc, dealloc, realloc};

@@ -11,6 +11,8 @@ pub(crate) struct Trial {
     pub(crate) reply: Option<Vec<u8>>,
     /// The received commands.
     pub(crate) commands: Vec<Vec<Vec<u8>>>,
+    /// The indices of those whose replies the script doesn't read.
+    pub(crate) unread: Vec<usize>,
     pub(crate) logged: Vec<(LogLevel, Vec<u8>)>,
     pub(crate) replication: Vec<Replicate>,
     pub(crate) protocol: Protocol,
@@ -27,6 +29,11 @@ impl Host for Trial {
             (None, [b"echo", text, ..]) => quorate_resp::push_bulk(reply, text),
             _ => reply.extend_from_slice(b"+OK\r\n"),
         }
+    }
+
+    fn call_unread(&mut self, argv: &[&[u8]], reply: &mut Vec<u8>) {
+        self.unread.push(self.commands.len());
+        self.call(argv, reply);
     }
 
     fn set_protocol(&mut self, protocol: Protocol) {

@@ -60,11 +60,12 @@ fn a_get_costs_little_more_on_its_own_node_and_about_twice_as_much_from_another_
     assert_eq!(missed, []);
 }
 
-/// `QUORATE_BINARY` lets it compare two builds.
+/// `QUORATE_BINARY` lets it compare two builds, and `QUORATE_LIBRARIES` names some libraries.
 #[test]
 fn each_library_does_its_jobs_on_three_shards() {
     const JOBS: usize = 100;
-    for library in ALL.into_iter().filter(|_| is_measurement()) {
+    let chosen = std::env::var("QUORATE_LIBRARIES").unwrap_or_else(|_| ALL.join(","));
+    for library in chosen.split(',').filter(|_| is_measurement()) {
         let nodes = Nodes::cluster(3, 0, &ONE_THREAD);
         let Some(mut rounds) = Rounds::start(library, [nodes.plain_ports[0], nodes.plain_ports[1]], JOBS, false) else {
             continue;

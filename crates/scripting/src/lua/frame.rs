@@ -115,6 +115,12 @@ impl<'f> Frame<'f> {
         self.floor
     }
 
+    /// Whether the function was called as a statement, so that nobody reads its results.
+    pub(crate) fn is_statement(&self) -> bool {
+        // SAFETY: the state is valid, and this is the frame of its running function.
+        unsafe { super::caller::takes_no_result(self.state) }
+    }
+
     /// The index of the top value; 0 if the frame is empty.
     pub(crate) fn top(&self) -> c_int {
         // SAFETY: the state is valid.

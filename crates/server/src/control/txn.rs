@@ -114,8 +114,10 @@ impl Driver {
                 self.participant.advance(&mut self.node);
             }
             for (request, ran, product) in results.try_iter() {
-                if let (Some(work), Some(product)) = (self.node.works.get_mut(&request), product) {
-                    work.product = product;
+                match (self.node.works.get_mut(&request), product) {
+                    (Some(work), Some(product)) => work.product = product,
+                    (Some(work), None) => work.may_batch &= ran != Ran::Again,
+                    (None, _) => {}
                 }
                 self.node.ran.push((request, ran));
             }

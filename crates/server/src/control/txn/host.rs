@@ -252,7 +252,7 @@ impl Host for Node {
             let map = Arc::clone(self.store.map().expect("only a node of a cluster coordinates"));
             work.product = Product::of(&work.job);
             work.attempt = match work.needs_thread(&map) {
-                true => Attempt::Thread(self.runners.begin(&self.server.data, request, Arc::clone(&work.job), map)),
+                true => Attempt::Thread(self.runners.begin(&self.server.data, request, work, map)),
                 false => Attempt::Here(Sequence::default(), map),
             };
         }

@@ -2,6 +2,7 @@
 //!
 //! Each attempt has a thread of its own, which sleeps while the owners answer. It gets that thread before it takes any lock.
 
+mod batch;
 mod combining;
 mod databases;
 mod exchange;
@@ -16,11 +17,11 @@ use quorate_commands::{Args, Origin, Readers};
 use quorate_stdx::Rng;
 use quorate_txn::{Ran, RequestId};
 
-use self::exchange::Exchange;
+use self::exchange::{Exchange, Over};
 use super::Done;
 use super::query::borrowed;
 use super::sequence;
-use super::work::{Product, source_of};
+use super::work::{Product, Work, source_of};
 use crate::data::clients::client::{Peer, Session, Socket};
 use crate::data::clients::sessions::Private;
 use crate::data::published::{Published, Role};
@@ -34,6 +35,7 @@ use crate::data::txn::{DRIVER, Inbox, Job, JobKind, RUNNERS};
 struct Task {
     request: RequestId,
     job: Arc<Job>,
+    may_batch: bool,
     map: Arc<Map>,
     answers: Receiver<Vec<Vec<u8>>>,
 }
@@ -70,11 +72,12 @@ impl Runners {
         &mut self,
         data: &Arc<Data>,
         request: RequestId,
-        job: Arc<Job>,
+        work: &Work,
         map: Arc<Map>,
     ) -> Sender<Vec<Vec<u8>>> {
         let (sender, answers) = crossbeam_channel::bounded(1);
-        let _ = self.tasks.0.send(Task { request, job, map, answers });
+        let _ =
+            self.tasks.0.send(Task { request, job: Arc::clone(&work.job), may_batch: work.may_batch, map, answers });
         let has_thread =
             self.idle.fetch_update(Ordering::AcqRel, Ordering::Acquire, |idle| idle.checked_sub(1)).is_ok();
         if !has_thread && self.threads < RUNNERS {
@@ -124,13 +127,13 @@ impl Runner {
     }
 
     /// Runs an attempt to its end. `None` if the coordinator has given it up.
-    fn run(&mut self, Task { request, job, map, answers }: Task) -> Option<Done> {
+    fn run(&mut self, Task { request, job, may_batch, map, answers }: Task) -> Option<Done> {
         let Runner { data, results, client, local, generation } = self;
         let published = data.generation.load(Ordering::Acquire);
         if std::mem::replace(generation, published) != published {
             local.adopt(Arc::new(without_gates(&data.published())));
         }
-        let exchange = Exchange::new(request, map, source_of(&job), (results.clone(), answers));
+        let exchange = Exchange::new(request, map, source_of(&job), may_batch, (results.clone(), answers));
         let exchange = Arc::new(Mutex::new(exchange));
         let (client, mut session) = client.split();
         session.trust();
@@ -151,11 +154,13 @@ impl Runner {
         }
         local.meter.tell(&data.memory);
 
-        let ran = exchange.lock().end(reply.len() > job.limit)?;
-        Some(match ran {
-            Ok(notes) => (request, Ran::Complete, Some(Product { reply, db, notes })),
-            Err(reply) => (request, Ran::Failed(reply), None),
-        })
+        let ran = exchange.lock().end(reply.len() > job.limit);
+        match ran {
+            Ok(notes) => Some((request, Ran::Complete, Some(Product { reply, db, notes }))),
+            Err(Over::Failed(reply)) => Some((request, Ran::Failed(reply), None)),
+            Err(Over::Again) => Some((request, Ran::Again, None)),
+            Err(Over::Abandoned) => None,
+        }
     }
 }
 

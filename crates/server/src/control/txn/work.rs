@@ -34,6 +34,8 @@ pub(super) struct Work {
     pub(super) job: Arc<Job>,
     pub(super) attempt: Attempt,
     pub(super) product: Product,
+    /// Its scripts may send calls in batches (`runner/batch.rs`).
+    pub(super) may_batch: bool,
 }
 
 impl Product {
@@ -61,7 +63,7 @@ pub(super) fn only_reads(job: &Job) -> bool {
 
 impl Work {
     pub(super) fn new(job: Job) -> Work {
-        Work { product: Product::of(&job), job: Arc::new(job), attempt: Attempt::None }
+        Work { product: Product::of(&job), job: Arc::new(job), attempt: Attempt::None, may_batch: true }
     }
 
     pub(super) fn needs_thread(&self, map: &Map) -> bool {
@@ -71,7 +73,7 @@ impl Work {
 
     /// Continues an attempt that runs here. `answers` is `None` at its start.
     pub(super) fn run_here(&mut self, answers: Option<Vec<Vec<u8>>>) -> Ran {
-        let Work { job, attempt: Attempt::Here(sequence, map), product } = self else {
+        let Work { job, attempt: Attempt::Here(sequence, map), product, .. } = self else {
             unreachable!("the caller has begun such an attempt")
         };
         let (source, is_transaction) = (source_of(job), job.kind == JobKind::Transaction);

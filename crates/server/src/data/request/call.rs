@@ -67,6 +67,8 @@ pub struct Local {
     pub no_room: bool,
     /// The current request may use several slots of a cluster, so its effects are logged slot by slot.
     pub by_slot: bool,
+    /// The current command is that of a script which doesn't read the reply.
+    pub is_unread: bool,
     /// Set while the commands of a request on several shards run.
     pub remote: Option<Arc<dyn Remote>>,
     /// Set while a request with exclusive access may still be taken back.
@@ -186,6 +188,7 @@ impl Local {
             saw_busy: false,
             no_room: false,
             by_slot: false,
+            is_unread: false,
             remote: None,
             trial: None,
             appender: Appender::default(),

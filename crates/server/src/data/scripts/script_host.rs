@@ -514,6 +514,12 @@ impl Host for ScriptHost<'_, '_> {
         }
     }
 
+    fn call_unread(&mut self, argv: &[&[u8]], reply: &mut Vec<u8>) {
+        self.local.is_unread = true;
+        self.call(argv, reply);
+        self.local.is_unread = false;
+    }
+
     fn set_protocol(&mut self, protocol: Protocol) {
         self.session.protocol = protocol;
     }

@@ -44,6 +44,24 @@ const SCRIPTS: &[(&str, &str)] = &[
     ),
     ("return redis.call('memory', 'usage', ARGV[1]) ~= false and redis.call('randomkey') ~= false", "0 K"),
     ("redis.call('rpush', KEYS[1], 1) redis.call('set', KEYS[2], 2) return redis.call('nothing')", "2 L T"),
+    // Nobody reads these replies, and the second call fails.
+    ("redis.call('set', KEYS[2], 1) redis.call('lpush', KEYS[2], 1) redis.call('rpush', KEYS[1], 'never')", "2 L T"),
+    (
+        "redis.call('set', KEYS[2], 1) redis.pcall('lpush', KEYS[2], 1) redis.call('append', KEYS[2], 2) \
+         redis.call('select', 1) redis.call('set', KEYS[1], 3) return redis.call('get', KEYS[1])",
+        "2 T T",
+    ),
+    (
+        "redis.call('set', KEYS[2], 1) pcall(function() redis.call('lpush', KEYS[2], 1) while true do end end) \
+         redis.call('rpush', KEYS[1], 1) redis.call('append', KEYS[2], 2) return redis.call('get', KEYS[2])",
+        "2 L T",
+    ),
+    (
+        "redis.call('set', KEYS[1], 1) redis.call('mset', KEYS[2], 2, ARGV[1], 3) redis.call('append', KEYS[2], 4) \
+         redis.call('select', 1) redis.call('set', KEYS[2], 5) redis.call('select', 0) redis.call('del', ARGV[1], KEYS[1]) \
+         return redis.call('mget', KEYS[1], KEYS[2], ARGV[1])",
+        "2 T T T",
+    ),
     ("redis.call('select', 1) redis.call('mset', KEYS[1], 1, KEYS[2], 2) return redis.call('del', ARGV[1])", "2 T T T"),
     (
         "#!lua flags=allow-oom,allow-cross-slot-keys\nreturn {redis.call('append', KEYS[1], 1), redis.call('append', KEYS[2], 1)}",

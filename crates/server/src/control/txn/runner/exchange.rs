@@ -7,10 +7,12 @@ use parking_lot::Mutex;
 use quorate_cluster::Map;
 use quorate_commands::{Args, Flags, Origin, Special, Split};
 use quorate_keyspace::{Db, Slot};
+use quorate_resp::Protocol;
 use quorate_txn::{Query, Ran, RequestId};
 use rand::seq::IteratorRandom;
 
 use super::Results;
+use super::batch::Batch;
 use crate::control::txn::query::{Action, Answer, Gate, REPLY_TOO_LONG, SaveStep, Step, borrowed, error_reply};
 use crate::control::txn::sequence::{self, Notes, Sequence, Setting, Source};
 use crate::data::forward::placement::saves_all;
@@ -27,6 +29,8 @@ pub(super) enum Over {
     Abandoned,
     /// The request ends with this reply, and changes nothing.
     Failed(Vec<u8>),
+    /// A call of a batch has failed, so the request begins again.
+    Again,
 }
 
 impl From<Vec<u8>> for Over {
@@ -44,7 +48,9 @@ pub(in crate::control::txn) struct Exchange {
     pub(super) notes: Notes,
     /// Their keys can't be used any more, because the swap happens at the commit.
     pub(super) swapped: Vec<Db>,
-    over: Option<Over>,
+    pub(super) over: Option<Over>,
+    may_batch: bool,
+    pub(super) batch: Option<Batch>,
     /// The error with which an owner has refused a step of the present command.
     refusal: Option<Vec<u8>>,
     /// A step of the present command has changed something.
@@ -56,25 +62,42 @@ impl Exchange {
         request: RequestId,
         map: Arc<Map>,
         source: Source,
+        may_batch: bool,
         driver: (Results, Receiver<Vec<Vec<u8>>>),
     ) -> Exchange {
-        let (notes, swapped, over, refusal, has_changed) = Default::default();
+        let (notes, swapped, over, batch, refusal, has_changed) = Default::default();
         let is_transaction = source == Source::Transaction;
-        Exchange { request, map, source, is_transaction, driver, notes, swapped, over, refusal, has_changed }
+        Exchange {
+            request,
+            map,
+            source,
+            is_transaction,
+            driver,
+            notes,
+            swapped,
+            over,
+            may_batch,
+            batch,
+            refusal,
+            has_changed,
+        }
     }
 
     pub(super) fn is_over(&self) -> bool {
         self.over.is_some()
     }
 
-    /// The notes of the attempt, or the reply with which it has failed; `None` if it was given up.
-    pub(super) fn end(&mut self, is_too_long: bool) -> Option<Result<Notes, Vec<u8>>> {
+    /// The notes of an attempt that is complete.
+    pub(super) fn end(&mut self, is_too_long: bool) -> Result<Notes, Over> {
         match self.over.take() {
-            Some(Over::Abandoned) => None,
-            Some(Over::Failed(reply)) => Some(Err(reply)),
-            None if is_too_long => Some(Err(error_reply(REPLY_TOO_LONG))),
-            None => Some(Ok(std::mem::take(&mut self.notes))),
+            Some(over) => Err(over),
+            None if is_too_long => Err(error_reply(REPLY_TOO_LONG).into()),
+            None => Ok(std::mem::take(&mut self.notes)),
         }
+    }
+
+    pub(super) fn setting<'m>(&self, map: &'m Map, (db, protocol): (Db, Protocol), limit: usize) -> Setting<'m> {
+        Setting { map, db, protocol, limit, source: self.source, is_transaction: self.is_transaction }
     }
 
     /// Takes one round. There is at least one query.
@@ -107,14 +130,7 @@ impl Exchange {
         work: impl FnOnce(&mut Self, &mut Cx<'_, '_>, &Setting<'_>) -> Result<(), Over>,
     ) {
         let (map, start) = (Arc::clone(&self.map), cx.out.len());
-        let setting = Setting {
-            map: &map,
-            db: cx.session.db,
-            protocol: cx.session.protocol,
-            limit: cx.limit,
-            source: self.source,
-            is_transaction: self.is_transaction,
-        };
+        let setting = self.setting(&map, (cx.session.db, cx.session.protocol), cx.limit);
         if self.over.is_none() {
             (self.refusal, self.has_changed) = (None, false);
             self.over = work(self, cx, &setting).err();
@@ -133,12 +149,12 @@ impl Exchange {
     }
 
     pub(super) fn run_sequence(&mut self, cx: &mut Cx<'_, '_>, watched: Option<&Watched>, calls: &[Call]) {
-        self.unless_over(cx, |exchange, cx, setting| exchange.sequence(cx, setting, watched, calls));
+        self.unless_over(cx, |exchange, cx, setting| exchange.sequence(cx.out, setting, watched, calls));
     }
 
-    fn sequence(
+    pub(super) fn sequence(
         &mut self,
-        cx: &mut Cx<'_, '_>,
+        out: &mut Vec<u8>,
         setting: &Setting<'_>,
         watched: Option<&Watched>,
         calls: &[Call],
@@ -149,7 +165,7 @@ impl Exchange {
         let mut sequence = Sequence::default();
         let mut queries = watched.map(|watched| sequence.watch(watched)).unwrap_or_default();
         loop {
-            queries.extend(sequence.advance(calls, setting, &mut self.notes, cx.out)?);
+            queries.extend(sequence.advance(calls, setting, &mut self.notes, out)?);
             if queries.is_empty() {
                 return Ok(());
             }
@@ -172,8 +188,18 @@ impl Exchange {
 
     /// Runs a command that needs the owners. Returns false, with nothing done, for any other one.
     fn run_at_owners(&mut self, cx: &mut Cx<'_, '_>, command: &'static Command, args: Args<'_>) -> bool {
-        let (spec, had_written) = (command.spec, std::mem::take(&mut self.notes.has_written));
         let is_taken = sequence::takes(&self.map, command, args);
+        // The answer to a script's first write decides about the gates of all later ones.
+        let has_written = matches!(self.source, Source::Script { has_written: true, .. });
+        if is_taken && cx.local.is_unread && self.may_batch && has_written && self.swapped.is_empty() {
+            self.add_to_batch(Call::new(command, args), cx.session.db, cx.limit);
+            cx.reply().null();
+            return true;
+        }
+        if !is_taken {
+            self.send_batch();
+        }
+        let (spec, had_written) = (command.spec, std::mem::take(&mut self.notes.has_written));
         let has_keys = matches!(command.runner, Runner::Data(_));
         let is_ours = is_taken
             || has_keys
@@ -183,7 +209,7 @@ impl Exchange {
             self.unless_over(cx, |exchange, cx, setting| {
                 exchange.check_swapped(setting.db, command, args)?;
                 match spec.split {
-                    _ if is_taken => exchange.sequence(cx, setting, None, &[Call::new(command, args)]),
+                    _ if is_taken => exchange.run_behind_batch(cx.out, setting, Some(Call::new(command, args))),
                     Split::Shards(kind) => exchange.run_on_databases(cx, setting, (command, kind), args),
                     _ if has_keys => exchange.combine(cx, setting, command, args),
                     _ => exchange.save(cx, setting),
@@ -253,12 +279,19 @@ impl Remote for Mutex<Exchange> {
             }
         }
         if let Some(source) = source {
-            self.lock().source = source;
+            let mut exchange = self.lock();
+            exchange.send_batch();
+            exchange.source = source;
         }
     }
 
     fn is_over(&self) -> bool {
-        self.lock().is_over()
+        // A script asks before each call, and now and then while it computes.
+        let mut exchange = self.lock();
+        if exchange.batch.as_ref().is_some_and(Batch::is_due) {
+            exchange.send_batch();
+        }
+        exchange.is_over()
     }
 
     fn fail(&self, error: &str) {
