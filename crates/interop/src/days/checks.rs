@@ -24,12 +24,16 @@ const CATCH_UP: Duration = Duration::from_secs(20);
 const OPERATOR_ROUNDS: usize = 4;
 
 impl Site {
+    fn check_loaded(&self) -> Result<(), String> {
+        let loads = |host: &usize| self.deployment.info(*host, "INFO persistence").number("loading") != Some(0);
+        let late = self.deployment.servers().into_iter().find(loads);
+        late.map_or(Ok(()), |host| Err(format!("host {host} does not answer, or loads its data")))
+    }
+
     /// Checks that all servers have loaded their data, and that none of a cluster counts as failed.
     pub(super) fn check_reachable(&self) -> Result<(), String> {
+        self.check_loaded()?;
         for host in self.deployment.servers() {
-            if self.deployment.info(host, "INFO persistence").number("loading") != Some(0) {
-                return Err(format!("host {host} does not answer, or loads its data"));
-            }
             let nodes = self.deployment.say(host, "CLUSTER NODES").unwrap_or_default();
             if nodes.contains("fail") || nodes.contains("disconnected") {
                 return Err(format!("host {host} misses a node"));
@@ -76,7 +80,7 @@ impl Site {
         self.outlast_interruption()?;
         let may_need_operator = self.has_accident && (!self.model.has_our_failover() || self.is_outage);
         for _ in (0..OPERATOR_ROUNDS).filter(|_| may_need_operator) {
-            self.wait("the servers have loaded their data", Site::check_reachable)?;
+            self.wait("the servers have loaded their data", Site::check_loaded)?;
             match self.wait_for(4 * TIMEOUT, "the deployment is whole", Site::check_whole) {
                 Err(violation) if violation.oracle == Oracle::Healing => self.obey_status()?,
                 done => return done,
