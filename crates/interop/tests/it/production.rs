@@ -6,8 +6,10 @@ use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
+use std::time::Duration;
 
-use quorate_interop::{Server, await_that, binary, is_redis_installed};
+use quorate_interop::idle::cpu;
+use quorate_interop::{Server, await_that, binary, is_measurement, is_redis_installed};
 
 struct Shop {
     place: tempfile::TempDir,
@@ -102,6 +104,23 @@ fn three_hosts(test: u8) -> Shop {
     (1..=3).for_each(|host| shop.start(host));
     shop.await_health("3 nodes");
     shop
+}
+
+#[test]
+fn an_idle_node_takes_less_than_a_hundredth_of_a_core() {
+    const TIME: Duration = Duration::from_secs(20);
+    if !is_measurement() {
+        return;
+    }
+    let shop = three_hosts(4);
+    let used = || Vec::from_iter(shop.servers.values().map(|server| cpu(server.id())));
+    std::thread::park_timeout(TIME / 2);
+    let before = used();
+    std::thread::park_timeout(TIME);
+    let percent = |(now, then): (Duration, Duration)| 100.0 * (now - then).div_duration_f64(TIME);
+    let shares = Vec::from_iter(used().into_iter().zip(before).map(percent));
+    println!("the nodes with a profile: {shares:.2?} % of a core");
+    assert!(shares.iter().all(|share| *share < 1.0));
 }
 
 #[test]
