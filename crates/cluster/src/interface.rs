@@ -168,8 +168,10 @@ pub struct MemoryUse {
     pub used: u64,
     /// The part of `used` that moves with the node's slots, roughly.
     pub dataset: u64,
-    /// `maxmemory`; 0 if there is no limit, or if the node evicts keys to make room for slots.
+    /// `maxmemory`; 0 if there is no limit.
     pub limit: u64,
+    /// The node evicts keys to make room for slots that it gets.
+    pub evicts: bool,
 }
 
 /// How much of this primary's stream its replicas have. Offsets are in bytes.

@@ -23,6 +23,8 @@ const LONGEST_SYNC: Duration = Duration::from_secs(600);
 /// The same for one that doesn't even copy them.
 const LONGEST_STALL: Duration = Duration::from_secs(15);
 
+/// One move from a cache takes about this part of its `maxmemory` at most. The target can't evict these keys until the move has ended.
+const CACHE_PART: u64 = 8;
 /// The plan fills a node up to this part of its `maxmemory`, in percent. The rest is for its own clients.
 const FILL: u64 = 85;
 
@@ -198,7 +200,7 @@ impl Cluster {
     fn own_state(&self, settings: &BalanceSettings) -> Own {
         let me = self.myself();
         let Balance { balancer, load, failure, .. } = &self.balance;
-        let MemoryUse { used, dataset, limit } = self.status.memory;
+        let MemoryUse { used, dataset, limit, evicts } = self.status.memory;
         let moves_some = !self.exports.is_empty() || !self.migrating.is_empty() || !self.importing.is_empty();
         let is_measured = settings.measure != Measure::Slots && load.weights.len() == usize::from(SLOTS);
         let (weigh, grouped) = (|slot: u16| load.weights[usize::from(slot)].max(1), self.grouped_slots());
@@ -218,7 +220,7 @@ impl Cluster {
             weight,
             lightest,
             bytes: dataset,
-            room: if limit == 0 { u64::MAX } else { (limit / 100 * FILL).saturating_sub(used) },
+            room: if limit == 0 || evicts { u64::MAX } else { (limit / 100 * FILL).saturating_sub(used) },
             failure: Arc::clone(failure),
             pairs: load.pairs.clone(),
             shares: balancer.groups.iter().filter_map(|group| share_of(group, &me.slots, &load.sizes)).collect(),
@@ -290,12 +292,18 @@ impl Cluster {
             Change::Follow { of, .. } => Order::Replicate { primary: of, is_empty: self.balance.load.is_empty },
             Change::Promote { .. } => Order::Failover,
             Change::Forget { node } => Order::Forget(node),
-            Change::Move { to, amount, .. } => {
+            Change::Move { to, mut amount, .. } => {
                 let weights = &self.balance.load.weights;
                 let weigh = |slot: u16| match amount.measure {
                     Measure::Slots => 1,
                     _ => weights.get(usize::from(slot)).copied().unwrap_or(1),
                 };
+                let MemoryUse { dataset, limit, evicts, .. } = self.status.memory;
+                if evicts && limit > 0 {
+                    let moves = (dataset.saturating_mul(CACHE_PART) / limit).max(1);
+                    amount.enough =
+                        amount.enough.min(self.myself().slots.iter().map(weigh).sum::<u64>() / moves).max(1);
+                }
                 let slots = choice::choose(&self.myself().slots, &self.grouped_slots(), weigh, &amount);
                 if slots.is_empty() {
                     return Err("each slot has too much weight to move".into());

@@ -180,19 +180,22 @@ fn a_node_that_takes_part_in_the_balance_evicts_no_keys_for_an_import() {
 
 #[test]
 fn a_full_cache_can_shrink_if_it_may_evict_for_slots() {
-    let cache = "--cluster-balance yes --maxmemory 16mb --maxmemory-policy allkeys-lru --cluster-balance-evicts yes";
+    let cache = "--cluster-balance yes --maxmemory 48mb --maxmemory-policy allkeys-lru --cluster-balance-evicts yes";
     let cluster = Joined::form(2, &format!("{TWO} {cache}"));
     let (source, target) = source_and_target(&cluster);
     let text = "x".repeat(10_000);
     for node in [source, target] {
         // Keys of the other node are refused.
         let mut client = cluster.running[&node].connect();
-        (0..5000).for_each(|number| drop(client.call(&["SET", &number.to_string(), &text]).unwrap()));
+        (0..11_000).for_each(|number| drop(client.call(&["SET", &number.to_string(), &text]).unwrap()));
         assert!(cluster.running[&node].figure("evicted_keys") > 0);
     }
+    // The keys of one node don't fit into the other at once.
+    assert_eq!(cluster.ask(target, "CONFIG SET maxmemory 16mb"), "OK");
     let address = cluster.running[&source].address().to_string();
     let words = ["cluster", "--yes", "leave", &address, "--timeout", "60"];
     let output = std::process::Command::new(quorate_interop::binary()).args(words).output().unwrap();
     assert!(output.status.success(), "{output:?}");
+    assert!(!cluster.running[&source].log().contains("OOM"));
     assert!(cluster.ask(target, "DBSIZE").parse::<u32>().unwrap() > 500);
 }

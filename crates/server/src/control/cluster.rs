@@ -384,8 +384,7 @@ fn memory_use(server: &Server) -> MemoryUse {
     let grown = used.saturating_sub(server.memory_at_start.load(Ordering::Relaxed));
     let backlog = server.replog.backlog().map_or(0, |held| held.end.0 - held.start.0);
     let dataset = if server.space.is_empty() { 0 } else { grown.saturating_sub(backlog) };
-    let limit = if server.config.load().evicts_for_slots() { 0 } else { server.published().memory.max };
-    MemoryUse { used, dataset, limit }
+    MemoryUse { used, dataset, limit: server.published().memory.max, evicts: server.config.load().evicts_for_slots() }
 }
 
 /// Subscribes the node to changes of the configuration.
