@@ -109,7 +109,7 @@ pub struct Cluster {
     pub(crate) has_turned: bool,
     /// The primary and its address that replication was told last.
     following: Option<(NodeId, Arc<str>, u16)>,
-    /// What an operator has decided about this replica's data, while replication has not been told.
+    /// Set by CLUSTER REPLICATE or REJOIN. The next order to follow our primary carries it to replication.
     pub(crate) consent: Option<Consent>,
     /// Other nodes had all data of this one when it left its shard.
     pub(crate) has_left_covered: bool,

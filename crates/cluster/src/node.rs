@@ -367,7 +367,7 @@ impl Node {
     /// Takes note of the node's epoch. The slots that are known for an earlier epoch may have other owners by now.
     pub(crate) fn raise_epoch(&mut self, epoch: Epoch) {
         if epoch > self.config_epoch {
-            // A vote for its successor was about an earlier time as a primary.
+            // The node was elected again, so our last vote to replace it must not delay the next one.
             (self.config_epoch, self.claims_heard, self.voted) = (epoch, false, None);
         }
     }

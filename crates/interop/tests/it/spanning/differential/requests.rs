@@ -44,7 +44,7 @@ const SCRIPTS: &[(&str, &str)] = &[
     ),
     ("return redis.call('memory', 'usage', ARGV[1]) ~= false and redis.call('randomkey') ~= false", "0 K"),
     ("redis.call('rpush', KEYS[1], 1) redis.call('set', KEYS[2], 2) return redis.call('nothing')", "2 L T"),
-    // Nobody reads these replies, and the second call fails.
+    // The next four scripts ignore replies, so their calls go in batches. In three of them, LPUSH fails within a batch.
     ("redis.call('set', KEYS[2], 1) redis.call('lpush', KEYS[2], 1) redis.call('rpush', KEYS[1], 'never')", "2 L T"),
     (
         "redis.call('set', KEYS[2], 1) redis.pcall('lpush', KEYS[2], 1) redis.call('append', KEYS[2], 2) \

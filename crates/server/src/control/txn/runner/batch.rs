@@ -48,7 +48,7 @@ impl Exchange {
         self.over = self.run_behind_batch(&mut Vec::new(), &setting, None).err();
     }
 
-    /// Runs the batch and then `call`, whose reply it appends to `out`.
+    /// Sends the batch, followed by `call`. Only the reply to `call` is appended to `out`.
     pub(super) fn run_behind_batch(
         &mut self,
         out: &mut Vec<u8>,
