@@ -4,7 +4,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use quorate_route::{Inbox, Message};
-use quorate_txn::codec::Wire;
+use quorate_stdx::codec::Wire;
 use quorate_txn::{Record, Request, Response};
 
 fn is_written_as_read<T: Wire>(input: &[u8]) {

@@ -1,10 +1,11 @@
 //! Basic types that std lacks and all crates of Quorate share: instants that are passed in, a seeded generator,
-//! replication ids, lineages, the trait of a state machine, and a persistent map. Also the one way in which text files are read,
-//! and in which foreign text is printed. Tests take their seeds and ports from here.
+//! replication ids, lineages, sets of slots, a binary codec, the trait of a state machine, and a persistent map. Also the one way in
+//! which text files are read, and in which foreign text is printed. Tests take their seeds and ports from here.
 //!
 //! This crate imports no other crate of Quorate. It reads no clock and no source of randomness: time and seeds are
 //! arguments. So everything that is built on it can be replayed.
 
+pub mod codec;
 pub mod copy;
 pub mod file;
 mod id;
@@ -16,6 +17,7 @@ pub mod printable;
 mod rng;
 mod seeds;
 mod skip;
+mod slots;
 mod time;
 
 pub use id::ReplId;
@@ -26,6 +28,7 @@ pub use port::free_port;
 pub use rng::Rng;
 pub use seeds::{print_trace, seeds};
 pub use skip::skip_without;
+pub use slots::{SLOTS, Slots};
 pub use time::{Mono, Now, UnixMs};
 
 /// A position in a replication stream: the number of bytes before it, since the history began.

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::codec::Wire;
+use quorate_stdx::codec::Wire;
+use quorate_stdx::wire;
+
 use crate::message::{Piece, Slot, TxnId};
-use crate::wire;
 
 /// Begins the text of a record. The number is the version of its form.
 const PREFIX: &[u8] = b"quorate-txn-1 ";

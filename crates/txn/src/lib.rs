@@ -19,7 +19,6 @@
 //!
 //! The machines know neither keys nor commands. They reach their node through [`Host`].
 
-pub mod codec;
 mod coordinator;
 mod host;
 mod ledger;

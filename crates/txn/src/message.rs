@@ -1,7 +1,7 @@
 //! The requests to a participant, and its responses. Requests may be lost and may overtake each other, but none arrives twice.
 
-use crate::codec::Wire;
-use crate::wire;
+use quorate_stdx::codec::Wire;
+use quorate_stdx::wire;
 
 /// A hash slot: the unit of locking, and the address of the shard that owns it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -174,6 +174,16 @@ impl Map {
         self.imports.keys().copied()
     }
 
+    /// The slots of all these migrations.
+    pub fn imported(&self) -> Slots {
+        self.imports.values().sum()
+    }
+
+    /// Whether this node follows no other one.
+    pub fn is_of_primary(&self) -> bool {
+        self.primary.is_none()
+    }
+
     /// Whether any slot is migrating or importing.
     pub fn has_moving(&self) -> bool {
         !self.migrating.is_empty() || !self.importing.is_empty()

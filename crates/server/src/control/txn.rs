@@ -29,7 +29,7 @@ use crossbeam_channel::Receiver;
 use mio::{Poll, Token, Waker};
 use quorate_cluster::{Map, TransferId};
 use quorate_stdx::Mono;
-use quorate_txn::codec::Wire as _;
+use quorate_stdx::codec::Wire as _;
 use quorate_txn::{Call, Coordinator, Host as _, Participant, Ran, RequestId, Response};
 
 use self::awaits::Awaits;

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::codec::Wire;
+use quorate_stdx::codec::Wire;
+
 use crate::{Outcome, Peer, Query, Ran, RequestId, Slot};
 
 pub(super) struct Operation {

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_stdx::{Mono, Now, Offset, UnixMs};
 
 use super::SLOTS;
-use crate::codec::Wire;
+use quorate_stdx::codec::Wire;
+
 use crate::mistake::Mistake;
 use crate::{
     Answers, Call, Caller, Host, Ledger, Mark, Outcome, Peer, Piece, Query, Record, Request, RequestId, Response, Slot,

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use quorate_keyspace::{Db, Ticket};
 use quorate_stdx::Mono;
-use quorate_txn::codec::Wire as _;
+use quorate_stdx::codec::Wire as _;
 
 use super::blocking::RENEWAL;
 use super::host::{Node, Origin};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use mio::Poll;
 use quorate_replication::{Input, primary};
 use quorate_resp::encode_request;
+use quorate_stdx::codec::Wire as _;
 use quorate_stdx::{Now, Offset};
-use quorate_txn::codec::Wire as _;
 use quorate_txn::{
     Answers, Call, Caller, Host, Mark, Outcome, Peer, Piece, Query, Ran, Record, Request, RequestId, Response, Slot,
     Terms, Ticket, TxnId,

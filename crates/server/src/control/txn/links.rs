@@ -11,7 +11,7 @@ use mio::{Events, Poll, Token};
 use quorate_cluster::NodeId;
 use quorate_resp::{Reply, encode_request, parse_reply};
 use quorate_stdx::Mono;
-use quorate_txn::codec::Wire as _;
+use quorate_stdx::codec::Wire as _;
 use quorate_txn::{Call, Peer, RequestId};
 
 use super::query::Message;

@@ -3,8 +3,9 @@
 use quorate_commands::Flags;
 use quorate_keyspace::{Db, Slot};
 use quorate_resp::{Protocol, ReplyWriter};
-use quorate_txn::codec::Wire;
-use quorate_txn::{Piece, Query, Request, wire};
+use quorate_stdx::codec::Wire;
+use quorate_stdx::wire;
+use quorate_txn::{Piece, Query, Request};
 
 /// Most bytes of the copies for one command, and of the writes in one vote.
 pub(super) const BYTES_MAX: usize = 64 << 20;

@@ -10,8 +10,8 @@ use quorate_cluster::{Map, packet};
 use quorate_commands::{Args, Class, Origin};
 use quorate_keyspace::{Db, Expiry, KeyView, Member, Scope, Slot, SlotSet};
 use quorate_resp::{Protocol, Requests, encode_request};
+use quorate_stdx::codec::Wire as _;
 use quorate_stdx::{Now, Offset, Rng};
-use quorate_txn::codec::Wire as _;
 use quorate_txn::{Piece, Record, TxnId};
 
 use self::drafts::Draft;

@@ -8,7 +8,7 @@ use quorate_commands::{Args, Flags};
 use quorate_keyspace::Db;
 use quorate_resp::Protocol;
 use quorate_route::Reads;
-use quorate_txn::wire;
+use quorate_stdx::wire;
 
 use crate::data::clients::client::{ClientId, Peer};
 use crate::data::request::table::Command;

@@ -23,7 +23,7 @@ use crate::control::txn::store;
 use crate::data::request::call::Cx;
 use crate::data::request::route::named_destination;
 use crate::data::request::table::Command;
-use quorate_txn::codec::Wire as _;
+use quorate_stdx::codec::Wire as _;
 
 /// The keyspace for copies. It is empty between two commands, and no thread waits for an owner while it has it.
 static COPIES: Mutex<Option<Member>> = Mutex::new(None);

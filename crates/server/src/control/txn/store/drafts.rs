@@ -14,8 +14,8 @@ use quorate_formats::dump;
 use quorate_formats::rdb::WriteOptions;
 use quorate_keyspace::{Db, Expiry, Holder, KeyView, Scope, Slot, SlotSet, WatchFlag};
 use quorate_resp::Protocol;
+use quorate_stdx::codec::Wire as _;
 use quorate_stdx::{Rng, UnixMs};
-use quorate_txn::codec::Wire as _;
 use quorate_txn::{Answers, Piece, Query, Terms, TxnId};
 use quorate_values::ValueRef;
 

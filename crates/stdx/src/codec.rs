@@ -1,6 +1,10 @@
 //! The binary form of messages and records: integers in little-endian order, and byte strings and lists behind their length.
 //!
-//! Records are stored in snapshots and append-only files, so the form of a value must never change.
+//! Records are stored in snapshots, append-only files and backups, so the form of a value must never change.
+
+use std::collections::BTreeSet;
+
+use crate::{Offset, ReplId, SLOTS, Slots, UnixMs};
 
 /// A value with a binary form.
 pub trait Wire: Sized {
@@ -106,6 +110,71 @@ impl<A: Wire, B: Wire> Wire for (A, B) {
 
     fn take(input: &mut &[u8]) -> Option<(A, B)> {
         Some((A::take(input)?, B::take(input)?))
+    }
+}
+
+impl<T: Wire + Ord + Clone> Wire for BTreeSet<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        Vec::from_iter(self.iter().cloned()).put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<BTreeSet<T>> {
+        Vec::take(input).map(BTreeSet::from_iter)
+    }
+}
+
+impl Wire for String {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.as_bytes().to_vec().put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<String> {
+        String::from_utf8(Vec::take(input)?).ok()
+    }
+}
+
+impl Wire for ReplId {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self.as_bytes());
+    }
+
+    fn take(input: &mut &[u8]) -> Option<ReplId> {
+        ReplId::parse(input.split_off(..size_of::<ReplId>())?)
+    }
+}
+
+impl Wire for Offset {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Offset> {
+        u64::take(input).map(Offset)
+    }
+}
+
+impl Wire for UnixMs {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<UnixMs> {
+        i64::take(input).map(UnixMs)
+    }
+}
+
+/// The list of its ranges, in ascending order.
+impl Wire for Slots {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.ranges().put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Slots> {
+        let ranges = Vec::<(u16, u16)>::take(input)?;
+        let is_valid = ranges.iter().all(|(first, last)| first <= last && *last < SLOTS)
+            && ranges.is_sorted_by(|left, right| left.1 + 1 < right.0);
+        let add = |slots: Slots, (first, last)| slots.and(&Slots::of_range(first, last));
+        is_valid.then(|| ranges.into_iter().fold(Slots::none(), add))
     }
 }
 
