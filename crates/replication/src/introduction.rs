@@ -76,6 +76,8 @@ pub struct Introduction {
     pub sync_disk: bool,
     /// It has asked for our ID in the cluster, as only nodes of ours do.
     pub names_node: bool,
+    /// `capa journal`: it records the stream for a backup or a standby. It can't take our place, so it counts as no replica.
+    pub is_recorder: bool,
     /// It wants no stream after the snapshot.
     pub rdb_only: bool,
     /// The parts of the dataset that it wants.
@@ -96,6 +98,7 @@ impl Default for Introduction {
             shard: None,
             sync_disk: false,
             names_node: false,
+            is_recorder: false,
             rdb_only: false,
             filter,
         }
@@ -169,6 +172,7 @@ impl Introduction {
                 b"capa" if value.eq_ignore_ascii_case(b"psync2") => self.psync2 = true,
                 b"capa" if value.eq_ignore_ascii_case(b"rdb-channel-repl") => self.rdb_channel = true,
                 b"capa" if value.eq_ignore_ascii_case(b"sync-disk") => self.sync_disk = true,
+                b"capa" if value.eq_ignore_ascii_case(b"journal") => self.is_recorder = true,
                 b"capa" => {}
                 b"version" => self.version = Some(text(value)),
                 b"sync-member" => self.member = ReplId::parse(value),

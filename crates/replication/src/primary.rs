@@ -699,12 +699,17 @@ impl Primary {
         }
     }
 
+    pub(crate) fn has_replicas(&self) -> bool {
+        self.peers.values().any(|peer| !peer.introduction.is_recorder)
+    }
+
     pub(crate) fn is_alone(&self) -> bool {
         self.peers.is_empty()
     }
 
     pub(crate) fn views(&self, now: Mono) -> Vec<PeerView> {
-        self.peers.iter().map(|(id, peer)| peer.view(*id, now)).collect()
+        let replicas = self.peers.iter().filter(|(_, peer)| !peer.introduction.is_recorder);
+        replicas.map(|(id, peer)| peer.view(*id, now)).collect()
     }
 
     /// Checks the invariants between two inputs.

@@ -473,7 +473,7 @@ impl Replication {
         let situation = Situation {
             failing_over: self.handover.is_under_way(),
             primary: self.standing() == Standing::Primary,
-            alone: self.primary.is_alone(),
+            alone: !self.primary.has_replicas(),
             target_online: target.as_ref().and_then(|target| self.primary.is_online(target)),
         };
         let answer = match may_hand_over(&situation, target.as_ref(), force, timeout) {

@@ -71,8 +71,9 @@ impl Peer {
         matches!(self.stage, Stage::Waiting { .. } | Stage::Preparing { .. })
     }
 
+    /// Whether it is a replica that receives the stream.
     pub(super) fn is_online(&self) -> bool {
-        matches!(self.stage, Stage::Online)
+        matches!(self.stage, Stage::Online) && !self.introduction.is_recorder
     }
 
     /// Whether it receives the stream, or will with its first acknowledgement.
