@@ -55,7 +55,7 @@ pub(crate) const STEPS: &[Step] = &[
 /// The tests that see the binary from outside, as a filterset of nextest.
 pub(crate) const OUTSIDE: &str = "binary_id(quorate-interop::it)";
 /// The tests that use no clock and no other process, so that they can wait for the processor as long as it takes.
-const PURE: &str = "(kind(lib) & package(/^quorate-(cluster|commands|formats|node|\
+const PURE: &str = "(kind(lib) & package(/^quorate-(cluster|commands|formats|journal|node|\
                     replication|resp|sentinel|syncset|topology|txn|values|world)$/))";
 
 fn checked(name: &str, command: &mut Command) -> Result<Tally> {

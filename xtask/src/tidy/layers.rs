@@ -46,6 +46,8 @@ pub(super) const LAYERS: &[Layer] = &[
     machine("quorate-replication", Only(&["quorate-stdx"])),
     machine("quorate-syncset", Only(&["quorate-stdx"])),
     machine("quorate-txn", Only(&["quorate-stdx"])),
+    // It reads the records of transactions.
+    machine("quorate-journal", Only(&["quorate-stdx", "quorate-txn"])),
     machine("quorate-cluster", Only(&["quorate-stdx"])),
     machine("quorate-node", Only(&["quorate-cluster", "quorate-replication", "quorate-syncset", "quorate-stdx"])),
     // It parses replies, so that no malformed reply reaches the machine.
@@ -116,6 +118,9 @@ pub(super) const LAYERS: &[Layer] = &[
             "quorate-tls",
         ]),
     ),
+    layer("quorate-archive", Only(&["quorate-config", "quorate-stdx", "quorate-tls"])),
+    // It reads snapshots and streams as a replica does, and finds the slots of their commands.
+    layer("quorate-link", All),
     layer("quorate-replog", Only(&["quorate-keyspace", "quorate-stdx"])),
     layer("quorate", All),
     layer("quorate-bench", Only(&["quorate-stdx"])),

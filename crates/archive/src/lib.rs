@@ -1,0 +1,1 @@
+//! Stores the objects of a backup in a folder or an S3 bucket.

@@ -1,0 +1,1 @@
+//! `quorate backup` and `quorate link`.
