@@ -1,0 +1,102 @@
+//! The header and the entries of a batch. Backups store both, so their form must never change.
+
+use quorate_stdx::codec::Wire;
+use quorate_stdx::{SLOTS, Slots, UnixMs, wire};
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Header {
+    /// By the recorder's clock. A whole batch completes all writes that were acknowledged before this time.
+    pub time: UnixMs,
+    /// Milliseconds until the last primary had answered. No write of the batch began later.
+    pub spread: u32,
+    pub kind: Kind,
+    /// The slots that FLUSHALL or FLUSHDB empties in this batch, or whose shard has lost its data.
+    pub flushed: Slots,
+    /// The number of databases that a target needs for the entries.
+    pub databases: u32,
+    /// Whether a command uses several slots. Only a target with one shard can run it.
+    pub spans_slots: bool,
+    /// Set if it may have changed.
+    pub catalog: Option<Catalog>,
+}
+
+wire!(struct Header { time, spread, kind, flushed, databases, spans_slots, catalog });
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Kind {
+    /// Writes. The data after them are a consistent state of the source.
+    Whole,
+    /// Writes that need later batches to be consistent.
+    #[default]
+    Partial,
+    /// Removes all keys, and so needs no earlier batch. Copies of all shards follow.
+    Base,
+    /// A part of the copy of a shard.
+    Copy,
+    /// Begins the copy of a shard that has come back with another history and less than half of its keys.
+    Loss,
+}
+
+wire!(enum Kind { 1 => Whole {}, 2 => Partial {}, 3 => Base {}, 4 => Copy {}, 5 => Loss {} });
+
+/// The state that belongs to no slot.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Catalog {
+    /// The sources of all function libraries, sorted.
+    pub functions: Vec<Vec<u8>>,
+    /// The lines of ACL LIST, sorted.
+    pub users: Vec<Vec<u8>>,
+}
+
+wire!(struct Catalog { functions, users });
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Entry<'a> {
+    /// A request in RESP, as a replica gets it.
+    Write { slot: u16, db: u16, request: &'a [u8] },
+    /// Removes the keys of these slots from one database, or from all.
+    Clear { slots: Slots, db: Option<u16> },
+    /// Swaps two databases in all slots.
+    Swap { dbs: (u16, u16) },
+}
+
+impl<'a> Entry<'a> {
+    pub fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Entry::Write { slot, db, request } => {
+                let length = u32::try_from(request.len()).expect("the recorder refuses longer requests");
+                (1u8, ((*slot, *db), length)).put(out);
+                out.extend_from_slice(request);
+            }
+            Entry::Clear { slots, db } => (2u8, (slots.clone(), *db)).put(out),
+            Entry::Swap { dbs } => (3u8, *dbs).put(out),
+        }
+    }
+
+    /// All entries of a batch; `None` if one is malformed.
+    pub fn parse_all(mut input: &'a [u8]) -> Option<Vec<Entry<'a>>> {
+        std::iter::from_fn(|| (!input.is_empty()).then(|| Entry::take(&mut input))).collect()
+    }
+
+    fn take(input: &mut &'a [u8]) -> Option<Entry<'a>> {
+        Some(match u8::take(input)? {
+            1 => {
+                let (slot, db) = (u16::take(input).filter(|slot| *slot < SLOTS)?, u16::take(input)?);
+                let length = u32::take(input)? as usize;
+                Entry::Write { slot, db, request: input.split_off(..length)? }
+            }
+            2 => Entry::Clear { slots: Wire::take(input)?, db: Wire::take(input)? },
+            3 => Entry::Swap { dbs: Wire::take(input)? },
+            _ => return None,
+        })
+    }
+
+    /// The number of databases that a target needs for it. A database that doesn't exist is clear already.
+    pub fn databases(&self) -> u32 {
+        match *self {
+            Entry::Write { db, .. } => u32::from(db) + 1,
+            Entry::Clear { .. } => 0,
+            Entry::Swap { dbs } => u32::from(dbs.0.max(dbs.1)) + 1,
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The journal's records in a shard's replication log, and the state that follows from them.
+//!
+//! A record is the argument of a PING, or an AUX field of a snapshot. Redis and Valkey ignore both.
+
+use std::collections::BTreeMap;
+
+use quorate_stdx::codec::Wire;
+use quorate_stdx::{ReplId, Slots, wire};
+
+/// Begins the text of a record. The number is the version of its form.
+const PREFIX: &[u8] = b"quorate-journal-1 ";
+
+/// The last batch that a slot of a target has got. A server whose slots have positions refuses the writes of clients.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Position {
+    pub journal: u64,
+    pub batch: u64,
+}
+
+wire!(struct Position { journal, batch });
+
+impl Position {
+    /// For data that no journal can continue.
+    pub const VOID: Position = Position { journal: 0, batch: 0 };
+
+    pub fn parse(text: &[u8]) -> Option<Position> {
+        let (journal, batch) = std::str::from_utf8(text).ok()?.split_once(':')?;
+        Some(Position { journal: u64::from_str_radix(journal, 16).ok()?, batch: batch.parse().ok()? })
+    }
+}
+
+impl std::fmt::Display for Position {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:x}:{}", self.journal, self.batch)
+    }
+}
+
+/// The slots of a primary at one moment.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Service {
+    /// It has all their keys, and no other shard can be writing to them.
+    pub serves: Slots,
+    /// Other shards are sending it these.
+    pub imports: Slots,
+}
+
+wire!(struct Service { serves, imports });
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Record {
+    /// From here on, the log has all writes to these slots. Its commands on other slots only import or drop keys.
+    Owns { slots: Slots },
+    /// The last write before a slot migration hands these slots over.
+    Give { transfer: ReplId, slots: Slots },
+    /// The imported keys now equal those of the old owner at its `Give`.
+    Take { transfer: ReplId, slots: Slots },
+    /// `None` opens the slots for clients.
+    Reach { slots: Slots, position: Option<Position> },
+    /// A backup or a link relies on this shard. `None` ends that.
+    Register { name: String, kind: Option<String> },
+}
+
+wire!(enum Record {
+    1 => Owns { slots },
+    2 => Give { transfer, slots },
+    3 => Take { transfer, slots },
+    4 => Reach { slots, position },
+    5 => Register { name, kind },
+});
+
+impl Record {
+    /// The name of the AUX fields.
+    pub const FIELD: &str = "quorate-journal";
+
+    pub fn to_text(&self) -> Vec<u8> {
+        [PREFIX, &self.encode()].concat()
+    }
+
+    pub fn is_text(text: &[u8]) -> bool {
+        text.starts_with(PREFIX)
+    }
+
+    /// `None` if `text` is no record.
+    pub fn parse(text: &[u8]) -> Option<Record> {
+        Record::decode(text.strip_prefix(PREFIX)?)
+    }
+}
+
+/// It follows from the log, so a replica has the same state as its primary.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct LogState {
+    /// Empty while nothing is registered.
+    pub owns: Slots,
+    positions: BTreeMap<Position, Slots>,
+    /// The kind of each name.
+    pub registered: BTreeMap<String, String>,
+}
+
+impl LogState {
+    /// Follows the next record. Returns whether the log needs it.
+    pub fn follow(&mut self, record: &Record) -> bool {
+        match record {
+            Record::Owns { slots } => std::mem::replace(&mut self.owns, slots.clone()) != *slots,
+            Record::Give { .. } | Record::Take { .. } => !self.registered.is_empty(),
+            Record::Reach { slots, position } => {
+                if self.positions_of(slots).iter().all(|(present, _)| present == position) {
+                    return false;
+                }
+                remove_from_all(&mut self.positions, slots);
+                if let Some(there) = position.map(|position| self.positions.entry(position).or_default()) {
+                    *there = there.and(slots);
+                }
+                true
+            }
+            Record::Register { name, kind: None } => self.registered.remove(name).is_some(),
+            Record::Register { name, kind: Some(kind) } => {
+                self.registered.insert(name.clone(), kind.clone()).as_ref() != Some(kind)
+            }
+        }
+    }
+
+    pub fn has_positions(&self) -> bool {
+        !self.positions.is_empty()
+    }
+
+    /// Divides `slots` by their positions.
+    pub fn positions_of(&self, slots: &Slots) -> Vec<(Option<Position>, Slots)> {
+        let open = (None, slots.without(&self.positions.values().sum()));
+        let closed = self.positions.iter().map(|(position, there)| (Some(*position), there.common(slots)));
+        [open].into_iter().chain(closed).filter(|(_, slots)| !slots.is_empty()).collect()
+    }
+
+    /// The records that make this state, for a snapshot.
+    pub fn records(&self) -> Vec<Record> {
+        let owns = (!self.owns.is_empty()).then(|| Record::Owns { slots: self.owns.clone() });
+        let positions =
+            self.positions.clone().into_iter().map(|(at, slots)| Record::Reach { slots, position: Some(at) });
+        let names = self.registered.clone().into_iter().map(|(name, kind)| Record::Register { name, kind: Some(kind) });
+        owns.into_iter().chain(positions).chain(names).collect()
+    }
+}
+
+/// Also removes the sets that become empty.
+pub(crate) fn remove_from_all<K: Ord>(sets: &mut BTreeMap<K, Slots>, slots: &Slots) {
+    sets.retain(|_, set| {
+        *set = set.without(slots);
+        !set.is_empty()
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_stored_form_of_a_record_stays_the_same() {
+        let record = Record::Reach { slots: Slots::of_range(1, 258), position: Position::parse(b"a:2") };
+        let text = b"quorate-journal-1 \x04\x01\0\0\0\x01\0\x02\x01\x01\x0a\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0";
+        assert_eq!(record.to_text(), text);
+        assert_eq!(Record::parse(text), Some(record));
+    }
+
+    #[test]
+    fn a_slot_has_the_position_of_its_last_record_also_after_a_snapshot() {
+        let (mut state, mut loaded) = (LogState::default(), LogState::default());
+        let (first, second, range) = (Position::parse(b"1:1"), Position::parse(b"1:2"), Slots::of_range);
+        assert!(state.follow(&Record::Reach { slots: range(0, 9), position: first }));
+        assert!(state.follow(&Record::Reach { slots: range(5, 9), position: second }));
+        assert!(!state.follow(&Record::Reach { slots: range(10, 20), position: None }));
+        state.records().iter().for_each(|record| _ = loaded.follow(record));
+        let expected = [(None, range(10, 12)), (first, range(3, 4)), (second, range(5, 9))];
+        assert_eq!(loaded.positions_of(&range(3, 12)), expected);
+    }
+}

@@ -1,0 +1,122 @@
+//! Finds a consistent cut through the streams, at or behind the offsets of a poll.
+//!
+//! 1. An `Applied` is inside: extend the decider's stream to the `Commit`.
+//! 2. A `Commit` is inside: extend each participant's stream to its `Prepare`, and pull only its `Applied` forward. That is safe,
+//!    because the slots are locked between the two.
+//! 3. A `Take` is inside: extend the old owner's stream to its `Give`.
+//!
+//! Each extension leads to an earlier event. So all of these lie before the *horizon*: a poll that began after the last answer to
+//! this one. A record that is not there is in the journal already, or precedes its shard's snapshot.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_stdx::{Offset, ReplId};
+use quorate_txn::TxnId;
+
+use super::stream::{Op, Stream, StreamId};
+use crate::mistake::Mistake;
+
+type Streams = BTreeMap<StreamId, Stream>;
+pub(super) type Ends = BTreeMap<StreamId, Offset>;
+
+const ALL: Offset = Offset(u64::MAX);
+
+pub(super) struct Cut {
+    pub(super) ends: Ends,
+    /// The events with an `Applied` to pull forward.
+    pub(super) pulls: Vec<(StreamId, Offset, TxnId)>,
+}
+
+/// A record that another one depends on.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    Commit(TxnId),
+    Prepare(TxnId),
+    Give(ReplId),
+}
+
+impl Cause {
+    fn that_is(op: &Op) -> Option<Cause> {
+        match op {
+            Op::Commit(id) => Some(Cause::Commit(*id)),
+            Op::Prepare(id) => Some(Cause::Prepare(*id)),
+            Op::Give(transfer, _) => Some(Cause::Give(**transfer)),
+            _ => None,
+        }
+    }
+
+    fn of(op: &Op) -> Option<Cause> {
+        match op {
+            Op::Applied(id) if !Mistake::AppliedWithoutCommit.is_planted() => Some(Cause::Commit(*id)),
+            Op::Commit(id) if !Mistake::CommitWithoutPrepare.is_planted() => Some(Cause::Prepare(*id)),
+            Op::Take(transfer, _) if !Mistake::TakeWithoutGive.is_planted() => Some(Cause::Give(**transfer)),
+            _ => None,
+        }
+    }
+}
+
+impl Cut {
+    /// `None` while an `Applied` has not arrived.
+    pub(super) fn consistent(streams: &Streams, ends: Ends, horizon: &Ends) -> Option<Cut> {
+        let ends = extend(streams, ends, horizon);
+        let mut committed: BTreeSet<&TxnId> = streams.values().flat_map(|stream| &stream.saved.committed).collect();
+        committed.extend(inside(streams, &ends).filter_map(|op| if let Op::Commit(id) = op { Some(id) } else { None }));
+        let mut pulls = Vec::new();
+        for (id, end) in ends.iter().filter(|_| !committed.is_empty() && !Mistake::CommitWithoutApplied.is_planted()) {
+            let (stream, mut there) = (&streams[id], streams[id].saved.clone());
+            stream.records(*end).for_each(|(_, op)| there.follow_ledger(op));
+            for txn in there.prepared.difference(&there.pulled).filter(|txn| committed.contains(txn)) {
+                // After an abort, the decider has lost its commit, and will be copied again.
+                let (at, _) = stream.records(ALL).find(|(_, op)| *op == Op::Applied(*txn))?;
+                pulls.push((*id, *at, *txn));
+            }
+        }
+        Some(Cut { ends, pulls })
+    }
+
+    /// A cut that waits for nothing.
+    pub(super) fn forced(streams: &Streams, ends: Ends) -> Cut {
+        Cut { ends: extend(streams, ends, &Ends::new()), pulls: Vec::new() }
+    }
+
+    pub(super) fn has_flush(&self, streams: &Streams) -> bool {
+        inside(streams, &self.ends).any(|op| matches!(op, Op::Flush(_)))
+    }
+}
+
+/// Whether the cut needs a horizon.
+pub(super) fn has_records(streams: &Streams, ends: &Ends) -> bool {
+    inside(streams, ends).next().is_some()
+}
+
+/// Ends each stream before its first flush.
+pub(super) fn before_flush(streams: &Streams, mut ends: Ends) -> Ends {
+    for (id, end) in &mut ends {
+        if let Some((at, _)) = streams[id].records(*end).find(|(_, op)| matches!(op, Op::Flush(_))) {
+            *end = Offset(at.0 - 1);
+        }
+    }
+    ends
+}
+
+fn inside<'s>(streams: &'s Streams, ends: &Ends) -> impl Iterator<Item = &'s Op> {
+    ends.iter().flat_map(|(id, end)| streams[id].records(*end)).map(|(_, op)| op)
+}
+
+/// Extends the streams until each record inside has its causes inside.
+fn extend(streams: &Streams, mut ends: Ends, horizon: &Ends) -> Ends {
+    loop {
+        let needed: BTreeSet<Cause> = inside(streams, &ends).filter_map(Cause::of).collect();
+        let before = ends.clone();
+        for (id, stream) in streams {
+            let records = stream.records(horizon.get(id).copied().unwrap_or(ALL));
+            let last = records.filter(|(_, op)| Cause::that_is(op).is_some_and(|cause| needed.contains(&cause))).last();
+            if let Some((at, _)) = last.filter(|(at, _)| ends.get(id) < Some(at)) {
+                ends.insert(*id, *at);
+            }
+        }
+        if ends == before {
+            return ends;
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! One shard's replication stream: the state up to which it is journaled, and the events that have arrived since.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use quorate_stdx::codec::Wire;
+use quorate_stdx::{Offset, ReplId, Slots, wire};
+use quorate_txn::TxnId;
+
+use super::Snapshot;
+use crate::record::{Record, remove_from_all};
+
+/// A stream lasts through failovers, until its shard is copied again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+pub struct StreamId(pub(super) u64);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Place {
+    pub history: ReplId,
+    pub offset: Offset,
+    /// The selected database.
+    pub db: u16,
+}
+
+wire!(struct Place { history, offset, db });
+
+/// One request of a stream, or all from MULTI to EXEC.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Event {
+    /// The offset behind it, and the database that is selected there.
+    pub end: Offset,
+    pub db: u16,
+    pub ops: VecDeque<Op>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Op {
+    Write {
+        slot: u16,
+        db: u16,
+        request: Vec<u8>,
+        spans_slots: bool,
+    },
+    /// FLUSHDB, or FLUSHALL without a database.
+    Flush(Option<u16>),
+    /// Removes the keys of these slots.
+    Trim(Slots),
+    Swap(u16, u16),
+    Prepare(TxnId),
+    Commit(TxnId),
+    Applied(TxnId),
+    Abort(TxnId),
+    Done(TxnId),
+    Owns(Slots),
+    Give(Box<ReplId>, Slots),
+    Take(Box<ReplId>, Slots),
+}
+
+impl Op {
+    /// Reads the argument of a PING, or an AUX field. `None` if it is no record that concerns the recorder.
+    pub fn of_record(text: &[u8]) -> Option<Op> {
+        use quorate_txn::Record as Txn;
+        Some(match Txn::parse(text) {
+            Some(Txn::Prepare { id, .. }) => Op::Prepare(id),
+            Some(Txn::Commit { id, .. }) => Op::Commit(id),
+            Some(Txn::Applied { id }) => Op::Applied(id),
+            Some(Txn::Abort { id }) => Op::Abort(id),
+            Some(Txn::Done { id }) => Op::Done(id),
+            None => match Record::parse(text)? {
+                Record::Owns { slots } => Op::Owns(slots),
+                Record::Give { transfer, slots } => Op::Give(transfer.into(), slots),
+                Record::Take { transfer, slots } => Op::Take(transfer.into(), slots),
+                Record::Reach { .. } | Record::Register { .. } => return None,
+            },
+        })
+    }
+}
+
+/// For each slot migration, the slots that have not changed since its `Give` or `Take`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(super) struct Marks(BTreeMap<ReplId, Slots>);
+
+impl Marks {
+    pub(super) fn set(&mut self, transfer: ReplId, slots: Slots) {
+        self.remove(&slots);
+        self.0.extend((!slots.is_empty()).then_some((transfer, slots)));
+    }
+
+    pub(super) fn remove(&mut self, slots: &Slots) {
+        remove_from_all(&mut self.0, slots);
+    }
+
+    pub(super) fn remove_one(&mut self, slot: u16) {
+        self.0.retain(|_, slots| !(slots.remove(slot) && slots.is_empty()));
+    }
+
+    pub(super) fn has(&self, transfer: &ReplId) -> bool {
+        self.0.contains_key(transfer)
+    }
+
+    pub(super) fn slots(&self) -> Slots {
+        self.0.values().sum()
+    }
+
+    /// The slots that have the same mark in both, and so the same data.
+    pub(super) fn common(&self, other: &Marks) -> Slots {
+        let shared = self.0.iter().filter_map(|(transfer, slots)| Some(slots.common(other.0.get(transfer)?)));
+        shared.fold(Slots::none(), |all, slots| all.and(&slots))
+    }
+}
+
+impl Wire for Marks {
+    fn put(&self, out: &mut Vec<u8>) {
+        Vec::from_iter(self.0.clone()).put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Marks> {
+        Some(Marks(Vec::take(input)?.into_iter().collect()))
+    }
+}
+
+/// The state of a stream at the end of the journal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Saved {
+    pub(super) place: Place,
+    /// The slots that its log claims.
+    pub(super) owns: Slots,
+    /// Those of them whose writes go into the journal. No two streams follow one slot.
+    pub(super) follows: Slots,
+    pub(super) taken: Marks,
+    /// The open records of transactions.
+    pub(super) prepared: BTreeSet<TxnId>,
+    pub(super) committed: BTreeSet<TxnId>,
+    /// Prepared transactions whose writes are in the journal ahead of their `Applied`.
+    pub(super) pulled: BTreeSet<TxnId>,
+    /// The shard's number of keys at the last poll.
+    pub(super) keys: u64,
+}
+
+wire!(struct Saved { place, owns, follows, taken, prepared, committed, pulled, keys });
+
+impl Saved {
+    pub(super) fn of(snapshot: &Snapshot) -> Saved {
+        let mut saved = Saved {
+            place: snapshot.place,
+            owns: snapshot.owns.clone(),
+            follows: snapshot.owns.clone(),
+            taken: Marks::default(),
+            prepared: BTreeSet::new(),
+            committed: BTreeSet::new(),
+            pulled: BTreeSet::new(),
+            keys: snapshot.keys.unwrap_or(0),
+        };
+        snapshot.ledger.iter().for_each(|op| saved.follow_ledger(op));
+        saved
+    }
+
+    pub(super) fn follow_ledger(&mut self, op: &Op) {
+        match op {
+            Op::Prepare(id) => _ = self.prepared.insert(*id),
+            Op::Commit(id) => _ = self.committed.insert(*id),
+            Op::Applied(id) | Op::Abort(id) => _ = (self.prepared.remove(id), self.pulled.remove(id)),
+            Op::Done(id) => _ = self.committed.remove(id),
+            _ => {}
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    Copying,
+    Connected,
+    Disconnected,
+}
+
+pub(super) struct Stream {
+    pub(super) saved: Saved,
+    pub(super) phase: Phase,
+    events: VecDeque<Event>,
+    /// All that is no write in these events, each with the end of its event.
+    records: VecDeque<(Offset, Op)>,
+}
+
+impl Stream {
+    pub(super) fn new(saved: Saved, phase: Phase) -> Stream {
+        Stream { saved, phase, events: VecDeque::new(), records: VecDeque::new() }
+    }
+
+    pub(super) fn push(&mut self, event: Event) {
+        let records = event.ops.iter().filter(|op| !matches!(op, Op::Write { .. }));
+        self.records.extend(records.map(|op| (event.end, op.clone())));
+        self.events.push_back(event);
+    }
+
+    pub(super) fn rewind(&mut self) {
+        self.events.clear();
+        self.records.clear();
+    }
+
+    pub(super) fn received(&self) -> Offset {
+        self.events.back().map_or(self.saved.place.offset, |event| event.end)
+    }
+
+    pub(super) fn buffered(&self) -> u64 {
+        self.received().0 - self.saved.place.offset.0
+    }
+
+    pub(super) fn has_news(&self) -> bool {
+        self.events.iter().any(|event| !event.ops.is_empty())
+    }
+
+    /// Whether a new stream of its shard would lose nothing.
+    pub(super) fn is_spent(&self) -> bool {
+        self.saved.follows.is_empty()
+    }
+
+    /// The records of the events that end at `end` or before it.
+    pub(super) fn records(&self, end: Offset) -> impl Iterator<Item = &(Offset, Op)> {
+        self.records.iter().take_while(move |(at, _)| *at <= end)
+    }
+
+    /// The event that ends at `end`.
+    pub(super) fn event(&self, end: Offset) -> &Event {
+        &self.events[self.events.partition_point(|event| event.end < end)]
+    }
+
+    /// Takes the events that end at `end` or before it.
+    pub(super) fn take(&mut self, end: Offset) -> VecDeque<Event> {
+        self.records.drain(..self.records.partition_point(|(at, _)| *at <= end));
+        let events: VecDeque<Event> =
+            self.events.drain(..self.events.partition_point(|event| event.end <= end)).collect();
+        if let Some(last) = events.back() {
+            (self.saved.place.offset, self.saved.place.db) = (last.end, last.db);
+        }
+        events
+    }
+}

@@ -1,0 +1,67 @@
+//! Packs entries into batches.
+
+use std::time::Duration;
+
+use quorate_stdx::UnixMs;
+
+use super::Checkpoint;
+use crate::{Entry, Header, Kind};
+
+/// Bytes after which a batch ends even within a transaction. The readers of a standby may then see a part of it for a moment.
+const LARGEST: usize = 64 << 20;
+
+pub struct Batch {
+    pub header: Header,
+    pub entries: Vec<u8>,
+    /// `None` within a cut. Such a batch must not be used before the next checkpoint is stored.
+    pub checkpoint: Option<Checkpoint>,
+}
+
+impl Batch {
+    /// Bytes after which a batch ends with the present event. A target serves no client while it applies a batch.
+    pub const USUAL: usize = 1 << 20;
+}
+
+#[derive(Default)]
+pub(super) struct Writer {
+    pub(super) header: Header,
+    entries: Vec<u8>,
+    pub(super) batches: Vec<Batch>,
+}
+
+impl Writer {
+    /// The times of batches never fall, even if the clock does.
+    pub(super) fn set_time(&mut self, time: UnixMs, spread: Duration) {
+        self.header.time = self.header.time.max(time);
+        self.header.spread = u32::try_from(spread.as_millis() + 1).unwrap_or(u32::MAX);
+    }
+
+    pub(super) fn push(&mut self, entry: &Entry<'_>) {
+        if self.entries.len() >= LARGEST {
+            self.seal(Kind::Partial, None);
+        }
+        self.header.databases = self.header.databases.max(entry.databases());
+        entry.put(&mut self.entries);
+    }
+
+    pub(super) fn end_event(&mut self) {
+        if self.entries.len() >= Batch::USUAL {
+            self.seal(Kind::Partial, None);
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Whether no batch waits for a checkpoint.
+    pub(super) fn is_sealed(&self) -> bool {
+        self.batches.last().is_none_or(|batch| batch.checkpoint.is_some())
+    }
+
+    pub(super) fn seal(&mut self, kind: Kind, checkpoint: Option<Checkpoint>) {
+        let next = Header { time: self.header.time, spread: self.header.spread, ..Header::default() };
+        let header = Header { kind, ..std::mem::replace(&mut self.header, next) };
+        self.batches.push(Batch { header, entries: std::mem::take(&mut self.entries), checkpoint });
+    }
+}

@@ -1,0 +1,261 @@
+//! Records a simulated bank through failovers, lost tails, slot migrations and restarts, and plays each batch.
+//!
+//! Streams, questions and answers have delays of their own. Each whole batch must keep the bank's sum, and have every write that was
+//! acknowledged before its time. The end must equal the source. Without faults, no shard may be copied twice.
+
+mod source;
+
+use std::collections::VecDeque;
+use std::fmt::Write as _;
+
+use quorate_sim::{Outcome, assert_all_pass, assert_caught, assert_reached, assert_replays};
+use quorate_stdx::codec::Wire;
+use quorate_stdx::{Mono, Now, Rng, UnixMs, seeds};
+
+use self::source::{ACCOUNTS, Accounts, SHARDS, Source, apply, write};
+use crate::mistake::{Mistake, PLANTED};
+use crate::{Answer, Checkpoint, Entry, Kind, Op, Place, Recorder, Snapshot, StreamId};
+
+/// Milliseconds with requests and faults, and without them afterwards.
+const BUSY: u64 = 4000;
+const CALM: u64 = 4000;
+
+enum Sync {
+    Begin(Box<Snapshot>),
+    Keys(Vec<Op>),
+    End,
+}
+
+#[derive(Default)]
+struct Connection {
+    stream: Option<StreamId>,
+    sync: VecDeque<Sync>,
+    /// The number of events that have arrived.
+    sent: usize,
+    asked: Option<Mono>,
+    answer: Option<Answer>,
+}
+
+struct World {
+    rng: Rng,
+    now: Now,
+    source: Source,
+    recorder: Recorder,
+    connections: [Option<Connection>; SHARDS],
+    checkpoint: Vec<u8>,
+    target: Accounts,
+    last_whole: Option<UnixMs>,
+    copies: usize,
+    trace: String,
+}
+
+impl World {
+    fn one_in(&mut self, count: u64) -> bool {
+        self.rng.below(count) == 0
+    }
+
+    fn note(&mut self, text: std::fmt::Arguments<'_>) {
+        writeln!(self.trace, "{} {text}", self.now.unix.0).unwrap();
+    }
+
+    fn disconnect(&mut self, at: usize) {
+        if let Some(id) = self.connections[at].take().and_then(|connection| connection.stream) {
+            self.recorder.on_disconnected(id);
+        }
+    }
+
+    fn connect(&mut self, at: usize, has_backlog: bool) {
+        let shard = &self.source.shards[at];
+        let (previous, _, fork) = shard.fork.unwrap_or((shard.history, Mono(0), shard.end()));
+        let fits =
+            |(_, place): &(StreamId, Place)| has_backlog && (place.history == shard.history || place.offset <= fork);
+        if let Some((id, place)) = self.recorder.reconnect(&[shard.history, previous]).filter(fits) {
+            self.recorder.on_continued(id, shard.history, fork);
+            self.connections[at] =
+                Some(Connection { stream: Some(id), sent: place.offset.0 as usize, ..Connection::default() });
+            return self.note(format_args!("shard {at} continues"));
+        }
+        let place = Place { history: shard.history, offset: shard.end(), db: 0 };
+        let snapshot =
+            Snapshot { place, previous: None, owns: shard.owns.clone(), ledger: shard.ledger.clone(), keys: Some(0) };
+        let keys = shard.accounts.iter().map(|(slot, account)| write(*slot, None, Some(*account))).collect();
+        let sync = [Sync::Begin(snapshot.into()), Sync::Keys(keys), Sync::End].into();
+        self.connections[at] = Some(Connection { sync, sent: shard.log.len(), ..Connection::default() });
+        self.copies += 1;
+        self.note(format_args!("shard {at} is copied"));
+    }
+
+    /// Moves one thing along a connection.
+    fn deliver(&mut self, at: usize) -> Option<()> {
+        let (connection, shard, now) = (self.connections[at].as_mut()?, &self.source.shards[at], self.now);
+        match (connection.sync.pop_front(), self.rng.below(3)) {
+            (Some(Sync::Begin(snapshot)), _) => connection.stream = Some(self.recorder.on_snapshot(now, *snapshot)),
+            (Some(Sync::Keys(keys)), _) => self.recorder.on_keys(connection.stream?, keys),
+            (Some(Sync::End), _) => self.recorder.on_copied(now, connection.stream?),
+            (None, 0) => {
+                let end = shard.log.len().saturating_sub(self.rng.below(3) as usize).max(connection.sent);
+                self.recorder.on_events(connection.stream?, shard.log[connection.sent..end].to_vec());
+                connection.sent = end;
+            }
+            (None, _) if connection.answer.is_some() => {
+                self.recorder.on_answer(now, connection.stream?, connection.answer.take()?)
+            }
+            (None, _) => {
+                connection.answer = Some(Answer {
+                    asked: connection.asked.take()?,
+                    offset: shard.end(),
+                    service: shard.service.clone(),
+                    keys: 0,
+                    promoted: shard.fork.map(|(_, at, offset)| (at, offset)),
+                    logs_slots: true,
+                    catalog: None,
+                });
+            }
+        }
+        Some(())
+    }
+
+    fn fault(&mut self) {
+        let at = self.rng.below(SHARDS as u64) as usize;
+        match self.rng.below(12) {
+            0..4 => {
+                self.source.shards[at].is_up = false;
+                self.disconnect(at);
+            }
+            4..7 => self.disconnect(at),
+            7 => _ = self.source.migrate(&mut self.rng, true),
+            _ => {
+                self.recorder = Recorder::resume(Checkpoint::decode(&self.checkpoint).unwrap());
+                self.connections = Default::default();
+                self.note(format_args!("the recorder restarts"));
+            }
+        }
+    }
+
+    /// One millisecond of the shards and their connections. A message to or from shard `n` takes about `delays[n]` of them.
+    fn run_shards(&mut self, delays: [u64; SHARDS], outage: u64) {
+        for (at, delay) in delays.into_iter().enumerate() {
+            self.now.mono.0 += 1;
+            self.source.step(&mut self.rng, self.now.mono);
+            self.connections[at].take_if(|connection| connection.stream.is_some_and(|id| !self.recorder.has(id)));
+            let is_unlucky = self.one_in(3);
+            if !self.source.shards[at].is_up {
+                if self.one_in(outage) {
+                    self.source.promote(&mut self.rng, self.now.mono, at, is_unlucky);
+                    self.note(format_args!("shard {at} fails over, loses its tail: {is_unlucky}"));
+                }
+            } else if self.one_in(delay) {
+                match self.connections[at] {
+                    None => self.connect(at, !is_unlucky),
+                    Some(_) => _ = self.deliver(at),
+                }
+            }
+        }
+    }
+
+    fn record(&mut self) -> Result<(), String> {
+        self.now.mono.0 += 1;
+        self.recorder.advance(self.now);
+        for batch in self.recorder.take_batches() {
+            for entry in Entry::parse_all(&batch.entries).unwrap() {
+                match entry {
+                    Entry::Write { slot, request, .. } => apply(&mut self.target, slot, request),
+                    Entry::Clear { slots, .. } => self.target.retain(|slot, _| !slots.has(*slot)),
+                    Entry::Swap { .. } => unreachable!(),
+                }
+            }
+            self.checkpoint = batch.checkpoint.unwrap().encode();
+            self.note(format_args!("{:?} batch of {}", batch.header.kind, batch.header.time.0));
+            if batch.header.kind == Kind::Whole {
+                self.check(batch.header.time)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check(&mut self, time: UnixMs) -> Result<(), String> {
+        let sum: i64 = self.target.values().map(|(balance, _)| balance).sum();
+        if sum != 100 * i64::from(ACCOUNTS) || self.target.len() != usize::from(ACCOUNTS) {
+            return Err(format!("wrong data: the batch of {time:?} has the sum {sum}"));
+        }
+        self.last_whole = Some(time);
+        let mut due = self.source.acknowledged.iter().rev().filter(|(at, ..)| at.0 < time.0 as u64 * 1000).take(50);
+        match due.find(|(_, slot, writes)| self.target[slot].1 < *writes) {
+            Some(write) => Err(format!("wrong data: the batch of {time:?} lacks {write:?}")),
+            None => Ok(()),
+        }
+    }
+
+    fn run(&mut self) -> Result<(), String> {
+        let (has_faults, moves) = (!self.one_in(4), [10, 100, 1000][self.rng.below(3) as usize]);
+        let (delays, outage) =
+            ([(); SHARDS].map(|()| 1 << self.rng.below(5)), [20, 20, 1500][self.rng.below(3) as usize]);
+        self.recorder.start_over(self.now);
+        for ms in 1..BUSY + CALM {
+            self.now = Now { mono: Mono(ms * 1000), unix: UnixMs(ms as i64) };
+            if ms % 10 == 0 && (self.recorder.wants_poll() || ms % 500 == 0) {
+                self.recorder.poll(self.now);
+                self.connections.iter_mut().flatten().for_each(|connection| connection.asked = Some(self.now.mono));
+            }
+            self.run_shards(delays, if ms < BUSY { outage } else { 1 });
+            self.record()?;
+            if ms < BUSY {
+                self.source.transfer(&mut self.rng, self.now.mono);
+                if self.one_in(moves) && (has_faults || self.last_whole.is_some()) {
+                    self.source.migrate(&mut self.rng, false);
+                }
+                if has_faults && self.one_in(300) {
+                    self.fault();
+                }
+            }
+        }
+        let source: Accounts = self.source.shards.iter().flat_map(|shard| shard.accounts.clone()).collect();
+        if !self.source.running.is_empty() || self.last_whole.is_none_or(|time| self.now.unix - time > 1000) {
+            return Err(format!("stuck: the last whole batch is of {:?}", self.last_whole));
+        }
+        if self.target != source {
+            return Err(format!("wrong data: the end is {:?}, and the source has {source:?}", self.target));
+        }
+        if !has_faults && self.copies > SHARDS { Err("a needless copy".to_owned()) } else { Ok(()) }
+    }
+}
+
+fn play(seed: u64, mistake: Option<Mistake>) -> Outcome {
+    PLANTED.set(mistake);
+    let mut rng = Rng::new(seed);
+    let mut world = World {
+        source: Source::new(&mut rng),
+        rng,
+        now: Now::default(),
+        recorder: Recorder::default(),
+        connections: Default::default(),
+        checkpoint: Vec::new(),
+        target: Accounts::new(),
+        last_whole: None,
+        copies: 0,
+        trace: String::new(),
+    };
+    (world.run(), world.trace)
+}
+
+#[test]
+fn every_whole_batch_keeps_the_sum_and_the_end_equals_the_source() {
+    assert_all_pass(seeds(100), |seed, _| play(seed, None));
+}
+
+#[test]
+fn the_recorder_needs_each_of_its_rules() {
+    use Mistake::*;
+    let mistakes = [AppliedWithoutCommit, CommitWithoutPrepare, CommitWithoutApplied, AppliedTwice, NoHorizon];
+    for mistake in mistakes.into_iter().chain([OldPoll, AnyStream, BlindTake, UnconfirmedCopy]) {
+        assert_caught(mistake, 3000, "wrong data", |seed, mistake| play(seed, mistake).0);
+    }
+    assert_caught(TakeWithoutGive, 300, "a needless copy", |seed, mistake| play(seed, mistake).0);
+}
+
+#[test]
+fn seeds_replay_and_reach_each_fault() {
+    assert_replays(0..2, 50, |seed| play(seed, None).1);
+    let cases = ["continues", "restarts", "loses its tail: true", "Partial"];
+    assert_reached(0..10, &cases, |seed| play(seed, None).1);
+}

@@ -1,0 +1,231 @@
+//! A bank on shards, with the logs that real primaries write. Each account has a slot of its own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_stdx::codec::Wire;
+use quorate_stdx::{Mono, Offset, ReplId, Rng, Slots};
+use quorate_txn::TxnId;
+
+use crate::{Event, Op, Service};
+
+pub(super) const ACCOUNTS: u16 = 9;
+pub(super) const SHARDS: usize = 3;
+
+/// The balance of each account, and the number of writes to it.
+pub(super) type Accounts = BTreeMap<u16, (i64, u64)>;
+
+/// Adds an amount, sets an account, or with neither removes it.
+pub(super) fn write(slot: u16, add: Option<i64>, set: Option<(i64, u64)>) -> Op {
+    Op::Write { slot, db: 0, request: (add, set).encode(), spans_slots: false }
+}
+
+pub(super) fn apply(accounts: &mut Accounts, slot: u16, request: &[u8]) {
+    match <(Option<i64>, Option<(i64, u64)>)>::decode(request).unwrap() {
+        (Some(amount), _) => {
+            let (balance, writes) = accounts.entry(slot).or_default();
+            (*balance, *writes) = (*balance + amount, *writes + 1);
+        }
+        (_, Some(account)) => _ = accounts.insert(slot, account),
+        _ => _ = accounts.remove(&slot),
+    }
+}
+
+pub(super) struct Shard {
+    pub(super) history: ReplId,
+    /// The previous history, and the time and the offset of the promotion.
+    pub(super) fork: Option<(ReplId, Mono, Offset)>,
+    pub(super) log: Vec<Event>,
+    /// The number of events that no failover loses.
+    replicated: usize,
+    pub(super) accounts: Accounts,
+    pub(super) owns: Slots,
+    pub(super) service: Service,
+    pub(super) ledger: Vec<Op>,
+    pub(super) is_up: bool,
+}
+
+impl Shard {
+    pub(super) fn end(&self) -> Offset {
+        Offset(self.log.len() as u64)
+    }
+
+    fn append(&mut self, ops: Vec<Op>, is_replicated: bool) {
+        for op in &ops {
+            match op {
+                Op::Write { slot, request, .. } => apply(&mut self.accounts, *slot, request),
+                Op::Prepare(_) | Op::Commit(_) => self.ledger.push(op.clone()),
+                Op::Applied(id) | Op::Abort(id) => self.ledger.retain(|open| *open != Op::Prepare(*id)),
+                Op::Done(id) => self.ledger.retain(|open| *open != Op::Commit(*id)),
+                Op::Owns(slots) => self.owns = slots.clone(),
+                _ => {}
+            }
+        }
+        self.log.push(Event { end: self.end().advance(1), db: 0, ops: ops.into() });
+        self.replicated = if is_replicated { self.log.len() } else { self.replicated };
+    }
+}
+
+enum Step {
+    Log(Vec<Op>),
+    /// The slot's writes are acknowledged, and others may use it.
+    Unlock(u16),
+    Import(u16, bool),
+    Hold(u16),
+    Own(u16, bool),
+    /// The slot may move again.
+    Unpin(u16),
+}
+
+pub(super) struct Source {
+    pub(super) shards: Vec<Shard>,
+    /// The remaining steps of each transaction and migration, the next one last.
+    pub(super) running: Vec<Running>,
+    locked: BTreeSet<u16>,
+    pinned: Vec<u16>,
+    /// When each account had which number of acknowledged writes.
+    pub(super) acknowledged: Vec<(Mono, u16, u64)>,
+}
+
+pub(super) struct Running(Vec<(usize, Step)>);
+
+impl Source {
+    pub(super) fn new(rng: &mut Rng) -> Source {
+        let shard = |index: usize| {
+            let slots: Slots = (0..ACCOUNTS).filter(|slot| usize::from(*slot) % SHARDS == index).collect();
+            let rest = if index == 0 { Slots::of_range(ACCOUNTS, 16383) } else { Slots::none() };
+            let mut shard = Shard {
+                history: ReplId::random(rng),
+                fork: None,
+                log: Vec::new(),
+                replicated: 0,
+                accounts: Accounts::new(),
+                owns: slots.and(&rest),
+                service: Service { serves: slots.and(&rest), imports: Slots::none() },
+                ledger: Vec::new(),
+                is_up: true,
+            };
+            shard.append(slots.iter().map(|slot| write(slot, None, Some((100, 0)))).collect(), true);
+            shard
+        };
+        let shards = (0..SHARDS).map(shard).collect();
+        Source { shards, running: Vec::new(), locked: BTreeSet::new(), pinned: Vec::new(), acknowledged: Vec::new() }
+    }
+
+    /// A slot that can take a write now, with its shard.
+    fn free_slot(&self, rng: &mut Rng) -> Option<(u16, usize)> {
+        let slot = Some(rng.below(ACCOUNTS.into()) as u16).filter(|slot| !self.locked.contains(slot))?;
+        Some((slot, self.shards.iter().position(|shard| shard.is_up && shard.service.serves.has(slot))?))
+    }
+
+    pub(super) fn transfer(&mut self, rng: &mut Rng, now: Mono) -> Option<()> {
+        let ((from, decider), (to, voter)) = (self.free_slot(rng)?, self.free_slot(rng)?);
+        let (amount, id) = (1 + rng.below(1000) as i64, TxnId { process: 0, serial: rng.next_u64() });
+        let (take, put) = (write(from, Some(-amount), None), write(to, Some(amount), None));
+        if decider == voter {
+            self.shards[voter].append(vec![take, put], false);
+            self.acknowledged.push((now, to, self.shards[voter].accounts[&to].1));
+            return Some(());
+        }
+        let mut steps = vec![(voter, Step::Log(vec![Op::Prepare(id)]))];
+        if rng.below(8) == 0 {
+            steps.extend([
+                (decider, Step::Unlock(from)),
+                (voter, Step::Log(vec![Op::Abort(id)])),
+                (voter, Step::Unlock(to)),
+            ]);
+        } else {
+            steps.extend([(decider, Step::Log(vec![take, Op::Commit(id)])), (decider, Step::Unlock(from))]);
+            steps.extend([(voter, Step::Log(vec![put, Op::Applied(id)])), (voter, Step::Unlock(to))]);
+            steps.push((decider, Step::Log(vec![Op::Done(id)])));
+        }
+        self.begin(&[from, to], steps);
+        Some(())
+    }
+
+    /// Moves a slot as a whole. With `by_keys`, the target takes a write on the way, and no record marks the move.
+    pub(super) fn migrate(&mut self, rng: &mut Rng, by_keys: bool) -> Option<()> {
+        let (slot, from) = self.free_slot(rng).filter(|(slot, _)| !self.pinned.contains(slot))?;
+        let to = (from + 1 + rng.below(SHARDS as u64 - 1) as usize) % SHARDS;
+        self.shards[from].replicated = self.shards[from].log.len();
+        let (transfer, slots) = (Box::new(ReplId::random(rng)), Slots::of_range(slot, slot));
+        let copy = (to, Step::Log(vec![write(slot, None, Some(self.shards[from].accounts[&slot]))]));
+        let drop = |shard| (shard, Step::Log(vec![write(slot, None, None)]));
+        let mut steps = Vec::new();
+        if by_keys {
+            steps.extend([(from, Step::Own(slot, false)), copy, drop(from)]);
+            steps.push((to, Step::Log(vec![write(slot, Some(0), None)])));
+            steps.extend([(to, Step::Own(slot, true)), (to, Step::Unlock(slot))]);
+        } else {
+            steps.extend([(to, Step::Import(slot, true)), copy, (from, Step::Hold(slot))]);
+            steps.push((from, Step::Log(vec![Op::Give(transfer.clone(), slots.clone())])));
+            steps.push((to, Step::Log(vec![Op::Take(transfer, slots)])));
+            steps.extend(match rng.below(5) {
+                0 => [
+                    (from, Step::Own(slot, true)),
+                    (from, Step::Unlock(slot)),
+                    (to, Step::Import(slot, false)),
+                    drop(to),
+                ],
+                _ => {
+                    [(to, Step::Own(slot, true)), (to, Step::Unlock(slot)), (from, Step::Own(slot, false)), drop(from)]
+                }
+            });
+        }
+        self.begin(&[slot], steps);
+        Some(())
+    }
+
+    fn begin(&mut self, slots: &[u16], mut steps: Vec<(usize, Step)>) {
+        self.locked.extend(slots);
+        self.pinned.extend(slots);
+        steps.extend(slots.iter().map(|slot| (0, Step::Unpin(*slot))));
+        steps.reverse();
+        self.running.push(Running(steps));
+    }
+
+    /// Takes the next step of something that runs.
+    pub(super) fn step(&mut self, rng: &mut Rng, now: Mono) -> Option<()> {
+        let index = rng.below(self.running.len() as u64) as usize;
+        // An old owner hears late that its slot is gone.
+        let is_due = |(at, step): &mut (usize, Step)| {
+            self.shards[*at].is_up && (!matches!(step, Step::Own(_, false)) || rng.below(40) == 0)
+        };
+        let (at, step) = self.running.get_mut(index)?.0.pop_if(is_due)?;
+        let shard = &mut self.shards[at];
+        let set = |slots: &mut Slots, slot, is_in| if is_in { slots.insert(slot) } else { slots.remove(slot) };
+        match step {
+            Step::Log(ops) => shard.append(ops, true),
+            Step::Unlock(slot) => {
+                self.locked.remove(&slot);
+                self.acknowledged.push((now, slot, shard.accounts[&slot].1));
+            }
+            Step::Import(slot, is_on) => _ = set(&mut shard.service.imports, slot, is_on),
+            Step::Hold(slot) => _ = shard.service.serves.remove(slot),
+            Step::Own(slot, is_owned) => {
+                set(&mut shard.service.serves, slot, is_owned);
+                shard.service.imports.remove(slot);
+                if set(&mut shard.owns, slot, is_owned) {
+                    shard.append(vec![Op::Owns(shard.owns.clone())], true);
+                }
+            }
+            Step::Unpin(slot) => _ = self.pinned.swap_remove(self.pinned.iter().position(|pinned| *pinned == slot)?),
+        }
+        self.running.retain(|running| !running.0.is_empty());
+        Some(())
+    }
+
+    /// Promotes a replica, which lacks the writes that were not replicated if `loses_tail`.
+    pub(super) fn promote(&mut self, rng: &mut Rng, now: Mono, at: usize, loses_tail: bool) {
+        let shard = &mut self.shards[at];
+        if loses_tail {
+            let mut log = std::mem::take(&mut shard.log);
+            log.truncate(shard.replicated);
+            (shard.accounts, shard.ledger) = (Accounts::new(), Vec::new());
+            log.into_iter().for_each(|event| shard.append(event.ops.into(), true));
+            let is_lost = |slot: u16, writes: u64| shard.service.serves.has(slot) && writes > shard.accounts[&slot].1;
+            self.acknowledged.retain(|(_, slot, writes)| !is_lost(*slot, *writes));
+        }
+        shard.fork = Some((shard.history, now, shard.end()));
+        (shard.history, shard.is_up) = (ReplId::random(rng), true);
+    }
+}

@@ -1,0 +1,182 @@
+//! Decides which of two linked sites accepts writes.
+//!
+//! Each link stores its [`Site`] before it acts on it, and keeps telling it to the other link. The next state follows from the two
+//! states alone. So a lost message or a restart only delays a step.
+//!
+//! ```text
+//! switch:    east  Source ─► Closing ─► Closed ─────────────────────► Standby
+//!            west  Standby ────────────────────► Opening ─► Source
+//! promote:   west  Standby ─► Opening ─► Source
+//!            east  any role ─► Fencing ─► Fenced ─(rejoin)─► Standby
+//! ```
+//!
+//! Each change of direction raises the *term*, and the higher term wins. Each term has a journal of its own.
+
+use quorate_stdx::{Rng, wire};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Site {
+    /// A random number of the first source, which both sites share. 0 until a new standby has met its source.
+    pub pair: u64,
+    pub term: u64,
+    pub role: Role,
+    pub origin: Origin,
+}
+
+wire!(struct Site { pair, term, role, origin });
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    Source,
+    /// It stops the writes, and records the last of them.
+    Closing,
+    /// The journal ends with this batch. This decides a switch.
+    Closed {
+        last: u64,
+    },
+    Standby,
+    /// It begins the term's journal, and then lets clients write.
+    Opening,
+    /// The other site was promoted. This one stops its writes, and sets aside those after `batch` in its own journal of `term`.
+    Fencing {
+        term: u64,
+        batch: u64,
+    },
+    Fenced,
+}
+
+wire!(enum Role {
+    1 => Source {},
+    2 => Closing {},
+    3 => Closed { last },
+    4 => Standby {},
+    5 => Opening {},
+    6 => Fencing { term, batch },
+    7 => Fenced {},
+});
+
+/// The data with which a term has begun.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// Both sites had the same, so the journal needs no copy.
+    Switch,
+    /// Its source had the journal of `term` up to `batch`. Both are 0 if it had none.
+    Promotion { term: u64, batch: u64 },
+}
+
+wire!(enum Origin { 1 => Switch {}, 2 => Promotion { term, batch } });
+
+const NO_ORIGIN: Origin = Origin::Promotion { term: 0, batch: 0 };
+
+impl Role {
+    pub fn name(self) -> &'static str {
+        match self {
+            Role::Source => "source",
+            Role::Closing => "closing",
+            Role::Closed { .. } => "closed",
+            Role::Standby => "standby",
+            Role::Opening => "opening",
+            Role::Fencing { .. } => "fencing",
+            Role::Fenced => "fenced",
+        }
+    }
+
+    /// Whether the site writes the journal of its term.
+    pub fn leads(self) -> bool {
+        matches!(self, Role::Source | Role::Closing | Role::Closed { .. } | Role::Opening)
+    }
+}
+
+impl Site {
+    pub const NEW_STANDBY: Site = Site { pair: 0, term: 0, role: Role::Standby, origin: NO_ORIGIN };
+
+    pub fn new_source(random: u64) -> Site {
+        Site { pair: random | 1, term: 1, role: Role::Source, origin: NO_ORIGIN }
+    }
+
+    /// The ID of a term's journal; never 0.
+    pub fn journal(&self, term: u64) -> u64 {
+        Rng::new(self.pair.wrapping_add(term)).next_u64() | 1
+    }
+
+    /// Whether `peer` writes the journal that this site plays.
+    pub fn follows(&self, peer: &Site) -> bool {
+        self.role == Role::Standby && peer.role.leads() && (self.pair, self.term) == (peer.pair, peer.term)
+    }
+
+    /// The next state, given a state that the other site has had. `played` is the last batch that all slots here have.
+    pub fn meet(self, peer: &Site, played: Option<u64>) -> Site {
+        let is_newer = self.pair == peer.pair && peer.term > self.term;
+        match (self.role, peer.role, peer.origin) {
+            _ if !peer.role.leads() => self,
+            _ if self.pair == 0 => Site { role: Role::Standby, ..*peer },
+            (Role::Standby, Role::Closed { last }, _) if self.follows(peer) && played >= Some(last) => {
+                Site { term: self.term + 1, role: Role::Opening, origin: Origin::Switch, ..self }
+            }
+            _ if !is_newer => self,
+            (Role::Closed { .. }, _, Origin::Switch) => Site { role: Role::Standby, ..*peer },
+            (role, ..) if !role.leads() => Site { role, ..*peer },
+            (_, _, Origin::Promotion { term, batch }) if term == self.term => {
+                Site { role: Role::Fencing { term, batch }, ..*peer }
+            }
+            _ => Site { role: Role::Fencing { term: self.term, batch: 0 }, ..*peer },
+        }
+    }
+
+    /// The state after a forced promotion; `None` if the role allows none. A standby has played its journal up to `batch`.
+    pub fn promote(self, batch: u64) -> Option<Site> {
+        let (step, origin) = match self.role {
+            Role::Standby if self.pair != 0 => (1, Origin::Promotion { term: self.term, batch }),
+            Role::Fenced => (1, NO_ORIGIN),
+            // The other site may have begun the next term already.
+            Role::Closed { .. } => (2, NO_ORIGIN),
+            _ => return None,
+        };
+        Some(Site { term: self.term + step, role: Role::Opening, origin, ..self })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A step that a link takes without the other one.
+    fn work(site: Site, succeeds: bool) -> Site {
+        let role = match site.role {
+            Role::Closing if succeeds => Role::Closed { last: 7 },
+            Role::Closing | Role::Opening => Role::Source,
+            Role::Fencing { .. } => Role::Fenced,
+            Role::Fenced => Role::Standby,
+            role => role,
+        };
+        Site { role, ..site }
+    }
+
+    #[test]
+    fn switches_never_open_both_sites_and_any_promotions_end_with_one_source() {
+        for seed in 0..2000 {
+            let (mut rng, promotes) = (Rng::new(seed), seed % 2 == 1);
+            let mut pasts = [vec![Site::new_source(seed)], vec![Site::NEW_STANDBY]];
+            let now = |past: &Vec<Site>| past[past.len() - 1];
+            for _ in 0..200 {
+                let at = rng.below(2) as usize;
+                let (site, other) = (now(&pasts[at]), &pasts[1 - at]);
+                let heard = other[other.len().saturating_sub(1 + rng.below(6) as usize)];
+                pasts[at].push(match rng.below(9) {
+                    0 if promotes => site.promote(3).unwrap_or(site),
+                    1 if site.role == Role::Source && heard.follows(&site) => Site { role: Role::Closing, ..site },
+                    2..5 => work(site, rng.below(4) > 0),
+                    _ => site.meet(&heard, Some(6 + rng.below(2))),
+                });
+                let may_write = |past| matches!(now(past).role, Role::Source | Role::Closing | Role::Opening);
+                assert!(promotes || !pasts.iter().all(may_write), "seed {seed}");
+                assert!(promotes || !matches!(now(&pasts[at]).role, Role::Fencing { .. }), "seed {seed}");
+            }
+            let [mut east, mut west] = [now(&pasts[0]), now(&pasts[1])];
+            for _ in 0..8 {
+                (east, west) = (work(east, true).meet(&west, Some(7)), work(west, true).meet(&east, Some(7)));
+            }
+            assert!(east.follows(&west) || west.follows(&east), "seed {seed}: {east:?} {west:?}");
+        }
+    }
+}
